@@ -2,7 +2,7 @@
 //!
 //! The watchdog is fed only after that check, so a daemon that hangs gets the node reset.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -122,6 +122,27 @@ impl FencingState {
                 .any(|id| self.fencing_class(*id) != FencingClass::Local)
     }
 
+    /// Why a frozen guest that may run again can be thawed now; `None` if it must wait for its
+    /// storage.
+    fn reason_to_thaw(&self, id: u32, hosted: &HostedGuests) -> Option<&'static str> {
+        let storage_answers = hosted
+            .storage_answered
+            .get(&id)
+            .is_some_and(|at| *at > self.last_without_lease);
+
+        if hosted.shutting_down.contains(&id) {
+            Some("it was superseded, and must run to shut down")
+        } else if self.is_thaw_forced {
+            Some("`cias thaw` was run")
+        } else if storage_answers {
+            Some("this node has a guest lease again, and the guest's storage answers")
+        } else if self.fencing_class(id) == FencingClass::Local {
+            Some("it may run again, and has only local disks")
+        } else {
+            None
+        }
+    }
+
     /// Is a guest still running that this node has promised to freeze later?
     fn owes_a_freeze(&self) -> bool {
         let is_running_local =
@@ -175,6 +196,8 @@ impl FencingState {
 /// Freezes and thaws this node's guests, and looks after its watchdog.
 pub(super) struct GuestFencer {
     pub state: FencingState,
+    /// Why the last check has thawed each guest that it has. For the log only.
+    pub thaw_reasons: BTreeMap<u32, &'static str>,
     /// This process has opened the watchdog device.
     has_watchdog: bool,
     /// When this node last sent a heartbeat which promised that its guests will be fenced.
@@ -188,6 +211,7 @@ impl GuestFencer {
     pub fn new(state: FencingState, now: Duration) -> Self {
         Self {
             state,
+            thaw_reasons: BTreeMap::new(),
             has_watchdog: false,
             fencing_promised_at: now,
             next_heartbeat: now,
@@ -206,6 +230,7 @@ impl GuestFencer {
         let running = environment.running_guests();
         let now = environment.now();
         let state = &mut self.state;
+        self.thaw_reasons.clear();
 
         let is_exempt = !takes_over || hosted.is_site_in_maintenance;
         let policy = FencingPolicy {
@@ -229,15 +254,12 @@ impl GuestFencer {
                 continue;
             }
 
-            let storage_answers = hosted
-                .storage_answered
-                .get(id)
-                .is_some_and(|at| *at > state.last_without_lease);
-            let is_local = is_shutting_down || state.fencing_class(*id) == FencingClass::Local;
-            let may_thaw = storage_answers || state.is_thaw_forced || is_local;
-            if may_thaw && state.frozen.contains(id) {
+            if state.frozen.contains(id)
+                && let Some(reason) = state.reason_to_thaw(*id, hosted)
+            {
                 state.frozen.remove(id);
                 environment.signal(*process, Signal::SIGCONT);
+                self.thaw_reasons.insert(*id, reason);
             }
         }
 

@@ -96,7 +96,7 @@ fn answer_frame(
             ElectionDecision::VoteRefused { term, reason, .. } => {
                 log::info!("witness: {}", describe_refusal(&name, term, reason));
             }
-            ElectionDecision::PhaseChanged { .. } => {}
+            ElectionDecision::PhaseChanged { .. } | ElectionDecision::TermEnded { .. } => {}
         }
     }
     wire.encode_envelope(Some(from), reply).map(Some)

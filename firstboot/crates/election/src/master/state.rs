@@ -492,6 +492,12 @@ impl Elector {
         if was_serving || self.phase == ElectorPhase::TakingOver {
             actions.push(ElectorAction::StopMetadataServer);
         }
+
+        let keeps_phase = matches!(self.phase, ElectorPhase::Voter | ElectorPhase::Candidate);
+        if was_serving && keeps_phase {
+            let term = self.ballot.term;
+            self.record(ElectionDecision::TermEnded { term, reason });
+        }
         if self.phase == ElectorPhase::LeaseExpired {
             actions.push(ElectorAction::StartKeepalived);
         }

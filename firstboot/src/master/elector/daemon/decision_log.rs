@@ -2,21 +2,28 @@
 //!
 //! The daemon must never wait for a disk or a console, or it could lose its lease. So it only
 //! queues the lines, and a thread of normal priority writes them. When the queue is full, lines are
-//! dropped.
+//! dropped. The thread holds no lock that the daemon needs while it waits for the disk.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::time::Duration;
 
 use cias_election::founder::MachineId;
 use cias_election::master::message::{NO_TERM, Term};
 use cias_election::master::state::{ElectionDecision, ElectorPhase};
 use cias_election::master::voter_set::{VoterSet, is_forced_between};
 use cias_election::master::voters::WITNESS_ID;
+use cias_election::master::wire::CampaignObstacle;
+use cias_host::clock;
 
 use crate::master::elector::fencing::FencingState;
 use crate::master::elector::view::ElectorView;
 
 const QUEUE_CAPACITY: usize = 256;
+
+/// How often a lasting problem is logged. A daemon that fails starts again every few seconds.
+const PROBLEM_REPEAT_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Small, because all the daemon's memory is locked.
 const WRITER_STACK_SIZE: usize = 256 << 10;
@@ -48,6 +55,10 @@ fn write_lines(log_file: &Path, lines: &Receiver<String>) {
 pub(super) struct DecisionLog {
     queue: SyncSender<String>,
     previous: Option<ElectorView>,
+    /// The fencing state that the log has last described.
+    fencing: FencingState,
+    /// When each recent problem was logged.
+    problems: BTreeMap<String, Duration>,
     dropped_lines: usize,
 }
 
@@ -56,12 +67,24 @@ impl DecisionLog {
         Self {
             queue,
             previous: None,
+            fencing: FencingState::default(),
+            problems: BTreeMap::new(),
             dropped_lines: 0,
         }
     }
 
+    /// Sets the state that a restarted daemon has found, so that what it freezes at once is logged.
+    pub fn resume_from(&mut self, fencing: FencingState) {
+        self.fencing = fencing;
+    }
+
     /// Logs `decisions`, and whatever else has changed since the previous `view`.
-    pub fn record(&mut self, decisions: &[ElectionDecision], view: ElectorView) {
+    pub fn record(
+        &mut self,
+        decisions: &[ElectionDecision],
+        thaw_reasons: &BTreeMap<u32, &str>,
+        view: ElectorView,
+    ) {
         let mut lines: Vec<String> = decisions
             .iter()
             .map(|decision| describe(*decision, &view))
@@ -84,18 +107,32 @@ impl DecisionLog {
                 None => "this node can be the Master".to_owned(),
             });
         }
-        if let Some(old) = previous {
-            describe_fencing(&old.fencing, &view.fencing, &mut lines);
+        if view.voter_set.is_some() {
+            describe_fencing(&self.fencing, &view.fencing, thaw_reasons, &mut lines);
+            describe_watchdog(&self.fencing, &view.fencing, &mut lines);
         }
 
         for line in lines {
             self.push(line);
         }
+        self.fencing.clone_from(&view.fencing);
         self.previous = Some(view);
     }
 
+    /// Logs a problem, unless it was logged recently.
+    pub fn report_problem(&mut self, problem: String) {
+        self.problems
+            .retain(|_, logged_at| clock::since(*logged_at) < PROBLEM_REPEAT_INTERVAL);
+        if self.problems.contains_key(&problem) {
+            return;
+        }
+
+        self.push(problem.clone());
+        self.problems.insert(problem, clock::monotonic());
+    }
+
     /// Queues a line. Never blocks.
-    pub fn push(&mut self, mut line: String) {
+    fn push(&mut self, mut line: String) {
         if self.dropped_lines > 0 {
             line = format!("{line} ({} earlier lines were dropped)", self.dropped_lines);
         }
@@ -118,13 +155,18 @@ fn describe(decision: ElectionDecision, view: &ElectorView) -> String {
             let to = phase_name(to);
             format!("{from} -> {to} (last vote in term {term}): {reason}")
         }
+        ElectionDecision::TermEnded { term, reason } => format!("gives up term {term}: {reason}"),
         ElectionDecision::VoteGranted {
             candidate,
             term,
             reason,
         } => {
             let candidate = name_of(candidate, view);
-            format!("votes for {candidate} in term {term}: {reason}")
+            if view.status.obstacle == Some(CampaignObstacle::CannotSave) {
+                format!("would vote for {candidate} in term {term}, but cannot save its vote")
+            } else {
+                format!("votes for {candidate} in term {term}: {reason}")
+            }
         }
         ElectionDecision::VoteRefused {
             candidate,
@@ -175,8 +217,12 @@ fn describe_voter_changes(
         .weights()
         .filter(|(id, _)| !old.voters.contains(*id))
     {
-        let name = name_of(id, view);
-        lines.push(format!("{name} gets a vote: it follows the Master"));
+        let reason = if new.is_forced {
+            "it was promoted alone"
+        } else {
+            "it follows the Master"
+        };
+        lines.push(format!("{} gets a vote: {reason}", name_of(id, view)));
     }
 
     for (id, _) in old
@@ -219,17 +265,19 @@ fn describe_voter_set(voter_set: &VoterSet, view: &ElectorView) -> String {
     format!("the voters are {voters}: {origin} in term {term}, change {change}")
 }
 
-fn describe_fencing(old: &FencingState, new: &FencingState, lines: &mut Vec<String>) {
-    match (old.heartbeat.has_lease, new.heartbeat.has_lease) {
-        (true, false) => lines.push(
+fn describe_fencing(
+    old: &FencingState,
+    new: &FencingState,
+    thaw_reasons: &BTreeMap<u32, &str>,
+    lines: &mut Vec<String>,
+) {
+    if new.heartbeat.has_lease != old.heartbeat.has_lease {
+        let line = if new.heartbeat.has_lease {
+            "this node has a guest lease: its guests are known to be its own"
+        } else {
             "the guest lease has ended: no Master has extended it, or another node was promoted"
-                .to_owned(),
-        ),
-        (false, true) => {
-            lines
-                .push("this node has a guest lease: its guests are known to be its own".to_owned());
-        }
-        _ => {}
+        };
+        lines.push(line.to_owned());
     }
 
     for guest in new.frozen.difference(&old.frozen) {
@@ -238,18 +286,23 @@ fn describe_fencing(old: &FencingState, new: &FencingState, lines: &mut Vec<Stri
         ));
     }
     for guest in old.frozen.difference(&new.frozen) {
-        let event = if !new.heartbeat.guests.contains(guest) {
-            "its process has exited"
-        } else if new.is_thaw_forced {
-            "`cias thaw` was run"
-        } else if new.heartbeat.has_lease {
-            "this node has a guest lease again"
-        } else {
-            "the fencing policy lets it run without a lease"
-        };
-        lines.push(format!("guest {guest} is no longer frozen: {event}"));
+        lines.push(match thaw_reasons.get(guest) {
+            Some(reason) => format!("thaws guest {guest}: {reason}"),
+            None => format!("guest {guest} is no longer frozen: its process has exited"),
+        });
     }
 
+    if new.must_block_writes() != old.must_block_writes() {
+        let line = if new.must_block_writes() {
+            "blocks writes to shared storage: its frozen guests may run elsewhere"
+        } else {
+            "allows writes to shared storage again"
+        };
+        lines.push(line.to_owned());
+    }
+}
+
+fn describe_watchdog(old: &FencingState, new: &FencingState, lines: &mut Vec<String>) {
     if new.is_watchdog_armed != old.is_watchdog_armed {
         let state = if new.is_watchdog_armed {
             "armed"
@@ -275,14 +328,51 @@ mod tests {
         let (sender, receiver) = mpsc::sync_channel(QUEUE_CAPACITY);
         let mut log = DecisionLog::new(sender);
         let mut view = single_voter_view(ElectorPhase::Master);
-        log.record(&[], view.clone());
+        log.record(&[], &BTreeMap::new(), view.clone());
         assert_eq!(receiver.try_iter().count(), 2);
 
-        view.fencing.frozen.insert(101);
-        log.record(&[], view.clone());
-        log.record(&[], view);
+        view.fencing.frozen.extend([101, 102]);
+        log.record(&[], &BTreeMap::new(), view.clone());
+        log.record(&[], &BTreeMap::new(), view.clone());
+        view.fencing.frozen.clear();
+        log.record(&[], &[(101, "`cias thaw` was run")].into(), view);
+
         let lines: Vec<String> = receiver.try_iter().collect();
-        assert_eq!(lines, ["freezes guest 101: this node has no guest lease"]);
+        assert_eq!(
+            lines,
+            [
+                "freezes guest 101: this node has no guest lease",
+                "freezes guest 102: this node has no guest lease",
+                "blocks writes to shared storage: its frozen guests may run elsewhere",
+                "thaws guest 101: `cias thaw` was run",
+                "guest 102 is no longer frozen: its process has exited",
+                "allows writes to shared storage again",
+            ]
+        );
+    }
+
+    #[test]
+    fn a_freeze_in_the_first_tick_is_logged() {
+        let (sender, receiver) = mpsc::sync_channel(QUEUE_CAPACITY);
+        let mut log = DecisionLog::new(sender);
+        let mut view = single_voter_view(ElectorPhase::Voter);
+        view.fencing.frozen.insert(101);
+        log.resume_from(view.fencing.clone());
+
+        view.fencing.frozen.insert(102);
+        log.record(&[], &BTreeMap::new(), view);
+        let lines: Vec<String> = receiver.try_iter().skip(2).collect();
+        assert_eq!(lines, ["freezes guest 102: this node has no guest lease"]);
+    }
+
+    #[test]
+    fn a_lasting_problem_does_not_flood_the_log() {
+        let (sender, receiver) = mpsc::sync_channel(QUEUE_CAPACITY);
+        let mut log = DecisionLog::new(sender);
+        for problem in ["one", "two", "one", "two"] {
+            log.report_problem(problem.to_owned());
+        }
+        assert_eq!(receiver.try_iter().count(), 2);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Runs the election daemon on the real machine.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -26,41 +27,63 @@ const REAL_TIME_PRIORITY: &str = "99";
 /// Runs the election daemon until the program or the site file is replaced.
 pub fn run(root: &Sysroot) -> Result<()> {
     let log_queue = decision_log::spawn_writer(root.path(MASTER_LOG));
+    let log = RefCell::new(DecisionLog::new(log_queue));
 
     daemon::run(root, "guard", |node| {
         // This thread must never wait for the log file.
         let _muted = logging::mute();
-        let mut log = DecisionLog::new(log_queue.clone());
+        let mut log = log.borrow_mut();
 
-        let mut daemon = start_daemon(node)?;
-        files::remove(&root.path(ELECTOR_ERROR_FILE))?;
-        become_real_time(&mut log);
-
-        while !daemon.may_end() {
-            let started = clock::monotonic();
-            let cpu_time_before = clock::thread_cpu_time();
-            let view = daemon.tick()?;
-            let pause =
-                view.tick_interval(clock::thread_cpu_time().saturating_sub(cpu_time_before));
-
-            log.record(&daemon.participant.elector.take_decisions(), view);
-            handle_frames_until(&mut daemon, started + pause)?;
+        let result = run_once(node, &mut log);
+        if let Err(error) = &result {
+            log.report_problem(format!("the daemon fails, and starts again: {error:#}"));
         }
-        Ok(())
+        result
     })
+}
+
+/// Starts the daemon, and runs it until it must exit or fails.
+fn run_once(node: &VotingNode, log: &mut DecisionLog) -> Result<()> {
+    let mut daemon = start_daemon(node)?;
+    files::remove(&node.root.path(ELECTOR_ERROR_FILE))?;
+    become_real_time(log);
+    log.resume_from(daemon.fencer.state.clone());
+
+    let result = tick_until_exit(&mut daemon, log);
+
+    // The decisions since the last complete tick may explain a failure.
+    if let Some(view) = ElectorView::read_last(&node.root) {
+        let decisions = daemon.participant.elector.take_decisions();
+        log.record(&decisions, &daemon.fencer.thaw_reasons, view);
+    }
+    result
+}
+
+fn tick_until_exit(daemon: &mut ElectionDaemon<RealMachine>, log: &mut DecisionLog) -> Result<()> {
+    while !daemon.may_end() {
+        let started = clock::monotonic();
+        let cpu_time_before = clock::thread_cpu_time();
+        let view = daemon.tick()?;
+        let pause = view.tick_interval(clock::thread_cpu_time().saturating_sub(cpu_time_before));
+
+        let decisions = daemon.participant.elector.take_decisions();
+        log.record(&decisions, &daemon.fencer.thaw_reasons, view);
+        handle_frames_until(daemon, started + pause)?;
+    }
+    Ok(())
 }
 
 /// Locks the process in memory, and gives this thread real-time priority. A container may allow
 /// neither. The daemon is then just as safe, but loses the Master's role sooner under load.
 fn become_real_time(log: &mut DecisionLog) {
     if let Err(error) = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE) {
-        log.push(format!("the daemon is not locked in memory: {error}"));
+        log.report_problem(format!("the daemon is not locked in memory: {error}"));
     }
 
     let pid = std::process::id().to_string();
     let chrt = Command::new("chrt").args(["-r", "-p", REAL_TIME_PRIORITY, &pid]);
     if let Err(error) = cias_platform::programs::quiet_runner().run(&chrt) {
-        log.push(format!("the daemon has no real-time priority: {error:#}"));
+        log.report_problem(format!("the daemon has no real-time priority: {error:#}"));
     }
 }
 
@@ -98,7 +121,7 @@ fn handle_frames_until(daemon: &mut ElectionDaemon<RealMachine>, deadline: Durat
             match daemon.environment.decode_frame(&frame)? {
                 DecodedFrame::Nothing | DecodedFrame::Reply(_) => {}
                 DecodedFrame::Lease(from, message) => {
-                    daemon.receive_lease_message(from, message)?
+                    daemon.receive_lease_message(from, message)?;
                 }
                 DecodedFrame::Envelope(from, envelope) => {
                     has_phase_changed |= daemon.receive_envelope(from, *envelope)?;

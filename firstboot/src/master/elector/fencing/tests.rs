@@ -109,6 +109,40 @@ fn a_guest_that_was_never_to_be_frozen_gets_its_whole_grace_when_that_changes() 
 }
 
 #[test]
+fn a_guest_on_shared_storage_is_thawed_only_for_a_reason() {
+    let mut state = node_with_lease();
+    state.last_without_lease = AT(90);
+    let mut hosted = HostedGuests::default();
+    hosted.storage_answered.insert(SHARED, AT(90));
+    assert_eq!(state.reason_to_thaw(SHARED, &hosted), None);
+    assert!(state.reason_to_thaw(LOCAL, &hosted).is_some());
+
+    hosted.storage_answered.insert(SHARED, AT(91));
+    assert!(
+        state
+            .reason_to_thaw(SHARED, &hosted)
+            .unwrap()
+            .contains("storage answers")
+    );
+
+    hosted.storage_answered.clear();
+    state.is_thaw_forced = true;
+    assert!(
+        state
+            .reason_to_thaw(SHARED, &hosted)
+            .unwrap()
+            .contains("cias thaw")
+    );
+
+    hosted.shutting_down.insert(SHARED);
+    assert!(
+        state
+            .reason_to_thaw(SHARED, &hosted)
+            .unwrap()
+            .contains("shut down")
+    );
+}
+#[test]
 fn the_state_of_an_earlier_version_opens_and_its_promise_is_kept() {
     let published = r#"{"life":{"end":{"secs":110,"nanos":0}},"frozen":[101],"is_armed":true,"trouble":null,
         "pulse":{"guests":[101],"has_life":false,"is_guarded":true,"memory":8192}}"#;

@@ -16,6 +16,8 @@ pub enum ElectionDecision {
         term: Term,
         reason: &'static str,
     },
+    /// This node has given up its own term without changing its phase.
+    TermEnded { term: Term, reason: &'static str },
     /// This node's vote has gone to another candidate or term. The candidate may be this node.
     VoteGranted {
         candidate: MachineId,

@@ -151,6 +151,22 @@ fn a_resignation_frees_the_vote_at_once() {
 }
 
 #[test]
+fn the_end_of_a_term_is_recorded_even_if_the_phase_stays() {
+    let mut elector = master();
+    elector.tick(START, false);
+    let later = START + ElectorTiming::default().vip_grace;
+    elector.tick(later, false);
+    assert_eq!(elector.phase(), ElectorPhase::Voter);
+    elector.take_decisions();
+
+    let reason = "another node was chosen";
+    elector.resign(reason, later);
+    assert_eq!(
+        elector.take_decisions(),
+        [ElectionDecision::TermEnded { term: 2, reason }]
+    );
+}
+#[test]
 fn a_repeated_vote_or_refusal_is_recorded_once() {
     let mut elector = new_elector();
     for _ in 0..3 {
