@@ -16,8 +16,8 @@ use std::time::SystemTime;
 
 use anyhow::Result;
 use cias_host::clock::unix_now;
-use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, logging};
 use cias_site::Site;
 pub use event::Event;
 use event::LocalNode;
@@ -164,8 +164,8 @@ pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> O
     }
 }
 
-/// Like [`send_event`], for a failure of this node, unless one with the same [`deduplication_key`] was sent within the
-/// hour.
+/// Like [`send_event`], for a failure of this node, unless one with the same [`deduplication_key`]
+/// was sent within the hour.
 pub fn send_event_rate_limited(system: &System, site: &Site, event: Event) -> Vec<NotifyChannel> {
     let key = format!("{:?} {}", event.kind, deduplication_key(&event.reason));
     let created = files::create_dir(&system.root.path(queue::QUEUE_DIR), 0o700);
@@ -175,25 +175,25 @@ pub fn send_event_rate_limited(system: &System, site: &Site, event: Event) -> Ve
         Ok(true) => send_event(system, site, event),
         Ok(false) => Vec::new(),
         Err(error) => {
-            log::debug!(
-                "warning: {:?} is not sent, because it cannot be recorded: {error:#}",
+            logging::record_warning(&format!(
+                "{:?} is not sent, because it cannot be recorded: {error:#}",
                 event.subject
-            );
+            ));
             Vec::new()
         }
     }
 }
 
-/// Applies [`MailRateLimiter::is_new`] to the rate limiter that is stored at `path`.
+/// Applies [`MailRateLimiter::admit`] to the rate limiter that is stored at `path`.
 pub fn admit_with_file(path: &Path, key: &str, now: u64) -> Result<bool> {
     // A file that cannot be read counts as empty: it holds nothing but times.
     let text = std::fs::read_to_string(path).unwrap_or_default();
-    let mut mailed: MailRateLimiter = serde_json::from_str(&text).unwrap_or_default();
-    if !mailed.admit(key, now) {
+    let mut limiter: MailRateLimiter = serde_json::from_str(&text).unwrap_or_default();
+    if !limiter.admit(key, now) {
         return Ok(false);
     }
 
-    files::write(path, serde_json::to_string(&mailed)?, 0o600)?;
+    files::write(path, serde_json::to_string(&limiter)?, 0o600)?;
     Ok(true)
 }
 
@@ -228,11 +228,11 @@ fn with_timestamp(mut event: Event) -> Event {
 
 /// Logs a warning about a message that was not delivered.
 fn warn_undelivered(channel: NotifyChannel, event: &Event, outcome: &str) {
-    log::debug!(
-        "warning: the {} {:?} {outcome}",
+    logging::record_warning(&format!(
+        "the {} {:?} {outcome}",
         channel.as_str(),
         event.subject
-    );
+    ));
 }
 
 #[cfg(test)]
@@ -245,21 +245,21 @@ mod tests {
 
     #[test]
     fn mails_are_deduplicated_and_limited_per_hour() {
-        let mut mailed = MailRateLimiter::default();
+        let mut limiter = MailRateLimiter::default();
         let key = |machine: &str, reason: &str| format!("{machine} {}", deduplication_key(reason));
-        assert!(mailed.admit(&key("a1", "3 of 50 answered"), 10));
-        assert!(!mailed.admit(&key("a1", "14 of 50 answered"), 11));
-        assert!(mailed.admit(&key("a2", "3 of 50 answered"), 12));
-        assert!(mailed.admit(&key("a1", "no quorum"), 13));
-        assert!(!mailed.admit(&key("a1", "3 of 50 answered"), 10 + RATE_LIMIT_SECONDS - 1));
-        assert!(mailed.admit(&key("a1", "3 of 50 answered"), 10 + RATE_LIMIT_SECONDS));
+        assert!(limiter.admit(&key("a1", "3 of 50 answered"), 10));
+        assert!(!limiter.admit(&key("a1", "14 of 50 answered"), 11));
+        assert!(limiter.admit(&key("a2", "3 of 50 answered"), 12));
+        assert!(limiter.admit(&key("a1", "no quorum"), 13));
+        assert!(!limiter.admit(&key("a1", "3 of 50 answered"), 10 + RATE_LIMIT_SECONDS - 1));
+        assert!(limiter.admit(&key("a1", "3 of 50 answered"), 10 + RATE_LIMIT_SECONDS));
         // After the clock was set back, an entry does not block for ever.
-        assert!(mailed.admit(&key("a1", "3 of 50 answered"), 1));
+        assert!(limiter.admit(&key("a1", "3 of 50 answered"), 1));
         let count = (0..1000)
-            .filter(|number| mailed.admit(&number.to_string(), 2))
+            .filter(|number| limiter.admit(&number.to_string(), 2))
             .count();
         assert_eq!(
-            (count, mailed.0.len()),
+            (count, limiter.0.len()),
             (MAX_MESSAGES_PER_HOUR - 3, MAX_MESSAGES_PER_HOUR),
             "three were there"
         );

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
 use cias_host::clock::unix_now;
-use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, logging};
 use cias_site::Site;
 use serde::{Deserialize, Serialize};
 
@@ -58,9 +58,9 @@ pub(super) fn enqueue(
     for name in &names[..excess] {
         let subject =
             read_queued(root, name).map_or_else(|_| name.clone(), |item| item.event.subject);
-        log::debug!(
-            "warning: the message {subject:?} is dropped: {MAX_QUEUED_MESSAGES} wait in {QUEUE_DIR}, and it is the oldest"
-        );
+        logging::record_warning(&format!(
+            "the message {subject:?} is dropped: {MAX_QUEUED_MESSAGES} wait in {QUEUE_DIR}, and it is the oldest"
+        ));
         files::remove(&root.path(&queue_path(name)))?;
     }
 
@@ -142,7 +142,7 @@ impl QueueSender {
         self.retry_due_at(system, site, self.started.elapsed());
     }
 
-    fn back_off(&mut self, channel: NotifyChannel, at: Duration) -> Duration {
+    fn back_off(&mut self, channel: NotifyChannel, now: Duration) -> Duration {
         let next = self
             .backoffs
             .get(&channel)
@@ -154,28 +154,30 @@ impl QueueSender {
             channel,
             ChannelBackoff {
                 pause: next,
-                until: at + pause,
+                until: now + pause,
             },
         );
         pause
     }
 
-    fn retry_due_at(&mut self, system: &System, site: &Site, at: Duration) {
+    fn retry_due_at(&mut self, system: &System, site: &Site, now: Duration) {
         for channel in [NotifyChannel::Mail, NotifyChannel::Webhook] {
             if self
                 .backoffs
                 .get(&channel)
-                .is_some_and(|backoff| backoff.until > at)
+                .is_some_and(|backoff| backoff.until > now)
             {
                 continue;
             }
+
             let suffix = format!("-{}.json", channel.as_str());
             for name in queued_file_names(&system.root)
                 .iter()
                 .filter(|name| name.ends_with(&suffix))
             {
                 // If one message fails, the next one on the same channel would fail too.
-                let is_finished = self.finished.contains(name) || self.send(system, site, name, at);
+                let is_finished =
+                    self.finished.contains(name) || self.send(system, site, name, now);
                 if !is_finished {
                     break;
                 }
@@ -193,18 +195,18 @@ impl QueueSender {
                 // Warn once for each message, not once for each pass.
                 let is_first_failure = self.finished.insert(name.to_owned());
                 if is_first_failure {
-                    log::debug!("warning: {error:#}");
+                    logging::record_warning(&format!("{error:#}"));
                 }
             }
         }
     }
 
     /// Sends one message; returns false if it must be tried again.
-    fn send(&mut self, system: &System, site: &Site, name: &str, at: Duration) -> bool {
+    fn send(&mut self, system: &System, site: &Site, name: &str, now: Duration) -> bool {
         let item = match read_queued(&system.root, name) {
             Ok(item) => item,
             Err(error) => {
-                log::debug!("warning: a kept message is dropped: {error:#}");
+                logging::record_warning(&format!("a kept message is dropped: {error:#}"));
                 return true;
             }
         };
@@ -232,7 +234,7 @@ impl QueueSender {
                 );
             }
             Some(SendOutcome::TemporaryFailure(reason)) => {
-                let pause = self.back_off(channel, at).as_secs();
+                let pause = self.back_off(channel, now).as_secs();
                 warn_undelivered(
                     channel,
                     event,

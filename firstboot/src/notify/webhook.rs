@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cias_host::runner::{Command, Output};
 use cias_host::system::System;
-use cias_host::{files, outcome};
+use cias_host::{files, logging, outcome};
 
 use super::SendOutcome;
 use super::event::Event;
@@ -26,7 +26,7 @@ pub fn post(system: &System, url: &str, event: &Event) -> SendOutcome {
 
     let removals = [&body, &wget_log].map(|name| files::remove(&system.root.path(name)));
     if let Err(error) = outcome::join_errors(removals) {
-        log::debug!("warning: {error:#}");
+        logging::record_warning(&format!("{error:#}"));
     }
     result.unwrap_or_else(|error| SendOutcome::TemporaryFailure(format!("{error:#}")))
 }

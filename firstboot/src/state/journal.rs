@@ -7,9 +7,9 @@ use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
 use cias_election::founder::MachineId;
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
+use cias_host::{files, logging};
 use cias_site::NodeIdentity;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
@@ -141,7 +141,7 @@ pub struct StageRecord {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepRecord {
-    /// See [`super::step::StepRecord::name`].
+    /// See [`super::step::Step::name`].
     pub name: String,
     pub progress: WorkProgress,
     /// Problems that did not stop the step.
@@ -227,10 +227,10 @@ impl JournalState {
 
     /// Replaces the hardware ids of server and system disk. A node with an identity keeps its
     /// machine id.
-    pub fn set_hardware_ids(&mut self, machine: Vec<String>, disk: Vec<String>) {
+    pub fn set_hardware_ids(&mut self, hardware_ids: Vec<String>, system_disk_ids: Vec<String>) {
         let id = self.effective_machine_id(&[]);
-        self.hardware_ids = machine;
-        self.system_disk_ids = disk;
+        self.hardware_ids = hardware_ids;
+        self.system_disk_ids = system_disk_ids;
         self.machine_id = id.filter(|id| {
             self.identity.is_some() && MachineId::from_macs(&self.macs()) != Some(*id)
         });
@@ -287,8 +287,8 @@ pub fn read(root: &Sysroot) -> Result<Option<JournalState>> {
 
 /// This node's name and address.
 pub fn read_identity(root: &Sysroot) -> Result<NodeIdentity> {
-    let place = read(root)?.and_then(|state| state.identity);
-    place.ok_or_else(|| {
+    let identity = read(root)?.and_then(|state| state.identity);
+    identity.ok_or_else(|| {
         ErrorClass::TryLater
             .error("this server is no node of a cluster yet: `cias status` tells why")
     })
@@ -331,7 +331,7 @@ impl Journal {
         let state = match read(root) {
             Ok(state) => state.unwrap_or_default(),
             Err(error) if error.downcast_ref::<serde_json::Error>().is_some() => {
-                log::debug!("warning: {error:#}; the file is set aside");
+                logging::record_warning(&format!("{error:#}; the file is set aside"));
                 let damaged_path = format!("{JOURNAL_FILE}.damaged");
                 files::rename(&root.path(JOURNAL_FILE), &root.path(&damaged_path))
                     .with_context(|| format!("putting aside the damaged {JOURNAL_FILE}"))?;
