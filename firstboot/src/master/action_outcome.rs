@@ -5,7 +5,7 @@
 pub enum ActionOutcome {
     /// The node is set up.
     Done,
-    /// It is too early, or another `cias run` is in progress.
+    /// The action comes too early, or another `cias run` is in progress.
     TryLater(String),
     /// The cluster's services were stopped.
     Left,

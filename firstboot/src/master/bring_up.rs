@@ -28,11 +28,7 @@ pub fn set_up_node(system: &System) -> ActionOutcome {
         return ActionOutcome::TryLater(error.to_string());
     }
 
-    let identity = outcome_of_stage(
-        system
-            .runner
-            .output(&stage_command(&system.root, "identity")),
-    );
+    let identity = run_stage(system, "identity");
     if identity != ActionOutcome::Done {
         return identity;
     }
@@ -50,11 +46,12 @@ pub fn set_up_node(system: &System) -> ActionOutcome {
 
 /// Runs the stage *provision*, on a node that has its address and its services.
 pub fn provision(system: &System) -> ActionOutcome {
-    outcome_of_stage(
-        system
-            .runner
-            .output(&stage_command(&system.root, "provision")),
-    )
+    run_stage(system, "provision")
+}
+
+fn run_stage(system: &System, stage: &str) -> ActionOutcome {
+    let command = stage_command(&system.root, stage);
+    outcome_of_stage(system.runner.output(&command))
 }
 
 /// Stops the cluster's services on a node that was removed, so that it cannot confuse the others.
@@ -120,12 +117,13 @@ fn start_network_and_services(system: &System, addresses: &[Ipv4Addr]) -> Result
         .context("reading the node's address and name")?;
     if !addresses.contains(&identity.address) {
         // Checked before the address is up: a second holder would disturb the first one at once.
-        if let Ok(port) = interfaces::lan_interface(&system.root)
+        if let Ok(interface) = interfaces::lan_interface(&system.root)
             && let Some(conflict) =
-                address_conflict::find_conflict(system, port, identity.address, true)?
+                address_conflict::find_conflict(system, interface, identity.address, true)?
         {
             return Err(ErrorClass::Refused.error(conflict));
         }
+
         // `vmbr0` may be down already; what counts is that it comes up by the new file.
         system.runner.output(&Command::new("ifdown").arg("vmbr0"))?;
         system.runner.run(&Command::new("ifup").arg("vmbr0"))?;

@@ -40,7 +40,7 @@ pub struct VotingNode {
 
 impl VotingNode {
     /// An error says why this node cannot vote yet.
-    fn read(root: &Sysroot, is_ended: Arc<AtomicBool>) -> Result<Self> {
+    fn read(root: &Sysroot, is_terminated: Arc<AtomicBool>) -> Result<Self> {
         ensure!(
             !root.exists(pause::LEFT_MARKER),
             "this node has left its cluster"
@@ -57,17 +57,17 @@ impl VotingNode {
         ensure!(has_metadata, "this node has no metadata yet");
 
         let state = journal::read(root)?.unwrap_or_default();
-        let (id, place) = state
+        let (id, identity) = state
             .effective_machine_id(&[])
             .zip(state.identity)
             .context("this node has no address yet")?;
         Ok(Self {
             root: root.clone(),
             site: installed::load(root)?,
-            identity: place,
+            identity,
             id,
             is_outdated: Arc::default(),
-            is_terminated: is_ended,
+            is_terminated,
         })
     }
 
@@ -103,7 +103,7 @@ impl VotingNode {
 impl VotingNode {
     /// The founder of the example's site.
     pub(super) fn example(root: Sysroot) -> Self {
-        let place = NodeIdentity {
+        let identity = NodeIdentity {
             address: [10, 254, 0, 1].into(),
             name: "a".into(),
             fqdn: "a.example.com".into(),
@@ -113,7 +113,7 @@ impl VotingNode {
         Self {
             root,
             site,
-            identity: place,
+            identity,
             id,
             is_outdated: Arc::default(),
             is_terminated: Arc::default(),
@@ -155,12 +155,12 @@ pub fn run(root: &Sysroot, name: &str, work: impl Fn(&VotingNode) -> Result<()>)
 
     // SIGTERM only sets a flag, because the election daemon must disarm the watchdog before it
     // exits.
-    let is_ended = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(signal_hook::consts::SIGTERM, is_ended.clone())?;
+    let is_terminated = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(signal_hook::consts::SIGTERM, is_terminated.clone())?;
 
-    while !startup::is_executable_replaced() && !is_ended.load(Ordering::Relaxed) {
+    while !startup::is_executable_replaced() && !is_terminated.load(Ordering::Relaxed) {
         let site_version = site_file_version(root);
-        let result = VotingNode::read(root, is_ended.clone()).and_then(|node| {
+        let result = VotingNode::read(root, is_terminated.clone()).and_then(|node| {
             node.spawn_change_watcher(site_version);
             work(&node)
         });

@@ -111,8 +111,8 @@ fn update_commands(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
     Ok(commands)
 }
 
-/// The commands that give [`OUTBOUND_TABLE`] its default route through `router`, and a `throw` route for
-/// each route of the main table.
+/// The commands that give [`OUTBOUND_TABLE`] its default route through `router`, and a `throw`
+/// route for each route of the main table.
 fn outbound_table_commands(
     runner: &dyn Runner,
     wan_address: Ipv4Addr,

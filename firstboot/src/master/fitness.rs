@@ -1,5 +1,5 @@
-//! Decides when a node leaves the Master's role to another because it cannot do the job. No
-//! effects.
+//! Decides when a node leaves the Master's role to another because it cannot do the job. This
+//! module does no I/O.
 //!
 //! Each node tells the others its worst [`NodeDefect`], and steps aside only for a node that is
 //! strictly better. So the role stays put if all nodes have the same defect, and never moves in a
@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub use cias_election::master::defect::NodeDefect;
+use cias_election::master::defect::NodeDefect;
 use cias_election::master::wire::PeerStatus;
 
 use super::elector::view::ElectorView;
@@ -50,11 +50,8 @@ fn has_better_node(view: &ElectorView, defect: NodeDefect) -> bool {
     if defect == NodeDefect::DiskReadOnly {
         voters.remove(&view.me);
     }
-    if !view
-        .voter_set
-        .as_ref()
-        .is_some_and(|voter_set| voter_set.voters.is_majority(&voters))
-    {
+    let voter_set = view.voter_set.as_ref();
+    if !voter_set.is_some_and(|voter_set| voter_set.voters.is_majority(&voters)) {
         return false;
     }
 

@@ -18,6 +18,7 @@ fn release_among(system: &System, local_addresses: &[LocalAddress]) -> Result<()
     let (Some(NodeRole::Founder), Some(identity)) = (state.role, state.identity) else {
         return Ok(());
     };
+
     for local in local_addresses
         .iter()
         .filter(|local| local.address == identity.address)
@@ -43,8 +44,8 @@ mod tests {
 
     #[test]
     fn a_founder_gives_up_its_address_and_a_node_keeps_its_own() {
-        let on = |port: &str, address: [u8; 4]| LocalAddress {
-            interface: port.into(),
+        let on = |interface: &str, address: [u8; 4]| LocalAddress {
+            interface: interface.into(),
             address: address.into(),
             prefix: 8,
         };

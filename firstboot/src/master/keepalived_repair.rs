@@ -82,9 +82,9 @@ fn are_all_present(addresses: &[(Ipv4Addr, u8)]) -> bool {
         .all(|(address, _)| interfaces::has_address(*address).unwrap_or(true))
 }
 
-pub fn repair(system: &System, trouble: KeepalivedFault, may_be_master: bool) -> Result<()> {
+pub fn repair(system: &System, fault: KeepalivedFault, may_be_master: bool) -> Result<()> {
     let addresses = configured_addresses(&system.root);
-    match trouble {
+    match fault {
         KeepalivedFault::Crashed => {
             log::info!("keepalived: it was killed, and is started again");
             let released = if may_be_master {

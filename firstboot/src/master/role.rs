@@ -18,6 +18,7 @@ use cias_host::runner::{Command, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
 use cias_platform::cluster::members::Members;
+use cias_platform::pmxcfs;
 use cias_site::{NodeIdentity, Site, installed};
 use nix::sys::stat::{Mode, umask};
 
@@ -29,8 +30,8 @@ use crate::services::keepalived::conf::SCRIPT_PROGRAM;
 use crate::state::role::{MasterRole, is_voting};
 use crate::state::{agent, journal, runtime};
 
-/// How long `cias check-master` waits for a check of its own: less than
-/// [`crate::services::keepalived::conf::INTERVAL`], because keepalived may run it.
+/// How long `cias check-master` waits for a check of its own: less than the interval of
+/// keepalived's health script, because keepalived may run it.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Locked during a check, so that checks that hang do not pile up at the cluster's file system.
@@ -193,13 +194,11 @@ pub fn ensure_is_master(system: &System, site: &Site) -> Result<()> {
     }
     let identity = identity_if_master(root)?;
 
-    cias_platform::pmxcfs::require_mounted(root)?;
+    pmxcfs::require_mounted(root)?;
     let members = Members::read(root)?.unwrap_or_default();
     // No proof that /etc/pve is live is needed: only the founder can be Master, and a dead cman is
     // no reason to take the VIP away from MooseFS.
-    if !members.is_quorate_in(&site.site.cluster_name)
-        || !cias_platform::pmxcfs::claims_writable(root)
-    {
+    if !members.is_quorate_in(&site.site.cluster_name) || !pmxcfs::claims_writable(root) {
         return not_master(files::NO_QUORUM_MESSAGE.to_owned());
     }
 
@@ -286,25 +285,25 @@ mod tests {
         let root = whole.0.root();
         std::fs::create_dir_all(root.path("/etc/cias")).unwrap();
         files::write(&root.path(installed::SITE_FILE), example(), 0o600).unwrap();
-        let look = |store_result| {
+        let verdict_after_check = |store_result| {
             let fake = Fake::default().fails("ethtool", 71, "no");
             let _ = check_now_on(&fake.on(root.clone()), store_result);
             verdict::read(&root).unwrap()
         };
-        assert_eq!(look(false), None);
-        assert_eq!(look(true), Some(MasterVerdict::Allowed));
+        assert_eq!(verdict_after_check(false), None);
+        assert_eq!(verdict_after_check(true), Some(MasterVerdict::Allowed));
         check(&root).unwrap();
-        let members = root.path(cias_platform::pmxcfs::MEMBERS_FILE);
+        let members = root.path(pmxcfs::MEMBERS_FILE);
         let text = std::fs::read_to_string(&members).unwrap();
         std::fs::write(&members, "{").unwrap();
         assert_eq!(
-            look(true),
+            verdict_after_check(true),
             Some(MasterVerdict::Allowed),
             "it could not be read"
         );
         std::fs::write(&members, text.replace("\"quorate\": 1", "\"quorate\": 0")).unwrap();
         assert_eq!(
-            look(true),
+            verdict_after_check(true),
             Some(MasterVerdict::Denied(files::NO_QUORUM_MESSAGE.into()))
         );
         assert_eq!(
@@ -312,10 +311,10 @@ mod tests {
             files::NO_QUORUM_MESSAGE
         );
         std::fs::write(&members, text).unwrap();
-        assert_eq!(look(true), Some(MasterVerdict::Allowed));
+        assert_eq!(verdict_after_check(true), Some(MasterVerdict::Allowed));
         std::fs::write(root.path(installed::SITE_FILE), "rubbish").unwrap();
         assert_eq!(
-            look(true),
+            verdict_after_check(true),
             Some(MasterVerdict::Allowed),
             "somebody edits the site file"
         );

@@ -1,4 +1,4 @@
-//! Which services of a node are stopped on which occasion, and in which order.
+//! Which services of a node are stopped for which reason, and in which order.
 
 use anyhow::{Result, anyhow};
 use cias_host::logging::FIRSTBOOT_LOG;
@@ -52,8 +52,8 @@ fn stop_steps(reason: StopReason) -> &'static [StopStep] {
     }
 }
 
-/// Stops the services for this occasion, until the next boot. A failure does not skip the other
-/// steps.
+/// Stops the services that `reason` calls for, until the next boot. A failure does not skip the
+/// other steps.
 pub fn stop(system: &System, reason: StopReason) -> Result<()> {
     let mut failed = Vec::new();
     for step in stop_steps(reason) {
@@ -79,17 +79,15 @@ pub fn shut_down(root: &Sysroot) -> Result<()> {
 
 /// Stops the services of Proxmox VE, each before those that it needs.
 fn stop_cluster_services(system: &System) -> Result<()> {
-    outcome::join_errors(
-        init::installed_proxmox_services(&system.root)
-            .rev()
-            .map(
-                |name| match init::control(system, name, ServiceAction::Stop) {
-                    Ok(None) => Ok(()),
-                    Ok(Some(stderr)) => Err(anyhow!("{name}: {stderr}")),
-                    Err(error) => Err(anyhow!("{name}: {error:#}")),
-                },
-            ),
-    )
+    let mut results = Vec::new();
+    for name in init::installed_proxmox_services(&system.root).rev() {
+        results.push(match init::control(system, name, ServiceAction::Stop) {
+            Ok(None) => Ok(()),
+            Ok(Some(stderr)) => Err(anyhow!("{name}: {stderr}")),
+            Err(error) => Err(anyhow!("{name}: {error:#}")),
+        });
+    }
+    outcome::join_errors(results)
 }
 
 #[cfg(test)]

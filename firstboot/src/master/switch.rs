@@ -237,7 +237,7 @@ fn wait_for_takeover(system: &System, id: MachineId, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Gives each living node its own priority back, and returns the names of those that had another
+/// Gives each reachable node its own priority back, and returns the names of those that had another
 /// one.
 fn reset_manual_priorities<'v>(site: &Site, view: &'v ElectorView) -> Result<Vec<&'v str>> {
     let mut released = Vec::new();

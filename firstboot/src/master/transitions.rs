@@ -140,7 +140,7 @@ mod tests {
         "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
     /// The result, the commands and the time slept. Each check for the VIP gets the next value of
-    /// `looks`.
+    /// `vip_checks`.
     fn run(
         more: &str,
         transition: VipTransition,
@@ -160,18 +160,18 @@ mod tests {
 
     #[test]
     fn what_counts_is_where_the_address_is() {
-        for (more, transition, vip_checks, commands, rests) in [
+        for (more, transition, vip_checks, commands, sleeps) in [
             (WAN, VipTransition::Gained, &[true][..], 5, true),
             (WAN, VipTransition::Gained, &[false], 0, true),
             ("", VipTransition::Gained, &[true], 0, true),
             (WAN, VipTransition::Lost, &[false, false], 3, false),
             (WAN, VipTransition::Lost, &[true, false], 3, true),
         ] {
-            let (result, lines, rested) = run(more, transition, vip_checks);
+            let (result, lines, slept) = run(more, transition, vip_checks);
             result.unwrap();
             assert_eq!(
-                (lines.len(), rested == DEBOUNCE),
-                (commands, rests),
+                (lines.len(), slept == DEBOUNCE),
+                (commands, sleeps),
                 "{transition:?} {vip_checks:?} {lines:?}"
             );
         }

@@ -82,7 +82,7 @@ impl UptimeInstant {
     }
 }
 
-/// Stores the result of the check that started at `begin`.
+/// Stores the result of the check that began at `started`.
 pub fn write(root: &Sysroot, started: &UptimeInstant, refusal: Option<&str>) -> Result<()> {
     let stored = StoredVerdict {
         refusal: refusal.map(ToOwned::to_owned),

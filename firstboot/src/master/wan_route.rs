@@ -31,12 +31,12 @@ pub struct WanRoute {
 
 impl WanRoute {
     /// `None` for a site without a WAN address.
-    pub fn of(net: &NetworkConfig) -> Option<Self> {
-        let (wan, gateway) = net.wan_address.zip(net.wan_gateway)?;
+    pub fn of(network: &NetworkConfig) -> Option<Self> {
+        let (wan, router) = network.wan_address.zip(network.wan_gateway)?;
         Some(Self {
             wan,
-            router: gateway,
-            lan: net.lan,
+            router,
+            lan: network.lan,
         })
     }
 
@@ -60,12 +60,12 @@ impl WanRoute {
             runner.run(&command)?;
         }
 
-        let gateway = self.router.to_string();
+        let router = self.router.to_string();
         let default = [
             "replace",
             "default",
             "via",
-            &gateway,
+            &router,
             "dev",
             BRIDGE,
             "src",
@@ -99,8 +99,8 @@ impl WanRoute {
     }
 }
 
-/// Removes all that [`WanRoute::add`] may have added, for any address, and the Master's default route.
-/// Returns whether there was something.
+/// Removes all that [`WanRoute::add`] may have added, for any address, and the Master's default
+/// route. Returns whether there was something.
 pub fn remove(runner: &dyn Runner) -> Result<bool> {
     let rules = runner.run(&ip("rule").arg("show"))?.stdout;
     default_route::remove(runner, &rules)?;

@@ -41,8 +41,8 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
     in_new_network(|| {
         let tree = Tree::from_text("/etc/\n");
         let site = site_with_gateway();
-        let host = cias_platform::programs::quiet_runner();
-        let system = System::new(tree.root(), &host);
+        let runner = cias_platform::programs::quiet_runner();
+        let system = System::new(tree.root(), &runner);
         shell(
             "ip link add vmbr0 up type bridge
              ip address add 10.254.0.1/8 dev vmbr0
@@ -54,7 +54,7 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
         );
 
         shell("ip address add 10.254.0.254/32 dev vmbr0; ip address add 192.0.2.101/24 dev vmbr0");
-        WanRoute::of(&site.network).unwrap().add(&host).unwrap();
+        WanRoute::of(&site.network).unwrap().add(&runner).unwrap();
         assert_eq!(source_for("198.51.100.7"), "10.254.0.1");
         update(&system, &site).unwrap();
 
@@ -86,7 +86,7 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
         );
 
         update(&system, &site).unwrap();
-        wan_route::remove(&host).unwrap();
+        wan_route::remove(&runner).unwrap();
         let left = shell("ip rule show; ip route show table all");
         assert!(
             !left.contains("table 732") && !left.contains("lookup 732"),

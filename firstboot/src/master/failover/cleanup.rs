@@ -7,7 +7,8 @@ use cias_host::files;
 use cias_host::system::System;
 
 use super::{FailoverManager, LastError, follow, lock};
-use crate::notify::{self, Event, event};
+use crate::notify::event::EventKind;
+use crate::notify::{self, Event};
 use crate::services::moosefs::rival::ChunkQuarantine;
 use crate::services::moosefs::{history, retention};
 
@@ -67,7 +68,7 @@ fn notify_of_deletion(
     let remedy = "nothing is to be done if you have checked the files in that list, which stays";
 
     let event = Event::report(
-        event::EventKind::ChangesLost,
+        EventKind::ChangesLost,
         site,
         &here,
         &subject,

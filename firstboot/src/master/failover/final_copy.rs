@@ -14,6 +14,7 @@ use super::{FailoverManager, follow, metadata_sources};
 use crate::master::elector::view::ElectorView;
 use crate::master::rpc::FetchedMetadata;
 use crate::master::shutdown::{FINAL_COPY_REQUEST, FINAL_COPY_TIMEOUT};
+use crate::services::moosefs::account::daemon_account;
 use crate::services::moosefs::history::{self, HistoryLabel, SESSION_FILES};
 use crate::services::moosefs::metadata::METALOGGER_FILE;
 
@@ -79,6 +80,7 @@ fn fetch_final_metadata(
         "{} has another history by now",
         source.status.name
     );
+
     for (name, bytes) in [
         (FINAL_CHANGE_LOG, changes.log),
         (SESSION_FILES[1], sessions),
@@ -91,10 +93,7 @@ fn fetch_final_metadata(
     // All files belong to one history, so a power cut between two renames does no harm.
     manager.replace_metadata_files(system, |root| {
         for name in root.list_dir(history::INCOMING_DIR) {
-            files::set_owner(
-                &incoming.join(&name),
-                crate::services::moosefs::account::daemon_account(root)?,
-            )?;
+            files::set_owner(&incoming.join(&name), daemon_account(root)?)?;
             files::rename(&incoming.join(&name), &history::data_path(root, &name))?;
         }
         files::remove_dir_all(&incoming)

@@ -193,22 +193,22 @@ impl GuestTakeover {
 
             match decision {
                 TakeoverDecision::Ignore => {}
-                TakeoverDecision::Leave(obstacle) => {
+                TakeoverDecision::Leave(reason) => {
                     if matches!(
-                        obstacle,
+                        reason,
                         ReasonToLeave::NotFrozen | ReasonToLeave::Unfenceable
                     ) {
                         certainty = FencingCertainty::Unsure;
                     }
-                    self.outbox.add(name, id, &obstacle.explain(name));
+                    self.outbox.add(name, id, &reason.explain(name));
                 }
                 TakeoverDecision::Take => {
                     let newest_archive =
                         || archive::newest(root, guest.config.kind, id, site.gateway_vm());
                     match capacity.schedule(id, &guest.config, newest_archive) {
-                        Ok((target, way)) => {
+                        Ok((target, method)) => {
                             if let Err(error) =
-                                take_guest(manager, name, lost, &guest, &target, way)
+                                take_guest(manager, name, lost, &guest, &target, method)
                             {
                                 last_error = Some(error.context(format!("taking guest {id}")));
                             }
@@ -256,30 +256,37 @@ impl GuestTakeover {
 
 /// The guests of the node `name`, and those that it was restoring. rgmanager takes care of its own
 /// guests.
-fn stranded_guests(root: &Sysroot, name: &str, open: &[GuestMove]) -> Result<Vec<StrandedGuest>> {
+fn stranded_guests(
+    root: &Sysroot,
+    name: &str,
+    open_moves: &[GuestMove],
+) -> Result<Vec<StrandedGuest>> {
     let rgmanager_guests = conf::rgmanager_guests(root);
     let mut guests = Vec::new();
 
     for kind in GuestKind::ALL {
         for id in config::guests_of_node(root, name, kind)?.difference(&rgmanager_guests) {
             let config = GuestConfig::read(root, &kind.config_file(name, *id))?;
-            let open = open.iter().find(|guest_move| guest_move.id == *id).cloned();
+            let open_move = open_moves
+                .iter()
+                .find(|guest_move| guest_move.id == *id)
+                .cloned();
             guests.push(StrandedGuest {
                 id: *id,
                 from: name.to_owned(),
                 config,
-                open_move: open,
+                open_move,
             });
         }
     }
 
-    for guest_move in open.iter().filter(|guest_move| {
-        guest_move.to == name && config::find_guest(root, guest_move.id).is_none()
-    }) {
-        if let Ok(config) = GuestConfig::read(
-            root,
-            &config::set_aside_file(guest_move.kind, &guest_move.from, guest_move.id),
-        ) {
+    for guest_move in open_moves {
+        if guest_move.to != name || config::find_guest(root, guest_move.id).is_some() {
+            continue;
+        }
+
+        let file = config::set_aside_file(guest_move.kind, &guest_move.from, guest_move.id);
+        if let Ok(config) = GuestConfig::read(root, &file) {
             guests.push(StrandedGuest {
                 id: guest_move.id,
                 from: guest_move.from.clone(),
@@ -298,7 +305,7 @@ fn take_guest(
     lost: &LostNode,
     guest: &StrandedGuest,
     target: &str,
-    way: MoveMethod,
+    method: MoveMethod,
 ) -> Result<()> {
     let root = &manager.node.root;
     let ownership_lock = lock(&manager.ownership_lock);
@@ -313,7 +320,7 @@ fn take_guest(
     let new_move = GuestMove {
         kind: guest.config.kind,
         is_requested,
-        ..GuestMove::new(guest.id, &guest.from, target, way)
+        ..GuestMove::new(guest.id, &guest.from, target, method)
     };
     new_move.take_guest(root, guest.config.disk_sharing)?;
     drop(ownership_lock);
@@ -429,7 +436,7 @@ pub fn capacity(
     open_moves: &[GuestMove],
     gateway: Option<u32>,
 ) -> ClusterCapacity {
-    let mut free = BTreeMap::new();
+    let mut free_mib = BTreeMap::new();
     for (host, heartbeat) in view.heartbeats() {
         let can_take_guests = heartbeat.has_lease
             && !host.is_leaving
@@ -437,7 +444,7 @@ pub fn capacity(
                 || !root.exists(&peers::maintenance_marker(&host.name)));
         if can_take_guests {
             let used = used_memory(root, &host.name, &heartbeat.guests, open_moves);
-            free.insert(host.name.clone(), heartbeat.memory_mib.saturating_sub(used));
+            free_mib.insert(host.name.clone(), heartbeat.memory_mib.saturating_sub(used));
         }
     }
 
@@ -445,7 +452,7 @@ pub fn capacity(
     ClusterCapacity {
         master: master.name.clone(),
         gateway,
-        free_mib: free,
+        free_mib,
     }
 }
 
@@ -509,12 +516,12 @@ mod tests {
             is_fenced: true,
             ..Heartbeat::default()
         };
-        let card = PeerStatus {
+        let status = PeerStatus {
             name: "b".to_owned(),
             ..PeerStatus::default()
         };
         let peer = ElectionPeer {
-            status: card,
+            status,
             last_heard: Duration::ZERO,
             heartbeat: Some((Duration::ZERO, heartbeat)),
         };

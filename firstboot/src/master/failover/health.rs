@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_election::master::defect::NodeDefect;
 use cias_host::clock;
 use cias_host::failpoint::{Precaution, is_left_out};
 use cias_host::system::Sysroot;
@@ -16,9 +17,9 @@ use nix::unistd::{AccessFlags, Pid, access};
 
 use super::{FailoverManager, SECOND, lock};
 use crate::master::elector::view::ElectorView;
-use crate::master::fitness::{HandoverPolicy, NodeDefect};
+use crate::master::fitness::HandoverPolicy;
 use crate::services::keepalived::service::{self, KeepalivedState};
-use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use crate::services::moosefs::{MFS_DATA_DIR, history, protocol};
 use crate::state::pause;
 
@@ -104,7 +105,7 @@ fn probe_server(manager: &FailoverManager, probes: &Mutex<ProbeResults>) {
         // A server that loads or saves its metadata answers nobody, and may rightly take longer.
         let is_in_service = ElectorView::read_fresh(root)
             .is_some_and(|view| view.serving_term.is_some())
-            && !crate::services::moosefs::daemon::services_were_stopped(root);
+            && !services_were_stopped(root);
         let server = MfsDaemon::Master.pid(root);
         let probed_at = clock::monotonic();
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, protocol::MASTER_CLIENT_PORT);
@@ -209,8 +210,8 @@ fn kill_stuck_server(
 
     // A server that cannot save its metadata retries for ever, and the next Master would wait for
     // it.
-    let must_stop = view.serving_term.or(view.takeover_term()).is_none()
-        || crate::services::moosefs::daemon::services_were_stopped(root);
+    let must_stop =
+        view.serving_term.or(view.takeover_term()).is_none() || services_were_stopped(root);
     let cannot_stop = has_disk_defect && must_stop && !has_space_for_a_copy(root);
 
     let Some(server) = MfsDaemon::Master.pid(root) else {

@@ -15,8 +15,7 @@ use cias_host::files;
 use super::{FailoverManager, lock};
 use crate::master::elector::view::ElectorView;
 use crate::master::rpc::{Client, FetchedMetadata};
-use crate::services::moosefs::history;
-use crate::services::moosefs::history::{LocalMetadata, MetadataSummary};
+use crate::services::moosefs::history::{self, LocalMetadata, MetadataSummary};
 
 /// How long a node whose election daemon is not heard may take to describe its metadata. Clients
 /// wait meanwhile.
@@ -143,7 +142,7 @@ pub(super) fn ask_majority<'v>(
 
 /// The sources that may be restored from: those with the freshest metadata, complete ones first.
 ///
-/// The metadata is known to have reached the version `known`. Less than that is accepted only if
+/// The metadata is known to have reached the position `known`. Less than that is accepted only if
 /// the Master of that time has no more itself, as after a power cut.
 pub(super) fn choose_freshest<'s, 'v>(
     sources: &'s [MetadataSource<'v>],
@@ -229,7 +228,7 @@ mod tests {
 
     #[test]
     fn the_freshest_of_the_newest_history_is_taken_unless_more_is_known() {
-        let card = PeerStatus::default();
+        let status = PeerStatus::default();
         for (what, nodes, known, wanted) in [
             (
                 "more changes",
@@ -274,7 +273,7 @@ mod tests {
                 };
                 MetadataSource {
                     id: MachineId([number; 16]),
-                    status: &card,
+                    status: &status,
                     summary,
                 }
             };

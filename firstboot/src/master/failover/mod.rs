@@ -42,16 +42,15 @@ use nix::sys::signal::Signal;
 
 use self::stop_server::stop_metadata_server;
 use super::daemon::VotingNode;
-use super::elector::view;
 use super::elector::view::{
-    CALM_TICK_INTERVAL, ELECTOR_ERROR_FILE, ElectorView, FAILOVER_REPORT_FILE, FailoverReport,
-    TakeoverStage,
+    self, CALM_TICK_INTERVAL, ELECTOR_ERROR_FILE, ElectorView, FAILOVER_REPORT_FILE,
+    FailoverReport, TakeoverStage,
 };
 use super::guests::absence::AbsenceTracker;
 use super::shutdown::FINAL_COPY_REQUEST;
 use super::{MASTER_LOG, channel, daemon};
 use crate::notify::{self, Event};
-use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::{detect, history, trial, web};
 use crate::state::pause;
@@ -147,8 +146,8 @@ fn spawn_workers(manager: &Arc<FailoverManager>, listener: TcpListener) {
     manager.spawn(|manager| cleanup::run(manager));
     health::spawn_threads(manager);
     manager.spawn(|manager| {
-        let mut recovery = guest_takeover::GuestTakeover::default();
-        manager.poll_guests(GUEST_POLL_INTERVAL, |view| recovery.poll(manager, view));
+        let mut takeover = guest_takeover::GuestTakeover::default();
+        manager.poll_guests(GUEST_POLL_INTERVAL, |view| takeover.poll(manager, view));
     });
     manager.spawn(|manager| {
         let mut old_copies = old_copies::OldCopyWorkers::default();
@@ -180,7 +179,7 @@ impl FailoverManager {
         command::logged(&self.node.root, "steward", MASTER_LOG, work)
     }
 
-    /// Adds a line to the log.
+    /// Adds a line to the log, from a thread that does not have it open.
     fn note(&self, line: &str) {
         // A log that cannot be opened, as on a full disk, must not hold up a failover.
         let _ = self.with_log(|_| {
@@ -304,7 +303,7 @@ impl FailoverManager {
             return Ok(());
         }
 
-        if crate::services::moosefs::daemon::services_were_stopped(root) {
+        if services_were_stopped(root) {
             return self.reconcile_during_shutdown(view);
         }
 
@@ -396,7 +395,7 @@ impl FailoverManager {
         let history = history::HistoryLabel::read(root)?.term;
         self.update_report(|report| report.history = history)?;
         files::remove(&hold_marker)?;
-        if !crate::services::moosefs::daemon::services_were_stopped(root) {
+        if !services_were_stopped(root) {
             MfsDaemon::Metalogger.start(system)?;
         }
         result

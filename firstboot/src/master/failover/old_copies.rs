@@ -51,11 +51,8 @@ impl OldCopyWorkers {
             .extract_if(.., |_, worker| worker.is_finished())
             .collect();
 
-        for leftover in returned::leftovers(
-            root,
-            own_name,
-            self.former_names.as_deref().unwrap_or_default(),
-        ) {
+        let former_names = self.former_names.as_deref().unwrap_or_default();
+        for leftover in returned::leftovers(root, own_name, former_names) {
             self.workers.entry(leftover.id).or_insert_with(|| {
                 let manager = manager.clone();
                 let own_name = own_name.clone();

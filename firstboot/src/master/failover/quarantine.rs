@@ -20,7 +20,8 @@ use super::metadata_sources::MetadataSource;
 use super::{FailoverManager, lock};
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
-use crate::notify::{self, Event, event};
+use crate::notify::event::EventKind;
+use crate::notify::{self, Event};
 use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::history::{HistoryLabel, MetadataSummary};
 use crate::services::moosefs::rival::{self, ChunkQuarantine, HistoryFork};
@@ -131,8 +132,8 @@ pub(super) fn refuse_absent_nodes(
     };
     let wanted: Vec<String> = absent.iter().map(rule).collect();
 
-    let host = cias_platform::programs::quiet_runner();
-    let current = iptables::rules(&host)?;
+    let runner = cias_platform::programs::quiet_runner();
+    let current = iptables::rules(&runner)?;
     let lacks_jump = !wanted.is_empty() && !current.contains(&format!("-A {JUMP_RULE}"));
     let in_chain = current
         .iter()
@@ -143,7 +144,7 @@ pub(super) fn refuse_absent_nodes(
         if lacks_jump {
             lines.push(format!("-I {JUMP_RULE}"));
         }
-        iptables::restore(&host, &lines)?;
+        iptables::restore(&runner, &lines)?;
     }
     Ok(absent)
 }
@@ -260,7 +261,7 @@ fn notify_of_quarantine(manager: &Arc<FailoverManager>) {
     let remedy =
         "`cias rival-chunks` on that node shows the choices; until then chunks have fewer copies";
     let event = Event::report(
-        event::EventKind::Rival,
+        EventKind::Rival,
         &manager.node.site,
         &here,
         &subject,

@@ -16,7 +16,7 @@ use super::{CALM_TICK_INTERVAL, FailoverManager, lock};
 use crate::cluster::{ledger_store, mismatch};
 use crate::master::elector::view::ElectorView;
 use crate::services::keepalived;
-use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use crate::services::moosefs::history::HistoryLabel;
 use crate::services::moosefs::{history, rival};
 use crate::state::role::{self, MasterRole};
@@ -34,7 +34,7 @@ pub(super) fn keep_fresh(manager: &FailoverManager) {
     let mut recent_versions = RecentVersions::default();
     loop {
         if let Err(error) = refresh(manager, &mut recent_versions) {
-            // `logged` writes the error to the log, if that can be written.
+            // `with_log` writes the error to the log, if that can be written.
             let _ = manager.with_log(|_| Err::<(), _>(error));
             std::thread::sleep(Duration::from_mins(1));
         }
@@ -42,13 +42,14 @@ pub(super) fn keep_fresh(manager: &FailoverManager) {
     }
 }
 
-/// The versions that the metadata server has reached within the last [`MAX_REPLICATION_LAG`], and when. The oldest
-/// is first.
+/// The versions that the metadata server has reached within the last [`MAX_REPLICATION_LAG`], and
+/// when. The oldest is first.
 #[derive(Default)]
 struct RecentVersions(VecDeque<(Duration, MetadataPosition)>);
 
 impl RecentVersions {
-    /// Removes the versions that are at least [`MAX_REPLICATION_LAG`] old, and returns the newest of them.
+    /// Removes the versions that are at least [`MAX_REPLICATION_LAG`] old, and returns the newest
+    /// of them.
     fn take_settled(&mut self) -> Option<MetadataPosition> {
         let mut settled = None;
         while let Some(&(reached_at, version)) = self.0.front()
@@ -82,15 +83,15 @@ fn refresh(manager: &FailoverManager, recent_versions: &mut RecentVersions) -> R
         .unwrap_or_default();
     let priority = keepalived::conf::configured_priority(&keepalived_conf);
     let has_chunks = !rival::configured_disks(root).is_empty() && !rival::is_quarantined(root);
-    let may_begin = server_runs && !role::is_voting(root) && is_provisioned_founder(root)?;
-    let services_stopped = crate::services::moosefs::daemon::services_were_stopped(root);
+    let may_begin_voting = server_runs && !role::is_voting(root) && is_provisioned_founder(root)?;
+    let services_stopped = services_were_stopped(root);
 
     manager.update_report(|report| {
         report.history = report.history.max(history);
         report.position = report.position.max(settled_version);
         report.priority = priority;
         report.has_chunks = has_chunks;
-        report.may_begin_voting = may_begin;
+        report.may_begin_voting = may_begin_voting;
         // Once set, this stays set: the command that has stopped the server briefly holds its lock
         // file, too, which looks like a running server.
         report.is_leaving = services_stopped && (report.is_leaving || !server_runs);

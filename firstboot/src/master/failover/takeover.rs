@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail, ensure};
+use cias_election::master::defect::NodeDefect;
 use cias_election::master::message::Term;
 use cias_election::master::metadata::MetadataPosition;
 use cias_election::master::state::ElectorPhase;
@@ -23,14 +24,15 @@ use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_host::{clock, files};
 
+use super::metadata_sources::MetadataSource;
 use super::{
     FailoverManager, PendingTimeline, guest_takeover, lock, metadata_sources, quarantine,
     stop_metadata_server,
 };
 use crate::master::elector::view::{ElectorView, TakeoverStage};
-use crate::master::fitness::NodeDefect;
 use crate::notify::{self, Event};
 use crate::services::moosefs::chunks::MetadataClient;
+use crate::services::moosefs::daemon::services_were_stopped;
 use crate::services::moosefs::{protocol, web};
 
 /// How long the other nodes may take to fetch the new metadata, and their chunkservers to connect.
@@ -203,7 +205,7 @@ impl MasterTakeover<'_> {
     /// skipped in it first.
     fn admit_daemons_and_clients(
         &mut self,
-        sources: &[metadata_sources::MetadataSource],
+        sources: &[MetadataSource],
         skip_directory: Option<&Path>,
     ) -> Result<()> {
         // If the file system is mounted already, inodes are skipped while the other nodes fetch the
@@ -233,7 +235,7 @@ impl MasterTakeover<'_> {
     }
 
     /// Waits until the `sources` have fetched the new history, as far as they are able to.
-    fn wait_for_followers(&mut self, sources: &[metadata_sources::MetadataSource]) -> Result<()> {
+    fn wait_for_followers(&mut self, sources: &[MetadataSource]) -> Result<()> {
         let term = self.term;
         self.wait_for_all_nodes("the new metadata", |view| {
             let mut behind = Vec::new();
@@ -250,7 +252,7 @@ impl MasterTakeover<'_> {
     }
 
     /// Asks the election daemon to admit clients, and waits until it has.
-    fn admit_clients(&mut self, sources: &[metadata_sources::MetadataSource]) -> Result<()> {
+    fn admit_clients(&mut self, sources: &[MetadataSource]) -> Result<()> {
         let manager = self.manager;
         let term = self.term;
         if !is_left_out(Precaution::Gate) {
@@ -289,7 +291,7 @@ impl MasterTakeover<'_> {
         match ElectorView::read_fresh(root) {
             Some(view)
                 if view.serving_term.or(view.takeover_term()) == Some(self.term)
-                    && !crate::services::moosefs::daemon::services_were_stopped(root) =>
+                    && !services_were_stopped(root) =>
             {
                 Ok(view)
             }
@@ -325,15 +327,12 @@ impl MasterTakeover<'_> {
     }
 
     fn is_mounted(&self) -> Result<bool> {
-        Ok(self
-            .system
-            .root
-            .read_text("/proc/mounts")?
-            .contains(TAKEOVER_MOUNT_POINT))
+        let mounts = self.system.root.read_text("/proc/mounts")?;
+        Ok(mounts.contains(TAKEOVER_MOUNT_POINT))
     }
 
-    /// Mounts the file system at [`TAKEOVER_MOUNT_POINT`] through the loopback interface, which the firewall
-    /// leaves open.
+    /// Mounts the file system at [`TAKEOVER_MOUNT_POINT`] through the loopback interface, which the
+    /// firewall leaves open.
     fn mount(&self) -> Result<()> {
         let mount_point = self.system.root.path(TAKEOVER_MOUNT_POINT);
         files::create_dir(&mount_point, 0o700)?;
@@ -357,13 +356,10 @@ impl MasterTakeover<'_> {
             return Ok(());
         }
 
-        let mount_point = self
-            .system
-            .root
-            .path(TAKEOVER_MOUNT_POINT)
-            .display()
-            .to_string();
-        let command = Command::new("umount").args(["--no-canonicalize", "-l", &mount_point]);
+        let mount_point = self.system.root.path(TAKEOVER_MOUNT_POINT);
+        let command = Command::new("umount")
+            .args(["--no-canonicalize", "-l"])
+            .arg(mount_point.display().to_string());
         self.system.runner.output(&command)?;
         Ok(())
     }
@@ -393,10 +389,7 @@ impl MasterTakeover<'_> {
 
     /// The server learns from its chunkservers which chunk ids are in use. A client that came first
     /// could be given one of them again.
-    fn wait_for_chunkservers(
-        &mut self,
-        sources: &[metadata_sources::MetadataSource],
-    ) -> Result<()> {
+    fn wait_for_chunkservers(&mut self, sources: &[MetadataSource]) -> Result<()> {
         let dialect = self.manager.dialect;
         let server_address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, protocol::MASTER_CLIENT_PORT);
 
@@ -444,7 +437,6 @@ mod tests {
     use crate::master::daemon::VotingNode;
     use crate::master::elector::view::tests::single_voter_view;
     use crate::master::elector::view::{FailoverReport, publish};
-    use crate::master::failover::metadata_sources::MetadataSource;
     use crate::services::moosefs::dialect::V3_0;
     use crate::services::moosefs::history::{self, HistoryLabel, MetadataSummary};
     use crate::state::role::ELECTOR_VIEW_FILE;

@@ -28,14 +28,14 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn run(manager: &FailoverManager) {
     let mut announcer = Announcer::default();
     let mut logged_state = String::new();
-    let mut favoured_at = Duration::ZERO;
+    let mut priority_raised_at = Duration::ZERO;
 
     manager.poll_election("keepalived", |view| {
         let stop_reason = reason_to_stop_keepalived(view);
         reconcile_keepalived(manager, stop_reason)?;
 
-        if clock::since(favoured_at) >= CALM_TICK_INTERVAL {
-            favoured_at = clock::monotonic();
+        if clock::since(priority_raised_at) >= CALM_TICK_INTERVAL {
+            priority_raised_at = clock::monotonic();
             service::raise_cpu_priority(&manager.node.root);
         }
 

@@ -46,7 +46,7 @@ pub struct LostNode {
     pub declared_dead_at: Option<Duration>,
 }
 
-/// The state of the guests with a local disk on a node that is [`LostNode`].
+/// The state of the guests with a local disk on a [`LostNode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LocalGuestState {
     /// They may still run.
@@ -65,14 +65,12 @@ impl LostNode {
         if self.declared_dead_at.is_some() {
             return FencingCertainty::Declared;
         }
-        let Some(ran) = &self.running_guests else {
+        let Some(running) = &self.running_guests else {
             return FencingCertainty::Unsure;
         };
 
-        let has_pinned = ran
-            .values()
-            .any(|handling| *handling == FencingClass::Pinned);
-        if ran.is_empty() || (self.is_fenced && !has_pinned) {
+        let has_pinned = running.values().any(|class| *class == FencingClass::Pinned);
+        if running.is_empty() || (self.is_fenced && !has_pinned) {
             FencingCertainty::Guarded
         } else {
             FencingCertainty::Unsure
@@ -224,7 +222,7 @@ fn guests_that_ran(heartbeat: &Heartbeat) -> BTreeMap<u32, FencingClass> {
         .guests
         .iter()
         .map(|id| (*id, heartbeat.fencing_class(*id)));
-    all.filter(|(_, handling)| *handling != FencingClass::BackupOnly)
+    all.filter(|(_, class)| *class != FencingClass::BackupOnly)
         .collect()
 }
 
@@ -234,12 +232,15 @@ fn local_stop_delay(heartbeat: &Heartbeat, takeover_delay: Duration) -> Option<D
     let has_local = heartbeat
         .fencing_classes
         .values()
-        .any(|handling| *handling == FencingClass::Local);
+        .any(|class| *class == FencingClass::Local);
+    if !has_local {
+        return None;
+    }
+
     // Clocks may differ by 2 %, a node trusts its quorum for a while, and its watchdog may have to
     // act.
     let watchdog_delay = takeover_delay.saturating_sub(GUEST_LEASE);
-    has_local
-        .then(|| heartbeat.local_grace.mul_f64(1.02) + MEMBERSHIP_CHANGE_TIMEOUT + watchdog_delay)
+    Some(heartbeat.local_grace.mul_f64(1.02) + MEMBERSHIP_CHANGE_TIMEOUT + watchdog_delay)
 }
 
 /// May the Master lower the expected votes, so that `/etc/pve` works without the offline nodes? Not

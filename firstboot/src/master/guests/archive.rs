@@ -97,8 +97,11 @@ fn local_gateway_archive(
     gateway: Option<u32>,
 ) -> Option<String> {
     let is_gateway = kind == GuestKind::Vm && gateway == Some(id);
-    (is_gateway && root.exists(backup::LOCAL_GATEWAY_ARCHIVE))
-        .then(|| backup::LOCAL_GATEWAY_ARCHIVE.to_owned())
+    if is_gateway && root.exists(backup::LOCAL_GATEWAY_ARCHIVE) {
+        Some(backup::LOCAL_GATEWAY_ARCHIVE.to_owned())
+    } else {
+        None
+    }
 }
 
 fn sort_newest_first(paths: &mut [String]) {

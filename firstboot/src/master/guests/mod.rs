@@ -1,14 +1,17 @@
 //! Restarts the guests of a dead node on other nodes, without ever running a guest twice.
 //!
-//! Each node holds a guest lease ([`life`]), which the Master renews every second. When the lease
-//! expires, the node's election daemon freezes the guests as it has announced ([`terms`]). If that
-//! daemon is dead, the watchdog resets the node.
+//! Each node holds a guest lease ([`guest_lease`]), which the Master renews every second. When the
+//! lease expires, the node's election daemon freezes the guests as it has announced
+//! ([`fencing_policy`]). If that daemon is dead, the watchdog resets the node.
 //!
-//! So the Master can conclude from a node's absence what has stopped there ([`silence`]). It
-//! decides whether to take each guest ([`takeover`]), chooses a node for it ([`plan`]), and records
-//! the move in `/etc/pve` ([`moves`]). The nodes that are involved find it there and carry it out
-//! ([`carry`]). A node that returns gets a new lease only after it has checked which guests it
-//! still owns ([`comparison`]).
+//! So the Master can conclude from a node's absence what has stopped there ([`absence`]). It
+//! decides whether to take each guest ([`takeover`]), chooses a node for it ([`placement`]), and
+//! records the move in `/etc/pve` ([`moves`]). The nodes that are involved find it there and carry
+//! it out ([`move_steps`]). A node that returns gets a new lease only after it has checked which
+//! guests it still owns ([`ownership_check`]).
+//!
+//! [`guest_lease`]: cias_election::master::guest_lease
+//! [`fencing_policy`]: cias_election::master::fencing_policy
 
 pub mod absence;
 pub mod acpi;

@@ -161,21 +161,21 @@ fn start_on_new_node(
         kind,
         from,
         to,
-        method: way,
+        method,
         ..
     } = guest_move;
     let mut notes = guest_move.notes.clone().unwrap_or_default();
 
     if !is_running(system, *kind, *id)? {
         // A restore without notes was interrupted after its disks had been written.
-        if matches!(way, MoveMethod::Restore(_)) && guest_move.notes.is_none() {
+        if matches!(method, MoveMethod::Restore(_)) && guest_move.notes.is_none() {
             notes = restore.finish()?;
         }
         notes.extend(eject_missing_media(root, &kind.config_file(to, *id))?);
         with_retries(system, || start(system, to, *id))?;
     }
 
-    let outcome = match way {
+    let outcome = match method {
         MoveMethod::Shared if from == to => {
             format!("stays on {to}, which came back before a restored copy had started")
         }

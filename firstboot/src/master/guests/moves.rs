@@ -92,12 +92,12 @@ pub fn open(root: &Sysroot) -> Vec<GuestMove> {
 
 impl GuestMove {
     /// An automatic move of a VM.
-    pub fn new(id: u32, from: &str, to: &str, way: MoveMethod) -> Self {
+    pub fn new(id: u32, from: &str, to: &str, method: MoveMethod) -> Self {
         Self {
             id,
             from: from.to_owned(),
             to: to.to_owned(),
-            method: way,
+            method,
             outcome: None,
             kind: vm(),
             is_requested: false,
@@ -212,7 +212,7 @@ pub fn reassign(root: &Sysroot, kind: GuestKind, id: u32, from: &str, to: &str) 
 }
 
 /// Cancels the restores of the guests of `node`, which is back, unless their copy is ready to
-/// start. Returns the ids of those guests.
+/// start. Returns the ids of the guests that it gets back.
 ///
 /// pmxcfs allows one configuration for each id. So either this rename or the last step of the
 /// restore fails, and the guest never belongs to two nodes.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::moves::GuestOwnership;
 
-/// The Master's answer. Earlier versions send and read only `ownership`.
+/// The Master's reply. Earlier versions send and read only `ownership`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnershipReply {
     /// Which guests belong to the node, and which were taken from it.
@@ -47,26 +47,22 @@ pub enum OwnershipAction {
     },
 }
 
-/// Compares the guests on a node with the Master's answer. [`OwnershipAction::Wait`] is returned only if
-/// `may_wait`.
-pub fn compare(
-    answer: &OwnershipReply,
-    present: &PresentGuests,
-    may_wait: bool,
-) -> OwnershipAction {
+/// Compares the guests on a node with the Master's reply. [`OwnershipAction::Wait`] is returned
+/// only if `may_wait`.
+pub fn compare(reply: &OwnershipReply, present: &PresentGuests, may_wait: bool) -> OwnershipAction {
     let GuestOwnership {
         owned,
         taken,
         superseded,
         ..
-    } = &answer.ownership;
+    } = &reply.ownership;
 
     let was_here = |id: &u32| {
         present.vms.contains(id) || present.frozen.contains(id) || present.containers.contains(id)
     };
     let taken: BTreeSet<u32> = taken.iter().copied().filter(was_here).collect();
     if !taken.is_empty() {
-        let may_come_back = taken.is_subset(&answer.starting) && taken.is_subset(&present.frozen);
+        let may_come_back = taken.is_subset(&reply.starting) && taken.is_subset(&present.frozen);
         return if may_come_back && may_wait {
             OwnershipAction::Wait(taken)
         } else {
@@ -84,10 +80,10 @@ pub fn compare(
 /// The guests that the node's own `/etc/pve` still lists, although they have moved. Such a node has
 /// formed a cluster apart from the Master. It gets no lease, because Proxmox VE could start those
 /// guests there at any time.
-pub fn stale_guests(answer: &OwnershipReply, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
+pub fn stale_guests(reply: &OwnershipReply, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
     let GuestOwnership {
         taken, superseded, ..
-    } = &answer.ownership;
+    } = &reply.ownership;
     taken
         .union(superseded)
         .copied()

@@ -12,6 +12,7 @@ use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
 use cias_platform::guests::{GuestKind, config};
+use cias_platform::pmxcfs::write_shared;
 
 use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries};
 use super::reattach;
@@ -169,10 +170,7 @@ impl GuestRestore<'_> {
         let file = guest.kind.config_file(self.node_name, guest.id);
         if guest.kind == GuestKind::Container {
             let merged = reattach::merge_container(text, &root.read_text(&file)?);
-            cias_platform::pmxcfs::write_shared(
-                &root.path(&file),
-                files::encode_lossless(&merged),
-            )?;
+            write_shared(&root.path(&file), files::encode_lossless(&merged))?;
             return Ok(Vec::new());
         }
 
@@ -183,10 +181,7 @@ impl GuestRestore<'_> {
             &GuestConfig::read(root, &file)?,
             self.is_lost,
         );
-        cias_platform::pmxcfs::write_shared(
-            &root.path(&file),
-            files::encode_lossless(&merged.text),
-        )?;
+        write_shared(&root.path(&file), files::encode_lossless(&merged.text))?;
         for copy in &merged.needless_copies {
             files::remove(&root.path(copy))?;
         }

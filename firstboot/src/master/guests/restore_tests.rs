@@ -392,7 +392,7 @@ fn a_node_that_returns_after_the_copy_does_not_get_the_guest_back() {
 #[test]
 fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
     let shared = "virtio0: a_mfs:101/1.raw\n";
-    for (text, way, failing, is_requested, wanted) in [
+    for (text, method, failing, is_requested, wanted) in [
         (shared, MoveMethod::Shared, "qm start", false, "a"),
         (shared, MoveMethod::Shared, "qm start", true, "b"),
         (WEB_VM_CONFIG, restore_move().method, "qm start", false, "a"),
@@ -406,7 +406,7 @@ fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
             &root,
             text,
             &GuestMove {
-                method: way,
+                method,
                 is_requested,
                 ..restore_move()
             },

@@ -186,8 +186,8 @@ pub fn abandoned_volumes(
     Ok(abandoned)
 }
 
-/// Sets the stopped `guest` aside on this node, and removes `file`, its renamed configuration. It
-/// is safe to repeat this after a crash. `moved` are the files that already have new names. The
+/// Sets the stopped `guest` aside on this node, and removes `file`, its renamed configuration. This
+/// can safely be repeated after a crash. `moved` are the files that already have new names. The
 /// caller holds the [`lock`].
 pub fn set_guest_aside(
     root: &Sysroot,

@@ -249,14 +249,14 @@ fn a_migration_is_refused_while_the_target_restores_the_same_number() {
 fn a_migration_needs_the_target_to_confirm_that_it_has_none_of_the_files() {
     let tree = cluster();
     let root = tree.root();
-    let place = NodeIdentity {
+    let identity = NodeIdentity {
         address: [10, 254, 0, 1].into(),
         name: "a".into(),
         fqdn: "a.x".into(),
     };
     Journal::open(&root)
         .unwrap()
-        .update(|state| state.identity = Some(place))
+        .update(|state| state.identity = Some(identity))
         .unwrap();
     // `qm migrate` also copies an image that the configuration does not name.
     put(

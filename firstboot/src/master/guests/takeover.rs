@@ -96,7 +96,7 @@ pub fn decide(
     let announced = lost
         .running_guests
         .as_ref()
-        .and_then(|ran| ran.get(&guest.id))
+        .and_then(|running_guests| running_guests.get(&guest.id))
         .copied();
 
     // Where the heartbeat cannot tell whether the guest was running, one that starts at boot is
@@ -121,7 +121,7 @@ pub fn decide(
         _ => false,
     };
 
-    let obstacle = if is_container {
+    let reason = if is_container {
         ReasonToLeave::Container
     } else if config.is_bound_to_node {
         ReasonToLeave::Device
@@ -139,7 +139,7 @@ pub fn decide(
     } else {
         return TakeoverDecision::Take;
     };
-    TakeoverDecision::Leave(obstacle)
+    TakeoverDecision::Leave(reason)
 }
 
 #[cfg(test)]
@@ -166,21 +166,21 @@ mod tests {
         GuestConfig::read(&tree.root(), &config::vm_config_file("b", 100)).unwrap()
     }
 
-    fn lost_node(handling: FencingClass, local_guests: LocalGuestState) -> LostNode {
-        let ran = Some([(100, handling)].into());
+    fn lost_node(class: FencingClass, local_guests: LocalGuestState) -> LostNode {
+        let running_guests = Some([(100, class)].into());
         LostNode {
             last_heard: Duration::ZERO,
-            running_guests: ran,
+            running_guests,
             is_fenced: true,
             local_guests,
             declared_dead_at: None,
         }
     }
 
-    fn decision(site: &Site, gone: &LostNode, config: &GuestConfig) -> TakeoverDecision {
+    fn decision(site: &Site, lost: &LostNode, config: &GuestConfig) -> TakeoverDecision {
         decide(
             site,
-            gone,
+            lost,
             DELAY,
             &TakeoverCandidate {
                 id: 100,
@@ -194,7 +194,7 @@ mod tests {
     fn both_sides_agree_on_each_kind_of_guest() {
         let unfenceable = TakeoverDecision::Leave(ReasonToLeave::Unfenceable);
         let device = TakeoverDecision::Leave(ReasonToLeave::Device);
-        for (text, handling, at_first, when_due) in [
+        for (text, class, at_first, when_due) in [
             (
                 SHARED,
                 FencingClass::Movable,
@@ -208,20 +208,16 @@ mod tests {
         ] {
             let site = example_site();
             let config = read(text);
-            assert_eq!(FencingClass::of(&config, false, DELAY), handling, "{text}");
+            assert_eq!(FencingClass::of(&config, false, DELAY), class, "{text}");
             assert_eq!(
-                decision(
-                    &site,
-                    &lost_node(handling, LocalGuestState::MayRun),
-                    &config
-                ),
+                decision(&site, &lost_node(class, LocalGuestState::MayRun), &config),
                 at_first,
                 "{text}"
             );
             assert_eq!(
                 decision(
                     &site,
-                    &lost_node(handling, LocalGuestState::ToRestore),
+                    &lost_node(class, LocalGuestState::ToRestore),
                     &config
                 ),
                 when_due,

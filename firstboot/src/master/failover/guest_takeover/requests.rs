@@ -9,6 +9,7 @@ use cias_host::clock;
 use cias_host::wait::Wait;
 use cias_platform::cluster::cman;
 use cias_platform::cluster::members::Members;
+use cias_platform::programs::quiet_runner;
 
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::{FailoverManager, lock};
@@ -29,7 +30,7 @@ fn wait_for_heartbeat(
     must_lead: bool,
 ) -> Result<Option<String>> {
     let asked_at = clock::monotonic();
-    Wait::fast(&cias_platform::programs::quiet_runner(), GUEST_LEASE / 2).until_some(|| {
+    Wait::fast(&quiet_runner(), GUEST_LEASE / 2).until_some(|| {
         let view = ElectorView::read_fresh(&manager.node.root)
             .filter(|view| view.leading_since.is_some() || !must_lead);
         Ok(view.and_then(|view| name_if_heard_after(&view, node, asked_at)))
@@ -59,7 +60,7 @@ pub(crate) fn guest_ownership(
 
     // The lock is polled with a timeout, so that requests do not queue up behind a hanging
     // `/etc/pve`.
-    let ownership_lock = Wait::fast(&cias_platform::programs::quiet_runner(), GUEST_LEASE / 2)
+    let ownership_lock = Wait::fast(&quiet_runner(), GUEST_LEASE / 2)
         .until_some(|| Ok(manager.ownership_lock.try_lock().ok()))?
         .context("its /etc/pve is busy")?;
     manager.proven_members()?;
@@ -160,11 +161,7 @@ pub(crate) fn restore_local_guests(manager: &FailoverManager, name: &str) -> Res
 
     let has_begun = || Ok(lock(&manager.absences).has_restore_begun(name));
     ensure!(
-        Wait::fast(
-            &cias_platform::programs::quiet_runner(),
-            RESTORE_START_TIMEOUT
-        )
-        .until(has_begun)?,
+        Wait::fast(&quiet_runner(), RESTORE_START_TIMEOUT).until(has_begun)?,
         "the restore of its guests has not begun"
     );
     Ok(())
@@ -198,12 +195,12 @@ mod tests {
             "memory: 32\n",
         );
         // The Master must have heard the node after the request.
-        let at = clock::monotonic() + Duration::from_mins(10);
+        let written_at = clock::monotonic() + Duration::from_mins(10);
         view::publish(
             &root,
             ELECTOR_VIEW_FILE,
             &ElectorView {
-                written_at: at,
+                written_at,
                 leading_since: Some(Duration::ZERO),
                 ..single_voter_view(ElectorPhase::Master)
             },

@@ -5,12 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_election::master::fencing_policy;
-use cias_election::master::fencing_policy::{FencingClass, FencingPolicy};
+use cias_election::master::fencing_policy::{self, FencingClass, FencingPolicy};
 use cias_host::clock;
 use cias_platform::cluster::conf;
-use cias_platform::guests::config;
-use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::config::{self, GuestConfig};
 
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
@@ -52,12 +50,12 @@ impl GuestClassifier {
         // `pvecm expected 1` gives a node a quorum that proves nothing.
         let has_majority =
             members.is_some_and(|members| members.online_nodes().len() * 2 > members.nodes.len());
-        let terms = classify_guests(manager, &view.status.name)?;
+        let policy = classify_guests(manager, &view.status.name)?;
         self.running.clone_from(&view.fencing.heartbeat.guests);
         self.next_refresh = now + REFRESH_INTERVAL;
 
         manager.update_report(|report| {
-            report.hosted.policy = terms;
+            report.hosted.policy = policy;
             if has_majority {
                 report.hosted.quorate_at = now;
             }
@@ -89,7 +87,7 @@ fn classify_guests(manager: &FailoverManager, own_name: &str) -> Result<FencingP
     let running = processes::running(root);
     let mut guests = BTreeMap::new();
     for id in config::vms_of_node(root, own_name)? {
-        let handling = match GuestConfig::read(root, &config::vm_config_file(own_name, id)) {
+        let class = match GuestConfig::read(root, &config::vm_config_file(own_name, id)) {
             // The configuration cannot be read just now.
             Err(_) => previous.fencing_class(id),
             // rgmanager fences this node before it starts its guests elsewhere.
@@ -104,8 +102,8 @@ fn classify_guests(manager: &FailoverManager, own_name: &str) -> Result<FencingP
                 }
             }
         };
-        if handling != FencingClass::Movable {
-            guests.insert(id, handling);
+        if class != FencingClass::Movable {
+            guests.insert(id, class);
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use cias_election::founder::MachineId;
 use cias_election::master::guest_lease::GUEST_LEASE;
+use cias_election::master::voters::WITNESS_ID;
 use cias_host::clock;
 use cias_host::system::System;
 use cias_host::wait::Wait;
@@ -56,8 +57,8 @@ impl LeaseRecovery {
             .is_some_and(|since| view.written_at >= since + DUPLICATE_TIMEOUT);
 
         if (is_duplicate || self.owes_comparison) && manager.quorate_members().is_ok() {
-            let answer = ask_master(manager, view)?;
-            self.apply_ownership(manager, view, &answer)?;
+            let reply = ask_master(manager, view)?;
+            self.apply_ownership(manager, view, &reply)?;
             manager.note("guests: the Master has confirmed which guests belong to this node");
             self.duplicate_since = None;
         }
@@ -70,8 +71,8 @@ impl LeaseRecovery {
         // The new lease counts from the request, not from the reply.
         let mut asked_at = clock::monotonic();
         let source = match ask_master(manager, view) {
-            Ok(answer) => {
-                self.apply_ownership(manager, view, &answer)?;
+            Ok(reply) => {
+                self.apply_ownership(manager, view, &reply)?;
                 "the Master"
             }
             Err(error) => {
@@ -98,7 +99,7 @@ impl LeaseRecovery {
         &mut self,
         manager: &FailoverManager,
         view: &ElectorView,
-        answer: &OwnershipReply,
+        reply: &OwnershipReply,
     ) -> Result<()> {
         let root = &manager.node.root;
         let present = PresentGuests {
@@ -110,14 +111,14 @@ impl LeaseRecovery {
             .waiting_since
             .is_none_or(|since| clock::since(since) < START_TIMEOUT);
 
-        match ownership_check::compare(answer, &present, may_wait) {
+        match ownership_check::compare(reply, &present, may_wait) {
             OwnershipAction::Wait(ids) => {
                 self.waiting_since.get_or_insert_with(clock::monotonic);
                 bail!("another node is trying to start {ids:?}")
             }
             OwnershipAction::Reset(taken) => manager.with_log(|system| {
                 signal_all(system, &taken, Signal::SIGKILL);
-                restart::reset_node(manager, system, view, &answer.ownership, &taken)
+                restart::reset_node(manager, system, view, &reply.ownership, &taken)
             }),
             OwnershipAction::Resume { kill, disconnect } => {
                 if !kill.is_empty() || !disconnect.is_empty() {
@@ -126,10 +127,10 @@ impl LeaseRecovery {
                 }
 
                 let listed_here = config::vms_of_node(root, &view.status.name).unwrap_or_default();
-                let outdated = ownership_check::stale_guests(answer, &listed_here);
+                let stale = ownership_check::stale_guests(reply, &listed_here);
                 ensure!(
-                    outdated.is_empty(),
-                    "this node's /etc/pve still lists {outdated:?}, which have moved: `pvecm status` shows whether it \
+                    stale.is_empty(),
+                    "this node's /etc/pve still lists {stale:?}, which have moved: `pvecm status` shows whether it \
                      has joined the Master"
                 );
                 *self = Self::default();
@@ -173,13 +174,16 @@ fn ask_master(manager: &FailoverManager, view: &ElectorView) -> Result<Ownership
 fn ask_all_members(manager: &FailoverManager) -> Result<()> {
     let view = ElectorView::read_fresh(&manager.node.root)
         .context("this node's election daemon does not answer")?;
-    let living: BTreeMap<MachineId, _> = view.reachable().collect();
+    let reachable: BTreeMap<MachineId, _> = view.reachable().collect();
 
     let mut members = lock(&manager.report).members.clone().unwrap_or_default();
     members.extend(view.peers.keys().chain([&view.me]));
-    members.remove(&cias_election::master::voters::WITNESS_ID);
+    members.remove(&WITNESS_ID);
 
-    let unreachable = members.iter().filter(|id| !living.contains_key(id)).count();
+    let unreachable = members
+        .iter()
+        .filter(|id| !reachable.contains_key(id))
+        .count();
     ensure!(
         unreachable == 0,
         "{unreachable} of the {} nodes cannot be asked",
@@ -188,7 +192,7 @@ fn ask_all_members(manager: &FailoverManager) -> Result<()> {
 
     let known_voters = members
         .iter()
-        .chain([&cias_election::master::voters::WITNESS_ID])
+        .chain([&WITNESS_ID])
         .filter(|id| view.is_voter(**id))
         .count();
     ensure!(
@@ -214,7 +218,7 @@ fn ask_all_members(manager: &FailoverManager) -> Result<()> {
     }
 
     let ask_member = &|id: MachineId| {
-        metadata_sources::call_peer(manager, (id, living[&id]), Duration::ZERO, |client| {
+        metadata_sources::call_peer(manager, (id, reachable[&id]), Duration::ZERO, |client| {
             client.confirm_no_guest_taken(view.me)
         })
     };

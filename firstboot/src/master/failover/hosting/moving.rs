@@ -9,8 +9,7 @@ use anyhow::Result;
 
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::FailoverManager;
-use crate::master::guests::move_steps;
-use crate::master::guests::move_steps::MoveStep;
+use crate::master::guests::move_steps::{self, MoveStep};
 use crate::master::guests::moves::{self, GuestMove};
 
 /// More restores at once would only share the same disks and network. The gateway's is not counted.

@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::{FailoverManager, lock};
-use crate::master::guests::moves::{self, GuestOwnership};
+use crate::master::guests::moves::{self, GuestOwnership, timeline_line};
 use crate::master::guests::{move_steps, superseded};
-use crate::notify::{self, Event, event};
+use crate::notify::event::EventKind;
+use crate::notify::{self, Event};
 
 const RUNNING_GUESTS_FILE: &str = "/var/lib/cias/running-guests.json";
 
@@ -98,11 +99,12 @@ pub(super) fn poll(manager: &Arc<FailoverManager>, view: &ElectorView) -> Result
     if record.reset_reason.is_some() || record.guests == guests {
         return Ok(());
     }
-    RunningGuestsRecord {
+
+    let updated = RunningGuestsRecord {
         guests,
         reset_reason: None,
-    }
-    .write(root)
+    };
+    updated.write(root)
 }
 
 /// Resets this node because the guests in `taken` run elsewhere. Its mounts may hold writes of
@@ -147,7 +149,7 @@ pub(super) fn reset_node(
     });
 
     if let Err(error) = manager.update_report(|report| report.hosted.shutting_down.clear()) {
-        log::warn!("{error:#}");
+        log::warn!("the report is not updated before the reset: {error:#}");
     }
     cias_host::logging::sync();
     system
@@ -266,7 +268,7 @@ fn restart_guest(
     deadline: Duration,
 ) -> String {
     if guest.starts_at_boot {
-        return crate::master::guests::moves::timeline_line(id, own_name, "starts with the boot");
+        return timeline_line(id, own_name, "starts with the boot");
     }
 
     let started = manager.with_log(|system| {
@@ -275,12 +277,8 @@ fn restart_guest(
         move_steps::start(system, own_name, id)
     });
     match started {
-        Ok(()) => crate::master::guests::moves::timeline_line(id, own_name, "was started again"),
-        Err(error) => crate::master::guests::moves::timeline_line(
-            id,
-            own_name,
-            &format!("DID NOT START again: {error:#}"),
-        ),
+        Ok(()) => timeline_line(id, own_name, "was started again"),
+        Err(error) => timeline_line(id, own_name, &format!("DID NOT START again: {error:#}")),
     }
 }
 
@@ -302,7 +300,7 @@ fn notify_of_reset(
     let lines = [&[reason][..], guest_lines].concat();
 
     let event = Event::report(
-        event::EventKind::GuestsMoved,
+        EventKind::GuestsMoved,
         site,
         &here,
         &subject,

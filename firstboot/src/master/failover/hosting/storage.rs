@@ -28,19 +28,19 @@ impl StorageProbes {
     /// Starts a probe for each guest that is still frozen although the node has its lease back.
     pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
         self.0.retain(|_, probe| !probe.is_finished());
-        let guests = &view.fencing;
-        if !guests.heartbeat.has_lease {
+        let fencing = &view.fencing;
+        if !fencing.heartbeat.has_lease {
             return Ok(());
         }
 
-        for id in guests.frozen.iter().copied() {
+        for id in fencing.frozen.iter().copied() {
             let manager = manager.clone();
             self.0
                 .entry(id)
                 .or_insert_with(|| std::thread::spawn(move || probe_storage(&manager, id)));
         }
 
-        let reason = if guests.frozen.is_empty() {
+        let reason = if fencing.frozen.is_empty() {
             None
         } else {
             Some("their storage does not answer yet".to_owned())

@@ -17,6 +17,7 @@ use crate::master::elector::view::ElectorView;
 use crate::master::failover::metadata_sources::MetadataSource;
 use crate::master::failover::{follow, metadata_sources, quarantine};
 use crate::master::rpc::FetchedMetadata;
+use crate::services::moosefs::account::daemon_account;
 use crate::services::moosefs::daemon::{MfsDaemon, lock_metadata_server};
 use crate::services::moosefs::history::{HistoryLabel, MetadataSummary, SESSION_FILES};
 use crate::services::moosefs::metadata::{METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
@@ -50,12 +51,12 @@ impl MasterTakeover<'_> {
             .voter_set
             .as_ref()
             .is_some_and(|voter_set| voter_set.is_forced);
-        let required_version = if was_promoted_alone {
+        let required_position = if was_promoted_alone {
             MetadataPosition::default()
         } else {
             view.status.position
         };
-        let freshest = metadata_sources::choose_freshest(sources, required_version)?;
+        let freshest = metadata_sources::choose_freshest(sources, required_position)?;
         let next_label = |summary: &MetadataSummary| {
             quarantine::next_label(&system.root, view, sources, summary, term)
         };
@@ -154,8 +155,8 @@ impl MasterTakeover<'_> {
         Ok(())
     }
 
-    /// Creates [`history::INCOMING_DIR`], with the metadata file of `source` as [`METALOGGER_FILE`], and with
-    /// its sessions.
+    /// Creates [`history::INCOMING_DIR`], with the metadata file of `source` as
+    /// [`METALOGGER_FILE`], and with its sessions.
     fn fetch_into_incoming(&mut self, source: &MetadataSource) -> Result<FetchedMetadata> {
         let incoming = history::create_incoming(&self.system.root)?;
         let base = incoming.join(METALOGGER_FILE);
@@ -165,11 +166,11 @@ impl MasterTakeover<'_> {
             metadata_sources::fetch(self.manager, (source.id, source.status), &base)?
         };
 
-        let mark = fetched.summary.position();
+        let found = fetched.summary.position();
         let wanted = source.summary.position();
         ensure!(
-            mark >= wanted && mark.history < self.term,
-            "found {mark:?}, wanted {wanted:?} as it had said"
+            found >= wanted && found.history < self.term,
+            "found {found:?}, wanted {wanted:?} as it had said"
         );
 
         if !fetched.sessions.is_empty() {
@@ -238,12 +239,12 @@ impl MasterTakeover<'_> {
         Ok(summary)
     }
 
-    /// Replays `log` on [`METALOGGER_FILE`] in `incoming`. The result is [`SAVED_FILE`] in that directory, with
-    /// the version `wanted`.
+    /// Replays `log` on [`METALOGGER_FILE`] in `incoming`. The result is [`SAVED_FILE`] in that
+    /// directory, with the version `wanted`.
     fn replay(&self, incoming: &Path, log: &[u8], wanted: u64) -> Result<()> {
         const LOG: &str = "changelog.0.mfs";
         let work_directory = incoming.join("restore");
-        let account = crate::services::moosefs::account::daemon_account(&self.system.root)?;
+        let account = daemon_account(&self.system.root)?;
 
         files::remove_dir_all(&work_directory)?;
         files::create_dir(&work_directory, 0o750)?;

@@ -21,12 +21,12 @@ fn members(others: &[(&str, u8)]) -> Members {
 
 /// The view at the time `now` of a node that `heard` this heartbeat from the node b.
 fn view_at(now: u64, leads: Option<u64>, heard: u64, heartbeat: Heartbeat) -> ElectorView {
-    let card = PeerStatus {
+    let status = PeerStatus {
         name: "b".to_owned(),
         ..PeerStatus::default()
     };
     let peer = ElectionPeer {
-        status: card,
+        status,
         last_heard: AT(heard),
         heartbeat: Some((AT(heard), heartbeat)),
     };
@@ -38,13 +38,13 @@ fn view_at(now: u64, leads: Option<u64>, heard: u64, heartbeat: Heartbeat) -> El
     }
 }
 
-fn view(leads: Option<u64>, heard: u64, is_guarded: bool) -> ElectorView {
+fn view(leads: Option<u64>, heard: u64, is_fenced: bool) -> ElectorView {
     view_at(
         200,
         leads,
         heard,
         Heartbeat {
-            is_fenced: is_guarded,
+            is_fenced,
             ..Heartbeat::default()
         },
     )
@@ -122,13 +122,13 @@ fn guests_are_taken_only_from_a_node_that_is_known_to_have_stopped_them() {
 #[test]
 fn the_site_sets_how_long_the_master_waits() {
     let site = example_with("[guests]\ntakeover_seconds = 100\n");
-    for (heard, is_gone) in [(100, true), (101, false)] {
+    for (heard, is_lost) in [(100, true), (101, false)] {
         let lost = AbsenceTracker::default().lost_nodes(
             &site,
             &view(Some(0), heard, true),
             &members(&[("b", 0)]),
         );
-        assert_eq!(lost.contains_key("b"), is_gone);
+        assert_eq!(lost.contains_key("b"), is_lost);
     }
 }
 
@@ -210,10 +210,10 @@ fn local_guests_are_restored_only_after_both_sides_times() {
 
 #[test]
 fn a_guest_that_is_never_frozen_leaves_the_master_unsure_and_one_in_a_backup_has_not_run() {
-    let handling = [(103, FencingClass::Pinned), (104, FencingClass::BackupOnly)].into();
+    let fencing_classes = [(103, FencingClass::Pinned), (104, FencingClass::BackupOnly)].into();
     let heartbeat = Heartbeat {
         guests: [103, 104].into(),
-        fencing_classes: handling,
+        fencing_classes,
         is_fenced: true,
         ..Heartbeat::default()
     };
