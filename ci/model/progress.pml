@@ -1,18 +1,18 @@
 /* A fault that never ends must not keep a majority from having a Master, nor a member from voting for it: a model of the pre-vote and
- * of check-quorum in firstboot/src/master/guard.
+ * of check-quorum in firstboot/crates/election/src/master.
  *
  * Three nodes ask, vote and lose messages in any order. From each state that they can reach, the network then settles in each of
  * the ways below, and the promise must be kept within a few ticks. `ci/model/check` shows that each of these defects breaks it:
  *   -DNOCHECKQUORUM         a Master that has lost its majority goes on with vote requests that bind
  *   -DHEALS -DNOPREVOTE     a candidate raises its term before it knows that a majority would vote for it
  *   -DHEALS -DNOOVERTAKE    a Master stays in its term although a member has voted in a later one
- * With -DHEALS only faults that end are looked at.
+ * With -DHEALS only faults that end are explored.
  *
  * Here a vote request and its answers take no time. master.pml has the races between them.
  */
 #define GATE 2                          /* a lease lasts so many ticks */
 #define PROMISE 2                       /* a vote is free again after so many */
-#define TERMS 4                         /* how many terms are looked at before the network settles */
+#define TERMS 4                         /* how many terms are explored before the network settles */
 
 typedef Node {
 	byte term, to;                      /* the last term it voted in, and for whom */

@@ -1,7 +1,7 @@
-/* Never two Masters while the voter set changes: a model of roster.rs and seat.rs in firstboot/src/master/guard.
+/* Never two Masters while the voter set changes: a model of voter_set.rs and participant.rs in firstboot/crates/election/src/master.
  *
  * Three nodes, of which the founder (node 0) may count twice. With -DPAIR there are two, which lose power, boot and are promoted.
- * `ci/model/check` looks at all states, and that each of these defects breaks the model:
+ * `ci/model/check` checks all states, and that each of these defects breaks the model:
  *   -DJUMP                  one change adds or takes two votes
  *   -DHASTY                 the Master makes the next change before a majority has voted under the last one
  *   -DUNCONFIRMED           a new Master changes the set before it has had it confirmed in its own term
@@ -17,7 +17,7 @@
 #define NODES 3
 #endif
 #ifndef TERMS
-#define TERMS 4                         /* how many terms are looked at */
+#define TERMS 4                         /* how many terms are explored */
 #endif
 #ifndef CHANGES
 #define CHANGES 2                       /* and how many changes of the voters */

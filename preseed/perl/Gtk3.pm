@@ -1,4 +1,4 @@
-# The front end that answers the vendor's installer, in place of the graphical toolkit of the same name.
+# The front end that answers Proxmox's installer, in place of the graphical toolkit of the same name.
 #
 # The installer (Proxmox VE 3.x) is run unmodified with this module first in @INC. It builds its pages out of Gtk3::Widgets;
 # Gtk3->main then fills each page from the file that CIAS_ANSWERS names and presses Next. The rules that the widgets keep, and

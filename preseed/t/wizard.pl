@@ -1,4 +1,4 @@
-# A stand-in of the vendor's installer: the same widgets and pages in small, for the tests of the front end.
+# A stand-in of Proxmox's installer: the same widgets and pages in small, for the tests of the front end.
 # WIZARD says what is different:
 #   disks: several, foreign, nodisk, name (one that the installer refuses)
 #   pages: unknown, refuse (its input), stay (where it is), grey (Next disabled), mail (a row of another name), method or constant (unknown)

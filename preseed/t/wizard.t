@@ -1,4 +1,4 @@
-# Drives a miniature of the vendor's installer by the front end, in each of the ways in which it can go.
+# Drives a miniature of Proxmox's installer by the front end, in each of the ways in which it can go.
 use strict;
 use warnings;
 use Test::More;

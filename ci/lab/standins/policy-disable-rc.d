@@ -1,3 +1,3 @@
 #!/bin/sh
-# A stand-in for the vendor's policy: no service is started while packages are installed.
+# A stand-in for Proxmox's policy: no service is started while packages are installed.
 exit 101

@@ -1,5 +1,5 @@
 #!/bin/bash
-# A stand-in for the vendor's script of the same name: prepares the read-only root and starts X.
+# A stand-in for Proxmox's script of the same name: prepares the read-only root and starts X.
 stop() {
     echo "Installation aborted - unable to continue (type exit or CTRL-D to reboot)"
     /bin/bash

@@ -1,4 +1,4 @@
-# Loaded by the vendor's installer; its one class stands with the other widgets.
+# Loaded by Proxmox's installer; its one class stands with the other widgets.
 package Gtk3::WebKit;
 use strict;
 use warnings;
