@@ -93,7 +93,7 @@ fn no_image_is_made_over_something_else_or_without_a_mirror() {
     for (args, no_mirror, code, wanted) in [
         (["--out", "gateway.img"], "", 2, "ends in .vma.gz"),
         (["--out", "old.vma.gz"], "", 5, "--force"),
-        (["--system", "bin"], "", 5, "a new or empty folder"),
+        (["--system", "bin"], "", 5, "a new or empty directory"),
         (["--sources", "missing.list"], "", 3, "a source list of apt"),
         (
             ["--system", "debian"],
@@ -176,7 +176,7 @@ fn a_site_is_not_built_without_the_machine_that_it_names() {
         ),
         (&appliance, &ours[..ours.len() - 9], "a damaged archive"),
         (&zentyal, &ours, "wanted a Zentyal"),
-        (&zentyal, &ZENTYAL[..20], "without a network card on vmbr0"),
+        (&zentyal, &ZENTYAL[..20], "without a NIC on vmbr0"),
         (&zentyal, b"", "no archive of a virtual machine"),
     ] {
         put(bench.path(), "given", 0o644, content);

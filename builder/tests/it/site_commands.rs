@@ -267,7 +267,7 @@ fn the_plan_names_every_server_that_the_site_names() {
         "names     pve-rack-a-1-1 to pve-rack-a-5-99",
         "machine   serial F: founder, pve-rack-a-1-1.example.com at 10.254.0.1, priority 90, system on the disk: the smallest that is blank or has an operating system",
         "machine   MAC 52:54:00:00:00:07: pve-rack-a-2-7.example.com at 10.254.2.7, priority 40, system on the disk: model INTEL*",
-        "machine   serial X: the next free place, priority 40, system on the disk: the smallest that is blank or has an operating system",
+        "machine   serial X: the next free address and name, priority 40, system on the disk: the smallest that is blank or has an operating system",
     ] {
         assert!(
             plan.lines().any(|found| found == line),
@@ -328,7 +328,7 @@ fn a_second_file_that_check_would_refuse_is_never_written() {
         assert_eq!(output.status.code(), Some(3), "{name:?}");
         let errors = text(&output.stderr);
         assert!(
-            errors.contains("--secrets: found") && errors.contains("in this folder"),
+            errors.contains("--secrets: found") && errors.contains("in this directory"),
             "{errors}"
         );
         assert!(!errors.contains('\u{1b}'), "{errors:?}");
@@ -376,7 +376,7 @@ fn a_folder_that_is_not_there_is_named_before_anything_is_asked_or_written() {
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{errors}");
         assert!(
-            errors.contains("--out: found no folder") && errors.contains("mkdir -p"),
+            errors.contains("--out: found no directory") && errors.contains("mkdir -p"),
             "{errors}"
         );
         assert!(!errors.contains(".cias-new"), "{errors}");

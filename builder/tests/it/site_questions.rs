@@ -32,6 +32,7 @@ impl Terminal {
             .current_dir(folder);
         command
             .env("SHELL", "/bin/sh")
+            .env("NO_COLOR", "1")
             .env("BUILDER", env!("CARGO_BIN_EXE_cias-builder"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         Self {

@@ -391,7 +391,7 @@ fn where_nobody_may_found_each_miss_is_named() {
         server
             .node
             .read("stderr")
-            .contains("nobody here may found a cluster"),
+            .contains("nobody here may create a cluster"),
         "{}",
         server.node.read("stderr")
     );

@@ -329,7 +329,7 @@ fn each_refusal_reaches_the_node_and_the_same_one_is_mailed_once() {
         ("has Proxmox VE \"3.3-1\", wanted 3.2-4", false, |ask| {
             ask.pve_version = "3.3-1".into()
         }),
-        ("the ledger has no place for machine", false, |ask| {
+        ("the ledger has no entry for machine", false, |ask| {
             ask.machine = MachineId([9; 16])
         }),
         ("the ledger has it as \"pve-rack-a-1-1\"", false, |ask| {

@@ -124,7 +124,7 @@ fn a_server_that_may_not_found_names_each_reason_while_it_waits() {
     let why = |node: &Node| {
         let (_, stderr) = node.wants(6, &["run"]);
         stderr
-            .split_once("this server may not found a cluster by election: ")
+            .split_once("this server may not create a cluster by election: ")
             .map(|(_, why)| why.to_owned())
     };
     assert_eq!(why(&node), None);

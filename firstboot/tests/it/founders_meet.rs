@@ -152,14 +152,14 @@ fn stops(server: &Server) {
     assert_eq!(stopped["phase"], "stopped");
     let reason = stopped["stopped"].as_str().unwrap();
     assert!(
-        reason.contains("this machine has begun to found a cluster"),
+        reason.contains("this machine has begun to create a cluster"),
         "{reason}"
     );
     let kept = server.memory()["stopped"]["reason"]
         .as_str()
         .unwrap()
         .to_owned();
-    assert!(kept.contains("install this server anew"), "{kept}");
+    assert!(kept.contains("reinstall this server"), "{kept}");
 }
 
 #[test]

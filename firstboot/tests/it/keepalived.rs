@@ -277,7 +277,7 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
     assert!(
         master
             .cias("promote")
-            .contains("leaves by 192.168.56.1 exit 0")
+            .contains("leaves through 192.168.56.1 exit 0")
     );
     assert!(master.has_way());
     let refused = master.cias("demote");

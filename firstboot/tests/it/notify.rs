@@ -317,7 +317,7 @@ fn the_agent_sends_what_others_have_kept_also_after_it_was_started_anew() {
     until("an empty queue", || kept(&server.node) == 0);
     let mails = server.node.read("mails");
     assert!(
-        mails.contains("the cluster DLLL-CIAS was founded\n"),
+        mails.contains("the cluster DLLL-CIAS was created\n"),
         "{mails}"
     );
     assert!(mails.contains("write /etc/hostname failed\n"), "{mails}");

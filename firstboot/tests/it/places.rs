@@ -152,7 +152,7 @@ fn a_founder_that_has_begun_stops_when_it_hears_a_master() {
         server.published()["phase"] == "stopped"
     });
     // The phase is published before it is said and remembered, which a slow disk takes a while for.
-    let stopped = "STOPPED: this machine has begun to found a cluster";
+    let stopped = "STOPPED: this machine has begun to create a cluster";
     until("its end", || {
         server.node.read("var/log/cias/agent.log").contains(stopped)
     });

@@ -119,7 +119,7 @@ fn disks_that_may_never_be_cleared_are_refused_with_the_table() {
         "/dev/edb, 4.2 GB: refused, it is smaller than 4.2 GB",
         "/dev/edc, 4.2 GB: refused, it is the boot medium or carries an ISO image",
         "/dev/edd, 4.2 GB: refused, it is mounted on /mounted",
-        "/dev/nope, 4.2 GB: refused, the vendor's installer knows no device of that name",
+        "/dev/nope, 4.2 GB: refused, Proxmox's installer knows no device of that name",
     ] {
         refuses(&machine, wanted);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, symlink};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -30,14 +30,17 @@ type Bytes = (u64, Vec<u8>);
 struct Server {
     tree: Tree,
     udev: BTreeMap<String, String>,
-    /// How often it was waited for something.
-    rests: AtomicU32,
+    /// The simulated clock, which only `sleep` advances.
+    time_slept: Mutex<Duration>,
 }
 
 impl Runner for Server {
-    fn sleep(&self, time: Duration) -> Result<()> {
-        self.rests
-            .fetch_add(u32::from(time > Duration::ZERO), Ordering::SeqCst);
+    fn now(&self) -> Duration {
+        *self.time_slept.lock().unwrap()
+    }
+
+    fn sleep(&self, pause: Duration) -> Result<()> {
+        *self.time_slept.lock().unwrap() += pause;
         Ok(())
     }
 
@@ -71,7 +74,7 @@ impl Server {
         Self {
             tree,
             udev: BTreeMap::new(),
-            rests: AtomicU32::new(0),
+            time_slept: Mutex::default(),
         }
     }
 
@@ -356,10 +359,6 @@ fn a_late_disk_holds_nothing_up_where_the_site_names_one_that_is_there() {
     ] {
         let server = server.with(add_late);
         let decision = server.decide();
-        assert_eq!(
-            server.rests.load(Ordering::SeqCst) > 0,
-            waits,
-            "{what}: {decision:?}"
-        );
+        assert_eq!(server.now() > Duration::ZERO, waits, "{what}: {decision:?}");
     }
 }

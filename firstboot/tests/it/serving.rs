@@ -39,7 +39,7 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
     });
     let mails = founder.node.read("mails");
     assert!(
-        mails.contains("\nSubject: [DLLL-CIAS] the cluster DLLL-CIAS was founded\n"),
+        mails.contains("\nSubject: [DLLL-CIAS] the cluster DLLL-CIAS was created\n"),
         "{mails}"
     );
     assert!(
@@ -69,7 +69,7 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
     // Each stands in the log, and the same one is mailed once.
     let log = || founder.node.read("var/log/cias/agent.log");
     until("some refusals", || {
-        log().matches("no place: the Master gives").count() >= 3
+        log().matches("no address: the Master gives").count() >= 3
     });
     assert_eq!(
         founder.node.read("sent"),
@@ -79,7 +79,7 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
     let mails = founder.node.read("mails");
     assert_eq!(mails.matches("\nSubject: ").count(), 1, "{mails}");
     assert!(
-        mails.contains("\nSubject: [DLLL-CIAS] a server was refused a place\n"),
+        mails.contains("\nSubject: [DLLL-CIAS] a server was refused an address\n"),
         "{mails}"
     );
     assert!(
@@ -140,13 +140,13 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
         node.node
             .wants(5, &["run"])
             .1
-            .contains("install this server anew")
+            .contains("reinstall this server")
     );
     assert!(
         node.node
             .wants(0, &["status"])
             .0
-            .contains("install this server anew")
+            .contains("reinstall this server")
     );
 }
 
@@ -237,7 +237,7 @@ fn two_founders_that_meet_say_so_on_the_console_and_by_mail_and_the_lower_one_st
             .iter()
             .any(|word| mails.contains(word));
         assert!(
-            !early && (founded || !mails.contains("was founded")),
+            !early && (founded || !mails.contains("was created")),
             "{mails}"
         );
     }
@@ -245,7 +245,7 @@ fn two_founders_that_meet_say_so_on_the_console_and_by_mail_and_the_lower_one_st
     lower.waits_for_phase("stopped");
     let rival = |id: &str| format!("another founder or Master is there: {id}");
     let stopped = format!(
-        "this machine has begun to found a cluster and {master_id} leads one already; which of them"
+        "this machine has begun to create a cluster and {master_id} leads one already; which of them"
     );
     for (server, subject, sentence) in [
         (

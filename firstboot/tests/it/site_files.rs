@@ -69,7 +69,7 @@ fn strange(kind: &str, path: &Path) {
 }
 
 const STRANGE: [(&str, &str); 6] = [
-    ("folder", "a folder"),
+    ("folder", "a directory"),
     ("fifo", "a pipe"),
     ("zeroes", "a device"),
     ("socket", "a socket"),
@@ -101,7 +101,7 @@ fn what_is_no_plain_small_file_is_refused_unread() {
 
 #[test]
 fn a_second_file_lies_in_the_same_folder() {
-    let wanted = "wanted the name of another file in this folder, without a folder before it (a link of that name may lead elsewhere)";
+    let wanted = "wanted the name of another file in this directory, without a directory before it (a link of that name may lead elsewhere)";
     for name in [
         "/dev/zero",
         "sub/secrets.toml",

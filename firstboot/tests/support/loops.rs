@@ -74,6 +74,8 @@ pub struct Machine {
     pub meanwhile: Mutex<Option<(String, Event)>>,
     /// The lines of all calls.
     pub calls: Mutex<Vec<String>>,
+    /// The simulated clock, which only `sleep` advances.
+    clock: Mutex<Duration>,
     loops: BTreeMap<String, Loop>,
     root: PathBuf,
     /// Nothing if another process made the machine.
@@ -128,6 +130,7 @@ impl Machine {
             together: None,
             meanwhile: Mutex::default(),
             calls: Mutex::default(),
+            clock: Mutex::default(),
             loops,
             root,
             own,
@@ -407,8 +410,13 @@ impl Machine {
 }
 
 impl Runner for Machine {
-    /// No time passes; as a call it is `rest`.
-    fn sleep(&self, _: Duration) -> Result<()> {
+    fn now(&self) -> Duration {
+        *self.clock.lock().unwrap()
+    }
+
+    /// Returns at once. `meanwhile` and `errors` see the call as the command `sleep`.
+    fn sleep(&self, pause: Duration) -> Result<()> {
+        *self.clock.lock().unwrap() += pause;
         self.happens("sleep");
         self.fails("sleep")
     }

@@ -84,7 +84,7 @@ fn a_pipe_or_a_folder_as_input_ends_with_a_sentence() {
         fs::write(bench.path().join(name), bytes).unwrap();
     }
     for (input, wanted) in [
-        ("tree", "tree is a folder, wanted an ISO image"),
+        ("tree", "tree is a directory, wanted an ISO image"),
         ("/dev/null", "neither a file nor a drive"),
     ] {
         let before = bench.names();
@@ -300,7 +300,7 @@ fn an_intact_image_names_the_number_of_the_vendors_files() {
         .count();
     let text = String::from_utf8(bench.run(&["inspect", "--verify", "out.iso"]).stdout).unwrap();
     assert!(
-        text.contains(&format!(" added to {files} of the vendor's\n")),
+        text.contains(&format!(" added to {files} of the stock ISO\n")),
         "{text}"
     );
 }

@@ -261,7 +261,7 @@ fn what_is_read_is_never_the_output() {
         ("site.toml", "the same file as site.toml"),
         ("cias-firstboot", "the same file as cias-firstboot"),
         ("link.iso", "is no plain file"),
-        ("tree", "tree is a folder"),
+        ("tree", "tree is a directory"),
         ("/dev/null", "is no plain file"),
     ] {
         refused(&bench, &bench.build(out, &["--force"]), 5, wanted, &before);
@@ -364,7 +364,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
                 assert!(rest.starts_with("out.iso\n"), "{name} of {kib} KiB: {rest}");
                 break;
             }
-            let wanted = "disk: the disk is full; make room there or choose another --out";
+            let wanted = "disk: the disk is full; free some space there or choose another --out";
             assert!(
                 code == 1 && rest.contains(wanted),
                 "{name} of {kib} KiB: {code}, {rest}"

@@ -77,11 +77,11 @@ fn an_image_that_would_end_in_a_failure_is_refused_by_every_command_for_the_same
             "/usr/bin/perl is not on the image, or it is empty",
             |bench| replaced(bench, "usr/bin/perl", b""),
         ),
-        ("is no installer of the vendor's", |bench| {
+        ("is no installer of Proxmox's", |bench| {
             replaced(bench, "usr/bin/proxinstall", b"#!/bin/sh\n")
         }),
         (
-            "a copy of a whole stick or disk; cut the image out with `dd if=in.iso ",
+            "a copy of a whole USB drive or disk; cut the image out with `dd if=in.iso ",
             |bench| {
                 // What the stick held before follows the image.
                 let mut file = image(bench);
@@ -90,7 +90,7 @@ fn an_image_that_would_end_in_a_failure_is_refused_by_every_command_for_the_same
             },
         ),
         (
-            "a copy of a whole stick or disk, and no partition of it holds an ISO image",
+            "a copy of a whole USB drive or disk, and no partition of it holds an ISO image",
             |bench| {
                 let mut table = vec![0; 1 << 20];
                 (table[450], table[455], table[459]) = (0x83, 8, 8);

@@ -237,7 +237,7 @@ fn triggers_that_the_installers_dpkg_does_not_know_are_refused() {
         stall.sh(pack, &[]);
         match wanted {
             None => drop(succeeded(&stall.build())),
-            Some(wanted) => stall.refuses(&[wanted, "`dpkg-deb -R debs/demo_1.0_all.deb FOLDER`"]),
+            Some(wanted) => stall.refuses(&[wanted, "`dpkg-deb -R debs/demo_1.0_all.deb DIR`"]),
         }
         let _ = fs::remove_file(stall.bench.path().join("out.iso"));
     }

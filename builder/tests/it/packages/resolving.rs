@@ -135,7 +135,7 @@ fn what_cannot_be_installed_is_refused_with_what_lacks() {
             "keepalivd",
             &[
                 "packages: found keepalivd, which no source has",
-                "mend the names",
+                "fix the names",
             ],
         ),
         ("keepalived=9", &["found no way to install keepalived=9"]),

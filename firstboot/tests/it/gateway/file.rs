@@ -267,7 +267,7 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
         "wan.forwarders",
         "the gateway itself",
     ),
-    ("\"wan0\"", "\"lan0\"", "wan.device", "another card"),
+    ("\"wan0\"", "\"lan0\"", "wan.device", "another NIC"),
     (
         "\"wan0\"",
         "'wan0\" accept'",
@@ -414,7 +414,7 @@ fn what_is_no_router_file_is_named() {
     Desk::with(vec![b'#'; (8 << 20) + 1])
         .cias("check router.toml")
         .fails(3, "at most 8388608 bytes");
-    Desk::with("").cias("check .").fails(3, "found a folder");
+    Desk::with("").cias("check .").fails(3, "found a directory");
     Desk::with("")
         .cias("table")
         .fails(3, "etc/cias-router/router.toml: found no file");

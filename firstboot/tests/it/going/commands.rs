@@ -18,12 +18,12 @@ fn a_node_that_cannot_give_all_away_does_not_begin_to_leave() {
         (
             &[Lives, Died],
             SHARED,
-            "would have no majority: first switch on or remove c",
+            "would have no majority: first power on or remove c",
         ),
         (
             &[Lives],
             "hostpci0: 01:00.0\n",
-            "guest 101 cannot move: it uses a card",
+            "guest 101 cannot move: it uses a PCI device",
         ),
         (
             &[Lives],
@@ -76,7 +76,7 @@ fn all_that_qm_migrate_would_refuse_is_listed_before_any_guest_moves() {
 
     let before = shared(&node);
     let obstacles = [
-        "guest 102 cannot move: it uses a card or a port of this server: remove usb0",
+        "guest 102 cannot move: it uses a PCI device or a port of this server: remove usb0",
         "guest 102 cannot move: ide2 has the local ISO local:iso/a.iso",
         "guest 103 cannot move: it does not use the local disk local:103/vm-103-disk-1.raw",
     ];
@@ -186,7 +186,7 @@ fn a_removal_tells_the_fate_of_each_guest_and_waits_for_the_name() {
     node.answers("vma", Some("echo 'virtio0: local:102/disk.raw'"));
     let before = shared(&node);
     let plan = [
-        "c is silent. MAKE SURE THAT IT IS OFF",
+        "c is unreachable. MAKE SURE THAT IT IS OFF",
         "guest 101 goes to another node, with its own disks",
         "guest 102 is RESTORED on another node from /mnt/mfs/a/dump/vzdump-qemu-102-",
         "left to you: guest 103 has its disks on c, and no archive: no archive of it was found on MooseFS or a NAS",
@@ -222,7 +222,7 @@ fn a_silent_node_in_maintenance_raises_no_alarm_until_that_ends() {
             &node,
             words,
             0,
-            &["c is silent, and stays: it is in maintenance"],
+            &["c is unreachable, and stays: it is in maintenance"],
         );
     }
     assert_eq!(node.read("mails"), "");
@@ -231,7 +231,7 @@ fn a_silent_node_in_maintenance_raises_no_alarm_until_that_ends() {
         &node,
         "watch nodes",
         0,
-        &["c is silent, and has 30 more minutes"],
+        &["c is unreachable, and has 30 more minutes"],
     );
 }
 

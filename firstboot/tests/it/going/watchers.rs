@@ -20,9 +20,9 @@ fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
             &[Died, Lives, Died],
             "",
             None,
-            "several nodes were silent at once",
+            "several nodes were unreachable at once",
         ),
-        (&[ShutDown, Lives], "", None, "shut down in order"),
+        (&[ShutDown, Lives], "", None, "shut down cleanly"),
         (&[Unguarded, Lives], "", None, "its guests may still run"),
         (
             &[Died, Lives],
@@ -59,13 +59,13 @@ fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
             &node,
             "watch nodes --later 30 --dry-run",
             0,
-            &["b is silent, and is not removed", wanted],
+            &["b is unreachable, and is not removed", wanted],
         );
         says(
             &node,
             "watch nodes",
             0,
-            &["b is silent, and has 30 more minutes"],
+            &["b is unreachable, and has 30 more minutes"],
         );
         assert_eq!(node.read("mails"), "", "{wanted}");
         for _ in 0..2 {
@@ -73,7 +73,7 @@ fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
         }
         let mails = node.read("mails");
         assert!(
-            mails.matches("] b is silent\n").count() == 1 && mails.contains("cias remove b"),
+            mails.matches("] b is unreachable\n").count() == 1 && mails.contains("cias remove b"),
             "{mails}"
         );
         assert_eq!(shared(&node), before, "{wanted}");
@@ -83,27 +83,32 @@ fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
 #[test]
 fn a_node_that_was_heard_has_its_time_anew_and_company_is_not_forgotten() {
     let node = master(&[Died, Lives, Died], "[watch]\nminutes = 60\n");
-    says(&node, "watch nodes", 0, &["b is silent, and has 60 more"]);
+    says(
+        &node,
+        "watch nodes",
+        0,
+        &["b is unreachable, and has 60 more"],
+    );
     hears(&node, &[Died, Lives, Lives]);
     says(
         &node,
         "watch nodes --later 60",
         0,
-        &["b is silent, and is not removed: several nodes"],
+        &["b is unreachable, and is not removed: several nodes"],
     );
     hears(&node, &[Lives, Lives, Died]);
     says(
         &node,
         "watch nodes --later 65",
         0,
-        &["d is silent, and has 60 more"],
+        &["d is unreachable, and has 60 more"],
     );
     node.site("[watch]\nminutes = 0\n");
     says(
         &node,
         "watch nodes --later 999",
         0,
-        &["d is silent, and stays: watch.minutes is 0"],
+        &["d is unreachable, and stays: watch.minutes is 0"],
     );
 }
 
@@ -238,7 +243,7 @@ fn while_the_site_is_in_maintenance_no_watcher_acts_and_the_time_begins_again_af
         &node,
         "watch nodes",
         0,
-        &["b is silent, and has 30 more minutes"],
+        &["b is unreachable, and has 30 more minutes"],
     );
 
     site_maintenance::begin(&node.root()).unwrap();
@@ -265,7 +270,7 @@ fn while_the_site_is_in_maintenance_no_watcher_acts_and_the_time_begins_again_af
         &node,
         "watch nodes --later 99",
         0,
-        &["b is silent, and has 30 more minutes"],
+        &["b is unreachable, and has 30 more minutes"],
     );
 }
 
