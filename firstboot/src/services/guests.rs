@@ -7,6 +7,7 @@
 //! these steps check which guests are really running.
 
 mod autostart_state;
+
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::{commands, local};
-use cias_platform::init;
+use cias_platform::{init, pmxcfs};
 use cias_site::Site;
 use local::LocalGuest;
 
@@ -59,16 +60,16 @@ struct GuestStarter {
 impl GuestStarter {
     /// Whether a guest is waiting to be started, or still has the lock of an interrupted backup.
     fn has_work(root: &Sysroot) -> Result<bool> {
-        let memory = AutostartState::read(root);
+        let state = AutostartState::read(root);
         let guests = local::local_guests(root)?;
         Ok(guests.iter().any(|guest| {
-            memory.is_waiting(guest) || (guest.is_locked_by_backup && !memory.is_unlocked)
+            state.is_waiting(guest) || (guest.is_locked_by_backup && !state.is_unlocked)
         }))
     }
 
     /// Fails without quorum, as Proxmox VE does when it starts guests.
     fn require_quorum(&self, root: &Sysroot) -> Result<()> {
-        cias_platform::pmxcfs::require_mounted(root)?;
+        pmxcfs::require_mounted(root)?;
         let cluster = &self.site.site.cluster_name;
         if Members::read(root)?.is_some_and(|members| members.is_quorate_in(cluster)) {
             // A frozen /etc/pve may still list guests that have since moved to another node.
@@ -85,8 +86,8 @@ impl GuestStarter {
         let root = &system.root;
         self.require_quorum(root)?;
         let guests = local::local_guests(root)?;
-        let mut memory = AutostartState::read(root);
-        memory.record_due_guests(root, &guests)?;
+        let mut state = AutostartState::read(root);
+        state.record_due_guests(root, &guests)?;
         if local::are_being_started(root) {
             return Err(ErrorClass::TryLater.error(
                 "Proxmox VE is still starting this node's guests, one after the other: those that \
@@ -94,33 +95,33 @@ impl GuestStarter {
             ));
         }
 
-        let mut failed = if memory.is_unlocked {
+        let mut failures = if state.is_unlocked {
             Vec::new()
         } else {
             unlock_interrupted_backups(system, &guests)?
         };
-        memory.is_unlocked = failed.is_empty();
-        memory.record_running_guests(system, &guests)?;
+        state.is_unlocked = failures.is_empty();
+        state.record_running_guests(system, &guests)?;
 
         let has_moosefs =
             is_moosefs_mounted(root) || matches!(detect::installed_dialect(root), Ok(None));
-        let waiting = guests.iter().filter(|guest| memory.is_waiting(guest));
+        let waiting = guests.iter().filter(|guest| state.is_waiting(guest));
         let (startable, blocked): (Vec<_>, Vec<_>) =
             waiting.partition(|guest| has_moosefs || !guest.is_on_moosefs);
         let attempts = self.start_in_order(system, &startable)?;
 
         // Only the list of running guests counts, whatever the start command reported.
         if !attempts.is_empty() {
-            memory.record_running_guests(system, &guests)?;
+            state.record_running_guests(system, &guests)?;
         }
         for (id, error) in attempts {
-            if !memory.seen_running.contains(&id) {
+            if !state.seen_running.contains(&id) {
                 let reason = error.as_deref().unwrap_or("it ended at once");
-                failed.push(format!("the guest {id} does not run ({reason})"));
+                failures.push(format!("the guest {id} does not run ({reason})"));
             }
         }
         Ok(StartAttempt {
-            failures: failed,
+            failures,
             needs_moosefs: !blocked.is_empty(),
         })
     }
@@ -184,7 +185,7 @@ fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<
     let vzdump_lock = files::try_lock(&system.root.path(local::BACKUP_LOCK), || {
         "another backup is at work on this node".to_owned()
     });
-    let mut failed = Vec::new();
+    let mut failures = Vec::new();
     for id in locked {
         let unlocked = match &vzdump_lock {
             Ok(_) => system.runner.run(&commands::unlock_vm(id)),
@@ -196,17 +197,17 @@ fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<
             }
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => {
-                failed.push(format!(
+                failures.push(format!(
                     "the guest {id} keeps the lock of a backup that was cut short ({error:#})"
                 ));
             }
         }
     }
-    Ok(failed)
+    Ok(failures)
 }
 
-/// The step that waits only for quorum. It never stops the run, because [`StartRemainingGuests`] retries its
-/// failures.
+/// The step that waits only for quorum. A failure does not stop the run, because
+/// [`StartRemainingGuests`] retries it.
 pub struct StartLocalGuests {
     starter: GuestStarter,
     /// The step tries only once in each run.
@@ -231,7 +232,7 @@ impl Step for StartLocalGuests {
         let root = &system.root;
         let can_try = !self.has_tried.get()
             && is_autostart_pending(root)
-            && cias_platform::pmxcfs::is_mounted(root)
+            && pmxcfs::is_mounted(root)
             && !local::are_being_started(root);
         if !can_try {
             return Ok(StepFinding::done());
@@ -272,26 +273,25 @@ impl StartRemainingGuests {
     }
 
     /// Has the agent retry later, or after the last try gives up and notifies the administrator.
-    fn retry_or_give_up(&self, system: &System, failed: &[String]) -> Result<Vec<String>> {
-        if failed.is_empty() {
+    fn retry_or_give_up(&self, system: &System, failures: &[String]) -> Result<Vec<String>> {
+        if failures.is_empty() {
             return Ok(Vec::new());
         }
-        let reason = failed.join("; ");
+        let reason = failures.join("; ");
         if AutostartState::count_failed_attempt(&system.root)? < MAX_START_ATTEMPTS {
             return Err(ErrorClass::TryLater.error(format!("{reason}: tried again by the agent")));
         }
 
-        let way_out = "put right what the reasons name, and start them by hand: `qm start ID`, \
-                       `pvectl start ID`";
-        let here = notify::local_node(&system.root);
-        let event = Event::step_failed(&self.0.site, &here, self.name(), &reason);
+        let remedy = "put right what the reasons name, and start them by hand: `qm start ID`, \
+                      `pvectl start ID`";
+        let local_node = notify::local_node(&system.root);
         let event = Event {
             next_try: Some("at the next boot".to_owned()),
-            way_out: way_out.to_owned(),
-            ..event
+            way_out: remedy.to_owned(),
+            ..Event::step_failed(&self.0.site, &local_node, self.name(), &reason)
         };
         notify::send_event_rate_limited(system, &self.0.site, event);
-        Ok(vec![format!("{reason}: {way_out}")])
+        Ok(vec![format!("{reason}: {remedy}")])
     }
 }
 
@@ -311,18 +311,18 @@ impl Step for StartRemainingGuests {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         // Without `/etc/pve` no guest is visible.
-        cias_platform::pmxcfs::require_mounted(root)?;
+        pmxcfs::require_mounted(root)?;
 
         let mut warnings = Vec::new();
         if GuestStarter::has_work(root)? {
-            let tried = self.0.start_waiting_guests(system)?;
-            if tried.needs_moosefs {
+            let attempt = self.0.start_waiting_guests(system)?;
+            if attempt.needs_moosefs {
                 return Err(ErrorClass::TryLater.error(format!(
-                    "{MFS_MOUNT_POINT}: found MooseFS not mounted, wanted it to be before guests start from \
-                     it: `cias run` mounts it again"
+                    "{MFS_MOUNT_POINT}: found MooseFS not mounted, wanted it to be before guests \
+                     start from it: `cias run` mounts it again"
                 )));
             }
-            warnings = self.retry_or_give_up(system, &tried.failures)?;
+            warnings = self.retry_or_give_up(system, &attempt.failures)?;
         }
 
         // This comes last, so that an interrupted run is repeated. It then skips the guests that

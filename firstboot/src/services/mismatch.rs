@@ -1,5 +1,5 @@
-//! The step that follows up on a package mismatch ([`crate::cluster::mismatch`]). It warns about
-//! it, shows it to the other nodes, and lifts the restrictions once the packages match the
+//! The step that follows up on a package mismatch ([`crate::cluster::mismatch`]): it warns, shows
+//! the mismatch to the other nodes, and lifts the restrictions once the packages match the
 //! Master's.
 
 use anyhow::{Context, Result};
@@ -15,7 +15,7 @@ use crate::cluster::mismatch::{self, PackageMismatch};
 use crate::cluster::nodes;
 use crate::state::step::{Step, StepFinding};
 
-/// The step. It asks the Master only while a mismatch is recorded.
+/// The step, which asks the Master only while a mismatch is recorded.
 pub struct ComparePackages {
     node_name: String,
 }
@@ -104,7 +104,7 @@ impl ComparePackages {
         match action {
             Action::Record(found) => mismatch::record(root, found.as_ref()),
             Action::Publish(found) => {
-                cias_platform::pmxcfs::require_mounted(root)?;
+                pmxcfs::require_mounted(root)?;
                 let path = root.path(&mismatch::published_file(&self.node_name));
                 match found {
                     Some(found) => pmxcfs::write_shared(&path, serde_json::to_vec(found)?),
@@ -122,12 +122,12 @@ fn compare_with_master(
     system: &System,
     recorded: Option<&PackageMismatch>,
 ) -> Result<Option<PackageMismatch>> {
-    let rows = nodes::read(&system.root)?;
-    let online = || rows.iter().filter(|row| row.online);
+    let nodes = nodes::read(&system.root)?;
+    let online = || nodes.iter().filter(|node| node.online);
 
-    let current = online().find(|row| row.role == nodes::role_name(true));
+    let current = online().find(|node| node.role == nodes::role_name(true));
     let asked_last =
-        || online().find(|row| recorded.is_some_and(|recorded| recorded.master == row.name));
+        || online().find(|node| recorded.is_some_and(|recorded| recorded.master == node.name));
     let master = current.or_else(asked_last).context("no Master is online")?;
     mismatch::compare_with_master(system, &master.name, master.address)
 }

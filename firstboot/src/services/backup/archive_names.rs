@@ -9,7 +9,8 @@ use cias_platform::guests::GuestKind;
 const TIMESTAMP_PARTS: [(usize, &str); 6] =
     [(4, "_"), (2, "_"), (2, "-"), (2, "_"), (2, "_"), (2, "")];
 
-/// The gateway VM's newest finished archive. Only uncompressed ones count, as the schedule makes.
+/// The gateway VM's newest finished archive. Only uncompressed ones count, because the schedule
+/// makes no others.
 pub fn newest_gateway_archive(names: &[String]) -> Option<&str> {
     finished_archives(names, GuestKind::Vm, GATEWAY_VM_ID)
         .into_iter()

@@ -60,8 +60,7 @@ pub enum CopyOutcome {
     NoArchive,
 }
 
-/// Runs the command and returns its message. It waits at most `wait` for a backup that is still
-/// running.
+/// Runs the command and returns its message. A running backup is awaited for at most `wait`.
 pub fn run(root: &Sysroot, wait: Duration) -> Result<String> {
     command::logged(root, "cias backup-gateway", BACKUP_LOG, |system| {
         Ok(match wait_and_copy(system, wait)? {
@@ -115,14 +114,14 @@ fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
     let root = &system.root;
     if !is_moosefs_mounted(root) {
         return Err(ErrorClass::TryLater.error(format!(
-            "{ARCHIVE_DIR}: found MooseFS not mounted, wanted the archives of the gateway: `cias status` \
-             tells why it is not"
+            "{ARCHIVE_DIR}: found MooseFS not mounted, wanted the archives of the gateway: `cias \
+             status` tells why it is not"
         )));
     }
     if is_backup_running(root) {
         return Err(ErrorClass::TryLater.error(format!(
-            "a backup of the guest {GATEWAY_VM_ID} is being made (its configuration has a lock): it is \
-             tried again"
+            "a backup of the guest {GATEWAY_VM_ID} is being made (its configuration has a lock): \
+             it is tried again"
         )));
     }
 
@@ -189,8 +188,8 @@ fn verify(system: &System, name: &str) -> Result<()> {
 
     files::write(&root.path(REJECTED_ARCHIVE_FILE), name, 0o644)?;
     Err(ErrorClass::Failed.error(format!(
-        "{ARCHIVE_DIR}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the one \
-         that is kept stays; `vzdump {GATEWAY_VM_ID}` makes another",
+        "{ARCHIVE_DIR}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the \
+         one that is kept stays; `vzdump {GATEWAY_VM_ID}` makes another",
         output.failure().trim_start_matches("; ")
     )))
 }
@@ -225,13 +224,11 @@ fn is_backup_running(root: &Sysroot) -> bool {
     let is_online = |node: &str| members.nodes.is_empty() || members.is_online(node);
     // Only the node that owns the VM has a configuration for it.
     let has_lock = |node: &str| {
-        GuestSettings::read(
-            root,
-            GuestKind::Vm,
-            &GuestKind::Vm.config_file(node, GATEWAY_VM_ID),
-        )
-        .is_ok_and(|settings| settings.lock().is_some())
+        let config_file = GuestKind::Vm.config_file(node, GATEWAY_VM_ID);
+        GuestSettings::read(root, GuestKind::Vm, &config_file)
+            .is_ok_and(|settings| settings.lock().is_some())
     };
+
     pmxcfs::node_names(root)
         .iter()
         .any(|node| is_online(node) && has_lock(node))

@@ -38,12 +38,15 @@ pub struct BatchOutcome {
 }
 
 impl BatchOutcome {
-    fn record_failure(&mut self, item: &PlannedDisk, attempt: &str, error: anyhow::Error) {
-        let message = format!("{} could not be {attempt}: {error:#}", item.disk.describe());
-        self.failures.insert(item.disk.path.clone(), message);
+    fn record_failure(&mut self, planned: &PlannedDisk, attempt: &str, error: anyhow::Error) {
+        let message = format!(
+            "{} could not be {attempt}: {error:#}",
+            planned.disk.describe()
+        );
+        self.failures.insert(planned.disk.path.clone(), message);
         match ErrorClass::of(&error) {
             ErrorClass::Refused => {
-                self.refused.insert(item.disk.path.clone());
+                self.refused.insert(planned.disk.path.clone());
             }
             ErrorClass::Interrupted => self.interrupted = Some(error),
             _ => {}
@@ -51,20 +54,20 @@ impl BatchOutcome {
     }
 }
 
-/// Formats all of `items` in parallel. A dead disk must not hold up the others.
+/// Formats all disks of `plan` in parallel. A dead disk must not hold up the others.
 pub fn format_disks(
     system: &System,
-    items: &[&PlannedDisk],
-    wanted: &cias_site::DisksConfig,
+    plan: &[&PlannedDisk],
+    settings: &cias_site::DisksConfig,
     key: &str,
 ) -> BatchOutcome {
-    let results = parallel::parallel_map(items, MAX_PARALLEL_FORMATS, |item| {
-        format_one(system, item, wanted, key)
+    let results = parallel::parallel_map(plan, MAX_PARALLEL_FORMATS, |planned| {
+        format_one(system, planned, settings, key)
     });
     let mut outcome = BatchOutcome::default();
-    for (item, result) in items.iter().zip(results) {
+    for (planned, result) in plan.iter().zip(results) {
         if let Err(error) = result {
-            outcome.record_failure(item, "formatted", error);
+            outcome.record_failure(planned, "formatted", error);
         }
     }
     outcome
@@ -72,50 +75,55 @@ pub fn format_disks(
 
 fn format_one(
     system: &System,
-    item: &PlannedDisk,
-    wanted: &cias_site::DisksConfig,
+    planned: &PlannedDisk,
+    settings: &cias_site::DisksConfig,
     key: &str,
 ) -> Result<()> {
-    let name = item.name.as_deref().unwrap_or_default();
+    let name = planned.name.as_deref().unwrap_or_default();
     let random_part = random::bytes().context("drawing a UUID")?;
 
     // mkfs would leave some old data, such as a backup partition table at the end of the disk, and
     // a later scan would find it.
-    clear::clear_disk(system, &item.disk)?;
+    clear::clear_disk(system, &planned.disk)?;
     // mkfs opens the disk by its name, which may refer to another disk by now.
-    clear::ensure_cleared(system, &item.disk)?;
+    clear::ensure_cleared(system, &planned.disk)?;
 
     let command = Command::new("mkfs.ext3")
         .args(["-F", "-q", "-m", "0"])
         .args(["-L", &format!("{DATA_LABEL_PREFIX}{name}")])
         .args(["-U", &site_uuid::new_site_uuid(key, random_part)?])
-        .args(["-i", &bytes_per_inode(item.disk.size, wanted).to_string()])
-        .args(["-J", &format!("size={}", wanted.journal_mib)])
-        .args(["-E", "nodiscard", &*item.disk.path.to_string_lossy()]);
+        .args([
+            "-i",
+            &bytes_per_inode(planned.disk.size, settings).to_string(),
+        ])
+        .args(["-J", &format!("size={}", settings.journal_mib)])
+        .args(["-E", "nodiscard", &*planned.disk.path.to_string_lossy()]);
     system.runner.run(&command.timeout(MKFS_TIMEOUT))?;
-    log::info!("{} is formatted as {DATA_DIR}/{name}", item.disk.describe());
+    log::info!(
+        "{} is formatted as {DATA_DIR}/{name}",
+        planned.disk.describe()
+    );
     Ok(())
 }
 
 /// Bytes for each inode on a disk of `size` bytes: what the site wants, but fewer on a small disk.
-fn bytes_per_inode(size: u64, wanted: &cias_site::DisksConfig) -> u64 {
-    u64::from(wanted.inode_ratio).min(size / MIN_INODES)
+fn bytes_per_inode(size: u64, settings: &cias_site::DisksConfig) -> u64 {
+    u64::from(settings.inode_ratio).min(size / MIN_INODES)
 }
 
-/// Adds those of `items` that have one of our file systems to fstab, and mounts them.
-pub fn mount_disks(system: &System, items: &[PlannedDisk]) -> Result<BatchOutcome> {
+/// Adds the disks of `plan` that have one of our file systems to fstab, and mounts them.
+pub fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<BatchOutcome> {
     let original = system.root.read_text("/etc/fstab")?;
     let mut fstab = Fstab::parse(&original);
     let mut outcome = BatchOutcome::default();
     let ours = || {
-        items
-            .iter()
-            .filter(|item| matches!(item.verdict, DiskVerdict::Reuse { .. }))
+        plan.iter()
+            .filter(|planned| matches!(planned.verdict, DiskVerdict::Reuse { .. }))
     };
 
-    for item in ours() {
+    for planned in ours() {
         if let (DiskVerdict::Reuse { uuid, .. }, Some(name), Some(mount_point)) =
-            (&item.verdict, &item.name, item.mount_point())
+            (&planned.verdict, &planned.name, planned.mount_point())
         {
             files::create_dir(&system.root.path(&mount_point), 0o755)?;
             fstab.add(uuid, name);
@@ -128,18 +136,18 @@ pub fn mount_disks(system: &System, items: &[PlannedDisk]) -> Result<BatchOutcom
         )?;
     }
 
-    for item in ours().filter(|item| !item.is_mounted()) {
-        let Some(mount_point) = item.mount_point() else {
+    for planned in ours().filter(|planned| !planned.is_mounted()) {
+        let Some(mount_point) = planned.mount_point() else {
             continue;
         };
         let command = Command::new("mount")
             .args(["-t", "ext3", "-o", "noatime"])
             .args([
-                item.disk.path.to_string_lossy(),
+                planned.disk.path.to_string_lossy(),
                 system.root.path(&mount_point).to_string_lossy(),
             ]);
         if let Err(error) = system.runner.run(&command) {
-            outcome.record_failure(item, &format!("mounted at {mount_point}"), error);
+            outcome.record_failure(planned, &format!("mounted at {mount_point}"), error);
         }
     }
     Ok(outcome)

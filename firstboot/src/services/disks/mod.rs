@@ -67,9 +67,9 @@ impl DataDisks {
 
     /// Counts devices with these names as disks, although they have no hardware behind them.
     #[must_use]
-    pub fn with_extra_devices(self, also: Vec<String>) -> Self {
+    pub fn with_extra_devices(self, extra_devices: Vec<String>) -> Self {
         Self {
-            extra_devices: also,
+            extra_devices,
             ..self
         }
     }
@@ -110,19 +110,19 @@ impl DataDisks {
             names.keys().cloned().collect(),
             listed,
         );
-        let mut items = plan_data_disks(
+        let mut plan = plan_data_disks(
             &source.disks()?,
             &policy,
             &names,
             &read_unfinished_formats(system)?,
         );
-        for item in items
+        for planned in plan
             .iter_mut()
-            .filter(|item| item.verdict == DiskVerdict::Format)
+            .filter(|planned| planned.verdict == DiskVerdict::Format)
         {
-            item.protect_installation(&inspect::inspect_disk(system, &item.disk)?);
+            planned.protect_installation(&inspect::inspect_disk(system, &planned.disk)?);
         }
-        Ok(items)
+        Ok(plan)
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
@@ -139,10 +139,10 @@ impl DataDisks {
     }
 
     /// Formats the disks, and keeps the record of unfinished ones accurate before and after.
-    fn format_disks(&self, system: &System, items: &[&PlannedDisk]) -> Result<()> {
+    fn format_disks(&self, system: &System, plan: &[&PlannedDisk]) -> Result<()> {
         let begun_earlier = read_unfinished_formats(system)?;
-        write_unfinished_formats(system, items)?;
-        let outcome = apply::format_disks(system, items, &self.settings, &self.key);
+        write_unfinished_formats(system, plan)?;
+        let outcome = apply::format_disks(system, plan, &self.settings, &self.key);
 
         // A refused disk was not touched in this run, but may have been in an earlier one.
         let is_unfinished = |disk: &Disk| {
@@ -150,10 +150,10 @@ impl DataDisks {
                 || begun_earlier.iter().any(|earlier| earlier.matches(disk));
             outcome.failures.contains_key(&disk.path) && was_touched
         };
-        let unfinished: Vec<&PlannedDisk> = items
+        let unfinished: Vec<&PlannedDisk> = plan
             .iter()
             .copied()
-            .filter(|item| is_unfinished(&item.disk))
+            .filter(|planned| is_unfinished(&planned.disk))
             .collect();
         write_unfinished_formats(system, &unfinished)?;
         self.record_outcome(outcome)
@@ -169,14 +169,14 @@ fn read_unfinished_formats(system: &System) -> Result<Vec<FormatRecord>> {
 }
 
 /// Records which disks are being formatted.
-fn write_unfinished_formats(system: &System, items: &[&PlannedDisk]) -> Result<()> {
+fn write_unfinished_formats(system: &System, plan: &[&PlannedDisk]) -> Result<()> {
     let path = system.root.path(UNFINISHED_FORMATS_FILE);
-    if items.is_empty() {
+    if plan.is_empty() {
         return files::remove(&path);
     }
-    let list: Vec<FormatRecord> = items
+    let list: Vec<FormatRecord> = plan
         .iter()
-        .map(|item| FormatRecord::of(&item.disk))
+        .map(|planned| FormatRecord::of(&planned.disk))
         .collect();
     files::write(&path, serde_json::to_string(&list)?, 0o600)
 }
@@ -187,34 +187,34 @@ impl Step for DataDisks {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?).data_disk_names();
-        let failed = self.failures().clone();
+        let names_in_fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?).data_disk_names();
+        let failures = self.failures().clone();
         let lock = Self::lock_disks(system)?;
 
         let mut finding = StepFinding::default();
-        for item in self.inspect(system, &lock)? {
-            let shown = item.disk.describe();
-            let mount_point = item.mount_point().unwrap_or_default();
-            if let Some(failure) = failed.get(&item.disk.path) {
+        for planned in self.inspect(system, &lock)? {
+            let description = planned.disk.describe();
+            let mount_point = planned.mount_point().unwrap_or_default();
+            if let Some(failure) = failures.get(&planned.disk.path) {
                 finding.warnings.push(failure.clone());
                 continue;
             }
-            match &item.verdict {
+            match &planned.verdict {
                 DiskVerdict::Format => {
                     finding.todo.push(format!(
-                        "format {shown} as ext3 and mount it at {mount_point}"
+                        "format {description} as ext3 and mount it at {mount_point}"
                     ));
                 }
                 DiskVerdict::Reuse { uuid, .. }
-                    if !item.is_mounted() || !fstab.contains_key(uuid) =>
+                    if !planned.is_mounted() || !names_in_fstab.contains_key(uuid) =>
                 {
-                    finding
-                        .todo
-                        .push(format!("mount {shown}, which is ours, at {mount_point}"));
+                    finding.todo.push(format!(
+                        "mount {description}, which is ours, at {mount_point}"
+                    ));
                 }
                 DiskVerdict::Refuse(reason) => finding
                     .warnings
-                    .push(format!("{shown} is not used: {reason}")),
+                    .push(format!("{description} is not used: {reason}")),
                 DiskVerdict::Reuse { .. } | DiskVerdict::System => {}
             }
         }
@@ -223,19 +223,19 @@ impl Step for DataDisks {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let lock = Self::lock_disks(system)?;
-        let items = self.inspect(system, &lock)?;
-        let to_format: Vec<&PlannedDisk> = items
+        let plan = self.inspect(system, &lock)?;
+        let to_format: Vec<&PlannedDisk> = plan
             .iter()
-            .filter(|item| item.verdict == DiskVerdict::Format)
+            .filter(|planned| planned.verdict == DiskVerdict::Format)
             .collect();
         if !to_format.is_empty() {
             self.format_disks(system, &to_format)?;
         }
 
         // Inspect again, so that the new file systems are mounted too.
-        let mut items = self.inspect(system, &lock)?;
-        items.retain(|item| !self.failures().contains_key(&item.disk.path));
-        self.record_outcome(apply::mount_disks(system, &items)?)?;
+        let mut plan = self.inspect(system, &lock)?;
+        plan.retain(|planned| !self.failures().contains_key(&planned.disk.path));
+        self.record_outcome(apply::mount_disks(system, &plan)?)?;
 
         // The check that follows reports the failures.
         Ok(Vec::new())

@@ -32,7 +32,7 @@ pub struct ImportGateway(pub GatewayVm);
 fn local_archive(root: &Sysroot) -> Option<String> {
     ARCHIVE_EXTENSIONS
         .iter()
-        .map(|ending| format!("{ARCHIVE_ON_NODE}{ending}"))
+        .map(|extension| format!("{ARCHIVE_ON_NODE}{extension}"))
         .find(|path| root.exists(path))
 }
 
@@ -60,9 +60,9 @@ impl Step for ImportGateway {
         if exists {
             if vm::is_on_this_node(root) && !self.0.is_ours(root)? {
                 return Ok(warning(format!(
-                    "the guest {GATEWAY_VM_ID} is left alone, as it is not what gateway.kind says: an \
-                     appliance lies on the storage local, and is as `cias-builder gateway-image` \
-                     makes it"
+                    "the guest {GATEWAY_VM_ID} is left alone, as it is not what gateway.kind \
+                     says: an appliance lies on the storage local, and is as `cias-builder \
+                     gateway-image` makes it"
                 )));
             }
             if was_imported {
@@ -211,15 +211,15 @@ fn download_archive(
 pub struct WriteSeed(pub GatewayVm);
 
 impl WriteSeed {
-    fn seed(&self, master: &SshKeyPair, host: &SshKeyPair) -> Result<Vec<u8>> {
+    fn seed(&self, login_key: &SshKeyPair, host_key: &SshKeyPair) -> Result<Vec<u8>> {
         let lan = self.0.lan();
         let addresses = format!(
             "{}/{} {}\n",
             lan.address, lan.network.prefix, self.0.site.network.vip
         );
         seed::build(&[
-            ("host_key", &host.private),
-            ("authorized_keys", &master.public),
+            ("host_key", &host_key.private),
+            ("authorized_keys", &login_key.public),
             ("addresses", &addresses),
         ])
     }
@@ -236,20 +236,20 @@ impl Step for WriteSeed {
             return Ok(StepFinding::done());
         }
 
-        let keys =
-            SshKeyPair::read(root, ssh::LOGIN_KEY).zip(SshKeyPair::read(root, ssh::HOST_KEY));
-        let wanted = keys
-            .map(|(master, host)| self.seed(&master, &host))
-            .transpose()?;
-        Ok(
-            if vm::disk_and_seed(root)?.map(|(_, seed)| seed) == wanted {
-                StepFinding::done()
-            } else {
-                StepFinding::todo(format!(
-                    "write keys and addresses to the disk of the guest {GATEWAY_VM_ID}, while it is off"
-                ))
-            },
-        )
+        let login_key = SshKeyPair::read(root, ssh::LOGIN_KEY);
+        let host_key = SshKeyPair::read(root, ssh::HOST_KEY);
+        let wanted = match (login_key, host_key) {
+            (Some(login_key), Some(host_key)) => Some(self.seed(&login_key, &host_key)?),
+            _ => None,
+        };
+
+        let current = vm::disk_and_seed(root)?.map(|(_, seed)| seed);
+        if current == wanted {
+            return Ok(StepFinding::done());
+        }
+        Ok(StepFinding::todo(format!(
+            "write keys and addresses to the disk of the guest {GATEWAY_VM_ID}, while it is off"
+        )))
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {

@@ -29,20 +29,20 @@ use crate::state::step::{Step, StepFinding};
 
 /// The Master's steps for the gateway VM, in order. Empty for a site without one.
 pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
-    let Some(machine) = GatewayVm::of(site) else {
+    let Some(vm) = GatewayVm::of(site) else {
         return Vec::new();
     };
-    let is_appliance = machine.gateway.kind == GatewayKind::Appliance;
-    let setup = |part| {
+    let is_appliance = vm.gateway.kind == GatewayKind::Appliance;
+    let setup = |task| {
         BestEffort::boxed(SetupStep {
-            vm: machine.clone(),
-            task: part,
+            vm: vm.clone(),
+            task,
         })
     };
 
-    let mut steps = vec![BestEffort::boxed(import::ImportGateway(machine.clone()))];
+    let mut steps = vec![BestEffort::boxed(import::ImportGateway(vm.clone()))];
     if is_appliance {
-        steps.push(BestEffort::boxed(import::WriteSeed(machine.clone())));
+        steps.push(BestEffort::boxed(import::WriteSeed(vm.clone())));
     }
     steps.push(setup(SetupTask::Configure));
     steps.push(setup(SetupTask::CreateAdministrator));

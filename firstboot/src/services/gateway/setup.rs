@@ -56,19 +56,19 @@ impl SetupStep {
         record: &SetupRecord,
     ) -> Result<Option<(String, String)>> {
         let GatewayVm { gateway, site } = &self.vm;
-        let is_handed_over = record.done.contains_key(CONFIGURED_KEY);
+        let is_configured = record.done.contains_key(CONFIGURED_KEY);
         let (key, inputs) = match self.task {
             SetupTask::Configure if gateway.kind == GatewayKind::Zentyal3 => {
                 (CONFIGURED_KEY, self.zentyal_address_calls().concat())
             }
             SetupTask::Configure => (CONFIGURED_KEY, String::new()),
-            SetupTask::CreateAdministrator if is_handed_over => {
+            SetupTask::CreateAdministrator if is_configured => {
                 let Some(hash) = &site.secrets.gateway_password_hash else {
                     return Ok(None);
                 };
                 ("administrator", format!("{}:{hash}", gateway.admin))
             }
-            SetupTask::ProbeServices if is_handed_over => ("services", String::new()),
+            SetupTask::ProbeServices if is_configured => ("services", String::new()),
             SetupTask::Backup if detect::installed_dialect(root)?.is_some() => (
                 "backup",
                 format!(
@@ -150,7 +150,7 @@ impl SetupStep {
     /// image gets the current one.
     fn configure_appliance(&self, system: &System) -> Result<()> {
         let GatewayVm { gateway, site } = &self.vm;
-        let first = InitialConfig {
+        let initial = InitialConfig {
             domain: site.site.domain.clone(),
             lan: self.vm.lan(),
             master: site.network.vip,
@@ -162,7 +162,7 @@ impl SetupStep {
             vm: gateway.indexed_vm_addresses().collect(),
         };
 
-        store::initialise(&system.root, &first.render())?;
+        store::initialise(&system.root, &initial.render())?;
         duties::sync_router_members(&system.root, site)?;
         self.vm.run_remote(
             system,
@@ -181,7 +181,8 @@ impl SetupStep {
             .map(|name| format!("ln -sf {PROGRAM} {script_dir}/{name}"))
             .join(" && ");
         let line = format!(
-            "cat >{upload} && chmod 755 {upload} && mv {upload} {PROGRAM} && mkdir -p {script_dir} && {links}"
+            "cat >{upload} && chmod 755 {upload} && mv {upload} {PROGRAM} && mkdir -p \
+             {script_dir} && {links}"
         );
         self.vm.run_remote(system, &line, program)?;
 
@@ -268,11 +269,11 @@ impl Step for SetupStep {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        let wanted = self.record_entry(root, &SetupRecord::read(root)?)?;
+        let entry = self.record_entry(root, &SetupRecord::read(root)?)?;
         if let Err(warning) = self.run_task(system)? {
             return Ok(vec![warning]);
         }
-        SetupRecord::update(root, |record| record.done.extend(wanted))?;
+        SetupRecord::update(root, |record| record.done.extend(entry))?;
         Ok(Vec::new())
     }
 }

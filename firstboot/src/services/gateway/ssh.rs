@@ -13,8 +13,7 @@ use cias_platform::cluster::durability;
 use cias_platform::pmxcfs;
 use cias_site::gateway::GatewayKind;
 
-use super::vm;
-use super::vm::{GATEWAY_STATE_DIR, GatewayVm};
+use super::vm::{self, GATEWAY_STATE_DIR, GatewayVm};
 
 /// The key with which a Master logs in.
 pub const LOGIN_KEY: &str = "key";
@@ -38,8 +37,8 @@ pub struct SshKeyPair {
 impl SshKeyPair {
     /// The key pair with this name, if it exists.
     pub fn read(root: &Sysroot, name: &str) -> Option<Self> {
-        let read = |ending| {
-            root.read_text(&format!("{GATEWAY_STATE_DIR}/{name}{ending}"))
+        let read = |suffix| {
+            root.read_text(&format!("{GATEWAY_STATE_DIR}/{name}{suffix}"))
                 .ok()
         };
         Some(Self {

@@ -10,8 +10,8 @@ use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::durability;
 use cias_platform::guests::settings::GuestSettings;
-use cias_platform::guests::{commands, local};
-use cias_platform::{guests, pmxcfs};
+use cias_platform::guests::{GuestKind, commands, local};
+use cias_platform::pmxcfs;
 use cias_site::gateway::{GatewayConfig, GatewayKind};
 use cias_site::{InterfaceAddress, Site};
 use serde::{Deserialize, Serialize};
@@ -100,11 +100,11 @@ impl GatewayVm {
 
 /// The VM's configuration, while the VM belongs to this node.
 fn config_file() -> String {
-    guests::GuestKind::Vm.local_config_file(GATEWAY_VM_ID)
+    GuestKind::Vm.local_config_file(GATEWAY_VM_ID)
 }
 
 fn read_settings(root: &Sysroot) -> Result<GuestSettings> {
-    GuestSettings::read(root, guests::GuestKind::Vm, &config_file())
+    GuestSettings::read(root, GuestKind::Vm, &config_file())
 }
 
 /// Whether the VM belongs to this node.
@@ -138,15 +138,14 @@ pub fn is_running(root: &Sysroot) -> bool {
 pub fn start(system: &System) -> Result<()> {
     system
         .runner
-        .run(&commands::start(guests::GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
+        .run(&commands::start(GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
     Ok(())
 }
 
 /// Shuts the VM down, and kills it if that takes too long.
 pub fn shut_down(system: &System) -> Result<()> {
     system.runner.run(
-        &commands::shut_down_or_kill(guests::GuestKind::Vm, GATEWAY_VM_ID)
-            .timeout(VM_COMMAND_TIMEOUT),
+        &commands::shut_down_or_kill(GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT),
     )?;
     Ok(())
 }

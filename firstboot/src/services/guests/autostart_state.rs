@@ -34,7 +34,7 @@ pub struct AutostartState {
 }
 
 impl AutostartState {
-    /// Reads the state. It is empty before the first attempt.
+    /// Reads the state, which is empty before the first attempt.
     pub fn read(root: &Sysroot) -> Self {
         root.read_json(STATE_FILE).unwrap_or_default()
     }
@@ -81,10 +81,10 @@ impl AutostartState {
 
     /// Counts an attempt that left a guest not running, and returns the new total.
     pub fn count_failed_attempt(root: &Sysroot) -> Result<u32> {
-        let mut memory = Self::read(root);
-        memory.failed_attempts += 1;
-        memory.write(root)?;
-        Ok(memory.failed_attempts)
+        let mut state = Self::read(root);
+        state.failed_attempts += 1;
+        state.write(root)?;
+        Ok(state.failed_attempts)
     }
 
     /// Records that nothing is left to do until the next boot.

@@ -6,7 +6,7 @@ use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging, outcome, parallel};
-use cias_platform::command;
+use cias_platform::{command, pmxcfs};
 use cias_site::{Site, installed};
 
 use super::copy::{self, CopyDirection};
@@ -85,12 +85,14 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
     let count = copy_to_other_nodes(system)?;
     if !wanted.has_shared_dir {
         return Err(ErrorClass::TryLater.error(format!(
-            "{SHARED_INVENTORY_DIR}: found MooseFS not mounted, wanted it there, too; {LOCAL_INVENTORY_DIR} is up to date on \
-             {count} other nodes: `cias status` tells why it is not mounted"
+            "{SHARED_INVENTORY_DIR}: found MooseFS not mounted, wanted it there, too; \
+             {LOCAL_INVENTORY_DIR} is up to date on {count} other nodes: `cias status` tells why \
+             it is not mounted"
         )));
     }
     Ok(format!(
-        "{} are up to date in {LOCAL_INVENTORY_DIR}, {SHARED_INVENTORY_DIR} and on {count} other nodes",
+        "{} are up to date in {LOCAL_INVENTORY_DIR}, {SHARED_INVENTORY_DIR} and on {count} other \
+         nodes",
         INVENTORY_FILES.join(" and ")
     ))
 }
@@ -118,6 +120,7 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => {
                 let error = error.context(node.name.clone());
+                // Only for the log file: the caller shows all failures at the end.
                 log::debug!("warning: export-vms: {error:#}");
                 failures.push(Err(error));
             }
@@ -129,9 +132,9 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
 
 /// What the Master's management directories should contain.
 pub struct InventoryFiles {
-    /// The text of [`network::NAME`], as [`files::decoded`] returns it.
+    /// The text of [`network::NETWORK_CONF_NAME`], as [`files::decode_lossless`] returns it.
     network_conf: String,
-    /// The text of [`guests::NAME`].
+    /// The text of [`guests::GUEST_LIST_NAME`].
     guest_list: String,
     /// Whether `MooseFS` is mounted, so that the shared directory exists too.
     pub has_shared_dir: bool,
@@ -149,7 +152,7 @@ impl InventoryFiles {
         let network_conf = network::corrected(existing.as_deref(), &site)
             .or(existing)
             .unwrap_or_default();
-        let guest_list = if cias_platform::pmxcfs::is_mounted(root) {
+        let guest_list = if pmxcfs::is_mounted(root) {
             guests::render(root)?
         } else {
             guests::GUEST_LIST_HEADER.to_owned()

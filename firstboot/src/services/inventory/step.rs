@@ -8,6 +8,7 @@ use cias_host::crontab::CronEntry;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
+use cias_platform::pmxcfs;
 use cias_site::Site;
 
 use super::copy::{self, CopyDirection};
@@ -31,10 +32,10 @@ pub struct MaintainInventory {
 }
 
 impl MaintainInventory {
-    pub fn new(site: &Site, office: MasterRole) -> Self {
+    pub fn new(site: &Site, role: MasterRole) -> Self {
         Self {
             site: site.clone(),
-            role: office,
+            role,
         }
     }
 
@@ -72,7 +73,7 @@ impl Step for MaintainInventory {
                 .extend(InventoryFiles::of(root, &self.site)?.todo(root));
             return Ok(finding);
         }
-        if !cias_platform::pmxcfs::is_mounted(root) {
+        if !pmxcfs::is_mounted(root) {
             for name in INVENTORY_FILES {
                 finding
                     .todo
@@ -85,15 +86,15 @@ impl Step for MaintainInventory {
         match copy::differing_files(system, CopyDirection::From(master)) {
             Ok(names) => {
                 for name in names {
-                    finding
-                        .todo
-                        .push(format!("copy {LOCAL_INVENTORY_DIR}/{name} from the Master, {master}"));
+                    finding.todo.push(format!(
+                        "copy {LOCAL_INVENTORY_DIR}/{name} from the Master, {master}"
+                    ));
                 }
             }
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => finding.warnings.push(format!(
-                "{LOCAL_INVENTORY_DIR} may be old: {error:#}; the Master copies it again within 5 minutes of \
-                 being there"
+                "{LOCAL_INVENTORY_DIR} may be old: {error:#}; the Master copies it again within 5 \
+                 minutes of being there"
             )),
         }
         Ok(finding)
@@ -101,7 +102,7 @@ impl Step for MaintainInventory {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        cias_platform::pmxcfs::require_mounted(root)?;
+        pmxcfs::require_mounted(root)?;
         files::create_dir(&root.path(LOCAL_INVENTORY_DIR), 0o755)?;
         aliases::create_links(root, LOCAL_INVENTORY_DIR)?;
         files::create_dir(&root.path("/etc/cron.d"), 0o755)?;

@@ -92,16 +92,14 @@ impl SiteVrrpIdentity {
         }
 
         let site = &self.site;
-        let fixed = site
+        let mut fixed_identities = site
             .nodes
             .machine
             .iter()
-            .filter_map(|machine| site.entry_identity(machine));
+            .filter_map(|entry| site.entry_identity(entry));
         let is_node = advert.source == site.network.founder
             || site.in_pool(advert.source)
-            || fixed
-                .into_iter()
-                .any(|identity| identity.address == advert.source);
+            || fixed_identities.any(|identity| identity.address == advert.source);
 
         let mismatch = match (is_node, advert.password == Some(self.password)) {
             (true, true) => return None,

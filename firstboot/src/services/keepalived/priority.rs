@@ -89,23 +89,23 @@ mod tests {
 
     fn priority_of(more: &str, serial: &str, address: [u8; 4], is_weak: bool) -> u8 {
         let site = example_with(more);
-        let who = HardwareId {
+        let hardware = HardwareId {
             macs: Vec::new(),
             serial: Some(serial.into()),
         };
-        let place = NodeIdentity {
+        let identity = NodeIdentity {
             address: address.into(),
             name: "n".into(),
             fqdn: "n.example.com".into(),
         };
-        let misses = || {
+        let missing_hardware = || {
             Ok(if is_weak {
                 vec!["memory".to_owned()]
             } else {
                 Vec::new()
             })
         };
-        vrrp_priority(&site, &who, &place, misses).unwrap()
+        vrrp_priority(&site, &hardware, &identity, missing_hardware).unwrap()
     }
 
     #[test]

@@ -164,8 +164,8 @@ fn control(system: &System, action: ServiceAction) -> Result<()> {
         &stderr
     };
     Err(ErrorClass::Failed.error(format!(
-        "{KEEPALIVED_SERVICE}: {found} {} s after `service {KEEPALIVED_SERVICE} {}` (which said: {stderr}), wanted \
-         {wanted}: /var/log/syslog and `{KEEPALIVED_PROGRAM} -n -l -D` tell why",
+        "{KEEPALIVED_SERVICE}: {found} {} s after `service {KEEPALIVED_SERVICE} {}` (which said: \
+         {stderr}), wanted {wanted}: /var/log/syslog and `{KEEPALIVED_PROGRAM} -n -l -D` tell why",
         START_STOP_TIMEOUT.as_secs(),
         action.as_str()
     )))

@@ -193,19 +193,18 @@ impl ConfigureKeepalived {
         Ok(())
     }
 
+    /// Renders this node's configuration for `mode`.
+    fn render_config(&self, mode: VrrpMode) -> Result<String> {
+        conf::render_config(&self.site, &self.identity.name, mode, SCRIPT_PROGRAM)
+    }
+
     /// The configuration that this node should have, or `None` if it takes no part in VRRP.
     fn wanted_config(&self, system: &System) -> Result<Option<String>> {
         if mismatch::excludes_failover(&system.root) {
             return Ok(None);
         }
         if system.root.exists(MANUAL_SWITCH_MARKER) {
-            return conf::render_config(
-                &self.site,
-                &self.identity.name,
-                VrrpMode::Manual,
-                SCRIPT_PROGRAM,
-            )
-            .map(Some);
+            return Ok(Some(self.render_config(VrrpMode::Manual)?));
         }
 
         let facts = ServerFacts::gather(&system.root, system.runner);
@@ -219,24 +218,16 @@ impl ConfigureKeepalived {
         if priority == 0 {
             return Ok(None);
         }
-        conf::render_config(
-            &self.site,
-            &self.identity.name,
-            VrrpMode::Normal(priority),
-            SCRIPT_PROGRAM,
-        )
-        .map(Some)
+        Ok(Some(self.render_config(VrrpMode::Normal(priority))?))
     }
 
     /// The configuration for a manual switch, if its file is missing or outdated.
     fn outdated_manual_config(&self, root: &Sysroot) -> Result<Option<String>> {
-        let text = conf::render_config(
-            &self.site,
-            &self.identity.name,
-            VrrpMode::Manual,
-            SCRIPT_PROGRAM,
-        )?;
-        Ok((!files::has_content(&root.path(MANUAL_SWITCH_CONF), &text, 0o600)).then_some(text))
+        let text = self.render_config(VrrpMode::Manual)?;
+        if files::has_content(&root.path(MANUAL_SWITCH_CONF), &text, 0o600) {
+            return Ok(None);
+        }
+        Ok(Some(text))
     }
 
     /// Whether this is the founder of a cluster that does not vote yet, where no other node can be
@@ -279,8 +270,9 @@ impl ConfigureKeepalived {
             return Ok(StepFinding {
                 todo: Vec::new(),
                 warnings: vec![format!(
-                    "keepalived: found no {KEEPALIVED_PROGRAM}, so that this node never has the Master's \
-                     address {vip}: install the package keepalived, and `cias run` sets it up"
+                    "keepalived: found no {KEEPALIVED_PROGRAM}, so that this node never has the \
+                     Master's address {vip}: install the package keepalived, and `cias run` sets \
+                     it up"
                 )],
             });
         }

@@ -19,8 +19,8 @@ pub fn daemon_account(root: &Sysroot) -> Result<(u32, u32)> {
 
     ids.ok_or_else(|| {
         ErrorClass::Failed.error(format!(
-            "/etc/passwd: found no account {MFS_USER}, wanted the one that MooseFS's packages make: \
-             reinstall them"
+            "/etc/passwd: found no account {MFS_USER}, wanted the one that MooseFS's packages \
+             make: reinstall them"
         ))
     })
 }

@@ -106,20 +106,20 @@ pub fn merge_logs<'a>(
         );
     }
 
-    let mut joined = MergedChanges {
+    let mut merged = MergedChanges {
         next_version: base,
         ..MergedChanges::default()
     };
-    while let Some(line) = by_number.get(&joined.next_version) {
-        joined.log.extend(*line);
-        joined.next_version += 1;
+    while let Some(line) = by_number.get(&merged.next_version) {
+        merged.log.extend(*line);
+        merged.next_version += 1;
     }
 
     let applied = by_number
-        .range(..joined.next_version)
+        .range(..merged.next_version)
         .map(|(_, line)| *line);
-    joined.unlocks = unlock_lines(applied, joined.next_version);
-    Ok(joined)
+    merged.unlocks = unlock_lines(applied, merged.next_version);
+    Ok(merged)
 }
 
 /// Log lines, numbered from `first_number`, that unlock the chunks that `applied` leaves locked.

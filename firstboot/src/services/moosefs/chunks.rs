@@ -134,13 +134,13 @@ impl MetadataClient {
         let chunks_on_draining_disks = big_endian(&sizes[36..40]);
 
         // The reserve on each disk counts as used, so the chunk count may give the tighter bound.
-        let held =
+        let stored =
             (used + used_on_draining_disks).min((chunks + chunks_on_draining_disks) * CHUNK_BYTES);
         let chunkserver = protocol::parse_chunkserver(record);
         ChunkserverUsage {
             address: chunkserver.address,
             is_connected: chunkserver.is_connected,
-            stored: held,
+            stored,
             size,
             free: size.saturating_sub(used),
         }
@@ -228,14 +228,14 @@ mod tests {
                 .collect()
         });
 
-        let held = 20_480;
+        let stored = 20_480;
         let size = 12_569_657_344;
         let wanted = ChunkserverUsage {
             address: [10, 254, 0, 1].into(),
             is_connected: true,
-            stored: held,
+            stored,
             size,
-            free: size - held,
+            free: size - stored,
         };
         assert_eq!(server.usage().unwrap(), [wanted]);
     }

@@ -35,7 +35,7 @@ const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn collect_evidence(system: &System, identity: &NodeIdentity) -> Result<MetadataEvidence> {
     let root = &system.root;
     let names = metadata::list_directory(root, MFS_DATA_DIR)?;
-    let known = MetadataEvidence {
+    let evidence = MetadataEvidence {
         saved_version: metadata::file_version(root, metadata::SAVED_FILE)?,
         running_version: metadata::file_version(root, metadata::RUNNING_FILE)?,
         local_files: metadata::metadata_files(names.iter().map(String::as_str))
@@ -44,8 +44,8 @@ pub fn collect_evidence(system: &System, identity: &NodeIdentity) -> Result<Meta
             .collect(),
         ..MetadataEvidence::default()
     };
-    if metadata::is_restorable(known.saved_version.or(known.running_version)) {
-        return Ok(known);
+    if metadata::is_restorable(evidence.saved_version.or(evidence.running_version)) {
+        return Ok(evidence);
     }
 
     if !pmxcfs::is_mounted(root) {
@@ -66,23 +66,23 @@ pub fn collect_evidence(system: &System, identity: &NodeIdentity) -> Result<Meta
         .chain(in_fstab)
         .filter(|mount_point| readable.iter().all(|disk| disk.mount_point != *mount_point))
         .collect();
-    let mut known = MetadataEvidence {
+    let mut evidence = MetadataEvidence {
         cluster_record: read_marker(root, MOOSEFS_CREATED)?,
         local_marker: read_marker(root, CREATION_MARKER)?,
         disks_with_chunks: disks_with_chunks(system, readable)?,
         unreadable_disks: unreadable.into_iter().collect(),
-        ..known
+        ..evidence
     };
 
-    add_other_nodes(system, identity, &mut known)?;
-    Ok(known)
+    add_other_nodes(system, identity, &mut evidence)?;
+    Ok(evidence)
 }
 
-/// Asks every other node whether it has metadata, and adds the answers to `known`.
+/// Asks every other node whether it has metadata, and adds the answers to `evidence`.
 fn add_other_nodes(
     system: &System,
     identity: &NodeIdentity,
-    known: &mut MetadataEvidence,
+    evidence: &mut MetadataEvidence,
 ) -> Result<()> {
     let nodes = Members::read(&system.root)?.unwrap_or_default().nodes;
     // Shortly after a restart the cluster's file system lists no nodes.
@@ -104,8 +104,8 @@ fn add_other_nodes(
             None => None,
         };
         match has_metadata {
-            None => known.unreachable_nodes.push(name),
-            Some(true) => known.nodes_with_metadata.push(name),
+            None => evidence.unreachable_nodes.push(name),
+            Some(true) => evidence.nodes_with_metadata.push(name),
             Some(false) => {}
         }
     }

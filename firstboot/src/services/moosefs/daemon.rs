@@ -102,22 +102,27 @@ impl MfsDaemon {
 
     /// Sends `signal` to the daemon and returns as soon as it has exited. The daemon's own `stop`
     /// command is slower, because it polls only once a second.
-    pub fn stop_with_signal(self, system: &System, signal: Signal, limit: Duration) -> Result<()> {
-        let Some(process) = self.pid(&system.root) else {
+    pub fn stop_with_signal(
+        self,
+        system: &System,
+        signal: Signal,
+        timeout: Duration,
+    ) -> Result<()> {
+        let Some(pid) = self.pid(&system.root) else {
             return Ok(());
         };
 
         log::debug!("{}: ends by {signal}", self.name());
         // The process may have exited just now. The wait below reports any other failure.
-        let _ = kill(process, signal);
+        let _ = kill(pid, signal);
 
         let has_exited =
-            Wait::fast(system.runner, limit).until(|| Ok(self.pid(&system.root).is_none()))?;
+            Wait::fast(system.runner, timeout).until(|| Ok(self.pid(&system.root).is_none()))?;
         ensure!(
             has_exited,
             "{} still runs {} s after {signal}",
             self.name(),
-            limit.as_secs()
+            timeout.as_secs()
         );
         Ok(())
     }

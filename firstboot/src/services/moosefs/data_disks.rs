@@ -12,7 +12,6 @@ use cias_machine::facts::disks::DiskSource;
 /// A data disk of the chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataDisk {
-    /// The mount point.
     pub mount_point: String,
     /// The size in bytes.
     pub size: u64,

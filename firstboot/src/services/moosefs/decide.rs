@@ -10,9 +10,9 @@ use super::metadata;
 /// Every sign of existing metadata that the founder could collect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetadataEvidence {
-    /// Version of [`metadata::ENDED`], if there is such a file.
+    /// Version of [`metadata::SAVED_FILE`], if there is such a file.
     pub saved_version: Option<u64>,
-    /// Version of [`metadata::RUNNING`], if there is such a file.
+    /// Version of [`metadata::RUNNING_FILE`], if there is such a file.
     pub running_version: Option<u64>,
     /// Names of all files on this node that are a sign of metadata.
     pub local_files: Vec<String>,
@@ -26,7 +26,8 @@ pub struct MetadataEvidence {
     pub unreachable_nodes: Vec<String>,
     /// The cluster's record of who began to create a file system.
     pub cluster_record: Option<String>,
-    /// This node's marker of a creation that it has not completed. Written before `record`.
+    /// This node's marker of a creation that it has not completed. The marker is written before
+    /// `cluster_record`.
     pub local_marker: Option<String>,
 }
 
@@ -45,19 +46,23 @@ pub enum MetadataSource {
 ///
 /// Chunkservers delete every chunk that the metadata does not know, so an empty start while
 /// metadata exists anywhere would lose all data. Any doubt is therefore an error.
-pub fn choose_metadata_source(known: &MetadataEvidence) -> anyhow::Result<MetadataSource> {
+pub fn choose_metadata_source(evidence: &MetadataEvidence) -> anyhow::Result<MetadataSource> {
     // A file system that this node began to create and that has no change yet has nothing to lose.
     let is_own_creation =
-        known.local_marker.is_some() && known.local_marker == known.cluster_record;
-    let is_own_and_unchanged = is_own_creation && !metadata::is_restorable(known.running_version);
+        evidence.local_marker.is_some() && evidence.local_marker == evidence.cluster_record;
+    let is_own_and_unchanged =
+        is_own_creation && !metadata::is_restorable(evidence.running_version);
 
     // An empty file counts only if this node's own creation wrote it.
-    if metadata::is_restorable(known.saved_version)
-        || (is_own_creation && known.saved_version.is_some())
+    if metadata::is_restorable(evidence.saved_version)
+        || (is_own_creation && evidence.saved_version.is_some())
     {
         return Ok(MetadataSource::CleanStop);
     }
-    if known.saved_version.is_none() && known.running_version.is_some() && !is_own_and_unchanged {
+    if evidence.saved_version.is_none()
+        && evidence.running_version.is_some()
+        && !is_own_and_unchanged
+    {
         return Ok(MetadataSource::Crash);
     }
 
@@ -70,47 +75,47 @@ pub fn choose_metadata_source(known: &MetadataEvidence) -> anyhow::Result<Metada
         )))
     };
 
-    if !known.nodes_with_metadata.is_empty() {
+    if !evidence.nodes_with_metadata.is_empty() {
         return refuse(format!(
             "found metadata on {}",
-            known.nodes_with_metadata.join(", ")
+            evidence.nodes_with_metadata.join(", ")
         ));
     }
-    if !is_own_and_unchanged && !known.local_files.is_empty() {
+    if !is_own_and_unchanged && !evidence.local_files.is_empty() {
         return refuse(format!(
             "found {} in {}",
-            known.local_files.join(", "),
+            evidence.local_files.join(", "),
             super::MFS_DATA_DIR
         ));
     }
     // Chunks prove that there was metadata once, because none is written without it.
-    if !is_own_creation && !known.disks_with_chunks.is_empty() {
+    if !is_own_creation && !evidence.disks_with_chunks.is_empty() {
         return refuse(format!(
             "found chunks of an earlier file system on {}",
-            known.disks_with_chunks.join(", ")
+            evidence.disks_with_chunks.join(", ")
         ));
     }
 
     // Chunks on these disks would be deleted as soon as the disks can be read again.
-    if !is_own_creation && !known.unreadable_disks.is_empty() {
+    if !is_own_creation && !evidence.unreadable_disks.is_empty() {
         return Err(ErrorClass::Refused.error(format!(
             "no metadata to start mfsmaster from: found {} unreadable or not mounted, wanted to \
              know whether chunks are on it, which a new file system would have deleted later: \
              repair it, or take out the disk and its line in /etc/fstab, then `cias run` goes on",
-            known.unreadable_disks.join(", ")
+            evidence.unreadable_disks.join(", ")
         )));
     }
 
-    if !is_own_creation && let Some(record) = &known.cluster_record {
+    if !is_own_creation && let Some(record) = &evidence.cluster_record {
         return refuse(format!(
             "the cluster's file system knows that one was made ({record}), and it is not here"
         ));
     }
-    if !known.unreachable_nodes.is_empty() {
+    if !evidence.unreachable_nodes.is_empty() {
         return Err(ErrorClass::TryLater.error(format!(
             "{} cannot be asked whether there is metadata: power on every node, or remove those \
              that are gone for good",
-            known.unreachable_nodes.join(", ")
+            evidence.unreachable_nodes.join(", ")
         )));
     }
 
@@ -162,7 +167,7 @@ mod tests {
             ..none()
         };
         let refused = |part: &'static str| Err((ErrorClass::Refused, part));
-        for (known, wanted) in [
+        for (evidence, wanted) in [
             (none(), Ok(MetadataSource::Empty)),
             (
                 MetadataEvidence {
@@ -329,17 +334,17 @@ mod tests {
                 Ok(MetadataSource::Crash),
             ),
         ] {
-            let found = choose_metadata_source(&known)
+            let found = choose_metadata_source(&evidence)
                 .map_err(|error| (ErrorClass::of(&error), error.to_string()));
             match (&found, wanted) {
-                (Ok(found), Ok(wanted)) => assert_eq!(*found, wanted, "{known:?}"),
+                (Ok(found), Ok(wanted)) => assert_eq!(*found, wanted, "{evidence:?}"),
                 (Err((class, message)), Err((wanted, part))) => {
                     assert!(
                         *class == wanted && message.contains(part),
-                        "{known:?}: {message}"
+                        "{evidence:?}: {message}"
                     );
                 }
-                _ => panic!("{known:?}: {found:?}"),
+                _ => panic!("{evidence:?}: {found:?}"),
             }
         }
     }
@@ -356,7 +361,7 @@ mod tests {
                 .chain((0..away).map(|_| server(false)))
                 .collect::<Vec<_>>()
         };
-        for (wanted, now, (connected, away), is_first, set) in [
+        for (wanted, now, (connected, away), is_new, set) in [
             (2, 1, (1, 0), false, None),
             (2, 1, (2, 0), false, Some(2)),
             (2, 1, (1, 1), false, None),
@@ -371,7 +376,7 @@ mod tests {
             (2, 2, (0, 0), true, Some(1)),
             (2, 2, (2, 0), true, None),
         ] {
-            let found = goal_to_set(wanted, now, &servers(connected, away), is_first);
+            let found = goal_to_set(wanted, now, &servers(connected, away), is_new);
             assert_eq!(
                 found, set,
                 "{wanted} wanted, {now} now, {connected} there, {away} away"
@@ -381,13 +386,13 @@ mod tests {
 
     #[test]
     fn the_trash_time_is_rounded_up_to_the_dialects_unit() {
-        for (wanted, unit, told) in [
+        for (wanted, unit, rounded) in [
             (86400, 3600, 86400),
             (5400, 3600, 7200),
             (5400, 1, 5400),
             (0, 3600, 0),
         ] {
-            assert_eq!(round_trash_time(wanted, unit), told, "{wanted} {unit}");
+            assert_eq!(round_trash_time(wanted, unit), rounded, "{wanted} {unit}");
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The metadata that a node has, and which history it belongs to.
 //!
 //! Each takeover begins a new history, whose changes reuse the numbers of the dead Master's last
-//! ones. So all files in [`MFS_DATA_DIR`] must belong to one history, which a label names, and they are
-//! only ever replaced together: the new files are prepared in [`INCOMING_DIR`], one rename commits
-//! them, and [`finish_replacement`] moves them into place, even after a power cut.
+//! ones. So all files in [`MFS_DATA_DIR`] must belong to one history, which a label names, and they
+//! are only ever replaced together: the new files are prepared in [`INCOMING_DIR`], one rename
+//! commits them, and [`finish_replacement`] moves them into place, even after a power cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -41,9 +41,9 @@ const INCOMING_COMPLETE_DIR: &str = "/var/lib/mfs/incoming.complete";
 /// What [`INCOMING_COMPLETE_DIR`] is renamed to once the old files are set aside.
 const INCOMING_CLEARED_DIR: &str = "/var/lib/mfs/incoming.cleared";
 
-/// Holds the [`MetadataPosition`] at which the metadata server was killed with every change in its log. The
-/// file is in `/run` because a power cut may truncate that log, and must then invalidate this file
-/// too.
+/// Holds the [`MetadataPosition`] at which the metadata server was killed with every change in its
+/// log. The file is in `/run` because a power cut may truncate that log, and must then invalidate
+/// this file too.
 const COMPLETE_LOG_MARKER: &str = "/run/cias/metadata-complete.json";
 
 /// The prefix of the directories with earlier histories. The term that replaced them follows it.
@@ -112,24 +112,28 @@ impl HistoryLabel {
     /// The label of the history that `term` begins at `version` of this one.
     #[must_use]
     pub fn followed_by(&self, term: u64, version: u64) -> Self {
-        let left = MetadataPosition {
+        let branch_point = MetadataPosition {
             history: self.term,
             version,
         };
-        let after = std::iter::once(left)
+        let ancestors = std::iter::once(branch_point)
             .chain(self.ancestors.iter().copied())
             .take(MAX_ANCESTORS)
             .collect();
         Self {
             term,
-            ancestors: after,
+            ancestors,
             forks: self.forks.clone(),
         }
     }
 
     /// Whether `history` is this one or one of its ancestors.
     pub fn descends_from(&self, history: u64) -> bool {
-        self.term == history || self.ancestors.iter().any(|left| left.history == history)
+        self.term == history
+            || self
+                .ancestors
+                .iter()
+                .any(|ancestor| ancestor.history == history)
     }
 }
 
@@ -265,8 +269,11 @@ pub fn base_size(root: &Sysroot) -> u64 {
 /// The names of the files that belong to this node's history.
 pub(super) fn history_files(root: &Sysroot) -> Result<Vec<String>> {
     let names = metadata::list_directory(root, MFS_DATA_DIR)?;
-    let known = metadata::metadata_files(names.iter().map(String::as_str));
-    let all = known.into_iter().chain(SESSION_FILES).chain([LABEL_FILE]);
+    let metadata_files = metadata::metadata_files(names.iter().map(String::as_str));
+    let all = metadata_files
+        .into_iter()
+        .chain(SESSION_FILES)
+        .chain([LABEL_FILE]);
     Ok(all
         .filter(|name| data_path(root, name).exists())
         .map(str::to_owned)
@@ -284,13 +291,13 @@ pub fn sync_files(root: &Sysroot) -> Result<()> {
 
 /// Records that the metadata server has exited after logging every change that it made.
 pub fn mark_log_complete(root: &Sysroot) -> Result<()> {
-    let mark = MetadataPosition {
+    let position = MetadataPosition {
         history: HistoryLabel::read(root)?.term,
         version: server_version(root).unwrap_or_default(),
     };
     files::write(
         &root.path(COMPLETE_LOG_MARKER),
-        serde_json::to_vec(&mark)?,
+        serde_json::to_vec(&position)?,
         0o644,
     )
 }

@@ -22,8 +22,8 @@ pub enum MountState {
     Other(String),
 }
 
-/// What the kernel says is mounted at [`MFS_MOUNT_POINT`]. The last mount counts, because it hides the
-/// others.
+/// What the kernel says is mounted at [`MFS_MOUNT_POINT`]. The last mount counts, because it hides
+/// the others.
 pub fn mount_state(root: &Sysroot) -> MountState {
     let Some(mount) = mounts::all(root)
         .into_iter()
@@ -73,7 +73,8 @@ pub(super) fn unmount_for_shutdown(
         Err(error) => format!("{error:#}"),
     };
     log::warn!(
-        "{MFS_MOUNT_POINT} is still in use, and is taken away from those who use it: umount said: {reason}"
+        "{MFS_MOUNT_POINT} is still in use, and is taken away from those who use it: umount said: \
+         {reason}"
     );
     detach(system)
 }

@@ -27,12 +27,12 @@ const STAGING_DIR: &str = "/var/lib/mfs/restore";
 /// How long the restore tool may take.
 const RESTORE_TIMEOUT: Duration = Duration::from_mins(30);
 
-/// A log of changes.
+/// A change log, split where its base file ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SplitLog<'a> {
     /// The log without a truncated last line.
     complete_lines: &'a [u8],
-    /// The part of `whole` with the changes that the base file lacks.
+    /// The part of `complete_lines` with the changes that the base file lacks.
     after_base: &'a [u8],
     /// The number of the last change.
     last_change: Option<u64>,
@@ -45,16 +45,16 @@ struct SplitLog<'a> {
 /// nothing after such a change.
 fn split_log(bytes: &[u8], base: u64) -> SplitLog<'_> {
     let last_newline = bytes.iter().rposition(|byte| *byte == b'\n');
-    let whole = &bytes[..last_newline.map_or(0, |index| index + 1)];
-    let lines = || whole.split_inclusive(|byte| *byte == b'\n');
+    let complete_lines = &bytes[..last_newline.map_or(0, |index| index + 1)];
+    let lines = || complete_lines.split_inclusive(|byte| *byte == b'\n');
 
     // A line without a number is kept: the tool decides about it.
     let already_in_base =
         lines().take_while(|line| change_number(line).is_some_and(|number| number < base));
-    let rest = &whole[already_in_base.map(<[u8]>::len).sum()..];
+    let after_base = &complete_lines[already_in_base.map(<[u8]>::len).sum()..];
     SplitLog {
-        complete_lines: whole,
-        after_base: rest,
+        complete_lines,
+        after_base,
         last_change: lines().next_back().and_then(change_number),
     }
 }
@@ -101,16 +101,17 @@ pub fn restore_after_crash(
 
     let names = metadata::list_directory(root, MFS_DATA_DIR)?;
     let mut staged_logs = Vec::new();
-    let mut wanted = base;
+    let mut final_version = base;
     for name in server_log_names(&names) {
         let bytes =
             fs::read(data_path(name)).with_context(|| format!("reading {MFS_DATA_DIR}/{name}"))?;
         let log = split_log(&bytes, base);
-        wanted = wanted.max(log.last_change.map_or(0, |last| last + 1));
+        final_version = final_version.max(log.last_change.map_or(0, |last| last + 1));
 
         if log.complete_lines.len() < bytes.len() {
             log::info!(
-                "MooseFS: the last {} bytes of {MFS_DATA_DIR}/{name} are no whole line and are left out",
+                "MooseFS: the last {} bytes of {MFS_DATA_DIR}/{name} are no whole line and are \
+                 left out",
                 bytes.len() - log.complete_lines.len()
             );
             // Otherwise the next change would be appended to the truncated line.
@@ -124,25 +125,27 @@ pub fn restore_after_crash(
             files::set_owner(&copy, account)?;
         }
     }
-    if wanted == base {
+    if final_version == base {
         staged_logs.clear();
     }
 
-    replay(system, dialect, &stage, &staged_logs, wanted)?.map_err(|why| restore_refused(&why))?;
+    replay(system, dialect, &stage, &staged_logs, final_version)?
+        .map_err(|why| restore_refused(&why))?;
 
     let restored = stage.join(metadata::SAVED_FILE);
     files::set_owner(&restored, account)?;
     files::rename(&restored, &data_path(metadata::SAVED_FILE))?;
     log::info!(
-        "MooseFS: the metadata is restored to version {wanted}, {} changes after its last file",
-        wanted - base
+        "MooseFS: the metadata is restored to version {final_version}, {} changes after its last \
+         file",
+        final_version - base
     );
     files::remove_dir_all(&stage)
 }
 
-/// Replays `logs` onto [`metadata::RUNNING_FILE`] in `stage`, giving [`metadata::SAVED_FILE`] of version
-/// `wanted`. The inner error says why these files do not yield that; the outer one is an I/O
-/// failure.
+/// Replays `logs` onto [`metadata::RUNNING_FILE`] in `stage`, giving [`metadata::SAVED_FILE`] of
+/// version `wanted`. The inner error says why these files do not yield that; the outer one is an
+/// I/O failure.
 pub fn replay(
     system: &System,
     dialect: &dyn Dialect,
@@ -206,9 +209,9 @@ fn open(path: &Path) -> Result<fs::File> {
 
 fn restore_refused(why: &str) -> anyhow::Error {
     ErrorClass::Refused.error(format!(
-        "{MFS_DATA_DIR}/{}: mfsmaster did not end by itself, and {why}; nothing but a cut-off line was \
-         changed ({STAGING_DIR} has what was tried): restore the metadata of a metalogger as \
-         {MFS_DATA_DIR}/{}, then `cias run` goes on",
+        "{MFS_DATA_DIR}/{}: mfsmaster did not end by itself, and {why}; nothing but a cut-off \
+         line was changed ({STAGING_DIR} has what was tried): restore the metadata of a \
+         metalogger as {MFS_DATA_DIR}/{}, then `cias run` goes on",
         metadata::RUNNING_FILE,
         metadata::SAVED_FILE
     ))
@@ -259,9 +262,9 @@ pub(super) fn complete_file_version(file: &mut fs::File) -> Result<u64, String> 
 
     let version =
         metadata::parse_version(&header).map_err(|error| format!("is no metadata ({error})"))?;
-    let is_whole =
+    let is_complete =
         trailer == *EOF_MARKER || (header.starts_with(b"MFSM 1.5") && trailer == [0; 16]);
-    if is_whole {
+    if is_complete {
         Ok(version)
     } else {
         Err(format!("has version {version}, and it is not whole"))

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_host::{files, mounts};
+use cias_platform::guests::local::VM_PID_DIR;
 
 use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
 use crate::state::runtime;
@@ -20,8 +21,6 @@ const HARD_MOUNT_MARKER: &str = "/run/cias/mount-is-hard";
 
 /// This file exists once the kernel has refused to unmount a soft mount that seemed unused.
 const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
-
-const VM_PID_FILES: &str = "/var/run/qemu-server";
 
 fn is_soft(root: &Sysroot) -> bool {
     !root.exists(HARD_MOUNT_MARKER) && mount_state(root) == MountState::MooseFs
@@ -61,8 +60,8 @@ pub fn warning(root: &Sysroot) -> Option<String> {
         "it is mounted again by itself once nothing uses it, as after `cias maintenance on`"
     };
     Some(format!(
-        "{MFS_MOUNT_POINT} was mounted by an earlier release, so three minutes without a Master give I/O \
-         errors to {}: {remedy}",
+        "{MFS_MOUNT_POINT} was mounted by an earlier release, so three minutes without a Master \
+         give I/O errors to {}: {remedy}",
         users.join(", ")
     ))
 }
@@ -107,9 +106,9 @@ fn mount_users(root: &Sysroot) -> BTreeSet<String> {
 
 /// "VM 101" for the process of a VM, and otherwise the name of its program.
 fn describe_process(root: &Sysroot, pid: &str) -> String {
-    for file in root.list_dir(VM_PID_FILES) {
+    for file in root.list_dir(VM_PID_DIR) {
         let is_its_file = root
-            .read_trimmed(&format!("{VM_PID_FILES}/{file}"))
+            .read_trimmed(&format!("{VM_PID_DIR}/{file}"))
             .as_deref()
             == Some(pid);
         if is_its_file && let Some(id) = file.strip_suffix(".pid") {

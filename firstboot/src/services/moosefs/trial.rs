@@ -20,9 +20,9 @@ use super::{MFS_DATA_DIR, changelog};
 /// The metadata server's current change log.
 const CURRENT_LOG: &str = "changelog.0.mfs";
 
-/// Replaces this node's metadata with [`METALOGGER_FILE`] from [`INCOMING_DIR`] and the changes in `log`, laid
-/// out as a killed server would have left them. Neither metalogger nor metadata server may be
-/// running.
+/// Replaces this node's metadata with [`METALOGGER_FILE`] from [`INCOMING_DIR`] and the changes in
+/// `log`, laid out as a killed server would have left them. Neither metalogger nor metadata server
+/// may be running.
 pub fn begin(root: &Sysroot, label: &HistoryLabel, log: &[u8]) -> Result<()> {
     let incoming = root.path(INCOMING_DIR);
     files::hard_link(

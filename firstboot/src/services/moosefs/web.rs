@@ -120,7 +120,8 @@ pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool)
         &stderr
     };
     Err(ErrorClass::Failed.error(format!(
-        "mfscgiserv does not listen on port {WEB_VIEW_PORT} (it said: {stderr}), wanted the web view there"
+        "mfscgiserv does not listen on port {WEB_VIEW_PORT} (it said: {stderr}), wanted the web \
+         view there"
     )))
 }
 

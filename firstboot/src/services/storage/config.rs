@@ -95,14 +95,6 @@ impl StorageAction {
             Self::Set(id, values) => vec![storage::set(id, values)],
         }
     }
-
-    pub fn words(&self) -> Vec<Vec<String>> {
-        // obsolete
-        self.commands()
-            .iter()
-            .map(|command| command.arguments().to_vec())
-            .collect()
-    }
 }
 
 fn describe_properties(properties: &[(&str, String)]) -> String {
@@ -113,7 +105,8 @@ fn describe_properties(properties: &[(&str, String)]) -> String {
     pairs.join(", ")
 }
 
-/// The actions that define all of `wanted`, and a warning for each storage that only a person can fix.
+/// The actions that define all of `wanted`, and a warning for each storage that only a person can
+/// fix.
 pub fn plan_storage_actions(
     found: &BTreeMap<String, Storage>,
     wanted: Vec<WantedStorage>,
@@ -159,8 +152,8 @@ fn with_added_content(wanted: &str, found: &str) -> String {
     types.join(",")
 }
 
-/// A warning for each NAS that is defined but disabled: by a person, or because the power failed before it
-/// was enabled.
+/// A warning for each NAS that is defined but disabled: by a person, or because the power failed
+/// before it was enabled.
 pub fn disabled_nas_warnings(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
     site.nas
         .iter()
@@ -231,10 +224,10 @@ mod tests {
     }
 
     fn planned_calls(found: &str) -> (Vec<String>, Vec<String>) {
-        let (deeds, warnings) =
+        let (actions, warnings) =
             plan_storage_actions(&parse_storage_cfg(found), wanted_storages(&site(), true));
         (
-            deeds
+            actions
                 .iter()
                 .flat_map(StorageAction::commands)
                 .map(|command| command.arguments().join(" "))
@@ -311,8 +304,8 @@ mod tests {
                 "a_mfs: found the type nfs, wanted dir: ",
             ),
         ] {
-            let (deeds, warnings) = planned_calls(&EXISTING_CFG.replace(from, to));
-            assert_eq!((deeds.len(), warnings.len()), (2, 1), "{deeds:?}");
+            let (actions, warnings) = planned_calls(&EXISTING_CFG.replace(from, to));
+            assert_eq!((actions.len(), warnings.len()), (2, 1), "{actions:?}");
             assert!(
                 warnings[0].contains(wanted) && warnings[0].contains("pvesm remove"),
                 "{warnings:?}"

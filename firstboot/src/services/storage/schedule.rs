@@ -165,7 +165,7 @@ fn pad_time(time: &str) -> String {
 
 /// Which of our jobs covers the same guests and storage as `job`. Any other job is the
 /// administrator's.
-fn matching_own_job(job: &BackupJob, wanted: &ScheduleSettings) -> Option<OwnJob> {
+fn matching_own_job(job: &BackupJob, settings: &ScheduleSettings) -> Option<OwnJob> {
     let gateway = GATEWAY_VM_ID.to_string();
     let is_only_gateway = job.guests.len() == 1 && job.guests.contains(&gateway);
     if is_only_gateway && job.has_option("storage", GATEWAY_STORAGE) {
@@ -173,7 +173,7 @@ fn matching_own_job(job: &BackupJob, wanted: &ScheduleSettings) -> Option<OwnJob
     }
 
     let covers_all =
-        wanted.gateway == GatewayPresence::None && !job.options.contains_key("exclude");
+        settings.gateway == GatewayPresence::None && !job.options.contains_key("exclude");
     let is_other_guests = job.guests.is_empty()
         && job.has_option("all", "1")
         && (covers_all || job.has_option("exclude", &gateway));
@@ -190,16 +190,16 @@ pub type Correction = fn(Option<&[u8]>, &ScheduleSettings) -> Option<Vec<u8>>;
 ///
 /// Other lines stay where they are. A second job for the same guests is the administrator's and
 /// stays too, as long as one of the two is correct.
-pub fn corrected(text: Option<&[u8]>, wanted: &ScheduleSettings) -> Option<Vec<u8>> {
-    let first = correct_gateway_job(text, wanted);
-    let second = correct_job(first.as_deref().or(text), wanted, OwnJob::OtherGuests);
+pub fn corrected(text: Option<&[u8]>, settings: &ScheduleSettings) -> Option<Vec<u8>> {
+    let first = correct_gateway_job(text, settings);
+    let second = correct_job(first.as_deref().or(text), settings, OwnJob::OtherGuests);
     second.or(first)
 }
 
-/// Like [`with_lines`], for the gateway VM's job alone. That job exists only while the VM does.
-pub fn correct_gateway_job(text: Option<&[u8]>, wanted: &ScheduleSettings) -> Option<Vec<u8>> {
-    if wanted.gateway == GatewayPresence::Present {
-        return correct_job(text, wanted, OwnJob::GatewayVm);
+/// Like [`corrected`], for the gateway VM's job alone. That job exists only while the VM does.
+pub fn correct_gateway_job(text: Option<&[u8]>, settings: &ScheduleSettings) -> Option<Vec<u8>> {
+    if settings.gateway == GatewayPresence::Present {
+        return correct_job(text, settings, OwnJob::GatewayVm);
     }
 
     let ours = [true, false].map(|has_mail| {
@@ -207,23 +207,27 @@ pub fn correct_gateway_job(text: Option<&[u8]>, wanted: &ScheduleSettings) -> Op
             has_mail,
             excludes_gateway: true,
         };
-        parse_job(&wanted.cron_line(OwnJob::GatewayVm, variant))
+        parse_job(&settings.cron_line(OwnJob::GatewayVm, variant))
     });
     let rest = crontab::without_lines(text?, |line| {
         parse_job(line).is_some_and(|found| ours.contains(&Some(found)))
     })?;
 
     // An ordinary VM 100 that loses its own job must be covered by the other job at once.
-    if wanted.gateway == GatewayPresence::None {
-        return correct_job(Some(&rest), wanted, OwnJob::OtherGuests).or(Some(rest));
+    if settings.gateway == GatewayPresence::None {
+        return correct_job(Some(&rest), settings, OwnJob::OtherGuests).or(Some(rest));
     }
     Some(rest)
 }
 
 /// The file with one job corrected, or `None` if that job is already correct.
-fn correct_job(text: Option<&[u8]>, wanted: &ScheduleSettings, own_job: OwnJob) -> Option<Vec<u8>> {
-    let excludes_gateway = wanted.gateway != GatewayPresence::None;
-    let line = wanted.cron_line(
+fn correct_job(
+    text: Option<&[u8]>,
+    settings: &ScheduleSettings,
+    own_job: OwnJob,
+) -> Option<Vec<u8>> {
+    let excludes_gateway = settings.gateway != GatewayPresence::None;
+    let line = settings.cron_line(
         own_job,
         LineVariant {
             has_mail: true,
@@ -244,7 +248,7 @@ fn correct_job(text: Option<&[u8]>, wanted: &ScheduleSettings, own_job: OwnJob) 
             excludes_gateway: !excludes_gateway,
         },
     ]
-    .map(|variant| parse_job(&wanted.cron_line(own_job, variant)));
+    .map(|variant| parse_job(&settings.cron_line(own_job, variant)));
 
     crontab::with_lines(
         text.unwrap_or(FILE_HEADER.as_bytes()),
@@ -253,7 +257,9 @@ fn correct_job(text: Option<&[u8]>, wanted: &ScheduleSettings, own_job: OwnJob) 
             None => LineMatch::Unrelated,
             found if found == current => LineMatch::Identical,
             found if earlier.contains(&found) => LineMatch::EarlierVersion,
-            Some(found) if matching_own_job(&found, wanted) == Some(own_job) => LineMatch::Changed,
+            Some(found) if matching_own_job(&found, settings) == Some(own_job) => {
+                LineMatch::Changed
+            }
             Some(_) => LineMatch::Unrelated,
         },
     )

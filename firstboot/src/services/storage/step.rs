@@ -10,7 +10,7 @@ use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::list::GuestList;
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, STORAGE_CFG};
-use cias_platform::storage::Storage;
+use cias_platform::storage::{Storage, parse_storage_cfg};
 use cias_site::Site;
 
 use super::config;
@@ -21,7 +21,7 @@ use crate::services::moosefs::detect;
 use crate::services::moosefs::mount_point::MFS_MOUNT_POINT;
 use crate::state::step::{Step, StepFinding};
 
-/// Where the original plan's job looks for archives. It is a link to [`DUMP_TARGET`].
+/// Where the original plan's job looks for archives: a link to [`DUMP_TARGET`].
 const DUMP_LINK: &str = "/mnt/mfs/dump";
 const DUMP_TARGET: &str = "backup/dump";
 
@@ -69,20 +69,17 @@ fn corrected_schedule(
     };
     let gateway = match site.gateway_vm() {
         None => GatewayPresence::None,
-        Some(id)
-            if cias_platform::pmxcfs::is_mounted(root)
-                && GuestList::read(root)?.ids.contains_key(&id) =>
-        {
+        Some(id) if pmxcfs::is_mounted(root) && GuestList::read(root)?.ids.contains_key(&id) => {
             GatewayPresence::Present
         }
         Some(_) => GatewayPresence::Missing,
     };
-    let wanted = ScheduleSettings {
+    let settings = ScheduleSettings {
         backup: &site.backup,
         mail: mail::recipient(site),
         gateway,
     };
-    Ok(correct(text.as_deref(), &wanted))
+    Ok(correct(text.as_deref(), &settings))
 }
 
 /// Adds the gateway VM's backup job when the VM appears, and removes it with the VM. Returns
@@ -99,7 +96,7 @@ pub fn sync_gateway_backup_job(root: &Sysroot, site: &Site) -> Result<bool> {
 /// All defined storages; none before there is a cluster.
 fn defined_storages(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
     Ok(if root.exists(STORAGE_CFG) {
-        cias_platform::storage::parse_storage_cfg(&root.read_text(STORAGE_CFG)?)
+        parse_storage_cfg(&root.read_text(STORAGE_CFG)?)
     } else {
         BTreeMap::new()
     })
@@ -169,7 +166,7 @@ impl Step for DefineStorages {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        cias_platform::pmxcfs::require_mounted(root)?;
+        pmxcfs::require_mounted(root)?;
 
         let (actions, _warnings) = self.plan(root)?;
         for action in actions {
@@ -235,8 +232,7 @@ mod tests {
             let [action, id, options @ ..] = words.as_slice() else {
                 panic!("{line}")
             };
-            let mut all =
-                cias_platform::storage::parse_storage_cfg(&std::fs::read_to_string(&path).unwrap());
+            let mut all = parse_storage_cfg(&std::fs::read_to_string(&path).unwrap());
             assert_eq!(all.contains_key(*id), *action == "set", "{line}");
             let storage = all.entry((*id).to_owned()).or_default();
             for pair in options.chunks(2) {

@@ -88,7 +88,7 @@ fn start_metadata_server(node: &StepContext, dialect: &dyn Dialect, system: &Sys
     match choose_metadata_source(&creation::collect_evidence(system, &node.identity)?)? {
         MetadataSource::CleanStop => {}
         MetadataSource::Crash => {
-            restore::restore_after_crash(system, dialect, daemon_account(&system.root)?)?
+            restore::restore_after_crash(system, dialect, daemon_account(&system.root)?)?;
         }
         MetadataSource::Empty => create_empty_file_system(node, dialect, system)?,
     }

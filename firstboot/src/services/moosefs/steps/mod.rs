@@ -93,11 +93,11 @@ struct StepContext {
 }
 
 impl StepContext {
-    fn new(site: &Site, identity: &NodeIdentity, office: MasterRole) -> Self {
+    fn new(site: &Site, identity: &NodeIdentity, role: MasterRole) -> Self {
         Self {
             site: site.clone(),
             identity: identity.clone(),
-            role: office,
+            role,
             probe: Arc::new(RealProbe),
         }
     }
@@ -121,14 +121,14 @@ trait MooseFsStep {
 }
 
 /// Adapts a [`MooseFsStep`] to [`Step`] by detecting the dialect.
-struct StepAdapter<P> {
+struct StepAdapter<S> {
     node: StepContext,
-    inner: P,
+    inner: S,
     /// Only the first step warns that `MooseFS` is not installed.
     is_first: bool,
 }
 
-impl<P: MooseFsStep> Step for StepAdapter<P> {
+impl<S: MooseFsStep> Step for StepAdapter<S> {
     fn name(&self) -> &str {
         self.inner.name()
     }
@@ -160,8 +160,8 @@ impl<P: MooseFsStep> Step for StepAdapter<P> {
 }
 
 /// The `MooseFS` steps of one node, in order.
-pub fn steps(site: &Site, identity: &NodeIdentity, office: MasterRole) -> Vec<Box<dyn Step>> {
-    steps_for(&StepContext::new(site, identity, office))
+pub fn steps(site: &Site, identity: &NodeIdentity, role: MasterRole) -> Vec<Box<dyn Step>> {
+    steps_for(&StepContext::new(site, identity, role))
 }
 
 fn steps_for(node: &StepContext) -> Vec<Box<dyn Step>> {
@@ -183,12 +183,12 @@ fn steps_for(node: &StepContext) -> Vec<Box<dyn Step>> {
 
 fn boxed_step(
     node: &StepContext,
-    part: impl MooseFsStep + 'static,
+    inner: impl MooseFsStep + 'static,
     is_first: bool,
 ) -> Box<dyn Step> {
     Box::new(StepAdapter {
         node: node.clone(),
-        inner: part,
+        inner,
         is_first,
     })
 }

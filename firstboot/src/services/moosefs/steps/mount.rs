@@ -46,8 +46,8 @@ fn can_replace_soft_mount(node: &StepContext, system: &System) -> bool {
 /// The error for another file system at the mount point, which an administrator must deal with.
 pub(super) fn foreign_mount_error(kind: &str) -> anyhow::Error {
     ErrorClass::Refused.error(format!(
-        "{MFS_MOUNT_POINT}: found a file system of type {kind} mounted there, wanted MooseFS or nothing: \
-         `umount {MFS_MOUNT_POINT}`"
+        "{MFS_MOUNT_POINT}: found a file system of type {kind} mounted there, wanted MooseFS or \
+         nothing: `umount {MFS_MOUNT_POINT}`"
     ))
 }
 
@@ -108,13 +108,14 @@ impl MooseFsStep for MountMooseFs {
         match mount_state(&system.root) {
             MountState::MooseFs if is_mount_dead(node, system) => {
                 return Ok(StepFinding::todo(format!(
-                    "unmount {MFS_MOUNT_POINT}, whose mfsmount has ended, and mount MooseFS there again"
+                    "unmount {MFS_MOUNT_POINT}, whose mfsmount has ended, and mount MooseFS there \
+                     again"
                 )));
             }
             MountState::MooseFs if can_replace_soft_mount(node, system) => {
                 return Ok(StepFinding::todo(format!(
-                    "mount {MFS_MOUNT_POINT} again, which nothing uses now, so that it waits for a Master \
-                     instead of failing"
+                    "mount {MFS_MOUNT_POINT} again, which nothing uses now, so that it waits for \
+                     a Master instead of failing"
                 )));
             }
             MountState::MooseFs => {

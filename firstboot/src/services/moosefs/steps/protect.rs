@@ -34,13 +34,13 @@ pub(super) fn is_immutable(system: &System) -> Result<bool> {
     Ok(flags.contains('i'))
 }
 
-/// Makes the mount point immutable. It must be empty.
+/// Makes the mount point immutable, and refuses if there is anything in it.
 pub(super) fn make_immutable(system: &System) -> Result<()> {
     let names = system.root.list_dir(MFS_MOUNT_POINT);
     if !names.is_empty() {
         return Err(ErrorClass::Refused.error(format!(
-            "{MFS_MOUNT_POINT}: found {} in it while nothing is mounted there, wanted it empty: it was \
-             written past MooseFS; move it elsewhere, then `cias run` goes on",
+            "{MFS_MOUNT_POINT}: found {} in it while nothing is mounted there, wanted it empty: \
+             it was written past MooseFS; move it elsewhere, then `cias run` goes on",
             names.join(", ")
         )));
     }
@@ -166,10 +166,10 @@ mod tests {
     fn the_mount_step_checks_the_protection_again() {
         let world = fake_node(&V1_6);
         let site = example_site();
-        let place = site.founder_identity(None);
+        let identity = site.founder_identity(None);
         let node = StepContext {
             site,
-            identity: place,
+            identity,
             role: crate::state::role::MasterRole::Founder,
             probe: world.clone(),
         };

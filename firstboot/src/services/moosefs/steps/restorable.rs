@@ -47,8 +47,8 @@ fn restart_to_save_changes(system: &System) -> Result<()> {
     if !is_restorable(version) {
         let found = version.map_or("no file".to_owned(), |version| format!("version {version}"));
         return Err(ErrorClass::Failed.error(format!(
-            "{MFS_DATA_DIR}/{}: found {found} after mfsmaster has ended, wanted the first changes in it: \
-             /var/log/syslog tells why",
+            "{MFS_DATA_DIR}/{}: found {found} after mfsmaster has ended, wanted the first changes \
+             in it: /var/log/syslog tells why",
             metadata::SAVED_FILE
         )));
     }
@@ -112,9 +112,9 @@ impl MooseFsStep for FetchMetadata {
             || file_version(&system.root, metadata::METALOGGER_FILE).is_ok_and(is_restorable);
         if !Wait::new(system.runner, FETCH_TIMEOUT).until(|| Ok(has_fetched()))? {
             return Err(ErrorClass::TryLater.error(format!(
-                "{MFS_DATA_DIR}/{}: found none with a change in it within {} s, wanted what mfsmetalogger \
-                 fetches from {MASTER_HOSTNAME}: the Master may not be there, or its file system be too \
-                 new; it is tried again",
+                "{MFS_DATA_DIR}/{}: found none with a change in it within {} s, wanted what \
+                 mfsmetalogger fetches from {MASTER_HOSTNAME}: the Master may not be there, or \
+                 its file system be too new; it is tried again",
                 metadata::METALOGGER_FILE,
                 FETCH_TIMEOUT.as_secs()
             )));

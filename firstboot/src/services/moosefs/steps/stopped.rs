@@ -18,10 +18,10 @@ use crate::state::role::MasterRole;
 pub fn needed_repairs(
     site: &Site,
     identity: &NodeIdentity,
-    office: MasterRole,
+    role: MasterRole,
     system: &System,
 ) -> Result<Vec<String>> {
-    repairs_for(&StepContext::new(site, identity, office), system)
+    repairs_for(&StepContext::new(site, identity, role), system)
 }
 
 pub(super) fn repairs_for(node: &StepContext, system: &System) -> Result<Vec<String>> {

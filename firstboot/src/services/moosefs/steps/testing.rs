@@ -406,28 +406,29 @@ pub(super) fn fake_runner(world: &Arc<FakeNode>) -> Fake {
         .answers("", move |line| all.answer(line))
 }
 
-/// Runs all steps as the engine does, [`ProtectMountPoint`] first. Returns the commands, leaving out queries.
+/// Runs all steps as the engine does, [`ProtectMountPoint`] first. Returns the commands, leaving
+/// out queries.
 pub(super) fn run_steps(
     world: &Arc<FakeNode>,
     is_master: bool,
     fake: &Fake,
 ) -> Result<Vec<String>> {
     let site = example_site();
-    let place = site.founder_identity(None);
-    let net: Arc<dyn NodeProbe> = world.clone();
-    let system = fake.on(world.tree.root());
-    let point: Box<dyn Step> = Box::new(ProtectMountPoint);
-    let office = if is_master {
+    let role = if is_master {
         MasterRole::Founder
     } else {
         MasterRole::NotMaster
     };
-    for step in [point].into_iter().chain(steps_for(&StepContext {
+    let node = StepContext {
+        identity: site.founder_identity(None),
         site,
-        identity: place,
-        role: office,
-        probe: net,
-    })) {
+        role,
+        probe: world.clone(),
+    };
+
+    let system = fake.on(world.tree.root());
+    let protect: Box<dyn Step> = Box::new(ProtectMountPoint);
+    for step in [protect].into_iter().chain(steps_for(&node)) {
         step::tests::run_step_to_completion(step.as_ref(), &system)?;
     }
     Ok(changing_commands(world, fake))

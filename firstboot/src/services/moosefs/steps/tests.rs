@@ -278,14 +278,12 @@ fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
 
         let site = example_site();
         let root = world.tree.root();
-        let place = site.founder_identity(None);
-        let net = world.clone();
         let system = fake.on(root.clone());
         let node = StepContext {
+            identity: site.founder_identity(None),
             site,
-            identity: place,
             role: MasterRole::Founder,
-            probe: net,
+            probe: world.clone(),
         };
         master::RunMetadataServer
             .apply(&node, dialect, &system)
@@ -517,13 +515,11 @@ fn stopped_services_are_reported_unless_stopped_on_purpose() {
         let world = fake_node(dialect);
         provision(&world, true);
         let site = example_site();
-        let place = site.founder_identity(None);
-        let net: Arc<dyn NodeProbe> = world.clone();
         let node = StepContext {
+            identity: site.founder_identity(None),
             site,
-            identity: place,
             role: MasterRole::Founder,
-            probe: net,
+            probe: world.clone(),
         };
         let lost = || {
             let fake = fake_runner(&world);
