@@ -196,7 +196,7 @@ impl FencingState {
 /// Freezes and thaws this node's guests, and looks after its watchdog.
 pub(super) struct GuestFencer {
     pub state: FencingState,
-    /// Why the last check has thawed each guest that it has. For the log only.
+    /// The guests that the last check has thawed, and why. For the log only.
     pub thaw_reasons: BTreeMap<u32, &'static str>,
     /// This process has opened the watchdog device.
     has_watchdog: bool,

@@ -303,13 +303,13 @@ fn describe_fencing(
 }
 
 fn describe_watchdog(old: &FencingState, new: &FencingState, lines: &mut Vec<String>) {
-    if new.is_watchdog_armed != old.is_watchdog_armed {
-        let state = if new.is_watchdog_armed {
-            "armed"
+    if new.is_watchdog_armed != old.is_watchdog_armed && new.watchdog_error.is_none() {
+        let line = if new.is_watchdog_armed {
+            "arms the watchdog: it resets this node if the daemon hangs"
         } else {
-            "disarmed"
+            "disarms the watchdog: the daemon or the services end, or the site file wants none"
         };
-        lines.push(format!("the watchdog is {state}"));
+        lines.push(line.to_owned());
     }
     if let Some(error) = &new.watchdog_error
         && new.watchdog_error != old.watchdog_error
