@@ -107,14 +107,14 @@ const JOIN_REMEDY: &str =
 
 impl Event {
     fn new(
-        event: EventKind,
+        kind: EventKind,
         site: &Site,
         (node, role): (&str, &str),
         subject: String,
         reason: &str,
     ) -> Self {
         Self {
-            kind: event,
+            kind,
             subject,
             cluster: site.site.cluster_name.clone(),
             node: node.to_owned(),
@@ -495,7 +495,7 @@ impl Event {
     /// The JSON body for a webhook.
     pub fn webhook_body(&self) -> serde_json::Result<Vec<u8>> {
         let Self {
-            kind: event,
+            kind,
             subject: _,
             cluster,
             node,
@@ -508,7 +508,7 @@ impl Event {
             time,
         } = self;
         serde_json::to_vec(&WebhookBody {
-            event: *event,
+            event: *kind,
             cluster,
             node,
             role,
@@ -533,8 +533,8 @@ fn next_join_attempt(is_final: bool) -> Option<String> {
 
 /// Joins the lines about a machine. Line breaks within one are escaped, so that a machine cannot
 /// forge lines.
-fn join_escaped_lines(machine: &[String]) -> String {
-    machine
+fn join_escaped_lines(details: &[String]) -> String {
+    details
         .iter()
         .map(|text| line(text))
         .collect::<Vec<_>>()

@@ -100,25 +100,23 @@ impl NotifyTestReport {
     /// The report as text.
     pub fn to_text(&self) -> String {
         let mut text = String::new();
-        for ChannelResult {
-            channel: way,
-            to,
-            accepted: taken,
-            reason,
-            ..
-        } in &self.channels
-        {
-            let what = match (taken, way, reason) {
-                (true, NotifyChannel::Mail, _) => {
+        for result in &self.channels {
+            let outcome = match (result.accepted, result.channel) {
+                (true, NotifyChannel::Mail) => {
                     "taken by sendmail; `mailq` shows whether it has left this node".to_owned()
                 }
-                (true, NotifyChannel::Webhook, _) => "taken".to_owned(),
-                (false, _, reason) => {
-                    format!("NOT taken: {}", reason.as_deref().unwrap_or_default())
-                }
+                (true, NotifyChannel::Webhook) => "taken".to_owned(),
+                (false, _) => format!(
+                    "NOT taken: {}",
+                    result.reason.as_deref().unwrap_or_default()
+                ),
             };
+            let channel = result.channel.as_str();
             // Writing to a string cannot fail.
-            let _ = write_line(&mut text, format_args!("{} to {to}: {what}", way.as_str()));
+            let _ = write_line(
+                &mut text,
+                format_args!("{channel} to {}: {outcome}", result.to),
+            );
         }
         text
     }

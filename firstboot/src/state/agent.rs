@@ -118,11 +118,11 @@ pub enum AgentStateFile {
 
 impl AgentState {
     /// The state of a server that has nothing to remember yet.
-    pub fn new(who: &HardwareId) -> Self {
+    pub fn new(hardware: &HardwareId) -> Self {
         Self {
             schema: SCHEMA_VERSION,
-            macs: who.macs.clone(),
-            serial: who.serial.clone(),
+            macs: hardware.macs.clone(),
+            serial: hardware.serial.clone(),
             elected: false,
             election_boot_id: None,
             progress: FounderProgress::Nothing,
@@ -163,22 +163,22 @@ impl AgentState {
     }
 
     /// A server with a new NIC or a new main board is still the same server, as in the journal.
-    fn belongs_to(&self, who: &HardwareId) -> bool {
-        self.macs.iter().any(|mac| who.macs.contains(mac))
-            || (self.serial.is_some() && self.serial == who.serial)
+    fn belongs_to(&self, hardware: &HardwareId) -> bool {
+        self.macs.iter().any(|mac| hardware.macs.contains(mac))
+            || (self.serial.is_some() && self.serial == hardware.serial)
     }
 }
 
 /// Reads the state file. A file of another version is an error, so that it is never overwritten.
-pub fn read(root: &Sysroot, who: &HardwareId) -> Result<AgentStateFile> {
+pub fn read(root: &Sysroot, hardware: &HardwareId) -> Result<AgentStateFile> {
     let bytes = match std::fs::read(root.path(AGENT_STATE_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(AgentStateFile::Missing),
         result => result.with_context(|| format!("reading {AGENT_STATE_FILE}"))?,
     };
-    parse_and_validate(&bytes, who)
+    parse_and_validate(&bytes, hardware)
 }
 
-fn parse_and_validate(bytes: &[u8], who: &HardwareId) -> Result<AgentStateFile> {
+fn parse_and_validate(bytes: &[u8], hardware: &HardwareId) -> Result<AgentStateFile> {
     #[derive(Deserialize)]
     struct SchemaHeader {
         schema: u32,
@@ -194,10 +194,10 @@ fn parse_and_validate(bytes: &[u8], who: &HardwareId) -> Result<AgentStateFile> 
 
     Ok(match serde_json::from_slice::<AgentState>(bytes) {
         Err(error) => AgentStateFile::Unusable(format!("{AGENT_STATE_FILE} is damaged ({error})")),
-        Ok(state) if !state.belongs_to(who) => AgentStateFile::Unusable(format!(
+        Ok(state) if !state.belongs_to(hardware) => AgentStateFile::Unusable(format!(
             "{AGENT_STATE_FILE} is another machine's: found {}, wanted one of {}",
             list_hardware_ids(&state.macs, state.serial.as_ref()),
-            list_hardware_ids(&who.macs, who.serial.as_ref())
+            list_hardware_ids(&hardware.macs, hardware.serial.as_ref())
         )),
         Ok(state) => AgentStateFile::Valid(state),
     })
@@ -210,15 +210,15 @@ fn list_hardware_ids(macs: &[String], serial: Option<&String>) -> String {
 
 /// Accepts another server's file, after an administrator confirmed that its system disk moved here
 /// for good.
-pub fn rebind_to_this_server(root: &Sysroot, who: &HardwareId) -> Result<()> {
+pub fn rebind_to_this_server(root: &Sysroot, hardware: &HardwareId) -> Result<()> {
     let Ok(bytes) = std::fs::read(root.path(AGENT_STATE_FILE)) else {
         return Ok(());
     };
 
     match serde_json::from_slice::<AgentState>(&bytes) {
-        Ok(state) if state.schema == SCHEMA_VERSION && !state.belongs_to(who) => AgentState {
-            macs: who.macs.clone(),
-            serial: who.serial.clone(),
+        Ok(state) if state.schema == SCHEMA_VERSION && !state.belongs_to(hardware) => AgentState {
+            macs: hardware.macs.clone(),
+            serial: hardware.serial.clone(),
             ..state
         }
         .write(root),
@@ -228,8 +228,12 @@ pub fn rebind_to_this_server(root: &Sysroot, who: &HardwareId) -> Result<()> {
 
 /// Reads the state file for the agent. An unusable file is renamed and reported to `warn`, and the
 /// server starts afresh. The journal still knows whether it has created a cluster.
-pub fn load_or_reset(root: &Sysroot, who: &HardwareId, warn: impl Fn(&str)) -> Result<AgentState> {
-    match read(root, who)? {
+pub fn load_or_reset(
+    root: &Sysroot,
+    hardware: &HardwareId,
+    warn: impl Fn(&str),
+) -> Result<AgentState> {
+    match read(root, hardware)? {
         AgentStateFile::Missing => {}
         AgentStateFile::Valid(state) => return Ok(state),
         AgentStateFile::Unusable(reason) => {
@@ -240,7 +244,7 @@ pub fn load_or_reset(root: &Sysroot, who: &HardwareId, warn: impl Fn(&str)) -> R
             ));
         }
     }
-    Ok(AgentState::new(who))
+    Ok(AgentState::new(hardware))
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ pub fn current_boot_id(root: &Sysroot) -> Option<String> {
         .map(|id| id.trim().to_owned())
 }
 
-/// A step and its position in its stage. [`run_stage`] attaches this to a step's error as context, so
-/// that callers can find the failed step with [`anyhow::Error::downcast_ref`].
+/// A step and its position in its stage. [`run_stage`] attaches this to a step's error as context,
+/// so that callers can find the failed step with [`anyhow::Error::downcast_ref`].
 #[derive(Clone, Debug)]
 pub struct StepPosition {
     index: usize,

@@ -15,8 +15,8 @@ pub const VOTES_FILE: &str = "/var/lib/cias/votes";
 /// The election daemon's current view; every user may read it.
 pub const ELECTOR_VIEW_FILE: &str = "/run/cias/guard.json";
 
-/// For how long [`ELECTOR_VIEW_FILE`] is valid: as long as the kernel keeps the metadata server's ports open
-/// without the election daemon.
+/// For how long [`ELECTOR_VIEW_FILE`] is valid: as long as the kernel keeps the metadata server's
+/// ports open without the election daemon.
 pub const MAX_VIEW_AGE: Duration = Duration::from_secs(3);
 
 /// Whether a node is the Master, and why.

@@ -17,6 +17,10 @@ const SCHEMA_VERSION: u32 = 1;
 /// While a step runs, this file says in one sentence what it waits for; the step removes it.
 pub const WAITING_FOR_FILE: &str = "/run/cias/waits-for";
 
+/// This file exists once a Master has confirmed, in this boot, that this node's identity is still
+/// valid.
+pub const IDENTITY_CONFIRMED_MARKER: &str = "/run/cias/place-confirmed";
+
 /// What the agent publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuntimeStatus {
@@ -213,19 +217,11 @@ impl fmt::Display for AgentStatus {
             );
         }
 
-        let interface = status
-            .interface
-            .as_ref()
-            .map_or(String::new(), |interface| {
-                format!(
-                    " on {interface}{}",
-                    if status.carrier {
-                        ""
-                    } else {
-                        " without a link"
-                    }
-                )
-            });
+        let interface = match &status.interface {
+            Some(name) if status.carrier => format!(" on {name}"),
+            Some(name) => format!(" on {name} without a link"),
+            None => String::new(),
+        };
         writeln!(
             out,
             "agent: {} ({}, priority {}){interface}, hears {} other machines of the site, dropped {} frames",
@@ -261,10 +257,6 @@ impl fmt::Display for AgentStatus {
         Ok(())
     }
 }
-
-/// This file exists once a Master has confirmed, in this boot, that this node's identity is still
-/// valid.
-pub const IDENTITY_CONFIRMED_MARKER: &str = "/run/cias/place-confirmed";
 
 #[cfg(test)]
 mod tests {

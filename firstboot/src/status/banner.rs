@@ -190,8 +190,8 @@ fn status_lines(status: &NodeStatus) -> Vec<String> {
             status.warnings.len() - MAX_WARNINGS_SHOWN
         ));
     }
-    if let Some(way_out) = &status.way_out {
-        lines.push(format!("way out: {way_out}"));
+    if let Some(remedy) = &status.way_out {
+        lines.push(format!("way out: {remedy}"));
     }
     lines
 }
@@ -204,17 +204,11 @@ fn agent_lines(agent: &AgentStatus) -> Vec<String> {
         return vec![format!("agent: not running; it last said {}", status.phase)];
     }
 
-    let link = if status.carrier {
-        ""
-    } else {
-        " without a link"
+    let interface = match &status.interface {
+        Some(name) if status.carrier => name.clone(),
+        Some(name) => format!("{name} without a link"),
+        None => "no port yet".to_owned(),
     };
-    let interface = status
-        .interface
-        .as_ref()
-        .map_or("no port yet".to_owned(), |interface| {
-            format!("{interface}{link}")
-        });
     let mut lines = vec![format!(
         "agent: {} on {interface}, hears {} other servers of the site",
         status.phase, status.peers_heard

@@ -161,7 +161,7 @@ impl NodeStatus {
                 .and_then(|agent| agent.published.stopped.as_deref()),
         );
 
-        let (mut nodes, nodes_hidden) = match nodes::read(root) {
+        let (mut nodes, nodes_error) = match nodes::read(root) {
             Ok(nodes) => (nodes, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
         };
@@ -177,23 +177,24 @@ impl NodeStatus {
 
         let is_founder =
             active_votes.is_none() && status.role == journal::NodeRole::Founder.as_str();
-        let role_address = VipStatus::read(root, is_founder);
-        let pages = web_urls::read(
+        let vip = VipStatus::read(root, is_founder);
+        let web_urls = web_urls::read(
             root,
             &nodes,
-            role_address.as_ref().map(|role| role.address),
+            vip.as_ref().map(|vip| vip.address),
             status.address,
         );
+
         Ok(Self {
             agent,
             votes,
             site_maintenance: site_maintenance::is_active(root),
-            vip: role_address,
+            vip,
             error: status.error.clone().or(waiting_for),
-            web_urls: pages,
+            web_urls,
             wan_urls: wan::read_wan_urls(root),
             nodes,
-            nodes_error: nodes_hidden,
+            nodes_error,
             ..status
         })
     }
@@ -283,17 +284,17 @@ impl NodeStatus {
 
 impl VipStatus {
     fn read(root: &Sysroot, is_founder: bool) -> Option<Self> {
-        let (address, here) = transitions::vip_status(root)?;
+        let (address, is_held_here) = transitions::vip_status(root)?;
         // Only root may read the verdict. Other users see no objection.
-        let against = if is_founder && let Ok(Some(verdict)) = verdict::read(root) {
+        let objection = if is_founder && let Ok(Some(verdict)) = verdict::read(root) {
             verdict.refusal()
         } else {
             None
         };
         Some(Self {
             address,
-            is_held_here: here,
-            objection: against,
+            is_held_here,
+            objection,
         })
     }
 }
@@ -327,26 +328,23 @@ impl fmt::Display for NodeStatus {
         if let Some(error) = &self.error {
             writeln!(out, "reason: {}", message(error))?;
         }
-        if let Some(way_out) = &self.way_out {
-            write_line(out, format_args!("way out: {way_out}"))?;
+        if let Some(remedy) = &self.way_out {
+            write_line(out, format_args!("way out: {remedy}"))?;
         }
-        if let Some(ports) = &self.nic_summary {
-            write_line(out, format_args!("network ports: {ports}"))?;
+        if let Some(nics) = &self.nic_summary {
+            write_line(out, format_args!("network ports: {nics}"))?;
         }
 
-        if let Some(VipStatus {
-            address,
-            is_held_here: here,
-            objection: against,
-        }) = &self.vip
-        {
-            let here = if *here { "here" } else { "not here" };
-            let against = against
+        if let Some(vip) = &self.vip {
+            let address = vip.address;
+            let location = if vip.is_held_here { "here" } else { "not here" };
+            let objection = vip
+                .objection
                 .as_ref()
                 .map_or(String::new(), |reason| format!(": {reason}"));
             write_line(
                 out,
-                format_args!("the Master's address {address} is {here}{against}"),
+                format_args!("the Master's address {address} is {location}{objection}"),
             )?;
         }
         for line in self.votes.iter().flat_map(ElectionStatus::lines) {
@@ -373,9 +371,9 @@ impl fmt::Display for NodeStatus {
             )?;
         }
 
-        let is_lan_url = |page: &&String| self.wan_urls.iter().all(|wan| wan.url != **page);
-        for page in self.web_urls.iter().filter(is_lan_url) {
-            write_line(out, format_args!("{page}"))?;
+        let is_lan_url = |url: &&String| self.wan_urls.iter().all(|wan| wan.url != **url);
+        for url in self.web_urls.iter().filter(is_lan_url) {
+            write_line(out, format_args!("{url}"))?;
         }
         for wan in &self.wan_urls {
             write_line(out, format_args!("{wan}"))?;

@@ -42,7 +42,7 @@ fn journal_of(identity: WorkProgress, provision: Option<WorkProgress>) -> Journa
 #[test]
 fn the_first_stage_that_is_not_done_decides() {
     use WorkProgress as P;
-    for (identity, provision, at_work, wanted, step) in [
+    for (identity, provision, is_running, wanted, step) in [
         (P::Done, Some(P::Done), true, OverallState::Done, None),
         (P::Done, Some(P::Warning), false, OverallState::Done, None),
         (P::Done, None, false, OverallState::Pending, None),
@@ -69,7 +69,7 @@ fn the_first_stage_that_is_not_done_decides() {
             Some(2),
         ),
     ] {
-        let status = NodeStatus::from_journal(&journal_of(identity, provision), at_work);
+        let status = NodeStatus::from_journal(&journal_of(identity, provision), is_running);
         assert_eq!(status.state, wanted);
         assert_eq!(status.step.map(|at| at.number), step, "{wanted:?}");
     }
@@ -145,20 +145,20 @@ fn a_held_lock_is_seen_without_touching_it() {
 fn a_web_url_is_shown_even_if_the_cluster_is_unreadable() {
     let tree = cias_host::testing::Tree::from_text("/etc/cias/\n/var/lib/cias/\n");
     let root = tree.root();
-    let pages = || NodeStatus::read(&root).unwrap().web_urls;
-    assert_eq!(pages(), [""; 0]);
+    let web_urls = || NodeStatus::read(&root).unwrap().web_urls;
+    assert_eq!(web_urls(), [""; 0]);
     let path = root.path(cias_site::installed::SITE_FILE);
     cias_host::files::write(&path, cias_site::testing::example(), 0o600).unwrap();
     let promised = ["https://10.254.0.1:8006/", "https://10.254.0.254:8006/"];
-    assert_eq!(pages(), promised, "it waits for its place");
+    assert_eq!(web_urls(), promised, "it waits for its place");
     let mut journal = journal::Journal::open(&root).unwrap();
-    let place = cias_site::NodeIdentity {
+    let identity = cias_site::NodeIdentity {
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         fqdn: "n.x".into(),
     };
     journal
-        .update(|state| state.identity = Some(place))
+        .update(|state| state.identity = Some(identity))
         .unwrap();
     crate::cluster::last_cluster::record(&root, "DLLL-CIAS").unwrap();
     let status = NodeStatus::read(&root).unwrap();
@@ -188,7 +188,7 @@ fn a_web_url_is_shown_even_if_the_cluster_is_unreadable() {
     )
     .unwrap();
     assert_eq!(
-        pages(),
+        web_urls(),
         ["https://10.254.3.1:8006/"],
         "only of nodes that are there"
     );
@@ -219,13 +219,13 @@ fn the_status_and_the_final_message_show_the_addresses_in_the_wan() {
         + "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n\
            [gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n";
     cias_host::files::write(&root.path(cias_site::installed::SITE_FILE), site, 0o600).unwrap();
-    let place = cias_site::NodeIdentity {
+    let identity = cias_site::NodeIdentity {
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         fqdn: "n.x".into(),
     };
     let done = JournalState {
-        identity: Some(place),
+        identity: Some(identity),
         ..journal_of(WorkProgress::Done, Some(WorkProgress::Done))
     };
 

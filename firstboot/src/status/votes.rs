@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use cias_election::founder::MachineId;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::voter_set;
+use cias_election::master::voters::WITNESS_ID;
 use cias_election::master::wire::{CampaignObstacle, PeerStatus};
 use cias_host::system::Sysroot;
 use serde::Serialize;
@@ -181,7 +182,7 @@ impl ElectionStatus {
     pub fn read(root: &Sysroot) -> Option<Self> {
         let Some(view) = ElectorView::read_fresh(root) else {
             let last = ElectorView::read_last(root);
-            let trouble = root
+            let error = root
                 .read_trimmed(ELECTOR_ERROR_FILE)
                 .or(last.as_ref().map(|_| "it does not answer".to_owned()))?;
             let active = crate::state::role::is_voting(root)
@@ -189,7 +190,7 @@ impl ElectionStatus {
             return Some(Self {
                 active,
                 warnings: vec![format!(
-                    "this node's election daemon takes no part: {trouble}"
+                    "this node's election daemon takes no part: {error}"
                 )],
                 ..Self::default()
             });
@@ -204,13 +205,13 @@ impl ElectionStatus {
     }
 
     fn from_view(view: &ElectorView, report: &FailoverReport) -> Self {
-        let is_living = |id| view.reachable().any(|(other, _)| other == id);
-        let Some(roster) = &view.voter_set else {
+        let is_reachable = |id| view.reachable().any(|(other, _)| other == id);
+        let Some(voter_set) = &view.voter_set else {
             let unheard = report
                 .members
                 .iter()
                 .flatten()
-                .filter(|id| !is_living(**id))
+                .filter(|id| !is_reachable(**id))
                 .count();
             let mut warnings = Vec::new();
             if unheard > 0 {
@@ -252,15 +253,15 @@ impl ElectionStatus {
                 .term,
             is_manual: master
                 .is_some_and(|(_, peer_status)| peer_status.priority == MANUAL_SWITCH_PRIORITY),
-            voter_count: roster.voters.count(),
+            voter_count: voter_set.voters.count(),
             heard_voters: heard
                 .map(|(_, peer_status)| peer_status.name.clone())
                 .collect(),
             missing: missing_votes(view, report),
             witness: view.witness.map(|address| WitnessStatus {
                 address,
-                is_heard: is_living(cias_election::master::voters::WITNESS_ID),
-                has_vote: view.is_voter(cias_election::master::voters::WITNESS_ID),
+                is_heard: is_reachable(WITNESS_ID),
+                has_vote: view.is_voter(WITNESS_ID),
             }),
             is_watchdog_armed: view.fencing.is_watchdog_armed,
             warnings,
@@ -344,7 +345,7 @@ mod tests {
     /// `change` of `n2`.
     fn status(voters: u8, change: fn(&mut ElectionPeer)) -> String {
         let at = Duration::from_secs(100);
-        let card = |number: u8| PeerStatus {
+        let peer_status = |number: u8| PeerStatus {
             name: format!("n{number}"),
             address: Some(Ipv4Addr::LOCALHOST),
             ballot: Ballot {
@@ -355,7 +356,8 @@ mod tests {
             ..PeerStatus::default()
         };
         let peer = |number| -> ElectionPeer {
-            serde_json::from_value(serde_json::json!({"card": card(number), "heard": at})).unwrap()
+            serde_json::from_value(serde_json::json!({"card": peer_status(number), "heard": at}))
+                .unwrap()
         };
         let mut last = peer(2);
         change(&mut last);
@@ -364,7 +366,7 @@ mod tests {
         let view = serde_json::json!({
             "at": at,
             "me": id(0),
-            "card": PeerStatus { phase: ElectorPhase::Master, ..card(0) },
+            "card": PeerStatus { phase: ElectorPhase::Master, ..peer_status(0) },
             "is_master": true,
             "rests": false,
             "roster": VoterSet { cluster_id: 1, version: (1, 1), founder: id(0), voters, is_forced: false },

@@ -90,14 +90,14 @@ mod tests {
         let founder = [10, 254, 0, 1].into();
         let vip = [10, 254, 0, 254].into();
         let own = [10, 254, 1, 1].into();
-        for (site, role, own, wanted) in [
+        for (site, known_vip, own, wanted) in [
             (Some(&site), None, None, vec![founder, vip]),
             (Some(&site), Some(vip), Some(founder), vec![founder, vip]),
             (Some(&site), None, Some(own), vec![founder, vip, own]),
             (None, Some(vip), Some(own), vec![vip, own]),
             (None, None, None, vec![]),
         ] {
-            assert_eq!(fallback_addresses(site, role, own), wanted);
+            assert_eq!(fallback_addresses(site, known_vip, own), wanted);
         }
     }
 }

@@ -42,8 +42,8 @@ struct Leadership {
 }
 
 /// The election daemon. All its effects go through `environment`, so that the simulator can run it.
-pub(super) struct ElectionDaemon<'n, P> {
-    pub(super) environment: P,
+pub(super) struct ElectionDaemon<'n, E> {
+    pub(super) environment: E,
     site: &'n Site,
     identity: &'n NodeIdentity,
     participant: Participant,
@@ -59,12 +59,12 @@ pub(super) struct ElectionDaemon<'n, P> {
     last_broadcast_status: PeerStatus,
 }
 
-impl<'n, P: DaemonEnvironment> ElectionDaemon<'n, P> {
+impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
     /// Resumes from `last`, the view that an earlier daemon published during this boot.
     pub(super) fn new(
         site: &'n Site,
         identity: &'n NodeIdentity,
-        environment: P,
+        environment: E,
         mut participant: Participant,
         last: Option<ElectorView>,
     ) -> Result<Self> {
@@ -118,11 +118,11 @@ impl<'n, P: DaemonEnvironment> ElectionDaemon<'n, P> {
         }
 
         let may_campaign = self.has_vip && self.reason_not_to_lead().is_none();
-        let outputs = self
+        let actions = self
             .participant
             .elector
             .tick(self.environment.now(), may_campaign);
-        self.execute(outputs)?;
+        self.execute(actions)?;
 
         self.update_peer_filters()?;
         if self.status() != self.last_broadcast_status {
@@ -145,7 +145,7 @@ impl<'n, P: DaemonEnvironment> ElectionDaemon<'n, P> {
             .members
             .as_ref()
             .is_some_and(|members| members.contains(&from));
-        let outputs =
+        let actions =
             self.participant
                 .receive(from, envelope, is_member, self.environment.now())?;
 
@@ -156,7 +156,7 @@ impl<'n, P: DaemonEnvironment> ElectionDaemon<'n, P> {
             self.fencer.state.lease.revoke(self.environment.now());
         }
 
-        self.execute(outputs)?;
+        self.execute(actions)?;
         self.extend_lease_if_leaderless();
         Ok(has_phase_changed)
     }
@@ -337,12 +337,12 @@ impl<'n, P: DaemonEnvironment> ElectionDaemon<'n, P> {
                 self.resign("its metadata server or its takeover has ended")
             }
             Some(TakeoverStage::Failed) => {
-                self.keepalived_paused_until = now
-                    + self
-                        .participant
-                        .elector
-                        .timing()
-                        .pause_after_failed_takeover;
+                let pause = self
+                    .participant
+                    .elector
+                    .timing()
+                    .pause_after_failed_takeover;
+                self.keepalived_paused_until = now + pause;
                 self.resign("its takeover has failed")
             }
             Some(TakeoverStage::Ready) => {
@@ -351,22 +351,22 @@ impl<'n, P: DaemonEnvironment> ElectionDaemon<'n, P> {
                 let informed = self.reachable_where(|status| {
                     status.history == term || status.position.history == term
                 });
-                let outputs = self
+                let actions = self
                     .participant
                     .elector
                     .on_metadata_restored(term, &informed, now);
-                self.execute(outputs)
+                self.execute(actions)
             }
             _ => Ok(()),
         }
     }
 
     fn resign(&mut self, reason: &'static str) -> Result<()> {
-        let outputs = self
+        let actions = self
             .participant
             .elector
             .resign(reason, self.environment.now());
-        self.execute(outputs)
+        self.execute(actions)
     }
 
     /// Why this node cannot be the Master, however the others vote.
@@ -398,25 +398,22 @@ impl<'n, P: DaemonEnvironment> ElectionDaemon<'n, P> {
     }
 
     fn is_failover_manager_dead(&self) -> bool {
-        self.report.written_at.is_zero()
-            || self
-                .environment
-                .now()
-                .saturating_sub(self.report.written_at)
-                > FAILOVER_MANAGER_TIMEOUT
+        let written_at = self.report.written_at;
+        let age = self.environment.now().saturating_sub(written_at);
+        written_at.is_zero() || age > FAILOVER_MANAGER_TIMEOUT
     }
 
-    fn execute(&mut self, outputs: Vec<ElectorAction>) -> Result<()> {
-        for output in outputs {
-            match output {
+    fn execute(&mut self, actions: Vec<ElectorAction>) -> Result<()> {
+        for action in actions {
+            match action {
                 ElectorAction::RestartSlot(slot) => {
                     self.environment
                         .change_firewall(FirewallChange::RestartSlot(slot))?;
-                    let outputs = self
+                    let actions = self
                         .participant
                         .elector
                         .on_slot_restarted(self.environment.now());
-                    self.execute(outputs)?;
+                    self.execute(actions)?;
                 }
                 ElectorAction::SaveBallot(_) => self.participant.save()?,
                 ElectorAction::Broadcast(message) => self.send(None, message)?,

@@ -12,6 +12,7 @@ use cias_election::master::guest_lease::WATCHDOG_TIMEOUT;
 use cias_election::master::wire::{
     self, DecodedFrame, ElectorChannel, Envelope, LeaseMessage, ShutdownScope,
 };
+use cias_host::runner::HostRunner;
 use cias_host::watchdog::Watchdog;
 use cias_host::{clock, files, interfaces};
 use nix::sys::signal::Signal;
@@ -25,7 +26,7 @@ use crate::master::daemon::VotingNode;
 use crate::master::guests::processes;
 use crate::state::role::ELECTOR_VIEW_FILE;
 
-/// A change to the firewall. Each variant stands for the method of [`FirewallLease`] with the same name.
+/// A change to the firewall. Each variant stands for the [`FirewallLease`] method of that name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum FirewallChange {
     Enforce,
@@ -90,8 +91,8 @@ pub(super) trait DaemonEnvironment {
 
 pub(super) struct RealMachine<'n> {
     node: &'n VotingNode,
-    host: cias_host::runner::HostRunner<'static>,
-    wire: ElectorChannel,
+    runner: HostRunner<'static>,
+    channel: ElectorChannel,
     sockets: ElectorSockets,
     firewall: FirewallLease,
     watchdog: Option<Watchdog>,
@@ -102,17 +103,17 @@ impl<'n> RealMachine<'n> {
     /// Opens the sockets, and checks that the kernel has what the firewall rules need.
     pub fn open(node: &'n VotingNode) -> Result<Self> {
         let network = &node.site.network;
-        let host = cias_platform::programs::quiet_runner();
+        let runner = cias_platform::programs::quiet_runner();
 
         let wan = network.wan_address.map(|wan| wan.address);
         let addresses = [network.vip, node.identity.address]
             .into_iter()
             .chain(wan)
             .collect();
-        let mut lease = FirewallLease::new(&node.root, addresses);
-        lease.prepare(&host)?;
+        let mut firewall = FirewallLease::new(&node.root, addresses);
+        firewall.prepare(&runner)?;
 
-        let wire = ElectorChannel::new(
+        let channel = ElectorChannel::new(
             &wire::derive_key(&node.site.secrets.key)?,
             node.id,
             random_nonces()?,
@@ -120,10 +121,10 @@ impl<'n> RealMachine<'n> {
         let sockets = ElectorSockets::open(network.witness)?;
         Ok(Self {
             node,
-            host,
-            wire,
+            runner,
+            channel,
             sockets,
-            firewall: lease,
+            firewall,
             watchdog: None,
             nonces: random_nonces()?,
         })
@@ -136,7 +137,7 @@ impl<'n> RealMachine<'n> {
 
     /// Verifies and decodes a frame. If the handshake calls for a reply, sends it.
     pub fn decode_frame(&mut self, frame: &[u8]) -> Result<DecodedFrame> {
-        let decoded = self.wire.decode(frame, clock::monotonic())?;
+        let decoded = self.channel.decode(frame, clock::monotonic())?;
         if let DecodedFrame::Reply(reply) = &decoded {
             self.sockets.send(reply)?;
         }
@@ -182,18 +183,19 @@ impl DaemonEnvironment for RealMachine<'_> {
     }
 
     fn send_envelope(&mut self, to: Option<MachineId>, envelope: Envelope) -> Result<()> {
-        self.sockets.send(&self.wire.encode_envelope(to, envelope)?)
+        self.sockets
+            .send(&self.channel.encode_envelope(to, envelope)?)
     }
 
     fn send_lease_message(&mut self, to: Option<MachineId>, message: LeaseMessage) -> Result<()> {
         self.sockets
-            .send(&self.wire.encode_lease_message(to, message)?)
+            .send(&self.channel.encode_lease_message(to, message)?)
     }
 
     fn change_firewall(&mut self, change: FirewallChange) -> Result<()> {
         match change {
-            FirewallChange::Enforce => self.firewall.enforce(&self.host),
-            FirewallChange::Prepare => self.firewall.prepare(&self.host),
+            FirewallChange::Enforce => self.firewall.enforce(&self.runner),
+            FirewallChange::Prepare => self.firewall.prepare(&self.runner),
             FirewallChange::RestartSlot(slot) => self.firewall.restart_slot(slot),
             FirewallChange::GrantSlot(slot) => self.firewall.grant_slot(slot),
             FirewallChange::RevokeSlots => self.firewall.revoke_slots(),

@@ -17,7 +17,7 @@ use cias_host::iptables::restore;
 use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
 
-use crate::services::keepalived::advert::VRRP_PROTOCOL as VRRP;
+use crate::services::keepalived::advert::VRRP_PROTOCOL;
 use crate::services::moosefs::CHUNKSERVER_PORT;
 
 /// Where the kernel exposes the lists. A list exists as long as a rule names it.
@@ -157,7 +157,7 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
         let is_missing = |list: &&str| !self.has_list(&format!("cias-{list}"));
         for list in IGNORED_ADVERT_LISTS.into_iter().filter(is_missing) {
             missing_rules.push(format!(
-                "-I INPUT -p {VRRP} {recent} --rsource --name cias-{list} -j DROP"
+                "-I INPUT -p {VRRP_PROTOCOL} {recent} --rsource --name cias-{list} -j DROP"
             ));
         }
         for list in UNREACHABLE_CHUNKSERVER_LISTS.into_iter().filter(is_missing) {
@@ -300,7 +300,7 @@ fn chain_rules() -> Vec<String> {
         format!("-A cias-in -p tcp -m recent ! --rcheck --rdest --name cias-servers {REJECT_WITH_RESET}"),
         format!("-A cias-in -p tcp --dport 9421 -m recent ! --rcheck --rdest --name cias-clients {REJECT_WITH_RESET}"),
         "-A cias-out -p tcp --tcp-flags RST RST -j RETURN".to_owned(),
-        // What `host::tickle` sends.
+        // What `cias_host::tickle` sends.
         "-A cias-out -o lo -p tcp --tcp-flags URG URG -j RETURN".to_owned(),
     ]);
 
@@ -353,8 +353,8 @@ mod tests {
             let tree = Tree::from_text("/proc/\n");
             std::os::unix::fs::symlink("/proc/thread-self/net", tree.root().path("/proc/net"))
                 .unwrap();
-            let mut lease = FirewallLease::new(&tree.root(), vec![Ipv4Addr::new(10, 254, 0, 1)]);
-            lease
+            let mut firewall = FirewallLease::new(&tree.root(), vec![Ipv4Addr::new(10, 254, 0, 1)]);
+            firewall
                 .enforce(&cias_platform::programs::quiet_runner())
                 .unwrap();
 
@@ -362,8 +362,8 @@ mod tests {
                 let nodes: Vec<_> = (1..=count)
                     .map(|position| Ipv4Addr::new(10, 254, 1, position))
                     .collect();
-                lease.ignore_adverts(&nodes).unwrap();
-                lease.refuse_chunkservers(&nodes).unwrap();
+                firewall.ignore_adverts(&nodes).unwrap();
+                firewall.refuse_chunkservers(&nodes).unwrap();
 
                 for kind in ["ignored", "silent"] {
                     let listed = shell(&format!("cat {RECENT_LISTS_DIRECTORY}/cias-{kind}*"));

@@ -50,13 +50,13 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
     );
 
     let mut participant = Participant::open(WITNESS_ID, votes_file, None, false)?;
-    let mut wire = ElectorChannel::new(&key, WITNESS_ID, random_nonces()?)?;
+    let mut channel = ElectorChannel::new(&key, WITNESS_ID, random_nonces()?)?;
     let mut buffer = [0; frame::MAX_FRAME_SIZE];
     let mut saved_at = clock::monotonic();
 
     loop {
         let (length, sender) = socket.recv_from(&mut buffer).context("receiving")?;
-        if let Some(reply) = answer_frame(&mut participant, &mut wire, &buffer[..length])? {
+        if let Some(reply) = answer_frame(&mut participant, &mut channel, &buffer[..length])? {
             // If the reply is lost, the node repeats its request.
             let _ = socket.send_to(&reply, sender);
         }
@@ -70,15 +70,15 @@ pub fn run(key_file: &Path, listen: SocketAddr) -> Result<()> {
 
 fn answer_frame(
     participant: &mut Participant,
-    wire: &mut ElectorChannel,
+    channel: &mut ElectorChannel,
     frame: &[u8],
 ) -> Result<Option<Vec<u8>>> {
     let now = clock::monotonic();
-    let (from, envelope) = match wire.decode(frame, now)? {
+    let (from, envelope) = match channel.decode(frame, now)? {
         DecodedFrame::Lease(from, LeaseMessage::Heartbeat(heartbeat, _)) => {
             let reply = answer_heartbeat(participant, from, heartbeat, now);
             return reply
-                .map(|reply| wire.encode_envelope(Some(from), reply))
+                .map(|reply| channel.encode_envelope(Some(from), reply))
                 .transpose();
         }
         DecodedFrame::Nothing | DecodedFrame::Lease(..) => return Ok(None),
@@ -99,7 +99,7 @@ fn answer_frame(
             ElectionDecision::PhaseChanged { .. } | ElectionDecision::TermEnded { .. } => {}
         }
     }
-    wire.encode_envelope(Some(from), reply).map(Some)
+    channel.encode_envelope(Some(from), reply).map(Some)
 }
 
 /// The witness's reply to an election message. Any vote is on disk when this returns.
@@ -110,8 +110,8 @@ pub(super) fn answer_envelope(
     now: Duration,
 ) -> Result<Envelope> {
     let mut message = ElectionMessage::Hello;
-    for output in participant.receive(from, envelope, true, now)? {
-        match output {
+    for action in participant.receive(from, envelope, true, now)? {
+        match action {
             ElectorAction::SaveBallot(_) => participant.save()?,
             ElectorAction::Reply(_, answer) => message = answer,
             _ => {}

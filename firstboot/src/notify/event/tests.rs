@@ -92,12 +92,12 @@ fn text_from_another_machine_cannot_forge_lines() {
 #[test]
 fn each_event_has_a_remedy_and_says_whether_it_is_retried() {
     let site = example_site();
-    let place = site.founder_identity(None);
+    let founder = site.founder_identity(None);
     let here = here();
     let machine = &["Machine 1".to_owned()];
     for (event, subject, tries) in [
         (
-            Event::cluster_created(&site, &place),
+            Event::cluster_created(&site, &founder),
             "the cluster DLLL-CIAS was created",
             false,
         ),

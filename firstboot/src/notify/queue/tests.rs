@@ -64,10 +64,10 @@ fn each_channel_backs_off_on_its_own() {
     let site = example_with(WEBHOOK_SETTINGS);
     let fake = Fake::default().fails("wget", 4, "");
     let system = fake.on(tree.root());
-    for way in [NotifyChannel::Webhook, NotifyChannel::Mail] {
+    for channel in [NotifyChannel::Webhook, NotifyChannel::Mail] {
         enqueue(
             &system,
-            way,
+            channel,
             "n",
             &event(&site, &system.root, "why"),
             unix_now(),

@@ -27,14 +27,14 @@ fn a_node_with_an_identity_keeps_the_machine_id_of_its_first_nics() {
             .map(|mac| format!("{MAC_PREFIX}{mac}"))
             .collect::<Vec<_>>()
     };
-    let place = NodeIdentity {
+    let identity = NodeIdentity {
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         fqdn: "n.x".into(),
     };
-    for (place, wanted) in [(Some(place), &old), (None, &new)] {
+    for (identity, wanted) in [(Some(identity), &old), (None, &new)] {
         let mut state = JournalState {
-            identity: place,
+            identity,
             hardware_ids: hardware_ids(&old),
             ..JournalState::default()
         };

@@ -251,7 +251,7 @@ pub fn signatures_match(expected: &[u8], found: &[u8]) -> bool {
 
 impl std::fmt::Debug for FrameCodec {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("Codec")
+        out.write_str("FrameCodec")
     }
 }
 
@@ -406,11 +406,11 @@ fn read_flag(reader: &mut BodyReader) -> Option<bool> {
 fn read_rank(reader: &mut BodyReader, id: MachineId) -> Option<Rank> {
     let phase = *DiscoveryPhase::ALL.get(usize::from(reader.byte()?))?;
     let progress = *FounderProgress::ALL.get(usize::from(reader.byte()?))?;
-    let may_found = read_flag(reader)?;
+    let may_create_cluster = read_flag(reader)?;
     Some(Rank {
         phase,
         progress,
-        may_create_cluster: may_found,
+        may_create_cluster,
         priority: reader.byte()?,
         id,
     })

@@ -11,13 +11,13 @@ use super::{MachineId, Nonce};
 pub enum DiscoveryEvent {
     /// Broadcast this frame.
     Send(DiscoveryFrame),
-    /// `ElectionState::phase_reason` says why.
+    /// `FounderElection::phase_reason` says why.
     PhaseChanged(DiscoveryPhase),
     /// This server was elected founder. Save that to disk before anything else.
     Elected,
     /// This server was elected, but the one named here outranks it. Stop the setup, then report how
-    /// far it got with `ElectionState::set_progress`, and that nothing runs any more with
-    /// `ElectionState::set_in_doubt`.
+    /// far it got with `FounderElection::set_progress`, and that nothing runs any more with
+    /// `FounderElection::set_setup_stopping`.
     Yielded(MachineId),
     /// This server has already taken the founder's identity, but the one named here outranks it. It
     /// does no setup, makes no offers and takes no address until an administrator intervenes.
@@ -25,7 +25,7 @@ pub enum DiscoveryEvent {
     /// Another founder or Master exists. Reported once for each.
     Rival(MachineId),
     /// A server asks this Master for an identity. Consult the ledger, save the answer, then call
-    /// `ElectionState::offer` or `ElectionState::refuse`.
+    /// `FounderElection::offer` or `FounderElection::refuse`.
     IdentityRequested(PendingRequest),
     /// A Master has assigned this server an identity.
     Offered(IdentityOffer),

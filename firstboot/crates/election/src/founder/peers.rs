@@ -60,7 +60,7 @@ impl DistinctCounter {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "at most BITS * ln(BITS)"
+        reason = "at most COUNTER_BITS * ln(COUNTER_BITS)"
     )]
     fn estimate(&self) -> usize {
         let all = COUNTER_BITS as f64;
@@ -166,10 +166,9 @@ impl PeerTable {
                 // The proof has expired. From now on this peer counts as merely heard.
                 peer.last_heard = peer.last_heard.max(proved);
             }
-            if peer
-                .challenged_at
-                .is_some_and(|asked| now.saturating_sub(asked) > timing.challenge_timeout)
-            {
+            if peer.challenged_at.is_some_and(|challenged_at| {
+                now.saturating_sub(challenged_at) > timing.challenge_timeout
+            }) {
                 unresponsive.push_back(peer.rank.id);
                 if unresponsive.len() > MAX_UNRESPONSIVE_PEERS {
                     unresponsive.pop_front();

@@ -49,7 +49,10 @@ impl<'a> BodyReader<'a> {
             return None;
         }
         let text = std::str::from_utf8(self.take(length)?).ok()?;
-        (!text.chars().any(char::is_control)).then(|| text.to_owned())
+        if text.chars().any(char::is_control) {
+            return None;
+        }
+        Some(text.to_owned())
     }
 
     /// Nothing may follow the last field.
@@ -87,8 +90,8 @@ impl BodyWriter {
     }
 
     /// Writes the first `limit` bytes of a text, cut at a character boundary. Control characters,
-    /// which [`BodyReader::text`] rejects, are escaped: a server must not be ignored because of what
-    /// its firmware calls it.
+    /// which [`BodyReader::text`] rejects, are escaped: a server must not be ignored because of
+    /// what its firmware calls it.
     pub fn text(&mut self, limit: usize, text: &str) -> &mut Self {
         let text = escape_invisible(text);
         let end = (0..=text.len().min(limit))

@@ -107,8 +107,8 @@ impl Participant {
         serving_term: Option<Term>,
         is_boot: bool,
     ) -> Result<Self> {
-        let (mut store, state) = VotesFile::open(file)?;
-        let save = Box::new(move |state: &PersistentState| store.save(state));
+        let (mut votes_file, state) = VotesFile::open(file)?;
+        let save = Box::new(move |state: &PersistentState| votes_file.save(state));
         Ok(Self::new(
             me,
             state,
@@ -127,7 +127,7 @@ impl Participant {
         save: SaveState,
         serving_term: Option<Term>,
         is_boot: bool,
-        draw: NonceSource,
+        nonces: NonceSource,
         now: Duration,
     ) -> Self {
         let (ballot, position) = state
@@ -153,7 +153,7 @@ impl Participant {
             && !is_left_out(Precaution::WaitAfterBoot);
 
         let timing = ElectorTiming::default();
-        let start = ElectorSetup {
+        let setup = ElectorSetup {
             me,
             priority: 0,
             voters,
@@ -161,11 +161,11 @@ impl Participant {
             serving_term,
             is_boot,
             timing,
-            nonces: draw,
+            nonces,
         };
         Self {
             me,
-            elector: Elector::new(start, now),
+            elector: Elector::new(setup, now),
             voter_set,
             position,
             peers: BTreeMap::new(),
@@ -353,8 +353,8 @@ impl Participant {
     /// Writes the persistent state to disk.
     ///
     /// If that fails the node keeps running, because its guests need its heartbeats, and
-    /// [`Participant::envelope`] withholds its votes. The failure is returned only where nothing can be
-    /// withheld: for the first voter set, and for a vote for this node itself.
+    /// [`Participant::envelope`] withholds its votes. The failure is returned only where nothing
+    /// can be withheld: for the first voter set, and for a vote for this node itself.
     pub fn save(&mut self) -> Result<()> {
         let Some(state) = self.persistent_state() else {
             return Ok(());
@@ -455,7 +455,7 @@ mod tests {
             let mut participant =
                 Participant::open(me, directory.path().join("votes"), None, false).unwrap();
             let voters = VoteWeights::new([me, founder], founder);
-            let roster = Some(VoterSet {
+            let voter_set = Some(VoterSet {
                 cluster_id: cluster,
                 version: (1, number),
                 founder,
@@ -473,7 +473,7 @@ mod tests {
                     founder,
                     Envelope {
                         status: PeerStatus::default(),
-                        voter_set: roster,
+                        voter_set,
                         message,
                     },
                     is_member,

@@ -10,7 +10,7 @@
 //!
 //! The Master's lease is enforced by its own firewall, in two slots. Each slot has a timer and a
 //! grant, and clients get in while some slot has both a grant and a timer younger than
-//! [`ElectorTiming::gate`].
+//! [`ElectorTiming::lease`].
 //!
 //! Before each vote request the elector clears one slot's grant and restarts its timer. It grants
 //! that slot once a majority has voted, and uses the other slot for the next request. The timer
@@ -62,7 +62,7 @@ pub enum ElectorPhase {
 /// failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ElectorAction {
-    /// Clear this slot's grant and restart its timer, then call [`Elector::stamped`].
+    /// Clear this slot's grant and restart its timer, then call [`Elector::on_slot_restarted`].
     RestartSlot(usize),
     /// Write the ballot to disk, and flush it.
     SaveBallot(Ballot),
@@ -72,7 +72,8 @@ pub enum ElectorAction {
     GrantSlot(usize),
     /// Clear the grants of both slots, which closes the ports at once.
     RevokeSlots,
-    /// Restore the newest metadata among the nodes that voted, then call [`Elector::on_metadata_restored`].
+    /// Restore the newest metadata among the nodes that voted, then call
+    /// [`Elector::on_metadata_restored`].
     TakeOver(Term),
     AdmitClients(Term),
     /// Stop the metadata server and set its files aside, because another node's are newer.
@@ -80,7 +81,7 @@ pub enum ElectorAction {
     /// Release the VIP by stopping keepalived until [`ElectorAction::StartKeepalived`].
     StopKeepalived,
     StartKeepalived,
-    /// Release the VIP by stopping keepalived for [`ElectorTiming::candidate_rest`].
+    /// Release the VIP by stopping keepalived for [`ElectorTiming::pause_after_campaign`].
     PauseKeepalived,
 }
 
@@ -368,8 +369,8 @@ impl Elector {
     }
 
     /// Votes for this node and requests the others' votes, after the caller has executed
-    /// [`ElectorAction::RestartSlot`]. `now` must be read after that, so that this node's own vote outlasts the
-    /// lease too.
+    /// [`ElectorAction::RestartSlot`]. `now` must be read after that, so that this node's own vote
+    /// outlasts the lease too.
     pub fn on_slot_restarted(&mut self, now: Duration) -> Vec<ElectorAction> {
         let mut actions = Vec::new();
         let me = self.setup.me;

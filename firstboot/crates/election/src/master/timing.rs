@@ -55,17 +55,14 @@ mod tests {
 
     #[test]
     fn a_slow_clock_closes_the_ports_before_a_fast_one_frees_the_vote() {
-        let ElectorTiming {
-            lease: gate,
-            vote_binding: vote,
-            request_interval: ask,
-            campaign_timeout: candidate,
-            ..
-        } = ElectorTiming::default();
-        assert!(gate.mul_f64(1.01) < vote.mul_f64(0.99));
-        assert!(ask * 6 <= gate, "a few lost requests do not end a term");
+        let timing = ElectorTiming::default();
+        assert!(timing.lease.mul_f64(1.01) < timing.vote_binding.mul_f64(0.99));
         assert!(
-            vote < candidate,
+            timing.request_interval * 6 <= timing.lease,
+            "a few lost requests do not end a term"
+        );
+        assert!(
+            timing.vote_binding < timing.campaign_timeout,
             "the votes of a dead Master are free before a candidate gives up"
         );
     }

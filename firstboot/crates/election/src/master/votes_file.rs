@@ -163,13 +163,13 @@ mod tests {
     fn a_torn_write_leaves_the_vote_before_it_and_a_broken_file_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("votes");
-        let reign =
+        let saved_term =
             || VotesFile::open(path.clone()).map(|(_, found)| found.map(|found| found.ballot.term));
-        assert_eq!(reign().unwrap(), None);
+        assert_eq!(saved_term().unwrap(), None);
 
         let founder = MachineId([0; 16]);
         let voters = VoteWeights::default();
-        let roster = VoterSet {
+        let voter_set = VoterSet {
             cluster_id: 1,
             version: (1, 1),
             founder,
@@ -184,7 +184,7 @@ mod tests {
             };
             let state = PersistentState {
                 ballot,
-                voter_set: roster.clone(),
+                voter_set: voter_set.clone(),
                 position: MetadataPosition::default(),
                 has_peers: false,
             };
@@ -193,13 +193,16 @@ mod tests {
                 .0
                 .save(&state)
                 .unwrap();
-            assert_eq!(reign().unwrap(), Some(number));
+            assert_eq!(saved_term().unwrap(), Some(number));
         }
 
         // The count follows the checksum, a space and a bracket.
         files::overwrite(&path, RECORD_SIZE as u64 + 66, b"9").unwrap();
-        assert_eq!(reign().unwrap(), Some(2));
+        assert_eq!(saved_term().unwrap(), Some(2));
         files::overwrite(&path, 66, b"9").unwrap();
-        assert_eq!(ErrorClass::of(&reign().unwrap_err()), ErrorClass::Refused);
+        assert_eq!(
+            ErrorClass::of(&saved_term().unwrap_err()),
+            ErrorClass::Refused
+        );
     }
 }

@@ -354,50 +354,50 @@ mod tests {
     #[test]
     fn the_longest_envelope_fits_into_one_packet() {
         let id = MachineId([0; 16]);
-        let most = u64::MAX;
+        let max = u64::MAX;
         let voters = VoteWeights::new(
             (0..)
                 .take(voter_set::MAX_VOTERS + 1)
                 .map(|number| MachineId([number; 16])),
             id,
         );
-        let card = PeerStatus {
+        let status = PeerStatus {
             name: "n".repeat(63),
             address: Some(Ipv4Addr::BROADCAST),
             phase: ElectorPhase::Candidate,
             ballot: Ballot {
-                term: most,
+                term: max,
                 voted_for: Some(id),
             },
             priority: 254,
-            history: most,
+            history: max,
             position: MetadataPosition {
-                history: most,
-                version: most,
+                history: max,
+                version: max,
             },
             shutdown: Some(ShutdownScope::Node),
             obstacle: Some(CampaignObstacle::CannotSave),
             defect: Some(NodeDefect::DiskFull),
             ..PeerStatus::default()
         };
-        let roster = Some(VoterSet {
+        let voter_set = Some(VoterSet {
             cluster_id: u32::MAX,
-            version: (most, most),
+            version: (max, max),
             founder: id,
             voters,
             is_forced: false,
         });
         let message = ElectionMessage::RequestVote(VoteRequest {
-            term: most,
-            nonce: Nonce(most),
+            term: max,
+            nonce: Nonce(max),
             priority: 254,
         });
         let length = wire(1, "a")
             .encode_envelope(
                 Some(id),
                 Envelope {
-                    status: card,
-                    voter_set: roster,
+                    status,
+                    voter_set,
                     message,
                 },
             )
@@ -409,17 +409,17 @@ mod tests {
             .rev()
             .take(crate::master::guest_lease::MAX_GUESTS_PER_HEARTBEAT)
             .collect();
-        let pulse = LeaseMessage::Heartbeat(
-            Nonce(most),
+        let heartbeat = LeaseMessage::Heartbeat(
+            Nonce(max),
             Heartbeat {
                 guests,
-                memory_mib: most,
+                memory_mib: max,
                 ..Heartbeat::default()
             },
         );
         assert!(
             wire(1, "a")
-                .encode_lease_message(None, pulse)
+                .encode_lease_message(None, heartbeat)
                 .unwrap()
                 .len()
                 <= 1472

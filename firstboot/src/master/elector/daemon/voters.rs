@@ -16,7 +16,7 @@ use crate::master::elector::shutdown;
 use crate::master::elector::view::PROMOTE_ALONE_REQUEST;
 use crate::services::moosefs::history::FIRST_TERM;
 
-impl<P: DaemonEnvironment> ElectionDaemon<'_, P> {
+impl<E: DaemonEnvironment> ElectionDaemon<'_, E> {
     /// Creates the first voter set on the founder, a forced one after `cias promote --alone`, or
     /// the Master's next one.
     pub(super) fn update_voter_set(&mut self) -> Result<()> {
@@ -80,10 +80,10 @@ impl<P: DaemonEnvironment> ElectionDaemon<'_, P> {
         );
         self.publish_view()?;
 
-        let cluster = u32::try_from(self.environment.next_nonce().0 >> 32)?;
+        let cluster_id = u32::try_from(self.environment.next_nonce().0 >> 32)?;
         let voters = VoteWeights::new([me], me);
         self.participant.adopt_voter_set(VoterSet {
-            cluster_id: cluster,
+            cluster_id,
             version: (FIRST_TERM, 1),
             founder: me,
             voters,

@@ -20,7 +20,7 @@ fn id(number: u8) -> MachineId {
 /// The view of the first of these nodes: `w` works, `h` halts, `s` has announced the site's
 /// shutdown, and `l` has ended its services.
 fn view(nodes: &str) -> ElectorView {
-    let mut cards = nodes.chars().map(|state| PeerStatus {
+    let mut statuses = nodes.chars().map(|state| PeerStatus {
         address: Some(Ipv4Addr::LOCALHOST),
         priority: 50,
         is_leaving: state == 'l',
@@ -35,12 +35,12 @@ fn view(nodes: &str) -> ElectorView {
     let mut view = single_voter_view(ElectorPhase::Voter);
     let ids = (0..).take(nodes.len()).map(id);
     view.voter_set.as_mut().unwrap().voters = VoteWeights::new(ids, id(0));
-    view.status = cards.next().unwrap();
-    for (number, card) in (1..).zip(cards) {
+    view.status = statuses.next().unwrap();
+    for (number, status) in (1..).zip(statuses) {
         view.peers.insert(
             id(number),
             ElectionPeer {
-                status: card,
+                status,
                 last_heard: view.written_at,
                 heartbeat: None,
             },

@@ -70,7 +70,7 @@ impl ElectorSimulationReport {
             .filter_map(|outcome| outcome.outage)
             .collect();
         outages.sort();
-        let gap = match (outages.first(), outages.last()) {
+        let outage = match (outages.first(), outages.last()) {
             (Some(min), Some(max)) => Some(OutageTimes {
                 runs: outages.len(),
                 min: min.as_secs_f64(),
@@ -83,7 +83,7 @@ impl ElectorSimulationReport {
         Self {
             runs: outcomes.len(),
             defect: options.defect,
-            outage: gap,
+            outage,
             counter_example,
         }
     }
@@ -92,14 +92,14 @@ impl ElectorSimulationReport {
         let mut text = format!("{} runs\n", self.runs);
         if let Some(OutageTimes {
             runs,
-            min: least,
+            min,
             median,
-            max: most,
+            max,
         }) = &self.outage
         {
             let _ = writeln!(
                 text,
-                "seconds without a Master after it alone lost power, in {runs} runs: least {least:.1}, median {median:.1}, most {most:.1}"
+                "seconds without a Master after it alone lost power, in {runs} runs: least {min:.1}, median {median:.1}, most {max:.1}"
             );
         }
 

@@ -212,15 +212,15 @@ impl<'s> SimulatedServer<'s> {
             return Ok(());
         }
 
-        let mut process = ElectionDaemon::new(
+        let mut daemon = ElectionDaemon::new(
             site,
             self.identity,
             std::mem::take(machine),
             participant,
             last,
         )?;
-        std::mem::swap(machine, &mut process.environment);
-        self.boot.daemon = Some(SimulatedDaemon::Node(Box::new(process)));
+        std::mem::swap(machine, &mut daemon.environment);
+        self.boot.daemon = Some(SimulatedDaemon::Node(Box::new(daemon)));
         Ok(())
     }
 
@@ -230,12 +230,12 @@ impl<'s> SimulatedServer<'s> {
         &mut self,
         call: impl FnOnce(&mut ElectionDaemon<'s, SimulatedMachine>) -> T,
     ) -> Option<T> {
-        let Some(SimulatedDaemon::Node(process)) = &mut self.boot.daemon else {
+        let Some(SimulatedDaemon::Node(daemon)) = &mut self.boot.daemon else {
             return None;
         };
-        std::mem::swap(&mut self.boot.machine, &mut process.environment);
-        let result = call(process);
-        std::mem::swap(&mut self.boot.machine, &mut process.environment);
+        std::mem::swap(&mut self.boot.machine, &mut daemon.environment);
+        let result = call(daemon);
+        std::mem::swap(&mut self.boot.machine, &mut daemon.environment);
         Some(result)
     }
 
@@ -267,11 +267,11 @@ impl<'s> SimulatedServer<'s> {
             return Ok(false);
         }
 
-        let is_tick_due = self.with_daemon(|process| match frame {
+        let is_tick_due = self.with_daemon(|daemon| match frame {
             SimulatedFrame::Envelope(envelope) => {
-                process.receive_envelope(from, Rc::unwrap_or_clone(envelope))
+                daemon.receive_envelope(from, Rc::unwrap_or_clone(envelope))
             }
-            SimulatedFrame::Lease(message) => process
+            SimulatedFrame::Lease(message) => daemon
                 .receive_lease_message(from, Rc::unwrap_or_clone(message))
                 .map(|()| false),
             SimulatedFrame::Challenge(_) | SimulatedFrame::Proof(_) => Ok(false),

@@ -108,8 +108,8 @@ pub(super) fn run(plan: &ElectorRunPlan, traced: bool) -> ElectorRunOutcome {
         fqdn: server_name(server).to_owned(),
     };
     let identities: Vec<NodeIdentity> = (0..SERVER_COUNT).zip(1..).map(identity).collect();
-    let server = |(number, identity)| SimulatedServer {
-        index: number,
+    let server = |(index, identity)| SimulatedServer {
+        index,
         identity,
         disk: SimulatedDisk::default(),
         boot: VolatileState::default(),
@@ -143,18 +143,12 @@ pub(super) fn run(plan: &ElectorRunPlan, traced: bool) -> ElectorRunOutcome {
         world.tick();
     }
 
-    let gap = plan.is_measured.then_some(world.longest_outage);
-    let ClusterSimulation {
-        violation: broken,
-        events,
-        ..
-    } = world;
     ElectorRunOutcome {
         seed: plan.seed,
         nodes: plan.nodes,
-        outage: gap,
-        violation: broken,
-        events: events.unwrap_or_default(),
+        outage: plan.is_measured.then_some(world.longest_outage),
+        violation: world.violation,
+        events: world.events.unwrap_or_default(),
     }
 }
 

@@ -17,7 +17,7 @@ fn rank() -> Rank {
 }
 
 fn bodies() -> Vec<FrameBody> {
-    let who = HardwareId {
+    let hardware = HardwareId {
         macs: vec!["52:54:00:00:00:01".into(); 32],
         serial: Some("LAB-1".into()),
     };
@@ -35,7 +35,7 @@ fn bodies() -> Vec<FrameBody> {
         }),
         FrameBody::Request(IdentityRequest {
             echo: Nonce(1),
-            hardware: who,
+            hardware,
             release: "3.2-1/1933730b".into(),
             held_address: None,
         }),

@@ -23,7 +23,7 @@ fn with_serial(serial: &str) -> HardwareId {
 fn assign_address(ledger: &mut Ledger, number: u16, site: &Site) -> Result<String> {
     ledger
         .assign(machine(number), &HardwareId::default(), site)
-        .map(|(place, _)| place.address.to_string())
+        .map(|(identity, _)| identity.address.to_string())
 }
 
 #[test]
@@ -80,9 +80,9 @@ fn an_identity_that_the_site_fixes_goes_to_nobody_else() {
     let site = site(text);
     let mut ledger = Ledger::default();
     assert_eq!(assign_address(&mut ledger, 1, &site).unwrap(), "10.254.1.2");
-    let (place, is_new) = ledger.assign(machine(2), &with_serial("A"), &site).unwrap();
+    let (identity, is_new) = ledger.assign(machine(2), &with_serial("A"), &site).unwrap();
     assert_eq!(
-        (place.address.to_string().as_str(), is_new),
+        (identity.address.to_string().as_str(), is_new),
         ("10.254.1.1", true)
     );
 
@@ -142,9 +142,12 @@ fn the_pool_gives_no_position_or_name_that_the_site_gives_to_a_machine_at_anothe
     let site = site(MISMATCHED_POSITION_AND_ADDRESS);
     let mut ledger = Ledger::default();
     assert_eq!(assign_address(&mut ledger, 1, &site).unwrap(), "10.254.1.2");
-    let (place, _) = ledger.assign(machine(2), &with_serial("A"), &site).unwrap();
+    let (identity, _) = ledger.assign(machine(2), &with_serial("A"), &site).unwrap();
     assert_eq!(
-        (place.name.as_str(), place.address.to_string().as_str()),
+        (
+            identity.name.as_str(),
+            identity.address.to_string().as_str()
+        ),
         ("pve-rack-a-1-1", "10.254.9.9")
     );
     // Also after the entry was taken out of the site file.
@@ -183,14 +186,14 @@ fn a_name_is_given_once_whatever_became_of_its_machine() {
         );
         assert!(error.to_string().starts_with(&wanted), "{error}");
 
-        let place = NodeIdentity {
+        let identity = NodeIdentity {
             address: [10, 254, 9, 9].into(),
             ..first.clone()
         };
         let entry = LedgerEntry {
             machine: machine(2),
             state: LedgerState::Member,
-            identity: place,
+            identity,
             serial: None,
         };
         assert_eq!(

@@ -17,7 +17,7 @@ pub(super) enum SimulationEvent {
     /// The crash at this index of the plan happens.
     Crash(usize),
     /// A server's cable is plugged in, or pulled.
-    Cable { node: usize, is_in: bool },
+    Cable { node: usize, is_plugged: bool },
     /// Ignored if the server has rebooted since.
     Tick { node: usize, boot: u32 },
     /// A founder makes progress, or a server joins.

@@ -59,14 +59,14 @@ impl Simulation<'_> {
         // A Master always comes back, because it may have the only copy of its cluster, which no
         // other server could replace. So does a node with an identity.
         let must_return = serves || self.nodes[index].disk.identity.is_some();
-        let back = crash
+        let returns_at = crash
             .returns_at
             .or(must_return.then(|| crash.at + Duration::from_mins(2)));
-        if let Some(back) = back {
+        if let Some(returns_at) = returns_at {
             // A Master is not reinstalled, because it would have to be removed from its cluster
             // first.
             self.queue.add(
-                back,
+                returns_at,
                 SimulationEvent::Boot {
                     node: index,
                     reinstalled: crash.reinstalled && !serves,
@@ -296,7 +296,7 @@ impl Simulation<'_> {
 struct LargestPool;
 
 impl IdentityPool for LargestPool {
-    fn fixed_identity(&self, _who: &HardwareId) -> Result<Option<NodeIdentity>> {
+    fn fixed_identity(&self, _hardware: &HardwareId) -> Result<Option<NodeIdentity>> {
         Ok(None)
     }
 
@@ -306,7 +306,11 @@ impl IdentityPool for LargestPool {
             .collect()
     }
 
-    fn identity_at(&self, _who: &HardwareId, (row, position): (u8, u8)) -> Result<NodeIdentity> {
+    fn identity_at(
+        &self,
+        _hardware: &HardwareId,
+        (row, position): (u8, u8),
+    ) -> Result<NodeIdentity> {
         let name = format!("pve-{row}-{position}");
         Ok(NodeIdentity {
             address: Ipv4Addr::new(10, 254, row, position),

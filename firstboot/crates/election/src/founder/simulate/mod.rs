@@ -65,7 +65,7 @@ pub fn trace(options: &SimulationOptions) -> RunOutcome {
 mod tests {
     use super::*;
 
-    fn request(runs: u64, nodes: Option<u16>, defect: Option<SeededDefect>) -> SimulationOptions {
+    fn options(runs: u64, nodes: Option<u16>, defect: Option<SeededDefect>) -> SimulationOptions {
         SimulationOptions {
             runs,
             seed: 1,
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn small_sites_settle_whatever_happens_to_them() {
-        let report = simulate(&request(40, None, None), |_| ()).unwrap();
+        let report = simulate(&options(40, None, None), |_| ()).unwrap();
         assert!(report.counter_example.is_none(), "{}", report.to_text());
         assert_eq!(report.runs, 40);
     }
@@ -87,7 +87,7 @@ mod tests {
         let report = simulate(
             &SimulationOptions {
                 seed: 2274,
-                ..request(1, None, None)
+                ..options(1, None, None)
             },
             |_| (),
         )
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn each_seeded_defect_is_found() {
         for defect in SeededDefect::ALL {
-            let report = simulate(&request(400, Some(6), Some(defect)), |_| ()).unwrap();
+            let report = simulate(&options(400, Some(6), Some(defect)), |_| ()).unwrap();
             let found = report.counter_example.as_ref();
             assert!(
                 found.is_some_and(|found| !found.events.is_empty()),
@@ -124,7 +124,7 @@ mod tests {
         let report = simulate(
             &SimulationOptions {
                 seed: 100,
-                ..request(400, None, defect)
+                ..options(400, None, defect)
             },
             |_| (),
         )
@@ -137,7 +137,7 @@ mod tests {
         assert!(report.to_text().contains(&again), "{}", report.to_text());
         let same = SimulationOptions {
             seed,
-            ..request(1, u16::try_from(nodes).ok(), defect)
+            ..options(1, u16::try_from(nodes).ok(), defect)
         };
         assert_eq!(
             simulate(&same, |_| ())
@@ -154,7 +154,7 @@ mod tests {
         for large in [LARGE_RUN_INTERVAL - 1, 2 * LARGE_RUN_INTERVAL - 1] {
             let all = SimulationOptions {
                 small: false,
-                ..request(2000, None, None)
+                ..options(2000, None, None)
             };
             let plan = plan_of(&all, large);
             assert_eq!(plan.boots.len(), usize::from(plan::MAX_NODES));

@@ -132,17 +132,17 @@ impl RunPlan {
                 (0, 600 / speedup)
             };
             let at = seconds(&mut rng, from, to);
-            let back = (rng.u8(0..4) > 0).then(|| at + seconds(&mut rng, 1, 400 / speedup));
+            let returns_at = (rng.u8(0..4) > 0).then(|| at + seconds(&mut rng, 1, 400 / speedup));
             Crash {
                 at,
                 victim,
-                returns_at: back,
+                returns_at,
                 reinstalled: rng.u8(0..4) == 0,
             }
         });
         let crashes = crashes.collect();
 
-        let cut = (rng.u8(0..6) == 0).then(|| {
+        let partition = (rng.u8(0..6) == 0).then(|| {
             let from = seconds(&mut rng, 0, 300 / speedup);
             Partition {
                 from,
@@ -153,14 +153,14 @@ impl RunPlan {
 
         // A separate generator, so that the cable faults do not change the rest of a seed's plan.
         let mut cable_rng = fastrand::Rng::with_seed(!seed);
-        let deaf = Duration::from_secs([0, 0, 30][cable_rng.usize(0..3)]);
+        let port_delay = Duration::from_secs([0, 0, 30][cable_rng.usize(0..3)]);
         // Large sites measure how long settling takes, so their ports have no delay.
-        let deaf = if nodes > LARGE_SITE_NODES {
+        let port_delay = if nodes > LARGE_SITE_NODES {
             Duration::ZERO
         } else {
-            deaf
+            port_delay
         };
-        let loose = (cable_rng.u8(0..6) == 0).then(|| {
+        let loose_cable = (cable_rng.u8(0..6) == 0).then(|| {
             let from = seconds(&mut cable_rng, 0, 200);
             LooseCable {
                 node: cable_rng.usize(0..nodes),
@@ -177,9 +177,9 @@ impl RunPlan {
             duplication: [0.0, 0.1][rng.usize(0..2)],
             max_delay: Duration::from_millis([1, 20, 200, 1000][rng.usize(0..4)]),
             crashes,
-            partition: cut,
-            port_delay: deaf,
-            loose_cable: loose.filter(|_| nodes <= LARGE_SITE_NODES),
+            partition,
+            port_delay,
+            loose_cable: loose_cable.filter(|_| nodes <= LARGE_SITE_NODES),
             replay_interval: (rng.u8(0..3) == 0)
                 .then(|| Duration::from_millis(rng.u64(100..=2000))),
             replays_behind_leaders: rng.u8(0..4) == 0,
@@ -223,11 +223,13 @@ impl RunPlan {
 
     /// The start and the end of the period in which not all servers hear each other.
     pub fn partitioned_period(&self) -> Option<(Duration, Duration)> {
-        let cut = self.partition.map(|cut| (cut.from, cut.to));
-        let loose = self
+        let partition = self
+            .partition
+            .map(|partition| (partition.from, partition.to));
+        let loose_cable = self
             .loose_cable
-            .map(|loose| (loose.from, loose.to + self.port_delay));
-        let all = || cut.into_iter().chain(loose);
+            .map(|loose_cable| (loose_cable.from, loose_cable.to + self.port_delay));
+        let all = || partition.into_iter().chain(loose_cable);
         Some((
             all().map(|(from, _)| from).min()?,
             all().map(|(_, to)| to).max()?,

@@ -73,13 +73,11 @@ impl SimulationReport {
             let mut events = trace(&failed_run).events;
             let surplus = events.len().saturating_sub(MAX_SHOWN_EVENTS);
             events.drain(..surplus);
-            let broken = outcome.violation.clone().unwrap_or_default();
-            let again = command_to_repeat(outcome, options.defect);
             CounterExample {
                 seed: outcome.seed,
                 nodes: outcome.nodes,
-                command: again,
-                violation: broken,
+                command: command_to_repeat(outcome, options.defect),
+                violation: outcome.violation.clone().unwrap_or_default(),
                 events,
             }
         });

@@ -114,8 +114,20 @@ impl<'a> Simulation<'a> {
             queue.add(crash.at, SimulationEvent::Crash(index));
         }
         if let Some(LooseCable { node, from, to }) = plan.loose_cable {
-            queue.add(from, SimulationEvent::Cable { node, is_in: false });
-            queue.add(to, SimulationEvent::Cable { node, is_in: true });
+            queue.add(
+                from,
+                SimulationEvent::Cable {
+                    node,
+                    is_plugged: false,
+                },
+            );
+            queue.add(
+                to,
+                SimulationEvent::Cable {
+                    node,
+                    is_plugged: true,
+                },
+            );
         }
         // A moment later, so that it comes after all other events of that time.
         queue.add(
@@ -144,12 +156,12 @@ impl<'a> Simulation<'a> {
 
     /// Runs until all nodes have settled, and returns when that was.
     fn run_until_settled(&mut self) -> Option<Duration> {
-        let end = self.plan.last_event()
-            + if self.plan.is_quiet() {
-                QUIET_SETTLE_TIMEOUT
-            } else {
-                SETTLE_TIMEOUT
-            };
+        let timeout = if self.plan.is_quiet() {
+            QUIET_SETTLE_TIMEOUT
+        } else {
+            SETTLE_TIMEOUT
+        };
+        let end = self.plan.last_event() + timeout;
 
         while let Some((at, event)) = self.queue.pop() {
             self.now = at;
@@ -215,16 +227,16 @@ impl<'a> Simulation<'a> {
         match event {
             SimulationEvent::Boot { node, reinstalled } => self.boot(node, reinstalled),
             SimulationEvent::Crash(index) => self.crash(index),
-            SimulationEvent::Cable { node, is_in } => {
+            SimulationEvent::Cable { node, is_plugged } => {
                 self.record(
                     node,
-                    if is_in {
+                    if is_plugged {
                         "has its cable back"
                     } else {
                         "loses its cable"
                     },
                 );
-                self.nodes[node].plug(is_in, self.plan, self.now);
+                self.nodes[node].plug(is_plugged, self.plan, self.now);
             }
             SimulationEvent::Tick { node, boot } => self.tick(node, boot),
             SimulationEvent::Step { node, boot } => self.step(node, boot),
@@ -268,7 +280,7 @@ impl<'a> Simulation<'a> {
         else {
             return;
         };
-        if node.next_tick.is_none_or(|ticks| due < ticks) {
+        if node.next_tick.is_none_or(|scheduled| due < scheduled) {
             node.next_tick = Some(due);
             self.queue.add(
                 due,
@@ -326,9 +338,9 @@ impl<'a> Simulation<'a> {
     }
 
     fn deliver(&mut self, frame: &DiscoveryFrame, index: usize, sender: Option<usize>) {
-        if let (Some(cut), Some(from)) = (self.plan.partition, sender)
-            && (cut.from..cut.to).contains(&self.now)
-            && (from < cut.split_at) != (index < cut.split_at)
+        if let (Some(partition), Some(from)) = (self.plan.partition, sender)
+            && (partition.from..partition.to).contains(&self.now)
+            && (from < partition.split_at) != (index < partition.split_at)
         {
             return;
         }
@@ -353,8 +365,8 @@ impl<'a> Simulation<'a> {
     }
 
     pub(super) fn handle_events(&mut self, index: usize, events: Vec<DiscoveryEvent>) {
-        for output in events {
-            match output {
+        for event in events {
+            match event {
                 DiscoveryEvent::Send(frame) => self.send(index, frame),
                 DiscoveryEvent::PhaseChanged(phase) => {
                     self.record(index, &format!("is {} now", phase.name()));
@@ -367,7 +379,7 @@ impl<'a> Simulation<'a> {
                     self.check_founders();
                 }
                 DiscoveryEvent::Elected => self.begin_setup(index),
-                DiscoveryEvent::IdentityRequested(asking) => self.answer_request(index, &asking),
+                DiscoveryEvent::IdentityRequested(pending) => self.answer_request(index, &pending),
                 DiscoveryEvent::Offered(offer) => self.accept_offer(index, offer),
                 DiscoveryEvent::Yielded(other) => {
                     self.record_about(index, "is to yield to", other);
@@ -395,10 +407,12 @@ impl<'a> Simulation<'a> {
         }
         let frame = Rc::new(frame);
 
+        let is_from_leader =
+            matches!(&frame.body, FrameBody::Hello(hello) if hello.rank.is_founder());
+
         if self.plan.replay_interval.is_some() {
-            let leads = matches!(&frame.body, FrameBody::Hello(hello) if hello.rank.is_founder());
             let slot = self.rng.usize(0..MAX_RECORDED_FRAMES);
-            let recorded = &mut self.recorded[usize::from(!leads)];
+            let recorded = &mut self.recorded[usize::from(!is_from_leader)];
             match recorded.get_mut(slot) {
                 Some(old) => *old = (self.now, frame.clone()),
                 None => recorded.push((self.now, frame.clone())),
@@ -412,8 +426,8 @@ impl<'a> Simulation<'a> {
             self.plan.max_delay,
             &mut self.rng,
         );
-        let leads = matches!(&frame.body, FrameBody::Hello(hello) if hello.rank.is_founder());
-        if leads && self.plan.replay_interval.is_some() && self.plan.replays_behind_leaders {
+        if is_from_leader && self.plan.replay_interval.is_some() && self.plan.replays_behind_leaders
+        {
             self.replay_behind(&frame);
         }
     }

@@ -41,11 +41,16 @@ impl TestNetwork {
         };
         change(&mut me);
         let nonces = self.nonces.clone();
-        let draw = Box::new(move || Nonce(nonces.fetch_add(1, Ordering::SeqCst)));
-        let mut machine =
-            FounderElection::new(me, DiscoveryTiming::default(), draw, index as u64, self.now);
-        machine.set_carrier(true, self.now);
-        self.servers.push(machine);
+        let next_nonce = Box::new(move || Nonce(nonces.fetch_add(1, Ordering::SeqCst)));
+        let mut server = FounderElection::new(
+            me,
+            DiscoveryTiming::default(),
+            next_nonce,
+            index as u64,
+            self.now,
+        );
+        server.set_carrier(true, self.now);
+        self.servers.push(server);
         index
     }
 
@@ -67,29 +72,29 @@ impl TestNetwork {
     }
 
     fn handle_events(&mut self, from: usize, events: Vec<DiscoveryEvent>) {
-        for output in events {
-            if let DiscoveryEvent::Send(frame) = &output {
+        for event in events {
+            if let DiscoveryEvent::Send(frame) = &event {
                 self.frames.push(frame.clone());
                 for to in (0..self.servers.len()).filter(|to| *to != from) {
                     let events = self.servers[to].receive(frame, self.now);
                     self.handle_events(to, events);
                 }
             }
-            self.events.push((from, output));
+            self.events.push((from, event));
         }
     }
 
     fn phases(&self) -> Vec<DiscoveryPhase> {
         self.servers
             .iter()
-            .map(|machine| machine.rank().phase)
+            .map(|server| server.rank().phase)
             .collect()
     }
 
     fn has_reported(&self, index: usize, wanted: &DiscoveryEvent) -> bool {
         self.events
             .iter()
-            .any(|(from, output)| *from == index && output == wanted)
+            .any(|(from, event)| *from == index && event == wanted)
     }
 
     fn serve(&mut self, index: usize) {
@@ -258,7 +263,7 @@ fn an_unproved_machine_holds_the_claim_until_it_had_its_time_to_answer() {
         [DiscoveryPhase::Candidate],
         "nobody and not heard yet are different"
     );
-    let asks = network
+    let challenged = network
         .frames
         .iter()
         .rev()
@@ -266,7 +271,7 @@ fn an_unproved_machine_holds_the_claim_until_it_had_its_time_to_answer() {
             FrameBody::Hello(hello) => Some(hello.challenged.clone()),
             _ => None,
         });
-    assert_eq!(asks, Some(vec![MachineId([1; 16])]));
+    assert_eq!(challenged, Some(vec![MachineId([1; 16])]));
     network.run(30 * SECOND);
     assert_eq!(network.phases(), [DiscoveryPhase::Founder]);
 }
@@ -278,19 +283,19 @@ fn a_masters_offer_is_taken_once_and_only_if_it_answers() {
     network.serve(0);
     network.power_on(90, |me| me.hardware.serial = Some("S".into()));
     network.run(20 * SECOND);
-    let asking = network
+    let pending = network
         .events
         .iter()
         .rev()
-        .find_map(|(_, output)| match output {
-            DiscoveryEvent::IdentityRequested(asking) => Some(asking.clone()),
+        .find_map(|(_, event)| match event {
+            DiscoveryEvent::IdentityRequested(pending) => Some(pending.clone()),
             _ => None,
         });
-    let asking = asking.unwrap();
-    assert_eq!(asking.request.hardware.serial.as_deref(), Some("S"));
+    let pending = pending.unwrap();
+    assert_eq!(pending.request.hardware.serial.as_deref(), Some("S"));
     let offer = IdentityOffer {
-        to: asking.from,
-        echo: asking.nonce,
+        to: pending.from,
+        echo: pending.nonce,
         address: [10, 254, 1, 1].into(),
         name: "n".into(),
         master: [10, 254, 0, 254].into(),
@@ -349,7 +354,7 @@ fn a_flood_of_recorded_frames_does_not_keep_a_server_from_its_identity() {
     let asked = network
         .events
         .iter()
-        .any(|(from, output)| *from == 0 && matches!(output, DiscoveryEvent::IdentityRequested(_)));
+        .any(|(from, event)| *from == 0 && matches!(event, DiscoveryEvent::IdentityRequested(_)));
     assert!(
         asked,
         "its requests must repeat a number that the Master drew a moment ago"
@@ -462,11 +467,11 @@ fn a_server_that_yields_neither_asks_nor_claims_until_its_setup_has_ended() {
             .any(|frame| matches!(frame.body, FrameBody::Request(_)))
     );
     network.servers.truncate(1);
-    for (in_doubt, phase) in [
+    for (is_stopping, phase) in [
         (true, DiscoveryPhase::Candidate),
         (false, DiscoveryPhase::Founder),
     ] {
-        network.servers[0].set_setup_stopping(in_doubt);
+        network.servers[0].set_setup_stopping(is_stopping);
         network.run(400 * SECOND);
         assert_eq!(network.phases(), [phase]);
     }
@@ -502,7 +507,7 @@ fn servers_notice_when_none_of_them_may_create_a_cluster() {
         network
             .servers
             .iter()
-            .all(|machine| machine.has_no_possible_founder(network.now))
+            .all(|server| server.has_no_possible_founder(network.now))
     );
     assert_eq!(network.servers[0].peer_count(), 1);
     for (carrier, seconds, is_hopeless) in [(false, 30, false), (true, 45, false), (true, 20, true)]
@@ -554,7 +559,7 @@ fn reflected_frames_are_no_duplicate_id_but_another_server_with_the_same_id_is()
         network
             .events
             .iter()
-            .filter(|(_, output)| *output == DiscoveryEvent::DuplicateId)
+            .filter(|(_, event)| *event == DiscoveryEvent::DuplicateId)
             .count(),
         2,
         "told once"

@@ -15,7 +15,8 @@ use crate::master::message::{ElectionMessage, NO_TERM};
 /// How long a vote must have been free before its voter says so.
 const MIN_FREE_TIME: Duration = Duration::from_secs(1);
 
-/// How long after a heartbeat its answers count. Below [`MIN_FREE_TIME`] by more than clocks can drift.
+/// How long after a heartbeat its answers count. Below [`MIN_FREE_TIME`] by more than clocks can
+/// drift.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The answers to this node's last heartbeat.

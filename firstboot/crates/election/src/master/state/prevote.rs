@@ -41,9 +41,9 @@ impl Elector {
             return;
         }
 
-        let draw = &mut self.setup.nonces;
+        let next_nonce = &mut self.setup.nonces;
         let pre_vote = self.pre_vote.get_or_insert_with(|| PreVote {
-            nonce: draw(),
+            nonce: next_nonce(),
             granted: BTreeMap::new(),
         });
         // Candidates give way to a higher priority. A former Master that hears nobody must not
@@ -100,8 +100,8 @@ impl Elector {
 
     /// Does this message grant the open pre-vote?
     ///
-    /// A voter of a release without pre-votes answers one with [`ElectionMessage::LaterTerm`], like any request
-    /// for an earlier term. That at least shows that the voter hears this node.
+    /// A voter of a release without pre-votes answers one with [`ElectionMessage::LaterTerm`], like
+    /// any request for an earlier term. That at least shows that the voter hears this node.
     pub(super) fn grants_pre_vote(&self, message: ElectionMessage) -> bool {
         let Some(pre_vote) = &self.pre_vote else {
             return false;
@@ -110,8 +110,8 @@ impl Elector {
             ElectionMessage::LaterTerm(_) => true,
             ElectionMessage::Vote {
                 term: NO_TERM,
-                nonce: round,
-            } => round == pre_vote.nonce,
+                nonce,
+            } => nonce == pre_vote.nonce,
             _ => false,
         }
     }

@@ -24,8 +24,8 @@ enum ElectorOfRelease {
 macro_rules! call {
     ($node:expr, $($call:tt)*) => {
         match $node {
-            ElectorOfRelease::Released(guard) => guard.$($call)*,
-            ElectorOfRelease::Current(seat) => seat.elector.$($call)*,
+ElectorOfRelease::Released(elector) => elector.$($call)*,
+ElectorOfRelease::Current(participant) => participant.elector.$($call)*,
         }
     };
 }
@@ -52,26 +52,26 @@ impl MixedCluster {
     /// One node for each letter of `releases`: `o` is the old release, `n` the new one. Node 0 is
     /// the Master.
     pub fn new(releases: &str) -> Self {
-        let memory = votes_file(u8::try_from(releases.len()).unwrap());
+        let state = votes_file(u8::try_from(releases.len()).unwrap());
         let node = |(number, release): (u8, char)| {
             let priority = 50 - number;
             let election = if release == 'n' {
-                let mut seat = participant(number, memory.clone(), false);
-                seat.elector.set_priority(priority);
-                ElectorOfRelease::Current(Box::new(seat))
+                let mut current = participant(number, state.clone(), false);
+                current.elector.set_priority(priority);
+                ElectorOfRelease::Current(Box::new(current))
             } else {
-                let start = ElectorSetup {
+                let setup = ElectorSetup {
                     me: id(number),
                     priority,
-                    voters: memory.voter_set.voters.clone(),
-                    ballot: memory.ballot,
+                    voters: state.voter_set.voters.clone(),
+                    ballot: state.ballot,
                     serving_term: (number == 0).then_some(1),
                     is_boot: false,
                     timing: ElectorTiming::default(),
                     nonces: counting_nonces(),
                 };
                 ElectorOfRelease::Released(Box::new(released::elector::ReleasedElector::new(
-                    start,
+                    setup,
                     Duration::ZERO,
                 )))
             };
@@ -86,7 +86,7 @@ impl MixedCluster {
         let mut cluster = Self {
             blocked: BTreeSet::new(),
             nodes: (0..).zip(releases.chars()).map(node).collect(),
-            votes_file: memory,
+            votes_file: state,
             now: Duration::ZERO,
             wire: VecDeque::new(),
             winners: BTreeMap::from([(1, 0)]),
@@ -157,8 +157,8 @@ impl MixedCluster {
                 self.run_keepalived(number);
                 self.tick(number);
             }
-            while let Some((from, to, letter)) = self.wire.pop_front() {
-                self.deliver(from, to, letter);
+            while let Some((from, to, envelope)) = self.wire.pop_front() {
+                self.deliver(from, to, envelope);
             }
 
             let leaders: Vec<u8> = self.numbers().filter(|at| self.leads(*at)).collect();
@@ -193,14 +193,14 @@ impl MixedCluster {
     fn tick(&mut self, number: u8) {
         let now = self.now;
         let members: BTreeSet<MachineId> = self.numbers().map(id).collect();
-        if let ElectorOfRelease::Current(seat) = &mut self.node(number).election {
+        if let ElectorOfRelease::Current(participant) = &mut self.node(number).election {
             let membership = Membership {
                 members: Some(&members),
                 has_witness: false,
                 is_site_shutdown: false,
             };
-            if seat.poll_new_term(membership, now) {
-                let actions = seat.elector.resign("a new term is due", now);
+            if participant.poll_new_term(membership, now) {
+                let actions = participant.elector.resign("a new term is due", now);
                 self.execute(number, actions);
             }
         }
@@ -220,13 +220,15 @@ impl MixedCluster {
         self.execute(number, actions);
     }
 
-    fn deliver(&mut self, from: u8, to: u8, letter: Envelope) {
+    fn deliver(&mut self, from: u8, to: u8, envelope: Envelope) {
         let now = self.now;
         let actions = match &mut self.node(to).election {
-            ElectorOfRelease::Current(seat) => seat.receive(id(from), letter, true, now).unwrap(),
-            ElectorOfRelease::Released(guard) => guard.receive(
+            ElectorOfRelease::Current(participant) => {
+                participant.receive(id(from), envelope, true, now).unwrap()
+            }
+            ElectorOfRelease::Released(elector) => elector.receive(
                 id(from),
-                released::pass_through::<released::Letter, _>(&letter).message,
+                released::pass_through::<released::Letter, _>(&envelope).message,
                 now,
             ),
         };
@@ -235,15 +237,16 @@ impl MixedCluster {
 
     fn execute(&mut self, number: u8, actions: Vec<ElectorAction>) {
         let now = self.now;
-        for output in actions {
-            match output {
+        for action in actions {
+            match action {
                 ElectorAction::RestartSlot(_) => {
                     let actions = call!(&mut self.node(number).election, on_slot_restarted(now));
                     self.execute(number, actions);
                 }
                 ElectorAction::SaveBallot(_) => {
-                    if let ElectorOfRelease::Current(seat) = &mut self.node(number).election {
-                        seat.save().unwrap();
+                    if let ElectorOfRelease::Current(participant) = &mut self.node(number).election
+                    {
+                        participant.save().unwrap();
                     }
                 }
                 ElectorAction::Broadcast(message) => self.send(number, None, message),
@@ -266,12 +269,14 @@ impl MixedCluster {
     }
 
     fn send(&mut self, from: u8, to: Option<MachineId>, message: ElectionMessage) {
-        let letter = match self.election(from) {
-            ElectorOfRelease::Current(seat) => seat.envelope(seat.status(), message),
-            ElectorOfRelease::Released(guard) => {
-                let mut letter = envelope(&self.votes_file, message);
-                (letter.status.phase, letter.status.ballot) = (guard.phase(), guard.ballot());
-                letter
+        let sent = match self.election(from) {
+            ElectorOfRelease::Current(participant) => {
+                participant.envelope(participant.status(), message)
+            }
+            ElectorOfRelease::Released(elector) => {
+                let mut sent = envelope(&self.votes_file, message);
+                (sent.status.phase, sent.status.ballot) = (elector.phase(), elector.ballot());
+                sent
             }
         };
         for other in self.numbers() {
@@ -279,7 +284,7 @@ impl MixedCluster {
                 && to.is_none_or(|to| to == id(other))
                 && !self.blocked.contains(&(from, other))
             {
-                self.wire.push_back((from, other, letter.clone()));
+                self.wire.push_back((from, other, sent.clone()));
             }
         }
     }

@@ -55,13 +55,13 @@ fn votes_file(voters: u8) -> PersistentState {
 }
 
 /// A node whose election daemon starts at the time 0, with a disk that works.
-fn participant(number: u8, memory: PersistentState, is_boot: bool) -> Participant {
-    let serves = (number == 0 && !is_boot).then_some(1);
+fn participant(number: u8, state: PersistentState, is_boot: bool) -> Participant {
+    let serving_term = (number == 0 && !is_boot).then_some(1);
     Participant::new(
         id(number),
-        Some(memory),
+        Some(state),
         Box::new(|_| Ok(())),
-        serves,
+        serving_term,
         is_boot,
         counting_nonces(),
         Duration::ZERO,
@@ -69,15 +69,15 @@ fn participant(number: u8, memory: PersistentState, is_boot: bool) -> Participan
 }
 
 /// A message from a node with this votes file.
-fn envelope(memory: &PersistentState, message: ElectionMessage) -> Envelope {
-    let card = PeerStatus {
+fn envelope(state: &PersistentState, message: ElectionMessage) -> Envelope {
+    let status = PeerStatus {
         address: Some(Ipv4Addr::LOCALHOST),
-        ballot: memory.ballot,
+        ballot: state.ballot,
         ..PeerStatus::default()
     };
     Envelope {
-        status: card,
-        voter_set: Some(memory.voter_set.clone()),
+        status,
+        voter_set: Some(state.voter_set.clone()),
         message,
     }
 }

@@ -19,17 +19,17 @@ use crate::master::wire::{CampaignObstacle, Envelope};
 
 /// The vote or refusal that the participant sends in reply to a message from node `from`.
 fn reply(
-    seat: &mut Participant,
+    node: &mut Participant,
     from: u8,
-    letter: Envelope,
+    envelope: Envelope,
     now: Duration,
 ) -> Option<ElectionMessage> {
     let mut answer = None;
-    for output in seat.receive(id(from), letter, true, now).unwrap() {
-        match output {
-            ElectorAction::SaveBallot(_) => seat.save().unwrap(),
+    for action in node.receive(id(from), envelope, true, now).unwrap() {
+        match action {
+            ElectorAction::SaveBallot(_) => node.save().unwrap(),
             ElectorAction::Reply(_, message) => {
-                answer = Some(seat.envelope(seat.status(), message).message)
+                answer = Some(node.envelope(node.status(), message).message)
             }
             _ => {}
         }
@@ -37,9 +37,9 @@ fn reply(
     answer.filter(|message| *message != ElectionMessage::Hello)
 }
 
-fn request(reign: u64) -> ElectionMessage {
+fn request(term: u64) -> ElectionMessage {
     ElectionMessage::RequestVote(VoteRequest {
-        term: reign,
+        term,
         nonce: Nonce(9),
         priority: 1,
     })
@@ -70,7 +70,7 @@ fn after_a_boot_only_a_node_that_is_a_majority_by_itself_and_has_peers_waits() {
         ("the founder of three", 0, 3, true, true, false),
         ("a restart of the daemon alone", 0, 2, true, false, false),
     ] {
-        let seat = participant(
+        let node = participant(
             number,
             PersistentState {
                 has_peers,
@@ -79,7 +79,7 @@ fn after_a_boot_only_a_node_that_is_a_majority_by_itself_and_has_peers_waits() {
             is_boot,
         );
         assert_eq!(
-            seat.obstacle(),
+            node.obstacle(),
             waits.then_some(CampaignObstacle::WaitsForPeer),
             "{what}"
         );
@@ -117,10 +117,10 @@ fn the_wait_after_a_boot_outlasts_a_restart_of_the_daemon_and_a_stranger() {
 #[test]
 fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer() {
     let endings: [fn(&mut Participant); 3] = [
-        |seat| {
+        |node| {
             assert_eq!(
                 reply(
-                    seat,
+                    node,
                     1,
                     envelope(&votes_file(2), ElectionMessage::Hello),
                     SECONDS(1)
@@ -128,8 +128,8 @@ fn the_wait_after_a_boot_ends_with_a_peer_a_promotion_or_the_removal_of_the_peer
                 None
             );
         },
-        |seat| seat.promote_alone().unwrap(),
-        |seat| seat.note_members(&BTreeSet::from([id(0)])).unwrap(),
+        |node| node.promote_alone().unwrap(),
+        |node| node.note_members(&BTreeSet::from([id(0)])).unwrap(),
     ];
     for ending in endings {
         let mut founder = participant(0, votes_file(2), true);
@@ -144,8 +144,8 @@ fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
     promoted.promote_alone().unwrap();
     // The promoted node's first act as the Master clears `is_forced`.
     let forced = promoted.voter_set.unwrap();
-    let roster = forced.next_step(id(1), forced.version.0 + 1, None).unwrap();
-    assert!(!roster.is_forced && is_forced_between(1, roster.version.0));
+    let voter_set = forced.next_step(id(1), forced.version.0 + 1, None).unwrap();
+    assert!(!voter_set.is_forced && is_forced_between(1, voter_set.version.0));
 
     // The founder's own promotion must not win against that of the node that replaced it.
     for is_promoted_too in [false, true] {
@@ -159,7 +159,7 @@ fn a_master_resigns_when_it_learns_that_another_node_was_promoted() {
 
         let news = envelope(
             &PersistentState {
-                voter_set: roster.clone(),
+                voter_set: voter_set.clone(),
                 ..votes_file(2)
             },
             ElectionMessage::Hello,
@@ -191,28 +191,28 @@ fn an_ordinary_change_of_the_voters_overrules_nobody() {
 
 #[test]
 fn two_promoted_nodes_get_different_terms() {
-    let roster = votes_file(3).voter_set;
+    let voter_set = votes_file(3).voter_set;
     assert_ne!(
-        roster.forced(id(1), 1).version,
-        roster.forced(id(2), 1).version
+        voter_set.forced(id(1), 1).version,
+        voter_set.forced(id(2), 1).version
     );
 }
 
 #[test]
 fn a_removed_founder_that_joins_again_counts_once() {
-    let settle = |mut roster: VoterSet, members: &[u8]| {
+    let settle = |mut voter_set: VoterSet, members: &[u8]| {
         let members: BTreeSet<_> = members.iter().copied().map(id).collect();
-        let is_founder_removed = !members.contains(&roster.founder);
-        let present = ClusterCensus {
+        let is_founder_removed = !members.contains(&voter_set.founder);
+        let census = ClusterCensus {
             followers: members.clone(),
             members,
             is_founder_removed,
             witness: None,
         };
-        while let Some(next) = roster.next_step(id(1), 200_000, Some(&present)) {
-            roster = next;
+        while let Some(next) = voter_set.next_step(id(1), 200_000, Some(&census)) {
+            voter_set = next;
         }
-        roster
+        voter_set
     };
 
     let promoted = votes_file(2).voter_set.forced(id(1), 1);
@@ -267,9 +267,9 @@ fn a_node_with_a_read_only_disk_stays_up_and_votes_again_once_it_can_write() {
         counting_nonces(),
         Duration::ZERO,
     );
-    let vote = |reign| {
+    let vote = |term| {
         Some(ElectionMessage::Vote {
-            term: reign,
+            term,
             nonce: Nonce(9),
         })
     };
@@ -404,11 +404,11 @@ fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
                 .elector
                 .on_slot_restarted(now)
                 .into_iter()
-                .find_map(|output| match output {
-                    ElectorAction::Broadcast(ElectionMessage::RequestVote(ask)) => {
+                .find_map(|action| match action {
+                    ElectorAction::Broadcast(ElectionMessage::RequestVote(request)) => {
                         Some(ElectionMessage::Vote {
-                            term: ask.term,
-                            nonce: ask.nonce,
+                            term: request.term,
+                            nonce: request.nonce,
                         })
                     }
                     _ => None,

@@ -146,7 +146,7 @@ proptest! {
         has_lease in any::<bool>(),
     ) {
         let (mut sender, mut receiver) = connected_channels();
-        let heartbeat = Heartbeat { guests, has_lease: has_lease, ..Heartbeat::default() };
+        let heartbeat = Heartbeat { guests, has_lease, ..Heartbeat::default() };
         let message = LeaseMessage::Heartbeat(Nonce(nonce), heartbeat);
         let frame = sender.encode_lease_message(None, message.clone()).unwrap();
 

@@ -56,7 +56,7 @@ impl ClusterSimulation<'_> {
         drop(timeline);
 
         if self.servers[index].boot.machine.is_ending
-            && self.servers[index].with_daemon(|process| process.may_end()) == Some(true)
+            && self.servers[index].with_daemon(|daemon| daemon.may_end()) == Some(true)
         {
             let server = &mut self.servers[index];
             server.kill_daemon();

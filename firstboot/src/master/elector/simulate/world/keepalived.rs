@@ -6,8 +6,8 @@ use super::{ClusterSimulation, SECOND};
 use crate::master::elector::simulate::plan::Fault;
 use crate::services::keepalived::conf::{HEALTH_CHECK_SECONDS, MANUAL_SWITCH_PRIORITY};
 
-/// The health check fails after this many failures in a row, and passes again after [`SUCCESSES_TO_RISE`]
-/// successes.
+/// The health check fails after this many failures in a row, and passes again after
+/// [`SUCCESSES_TO_RISE`] successes.
 const FAILURES_TO_FALL: u8 = 3;
 const SUCCESSES_TO_RISE: u8 = 2;
 
@@ -100,14 +100,14 @@ impl ClusterSimulation<'_> {
             keepalived.contrary_results = 0;
             return;
         }
+
+        let needed = if passes {
+            SUCCESSES_TO_RISE
+        } else {
+            FAILURES_TO_FALL
+        };
         keepalived.contrary_results += 1;
-        if keepalived.contrary_results
-            == if passes {
-                SUCCESSES_TO_RISE
-            } else {
-                FAILURES_TO_FALL
-            }
-        {
+        if keepalived.contrary_results == needed {
             keepalived.is_healthy = Some(passes);
             keepalived.contrary_results = 0;
         }

@@ -151,7 +151,7 @@ impl ClusterSimulation<'_> {
         let answered = ServerSet::matching(|other| {
             let status = view
                 .reachable()
-                .find(|(living, _)| *living == machine_id(other))
+                .find(|(id, _)| *id == machine_id(other))
                 .map(|(_, status)| status);
             let was_master = view
                 .peers

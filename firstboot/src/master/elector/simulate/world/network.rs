@@ -82,8 +82,8 @@ impl ClusterSimulation<'_> {
 
     pub(super) fn send(&mut self, from: usize, to: Option<MachineId>, body: &SimulatedFrame) {
         if let SimulatedFrame::Envelope(envelope) = body
-            && let ElectionMessage::Vote { term: reign, .. } = envelope.message
-            && reign != NO_TERM
+            && let ElectionMessage::Vote { term, .. } = envelope.message
+            && term != NO_TERM
         {
             self.servers[from].boot.has_taken_part = true;
         }

@@ -105,9 +105,7 @@ impl ClusterSimulation<'_> {
             return false;
         };
         let is_off_or_heard = |other: usize| {
-            let is_heard = view
-                .reachable()
-                .any(|(living, _)| living == machine_id(other));
+            let is_heard = view.reachable().any(|(id, _)| id == machine_id(other));
             !self.servers[other].boot.is_on || (is_heard && self.can_talk(index, other))
         };
         if view.voter_set.is_none()

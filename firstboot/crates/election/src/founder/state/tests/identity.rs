@@ -10,11 +10,11 @@ fn refusals_are_reported_and_the_request_is_repeated_after_growing_pauses() {
     let mut reported = Vec::new();
     while network.now < 600 * SECOND {
         network.run(SECOND / 10);
-        for (_, output) in std::mem::take(&mut network.events) {
-            if let DiscoveryEvent::IdentityRequested(asking) = output {
+        for (_, event) in std::mem::take(&mut network.events) {
+            if let DiscoveryEvent::IdentityRequested(pending) = event {
                 let refusal = IdentityRefusal {
-                    to: asking.from,
-                    echo: asking.nonce,
+                    to: pending.from,
+                    echo: pending.nonce,
                     is_final: false,
                     reason: "full".into(),
                 };
@@ -52,12 +52,12 @@ fn a_refused_identity_its_confirmation_and_a_new_master_are_reported() {
     let mut reported = Vec::new();
     while network.now < 1300 * SECOND {
         network.run(SECOND / 10);
-        for (_, output) in std::mem::take(&mut network.events) {
-            let DiscoveryEvent::IdentityRequested(asking) = output else {
+        for (_, event) in std::mem::take(&mut network.events) {
+            let DiscoveryEvent::IdentityRequested(pending) = event else {
                 continue;
             };
-            let to = asking.from;
-            let echo = asking.nonce;
+            let to = pending.from;
+            let echo = pending.nonce;
             let frame = if network.now < 300 * SECOND {
                 let refusal = IdentityRefusal {
                     to,
@@ -82,11 +82,11 @@ fn a_refused_identity_its_confirmation_and_a_new_master_are_reported() {
             reported.extend(network.servers[1].receive(&frame, now));
         }
     }
-    let doubt = DiscoveryEvent::Refused("another port?".into(), Duration::from_mins(10));
+    let refused = DiscoveryEvent::Refused("another port?".into(), Duration::from_mins(10));
     assert_eq!(
         reported,
         [
-            doubt,
+            refused,
             DiscoveryEvent::Confirmed,
             DiscoveryEvent::MasterMoved([10, 254, 0, 1].into())
         ],

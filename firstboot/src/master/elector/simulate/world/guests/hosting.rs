@@ -60,11 +60,11 @@ impl ClusterSimulation<'_> {
             false,
         );
         let local_grace = restore_delay.map(fencing_policy::local_grace);
-        let handling = |guest| (guest, FencingClass::of(&config(guest), false, local_grace));
+        let classify = |guest| (guest, FencingClass::of(&config(guest), false, local_grace));
         let guests = files
             .guests_of(index)
-            .map(handling)
-            .filter(|(_, handling)| *handling != FencingClass::Movable)
+            .map(classify)
+            .filter(|(_, class)| *class != FencingClass::Movable)
             .collect();
         let has_majority =
             self.has_quorum(index) && boot.corosync.ring.count() * 2 > files.members.count();
