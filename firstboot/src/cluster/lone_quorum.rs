@@ -14,16 +14,14 @@ use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
 use cias_host::system::System;
-use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{conf, pvecm};
+use cias_platform::cluster::{conf, liveness, pvecm};
 use cias_site::NodeIdentity;
 
-use super::{ledger_store, members};
+use super::ledger_store;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long the command may take.
 const PVECM_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long quorum may take to return after `pvecm expected 1`.
@@ -82,7 +80,9 @@ impl LoneQuorumRestorer {
         );
         expect_one_vote(system.runner)?;
 
-        if Wait::new(system.runner, QUORUM_TIMEOUT).until(|| Ok(members::is_writable(root)))? {
+        if liveness::wait_until(system.runner, QUORUM_TIMEOUT, || {
+            liveness::is_writable(root)
+        })? {
             return Ok(());
         }
         Err(ErrorClass::TryLater.error(format!(
@@ -159,7 +159,7 @@ mod tests {
         ] {
             std::fs::write(root.path(path), conf(&nodes.split(' ').collect::<Vec<_>>())).unwrap();
         }
-        let place = NodeIdentity {
+        let identity = NodeIdentity {
             address: [10, 254, 0, 1].into(),
             name: "m".into(),
             fqdn: "m".into(),
@@ -167,18 +167,18 @@ mod tests {
         let entry = LedgerEntry {
             machine: case.machine,
             state: case.state,
-            identity: place.clone(),
+            identity: identity.clone(),
             serial: None,
         };
         ledger_store::update(&root, |ledger| ledger.insert(entry)).unwrap();
         let fake = Fake::default();
         let system = fake.on(root.clone());
         let members = Members::read(&root).unwrap().unwrap();
-        let regained = LoneQuorumRestorer::default();
-        let done = regained.restore_if_alone(&system, CLUSTER_NAME, &members, ME, &place);
+        let restorer = LoneQuorumRestorer::default();
+        let done = restorer.restore_if_alone(&system, CLUSTER_NAME, &members, ME, &identity);
         // The command is not repeated at once, whatever the result was.
-        regained
-            .restore_if_alone(&system, CLUSTER_NAME, &members, ME, &place)
+        restorer
+            .restore_if_alone(&system, CLUSTER_NAME, &members, ME, &identity)
             .unwrap();
         (fake.lines(), done)
     }
@@ -226,14 +226,14 @@ mod tests {
             ),
             ("another node is there", Case { other: 1, ..ALONE }),
             (
-                "its place was taken from it",
+                "its identity was retired",
                 Case {
                     state: LedgerState::Retired,
                     ..ALONE
                 },
             ),
             (
-                "the place is another machine's",
+                "the identity is another server's",
                 Case {
                     machine: MachineId([2; 16]),
                     ..ALONE

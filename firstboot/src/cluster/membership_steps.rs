@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
-use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{
     cman, conf_recovery, credentials, durability, liveness, stack, start_cman,
@@ -71,21 +70,21 @@ pub fn refusal(state: &MembershipState, name: &str) -> anyhow::Error {
 }
 
 /// Waits until this node and `others` are online in the cluster `name`, with a proven quorum.
-/// Returns whether that happened within `limit`.
+/// Returns whether that happened within `timeout`.
 pub fn wait_for_members(
     system: &System,
     name: &str,
     others: &[&str],
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<bool> {
-    Wait::new(system.runner, limit).until(|| {
+    liveness::wait_until(system.runner, limit, || {
         // `.members` cannot be read while pmxcfs restarts.
         let Ok(Some(members)) = Members::read(&system.root) else {
-            return Ok(false);
+            return false;
         };
         let are_online =
             members.is_quorate_in(name) && others.iter().all(|other| members.is_online(other));
-        Ok(are_online && liveness::is_writable(&system.root))
+        are_online && liveness::is_writable(&system.root)
     })
 }
 
@@ -114,7 +113,7 @@ pub fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
 }
 
 /// The steps after this node has become a member. After a power cut they are repeated, since
-/// [`MembershipState::Done`] is reached only at their end.
+/// [`MembershipState::Complete`] is reached only at their end.
 pub fn finish_membership(system: &System, name: &str) -> Result<()> {
     liveness::poll(&system.root)?;
     root_keys::restore(&system.root)?;

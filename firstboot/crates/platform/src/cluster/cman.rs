@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
-use cias_host::wait::Wait;
 
 use super::liveness::{self, NotLive};
 use super::members::Members;
@@ -35,11 +34,8 @@ pub fn start_and_wait(system: &System) -> Result<()> {
         "cman does not start ({failure}): {COROSYNC_LOG} tells why"
     );
 
-    let has_reconnected = Wait::new(system.runner, RECONNECT_TIMEOUT).until(|| {
-        Ok(matches!(
-            liveness::poll(root),
-            Ok(()) | Err(NotLive::ReadOnly)
-        ))
+    let has_reconnected = liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
+        matches!(liveness::poll(root), Ok(()) | Err(NotLive::ReadOnly))
     })?;
     if !has_reconnected {
         return Err(ErrorClass::TryLater

@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
+use cias_host::runner::{Command, Runner};
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
@@ -81,9 +82,9 @@ pub fn prove(root: &Sysroot, limit: Duration) -> Result<(), NotLive> {
     }
 }
 
-/// Like [`prove`], for callers that poll: a proof from the last [`MEMBERSHIP_CHANGE_TIMEOUT`] counts, and
-/// is renewed in the background. So a process sends one probe in ten seconds, and waits for none
-/// while a node dies.
+/// Like [`prove`], for callers that poll: a proof from the last [`MEMBERSHIP_CHANGE_TIMEOUT`]
+/// counts, and is renewed in the background. So a process sends one probe in ten seconds, and waits
+/// for none while a node dies.
 pub fn poll(root: &Sysroot) -> Result<(), NotLive> {
     match prober(root)? {
         Some(prober) => prober.poll(),
@@ -95,6 +96,29 @@ pub fn poll(root: &Sysroot) -> Result<(), NotLive> {
 /// be undone needs a new proof, by [`prove`].
 pub fn is_writable(root: &Sysroot) -> bool {
     poll(root).is_ok()
+}
+
+/// Waits for a `condition` that calls [`poll`], and returns whether it came true.
+///
+/// A single probe can hang for [`MEMBERSHIP_CHANGE_TIMEOUT`], which could use up the whole
+/// `timeout`. So the wait is extended once, by the time that the condition itself has taken.
+pub fn wait_until(
+    runner: &dyn Runner,
+    timeout: Duration,
+    mut condition: impl FnMut() -> bool,
+) -> Result<bool> {
+    let mut time_in_probes = Duration::ZERO;
+    let came_true = Wait::new(runner, timeout).until(|| {
+        let began = runner.now();
+        let holds = condition();
+        time_in_probes += runner.now().saturating_sub(began);
+        Ok(holds)
+    })?;
+    if came_true {
+        return Ok(true);
+    }
+
+    Wait::new(runner, time_in_probes).until(|| Ok(condition()))
 }
 
 /// Like [`prove`], for a command that must end in time. A process cannot end while one of its
@@ -145,14 +169,14 @@ fn prober(root: &Sysroot) -> Result<Option<Arc<LivenessProber>>, NotLive> {
 fn probe(root: &Sysroot) -> Result<(), NotLive> {
     let directory = &root.path(PROBE_DIR);
 
-    let mut answer = crate::pmxcfs::probe_shared(directory);
+    let mut answer = pmxcfs::probe_shared(directory);
     // A change of membership overtook the probe. The next one gets the answer of the new
     // membership.
     if answer
         .as_ref()
         .is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32))
     {
-        answer = crate::pmxcfs::probe_shared(directory);
+        answer = pmxcfs::probe_shared(directory);
     }
 
     match answer {
@@ -170,6 +194,23 @@ mod tests {
     use super::testing::{freeze, quorate_member};
     use super::*;
     use crate::programs::Fake;
+
+    #[test]
+    fn a_probe_that_hangs_does_not_use_up_a_wait() {
+        let timeout = Duration::from_secs(10);
+        for (true_from, wanted) in [(39, true), (600, false)] {
+            let fake = Fake::default();
+            let came_true = wait_until(&fake, timeout, || {
+                if fake.now().is_zero() {
+                    fake.sleep(MEMBERSHIP_CHANGE_TIMEOUT).unwrap();
+                }
+                fake.now().as_secs() >= true_from
+            });
+
+            assert_eq!(came_true.unwrap(), wanted, "{true_from}");
+            assert!(fake.now() <= 2 * MEMBERSHIP_CHANGE_TIMEOUT + timeout);
+        }
+    }
 
     #[test]
     fn a_quorum_that_takes_no_writes_is_not_trusted() {
