@@ -80,9 +80,10 @@ impl LoneQuorumRestorer {
         );
         expect_one_vote(system.runner)?;
 
-        if liveness::wait_until(system.runner, QUORUM_TIMEOUT, || {
+        let has_quorum = liveness::wait_until(system.runner, QUORUM_TIMEOUT, || {
             liveness::is_writable(root)
-        })? {
+        })?;
+        if has_quorum {
             return Ok(());
         }
         Err(ErrorClass::TryLater.error(format!(

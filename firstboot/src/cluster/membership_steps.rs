@@ -77,7 +77,7 @@ pub fn wait_for_members(
     others: &[&str],
     timeout: Duration,
 ) -> Result<bool> {
-    liveness::wait_until(system.runner, limit, || {
+    liveness::wait_until(system.runner, timeout, || {
         // `.members` cannot be read while pmxcfs restarts.
         let Ok(Some(members)) = Members::read(&system.root) else {
             return false;
