@@ -113,12 +113,12 @@ pub fn probe(key: &str, cluster: &str, own: Ipv4Addr) -> Result<ProbeOutcome> {
     probe_within(key, cluster, own, PROBE_TIMEOUT)
 }
 
-/// Like [`probe`], for at most `limit`.
+/// Like [`probe`], for at most `timeout`.
 pub fn probe_within(
     key: &str,
     cluster: &str,
     own: Ipv4Addr,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<ProbeOutcome> {
     let sockets = MulticastSockets::open(cluster, own, REQUEST_INTERVAL / 4)?;
     let started = Instant::now();
@@ -127,7 +127,7 @@ pub fn probe_within(
     let mut sent = 0;
     let mut next_request_at = Duration::ZERO;
 
-    while started.elapsed() < limit && answered.len() < REQUIRED_REPLIES {
+    while started.elapsed() < timeout && answered.len() < REQUIRED_REPLIES {
         if started.elapsed() >= next_request_at {
             next_request_at += REQUEST_INTERVAL;
             let nonce = fastrand::u128(..).to_be_bytes();
@@ -163,20 +163,27 @@ impl ProbeResponder {
         let stop = Arc::new(AtomicBool::new(false));
         let should_stop = stop.clone();
         let key = key.to_owned();
+
         let thread = std::thread::spawn(move || {
+            // If a request or a reply is lost, the node asks again. So an error does not end the thread,
+            // and only the first one is logged.
+            let mut has_logged_error = false;
             while !should_stop.load(Ordering::SeqCst) {
-                // If a request or a reply is lost, the node asks again, so errors are only logged.
-                match sockets.receive(&key) {
+                let answered = match sockets.receive(&key) {
                     Ok(Some(ProbeFrame::Request(nonce))) => {
-                        if let Err(error) = sockets.send(ProbeFrame::Reply(nonce), &key) {
-                            log::debug!("multicast responder: {error:#}");
-                        }
+                        sockets.send(ProbeFrame::Reply(nonce), &key)
                     }
-                    Ok(_) => {}
+                    Ok(_) => Ok(()),
                     Err(error) => {
-                        log::debug!("multicast responder: {error:#}");
                         std::thread::sleep(STOP_POLL_INTERVAL);
+                        Err(error)
                     }
+                };
+                if let Err(error) = answered
+                    && !has_logged_error
+                {
+                    has_logged_error = true;
+                    log::debug!("multicast responder: {error:#}");
                 }
             }
         });
