@@ -12,6 +12,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::cman;
 use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
+use cias_site::installed;
 use nix::fcntl::Flock;
 
 use crate::diagnostics::doctor::{self, Finding};
@@ -28,8 +29,9 @@ const CONFLICTING_LOCKS: [(&str, &str); 3] = [
 fn check_restart(system: &System) -> Result<()> {
     check_not_stopped_on_purpose(system)?;
 
-    let findings = doctor::examine(system)?;
-    match Finding::obstacle_to_cman_start(&findings, &journal::read_identity(&system.root)?.name) {
+    let root = &system.root;
+    let findings = doctor::examine(root, &installed::load(root)?)?;
+    match Finding::obstacle_to_cman_start(&findings, &journal::read_identity(root)?.name) {
         None => Ok(()),
         Some(obstacle) => Err(left_stopped(&format!(
             "{obstacle}; `cias doctor` shows all findings"

@@ -29,7 +29,7 @@ pub enum JobKind {
     Withdraw,
 }
 
-/// A running task.
+/// Work that is running in its thread.
 pub struct Job {
     result_receiver: Receiver<ActionOutcome>,
     cancel: CancelToken,
@@ -37,14 +37,14 @@ pub struct Job {
 }
 
 impl Job {
-    /// Stops the `previous` job, waits for its end and starts `task`. `wake` gets a byte when the
-    /// task has ended.
-    pub fn start(task: JobKind, previous: Option<Self>, root: &Sysroot, wake: UnixStream) -> Self {
+    /// Stops the `previous` job, waits for its end and starts one of this `kind`. `wake` gets a byte
+    /// when the new job has ended.
+    pub fn start(kind: JobKind, previous: Option<Self>, root: &Sysroot, wake: UnixStream) -> Self {
         let root = root.clone();
         Self::spawn_after(previous, wake, move |cancel| {
             let runner = cias_platform::programs::runner().stopped_by(cancel);
             let system = System::new(root, &runner);
-            match task {
+            match kind {
                 JobKind::BringUp { stepped } => {
                     if stepped {
                         cias_platform::clock::persist_clock(&system);
@@ -64,22 +64,22 @@ impl Job {
         mut wake: UnixStream,
         work: impl FnOnce(&CancelToken) -> ActionOutcome + Send + 'static,
     ) -> Self {
-        let (result_sender, ended) = channel();
-        let stop = CancelToken::default();
-        let cancel = stop.clone();
+        let (result_sender, result_receiver) = channel();
+        let cancel = CancelToken::default();
+        let thread_cancel = cancel.clone();
         let thread = std::thread::spawn(move || {
             if let Some(previous) = previous {
                 previous.stop_and_join();
             }
             // If nobody listens any more, the agent is about to end.
-            let _ = result_sender.send(work(&cancel));
+            let _ = result_sender.send(work(&thread_cancel));
             // If the socket is full, the loop has been woken already.
             let _ = std::io::Write::write_all(&mut wake, b"x");
         });
 
         Self {
-            result_receiver: ended,
-            cancel: stop,
+            result_receiver,
+            cancel,
             thread,
         }
     }
@@ -99,10 +99,10 @@ impl Job {
     /// How the job ended, or `None` while it runs.
     pub fn result(&self) -> Option<ActionOutcome> {
         match self.result_receiver.try_recv() {
-            Ok(ended) => Some(ended),
+            Ok(outcome) => Some(outcome),
             Err(TryRecvError::Empty) => None,
             Err(TryRecvError::Disconnected) => Some(ActionOutcome::Failed(
-                "its thread ended without a result".to_owned(),
+                "its thread ended without a result".into(),
             )),
         }
     }
@@ -134,7 +134,7 @@ mod tests {
                 Err(RecvTimeoutError::Timeout)
             );
             end();
-            ActionOutcome::Failed("stopped".to_owned())
+            ActionOutcome::Failed("stopped".into())
         });
         let begin = recorder("the second begins");
         let second = Job::spawn_after(Some(first), wake, move |_| {

@@ -1,4 +1,4 @@
-//! The agent's work on `/etc/pve`, above all the address ledger. It has a thread of its own,
+//! The agent's work on `/etc/pve`, above all the address ledger. This work has a thread of its own,
 //! because that file system may block, and a Master that falls silent is replaced.
 
 use std::io::Write;
@@ -105,7 +105,7 @@ pub struct LedgerWorker {
     pub enrolment_failure: Mutex<Option<(String, Instant)>>,
     /// When this node last wrote its status for the other nodes, and whether as the Master.
     pub last_status_written: Mutex<Option<(Instant, bool)>>,
-    /// When this founder last tried to regain quorum as the only node.
+    /// Regains quorum when this founder is the only node.
     pub regained: lone_quorum::LoneQuorumRestorer,
     /// Keeps the enrolment service running; replaced in tests.
     pub keep_enrolment_running: fn(&System, &Site, Ipv4Addr) -> Result<()>,
@@ -114,16 +114,16 @@ pub struct LedgerWorker {
 impl LedgerClient {
     /// Starts the thread. `wake` gets a byte for each answer.
     pub fn start(worker: LedgerWorker, mut wake: UnixStream) -> Self {
-        let (work, request_receiver) = channel::<WorkerRequest>();
-        let (reply_sender, answers) = channel();
+        let (requests, request_receiver) = channel::<WorkerRequest>();
+        let (reply_sender, replies) = channel();
         std::thread::spawn(move || {
             while let Ok(first) = request_receiver.recv() {
                 // All waiting requests share one change of the ledger.
                 let batch: Vec<WorkerRequest> = std::iter::once(first)
                     .chain(request_receiver.try_iter())
                     .collect();
-                for answer in worker.handle_batch(batch) {
-                    if reply_sender.send(answer).is_err() {
+                for reply in worker.handle_batch(batch) {
+                    if reply_sender.send(reply).is_err() {
                         return;
                     }
                 }
@@ -132,8 +132,8 @@ impl LedgerClient {
             }
         });
         Self {
-            requests: work,
-            replies: answers,
+            requests,
+            replies,
             pending_requests: 0,
             is_checking: false,
         }
@@ -147,11 +147,11 @@ impl LedgerClient {
     }
 
     /// Passes a server's request for an identity to the thread.
-    pub fn request_identity(&mut self, asking: PendingRequest) {
+    pub fn request_identity(&mut self, pending: PendingRequest) {
         if self.pending_requests < MAX_PENDING_REQUESTS
             && self
                 .requests
-                .send(WorkerRequest::AssignIdentity(asking))
+                .send(WorkerRequest::AssignIdentity(pending))
                 .is_ok()
         {
             self.pending_requests += 1;
@@ -159,12 +159,12 @@ impl LedgerClient {
     }
 
     pub fn next_reply(&mut self) -> Option<WorkerReply> {
-        let answer = self.replies.try_recv().ok()?;
-        match answer {
+        let reply = self.replies.try_recv().ok()?;
+        match reply {
             WorkerReply::Membership(_) | WorkerReply::Unknown(_) => self.is_checking = false,
             WorkerReply::Offer(_) | WorkerReply::Refusal(..) => self.pending_requests -= 1,
         }
-        Some(answer)
+        Some(reply)
     }
 }
 
@@ -172,10 +172,10 @@ impl LedgerWorker {
     fn handle_batch(&self, batch: Vec<WorkerRequest>) -> Vec<WorkerReply> {
         let mut requests = Vec::new();
         let mut wants_membership = false;
-        for work in batch {
-            match work {
+        for request in batch {
+            match request {
                 WorkerRequest::CheckMembership => wants_membership = true,
-                WorkerRequest::AssignIdentity(asking) => requests.push(asking),
+                WorkerRequest::AssignIdentity(pending) => requests.push(pending),
             }
         }
         if !wants_membership && requests.is_empty() {
@@ -199,21 +199,21 @@ impl LedgerWorker {
         if matches!(membership, Ok(Membership::NoQuorum)) {
             // Without an answer, a node that has an identity keeps asking. After a refusal it would
             // wait ten minutes, and each boot of a site would raise an alarm.
-            requests.retain(|asking| asking.request.held_address.is_none());
+            requests.retain(|pending| pending.request.held_address.is_none());
         }
 
-        let mut answers = if requests.is_empty() {
+        let mut replies = if requests.is_empty() {
             Vec::new()
         } else {
             self.answer_identity_requests(&requests, obstacle)
         };
         if wants_membership {
-            answers.push(match membership {
+            replies.push(match membership {
                 Ok(membership) => WorkerReply::Membership(membership),
                 Err(error) => WorkerReply::Unknown(format!("{error:#}")),
             });
         }
-        answers
+        replies
     }
 
     /// Determines this node's membership. On the Master this also does its periodic duties: it
@@ -221,7 +221,7 @@ impl LedgerWorker {
     /// running.
     fn check_membership(&self) -> Result<Membership> {
         let state = journal::read(&self.root)?.unwrap_or_default();
-        let (Some(role), Some(place)) = (state.role, state.identity) else {
+        let (Some(role), Some(identity)) = (state.role, state.identity) else {
             return Ok(Membership::NoQuorum);
         };
         pause::ensure_not_paused(&self.root)?;
@@ -234,7 +234,7 @@ impl LedgerWorker {
         let cluster = &self.site.site.cluster_name;
         if !members.is_quorate_in(cluster) || !liveness::is_writable(&self.root) {
             if is_master {
-                self.regain_quorum(cluster, &members, &place);
+                self.regain_quorum(cluster, &members, &identity);
             }
             return Ok(Membership::NoQuorum);
         }
@@ -247,7 +247,7 @@ impl LedgerWorker {
         let ledger = ledger_store::read(&self.root)?;
         let known = ledger
             .entries()
-            .find(|entry| entry.identity.address == place.address);
+            .find(|entry| entry.identity.address == identity.address);
         match known {
             Some(entry)
                 if entry.machine == self.machine_id && entry.state == LedgerState::Member => {}
@@ -256,19 +256,19 @@ impl LedgerWorker {
             {
                 return Err(ErrorClass::Refused.error(format!(
                     "the ledger has this founder's address {} as {} of machine {}, and this is machine {}: it does not serve until the administrator has checked",
-                    place.address,
+                    identity.address,
                     entry.state.name(),
                     entry.machine,
                     self.machine_id
                 )));
             }
-            _ => self.enter_into_ledger(&place)?,
+            _ => self.enter_into_ledger(&identity)?,
         }
 
         if let Err(error) = self.with_system(conf_recovery::restore_conf_with_quorum) {
             record_error(&format!("{error:#}"));
         }
-        self.keep_enrolment(place.address);
+        self.keep_enrolment(identity.address);
         Ok(Membership::Serving)
     }
 
@@ -323,10 +323,10 @@ impl LedgerWorker {
 
     /// Regains quorum if this founder is the only node. A failed attempt is repeated at the next
     /// check.
-    fn regain_quorum(&self, cluster: &str, members: &Members, place: &NodeIdentity) {
+    fn regain_quorum(&self, cluster: &str, members: &Members, identity: &NodeIdentity) {
         let done = self.with_system(|system| {
             self.regained
-                .restore_if_alone(system, cluster, members, self.machine_id, place)
+                .restore_if_alone(system, cluster, members, self.machine_id, identity)
         });
         if let Err(error) = done {
             record_error(&format!("{error:#}"));
@@ -340,11 +340,11 @@ impl LedgerWorker {
         ))
     }
 
-    fn enter_into_ledger(&self, place: &NodeIdentity) -> Result<()> {
+    fn enter_into_ledger(&self, identity: &NodeIdentity) -> Result<()> {
         let entry = LedgerEntry {
             machine: self.machine_id,
             state: LedgerState::Member,
-            identity: place.clone(),
+            identity: identity.clone(),
             serial: self.serial.clone(),
         };
         ledger_store::update(&self.root, |ledger| ledger.insert(entry))
@@ -366,7 +366,7 @@ impl LedgerWorker {
         let decided = ledger_store::update(&self.root, |ledger| {
             Ok(requests
                 .iter()
-                .map(|asking| self.assign_identity(ledger, asking))
+                .map(|pending| self.assign_identity(ledger, pending))
                 .collect::<Vec<_>>())
         })
         .and_then(|decisions| {
@@ -390,17 +390,17 @@ impl LedgerWorker {
         requests
             .iter()
             .zip(decisions)
-            .map(|(asking, decision)| match decision {
+            .map(|(pending, decision)| match decision {
                 Ok(identity) => WorkerReply::Offer(IdentityOffer {
-                    to: asking.from,
-                    echo: asking.nonce,
+                    to: pending.from,
+                    echo: pending.nonce,
                     address: identity.address,
                     name: identity.name,
                     master,
                     host_key: host_key.clone(),
                     time,
                 }),
-                Err(denial) => refuse(asking, denial),
+                Err(denial) => refuse(pending, denial),
             })
             .collect()
     }
@@ -409,11 +409,11 @@ impl LedgerWorker {
     fn assign_identity(
         &self,
         ledger: &mut Ledger,
-        asking: &PendingRequest,
+        pending: &PendingRequest,
     ) -> Result<NodeIdentity, Denial> {
-        let request = &asking.request;
+        let request = &pending.request;
         if let Some(address) = request.held_address {
-            return self.confirm_identity(ledger, asking.from, address);
+            return self.confirm_identity(ledger, pending.from, address);
         }
 
         if request.release != self.release {
@@ -422,7 +422,7 @@ impl LedgerWorker {
                 request.release, self.release
             )));
         }
-        match ledger.assign(asking.from, &request.hardware, &self.site) {
+        match ledger.assign(pending.from, &request.hardware, &self.site) {
             Ok((identity, _)) => Ok(identity),
             Err(error) => Err(Denial::temporary(format!("{error:#}"))),
         }
@@ -457,20 +457,20 @@ impl LedgerWorker {
     }
 }
 
-fn refuse(asking: &PendingRequest, denial: Denial) -> WorkerReply {
+fn refuse(pending: &PendingRequest, denial: Denial) -> WorkerReply {
     let refusal = IdentityRefusal {
-        to: asking.from,
-        echo: asking.nonce,
+        to: pending.from,
+        echo: pending.nonce,
         is_final: denial.is_final,
         reason: denial.reason,
     };
-    WorkerReply::Refusal(refusal, asking.request.hardware.clone())
+    WorkerReply::Refusal(refusal, pending.request.hardware.clone())
 }
 
 fn refuse_all(requests: &[PendingRequest], reason: &str) -> Vec<WorkerReply> {
     requests
         .iter()
-        .map(|asking| refuse(asking, Denial::temporary(reason.to_owned())))
+        .map(|pending| refuse(pending, Denial::temporary(reason.to_owned())))
         .collect()
 }
 

@@ -1,5 +1,5 @@
 //! The agent's main loop, in one thread. Frames, the time and the state of the link go into the
-//! election's state machine, and its outputs are carried out in order.
+//! election's state machine, and its events are acted on in order.
 
 mod actions;
 mod founder_conflict;
@@ -36,9 +36,7 @@ use super::supervisor::{Supervisor, SupervisorHandle};
 use super::vip::VipState;
 use crate::notify::MailRateLimiter;
 use crate::state::agent::AgentState;
-use crate::state::runtime::{
-    DroppedFrames as Counts, HeardLeader, IDENTITY_CONFIRMED_MARKER, RuntimeStatus,
-};
+use crate::state::runtime::{DroppedFrames, HeardLeader, IDENTITY_CONFIRMED_MARKER, RuntimeStatus};
 use crate::state::{port_delay, role};
 use crate::status::votes::ElectionStatus;
 
@@ -103,7 +101,7 @@ pub(super) struct Agent<'a> {
     wake_sender: UnixStream,
     checked_at: Option<Duration>,
     version_reply_at: Option<Duration>,
-    dropped_frames: Counts,
+    dropped_frames: DroppedFrames,
     status: RuntimeStatus,
     published_status: RuntimeStatus,
     /// The vote as the banner shows it.
@@ -119,10 +117,13 @@ impl<'a> Agent<'a> {
         saved: AgentState,
         parts: AgentParts,
     ) -> Result<Self> {
-        let (woken, wake) = UnixStream::pair().context("making a pair of sockets")?;
-        woken.set_nonblocking(true).context("setting a socket up")?;
+        let (wake_receiver, wake_sender) =
+            UnixStream::pair().context("making a pair of sockets")?;
+        wake_receiver
+            .set_nonblocking(true)
+            .context("setting a socket up")?;
 
-        let shown = RuntimeStatus {
+        let status = RuntimeStatus {
             id: me.id.to_string(),
             priority: me.priority,
             ..RuntimeStatus::of_this_process()
@@ -146,7 +147,10 @@ impl<'a> Agent<'a> {
             election.set_stopped();
         }
 
-        let desk = LedgerClient::start(parts.worker, wake.try_clone().context("copying a socket")?);
+        let ledger = LedgerClient::start(
+            parts.worker,
+            wake_sender.try_clone().context("copying a socket")?,
+        );
         Ok(Self {
             root,
             restart_trigger: parts.restart_trigger,
@@ -160,7 +164,7 @@ impl<'a> Agent<'a> {
             is_pinned: parts.is_pinned,
             obstacles: parts.obstacles,
             link: None,
-            ledger: desk,
+            ledger,
             notices: parts.notifier.start(),
             supervisor: parts.supervisor.start(),
             membership_checked_at: None,
@@ -171,12 +175,12 @@ impl<'a> Agent<'a> {
             backoff: Backoff::default(),
             vip: parts.vip,
             mailed: MailRateLimiter::default(),
-            wake_receiver: woken,
-            wake_sender: wake,
+            wake_receiver,
+            wake_sender,
             checked_at: None,
             version_reply_at: None,
-            dropped_frames: Counts::default(),
-            status: shown,
+            dropped_frames: DroppedFrames::default(),
+            status,
             published_status: RuntimeStatus::default(),
             votes: None,
         })
@@ -205,8 +209,8 @@ impl<'a> Agent<'a> {
                 self.periodic_check(now)?;
             }
 
-            let outputs = self.election.tick(now);
-            self.apply_outputs(outputs)?;
+            let events = self.election.tick(now);
+            self.apply_outputs(events)?;
             self.wait_for_event(now)?;
             self.receive_frames()?;
             self.handle_ledger_replies()?;
@@ -296,14 +300,14 @@ impl<'a> Agent<'a> {
             self.repair_loss(&lost)?;
         }
 
-        let hopeless = self.election.has_no_possible_founder(now);
-        if hopeless && self.status.founder_obstacles.is_empty() {
+        let has_no_possible_founder = self.election.has_no_possible_founder(now);
+        if has_no_possible_founder && self.status.founder_obstacles.is_empty() {
             self.reporter.announce(&format!(
                 "nobody here may create a cluster; this machine may not because {}",
                 self.obstacles.join("; ")
             ));
         }
-        self.status.founder_obstacles = if hopeless {
+        self.status.founder_obstacles = if has_no_possible_founder {
             self.obstacles.clone()
         } else {
             Vec::new()
@@ -402,13 +406,13 @@ impl<'a> Agent<'a> {
                 ReceiveOutcome::LinkLost => self.drop_link(),
                 ReceiveOutcome::Frame(bytes) => {
                     // Any frame shows that the switch port forwards now.
-                    if let Some(deaf_until) = &mut self.status.blocked_until {
-                        *deaf_until = 0;
+                    if let Some(blocked_until) = &mut self.status.blocked_until {
+                        *blocked_until = 0;
                     }
                     match self.codec.decode(&bytes) {
                         Ok(frame) => {
-                            let outputs = self.election.receive(&frame, now);
-                            self.apply_outputs(outputs)?;
+                            let events = self.election.receive(&frame, now);
+                            self.apply_outputs(events)?;
                         }
                         Err(reason) => self.handle_dropped_frame(reason, now)?,
                     }
@@ -488,7 +492,7 @@ impl<'a> Agent<'a> {
             phase: leader.phase.name().to_owned(),
         });
         if with_counters {
-            self.status.dropped = Counts {
+            self.status.dropped = DroppedFrames {
                 stale: counters.stale,
                 own: counters.own,
                 duplicate_id: counters.twins,

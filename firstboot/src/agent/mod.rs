@@ -1,9 +1,10 @@
-//! `cias agent`: the node's main daemon. It finds the other servers, takes part in the election of
-//! the founder or gets its identity (an address and a host name) from the Master, and runs
+//! `cias agent`: the node's main daemon, which finds the other servers, takes part in the election
+//! of the founder or gets its identity (an address and a host name) from the Master, and runs
 //! `cias run`.
 //!
-//! [`cias_election::founder`] decides; this module has the network, the clock and the files. A decision is
-//! on disk ([`crate::state::agent`]) before it is acted on, so a kill at any moment loses nothing.
+//! [`cias_election::founder`] decides; this module has the network, the clock and the files. A
+//! decision is on disk ([`crate::state::agent`]) before it is acted on, so a kill at any moment
+//! loses nothing.
 //!
 //! Under init, standard error is the console. So failures that the agent retries by itself go only
 //! to its log file, by [`logging::record_error`].
@@ -67,9 +68,9 @@ pub struct AgentOptions {
 }
 
 /// Runs the agent until it is told to stop.
-pub fn run(request: &AgentOptions) -> Result<()> {
-    let root = &request.root;
-    if root.is_real() && request.time_scale != 1 {
+pub fn run(options: &AgentOptions) -> Result<()> {
+    let root = &options.root;
+    if root.is_real() && options.time_scale != 1 {
         return Err(ErrorClass::Refused.error(
             "--hurry is for tests, which name another directory with --root: on a machine, shorter waits could make two founders",
         ));
@@ -86,8 +87,8 @@ pub fn run(request: &AgentOptions) -> Result<()> {
 
     periodic::start(root);
     cman_watcher::start(root);
-    let _vip_monitor = vip_monitor::start(root, request.time_scale);
-    let Err(error) = build_agent(request).and_then(|mut agent| agent.run(&interrupt)) else {
+    let _vip_monitor = vip_monitor::start(root, options.time_scale);
+    let Err(error) = build_agent(options).and_then(|mut agent| agent.run(&interrupt)) else {
         return Ok(());
     };
 
@@ -117,26 +118,26 @@ fn wait_before_exit(interrupt: &Interrupt) {
     let _ = stop_receiver.recv_timeout(DELAY_BEFORE_EXIT);
 }
 
-fn build_agent(request: &AgentOptions) -> Result<main_loop::Agent<'_>> {
-    let root = &request.root;
+fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
+    let root = &options.root;
     let reporter = Reporter::new(root);
     let runner = cias_platform::programs::runner();
-    let origin = restart_trigger::RestartTrigger::capture(root);
+    let restart_trigger = restart_trigger::RestartTrigger::capture(root);
     let site = installed::load(root)?;
-    let facts = ServerFacts::gather(root, &runner);
+    let facts = ServerFacts::gather_with_rules(root, &runner, &site.network.ports);
     let shortcomings =
         minimum::check_server_or_warn(root, &facts.hardware, |message| reporter.announce(message));
     facts.require_nic()?;
 
-    let who = facts.hardware_id();
+    let hardware_id = facts.hardware_id();
     let state = journal::read(root)?.unwrap_or_default();
     hardware::require_same_server(&System::new(root.clone(), &runner), &facts, &state)?;
 
     let id = state
-        .effective_machine_id(&who.macs)
+        .effective_machine_id(&hardware_id.macs)
         .context("found no NIC to use")?;
-    let standing = eligibility::eligibility(&site, &who, &shortcomings)?;
-    let mut saved = agent::load_or_reset(root, &who, |message| reporter.announce(message))?;
+    let candidacy = eligibility::eligibility(&site, &hardware_id, &shortcomings)?;
+    let mut saved = agent::load_or_reset(root, &hardware_id, |message| reporter.announce(message))?;
     let role = state.identity.as_ref().and(state.role);
     if state.has_founder_identity() {
         // A founder may have formatted disks under this name, even if the agent's own file is lost.
@@ -145,10 +146,10 @@ fn build_agent(request: &AgentOptions) -> Result<main_loop::Agent<'_>> {
 
     let me = OwnProfile {
         id,
-        may_create_cluster: standing.may_create_cluster,
-        priority: standing.priority,
+        may_create_cluster: candidacy.may_create_cluster,
+        priority: candidacy.priority,
         progress: saved.progress,
-        hardware: who,
+        hardware: hardware_id,
         release: facts.hardware.pve_version.unwrap_or_default(),
     };
     old_media::start(root, &me, &site.secrets.key);
@@ -174,20 +175,20 @@ fn build_agent(request: &AgentOptions) -> Result<main_loop::Agent<'_>> {
     let notifier = notifier::Notifier {
         root: root.clone(),
         site: site.clone(),
-        time_scale: request.time_scale,
+        time_scale: options.time_scale,
     };
     let supervisor = supervisor::Supervisor {
         root: root.clone(),
         site: site.clone(),
-        time_scale: request.time_scale,
+        time_scale: options.time_scale,
     };
 
     let parts = main_loop::AgentParts {
-        restart_trigger: origin,
+        restart_trigger,
         codec: FrameCodec::new(&site.secrets.key)?,
         nonces: random_nonces()?,
         is_pinned: site.is_founder(&me.hardware),
-        obstacles: standing.obstacles,
+        obstacles: candidacy.obstacles,
         held_address: saved
             .offer
             .as_ref()
@@ -203,7 +204,7 @@ fn build_agent(request: &AgentOptions) -> Result<main_loop::Agent<'_>> {
         notifier,
         supervisor,
     };
-    main_loop::Agent::new(root, request.time_scale, reporter, me, saved, parts)
+    main_loop::Agent::new(root, options.time_scale, reporter, me, saved, parts)
 }
 
 /// Only one agent may run: two would send under the same machine ID.

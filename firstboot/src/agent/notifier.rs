@@ -50,13 +50,13 @@ impl Notifier {
     fn run(&self, receiver: &Receiver<AgentNotice>) {
         let runner = cias_platform::programs::runner();
         let system = System::new(self.root.clone(), &runner);
-        let mut courier = QueueSender::new(self.time_scale);
+        let mut queue = QueueSender::new(self.time_scale);
         loop {
-            courier.retry_due(&system, &self.site);
+            queue.retry_due(&system, &self.site);
             match receiver.recv_timeout(notify::QUEUE_POLL_INTERVAL / self.time_scale) {
                 Ok(notice) => {
                     for channel_name in self.send(&system, notice) {
-                        courier.record_failure(channel_name);
+                        queue.record_failure(channel_name);
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -68,7 +68,7 @@ impl Notifier {
     /// Sends one message, and returns the channels that did not accept it.
     fn send(&self, system: &System, notice: AgentNotice) -> Vec<notify::NotifyChannel> {
         let site = &self.site;
-        let here = notify::local_node(&self.root);
+        let local_node = notify::local_node(&self.root);
         let event = match notice {
             AgentNotice::ClusterCreated => match journal::read_identity(&self.root) {
                 Ok(identity) => Event::cluster_created(site, &identity),
@@ -77,30 +77,30 @@ impl Notifier {
                     return Vec::new();
                 }
             },
-            AgentNotice::IdentityRefused(refusal, who) => {
+            AgentNotice::IdentityRefused(refusal, hardware) => {
                 let IdentityRefusal {
                     to,
                     reason,
                     is_final,
                     ..
                 } = refusal;
-                let hardware_ids: Vec<&str> = who
+                let hardware_ids: Vec<&str> = hardware
                     .macs
                     .iter()
-                    .chain(&who.serial)
+                    .chain(&hardware.serial)
                     .map(String::as_str)
                     .collect();
                 let machine = format!("Machine {to} ({})", hardware_ids.join(", "));
                 Event::identity_refused(site, &to.to_string(), &reason, is_final, &[machine])
             }
-            AgentNotice::Rival(other) => Event::rival(site, &here, &other.to_string()),
-            AgentNotice::ForeignVrrp(reason) => Event::foreign_vrrp(site, &here, &reason),
+            AgentNotice::Rival(other) => Event::rival(site, &local_node, &other.to_string()),
+            AgentNotice::ForeignVrrp(reason) => Event::foreign_vrrp(site, &local_node, &reason),
             AgentNotice::Stopped(reason) => {
-                Event::stopped(site, &here, &reason, &status::stop_remedy())
+                Event::stopped(site, &local_node, &reason, &status::stop_remedy())
             }
             // `cias run` reports its own failures, so one with the same gist is not sent again.
             AgentNotice::Failed { reason, will_retry } => {
-                let mut event = Event::step_failed(site, &here, "bring the node up", &reason);
+                let mut event = Event::step_failed(site, &local_node, "bring the node up", &reason);
                 if will_retry {
                     event = event.with_automatic_retry();
                 }
@@ -109,7 +109,7 @@ impl Notifier {
             AgentNotice::StillWaiting {
                 reason,
                 retry_seconds,
-            } => Event::still_waits(site, &here, &reason, retry_seconds),
+            } => Event::still_waits(site, &local_node, &reason, retry_seconds),
         };
         notify::send_event(system, site, event)
     }
@@ -134,13 +134,13 @@ mod tests {
             site: site.clone(),
             time_scale: 1,
         };
-        let told = Event::step_failed(
+        let reported = Event::step_failed(
             &site,
             &notify::local_node(&system.root),
             "b",
             "step 2 of 4: b: no such disk",
         );
-        notify::send_event_rate_limited(&system, &site, told);
+        notify::send_event_rate_limited(&system, &site, reported);
         let failed = |reason: &str| AgentNotice::Failed {
             reason: reason.to_owned(),
             will_retry: true,

@@ -63,16 +63,16 @@ fn refuse_while_master(root: &Sysroot, me: &OwnProfile, current_key: &str) -> Re
     let mut elections = Vec::new();
     for key in &keys {
         let now = clock::monotonic();
-        let mut state = FounderElection::new(
+        let mut election = FounderElection::new(
             me.clone(),
             DiscoveryTiming::default(),
             random_nonces()?,
             fastrand::u64(..),
             now,
         );
-        state.set_carrier(true, now);
-        state.set_member(true, now);
-        elections.push((FrameCodec::new(key)?, state));
+        election.set_carrier(true, now);
+        election.set_member(true, now);
+        elections.push((FrameCodec::new(key)?, election));
     }
 
     while is_master() {
@@ -85,18 +85,18 @@ fn refuse_while_master(root: &Sysroot, me: &OwnProfile, current_key: &str) -> Re
         }
 
         let now = clock::monotonic();
-        for (codec, state) in &mut elections {
-            let mut outputs = state.tick(now);
+        for (codec, election) in &mut elections {
+            let mut events = election.tick(now);
             // Frames that were signed with any other key do not decode.
             for frame in received.iter().filter_map(|bytes| codec.decode(bytes).ok()) {
-                outputs.extend(state.receive(&frame, now));
+                events.extend(election.receive(&frame, now));
             }
 
-            for output in outputs {
-                let frame = match output {
+            for event in events {
+                let frame = match event {
                     DiscoveryEvent::Send(frame) => frame,
-                    DiscoveryEvent::IdentityRequested(asking) => {
-                        refusal_frame(root, state, &asking, now)
+                    DiscoveryEvent::IdentityRequested(pending) => {
+                        refusal_frame(root, election, &pending, now)
                     }
                     _ => continue,
                 };
@@ -110,18 +110,18 @@ fn refuse_while_master(root: &Sysroot, me: &OwnProfile, current_key: &str) -> Re
 /// The refusal is final for a node that was removed from the cluster.
 fn refusal_frame(
     root: &Sysroot,
-    state: &mut FounderElection,
-    asking: &PendingRequest,
+    election: &mut FounderElection,
+    pending: &PendingRequest,
     now: Duration,
 ) -> DiscoveryFrame {
-    log::debug!("gives {} no address: {OLD_KEY_REFUSAL}", asking.from);
+    log::debug!("gives {} no address: {OLD_KEY_REFUSAL}", pending.from);
     let is_retired =
         |address| ledger_store::read(root).is_ok_and(|ledger| ledger.is_retired(address));
     let refusal = IdentityRefusal {
-        to: asking.from,
-        echo: asking.nonce,
-        is_final: asking.request.held_address.is_some_and(is_retired),
+        to: pending.from,
+        echo: pending.nonce,
+        is_final: pending.request.held_address.is_some_and(is_retired),
         reason: OLD_KEY_REFUSAL.to_owned(),
     };
-    state.refuse(refusal, now)
+    election.refuse(refusal, now)
 }

@@ -87,20 +87,20 @@ mod tests {
             (joined + "[network]\nvrid = 51\n", true),
         ] {
             write(&before);
-            let mut origin = RestartTrigger::capture(&root);
+            let mut trigger = RestartTrigger::capture(&root);
             write(&text);
-            assert_eq!(origin.reason_to_restart(&root).is_some(), wanted, "{text}");
+            assert_eq!(trigger.reason_to_restart(&root).is_some(), wanted, "{text}");
         }
 
         // The key is removed from a file in UTF-16, too, and the result is UTF-8.
         let wide: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
         files::write(&root.path(installed::SITE_FILE), wide, 0o600).unwrap();
-        let mut origin = RestartTrigger::capture(&root);
+        let mut trigger = RestartTrigger::capture(&root);
         write(&site_copy::without_key(&before).unwrap());
-        assert_eq!(origin.reason_to_restart(&root), None, "UTF-16");
+        assert_eq!(trigger.reason_to_restart(&root), None, "UTF-16");
 
-        let mut origin = RestartTrigger::capture(&root);
+        let mut trigger = RestartTrigger::capture(&root);
         std::fs::remove_file(root.path(installed::SITE_FILE)).unwrap();
-        assert_eq!(origin.reason_to_restart(&root), None, "it is gone");
+        assert_eq!(trigger.reason_to_restart(&root), None, "it is gone");
     }
 }

@@ -63,24 +63,28 @@ impl Supervisor {
         if !is_supervised(&self.root, &state) {
             return Ok(Vec::new());
         }
-        let (Some(role), Some(place)) = (state.role, &state.identity) else {
+        let (Some(role), Some(identity)) = (state.role, &state.identity) else {
             return Ok(Vec::new());
         };
 
         // Successful commands do not belong in the log four times a minute.
         let runner = cias_platform::programs::quiet_runner();
         let system = System::new(self.root.clone(), &runner);
-        let office = MasterRole::of(&self.root, Some(role));
-        let mut lost = steps::needed_repairs(&self.site, place, office, &system)?;
-        if office == MasterRole::Elected && liveness::is_writable(&self.root) {
-            lost.extend(master_steps_not_yet_run(&self.site, &state, office));
+        let master_role = MasterRole::of(&self.root, Some(role));
+        let mut lost = steps::needed_repairs(&self.site, identity, master_role, &system)?;
+        if master_role == MasterRole::Elected && liveness::is_writable(&self.root) {
+            lost.extend(master_steps_not_yet_run(&self.site, &state, master_role));
         }
         Ok(lost)
     }
 }
 
 /// The Master's steps that the last `cias run` lacked, because the node was not the Master then.
-fn master_steps_not_yet_run(site: &Site, state: &JournalState, office: MasterRole) -> Vec<String> {
+fn master_steps_not_yet_run(
+    site: &Site,
+    state: &JournalState,
+    master_role: MasterRole,
+) -> Vec<String> {
     let has_run = |name: &str| {
         state
             .stages
@@ -89,7 +93,7 @@ fn master_steps_not_yet_run(site: &Site, state: &JournalState, office: MasterRol
             .any(|step| step.name == name)
     };
     let ordinary_steps = provision::steps(site, state, MasterRole::NotMaster);
-    let names = provision::steps(site, state, office)
+    let names = provision::steps(site, state, master_role)
         .into_iter()
         .map(|step| step.name().to_owned());
     names
@@ -160,7 +164,7 @@ mod tests {
 
     #[test]
     fn losses_are_reported_and_an_error_does_not_end_the_supervision() {
-        let looks = Mutex::new(vec![
+        let results = Mutex::new(vec![
             Ok(vec![]),
             Ok(vec![
                 "start mfsmetalogger".to_owned(),
@@ -169,19 +173,19 @@ mod tests {
             Err(anyhow::anyhow!("no disk can be listed")),
             Ok(vec!["mount MooseFS".to_owned()]),
         ]);
-        looks.lock().unwrap().reverse();
-        let (end, ended) = channel();
-        let end = Mutex::new(Some(end));
-        let (tell, seen) = channel();
-        supervise(&ended, &tell, 1_000_000, || {
-            looks.lock().unwrap().pop().unwrap_or_else(|| {
-                drop(end.lock().unwrap().take());
+        results.lock().unwrap().reverse();
+        let (stop_sender, stop_receiver) = channel();
+        let stop_sender = Mutex::new(Some(stop_sender));
+        let (loss_sender, losses) = channel();
+        supervise(&stop_receiver, &loss_sender, 1_000_000, || {
+            results.lock().unwrap().pop().unwrap_or_else(|| {
+                drop(stop_sender.lock().unwrap().take());
                 Ok(vec![])
             })
         });
-        let told: Vec<String> = seen.try_iter().collect();
+        let reported: Vec<String> = losses.try_iter().collect();
         assert_eq!(
-            told,
+            reported,
             ["start mfsmetalogger; mount MooseFS", "mount MooseFS"]
         );
     }

@@ -113,19 +113,19 @@ mod tests {
             (&[false, false], false),
             (&[false, true, false], false),
         ] {
-            let mut follow = VipArrival::default();
+            let mut arrival = VipArrival::default();
             for is_here in observations {
-                follow.observe(*is_here);
+                arrival.observe(*is_here);
             }
-            assert_eq!(follow.resume_pending, wanted, "{observations:?}");
+            assert_eq!(arrival.resume_pending, wanted, "{observations:?}");
             assert_eq!(
-                follow.take_pending_run(&waits, Some("now")),
+                arrival.take_pending_run(&waits, Some("now")),
                 wanted,
                 "{observations:?}"
             );
-            follow.observe(observations[observations.len() - 1]);
+            arrival.observe(observations[observations.len() - 1]);
             assert!(
-                !follow.take_pending_run(&waits, Some("now")),
+                !arrival.take_pending_run(&waits, Some("now")),
                 "{observations:?} once more"
             );
         }
@@ -143,19 +143,19 @@ mod tests {
             (WorkProgress::Waiting, "before", false, true),
             (WorkProgress::Done, "before", false, true),
         ] {
-            let mut follow = VipArrival::default();
-            follow.observe(false);
-            follow.observe(true);
+            let mut arrival = VipArrival::default();
+            arrival.observe(false);
+            arrival.observe(true);
             assert_eq!(
-                follow.take_pending_run(&journal(progress, boot), Some("now")),
+                arrival.take_pending_run(&journal(progress, boot), Some("now")),
                 wanted,
                 "{progress:?} {boot}"
             );
-            assert_eq!(follow.is_run_pending(), is_kept, "{progress:?} {boot}");
+            assert_eq!(arrival.is_run_pending(), is_kept, "{progress:?} {boot}");
         }
-        let mut follow = VipArrival::default();
-        follow.observe(false);
-        follow.observe(true);
-        assert!(!follow.take_pending_run(&JournalState::default(), None));
+        let mut arrival = VipArrival::default();
+        arrival.observe(false);
+        arrival.observe(true);
+        assert!(!arrival.take_pending_run(&JournalState::default(), None));
     }
 }

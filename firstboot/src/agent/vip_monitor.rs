@@ -29,7 +29,7 @@ pub fn start(root: &Sysroot, time_scale: u32) -> [Sender<()>; 2] {
 fn start_verdict_refresher(root: Sysroot, time_scale: u32) -> Sender<()> {
     let mut verdicts = VerdictLog::default();
     repeat(time_scale, move || {
-        verdicts.log_if_changed(role::refresh(&root))
+        verdicts.log_if_changed(role::refresh(&root));
     })
 }
 
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn a_verdict_is_logged_only_when_it_changes() {
         let log = cias_host::testing::CapturedLog::start();
-        let mut notes = VerdictLog::default();
+        let mut verdicts = VerdictLog::default();
         for reason in [
             Some("no quorum, 1 of 3"),
             Some("no quorum, 2 of 3"),
@@ -181,7 +181,7 @@ mod tests {
             Some("stopped"),
         ] {
             let found = reason.map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)));
-            notes.log_if_changed(found);
+            verdicts.log_if_changed(found);
         }
         assert_eq!(
             log.lines(),
@@ -197,9 +197,9 @@ mod tests {
     fn a_fault_is_repaired_once_it_has_lasted_and_again_after_growing_delays() {
         let missing = Some(KeepalivedFault::AddressesMissing);
         let crashed = Some(KeepalivedFault::Crashed);
-        let mut keeper = RepairSchedule::default();
-        let mut at = |seconds, trouble| keeper.due(trouble, Duration::from_secs(seconds));
-        for (seconds, trouble, wanted) in [
+        let mut schedule = RepairSchedule::default();
+        let mut at = |seconds, fault| schedule.due(fault, Duration::from_secs(seconds));
+        for (seconds, fault, wanted) in [
             (0, missing, None),
             (19, missing, None),
             (20, missing, missing),
@@ -215,7 +215,7 @@ mod tests {
             (142, crashed, None),
             (143, crashed, crashed),
         ] {
-            assert_eq!(at(seconds, trouble), wanted, "{seconds} s");
+            assert_eq!(at(seconds, fault), wanted, "{seconds} s");
         }
     }
 }

@@ -40,7 +40,7 @@ pub struct VrrpListener {
 impl VrrpListener {
     pub fn start(site: &Site) -> Result<Self> {
         let own = SiteVrrpIdentity::of(site)?;
-        let (conflict_sender, heard) = channel();
+        let (conflict_sender, conflicts) = channel();
         let (stop_sender, stop_receiver) = channel();
         std::thread::spawn(move || {
             let mut errors = RepeatedError::default();
@@ -55,7 +55,7 @@ impl VrrpListener {
             }
         });
         Ok(Self {
-            conflicts: heard,
+            conflicts,
             last_conflict: None,
             _stop_on_drop: stop_sender,
         })

@@ -86,11 +86,11 @@ impl<'a> BundleWriter<'a> {
     pub fn add_file(&mut self, root: &Sysroot, source: &SourceFile) -> Result<()> {
         let mut tail = source.tail;
         let why = loop {
-            let part = match Excerpt::open(&root.path(&source.path), tail) {
-                Ok(part) => part,
+            let excerpt = match Excerpt::open(&root.path(&source.path), tail) {
+                Ok(excerpt) => excerpt,
                 Err(reason) => break reason,
             };
-            match self.spool(part)? {
+            match self.spool(excerpt)? {
                 Spooled::Done(reason) => {
                     let name = format!("files{}", source.path);
                     return self
@@ -98,7 +98,7 @@ impl<'a> BundleWriter<'a> {
                 }
                 // The archive needs the other half of the free space.
                 Spooled::Full { written, .. } if written > MIN_TAIL_SIZE => {
-                    tail = Some(written / 2)
+                    tail = Some(written / 2);
                 }
                 Spooled::Full { reason, .. } => break reason,
             }
@@ -131,11 +131,11 @@ impl<'a> BundleWriter<'a> {
     }
 
     /// Filters a text into the scratch file.
-    fn spool(&mut self, part: Excerpt) -> Result<Spooled> {
+    fn spool(&mut self, excerpt: Excerpt) -> Result<Spooled> {
         self.scratch.set_len(0).context(SPOOL_CONTEXT)?;
         self.scratch.rewind().context(SPOOL_CONTEXT)?;
 
-        match self.copy_filtered(part) {
+        match self.copy_filtered(excerpt) {
             Ok(left_out) => Ok(Spooled::Done(left_out)),
             Err(error) if is_full(&error) => {
                 let written = self.scratch.stream_position().context(SPOOL_CONTEXT)?;
@@ -152,14 +152,14 @@ impl<'a> BundleWriter<'a> {
 
     /// Copies what can be read. If something is left out, the copy says so, and that note is
     /// returned.
-    fn copy_filtered(&self, part: Excerpt) -> Result<Option<String>> {
+    fn copy_filtered(&self, excerpt: Excerpt) -> Result<Option<String>> {
         let mut to = BufWriter::new(&self.scratch);
-        let cut = part.omission_note();
+        let cut = excerpt.omission_note();
         if let Some(cut) = &cut {
             writeln!(to, "[cias support: {cut}]").context(SPOOL_CONTEXT)?;
         }
 
-        let broken = match self.filter.copy(part.reader, &mut to, part.skip) {
+        let broken = match self.filter.copy(excerpt.reader, &mut to, excerpt.skip) {
             Ok(()) => None,
             Err(error) if is_full(&error) => return Err(error),
             Err(error) => Some(format!("only its beginning: {error:#}")),

@@ -29,9 +29,9 @@ pub struct Excerpt<'a> {
 }
 
 impl<'a> Excerpt<'a> {
-    pub fn whole(from: impl Read + 'a) -> Self {
+    pub fn whole(reader: impl Read + 'a) -> Self {
         Self {
-            reader: Box::new(from),
+            reader: Box::new(reader),
             skip: 0,
             left_out: 0,
             length: 0,

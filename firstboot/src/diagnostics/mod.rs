@@ -53,14 +53,14 @@ pub struct WrittenBundle {
 }
 
 /// Writes the bundle. Whatever is missing is listed in it and is no error.
-pub fn write_support_bundle(request: &SupportOptions) -> Result<WrittenBundle> {
-    request.root.require_root("cias support")?;
-    let (root, pmxcfs_error) = root_without_hanging_pmxcfs(&request.root);
+pub fn write_support_bundle(options: &SupportOptions) -> Result<WrittenBundle> {
+    options.root.require_root("cias support")?;
+    let (root, pmxcfs_error) = root_without_hanging_pmxcfs(&options.root);
     let name = bundle_name(
         root.read_trimmed("/proc/sys/kernel/hostname").as_deref(),
         SystemTime::now(),
     );
-    let path = request
+    let path = options
         .out
         .clone()
         .unwrap_or_else(|| root.path("/root").join(format!("{name}.tar.gz")));

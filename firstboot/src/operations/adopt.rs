@@ -36,7 +36,7 @@ pub(super) fn newest_archive_of(
 /// On the Master: finds a node for each guest of the dead node `from`.
 pub(super) fn reassign_all_guests(local_node: &LocalNode, from: &str) -> Result<OperationReport> {
     let root = local_node.root;
-    let mut nodes = failover::capacity(
+    let mut capacity = failover::capacity(
         root,
         &local_node.wait_for_master()?,
         &[],
@@ -51,7 +51,7 @@ pub(super) fn reassign_all_guests(local_node: &LocalNode, from: &str) -> Result<
         }
         for id in config::guests_of_node(root, from, kind)? {
             let guest = GuestConfig::read(root, &kind.config_file(from, id))?;
-            let adopted = reassign_guest(local_node, &mut nodes, from, &guest);
+            let adopted = reassign_guest(local_node, &mut capacity, from, &guest);
             restore_config_if_unowned(local_node, kind, from, id)?;
             match adopted {
                 Ok(step) => done.steps.push(step),
@@ -81,7 +81,7 @@ fn restore_config_if_unowned(
 /// Chooses a node for one guest, has that node adopt it, and returns a line for the report.
 fn reassign_guest(
     local_node: &LocalNode,
-    nodes: &mut ClusterCapacity,
+    capacity: &mut ClusterCapacity,
     from: &str,
     guest: &GuestConfig,
 ) -> Result<String> {
@@ -96,14 +96,14 @@ fn reassign_guest(
     // A guest that fits nowhere still moves, but stays off.
     let may_start = guest.starts_at_boot && !guest.is_bound_to_node;
     let target_with_memory = if may_start {
-        nodes.reserve(id, guest.memory_mib).ok()
+        capacity.reserve(id, guest.memory_mib).ok()
     } else {
         None
     };
-    let starts = target_with_memory.is_some();
+    let should_start = target_with_memory.is_some();
     let to = target_with_memory
-        .or_else(|| nodes.reserve(id, 0).ok())
-        .unwrap_or_else(|| nodes.master.clone());
+        .or_else(|| capacity.reserve(id, 0).ok())
+        .unwrap_or_else(|| capacity.master.clone());
     let peer = peers::find(root, &to)?;
 
     // A restore needs the guest's ID to be free, so the configuration is set aside for it.
@@ -122,7 +122,7 @@ fn reassign_guest(
         id,
         kind,
         archive,
-        should_start: starts,
+        should_start,
     };
     let adoption = GuestAdoption {
         dead_node: from.to_owned(),
@@ -140,6 +140,7 @@ fn reassign_guest(
     }
 }
 
+/// Whether the node did not know the request. [`crate::cluster::remote::call`] words that error.
 fn is_older_version(error: &anyhow::Error) -> bool {
     ErrorClass::of(error) == ErrorClass::Refused
         && error.to_string().contains("has an older version")
@@ -149,13 +150,13 @@ fn is_older_version(error: &anyhow::Error) -> bool {
 pub(super) fn adopt_guest(local_node: &LocalNode, adoption: GuestAdoption) -> Result<String> {
     let me = &local_node.identity.name;
     let GuestAdoption {
-        dead_node: from,
+        dead_node,
         mut arrival,
     } = adoption;
     let GuestArrival {
         id,
         kind,
-        should_start: starts,
+        should_start,
         ..
     } = arrival;
 
@@ -163,7 +164,7 @@ pub(super) fn adopt_guest(local_node: &LocalNode, adoption: GuestAdoption) -> Re
     if let Some(planned) = &arrival.archive {
         let restored = restore_guest(
             local_node,
-            &config::set_aside_file(kind, &from, id),
+            &config::set_aside_file(kind, &dead_node, id),
             planned,
         )?;
         arrival.archive = Some(restored.path);
@@ -174,7 +175,7 @@ pub(super) fn adopt_guest(local_node: &LocalNode, adoption: GuestAdoption) -> Re
         &kind.config_file(me, id),
     )?);
 
-    if starts {
+    if should_start {
         move_steps::start(local_node.system, me, id)?;
     }
     Ok(describe_arrival(local_node, me, &arrival, &notes))

@@ -75,18 +75,17 @@ pub fn run(
     let mut changed_keys = BTreeSet::new();
     for peer in &members {
         let name = &peer.name;
-        let SiteDifference {
-            changed_keys: keys,
-            todo,
-        } = local_node.request(peer, request::CompareSiteFile(text.clone()))?;
+        let difference = local_node.request(peer, request::CompareSiteFile(text.clone()))?;
+        let keys = difference.changed_keys;
         if keys.is_empty() {
             plan.steps.push(format!("{name}: no key changes"));
         } else {
             plan.steps
                 .push(format!("{name}: changes {}", keys.join(", ")));
         }
-        plan.steps
-            .extend(todo.iter().map(|step| format!("{name}: {step}")));
+        for step in difference.todo {
+            plan.steps.push(format!("{name}: {step}"));
+        }
         changed_keys.extend(keys);
     }
     plan.follow_ups = delayed_effects(&changed_keys);
@@ -258,14 +257,17 @@ fn parse_site_file(local_node: &LocalNode, text: &str) -> Result<Site> {
 pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<SiteDifference> {
     let new = parse_site_file(local_node, text)?;
     let root = local_node.root;
-    let current = cias_site::load_on_node(&local_node.root.path(installed::SITE_FILE))?.site;
+    let current = cias_site::load_on_node(&root.path(installed::SITE_FILE))?.site;
     let mut keys = changed_keys(&current, &new)?;
-    let state = journal::read(root)?.unwrap_or_default();
-    let who = ServerFacts::gather(root, local_node.system.runner).hardware_id();
-    let founder_identity =
-        |site: &Site| anyhow::Ok(site.founder_identity(site.matching_entry(&who)?));
 
-    if current.is_founder(&who) != new.is_founder(&who) {
+    let state = journal::read(root)?.unwrap_or_default();
+    let facts =
+        ServerFacts::gather_with_rules(root, local_node.system.runner, &current.network.ports);
+    let hardware_id = facts.hardware_id();
+    let founder_identity =
+        |site: &Site| anyhow::Ok(site.founder_identity(site.matching_entry(&hardware_id)?));
+
+    if current.is_founder(&hardware_id) != new.is_founder(&hardware_id) {
         return Err(refused(
             "role.founder: it would take the pin from this node, or give it to it: a node keeps its role",
         ));

@@ -168,12 +168,12 @@ mod tests {
 
     #[test]
     fn free_space_is_needed_only_for_copies_that_are_still_to_be_made() {
-        let server = |held, size| ChunkserverUsage {
+        let server = |stored, size| ChunkserverUsage {
             address: [10, 254, 1, 1].into(),
             is_connected: true,
-            stored: held,
+            stored,
             size,
-            free: size - held.min(size),
+            free: size - stored.min(size),
         };
         for (what, own, others, wanted) in [
             ("it fits", server(60, 100), &[server(70, 100); 2][..], None),

@@ -53,9 +53,9 @@ pub fn size_and_duration(bytes: u64) -> String {
 }
 
 /// The voter with the highest priority among the nodes that accept guests.
-fn choose_successor(view: &ElectorView, nodes: &ClusterCapacity) -> Result<String> {
+fn choose_successor(view: &ElectorView, capacity: &ClusterCapacity) -> Result<String> {
     let candidates = view.reachable().filter(|(id, status)| {
-        view.is_voter(*id) && status.priority > 0 && nodes.free_mib.contains_key(&status.name)
+        view.is_voter(*id) && status.priority > 0 && capacity.free_mib.contains_key(&status.name)
     });
     let best = candidates.max_by_key(|(_, status)| (status.priority, Reverse(status.address)));
     best.map(|(_, status)| status.name.clone()).ok_or_else(|| {
@@ -89,7 +89,7 @@ impl Evacuation {
             successor = Some(name);
         }
 
-        let mut trips = Vec::new();
+        let mut migrations = Vec::new();
         let mut plan = OperationReport::default();
         let (guests, strays) = own_guests(local_node)?;
         for id in strays {
@@ -102,25 +102,25 @@ impl Evacuation {
             .filter(|guest| include_stopped || guest.is_running)
         {
             let id = guest.id;
-            let migration = guest.inspect(local_node)?;
-            let target = if migration.obstacles.is_empty() {
-                choose_target(local_node, &mut capacity, guest, &migration)?
+            let check = guest.inspect(local_node)?;
+            let target = if check.obstacles.is_empty() {
+                choose_target(local_node, &mut capacity, guest, &check)?
             } else {
-                Err(migration.obstacles.clone())
+                Err(check.obstacles.clone())
             };
 
             match target {
                 Ok(to) => {
-                    let downtime = match (guest.is_running, migration.is_live) {
+                    let downtime = match (guest.is_running, check.is_live) {
                         (true, true) => "while it runs",
                         (true, false) => "and is SHUT DOWN meanwhile",
                         (false, _) => "and stays off",
                     };
                     plan.steps.push(format!(
                         "guest {id} goes to {to} {downtime}: {}",
-                        size_and_duration(migration.bytes)
+                        size_and_duration(check.bytes)
                     ));
-                    trips.push(PlannedMigration {
+                    migrations.push(PlannedMigration {
                         id,
                         kind: guest.config.kind,
                         to,
@@ -144,7 +144,7 @@ impl Evacuation {
         }
         Ok(Self {
             successor,
-            migrations: trips,
+            migrations,
             plan,
         })
     }
@@ -186,7 +186,7 @@ struct OwnGuest {
 impl OwnGuest {
     /// What migrating this guest involves, and everything that prevents it.
     fn inspect(&self, local_node: &LocalNode) -> Result<MigrationCheck> {
-        let mut migration = MigrationCheck::inspect(
+        let mut check = MigrationCheck::inspect(
             local_node.system,
             &local_node.identity.name,
             self.id,
@@ -194,17 +194,17 @@ impl OwnGuest {
             self.is_running,
         )?;
         if conf::rgmanager_guests(local_node.root).contains(&self.id) {
-            migration
+            check
                 .obstacles
                 .push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
         }
         if !self.config.lock.is_empty() && !self.is_resumed {
             let lock = &self.config.lock;
-            migration.obstacles.push(format!(
+            check.obstacles.push(format!(
                 "it is locked by a {lock}: wait for its end, or ask `cias doctor`"
             ));
         }
-        Ok(migration)
+        Ok(check)
     }
 }
 
@@ -249,7 +249,7 @@ fn choose_target(
     local_node: &LocalNode,
     capacity: &mut ClusterCapacity,
     guest: &OwnGuest,
-    migration: &MigrationCheck,
+    check: &MigrationCheck,
 ) -> Result<Result<String, Vec<String>>> {
     let memory = if guest.is_running {
         guest.config.memory_mib
@@ -266,7 +266,7 @@ fn choose_target(
         };
         let free = candidates.free_mib.remove(&to).unwrap_or_default();
 
-        if let Some(reason) = objection_to_target(local_node, guest, migration, &to)? {
+        if let Some(reason) = objection_to_target(local_node, guest, check, &to)? {
             reasons.push(reason);
         } else {
             capacity.free_mib.insert(to.clone(), free);
@@ -279,10 +279,10 @@ fn choose_target(
 fn objection_to_target(
     local_node: &LocalNode,
     guest: &OwnGuest,
-    migration: &MigrationCheck,
+    check: &MigrationCheck,
     to: &str,
 ) -> Result<Option<String>> {
-    if let Some(storage) = migration.storage_missing_on(to) {
+    if let Some(storage) = check.storage_missing_on(to) {
         return Ok(Some(format!(
             "its storage {storage} is not available on {to}"
         )));
@@ -369,9 +369,9 @@ pub fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Resu
         is_running,
         is_resumed: false,
     };
-    let migration = guest.inspect(local_node)?;
-    let mut obstacles = migration.obstacles.clone();
-    obstacles.extend(objection_to_target(local_node, &guest, &migration, to)?);
+    let check = guest.inspect(local_node)?;
+    let mut obstacles = check.obstacles.clone();
+    obstacles.extend(objection_to_target(local_node, &guest, &check, to)?);
     if !obstacles.is_empty() {
         return Err(refused(format!(
             "guest {id} cannot move: {}",
@@ -386,11 +386,11 @@ pub fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Resu
             serde_json::to_vec(planned)?,
             0o600,
         )?;
-        if !migration.is_live {
+        if !check.is_live {
             runner.run(&commands::shut_down_or_kill(*kind, *id))?;
         }
     }
-    let migrate = if migration.is_live {
+    let migrate = if check.is_live {
         commands::migrate_live(*kind, *id, to)
     } else {
         commands::migrate(*kind, *id, to)
@@ -415,7 +415,7 @@ pub fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<(
         id,
         kind,
         archive,
-        should_start: starts,
+        should_start,
     } = arrival;
     if let Some(archive) = archive
         && config::vm_owner(local_node.root, *id).is_none()
@@ -423,7 +423,7 @@ pub fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<(
         super::adopt::restore_for_older_master(local_node, *id, archive)?;
     }
 
-    if !starts || local::running_guests(system, *kind)?.contains(id) {
+    if !should_start || local::running_guests(system, *kind)?.contains(id) {
         return Ok(());
     }
     let context = || format!("starting guest {id}");

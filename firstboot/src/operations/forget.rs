@@ -182,7 +182,7 @@ pub(super) fn forget_node(
     if let Some(node_keys) = &record.keys
         && !has_rejoined
     {
-        remove_keys(local_node, cias_platform::pmxcfs::KNOWN_HOSTS, node_keys)?;
+        remove_keys(local_node, pmxcfs::KNOWN_HOSTS, node_keys)?;
         remove_keys(local_node, keys::CLUSTER_AUTHORIZED_KEYS, node_keys)?;
     }
 
@@ -195,7 +195,7 @@ pub(super) fn forget_node(
 fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut OperationReport) {
     let RemovalNotice {
         name,
-        extra_recipient: mail,
+        extra_recipient,
         ..
     } = &record.notice;
     let (kind, verb) = if record.has_left {
@@ -207,7 +207,7 @@ fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut 
     let event = local_node.event(kind, &format!("{name} {verb}"), remedy, &done.lines());
     notify::send_event(local_node.system, &local_node.site, event.clone());
 
-    if let Some(address) = mail
+    if let Some(address) = extra_recipient
         && address != notify::mail::recipient(&local_node.site)
     {
         let failure = notify::mail_to(local_node.system, &local_node.site, address.clone(), event);
@@ -236,7 +236,7 @@ fn clean_up_after(
 ) -> Result<Vec<String>> {
     let root = local_node.root;
     let name = &entry.identity.name;
-    let mut left = Vec::new();
+    let mut follow_ups = Vec::new();
 
     // Keep the configurations of the guests that could not be moved.
     let kept = format!("{REMOVED_NODES_DIR}/{name}");
@@ -250,7 +250,7 @@ fn clean_up_after(
             )?;
         }
     }
-    left.extend(
+    follow_ups.extend(
         root.list_dir(&kept)
             .iter()
             .map(|file| format!("{kept}/{file} is of a guest whose disks are on {name}")),
@@ -264,7 +264,7 @@ fn clean_up_after(
     ] {
         let text = root.read_trimmed(file).unwrap_or_default();
         if text.split([' ', ',', '\n', '"']).any(|word| word == name) {
-            left.push(format!("{file} still names {name}"));
+            follow_ups.push(format!("{file} still names {name}"));
         }
     }
 
@@ -280,17 +280,17 @@ fn clean_up_after(
         (!is_listed).then_some(())
     });
     if forgotten.is_err() {
-        left.push(format!(
+        follow_ups.push(format!(
             "MooseFS still lists its chunkserver: run `cias remove {name}` again later"
         ));
     }
 
     match server.chunk_matrix(true).map(|matrix| matrix.missing()) {
         Ok(0) => {}
-        Ok(missing) => left.push(format!(
+        Ok(missing) => follow_ups.push(format!(
             "{missing} chunks have no copy: they are back once its data disks are in another node"
         )),
         Err(error) => log::debug!("cannot count the chunks without a copy: {error:#}"),
     }
-    Ok(left)
+    Ok(follow_ups)
 }

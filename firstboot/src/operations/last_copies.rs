@@ -73,9 +73,9 @@ pub fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
     }
 
     let server = MetadataClient::at_vip(root, &local_node.site)?;
-    let asking =
+    let context =
         "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
-    let usage = server.usage().context(asking)?;
+    let usage = server.usage().context(context)?;
     let holds_chunks = usage.iter().any(|chunkserver| {
         chunkserver.address == local_node.identity.address
             && chunkserver.is_connected
@@ -86,7 +86,7 @@ pub fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
     }
 
     let others = OtherChunkservers::of(&local_node.identity.name, &peers::all(root), &usage);
-    let chunks = server.chunk_matrix(true).context(asking)?;
+    let chunks = server.chunk_matrix(true).context(context)?;
     // A draining chunkserver reports the size 0.
     let is_another_draining = usage.iter().any(|chunkserver| {
         chunkserver.is_connected && chunkserver.size == 0 && chunkserver.stored > 0

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
+use cias_platform::cluster::{durability, members, stack};
 use cias_platform::init::{self, ServiceAction};
 
 use super::evacuate::Evacuation;
@@ -12,7 +13,7 @@ use super::report::OperationReport;
 use super::request::{self, RemovalNotice};
 use super::watch::power;
 use super::{drain, maintenance};
-use crate::cluster::enrol::keys as shared_keys;
+use crate::cluster::enrol::keys::CLUSTER_AUTHORIZED_KEYS;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{database, root_keys};
 use crate::master::services::{self, StopReason};
@@ -22,7 +23,7 @@ use crate::state::pause::LEFT_MARKER;
 /// Leaves the cluster, and powers the server off unless it `stays_on`.
 pub fn run(
     local_node: &LocalNode,
-    mail: Option<String>,
+    extra_recipient: Option<String>,
     stays_on: bool,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
@@ -56,7 +57,7 @@ pub fn run(
         let done = hand_everything_over(local_node, &evacuation, drain_plan)?;
         let notice = RemovalNotice {
             name: name.clone(),
-            extra_recipient: mail,
+            extra_recipient,
             report: done,
         };
         // From here on, the departure cannot be cancelled.
@@ -129,18 +130,18 @@ fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<Opera
         .filter(|peer| peer.name != notice.name)
         .collect();
     let mut done = notice.report.clone();
-    if cias_platform::cluster::members::is_cluster_configured(root) {
+    if members::is_cluster_configured(root) {
         done = ask_to_be_forgotten(local_node, &others, notice)?;
         let saved = database::replace_database(system, "left", None)?;
         done.steps.push(format!("its old database is in {saved}"));
     }
 
-    cias_platform::cluster::stack::start(system)?;
+    stack::start(system)?;
     root_keys::restore(root)?;
     for peer_keys in others.iter().filter_map(|peer| peer.keys.as_ref()) {
-        remove_keys(local_node, shared_keys::CLUSTER_AUTHORIZED_KEYS, peer_keys)?;
+        remove_keys(local_node, CLUSTER_AUTHORIZED_KEYS, peer_keys)?;
     }
-    cias_platform::cluster::durability::sync_pmxcfs(root)?;
+    durability::sync_pmxcfs(root)?;
     root_keys::remove_backup(root)?;
     peers::save(root, &[])?;
     Ok(done)
@@ -162,15 +163,17 @@ fn ask_to_be_forgotten(
 
     // This node's key is the last thing that the Master removes. So if ssh refuses the key, an
     // earlier run has succeeded.
-    if errors.is_empty()
-        || errors
-            .iter()
-            .any(|error| error.contains("Permission denied"))
-    {
+    if errors.is_empty() || errors.iter().any(|error| is_ssh_key_refused(error)) {
         return Ok(notice.report.clone());
     }
     Err(ErrorClass::TryLater.error(format!(
         "this node has given all away, but the others still count it: {}; `cias leave` goes on",
         errors.join("; ")
     )))
+}
+
+/// The text is ssh's own. Nothing else tells a refused key from a node that is down, because ssh
+/// exits with 255 for both.
+fn is_ssh_key_refused(error: &str) -> bool {
+    error.contains("Permission denied")
 }

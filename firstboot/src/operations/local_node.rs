@@ -88,7 +88,8 @@ pub struct LocalNode<'a> {
     pub(super) root: &'a Sysroot,
     pub(super) site: Site,
     pub(super) identity: NodeIdentity,
-    /// Answers a request to this very node. The handlers use this type, so it cannot name them.
+    /// Answers a request to this very node. A function pointer, because the handlers depend on this
+    /// module.
     pub(super) handle_request: fn(&LocalNode, AnyRequest) -> Result<Value>,
 }
 

@@ -194,7 +194,7 @@ impl GuestInspection<'_> {
         let parts: Vec<&str> = name.split([':', '/']).collect();
         match parts[..] {
             _ if storage.kind != "dir" => {
-                self.add_obstacle(unsupported_storage(name, &storage.kind))
+                self.add_obstacle(unsupported_storage(name, &storage.kind));
             }
             [_, owner, _] if owner == self.id.to_string() => return volume.path.clone(),
             [_, _, _, _, _] => self.add_obstacle(linked_clone(name)),

@@ -30,11 +30,9 @@ pub fn run(
     pause::ensure_not_paused(local_node.root)?;
     liveness::refuse_false_quorum(local_node.root)?;
     let LedgerEntry {
-        identity: place,
-        state,
-        ..
+        identity, state, ..
     } = ledger_entry(local_node, name_or_address)?;
-    let name = &place.name;
+    let name = &identity.name;
 
     let is_alive = state == LedgerState::Member && local_node.wait_for_master()?.is_reachable(name);
     let executor = if is_alive {

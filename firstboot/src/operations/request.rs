@@ -162,7 +162,6 @@ pub(super) struct GuestArrival {
 /// The handover of a dead node's guest to a live node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct GuestAdoption {
-    /// The dead node.
     #[serde(rename = "from")]
     pub dead_node: String,
     pub arrival: GuestArrival,
@@ -284,6 +283,27 @@ mod tests {
         for (request, json) in cases {
             assert_eq!(serde_json::to_string(&request).unwrap(), json);
             assert!(serde_json::from_str::<AnyRequest>(json).is_ok(), "{json}");
+        }
+    }
+
+    #[test]
+    fn every_released_request_is_read_and_sent_unchanged() {
+        let released = r#"
+            "keep-gateway" "is-in-site-maintenance" "holdings" "resume" "is-on-mains" "stop-guests"
+            "power-off" "converge" "rest-keepalived" "restart-web-services" "can-authenticate"
+            "version" {"remove":"a"} {"site-maintenance":true} {"dissolve":"a"} {"reads":"/mnt/mfs"}
+            {"compare":"text"} {"install":"text"} {"upgrade":"AAAA"} {"leave":{"is_dry_run":false}}
+            {"revert":{"check":"copy"}} {"revert":{"reinstate":"copy"}}
+            {"receive":{"id":101,"kind":"machine","archive":null,"starts":true}}
+            {"send":{"id":101,"kind":"machine","to":"b"}}
+            {"send-without-overwriting":{"id":101,"kind":"machine","to":"b"}}
+            {"adopt":{"from":"a","arrival":{"id":101,"kind":"machine","archive":"x","starts":false}}}
+            {"forget":{"name":"a","mail":null,"done":{"steps":[],"left":["x"]}}}
+            {"rekey":{"former":"old","values":[["key","new"]]}}
+        "#;
+        for json in released.split_whitespace() {
+            let request: AnyRequest = serde_json::from_str(json).expect(json);
+            assert_eq!(serde_json::to_string(&request).unwrap(), json);
         }
     }
 }

@@ -72,12 +72,12 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
 pub fn end(local_node: &LocalNode) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
     let peers = peers::all(local_node.root);
-    let answers = parallel::parallel_map(&peers, MAX_PARALLEL_REQUESTS, |peer| {
+    let replies = parallel::parallel_map(&peers, MAX_PARALLEL_REQUESTS, |peer| {
         local_node.request(peer, request::SetSiteMaintenance(false))
     });
 
     // A node of an earlier version refuses the request, and was never in such a maintenance.
-    let errors = answers
+    let errors = replies
         .into_iter()
         .filter_map(Result::err)
         .filter(|error| ErrorClass::of(error) != ErrorClass::Refused);

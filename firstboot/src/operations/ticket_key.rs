@@ -24,21 +24,21 @@ const SCRATCH_DIRECTORY: &str = "/run/cias/ticket-key";
 pub(super) fn rotate(local_node: &LocalNode, members: &[ClusterPeer]) -> Result<Vec<String>> {
     replace_keys(local_node.system)?;
 
-    let mut left = Vec::new();
+    let mut follow_ups = Vec::new();
     for peer in members {
         // A node of an earlier version does not know this request, which must not keep the others
         // from restarting.
         match local_node.request(peer, request::RestartWebServices) {
             Ok(()) => {}
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
-            Err(error) => left.push(format!(
+            Err(error) => follow_ups.push(format!(
                 "{} accepts the old ticket key until you restart {} there ({error:#})",
                 peer.name,
                 WEB_SERVICES.join(", ")
             )),
         }
     }
-    Ok(left)
+    Ok(follow_ups)
 }
 
 /// Makes the ticket key and the secret of the CSRF tokens, with the commands that Proxmox VE uses

@@ -50,10 +50,10 @@ pub fn run(
     for peer in &members {
         let NodeVersions {
             installed,
-            previous: before,
+            previous,
         } = local_node.request(peer, request::GetVersions)?;
         let name = &peer.name;
-        if let Some(target) = new_version.clone().or(before) {
+        if let Some(target) = new_version.clone().or(previous) {
             to_update.push(peer);
             plan.steps
                 .push(format!("{name} goes from {installed} to {target}"));
@@ -63,7 +63,10 @@ pub fn run(
             ));
         }
     }
-    if to_update.is_empty() || !confirm(confirmation, &plan, "yes")? {
+    if to_update.is_empty() {
+        return Ok(plan);
+    }
+    if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
 
@@ -145,7 +148,7 @@ fn dpkg_status_paragraph(local_node: &LocalNode) -> String {
         .read_trimmed(packages::DPKG_STATUS_FILE)
         .unwrap_or_default();
     all.split("\n\n")
-        .find(|record| record.starts_with(&format!("Package: {PACKAGE_NAME}\n")))
+        .find(|paragraph| paragraph.starts_with(&format!("Package: {PACKAGE_NAME}\n")))
         .unwrap_or_default()
         .to_owned()
 }
@@ -158,14 +161,14 @@ pub(super) fn versions(local_node: &LocalNode) -> NodeVersions {
     };
     // Roll back only the last upgrade: the leftovers of an earlier one would take this node further
     // back than the others.
-    let before = if [PENDING_PACKAGE, CURRENT_PACKAGE].iter().any(is_last) {
+    let previous = if [PENDING_PACKAGE, CURRENT_PACKAGE].iter().any(is_last) {
         control_field(local_node, &root.path(PREVIOUS_PACKAGE), "Version").ok()
     } else {
         None
     };
     NodeVersions {
         installed: installed_version(local_node),
-        previous: before,
+        previous,
     }
 }
 
@@ -243,7 +246,8 @@ fn install_and_verify(local_node: &LocalNode, file: &str) -> Result<()> {
     local_node.converge()
 }
 
-/// Builds [`PREVIOUS_PACKAGE`] from the installed files, because Proxmox's installer keeps no package.
+/// Builds [`PREVIOUS_PACKAGE`] from the installed files, because Proxmox's installer keeps no
+/// package.
 fn repack_installed_version(local_node: &LocalNode) -> Result<()> {
     let root = local_node.root;
     let info = format!("{}/{PACKAGE_NAME}", packages::DPKG_INFO_DIR);
@@ -284,7 +288,8 @@ fn repack_installed_version(local_node: &LocalNode) -> Result<()> {
             &tree.join("DEBIAN").join(name),
         )?;
     }
-    let record = dpkg_status_paragraph(local_node) + "\n";
+
+    let paragraph = dpkg_status_paragraph(local_node) + "\n";
     let is_control = |line: &&str| {
         !["Status:", "Config-Version:", "Conffiles:", " /"]
             .iter()
@@ -292,7 +297,7 @@ fn repack_installed_version(local_node: &LocalNode) -> Result<()> {
     };
     files::write(
         &tree.join("DEBIAN/control"),
-        record
+        paragraph
             .split_inclusive('\n')
             .filter(is_control)
             .collect::<String>(),

@@ -18,10 +18,10 @@ fn set_quorum(root: &Sysroot, quorate: u8) {
 
 /// A worker on a node with this role, in a cluster with quorum.
 fn worker_on_node(role: &str) -> (Tree, LedgerWorker) {
-    let place = "{\"address\":\"10.254.0.1\",\"name\":\"m\",\"fqdn\":\"m.example.com\"}";
+    let identity = "{\"address\":\"10.254.0.1\",\"name\":\"m\",\"fqdn\":\"m.example.com\"}";
     let tree = Tree::from_text(&format!(
         "/run/cias/\n/etc/ssh/ssh_host_rsa_key.pub = ssh-rsa AAAA root@m\n\
-         /var/lib/cias/journal.json = {{\"schema\":1,\"role\":\"{role}\",\"place\":{place},\"machine\":[],\"stages\":[]}}\n"
+         /var/lib/cias/journal.json = {{\"schema\":1,\"role\":\"{role}\",\"place\":{identity},\"machine\":[],\"stages\":[]}}\n"
     ));
     set_quorum(&tree.root(), 1);
     let site = example_site();
@@ -39,16 +39,20 @@ fn worker_on_node(role: &str) -> (Tree, LedgerWorker) {
     (tree, worker)
 }
 
-fn identity_request(from: MachineId, release: &str, holds: Option<[u8; 4]>) -> PendingRequest {
-    let who = HardwareId {
+fn identity_request(
+    from: MachineId,
+    release: &str,
+    held_address: Option<[u8; 4]>,
+) -> PendingRequest {
+    let hardware = HardwareId {
         macs: vec!["52:54:00:00:00:02".into()],
         serial: None,
     };
     let request = IdentityRequest {
         echo: Nonce(1),
-        hardware: who,
+        hardware,
         release: release.into(),
-        held_address: holds.map(Into::into),
+        held_address: held_address.map(Into::into),
     };
     PendingRequest {
         from,
@@ -57,9 +61,9 @@ fn identity_request(from: MachineId, release: &str, holds: Option<[u8; 4]>) -> P
     }
 }
 
-fn first_refusal(answers: &[WorkerReply]) -> (String, bool) {
-    match &answers[0] {
-        WorkerReply::Refusal(refusal, who) if who.macs == ["52:54:00:00:00:02"] => {
+fn first_refusal(replies: &[WorkerReply]) -> (String, bool) {
+    match &replies[0] {
+        WorkerReply::Refusal(refusal, hardware) if hardware.macs == ["52:54:00:00:00:02"] => {
             (refusal.reason.clone(), refusal.is_final)
         }
         other => panic!("{other:?}"),
@@ -104,9 +108,9 @@ fn a_failed_enrolment_service_is_retried_after_a_delay_and_blocks_no_offer() {
         ..worker
     };
 
-    let tries = |rested: bool| {
+    let tries = |has_waited: bool| {
         if let Some((_, tried)) = &mut *worker.enrolment_failure.lock().unwrap()
-            && rested
+            && has_waited
         {
             *tried = tried.checked_sub(ENROLMENT_RETRY_DELAY).unwrap();
         }
@@ -127,7 +131,7 @@ fn a_failed_enrolment_service_is_retried_after_a_delay_and_blocks_no_offer() {
             .0
             .contains("the port is taken")
     );
-    assert_eq!(tries(true), 4, "once it runs it is looked at each time");
+    assert_eq!(tries(true), 4, "once it runs it is checked each time");
 }
 
 #[test]
@@ -166,9 +170,9 @@ fn an_identity_is_in_the_ledger_before_it_is_offered_and_stays_the_same() {
         ]
     };
     for _ in 0..2 {
-        let answers = worker.handle_batch(asked());
-        let WorkerReply::Offer(offer) = &answers[0] else {
-            panic!("{answers:?}")
+        let replies = worker.handle_batch(asked());
+        let WorkerReply::Offer(offer) = &replies[0] else {
+            panic!("{replies:?}")
         };
         assert_eq!((offer.to, offer.echo), (OTHER, Nonce(9)));
         assert_eq!(
@@ -179,7 +183,7 @@ fn an_identity_is_in_the_ledger_before_it_is_offered_and_stays_the_same() {
             )
         );
         assert_eq!(offer.host_key, "ssh-rsa AAAA");
-        assert_eq!(answers[1], WorkerReply::Membership(Membership::Serving));
+        assert_eq!(replies[1], WorkerReply::Membership(Membership::Serving));
         let ledger = ledger_store::read(&worker.root).unwrap();
         assert_eq!(ledger.entry_of(OTHER).unwrap().state, LedgerState::Offered);
     }
@@ -212,10 +216,10 @@ fn each_refusal_says_why_and_only_a_retired_address_is_final() {
         OTHER, "3.2", None,
     ))]);
     let third = MachineId([3; 16]);
-    let ask = |asking: PendingRequest| {
-        first_refusal(&worker.handle_batch(vec![WorkerRequest::AssignIdentity(asking)]))
+    let ask = |pending: PendingRequest| {
+        first_refusal(&worker.handle_batch(vec![WorkerRequest::AssignIdentity(pending)]))
     };
-    for (asking, wanted) in [
+    for (pending, wanted) in [
         (
             identity_request(third, "3.1", None),
             "has Proxmox VE \"3.1\", wanted \"3.2\"",
@@ -229,7 +233,7 @@ fn each_refusal_says_why_and_only_a_retired_address_is_final() {
             "does not know 10.254.1.9",
         ),
     ] {
-        let (reason, is_final) = ask(asking);
+        let (reason, is_final) = ask(pending);
         assert!(reason.contains(wanted) && !is_final, "{reason}");
     }
 
@@ -239,7 +243,7 @@ fn each_refusal_says_why_and_only_a_retired_address_is_final() {
             worker.handle_batch(vec![WorkerRequest::AssignIdentity(held())])[0],
             WorkerReply::Offer(_)
         ),
-        "its place stands"
+        "its identity is still valid"
     );
     ledger_store::update(&worker.root, |ledger| {
         Ok(ledger.set_state([10, 254, 1, 1].into(), LedgerState::Retired))
@@ -266,7 +270,7 @@ fn each_refusal_says_why_and_only_a_retired_address_is_final() {
         worker
             .handle_batch(vec![WorkerRequest::AssignIdentity(held())])
             .is_empty(),
-        "a node with a place asks on"
+        "a node with an identity keeps asking"
     );
     let (reason, is_final) = ask(identity_request(OTHER, "3.1", None));
     assert!(reason.contains("no quorum") && !is_final, "{reason}");

@@ -1,4 +1,4 @@
-//! Carries out the outputs of the election: frames, files, `cias run`.
+//! Acts on the events of the election: frames, files, `cias run`.
 
 use std::time::Duration;
 
@@ -26,7 +26,9 @@ use crate::status::{NodeStatus, OverallState, is_journal_locked};
 /// How long the boot's own `cias run` gets before the agent checks whether it is done.
 const BOOT_RUN_GRACE: Duration = Duration::from_mins(2);
 
-/// The reason as `cias run` gave it, without the exit code.
+/// The reason as the child process `cias run` gave it, without the exit code that
+/// [`crate::master::bring_up`] has put in front. That process may have mailed the reason already,
+/// and only the same text is recognised as a duplicate.
 fn strip_exit_code(reason: &str) -> &str {
     let rest = reason
         .strip_prefix("exit code ")
@@ -34,10 +36,16 @@ fn strip_exit_code(reason: &str) -> &str {
     rest.map_or(reason, |(_, rest)| rest)
 }
 
+/// Whether the Master's refusal invites this removed node to join again. The Master may be of an
+/// earlier release, and the frame has no other sign of that than the text.
+fn invites_to_rejoin(refusal: &str) -> bool {
+    refusal.ends_with(REJOIN_INVITATION)
+}
+
 impl Agent<'_> {
-    pub(super) fn apply_outputs(&mut self, outputs: Vec<DiscoveryEvent>) -> Result<()> {
-        for output in outputs {
-            match output {
+    pub(super) fn apply_outputs(&mut self, events: Vec<DiscoveryEvent>) -> Result<()> {
+        for event in events {
+            match event {
                 DiscoveryEvent::Send(frame) => self.send(&frame)?,
                 DiscoveryEvent::PhaseChanged(phase) => {
                     self.reporter.announce(&format!("is now {}", phase.name()));
@@ -74,8 +82,7 @@ impl Agent<'_> {
                 DiscoveryEvent::Stopped(other) => self.stop_for_other_founder(other)?,
                 DiscoveryEvent::Retired(_) if self.root.exists(pause::LEFT_MARKER) => {}
                 DiscoveryEvent::Retired(reason)
-                    if reason.ends_with(REJOIN_INVITATION)
-                        && !self.root.exists(pause::REJOIN_MARKER) =>
+                    if invites_to_rejoin(&reason) && !self.root.exists(pause::REJOIN_MARKER) =>
                 {
                     self.reporter
                         .announce(&cias_site::escape_invisible(&reason));
@@ -99,7 +106,7 @@ impl Agent<'_> {
                     self.notify(AgentNotice::Rival(other));
                     self.status.rivals.push(other.to_string());
                 }
-                DiscoveryEvent::IdentityRequested(asking) => self.ledger.request_identity(asking),
+                DiscoveryEvent::IdentityRequested(pending) => self.ledger.request_identity(pending),
                 DiscoveryEvent::Offered(offer) => {
                     self.set_clock(offer.time);
                     self.saved.elected = false;
@@ -216,10 +223,10 @@ impl Agent<'_> {
         })
     }
 
-    fn start_job(&mut self, task: JobKind) -> Result<()> {
+    fn start_job(&mut self, kind: JobKind) -> Result<()> {
         let wake = self.wake_sender.try_clone().context("copying a socket")?;
         let previous = self.job.take();
-        self.job = Some(Job::start(task, previous, self.root, wake));
+        self.job = Some(Job::start(kind, previous, self.root, wake));
         Ok(())
     }
 
@@ -379,7 +386,7 @@ impl Agent<'_> {
     }
 
     pub(super) fn collect_finished_job(&mut self) -> Result<()> {
-        let Some(ended) = self.job.as_ref().and_then(Job::result) else {
+        let Some(outcome) = self.job.as_ref().and_then(Job::result) else {
             return Ok(());
         };
         self.record_creation_begun()?;
@@ -390,48 +397,69 @@ impl Agent<'_> {
         }
 
         self.clear_clock_stepped();
-        let message = match ended {
-            ActionOutcome::Left => "this node was removed from the cluster, and its services were ended".to_owned(),
+        let message = match outcome {
+            ActionOutcome::Left => {
+                "this node was removed from the cluster, and its services were ended".to_owned()
+            }
             ActionOutcome::Withdrawn => {
-                "this founder has stopped, and its address, keepalived and the enrolment were given up"
+                "this founder has stopped, and its address, keepalived and the enrolment were \
+                 given up"
                     .to_owned()
             }
             ActionOutcome::Done => {
                 self.backoff = Backoff::default();
                 let status = self.journal_status()?;
+                let address = status.address.map(|address| address.to_string());
                 format!(
                     "this node is {} with {}",
                     status.fqdn.unwrap_or_default(),
-                    status.address.map(|address| address.to_string()).unwrap_or_default()
+                    address.unwrap_or_default()
                 )
             }
-            ActionOutcome::TryLater(reason) => {
-                let previous_delay = self.backoff.last_delay();
-                let delay = self.schedule_retry(&reason);
-// Notify once, when the delay reaches its maximum: a Master that is just starting takes less.
-                if self.retry_at.is_some() && previous_delay < MAX_RETRY_DELAY && delay == MAX_RETRY_DELAY {
-self.notify(AgentNotice::StillWaiting { reason: reason.clone(), retry_seconds: delay.as_secs() });
-                }
-                format!("`cias run` waits and is tried again in {} s: {reason}", delay.as_secs())
-            }
+            ActionOutcome::TryLater(reason) => self.retry_waiting_run(&reason),
             ActionOutcome::Failed(reason) if !self.is_stopped() => {
-self.notify(AgentNotice::Failed { reason: strip_exit_code(&reason).to_owned(), will_retry: true });
-                let delay = self.schedule_retry(&reason);
-                format!("`cias run` failed and is tried again in {} s: {reason}", delay.as_secs())
+                self.notify_of_failure(&reason, true);
+                let seconds = self.schedule_retry(&reason).as_secs();
+                format!("`cias run` failed and is tried again in {seconds} s: {reason}")
             }
             ActionOutcome::Failed(reason) | ActionOutcome::Refused(reason) => {
-self.notify(AgentNotice::Failed { reason: strip_exit_code(&reason).to_owned(), will_retry: false });
+                self.notify_of_failure(&reason, false);
                 format!(
-                    "`cias run` failed, and goes on once that is put right and it is started again: {reason}"
+                    "`cias run` failed, and goes on once that is put right and it is started \
+                     again: {reason}"
                 )
             }
         };
+
         if self.status.run_outcome.as_ref() != Some(&message) {
             self.reporter.announce(&message);
         }
         self.status.run_outcome = Some(message);
         self.publish_status(true);
         Ok(())
+    }
+
+    /// Schedules another `cias run` after one that said "try later", and returns the announcement.
+    fn retry_waiting_run(&mut self, reason: &str) -> String {
+        let previous_delay = self.backoff.last_delay();
+        let delay = self.schedule_retry(reason);
+        let retry_seconds = delay.as_secs();
+
+        // Notify once, when the delay reaches its maximum: a Master that is starting takes less.
+        if self.retry_at.is_some() && previous_delay < MAX_RETRY_DELAY && delay == MAX_RETRY_DELAY {
+            self.notify(AgentNotice::StillWaiting {
+                reason: reason.to_owned(),
+                retry_seconds,
+            });
+        }
+        format!("`cias run` waits and is tried again in {retry_seconds} s: {reason}")
+    }
+
+    fn notify_of_failure(&self, reason: &str, will_retry: bool) {
+        self.notify(AgentNotice::Failed {
+            reason: strip_exit_code(reason).to_owned(),
+            will_retry,
+        });
     }
 }
 

@@ -21,9 +21,9 @@ pub(super) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Agent<'_> {
     pub(super) fn handle_ledger_replies(&mut self) -> Result<()> {
-        while let Some(answer) = self.ledger.next_reply() {
+        while let Some(reply) = self.ledger.next_reply() {
             let now = self.started.elapsed();
-            match answer {
+            match reply {
                 WorkerReply::Membership(membership) => {
                     self.status.cluster_problem = None;
                     self.apply_membership(membership, now)?;
@@ -41,8 +41,8 @@ impl Agent<'_> {
                     let frame = self.election.offer(offer, now);
                     self.send(&frame)?;
                 }
-                WorkerReply::Refusal(refusal, who) => {
-                    self.notify_of_refusal(&refusal, who, now);
+                WorkerReply::Refusal(refusal, hardware) => {
+                    self.notify_of_refusal(&refusal, hardware, now);
                     log::debug!("gives {} no address: {}", refusal.to, refusal.reason);
                     let reason = truncate_for_frame(&refusal.reason);
                     let frame = self
@@ -56,14 +56,19 @@ impl Agent<'_> {
     }
 
     /// Notifies the administrator, at most once an hour for each server and reason.
-    fn notify_of_refusal(&mut self, refusal: &IdentityRefusal, who: HardwareId, now: Duration) {
+    fn notify_of_refusal(
+        &mut self,
+        refusal: &IdentityRefusal,
+        hardware: HardwareId,
+        now: Duration,
+    ) {
         let IdentityRefusal { to, reason, .. } = refusal;
         let key = format!(
             "{to} {}",
             truncate_for_frame(&notify::deduplication_key(reason))
         );
         if self.mailed.admit(&key, now.as_secs()) {
-            self.notify(AgentNotice::IdentityRefused(refusal.clone(), who));
+            self.notify(AgentNotice::IdentityRefused(refusal.clone(), hardware));
         }
     }
 
@@ -81,9 +86,9 @@ impl Agent<'_> {
 
         if votes != self.votes {
             if votes.is_some()
-                && let Ok(place) = journal::read_identity(self.root)
+                && let Ok(identity) = journal::read_identity(self.root)
             {
-                self.election.set_held_address(place.address);
+                self.election.set_held_address(identity.address);
             }
             let has_master = |votes: &Option<ElectionStatus>| {
                 votes.as_ref().is_some_and(|votes| votes.master.is_some())
@@ -111,6 +116,7 @@ impl Agent<'_> {
                 self.schedule_run_after_boot();
             }
         }
+
         let phase = self.election.rank().phase;
         let serves = match (membership, phase) {
             (_, DiscoveryPhase::Stopped)
@@ -131,7 +137,7 @@ impl Agent<'_> {
             self.notify(AgentNotice::ClusterCreated);
         }
 
-        let outputs = self.election.set_member(serves, now);
-        self.apply_outputs(outputs)
+        let events = self.election.set_member(serves, now);
+        self.apply_outputs(events)
     }
 }

@@ -116,27 +116,27 @@ fn unreachable_finding(me: &str, node: &ExaminedNode) -> Option<Finding> {
 
     let name = &node.peer.name;
     if node.is_heard {
-        let found = format!(
+        let message = format!(
             "it lives, but ssh fails, as when its /etc/pve hangs: use its console, or `cias doctor --patient` if it is only busy ({why})"
         );
         return Some(
-            Finding::new(FindingKind::Silent, name, found)
+            Finding::new(FindingKind::Silent, name, message)
                 .with_remedy("service ssh start; cias doctor --fix"),
         );
     }
-    let found = format!("{name} is unreachable: power it on, or remove it if it is off for good");
-    Some(Finding::new(FindingKind::Silent, me, found).with_remedy(format!("cias remove {name}")))
+    let message = format!("{name} is unreachable: power it on, or remove it if it is off for good");
+    Some(Finding::new(FindingKind::Silent, me, message).with_remedy(format!("cias remove {name}")))
 }
 
 fn unfinished_rebuild(answered: &[ReportingNode]) -> Option<Finding> {
     let (node, founder) = answered
         .iter()
         .find_map(|(node, report)| Some((node, report.rebuilder.as_ref()?)))?;
-    let found = format!(
+    let message = format!(
         "its rebuild has taken {} out of the cluster, and is not complete",
         node.peer.name
     );
-    Some(Finding::new(FindingKind::Rebuilding, founder, found).with_remedy("cias rebuild"))
+    Some(Finding::new(FindingKind::Rebuilding, founder, message).with_remedy("cias rebuild"))
 }
 
 /// Finds two nodes that write to different histories of `/etc/pve`. When such sides meet, pmxcfs
@@ -160,10 +160,10 @@ fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Finding> {
         let (other, _) = writers().find(|other| is_apart(one, other))?;
         Some((&one.0.peer.name, &other.peer.name))
     })?;
-    let found = format!(
+    let message = format!(
         "{one} and {other} each write to an /etc/pve of their own: restart neither, for when they meet all changes of one side are lost"
     );
-    Some(Finding::new(FindingKind::TwoHistories, me, found).with_remedy("cias rebuild"))
+    Some(Finding::new(FindingKind::TwoHistories, me, message).with_remedy("cias rebuild"))
 }
 
 fn database_findings(me: &str, answered: &[ReportingNode], off: &[&ClusterPeer]) -> Vec<Finding> {
@@ -196,7 +196,7 @@ fn database_finding(
     quorate: Option<&ReportingNode>,
     donor: Option<&ReportingNode>,
 ) -> Option<Finding> {
-    let finding = |kind, found: &str| Finding::new(kind, &node.peer.name, found);
+    let finding = |kind, message: &str| Finding::new(kind, &node.peer.name, message);
     let name_of = |(source, _): &ReportingNode| source.peer.name.clone();
 
     Some(match (report.pmxcfs, quorate) {
@@ -208,33 +208,33 @@ fn database_finding(
                 (None, Some(source)) => Fix::RestartOrFetchFrom(name_of(source)),
                 (None, None) => Fix::Restart,
             };
-            let found =
+            let message =
                 "pmxcfs does not run, or hangs: there is no /etc/pve, and no guest can be started";
-            finding(FindingKind::PmxcfsDown, found).with_fix(fix)
+            finding(FindingKind::PmxcfsDown, message).with_fix(fix)
         }
         (PmxcfsState::Empty, _) => {
-            let found = "its /etc/pve lacks the cluster's files, so that it knows no guests";
-            let empty = finding(FindingKind::ClusterConf, found);
+            let message = "its /etc/pve lacks the cluster's files, so that it knows no guests";
+            let empty = finding(FindingKind::ClusterConf, message);
             match donor {
                 Some(source) => empty.with_fix(Fix::FetchFrom(name_of(source))),
                 None => empty.with_remedy("cias rebuild"),
             }
         }
         (PmxcfsState::Alone, _) => {
-            let found = "it writes to its /etc/pve outside of the cluster, as after `pmxcfs -l` or without cluster.conf";
-            finding(FindingKind::ClusterConf, found).with_remedy("cias rebuild")
+            let message = "it writes to its /etc/pve outside of the cluster, as after `pmxcfs -l` or without cluster.conf";
+            finding(FindingKind::ClusterConf, message).with_remedy("cias rebuild")
         }
         (_, Some(source)) if source.1.corosync_key_checksum != report.corosync_key_checksum => {
-            let found = "its corosync.authkey is not the cluster's, so that the others do not understand it";
-            finding(FindingKind::ClusterKey, found).with_fix(Fix::FetchFrom(name_of(source)))
+            let message = "its corosync.authkey is not the cluster's, so that the others do not understand it";
+            finding(FindingKind::ClusterKey, message).with_fix(Fix::FetchFrom(name_of(source)))
         }
         (_, Some(source)) => {
-            let found = "its /etc/pve is read-only and falls behind: cman does not run there, or does not reach the others";
-            finding(FindingKind::PmxcfsBehind, found).with_fix(Fix::FetchFrom(name_of(source)))
+            let message = "its /etc/pve is read-only and falls behind: cman does not run there, or does not reach the others";
+            finding(FindingKind::PmxcfsBehind, message).with_fix(Fix::FetchFrom(name_of(source)))
         }
         (PmxcfsState::Unconnected, None) => {
-            let found = "no quorum: cman does not run there, so that its vote is missing";
-            finding(FindingKind::NoQuorum, found).with_fix(Fix::Restart)
+            let message = "no quorum: cman does not run there, so that its vote is missing";
+            finding(FindingKind::NoQuorum, message).with_fix(Fix::Restart)
         }
     })
 }
@@ -284,16 +284,16 @@ fn master_findings(me: &str, answered: &[ReportingNode], is_majority_lost: bool)
         .iter()
         .any(|(_, report)| report.hears_master == Some(true));
     if is_majority_lost && !without_master.is_empty() && !is_master_heard {
-        let found = "there is no Master, so that MooseFS waits and guests may be frozen: power more nodes on, or go on without them";
+        let message = "there is no Master, so that MooseFS waits and guests may be frozen: power more nodes on, or go on without them";
         return vec![
-            Finding::new(FindingKind::NoMaster, me, found).with_remedy("cias promote --alone"),
+            Finding::new(FindingKind::NoMaster, me, message).with_remedy("cias promote --alone"),
         ];
     }
 
-    let found = "its election daemon hears no Master, so that its guests may be frozen: `cias status` there tells why";
+    let message = "its election daemon hears no Master, so that its guests may be frozen: `cias status` there tells why";
     without_master
         .into_iter()
-        .map(|name| Finding::new(FindingKind::NoMaster, name, found))
+        .map(|name| Finding::new(FindingKind::NoMaster, name, message))
         .collect()
 }
 
@@ -317,12 +317,13 @@ fn clock_findings(answered: &[ReportingNode]) -> Vec<Finding> {
     for (node, _) in answered {
         let skew = (node.clock_offset - reference.clock_offset).abs();
         if skew > MAX_CLOCK_SKEW_SECONDS {
-            let found = format!(
+            let message = format!(
                 "its clock is {skew} s off that of {name}: logins fail, and the wrong archive counts as the newest"
             );
             let remedy = format!("date -s @$(ssh {address} date +%s) && hwclock --systohc --utc");
-            findings
-                .push(Finding::new(FindingKind::Clock, &node.peer.name, found).with_remedy(remedy));
+            findings.push(
+                Finding::new(FindingKind::Clock, &node.peer.name, message).with_remedy(remedy),
+            );
         }
     }
     findings
@@ -389,32 +390,27 @@ mod tests {
 
     /// The findings of the doctor on `a`.
     pub(super) fn findings_for(nodes: &str) -> Vec<Finding> {
-        let patients: Vec<_> = ["a", "b", "c"]
+        let examined: Vec<_> = ["a", "b", "c"]
             .into_iter()
             .zip(nodes.split(", "))
             .map(node_from_keywords)
             .collect();
-        findings("a", &patients)
+        findings("a", &examined)
     }
 
     /// The node, kind and remedy of each finding.
     pub(super) fn summary_for(nodes: &str) -> String {
-        let shown = |Finding {
-                         node,
-                         kind,
-                         fix,
-                         remedy: cure,
-                         ..
-                     }| {
-            let cure = fix
-                .map(|fix: Fix| format!("{fix:?}"))
-                .or(cure)
-                .unwrap_or("-".to_owned());
-            format!("{node} {kind:?} {}", cure.replace('"', ""))
+        let summarise = |finding: Finding| {
+            let Finding { node, kind, .. } = &finding;
+            let remedy = match &finding.fix {
+                Some(fix) => format!("{fix:?}"),
+                None => finding.remedy.clone().unwrap_or("-".to_owned()),
+            };
+            format!("{node} {kind:?} {}", remedy.replace('"', ""))
         };
         findings_for(nodes)
             .into_iter()
-            .map(shown)
+            .map(summarise)
             .collect::<Vec<_>>()
             .join(" | ")
     }

@@ -36,9 +36,9 @@ pub const CONFIGURATION_CHECKS: [(&str, Check); 6] = [
 
 fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
-    let mut all = Vec::new();
+    let mut findings = Vec::new();
     if !root.exists(CLUSTER_CONF) {
-        all.push(
+        findings.push(
             node.finding(
                 FindingKind::ClusterConf,
                 format!("{CLUSTER_CONF} is missing: after a boot each node would stand alone"),
@@ -46,11 +46,11 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
             .with_fix(Fix::ClusterConf),
         );
     } else if root.read_trimmed(CLUSTER_CONF) != root.read_trimmed(LOCAL_COPY) {
-        let found = format!(
+        let message = format!(
             "{LOCAL_COPY} is missing or differs from {CLUSTER_CONF}: after a boot cman would not find the cluster"
         );
-        all.push(
-            node.finding(FindingKind::ClusterConf, found)
+        findings.push(
+            node.finding(FindingKind::ClusterConf, message)
                 .with_fix(Fix::ClusterConf),
         );
     }
@@ -59,23 +59,23 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
     let names = conf::configured_nodes(root);
     // Every node would find the same, so only the Master compares the ledger with cluster.conf.
     if !node.is_master || !root.exists(CLUSTER_CONF) {
-        return Ok(all);
+        return Ok(findings);
     }
     for entry in ledger.entries() {
         let name = &entry.identity.name;
-        let found = match (entry.state, names.contains(name)) {
+        let message = match (entry.state, names.contains(name)) {
             (LedgerState::Offered, true) => {
                 "has a vote in cluster.conf, and its join is not complete: it goes on by itself once it is on; if it is gone, remove it"
             }
             (LedgerState::Member, false) | (LedgerState::Retired, true) => "is half removed",
             _ => continue,
         };
-        all.push(
-            node.finding(FindingKind::HalfJoined, format!("{name} {found}"))
+        findings.push(
+            node.finding(FindingKind::HalfJoined, format!("{name} {message}"))
                 .with_remedy(format!("cias remove {name}")),
         );
     }
-    Ok(all)
+    Ok(findings)
 }
 
 /// Whether this cluster's CA has not signed the certificate. The consoles of guests then fail.
@@ -107,7 +107,7 @@ fn check_credentials(system: &System, node: &CheckContext) -> Result<Vec<Finding
     }
     let is_listed = NodeSshKeys::read_local(root).is_some_and(|own| {
         root.read_trimmed(keys::CLUSTER_AUTHORIZED_KEYS)
-            .is_some_and(|all| all.contains(&own.root))
+            .is_some_and(|authorized| authorized.contains(&own.root))
     });
     if !is_listed {
         wrong.push(keys::CLUSTER_AUTHORIZED_KEYS.to_owned());
@@ -183,12 +183,12 @@ pub fn comment_out_invalid_lines(crontab: &str) -> String {
 
 fn check_backup_schedule(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     if system.root.exists(BACKUP_SCHEDULE) && !system.root.exists(BACKUP_SCHEDULE_LINK) {
-        let found = format!(
+        let message = format!(
             "{BACKUP_SCHEDULE_LINK} is missing, by which cron finds {BACKUP_SCHEDULE}: NO BACKUP RUNS on this node"
         );
         // That fix runs `pvecm updatecerts`, which also makes the link.
         return Ok(vec![
-            node.finding(FindingKind::Cron, found)
+            node.finding(FindingKind::Cron, message)
                 .with_fix(Fix::Credentials),
         ]);
     }
@@ -203,10 +203,10 @@ fn check_backup_schedule(system: &System, node: &CheckContext) -> Result<Vec<Fin
         Some(index) => format!("line {} is wrong", index + 1),
         None => "its last line has no end".to_owned(),
     };
-    let found =
+    let message =
         format!("{BACKUP_SCHEDULE}: {fault}, so that cron drops the whole file: NO BACKUP RUNS");
     Ok(vec![
-        node.finding(FindingKind::Cron, found).with_fix(Fix::Cron),
+        node.finding(FindingKind::Cron, message).with_fix(Fix::Cron),
     ])
 }
 
@@ -221,7 +221,7 @@ fn may_hold_lock(argument: &str, id: u32) -> bool {
 fn check_stale_locks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
     let me = &node.identity.name;
-    let mut all = Vec::new();
+    let mut findings = Vec::new();
     for id in config::vms_of_node(root, me)? {
         let lock = GuestConfig::read(root, &config::vm_config_file(me, id))?.lock;
         if lock.is_empty() {
@@ -240,13 +240,13 @@ fn check_stale_locks(system: &System, node: &CheckContext) -> Result<Vec<Finding
             ),
         );
         // A snapshot or a migration may be half done, which the administrator should look at.
-        all.push(if lock == "backup" {
+        findings.push(if lock == "backup" {
             finding.with_fix(Fix::Unlock(id))
         } else {
             finding.with_remedy(format!("qm unlock {id}"))
         });
     }
-    Ok(all)
+    Ok(findings)
 }
 
 #[cfg(test)]

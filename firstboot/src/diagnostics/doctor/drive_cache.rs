@@ -136,17 +136,19 @@ pub(super) fn check_drive_cache(system: &System, node: &CheckContext) -> Result<
             continue;
         }
 
-        let found = format!(
+        let message = format!(
             "VM {id} cannot start: the cache mode of {} needs O_DIRECT, which this node's MooseFS mount refuses",
             drives.join(", ")
         );
         findings.push(match lock {
             None => node
-                .finding(FindingKind::Mount, found)
+                .finding(FindingKind::Mount, message)
                 .with_fix(Fix::WriteThrough(id)),
             Some(holder) => node.finding(
                 FindingKind::Mount,
-                format!("{found}; `cias doctor --fix` repairs that once its {holder} lock is gone"),
+                format!(
+                    "{message}; `cias doctor --fix` repairs that once its {holder} lock is gone"
+                ),
             ),
         });
     }

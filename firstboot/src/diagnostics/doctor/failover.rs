@@ -45,10 +45,10 @@ pub fn check_site_maintenance(system: &System, node: &CheckContext) -> Result<Ve
     if !site_maintenance::is_active(&system.root) {
         return Ok(Vec::new());
     }
-    let found =
+    let message =
         "the site is in maintenance, so that no guest of a failed node is started elsewhere";
     Ok(vec![
-        node.finding(FindingKind::SiteMaintenance, found)
+        node.finding(FindingKind::SiteMaintenance, message)
             .with_remedy("cias maintenance off --site"),
     ])
 }

@@ -69,11 +69,11 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(super) fn new(kind: FindingKind, node: &str, found: impl Into<String>) -> Self {
+    pub(super) fn new(kind: FindingKind, node: &str, message: impl Into<String>) -> Self {
         Self {
             kind,
             node: node.to_owned(),
-            message: found.into(),
+            message: message.into(),
             remedy: None,
             fix: None,
         }

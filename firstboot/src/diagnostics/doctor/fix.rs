@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::System;
 use cias_platform::cluster::conf::LOCAL_COPY;
-use cias_platform::cluster::{cman, conf_recovery, credentials, pvecm};
+use cias_platform::cluster::{cman, conf_recovery, credentials, pvecm, stack};
 use cias_platform::guests::commands;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::{BACKUP_SCHEDULE, CLUSTER_CONF};
@@ -140,8 +140,5 @@ fn fetch_database(system: &System, node: &str) -> Result<()> {
     membership_steps::wait_for_quorum(system, &installed::load(root)?.site.cluster_name)?;
 
     // These daemons were started before the certificate was there.
-    cias_platform::cluster::stack::restart_services(
-        system,
-        &cias_platform::cluster::stack::DATABASE_READERS,
-    )
+    stack::restart_services(system, &stack::DATABASE_READERS)
 }

@@ -86,12 +86,12 @@ pub fn check_free_space(system: &System, node: &CheckContext) -> Result<Vec<Find
             free_inodes: stat.files_free(),
         };
         if let Some((kind, shortage)) = space.shortage() {
-            let found = format!(
+            let message = format!(
                 "{point} on its system disk {shortage}: when it is full, {effect}. \
                  The command lists the largest directories"
             );
             findings.push(
-                node.finding(kind, found)
+                node.finding(kind, message)
                     .with_remedy(format!("du -xm {point} | sort -n | tail -20")),
             );
         }

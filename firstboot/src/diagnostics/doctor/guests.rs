@@ -108,13 +108,13 @@ pub fn running_twice(
             );
             let Some(owner) = owner(kind, id).filter(|owner| nodes.contains(&owner.as_str()))
             else {
-                let found =
+                let message =
                     format!("{twice}: end all copies but one at once, then check its file systems");
-                findings.push(Finding::new(FindingKind::RunsTwice, nodes[0], found));
+                findings.push(Finding::new(FindingKind::RunsTwice, nodes[0], message));
                 continue;
             };
 
-            let found = format!(
+            let message = format!(
                 "{twice}: it belongs to {owner}, so end this copy, then check its file systems"
             );
             let remedy = match kind {
@@ -122,8 +122,9 @@ pub fn running_twice(
                 GuestKind::Container => format!("vzctl stop {id} --fast"),
             };
             for node in nodes.iter().filter(|node| **node != owner) {
-                findings
-                    .push(Finding::new(FindingKind::RunsTwice, node, &found).with_remedy(&remedy));
+                findings.push(
+                    Finding::new(FindingKind::RunsTwice, node, &message).with_remedy(&remedy),
+                );
             }
         }
     }
@@ -158,8 +159,8 @@ pub fn frozen_by_heartbeat(node: &str, heartbeat: &Heartbeat) -> Option<Finding>
     if frozen.is_empty() {
         return None;
     }
-    let found = describe_frozen(&frozen, "`cias status` there tells why");
-    Some(Finding::new(FindingKind::Frozen, node, found))
+    let message = describe_frozen(&frozen, "`cias status` there tells why");
+    Some(Finding::new(FindingKind::Frozen, node, message))
 }
 
 fn describe_frozen(guests: &BTreeSet<u32>, reason: &str) -> String {

@@ -20,7 +20,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{clock, parallel, wait};
 use cias_platform::cluster::database::MembershipFiles;
 use cias_platform::command;
-use cias_site::installed;
+use cias_site::{Site, installed};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
@@ -69,11 +69,13 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
             tries_multicast,
             revision,
         } => {
-            let mut chart = NodeReport::examine_this_node(&system.root, *pace, *tries_multicast)?;
+            let root = &system.root;
+            let site = installed::load(root)?;
+            let mut report = NodeReport::examine_this_node(root, &site, *pace, *tries_multicast)?;
             if *revision == 0 {
-                adapt_to_first_release(&mut chart.findings);
+                adapt_to_first_release(&mut report.findings);
             }
-            to_value(chart)
+            to_value(report)
         }
         DoctorRequest::Fix(fix) => to_value(fix.apply(system)?),
         DoctorRequest::Membership => to_value(MembershipFiles::read(&system.root)?),
@@ -138,12 +140,12 @@ pub fn serve_request(root: &Sysroot) -> Result<()> {
 
 /// All nodes of the cluster. A node whose join was never complete knows only itself.
 fn known_nodes(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
-    let place = journal::read_identity(root)?;
+    let identity = journal::read_identity(root)?;
     let all = peers::all(root);
     Ok(if all.is_empty() {
         vec![ClusterPeer {
-            name: place.name,
-            address: place.address,
+            name: identity.name,
+            address: identity.address,
             keys: None,
             in_maintenance: false,
         }]
@@ -154,16 +156,20 @@ fn known_nodes(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
 
 /// Examines the cluster on behalf of the agent, which acts or mails on the result. Multicast is not
 /// tested, because a join at that moment needs the same port.
-pub fn examine(system: &System) -> Result<Vec<Finding>> {
-    examine_at(&system.root, Pace::Patient, false)
+pub fn examine(root: &Sysroot, site: &Site) -> Result<Vec<Finding>> {
+    examine_at(root, site, Pace::Patient, false)
 }
 
-fn examine_at(root: &Sysroot, pace: Pace, tests_multicast: bool) -> Result<Vec<Finding>> {
+fn examine_at(
+    root: &Sysroot,
+    site: &Site,
+    pace: Pace,
+    tests_multicast: bool,
+) -> Result<Vec<Finding>> {
     pause::ensure_not_paused(root)?;
     // The agent examines every few minutes, and those commands do not belong in the log.
     let runner = cias_platform::programs::quiet_runner();
     let system = &System::new(root.clone(), &runner);
-    let site = installed::load(root)?;
     let me = journal::read_identity(root)?;
 
     let mut responder = None;
@@ -174,12 +180,12 @@ fn examine_at(root: &Sysroot, pace: Pace, tests_multicast: bool) -> Result<Vec<F
         }
     }
     let nodes = parallel::parallel_map(&known_nodes(root)?, 128, |peer| {
-        examine_node(
-            system,
-            peer,
-            pace,
-            responder.is_some() && peer.name != me.name,
-        )
+        let report = if peer.name == me.name {
+            NodeReport::examine_this_node(root, site, pace, false)
+        } else {
+            request_report(system, peer, pace, responder.is_some())
+        };
+        complete_report(system, peer, report)
     });
 
     let mut findings = guests::running_twice(&nodes, |kind, id| guests::owner(root, kind, id));
@@ -193,14 +199,13 @@ fn examine_at(root: &Sysroot, pace: Pace, tests_multicast: bool) -> Result<Vec<F
     Ok(findings)
 }
 
-fn examine_node(
+/// Adds what this node knows of `peer` to the `report` that has just come from there.
+fn complete_report(
     system: &System,
     peer: &ClusterPeer,
-    pace: Pace,
-    tries_multicast: bool,
+    mut report: Result<NodeReport>,
 ) -> ExaminedNode {
     let root = &system.root;
-    let mut report = request_report(system, peer, pace, tries_multicast);
     let clock_offset = match (&report, node_report::read_clock(system)) {
         (Ok(report), Ok(own_time)) => report.time - own_time,
         _ => 0,
@@ -287,25 +292,29 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
         Pace::Quick
     };
     command::logged(root, "cias doctor", OPERATIONS_LOG, |system| {
-        let mut report = Diagnosis {
+        // A node that has left, or is being rebuilt, says so even if its site file is broken.
+        pause::ensure_not_paused(root)?;
+        let site = installed::load(root)?;
+
+        let mut diagnosis = Diagnosis {
             fixed: Vec::new(),
-            findings: examine_at(root, pace, true)?,
+            findings: examine_at(root, &site, pace, true)?,
         };
         if should_fix {
-            fix_all(system, pace, &mut report)?;
+            fix_all(system, &site, pace, &mut diagnosis)?;
         }
-        Ok(report)
+        Ok(diagnosis)
     })
 }
 
 /// Tries each fix once. The cluster is examined again after each, because it may change what is
 /// found.
-fn fix_all(system: &System, pace: Pace, report: &mut Diagnosis) -> Result<()> {
+fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) -> Result<()> {
     let root = &system.root;
     let fix_of = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
     let mut tried = Vec::new();
     loop {
-        let untried = report.findings.iter().find_map(|finding| {
+        let untried = diagnosis.findings.iter().find_map(|finding| {
             let next = fix_of(finding).filter(|next| !tried.contains(next))?;
             Some((&finding.message, next))
         });
@@ -321,7 +330,7 @@ fn fix_all(system: &System, pace: Pace, report: &mut Diagnosis) -> Result<()> {
         for peer in known_nodes(root)?.iter().filter(|peer| peer.name == *node) {
             match request_fix(system, peer, fix) {
                 Ok(()) => {
-                    report.fixed.push(description.clone());
+                    diagnosis.fixed.push(description.clone());
                     catch_up = CATCH_UP_TIMEOUT;
                 }
                 Err(error) => log::warn!("that failed: {error:#}"),
@@ -331,8 +340,8 @@ fn fix_all(system: &System, pace: Pace, report: &mut Diagnosis) -> Result<()> {
         // A finding may outlast its fix for a moment, while daemons catch up.
         let fixed_at = clock::monotonic();
         loop {
-            report.findings = examine_at(root, pace, true)?;
-            let persists = report
+            diagnosis.findings = examine_at(root, site, pace, true)?;
+            let persists = diagnosis
                 .findings
                 .iter()
                 .filter_map(fix_of)
@@ -353,10 +362,10 @@ mod tests {
 
     #[test]
     fn doctors_and_nodes_of_the_first_release_understand_this_one() {
-        let old_chart = r#"{"time":1,"pmxcfs":"quorate","online":["a"],"key":"","is_master":true,"hears_master":true,
+        let old_report = r#"{"time":1,"pmxcfs":"quorate","online":["a"],"key":"","is_master":true,"hears_master":true,
             "rebuilder":null,"findings":[]}"#;
         assert_eq!(
-            serde_json::from_str::<NodeReport>(old_chart)
+            serde_json::from_str::<NodeReport>(old_report)
                 .unwrap()
                 .guests,
             None

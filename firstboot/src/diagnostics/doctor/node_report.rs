@@ -11,10 +11,10 @@ use cias_host::{hosts, interfaces, logging, mounts, parallel};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{COROSYNC_KEY, cman, liveness};
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::LEDGER_DIR;
-use cias_platform::pmxcfs::{self};
 use cias_platform::programs::quiet_runner;
-use cias_site::{NodeIdentity, Site, installed};
+use cias_site::{NodeIdentity, Site};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -116,8 +116,8 @@ pub struct CheckContext {
 }
 
 impl CheckContext {
-    pub fn finding(&self, kind: FindingKind, found: impl Into<String>) -> Finding {
-        Finding::new(kind, &self.identity.name, found)
+    pub fn finding(&self, kind: FindingKind, message: impl Into<String>) -> Finding {
+        Finding::new(kind, &self.identity.name, message)
     }
 }
 
@@ -156,7 +156,7 @@ impl RunningCheck {
     /// Waits for the findings. A check that fails or misses the deadline is itself a finding.
     fn finish(self, node: &CheckContext, deadline: Instant) -> Vec<Finding> {
         let subject = self.subject;
-        let found = match self
+        let message = match self
             .result
             .recv_timeout(deadline.saturating_duration_since(Instant::now()))
         {
@@ -166,12 +166,17 @@ impl RunningCheck {
                 "{subject} could not be examined in time: something hangs, or the machine is so busy that it takes `cias doctor --patient`"
             ),
         };
-        vec![node.finding(FindingKind::Slow, found)]
+        vec![node.finding(FindingKind::Slow, message)]
     }
 }
 
 impl NodeReport {
-    pub fn examine_this_node(root: &Sysroot, pace: Pace, tries_multicast: bool) -> Result<Self> {
+    pub fn examine_this_node(
+        root: &Sysroot,
+        site: &Site,
+        pace: Pace,
+        tries_multicast: bool,
+    ) -> Result<Self> {
         let _muted = logging::mute();
         let runner = quiet_runner();
         let system = &System::new(root.clone(), &runner);
@@ -179,7 +184,7 @@ impl NodeReport {
         let is_master =
             MasterRole::of(root, journal::read(root)?.and_then(|state| state.role)).is_master();
         let node = CheckContext {
-            site: installed::load(root)?,
+            site: site.clone(),
             identity: journal::read_identity(root)?,
             is_master,
             pace,
@@ -282,10 +287,10 @@ fn check_address_conflicts(_: &System, node: &CheckContext) -> Result<Vec<Findin
             continue;
         };
         let address = own.address;
-        let found = format!(
+        let message = format!(
             "the machine with the MAC address {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
         );
-        findings.push(node.finding(FindingKind::Stranger, found));
+        findings.push(node.finding(FindingKind::Stranger, message));
     }
     Ok(findings)
 }
@@ -305,11 +310,11 @@ fn check_host_name(system: &System, node: &CheckContext) -> Result<Vec<Finding>>
         return Ok(Vec::new());
     }
 
-    let found = format!(
+    let message = format!(
         "its host name is not {name}, or /etc/hosts does not lead from that to {address}: pmxcfs will not start; the remedy also writes the network's files again"
     );
     Ok(vec![
-        node.finding(FindingKind::HostName, found)
+        node.finding(FindingKind::HostName, message)
             .with_remedy("cias run --stage identity --again"),
     ])
 }
@@ -330,11 +335,11 @@ fn check_multicast(system: &System, node: &CheckContext) -> Result<Vec<Finding>>
         return Ok(Vec::new());
     }
 
-    let found = format!(
+    let message = format!(
         "multicast to {} does not pass between it and the node that asks, without which it drops out of the cluster: give the switch an IGMP querier, or switch its IGMP snooping off",
         cman::multicast_group(cluster)
     );
-    let mut finding = node.finding(FindingKind::Multicast, found);
+    let mut finding = node.finding(FindingKind::Multicast, message);
     // A bridge that snoops also forgets the group if the network has no IGMP querier.
     let snooping = format!("/sys/class/net/{BRIDGE}/bridge/multicast_snooping");
     if system

@@ -52,25 +52,28 @@ fn check_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let mounts = mounts::all(&system.root);
     let mut findings = Vec::new();
     for point in read_only_system_mounts(&mounts) {
-        let found = format!(
+        let message = format!(
             "{point} on its system disk takes no more writes, as after errors: a boot checks the file system; replace the disk if `dmesg` blames the hardware"
         );
-        findings.push(node.finding(FindingKind::Disk, found).with_remedy("reboot"));
+        findings.push(
+            node.finding(FindingKind::Disk, message)
+                .with_remedy("reboot"),
+        );
     }
 
     for point in &disks::data_mount_points(root)? {
         let Some(mount) = mounts.iter().rfind(|mount| mount.point == *point) else {
-            let found = format!(
+            let message = format!(
                 "the data disk {point} is not mounted; if you have replaced it, take its line out of /etc/fstab"
             );
             findings.push(
-                node.finding(FindingKind::Disk, found)
+                node.finding(FindingKind::Disk, message)
                     .with_remedy("cias run"),
             );
             continue;
         };
         if mount.is_read_only || std::fs::read_dir(root.path(point)).is_err() {
-            let found = format!(
+            let message = format!(
                 "the data disk {point} has had errors, and takes no more chunks: replace it if `dmesg` blames the hardware"
             );
             let remedy = format!(
@@ -78,7 +81,7 @@ fn check_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
                 quote::argument(point),
                 quote::argument(&mount.source)
             );
-            findings.push(node.finding(FindingKind::Disk, found).with_remedy(remedy));
+            findings.push(node.finding(FindingKind::Disk, message).with_remedy(remedy));
         }
     }
     Ok(findings)
@@ -104,11 +107,14 @@ fn check_mounts(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for (point, does_answer) in points.iter().zip(answers) {
         if !does_answer {
-            let found = format!(
+            let message = format!(
                 "{point} does not answer, and all that use it wait; the remedy acts if another node reads it, and loses what is not yet written"
             );
             let remedy = "cias watch mounts; cias watch mounts --later 3";
-            findings.push(node.finding(FindingKind::Mount, found).with_remedy(remedy));
+            findings.push(
+                node.finding(FindingKind::Mount, message)
+                    .with_remedy(remedy),
+            );
         }
     }
     if let Some(warning) = soft_mount::warning(&system.root) {
@@ -117,11 +123,11 @@ fn check_mounts(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
 
     let has_moosefs = detect::installed_dialect(&system.root)?.is_some();
     if has_moosefs && points.iter().all(|point| point != MOOSEFS_MOUNT_POINT) {
-        let found = format!(
+        let message = format!(
             "{MOOSEFS_MOUNT_POINT} is not mounted, so that guests with a disk there do not start"
         );
         findings.push(
-            node.finding(FindingKind::Mount, found)
+            node.finding(FindingKind::Mount, message)
                 .with_remedy("cias run"),
         );
     }
@@ -141,7 +147,7 @@ fn check_metalogger(system: &System, node: &CheckContext) -> Result<Vec<Finding>
         .position
         .version
         .saturating_sub(history::metalogger_version(root));
-    let found = match MfsDaemon::Metalogger.pid(root) {
+    let problem = match MfsDaemon::Metalogger.pid(root) {
         None => "does not run".to_owned(),
         Some(_)
             if behind > 0
@@ -155,7 +161,7 @@ fn check_metalogger(system: &System, node: &CheckContext) -> Result<Vec<Finding>
     Ok(vec![
         node.finding(
             FindingKind::Metalogger,
-            format!("its metalogger {found}: a takeover has one copy less to choose from"),
+            format!("its metalogger {problem}: a takeover has one copy less to choose from"),
         )
         .with_fix(Fix::Metalogger),
     ])
@@ -187,13 +193,13 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
             .and_then(|usage| Ok((usage, server.chunk_matrix(true)?)))
     };
     let Some(Ok((usage, matrix))) = within(node.pace.response_timeout(), query) else {
-        let found = "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log";
+        let message = "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log";
         let remedy = match MfsDaemon::Master.pid(root) {
             Some(pid) => format!("kill -KILL {pid}"),
             None => "cias run".to_owned(),
         };
         return Ok(vec![
-            node.finding(FindingKind::MetadataServer, found)
+            node.finding(FindingKind::MetadataServer, message)
                 .with_remedy(remedy),
         ]);
     };
@@ -216,18 +222,19 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
             .as_ref()
             .is_some_and(|view| is_voting(root) && !view.is_reachable(&peer.name));
         if !is_off {
-            let found = format!("its chunkserver is away; {counts}");
-            findings
-                .push(Finding::new(FindingKind::Chunks, &peer.name, found).with_remedy("cias run"));
+            let message = format!("its chunkserver is away; {counts}");
+            findings.push(
+                Finding::new(FindingKind::Chunks, &peer.name, message).with_remedy("cias run"),
+            );
         }
     }
 
     let is_explained = !findings.is_empty() || disconnected.iter().any(|peer| peer.in_maintenance);
     if missing > 0 || (undergoal > 0 && !is_explained) {
-        let found = format!(
+        let message = format!(
             "{counts}: MooseFS makes copies by itself if a node has one and another has free space; else add a node, or restore the files"
         );
-        findings.push(node.finding(FindingKind::Chunks, found));
+        findings.push(node.finding(FindingKind::Chunks, message));
     }
     Ok(findings)
 }

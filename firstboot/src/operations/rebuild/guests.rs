@@ -61,7 +61,7 @@ fn restore_and_start(local_node: &LocalNode, guest: &LocalGuest) -> Result<Optio
     let &LocalGuest {
         id,
         kind,
-        starts_at_boot: starts,
+        starts_at_boot,
         ..
     } = guest;
     anyhow::ensure!(
@@ -71,7 +71,7 @@ fn restore_and_start(local_node: &LocalNode, guest: &LocalGuest) -> Result<Optio
 
     let file = kind.config_file(me, id);
     let config = GuestConfig::read(root, &file)?;
-    let mut step = starts.then(|| format!("guest {id} runs on {me}"));
+    let mut step = starts_at_boot.then(|| format!("guest {id} runs on {me}"));
     if let Some(disk) = config
         .disk_paths
         .iter()
@@ -82,7 +82,7 @@ fn restore_and_start(local_node: &LocalNode, guest: &LocalGuest) -> Result<Optio
         step = Some(restored);
     }
 
-    if starts {
+    if starts_at_boot {
         move_steps::start(local_node.system, me, id)
             .with_context(|| format!("starting guest {id}"))?;
     }

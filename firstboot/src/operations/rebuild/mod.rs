@@ -70,9 +70,7 @@ impl RebuildJournal {
         }]);
 
         let MergedFiles {
-            files,
-            warnings: doubts,
-            ..
+            files, warnings, ..
         } = merged.unwrap_or_default();
         plan.steps.extend(
             self.not_yet_joined(founder)
@@ -93,7 +91,7 @@ impl RebuildJournal {
                 "{name} MUST BE OFF: it is removed, and its guests go to the others"
             ));
         }
-        plan.follow_ups = doubts;
+        plan.follow_ups = warnings;
         plan
     }
 }
@@ -241,7 +239,7 @@ fn gather_holdings(
 ) -> Result<BTreeMap<String, NodeHoldings>> {
     let RebuildJournal {
         members,
-        lost_nodes: lost,
+        lost_nodes,
         ..
     } = journal;
     if let Some(old) = members.iter().find(|peer| peer.keys.is_none()) {
@@ -252,11 +250,11 @@ fn gather_holdings(
     }
 
     let mut all = BTreeMap::new();
-    let answers = parallel::parallel_map(members, MAX_PARALLEL_REQUESTS, |peer| {
+    let replies = parallel::parallel_map(members, MAX_PARALLEL_REQUESTS, |peer| {
         local_node.request(peer, request::GetHoldings)
     });
-    for (peer, answer) in members.iter().zip(answers) {
-        let holdings = answer.map_err(|error| {
+    for (peer, reply) in members.iter().zip(replies) {
+        let holdings = reply.map_err(|error| {
             refused(format!(
                 "{error:#}; if it is off for good, add `--without {}`",
                 peer.name
@@ -264,7 +262,7 @@ fn gather_holdings(
         })?;
         if let Some(other) = &holdings.rebuilder
             && *other != local_node.identity.name
-            && !lost.contains(other)
+            && !lost_nodes.contains(other)
         {
             return Err(refused(format!(
                 "{other} has begun a rebuild: `cias rebuild` there goes on"
@@ -283,7 +281,7 @@ fn gather_holdings(
         .map(|(status, _)| &status.name);
     let mut known_elsewhere = heard.chain(all.values().flat_map(|holdings| &holdings.members));
     if let Some(unknown) =
-        known_elsewhere.find(|name| !all.contains_key(*name) && !lost.contains(*name))
+        known_elsewhere.find(|name| !all.contains_key(*name) && !lost_nodes.contains(*name))
     {
         return Err(refused(format!(
             "this node does not have {unknown} as a member, and others do: run it on one of those"
@@ -307,7 +305,7 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
     let archive = archive_holdings(local_node, &all)?;
     let MergedFiles {
         files,
-        warnings: mut doubts,
+        warnings: mut warnings,
         ..
     } = merge::merge(&all).map_err(refused)?;
 
@@ -329,12 +327,12 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
     )?;
     durability::sync_membership(root)?;
 
-    if !doubts.is_empty() {
-        doubts.push(format!(
+    if !warnings.is_empty() {
+        warnings.push(format!(
             "compare what each node had, which is in {archive} on {me}"
         ));
     }
-    Ok(doubts)
+    Ok(warnings)
 }
 
 /// Keeps each node's `/etc/pve` in a tar file for the administrator, and returns its path.

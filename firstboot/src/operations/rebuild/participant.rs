@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_host::{files, mounts};
 use cias_platform::cluster::liveness::NotLive;
-use cias_platform::cluster::members::Members;
+use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
-use cias_platform::cluster::{COROSYNC_KEY, durability, liveness, pvecm};
+use cias_platform::cluster::{COROSYNC_KEY, durability, liveness, pvecm, stack};
 use cias_platform::pmxcfs;
 
 use crate::cluster::database;
@@ -33,7 +33,7 @@ const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
 /// What this node has: its `/etc/pve`, or else its last copy of that. Changes nothing.
 pub fn holdings(local_node: &LocalNode) -> NodeHoldings {
     let root = local_node.root;
-    let obstacle = cias_platform::cluster::stack::require_stoppable(root)
+    let obstacle = stack::require_stoppable(root)
         .err()
         .map(|error| error.to_string());
     let rebuilder = root.read_trimmed(REBUILDING_MARKER);
@@ -141,10 +141,9 @@ pub fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> {
     };
 
     if has_joined().is_none() {
-        let needs_empty_database =
-            cias_platform::cluster::members::is_cluster_configured(local_node.root)
-                || local_node.root.exists(COROSYNC_KEY)
-                || !local_node.root.exists(pmxcfs::LOCAL_NODE_LINK);
+        let needs_empty_database = is_cluster_configured(local_node.root)
+            || local_node.root.exists(COROSYNC_KEY)
+            || !local_node.root.exists(pmxcfs::LOCAL_NODE_LINK);
         if needs_empty_database {
             dissolve(local_node, &founder.name)?;
         }
@@ -186,10 +185,7 @@ pub fn resume(local_node: &LocalNode) -> Result<OperationReport> {
     local_node.wait_for("a quorum", SETTLE_TIMEOUT, || {
         local_node.refresh_peers().ok()
     })?;
-    cias_platform::cluster::stack::restart_services(
-        local_node.system,
-        &cias_platform::cluster::stack::DATABASE_READERS,
-    )?;
+    stack::restart_services(local_node.system, &stack::DATABASE_READERS)?;
 
     // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it
     // may fail for a guest that is still to be restored, and runs again below.

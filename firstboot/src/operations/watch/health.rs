@@ -38,7 +38,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
         return remind_of_site_maintenance(pass);
     }
 
-    let mut findings = doctor::examine(local_node.system)?;
+    let mut findings = doctor::examine(root, &local_node.site)?;
     findings.retain(|finding| is_master || finding.node == local_node.identity.name);
 
     let key_of = |finding: &Finding| {

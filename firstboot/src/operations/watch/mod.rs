@@ -126,8 +126,8 @@ pub fn run(
     is_dry_run: bool,
 ) -> Result<OperationReport> {
     pause::ensure_not_paused(local_node.root)?;
-    let file = format!("/run/cias/watch-{}.json", watcher.name());
-    let _lock = files::lock_blocking(&local_node.root.path(&file).with_extension("lock"))?;
+    let state_file = format!("/run/cias/watch-{}.json", watcher.name());
+    let _lock = files::lock_blocking(&local_node.root.path(&state_file).with_extension("lock"))?;
 
     let pass = WatchPass {
         local_node,
@@ -135,7 +135,7 @@ pub fn run(
         now: clock::monotonic() + later,
         time_offset: later,
         may_act: !is_dry_run,
-        state_file: file,
+        state_file,
     };
     match watcher {
         Watcher::Nodes | Watcher::Mounts if site_maintenance::is_active(local_node.root) => {

@@ -83,14 +83,14 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
             continue;
         }
 
-        let heard = last_status_of(&view, name).map(|other| other.last_heard);
+        let last_heard = last_status_of(&view, name).map(|other| other.last_heard);
         let known = outages_before
             .get(name)
             .copied()
-            .filter(|known| known.last_heard == heard);
+            .filter(|known| known.last_heard == last_heard);
         let mut outage = known.unwrap_or(Outage {
             since: pass.first_seen(),
-            last_heard: heard,
+            last_heard,
             overlapped_another: false,
             is_notified: false,
             has_restored: false,
@@ -264,7 +264,7 @@ fn objection_to_removal(
     let is_unsure = FailoverReport::read_last(root)
         .lost_nodes
         .get(name)
-        .is_none_or(|gone| *gone == FencingCertainty::Unsure);
+        .is_none_or(|certainty| *certainty == FencingCertainty::Unsure);
 
     let objections = [
         (node_count <= 2, "the site has only two nodes"),

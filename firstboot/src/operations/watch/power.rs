@@ -122,8 +122,8 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     Ok(done)
 }
 
-/// Keeps reading a UPS that has just reported a low battery, for [`LOW_BATTERY_CONFIRMATION`]. Returns the first
-/// reading that differs, if any does.
+/// Keeps reading a UPS that has just reported a low battery, for [`LOW_BATTERY_CONFIRMATION`].
+/// Returns the first reading that differs, if any does.
 fn confirm_low_battery(
     runner: &dyn Runner,
     mut read: impl FnMut() -> Option<UpsStatus>,
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_node_leaves_the_first_move_to_its_master_unless_its_battery_is_low() {
-        for (ups, others, is_master, off, left) in [
+        for (ups, hears_others, is_master, off, left) in [
             (None, true, true, 0, 15),
             (None, true, true, 15, 0),
             (None, true, false, 15, 9),
@@ -274,7 +274,7 @@ mod tests {
         ] {
             let signs = PowerSigns {
                 ups,
-                hears_others: others,
+                hears_others,
                 is_master,
                 ..PowerSigns::default()
             };

@@ -152,7 +152,7 @@ impl PowerSigns {
             holder.map(|mac| mac.is_some() && !belongs_to_guest(root, router, mac))
         });
 
-        let others = if is_voting(root) && !is_master {
+        let hears_others = if is_voting(root) && !is_master {
             ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some())
         } else {
             let mut others = all
@@ -172,7 +172,7 @@ impl PowerSigns {
                 self.upstream.updated(router_answers || answers_in_lan)
             }),
             internet: !beyond_lan.is_empty(),
-            hears_others: others,
+            hears_others,
             is_master,
             independent_guests: if all.len() > 1 {
                 independent_guests(root)

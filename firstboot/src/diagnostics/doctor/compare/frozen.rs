@@ -16,13 +16,15 @@ pub(super) fn frozen_pmxcfs_finding(
 ) -> Option<Finding> {
     let (examined, report) = node;
     let name = &examined.peer.name;
-    let finding = |kind, found: &str| Finding::new(kind, name, found);
+    let finding = |kind, message: &str| Finding::new(kind, name, message);
 
     if let Some(observer) = contradicted_by(node, all) {
-        let found = format!(
+        let message = format!(
             "its /etc/pve shows quorum, but {observer} sees it offline: its cman may have ended, and then its files are old"
         );
-        return Some(finding(FindingKind::PmxcfsBehind, &found).with_remedy("service cman start"));
+        return Some(
+            finding(FindingKind::PmxcfsBehind, &message).with_remedy("service cman start"),
+        );
     }
 
     // With another corosync key, cman would start in vain. That has a finding of its own.
@@ -53,15 +55,15 @@ pub(super) fn frozen_pmxcfs_finding(
         NotLive::Frozen(error) => format!("fail with \"{error}\""),
         _ if is_left_behind => "hang".to_owned(),
         _ => {
-            let found = "writes to its /etc/pve hang, as for up to 22 s after a node has died or on a very busy machine: \
+            let message = "writes to its /etc/pve hang, as for up to 22 s after a node has died or on a very busy machine: \
                          if `cias doctor --patient` still finds that a minute later, a corosync hangs and its node needs a reboot";
-            return Some(finding(FindingKind::Slow, found));
+            return Some(finding(FindingKind::Slow, message));
         }
     };
-    let found = format!(
+    let message = format!(
         "its pmxcfs cannot synchronise with the cluster: writes {symptom}, and its files may be old"
     );
-    Some(finding(FindingKind::PmxcfsBehind, &found).with_fix(Fix::Restart))
+    Some(finding(FindingKind::PmxcfsBehind, &message).with_fix(Fix::Restart))
 }
 
 /// A node that `node` claims to have quorum with, and that sees `node` offline. That is the only
