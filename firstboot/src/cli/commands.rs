@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_election::founder::simulate;
 use cias_election::founder::simulate::SimulationOptions;
+use cias_host::colour::Palette;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::HostRunner;
 use cias_host::system::{Sysroot, System};
@@ -12,16 +13,16 @@ use cias_machine::facts::disks::DiskSource;
 use cias_machine::install::survey::Survey;
 use cias_machine::install::{postinstall, preinstall, unattended};
 
-use super::print::{print, print_line};
+use super::print::{print, print_coloured, print_line};
 use crate::cli::{self, Cli, Command};
 use crate::cluster::enrol::policy::Approval;
 use crate::cluster::enrol::{manage, serve};
 use crate::converge::{adopt, plan, run};
-use crate::master::elector::{daemon, simulate as guard, witness};
+use crate::master::elector::{self, daemon, witness};
 use crate::master::transitions::{self, VipTransition};
 use crate::master::{dead, failover, role, services, switch, thaw};
 use crate::services::{backup, inventory};
-use crate::status::{NodeStatus, banner};
+use crate::status::{NodeStatus, OverallState, banner};
 use crate::{agent, diagnostics, notify};
 
 const RUNS_PER_PROGRESS_LINE: u64 = 250;
@@ -42,10 +43,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             let planned = plan::plan(&root)?;
             print(output.json, &planned, || plan::format_plan(&planned))
         }
-        Command::Status(output) => {
-            let status = NodeStatus::read(&root)?;
-            print(output.json, &status, || status.to_string())
-        }
+        Command::Status(output) => status(&root, output),
         Command::Facts(output) => facts(&root, output),
         Command::Enrol(command) => enrol(&root, command),
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
@@ -78,11 +76,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Thaw => print_line(&thaw::run(&root, std::io::stdin().lock())?),
         Command::RivalChunks(options) => cli::rival_chunks::run(&root, &options),
         Command::Release => print_line(&switch::release(&root)?),
-        Command::Notify(cli::NotifyCommand::Test(output)) => {
-            let tested = notify::test_message::send_test_message(&root)?;
-            print(output.json, &tested, || tested.to_text())?;
-            tested.ensure_all_accepted()
-        }
+        Command::Notify(cli::NotifyCommand::Test(output)) => notify_test(&root, output),
         Command::EndServices => services::shut_down(&root),
         Command::CheckMaster(options) if options.look => role::check_now(&root, options.keep),
         Command::CheckMaster(_) => role::check(&root),
@@ -107,6 +101,54 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Preinstall(args) => run_preinstall(args),
         Command::Postinstall(args) => run_postinstall(args),
     }
+}
+
+fn status(root: &Sysroot, output: cli::OutputArgs) -> Result<()> {
+    let status = NodeStatus::read(root)?;
+    print_coloured(
+        output.json,
+        &status,
+        || status.to_string(),
+        |palette, line| paint_status_line(&status, palette, line),
+    )
+}
+
+/// The headline has the colour of the node's state, and so has the reason for that state.
+fn paint_status_line(status: &NodeStatus, palette: Palette, line: &str) -> String {
+    if line.starts_with("warning: ") {
+        return palette.warning(line);
+    }
+    if line != status.headline() && !line.starts_with("reason: ") {
+        return line.to_owned();
+    }
+
+    match status.state {
+        OverallState::Done => palette.ok(line),
+        OverallState::Failed | OverallState::Stopped => palette.error(line),
+        OverallState::Pending
+        | OverallState::Working
+        | OverallState::Interrupted
+        | OverallState::Waiting => palette.warning(line),
+    }
+}
+
+fn notify_test(root: &Sysroot, output: cli::OutputArgs) -> Result<()> {
+    let report = notify::test_message::send_test_message(root)?;
+
+    // Each line begins with the name of its channel.
+    let paint = |palette: Palette, line: &str| {
+        let result = report
+            .channels
+            .iter()
+            .find(|result| line.starts_with(result.channel.as_str()));
+        match result {
+            Some(result) if result.accepted => palette.ok(line),
+            Some(result) if result.is_temporary => palette.warning(line),
+            _ => palette.error(line),
+        }
+    };
+    print_coloured(output.json, &report, || report.to_text(), paint)?;
+    report.ensure_all_accepted()
 }
 
 fn facts(root: &Sysroot, output: cli::OutputArgs) -> Result<()> {
@@ -181,7 +223,7 @@ fn simulate(options: &cli::SimulateArgs) -> Result<()> {
         defect,
         ..
     } = *options;
-    let request = SimulationOptions {
+    let simulation = SimulationOptions {
         runs,
         seed,
         nodes,
@@ -190,10 +232,10 @@ fn simulate(options: &cli::SimulateArgs) -> Result<()> {
     };
 
     if options.events {
-        print_events(&simulate::trace(&request).events);
+        print_events(&simulate::trace(&simulation).events);
     }
 
-    let report = simulate::simulate(&request, |done| print_progress(done, runs))?;
+    let report = simulate::simulate(&simulation, |done| print_progress(done, runs))?;
     print(options.json, &report, || report.to_text())?;
     match &report.counter_example {
         Some(example) => Err(invariant_violated(example.seed, &example.violation)),
@@ -209,7 +251,7 @@ fn simulate_elector(options: &cli::SimulateElectorArgs) -> Result<()> {
         defect,
         ..
     } = *options;
-    let request = guard::ElectorSimulationOptions {
+    let simulation = elector::simulate::ElectorSimulationOptions {
         runs,
         seed,
         nodes,
@@ -217,10 +259,10 @@ fn simulate_elector(options: &cli::SimulateElectorArgs) -> Result<()> {
     };
 
     if options.events {
-        print_events(&guard::trace(&request));
+        print_events(&elector::simulate::trace(&simulation));
     }
 
-    let report = guard::simulate(&request, |done| print_progress(done, runs))?;
+    let report = elector::simulate::simulate(&simulation, |done| print_progress(done, runs))?;
     print(options.json, &report, || report.to_text())?;
     match &report.counter_example {
         Some(example) => Err(invariant_violated(example.seed, &example.violation)),

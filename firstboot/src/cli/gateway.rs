@@ -280,8 +280,8 @@ pub fn script_arguments(name: &OsStr) -> Option<Vec<OsString>> {
 pub fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
     // Only the gateway VM runs programs for these commands, and the list of allowed programs is a
     // node's.
-    let host = HostRunner::unrestricted();
-    let system = &System::new(root.clone(), &host);
+    let runner = HostRunner::unrestricted();
+    let system = &System::new(root.clone(), &runner);
 
     if let GatewayCommand::Apply(_)
     | GatewayCommand::Versions(_)

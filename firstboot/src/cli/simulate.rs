@@ -3,7 +3,7 @@
 use cias_election::founder::simulate::SeededDefect;
 use clap::{Args, Subcommand};
 
-use crate::master::elector::simulate as guard;
+use crate::master::elector::simulate::ElectorSeededDefect;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -66,7 +66,7 @@ pub struct SimulateElectorArgs {
     pub nodes: Option<u8>,
     /// Inject a defect, to check that the simulation finds it
     #[arg(long, value_enum)]
-    pub defect: Option<guard::ElectorSeededDefect>,
+    pub defect: Option<ElectorSeededDefect>,
     /// Show the events of the first run, even if it passes
     #[arg(long)]
     pub events: bool,

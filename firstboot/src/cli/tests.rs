@@ -21,6 +21,7 @@ fn verbosity_may_follow_any_command_but_not_contradict_itself() {
     );
     assert!(parse("cias status --verbose --quiet").is_err());
 }
+
 #[test]
 fn script_names_map_to_subcommands_and_setup_takes_a_site_file() {
     let read = |words: &[&str]| -> Vec<String> {
