@@ -214,7 +214,7 @@ mod tests {
 
     fn status(master: usize, voters: &str) -> String {
         format!(
-            "state: done\nvotes: {} is the Master in reign 2; {voters} voters are heard\n",
+            "state: done\nvotes: {} is the Master in term 2; {voters} voters are heard\n",
             NAMES[master]
         )
     }

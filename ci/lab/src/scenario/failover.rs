@@ -70,7 +70,7 @@ fn run(lab: &Lab, name: &str, fault: Fault) -> Result<()> {
 
 /// What the nodes that answer have last logged of the election, the takeover and the guests.
 fn last_decisions(fleet: &Fleet) -> String {
-    const LINES: &str = "grep -E 'Z [a-z]+: (guard|takeover|guests|health):' /var/log/cias/master.log | tail -n 20; \
+    const LINES: &str = "grep -E 'Z [a-z]+: (election|takeover|guests|health):' /var/log/cias/master.log | tail -n 20; \
         grep -E 'Keepalived.*(timed_out|FAULT)' /var/log/syslog | tail -n 3";
     let of_node = |address| {
         let lines = fleet

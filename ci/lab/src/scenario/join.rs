@@ -51,7 +51,7 @@ pub fn join_interrupted(lab: &Lab) -> Result<()> {
 
 /// A removed node says so, has ended its services and does not report success.
 fn stays_out(guest: &mut Guest) -> Result<()> {
-    guest.wait_for("install this server anew", BOOT)?;
+    guest.wait_for("reinstall this server, with cias.reinstall", BOOT)?;
     // The keys for ssh went with the services, so only the console is left.
     guest.wait_for("and its services were ended", BOOT)?;
     guest.send("\r")?;

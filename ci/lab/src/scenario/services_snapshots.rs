@@ -96,7 +96,7 @@ impl<'n> Environment<'n> {
     pub fn has_told(&self, fleet: &Fleet, guests: &mut [Guest], addresses: &[&str]) -> Result<()> {
         let mut wanted = vec![(
             "founded",
-            format!("[{CLUSTER}] the cluster {CLUSTER} was founded"),
+            format!("[{CLUSTER}] the cluster {CLUSTER} was created"),
         )];
         for address in &addresses[1..] {
             let name = fleet.node(address).ask("hostname")?;

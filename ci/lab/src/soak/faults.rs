@@ -335,7 +335,7 @@ fn killed(round: &mut Round) -> Result<()> {
         round.mails(new, text)?;
     }
     round.nodes[3 - new]
-        .run("cias status | grep 'is the Master in reign .*; 2 of 3 voters are heard'")?;
+        .run("cias status | grep 'is the Master in term .*; 2 of 3 voters are heard'")?;
     round.writers_go_on()?;
     round.boot(0)?;
     is_back(round, 0, 3)
@@ -541,7 +541,7 @@ fn site_off(round: &mut Round) -> Result<()> {
 fn witness(round: &mut Round) -> Result<()> {
     let founder = &round.nodes[0];
     founder.run(
-        "cias status | grep 'witness .* is silent, and has no vote' && cias witness --print-key >/mnt/key",
+        "cias status | grep 'witness .* is unreachable, and has no vote' && cias witness --print-key >/mnt/key",
     )?;
     let [first, rest @ ..] = round.net.inside();
     let mut witness = process::Command::new(first)

@@ -75,7 +75,7 @@ pub fn databases_of_two(rack: &mut Rack) -> Result<()> {
         1,
         &["if its database is damaged: `cias rebuild`"],
     )?;
-    rack.show(1, "cias rebuild --yes", &["the cluster is founded anew"])?;
+    rack.show(1, "cias rebuild --yes", &["the cluster was created again"])?;
     rack.whole(2)?;
     guests
         .into_iter()
@@ -216,7 +216,7 @@ pub fn one_left(rack: &mut Rack) -> Result<()> {
     rack.show(
         2,
         "cias watch nodes && cias watch nodes --later 30",
-        &["several nodes were silent at once"],
+        &["several nodes were unreachable at once"],
     )?;
     rack.show(
         2,

@@ -50,7 +50,7 @@ fn writes(rack: &Rack, at: usize) -> Result<()> {
 pub fn run(rack: &mut Rack) -> Result<()> {
     start_writer(rack)?;
     let second = &rack.servers[1];
-    let reign = || second.run("cias status | grep -o 'in reign [0-9]*'");
+    let reign = || second.run("cias status | grep -o 'in term [0-9]*'");
     let first_reign = reign()?;
     second.run(EDIT)?;
     for (edit, code, said) in [

@@ -215,7 +215,10 @@ pub fn maintenance(rack: &mut Rack) -> Result<()> {
     rack.servers[2].power_off()?;
     rack.holds(1, "cias watch nodes | grep 'more minutes'")?;
     rack.show(1, "cias watch nodes --later 30", &["only two nodes"])?;
-    rack.mails(&["pve-rack-a-1-2 is silent", "`cias remove pve-rack-a-1-2`"])?;
+    rack.mails(&[
+        "pve-rack-a-1-2 is unreachable",
+        "`cias remove pve-rack-a-1-2`",
+    ])?;
     rack.servers[2].power_on()?;
     rack.net.connect(&rack.servers[0].port(), true)?;
     rack.holds(0, "hostname | grep pve-rack-a-1-3")?;

@@ -10,7 +10,7 @@ pub fn hangs(rack: &mut Rack) -> Result<()> {
     rack.show(
         1,
         "cias watch mounts",
-        &["/mnt/mfs hangs while pve-rack-a-0-1 reads it: the next look"],
+        &["/mnt/mfs hangs while pve-rack-a-0-1 reads it: the next check"],
     )?;
     rack.holds(0, "cias watch health | grep 'pve-rack-a-1-1.*/mnt/mfs'")?;
     rack.mails(&["the doctor has found something", "/mnt/mfs"])?;

@@ -58,7 +58,7 @@ pub fn dead_node(rack: &mut Rack) -> Result<()> {
     };
     watch("guests that were not restored: 103$")?;
     ensure!(runs(rack, 102)? != 2, "guest 102 was not restored");
-    rack.mails(&[&format!("{} is silent", NAMES[2]), "newest disks"])?;
+    rack.mails(&[&format!("{} is unreachable", NAMES[2]), "newest disks"])?;
 
     // The administrator gives up the guest that has no backup.
     rack.servers[0].run(&format!(
