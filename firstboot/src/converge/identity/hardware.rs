@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
+use cias_host::{files, logging};
 use cias_machine::facts::ServerFacts;
 use cias_machine::facts::disks::{DiskSource, system_disk};
 use cias_site::{Site, installed};
@@ -36,7 +36,7 @@ pub enum HardwareMatch {
 /// What identifies a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerIds {
-    /// Serial number and MAC addresses, as in [`JournalState::machine`].
+    /// Serial number and MAC addresses, as in [`JournalState::hardware_ids`].
     pub hardware_ids: Vec<String>,
     /// MAC addresses of NICs that exist but are not used, in the same form.
     pub unused_nics: Vec<String>,
@@ -48,8 +48,10 @@ impl ServerIds {
     /// Reads this server's ids. A system disk that cannot be identified counts as another disk.
     pub fn read(system: &System, facts: &ServerFacts) -> Self {
         let hardware = facts.hardware_id();
-        let unused = facts.nics.iter().filter(|nic| nic.unused_reason.is_some());
-        let unused = unused
+        let unused_nics = facts
+            .nics
+            .iter()
+            .filter(|nic| nic.unused_reason.is_some())
             .map(|nic| format!("{MAC_PREFIX}{}", nic.mac))
             .collect();
         let serial = hardware
@@ -57,17 +59,21 @@ impl ServerIds {
             .iter()
             .map(|serial| format!("{SERIAL_PREFIX}{serial}"));
         let macs = hardware.macs.iter().map(|mac| format!("{MAC_PREFIX}{mac}"));
-        let disk = DiskSource::of_this_server(system.runner)
+
+        let system_disk_ids = DiskSource::of_this_server(system.runner)
             .with_root(&system.root)
             .system_disk_ids()
             .unwrap_or_else(|error| {
-                log::debug!("warning: it cannot be told which disk the system is on: {error:#}");
+                logging::record_warning(&format!(
+                    "it cannot be told which disk the system is on: {error:#}"
+                ));
                 Vec::new()
             });
+
         Self {
             hardware_ids: serial.chain(macs).collect(),
-            unused_nics: unused,
-            system_disk_ids: disk,
+            unused_nics,
+            system_disk_ids,
         }
     }
 }
@@ -99,8 +105,8 @@ pub fn is_identity_complete(state: &JournalState) -> bool {
 /// Compares this server with the one in the journal. After a repair the same server may have
 /// another serial number or some other NICs.
 pub fn compare_hardware(known: &JournalState, ids: &ServerIds) -> HardwareMatch {
-    let with_prefix = |machine: &[String], prefix: &str| -> BTreeSet<String> {
-        machine
+    let with_prefix = |all_ids: &[String], prefix: &str| -> BTreeSet<String> {
+        all_ids
             .iter()
             .filter(|id| id.starts_with(prefix))
             .cloned()
@@ -238,7 +244,6 @@ pub fn switch_to_new_nics(
         }
     })?;
 
-    let has = "has other network ports, with the serial number and the system disk that it had";
     let taken = match interfaces::bond_nics(&text) {
         Some(names) if names.iter().any(|name| present_nics.contains(name)) => {
             format!("takes {}", describe_nics(&facts, &names))
@@ -248,7 +253,7 @@ pub fn switch_to_new_nics(
         ),
     };
     log::info!(
-        "identity: {} {has}: {taken}, before {before}",
+        "identity: {} has other network ports, with the serial number and the system disk that it had: {taken}, before {before}",
         identity.fqdn
     );
     Ok(())
@@ -304,35 +309,35 @@ mod tests {
     #[test]
     fn a_node_that_has_run_is_recognised_by_its_steps() {
         use WorkProgress::{Done, Pending, Warning, Working};
-        let place = Some(NodeIdentity {
+        let settled = Some(NodeIdentity {
             address: [10, 254, 1, 1].into(),
             name: "n".into(),
             fqdn: "n.x".into(),
         });
-        for (what, place, steps, wanted) in [
-            ("refused later", &place, &[Done, Warning][..], [true; 2]),
+        for (what, settled, steps, wanted) in [
+            ("refused later", &settled, &[Done, Warning][..], [true; 2]),
             (
                 "cut short under --again",
-                &place,
+                &settled,
                 &[Working, Done],
                 [true, false],
             ),
             (
                 "cut short the first time",
-                &place,
+                &settled,
                 &[Done, Pending],
                 [false; 2],
             ),
             (
-                "waited, and has just got its place",
-                &place,
+                "waited, and has just got its identity",
+                &settled,
                 &[Done],
                 [false; 2],
             ),
             ("waits", &None, &[Done], [false; 2]),
         ] {
             let mut state = JournalState {
-                identity: place.clone(),
+                identity: settled.clone(),
                 ..JournalState::default()
             };
             let identity = state.stage_mut(crate::state::journal::IDENTITY_STAGE);
@@ -356,22 +361,22 @@ mod tests {
 
     #[test]
     fn a_server_is_recognised_by_a_nic_or_by_serial_number_and_disk() {
-        // A capital letter is a serial number, another one a port; u is a port that is not used.
-        let mark = |word: &str| match word {
+        // A capital letter is a serial number, any other a NIC; u is a NIC that is not used.
+        let to_id = |word: &str| match word {
             "u" => "NIC unused".to_owned(),
             _ if word.chars().all(char::is_uppercase) => format!("serial number {word}"),
             _ => format!("NIC {word}"),
         };
-        let marks = |text: &str| text.split_whitespace().map(mark).collect();
-        let place = NodeIdentity {
+        let ids = |text: &str| text.split_whitespace().map(to_id).collect();
+        let identity = NodeIdentity {
             address: [10, 254, 1, 1].into(),
             name: "n".into(),
             fqdn: "n.x".into(),
         };
-        let known = |machine: &str| JournalState {
-            identity: Some(place.clone()),
-            hardware_ids: marks(machine),
-            system_disk_ids: marks("D"),
+        let known = |hardware: &str| JournalState {
+            identity: Some(identity.clone()),
+            hardware_ids: ids(hardware),
+            system_disk_ids: ids("D"),
             ..JournalState::default()
         };
         for (then, now, disk, wanted) in [
@@ -393,9 +398,9 @@ mod tests {
             ("", "S a", "D", HardwareMatch::Same),
         ] {
             let found = ServerIds {
-                hardware_ids: marks(now),
-                unused_nics: marks("u"),
-                system_disk_ids: marks(disk),
+                hardware_ids: ids(now),
+                unused_nics: ids("u"),
+                system_disk_ids: ids(disk),
             };
             assert_eq!(
                 compare_hardware(&known(then), &found),

@@ -14,9 +14,9 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, logging};
 use cias_site::{Site, installed};
 
 use crate::master::default_route;
@@ -154,14 +154,14 @@ pub fn prepare_sshd(system: &System, site: &Site) {
         Err(error) => Err(error),
     };
     if let Err(error) = configured {
-        log::debug!("warning: could not configure sshd yet: {error:#}");
+        logging::record_warning(&format!("could not configure sshd yet: {error:#}"));
     }
 }
 
 /// Applies the settings that are due, for the agent.
 pub fn apply_due_settings(root: &Sysroot) -> Result<()> {
     let host = cias_platform::programs::quiet_runner();
-    let _muted = cias_host::logging::mute();
+    let _muted = logging::mute();
     let system = System::new(root.clone(), &host);
     let step = NetworkSettingsStep::new(&installed::load(root)?);
 

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_host::mounts;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_host::{logging, mounts};
 
 use super::members::Members;
 use super::{processes, start_cman, stop_cman};
@@ -61,7 +61,7 @@ pub fn restart_services(system: &System, services: &[&str]) -> Result<()> {
         }
         let failure = init::force(system, service, ServiceAction::Restart)?;
         if !failure.is_empty() {
-            log::debug!("warning: {service} was not restarted: {failure}");
+            logging::record_warning(&format!("{service} was not restarted: {failure}"));
         }
     }
     Ok(())

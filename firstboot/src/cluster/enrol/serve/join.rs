@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::wait::Wait;
+use cias_host::{files, logging};
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::size::{ClusterCapacity, capacity_for};
-use cias_platform::cluster::{conf, durability, pvecm};
-use cias_platform::programs;
+use cias_platform::cluster::{conf, durability, liveness, pvecm};
+use cias_platform::{pmxcfs, programs};
 
 use super::connection::{NodeConnection, Received};
 use super::refuse::describe_server;
@@ -21,7 +21,7 @@ use crate::cluster::enrol::keys::{self, PublicKey};
 use crate::cluster::enrol::protocol::{JoinRequest, JoinWelcome, MasterMessage, NodeMessage};
 use crate::cluster::enrol::{returning, store};
 use crate::cluster::probe::ProbeResponder;
-use crate::cluster::{ledger_store, lone_quorum, members};
+use crate::cluster::{ledger_store, lone_quorum};
 use crate::notify::Event;
 
 /// How long the cluster may take to show a node that says it has joined.
@@ -32,7 +32,6 @@ const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a command of the cluster may take.
 const PVECM_TIMEOUT: Duration = Duration::from_mins(1);
 
 enum JoinOutcome {
@@ -75,7 +74,7 @@ impl MasterSession<'_> {
             welcome.address,
         );
         if let Err(error) = &responder {
-            log::debug!("enrol: warning: multicast cannot be answered: {error:#}");
+            logging::record_warning(&format!("multicast cannot be answered: {error:#}"));
         }
 
         log::debug!("enrol: {name} is let in");
@@ -127,19 +126,19 @@ impl MasterSession<'_> {
     fn report_joined(&self, request: &JoinRequest, name: &str) {
         log::debug!("enrol: {name} has joined");
         if let Err(error) = returning::revoke(&self.system.root, request.machine, &request.key) {
-            log::debug!("enrol: warning: {error:#}");
+            logging::record_warning(&format!("{error:#}"));
         }
 
         // If `.members` cannot be read, the mail only lacks the warning.
         let members = Members::read(&self.system.root).ok().flatten();
         let warning = members.and_then(|members| size_warning(&members, name));
         if let Some(warning) = &warning {
-            log::debug!("enrol: warning: {warning}");
+            logging::record_warning(warning);
         }
 
-        let mut about = describe_server(request);
-        about.extend(warning.map(|text| format!("Warning: {text}")));
-        self.notify(Event::joined(self.site, name, &about));
+        let mut details = describe_server(request);
+        details.extend(warning.map(|text| format!("Warning: {text}")));
+        self.notify(Event::joined(self.site, name, &details));
     }
 
     /// Authorizes the key, and gathers what the node needs for `pvecm add`.
@@ -148,7 +147,7 @@ impl MasterSession<'_> {
         let members =
             Members::read(root)?.context("the cluster's file system is not mounted at /etc/pve")?;
         let address = members.nodes.get(&members.own_name).and_then(|node| node.ip).with_context(|| {
-            format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it look anew", cias_platform::pmxcfs::MEMBERS_FILE)
+            format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it look anew", pmxcfs::MEMBERS_FILE)
         })?;
 
         let host_keys: Vec<String> = root
@@ -183,7 +182,7 @@ impl MasterSession<'_> {
             .is_some_and(|own| own == key.without_comment()))
     }
 
-    /// Adds the key to `authorized_keys`. Somebody with the join key could send another machine's
+    /// Adds the key to `authorized_keys`. Somebody with the join key could send another server's
     /// public key, and have it removed by a join that fails. So a key that is already there must be
     /// the server's own.
     fn authorize_key(&self, entry: &LedgerEntry, key: &PublicKey) -> Result<()> {
@@ -200,7 +199,7 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
                 )));
             }
             // Stored before the file is written: after a power cut in between, the key still counts
-            // as the machine's own.
+            // as the server's own.
             store::save_admitted_key(&self.system.root, entry.machine, &key.without_comment())?;
             Ok(key.added_to(text, name))
         })
@@ -211,7 +210,7 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
         let text = files::read_editable(&path)?.unwrap_or_default();
         let new = edit(&text)?;
         if new != text {
-            cias_platform::pmxcfs::write_shared(&path, files::encode_lossless(&new))?;
+            pmxcfs::write_shared(&path, files::encode_lossless(&new))?;
         }
         // A key that was taken out must not open anything after a power cut.
         durability::sync_pmxcfs(&self.system.root)
@@ -240,12 +239,12 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
             .is_some_and(|members| members.is_online(name))
     }
 
-    /// Waits until `condition` holds, but no longer than `limit`. Returns whether it holds.
-    fn wait_until(&self, limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    /// Waits until `condition` holds, but no longer than `timeout`. Returns whether it holds.
+    fn wait_until(&self, timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
         // A runner of its own cannot be interrupted, so the wait cannot fail: a join must be
         // confirmed or rolled back even if this process is asked to stop.
         let runner = programs::quiet_runner();
-        let wait = Wait::new(&runner, self.scaled(limit)).every(POLL_INTERVAL);
+        let wait = Wait::new(&runner, self.scaled(timeout)).every(POLL_INTERVAL);
         wait.until(|| Ok(condition())).unwrap_or(false)
     }
 
@@ -262,7 +261,7 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
         if !seen {
             return Err(ErrorClass::Failed.error(format!(
                 "{name} says that it has joined, and the cluster does not see it: found no node {name} that is online in {} within {} s",
-                cias_platform::pmxcfs::MEMBERS_FILE,
+                pmxcfs::MEMBERS_FILE,
                 MEMBER_VISIBLE_TIMEOUT.as_secs()
             )));
         }
@@ -335,7 +334,7 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
                 .run(&pvecm::remove_node(name).timeout(PVECM_TIMEOUT))?;
         }
 
-        // A key that this machine was never let in with is somebody else's.
+        // A key that this server was never admitted with is somebody else's.
         if self.is_servers_own_key(entry, key)? {
             self.edit_authorized_keys(|text| Ok(key.removed_from(text)))?;
         }
@@ -362,12 +361,12 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
     /// Restores the quorum of a Master that was alone, and lost it to a node whose join failed.
     fn regain_quorum(&self, name: &str, nodes: &[String]) -> Result<()> {
         let root = &self.system.root;
-        if !lost_quorum_to_newcomer(nodes, members::is_writable(root)) {
+        if !lost_quorum_to_newcomer(nodes, liveness::is_writable(root)) {
             return Ok(());
         }
         log::debug!("enrol: without {name} this Master is the only node: one vote is enough again");
         lone_quorum::expect_one_vote(self.system.runner)?;
-        self.wait_until(DEAD_NODE_TIMEOUT, || members::is_writable(root));
+        self.wait_until(DEAD_NODE_TIMEOUT, || liveness::is_writable(root));
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 //! always comes, since a dead node's connection times out within half a minute. A failed join is
 //! rolled back.
 //!
-//! A session logs only at the debug level, because its stderr goes to the client.
+//! A session logs only to its file, because its stderr goes to the client.
 
 mod admission;
 mod connection;
@@ -146,8 +146,8 @@ Err(ErrorClass::Usage.error("a connection was refused: it did not ask to join"))
     }
 
     /// Applies the time scale, which shortens all waits in tests.
-    fn scaled(&self, limit: Duration) -> Duration {
-        limit / self.time_scale
+    fn scaled(&self, timeout: Duration) -> Duration {
+        timeout / self.time_scale
     }
 
     fn check_admission(
@@ -163,7 +163,7 @@ Err(ErrorClass::Usage.error("a connection was refused: it did not ask to join"))
             )
         };
         let members = Members::read(root).map_err(not_ready)?;
-        let release = Hardware::read(root).pve_version;
+        let pve_version = Hardware::read(root).pve_version;
         let (ledger, admissions) = match &members {
             Some(_) => (
                 ledger_store::read(root).map_err(not_ready)?,
@@ -175,7 +175,7 @@ Err(ErrorClass::Usage.error("a connection was refused: it did not ask to join"))
 
         let context = AdmissionContext {
             site: self.site,
-            pve_version: release.as_deref(),
+            pve_version: pve_version.as_deref(),
             members: members.as_ref(),
             ledger: &ledger,
             admissions: &admissions,

@@ -4,7 +4,7 @@
 use std::io::Write;
 
 use anyhow::Result;
-use cias_host::clock;
+use cias_host::{clock, logging};
 
 use super::admission::AdmissionRefusal;
 use super::connection::{NodeConnection, Received};
@@ -81,9 +81,8 @@ impl MasterSession<'_> {
         log::debug!("enrol: a connection from {from} was refused ({kind}): {reason}");
         connection.refuse(&reason, false);
 
-        let machine = format!("It came from {from}, with the site's join key.");
-        let event =
-            Event::join_refused(self.site, "a connection", kind, &reason, false, &[machine]);
+        let origin = format!("It came from {from}, with the site's join key.");
+        let event = Event::join_refused(self.site, "a connection", kind, &reason, false, &[origin]);
         self.notify_rate_limited(&format!("{from} {kind}"), event);
     }
 
@@ -117,9 +116,9 @@ impl MasterSession<'_> {
             Ok(true) => self.notify(event),
             Ok(false) => {}
             Err(error) => {
-                log::debug!(
-                    "enrol: warning: nobody is told, because it cannot be noted: {error:#}"
-                );
+                logging::record_warning(&format!(
+                    "nobody is told, because it cannot be noted: {error:#}"
+                ));
             }
         }
     }
