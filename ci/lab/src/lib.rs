@@ -1,23 +1,48 @@
-//! The lab builds a stand-in of the vendor's image from Debian packages and installs servers from it in QEMU.
+//! The lab builds a stand-in for the stock ISO from Debian packages, and tests the product on
+//! servers in QEMU and in containers.
+//!
+//! The modules are listed from top to bottom: each uses only those below it.
 
-pub mod base;
-pub mod cache;
-pub mod ci;
+pub mod ci; // runs CI's jobs within a time budget
+
+pub mod scenario; // what servers go through, and what must be true afterwards
+
+pub mod nemesis; // random faults and commands on a rack
+
+pub mod soak; // failovers under load, on minimal nodes in containers
+
+pub mod rack; // whole servers in containers
+
+pub mod harness; // installed servers, saved clusters and checks that scenarios share
+
+pub mod context; // what a scenario runs with
+
+pub mod site; // the lab's site file
+
+pub mod nas; // an NFS server on the lab's network
+
+pub mod sink; // a mail relay and a webhook receiver
+
+pub mod backends; // QEMU, and the container launcher
+
+pub mod base; // the stand-in for the stock ISO
+
+pub mod net; // the lab's network
+
+pub mod node_shell; // pieces of shell that run on nodes
+
+pub mod phases; // timing tables
+
+pub mod terminal; // answers a program's prompts
+
+pub mod cache; // directories that outlive a run
+
+pub mod wait; // polling with deadlines
+
 pub mod guest;
 pub mod machine;
-pub mod nas;
-pub mod nemesis;
-pub mod net;
-pub mod phases;
 pub mod qmp;
-pub mod rack;
-pub mod scenario;
 pub mod share;
 pub mod sibling;
-pub mod sink;
-pub mod site;
 pub mod slow_motion;
-pub mod soak;
-pub mod terminal;
 pub mod volume;
-pub mod wait;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::{Shop, key, make, put};
+use super::{Shop, apt, make, put};
 use crate::cache;
 
 /// Modules that the initrd loads to find the medium, in this order, each after its dependencies. The last two
@@ -73,13 +73,15 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
         !release.is_empty(),
         "apt knows no {package}: run `apt-get update`"
     );
-    let versions = key::versions(shop, &[&format!("linux-image-{release}")])?;
+
+    let versions = apt::versions(shop, &[&format!("linux-image-{release}")])?;
     let recipe = include_bytes!("kernel.rs");
     let more_key = more.join(" ");
     let folder = shop.cache.join(format!(
         "kernel-{}",
         cache::key(&[versions.as_bytes(), recipe, more_key.as_bytes()])
     ));
+
     make(&folder, |part| {
         let raw = part.join("raw");
         let shown = part.display();
@@ -95,6 +97,7 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
             part.join("config"),
         )
         .context("copying the configuration")?;
+
         let modules = format!("lib/modules/{release}");
         shop.shell(&format!("depmod -b {shown}/raw {release}"))?;
         for path in with_needs(&raw.join(&modules), &[INITRD, NODE, more].concat())? {
@@ -117,6 +120,7 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
                 std::fs::read(raw.join(&modules).join(name))?,
             )?;
         }
+
         shop.shell(&format!("depmod -b {shown} {release}"))?;
         crate::cache::remove(&raw)
     })?;
@@ -128,22 +132,26 @@ pub fn with_needs(modules: &Path, names: &[&str]) -> Result<Vec<String>> {
     let table = modules.join("modules.dep");
     let table =
         std::fs::read_to_string(&table).with_context(|| format!("reading {}", table.display()))?;
+
     let mut seen = BTreeSet::new();
     let mut ordered = Vec::new();
+
     for name in names {
-        let file = |path: &str| {
+        let is_module = |path: &str| {
             path.rsplit('/')
                 .next()
-                .is_some_and(|file| file.replace('-', "_") == format!("{name}.ko"))
+                .is_some_and(|is_module| is_module.replace('-', "_") == format!("{name}.ko"))
         };
         let line = table
             .lines()
-            .find_map(|line| line.split_once(':').filter(|(path, _)| file(path)));
-        let Some((path, needs)) = line else { continue };
+            .find_map(|line| line.split_once(':').filter(|(path, _)| is_module(path)));
+        let Some((path, dependencies)) = line else {
+            continue;
+        };
         // depmod lists the nearest dependency first; they are loaded in the reverse order.
-        for each in needs.split_whitespace().rev().chain([path]) {
-            if seen.insert(each.to_owned()) {
-                ordered.push(each.to_owned());
+        for dependency in dependencies.split_whitespace().rev().chain([path]) {
+            if seen.insert(dependency.to_owned()) {
+                ordered.push(dependency.to_owned());
             }
         }
     }

@@ -1,9 +1,8 @@
 //! Content keys: the same inputs give the same name, so that a cache is never stale.
 
 use anyhow::{Context, Result};
-use cias_host::runner::{Command, Runner};
 
-use super::{Options, Shop, image, node, packages, roots, strict};
+use super::{Options, Shop, apt, image, node, packages, roots, strict};
 use crate::cache;
 
 /// Sources of this recipe; a change of any of them makes a new image.
@@ -21,6 +20,7 @@ const RECIPE: [&str; 7] = [
 pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
     let standins = &options.standins;
     let more = options.variant.packages();
+
     let mut parts: Vec<Vec<u8>> = RECIPE.iter().map(|text| text.as_bytes().to_vec()).collect();
     let placed = [image::STANDINS, strict::INSTALLER, strict::NODE].concat();
     parts.extend(placed.iter().map(|(_, text)| text.as_bytes().to_vec()));
@@ -31,6 +31,7 @@ pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
             .map(|text| text.as_bytes().to_vec()),
     );
     parts.push(std::fs::read(standins).with_context(|| format!("reading {}", standins.display()))?);
+
     let packages = [
         roots::INSTALLER,
         roots::NODE,
@@ -38,7 +39,8 @@ pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
         &[options.variant.kernel()],
     ]
     .concat();
-    parts.push(versions(shop, &packages)?.into_bytes());
+    parts.push(apt::versions(shop, &packages)?.into_bytes());
+
     if let Some(folder) = &options.installer {
         let mut files: Vec<_> = walkdir::WalkDir::new(folder)
             .into_iter()
@@ -52,27 +54,8 @@ pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
             );
         }
     }
+
     Ok(cache::key(
         &parts.iter().map(Vec::as_slice).collect::<Vec<_>>(),
     ))
-}
-
-/// The versions that apt would install, one line a package.
-pub(super) fn versions(shop: &Shop, packages: &[&str]) -> Result<String> {
-    let output = shop
-        .host
-        .run(
-            &Command::new("apt-cache")
-                .arg("policy")
-                .args(packages.iter().copied()),
-        )?
-        .stdout;
-    let wanted =
-        |line: &&str| !line.starts_with(' ') || line.trim_start().starts_with("Candidate:");
-    let lines: Vec<&str> = output.lines().filter(wanted).collect();
-    anyhow::ensure!(
-        lines.len() >= 2 * packages.len(),
-        "apt knows not all of {packages:?}: run `apt-get update`"
-    );
-    Ok(lines.join("\n"))
 }

@@ -2,6 +2,7 @@
 //!
 //! Everything is cached below the work folder under a key of its inputs: a second run only compares keys.
 
+mod apt;
 mod image;
 mod kernel;
 mod key;
@@ -72,6 +73,7 @@ pub fn ensure(options: &Options) -> Result<Base> {
             options.standins.display()
         )));
     }
+
     let cache =
         std::path::absolute(options.work.join("cache")).context("finding the work folder")?;
     std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
@@ -79,6 +81,7 @@ pub fn ensure(options: &Options) -> Result<Base> {
         cache,
         host: HostRunner::unrestricted(),
     };
+
     let variant = options.variant;
     let key = key::of_image(&shop, options)?;
     let iso = shop.cache.join(format!("base-{key}.iso"));
@@ -99,6 +102,7 @@ pub fn ensure(options: &Options) -> Result<Base> {
             &iso,
         )?;
     }
+
     let added = packages::added(&shop, &iso, variant)?;
     Ok(Base {
         iso,
@@ -112,7 +116,7 @@ pub fn debian(base: &Base) -> Result<PathBuf> {
     roots::ensure(&Shop::of(base)?, "debian", &["apt"])
 }
 
-/// A folder with `vmlinuz` and `initrd.img` of a node's guest ([`crate::sibling`]); it lies beside the image.
+/// A directory beside the image with the `vmlinuz` and `initrd.img` that the nodes' guests boot.
 pub fn sibling(base: &Base) -> Result<PathBuf> {
     let shop = Shop::of(base)?;
     let init = include_str!("../../standins/sibling");
@@ -123,6 +127,7 @@ pub fn sibling(base: &Base) -> Result<PathBuf> {
     )?;
     let key = cache::key(&[base.iso.as_os_str().as_encoded_bytes(), init.as_bytes()]);
     let folder = shop.cache.join(format!("sibling-{key}"));
+
     make(&folder, |part| {
         put(
             part,
@@ -148,7 +153,7 @@ struct Shop {
 }
 
 impl Shop {
-    /// The one that made this image.
+    /// The workspace in which `base` was built.
     fn of(base: &Base) -> Result<Self> {
         let cache = base.iso.parent().context("finding the cache")?.to_owned();
         Ok(Self {
@@ -157,7 +162,7 @@ impl Shop {
         })
     }
 
-    /// Runs a shell line with pipes in it; it ends at the first failing part.
+    /// Runs a shell pipeline, which fails if any of its parts fails.
     fn shell(&self, line: &str) -> Result<String> {
         let call = Command::new("bash")
             .args(["-euo", "pipefail", "-c", line])
@@ -176,6 +181,7 @@ fn make(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     if wanted.exists() {
         return Ok(());
     }
+
     let name = wanted
         .file_name()
         .unwrap_or_default()
@@ -183,10 +189,12 @@ fn make(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
         .into_owned();
     eprintln!("lab: making {name}");
     let start = std::time::Instant::now();
+
     let part = wanted.with_file_name(format!(".{name}.part"));
     cache::remove(&part)?;
     make(&part).with_context(|| format!("making {name}"))?;
     std::fs::rename(&part, wanted).with_context(|| format!("renaming to {}", wanted.display()))?;
+
     eprintln!("lab: made {name} in {} s", start.elapsed().as_secs());
     Ok(())
 }

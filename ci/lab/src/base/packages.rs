@@ -11,7 +11,7 @@ use cias_host::interrupt::Interrupt;
 
 use super::kernel::Kernel;
 use super::variant::Variant;
-use super::{EPOCH, Shop, key, make, put, sources};
+use super::{EPOCH, Shop, apt, make, put, sources};
 use crate::cache;
 
 /// Stand-ins inside the packages; the image's cache key covers them.
@@ -93,12 +93,13 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
             );
         }
     }
+
     image.add_script(
         "postinst",
         "#!/bin/sh\nset -e\n[ ! -e /proxmox_install_mode ] || exit 0\nupdate-initramfs -u\nupdate-grub\n",
     );
 
-    let start = |service: &str| {
+    let postinst_starting = |service: &str| {
         format!(
             "#!/bin/sh\nset -e\nupdate-rc.d {service} defaults >/dev/null\n[ ! -e /proxmox_install_mode ] || exit 0\ninvoke-rc.d {service} start\n"
         )
@@ -123,7 +124,7 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     }
     cluster.add("/var/lib/pve-cluster", 0o700, FileContent::Directory);
     cluster.add("/etc/pve", 0o755, FileContent::Directory);
-    cluster.add_script("postinst", start("pve-cluster"));
+    cluster.add_script("postinst", postinst_starting("pve-cluster"));
 
     let mut cman = package("redhat-cluster-pve", "3.2.0-2", "pve-cluster, corosync");
     cman.add(
@@ -136,7 +137,7 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         0o777,
         FileContent::Link("../bin/pve-standins".to_owned()),
     );
-    cman.add_script("postinst", start("cman"));
+    cman.add_script("postinst", postinst_starting("cman"));
 
     let mut manager = package(
         "pve-manager",
@@ -189,7 +190,7 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     }
     manager.add_script(
         "postinst",
-        start("pve-manager").replacen("set -e\n", &enable, 1),
+        postinst_starting("pve-manager").replacen("set -e\n", &enable, 1),
     );
 
     // The vendor's image has vzctl, though its pve-manager does not depend on it.
@@ -218,6 +219,7 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
     let keys = shop.shell("ls /usr/share/keyrings/debian-archive-keyring.gpg /etc/apt/trusted.gpg.d/*.{asc,gpg} 2>/dev/null || true")?;
     let keys: Vec<String> = keys.lines().map(str::to_owned).collect();
     let dates = shop.shell("apt-config dump Acquire::Check-Valid-Until")?;
+
     let wanted = (variant.profile(), variant.added_packages());
     let request = sources::request(
         &sources::parse(&list),
@@ -225,18 +227,20 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
         wanted,
         dates.contains("\"false\""),
     )?;
+
     let profile = variant.profile().map_or(&[][..], profile::packages);
     let names: Vec<&str> = profile
         .iter()
         .map(|wanted| wanted.name)
         .chain(variant.added_packages().to_vec())
         .collect();
-    let versions = key::versions(shop, &names)?;
+    let versions = apt::versions(shop, &names)?;
     let image = iso.file_name().unwrap_or_default().as_encoded_bytes();
     let folder = shop.cache.join(format!(
         "added-{}",
         cache::key(&[request.as_bytes(), versions.as_bytes(), image])
     ));
+
     make(&folder, |part| {
         put(part, "packages.toml", 0o644, &request)?;
         let file = part.join("packages.toml");
@@ -247,16 +251,17 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
             present.is_empty(),
             "found {present:?} on the image already, wanted the site to bring them"
         );
+
         let debs = shop.cache.join("debs");
         // Two images may be made at once, and `fetch` does not wait for another one.
-        let _turn = cache::lock(&debs)?;
-        let order = fetch::FetchRequest {
+        let _lock = cache::lock(&debs)?;
+        let fetch_request = fetch::FetchRequest {
             packages: file,
             out: Some(part.to_owned()),
             cache: Some(debs),
             force: false,
         };
-        fetch::fetch(&order, Progress::new(), &interrupt).map(drop)
+        fetch::fetch(&fetch_request, Progress::new(), &interrupt).map(drop)
     })?;
     Ok(Some(folder))
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use super::{Shop, key, make};
+use super::{Shop, apt, make};
 use crate::cache;
 
 /// What the installer's root holds; it is minimal Debian plus these.
@@ -65,11 +65,12 @@ pub const NODE: &[&str] = &[
 
 /// A tar of minimal Debian with `packages`; made once for each set of versions.
 pub fn ensure(shop: &Shop, name: &str, packages: &[&str]) -> Result<PathBuf> {
-    let versions = key::versions(shop, packages)?;
+    let versions = apt::versions(shop, packages)?;
     let tar = shop.cache.join(format!(
         "{name}-{}.tar",
         cache::key(&[versions.as_bytes(), include_bytes!("roots.rs")])
     ));
+
     make(&tar, |part| {
         let suite = shop.shell(". /etc/os-release && echo -n \"$VERSION_CODENAME\"")?;
         let excludes = [

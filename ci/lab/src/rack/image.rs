@@ -7,18 +7,20 @@ use anyhow::Result;
 use cias_builder::formats::iso9660::IsoImage;
 use cias_host::runner::{Command, HostRunner, Runner};
 
+use crate::backends::container::WATCHDOG_SCRIPT;
 use crate::base::put;
-use crate::scenario::{Lab, install_run, package};
+use crate::context::Lab;
+use crate::harness::unpack::unpack;
+use crate::scenario::install_run;
 use crate::{cache, site, wait};
 
 const INSTALL: &str = include_str!("install.sh");
-const WATCHDOG: &str = include_str!("../soak/watchdog.sh");
 
 /// The folder with the disk `system`, a blank disk `data`, the site file and our package `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
     let folder = lab.folder.join("container");
     let mut parts = install_run::of_installation(lab)?;
-    parts.extend([INSTALL, WATCHDOG, include_str!("image.rs")].map(Vec::from));
+    parts.extend([INSTALL, WATCHDOG_SCRIPT, include_str!("image.rs")].map(Vec::from));
     cache::ensure(&folder, &parts, || {
         let iso = folder.join("cluster.iso");
         site::remaster(
@@ -36,8 +38,9 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
 /// Makes the disks `system` and `data` in `folder` from the remastered image `iso`, and copies our package there.
 pub fn install(iso: &Path, folder: &Path) -> Result<()> {
     let root = folder.join("root");
-    package::unpack(&IsoImage::open(iso)?, &root)?;
-    put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG)?;
+    unpack(&IsoImage::open(iso)?, &root)?;
+    put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG_SCRIPT)?;
+
     let run = |command: Command| {
         HostRunner::unrestricted().run(&command.timeout(wait::here(Duration::from_mins(10))))
     };
@@ -56,6 +59,7 @@ pub fn install(iso: &Path, folder: &Path) -> Result<()> {
         INSTALL,
     ]))?;
     std::fs::copy(root.join("root/cias.deb"), folder.join("cias.deb"))?;
+
     run(Command::new("mkfs.ext4").args([
         "-q",
         "-d",

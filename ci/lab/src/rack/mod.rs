@@ -18,10 +18,10 @@ pub use self::guests::{GUEST_TRACE, GuestDisks};
 pub use self::network::Traffic;
 pub use self::server::Server;
 use crate::net::Net;
+use crate::node_shell::GUARD;
 use crate::scenario::Lab;
 use crate::sink::Sink;
 use crate::sink::smtp::{self, Mail};
-use crate::soak::faults::GUARD;
 use crate::{cache, wait};
 
 /// The longest that anything may take.

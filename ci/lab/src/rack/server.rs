@@ -12,11 +12,19 @@ use cias_host::runner::{Command, HostRunner, Output, Runner};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::backends::container::{Container, ContainerKind};
 use crate::net::Net;
 use crate::scenario::install_run;
 use crate::{base, cache, wait};
 
-/// What stands before each of its programs, which must reach neither this machine's clock, nor its kernel or devices.
+/// A rack server boots the lab's whole base system from its own disks.
+const CONTAINER_KIND: ContainerKind = ContainerKind {
+    shell: "bash",
+    boot_script: include_str!("boot.sh"),
+    is_whole_system: true,
+};
+
+/// The prefix of every program on a server, which must not reach the host's clock, kernel or devices.
 const CONFINED: [&str; 7] = [
     "setpriv",
     "--bounding-set",
@@ -27,29 +35,30 @@ const CONFINED: [&str; 7] = [
     "HOME=/root",
 ];
 
-/// The files of its two disks.
+/// The image files of a server's two disks.
 const DISKS: [&str; 2] = ["system", "data"];
 
-/// A server.
+/// A whole server in a container. Dropping it cuts the power and keeps only the logs.
 pub struct Server<'n> {
     net: &'n Net,
     number: usize,
     folder: PathBuf,
-    /// The parent of its init, while it is on.
-    running: RefCell<Option<Child>>,
+    /// `None` while the server is off.
+    running: RefCell<Option<Container>>,
     is_cable_pulled: Cell<bool>,
     boots: Cell<u32>,
 }
 
 impl<'n> Server<'n> {
-    /// One with copies of the `disks` in that folder.
+    /// A server with copies of the disk images in the directory `disks`.
     pub(super) fn new(net: &'n Net, number: usize, folder: PathBuf, disks: &Path) -> Result<Self> {
-        ["root", "changes"]
-            .iter()
-            .try_for_each(|name| fs::create_dir_all(folder.join(name)))?;
-        DISKS
-            .iter()
-            .try_for_each(|disk| install_run::copy(&disks.join(disk), &folder.join(disk)))?;
+        for name in ["root", "changes"] {
+            fs::create_dir_all(folder.join(name))?;
+        }
+        for disk in DISKS {
+            install_run::copy(&disks.join(disk), &folder.join(disk))?;
+        }
+
         Ok(Self {
             net,
             number,
@@ -60,7 +69,7 @@ impl<'n> Server<'n> {
         })
     }
 
-    /// Copies the disks of one that is off into this folder.
+    /// Copies the disks into the directory `to`. The server must be off.
     pub(super) fn save(&self, to: &Path) -> Result<()> {
         self.await_disks()?;
         fs::create_dir_all(to)?;
@@ -85,12 +94,12 @@ impl<'n> Server<'n> {
         .with_context(|| format!("the disks of server {} stay in use", self.number))
     }
 
-    /// Its port of the switch.
+    /// The name of the server's port on the switch.
     pub fn port(&self) -> String {
         format!("port{}", self.number)
     }
 
-    /// Writes a file of it: at once, or when it is switched on.
+    /// Writes a file on the server: at once if it is on, otherwise at its next boot.
     pub fn put(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
         let root = self.init().map_or(self.folder.join("changes"), |init| {
             format!("/proc/{init}/root").into()
@@ -98,40 +107,24 @@ impl<'n> Server<'n> {
         base::put(&root, path, mode, content)
     }
 
-    /// Switches it on.
+    /// Boots the server, and waits until init runs.
     pub fn power_on(&self) -> Result<()> {
         self.await_disks()?;
         // The kernel may have removed it already.
         let _ = self.net.untap(&self.port());
-        let console = File::options()
-            .create(true)
-            .append(true)
-            .open(self.folder.join("console"))?;
-        let child = process::Command::new("setpriv")
-            .args([
-                "--pdeathsig",
-                "KILL",
-                "unshare",
-                "--net",
-                "--mount",
-                "--pid",
-                "--uts",
-                "--ipc",
-                "--kill-child",
-                "--mount-proc",
-            ])
-            .args(["bash", "-c", include_str!("boot.sh"), "boot"])
+
+        let mut boot_command = CONTAINER_KIND.boot_command(&self.folder.join("console"))?;
+        boot_command
             .arg(&self.folder)
             .args([&self.number.to_string(), self.net.name()])
             .args(CONFINED)
             // Otherwise init mounts the kernel's own /sys over ours, to look for a policy.
             .args(["SELINUX_INIT=YES", "/sbin/init"])
-            .stdin(Stdio::null())
-            .stdout(console.try_clone()?)
-            .stderr(console)
-            .spawn()?;
-        self.running.replace(Some(child));
+            .stdin(Stdio::null());
+        self.running
+            .replace(Some(Container::start(&mut boot_command)?));
         self.boots.set(self.boots.get() + 1);
+
         wait::until(Duration::from_mins(1), || Ok(self.init()))?
             .with_context(|| format!("it does not boot: {}", self.console()))?;
         if self.is_cable_pulled.get() {
@@ -141,7 +134,7 @@ impl<'n> Server<'n> {
         }
     }
 
-    /// How often it has booted. A reset is only noticed by [`Self::is_on`].
+    /// How often the server has booted. A reset is only noticed by [`Self::is_on`].
     pub fn boots(&self) -> u32 {
         self.boots.get()
     }
@@ -169,16 +162,10 @@ impl<'n> Server<'n> {
     }
 
     fn first(&self) -> Option<Pid> {
-        let parent = self.running.borrow().as_ref()?.id();
-        fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))
-            .ok()?
-            .trim()
-            .parse()
-            .ok()
-            .map(Pid::from_raw)
+        self.running.borrow().as_ref()?.first_process()
     }
 
-    /// Its first process, once that is init: before, it still sees this machine's files.
+    /// The first process, once it has become init. Until then it still sees the host's files.
     fn init(&self) -> Option<Pid> {
         self.first().filter(|first| {
             fs::read_to_string(format!("/proc/{first}/comm")).is_ok_and(|name| name == "init\n")
@@ -188,23 +175,24 @@ impl<'n> Server<'n> {
     /// Cuts its power. What its programs wrote stays, unlike on a real disk.
     pub fn power_off(&self) -> Result<()> {
         if let Some(first) = self.first() {
+            // The port goes first, so that the other servers hear nothing more. It may be gone already.
             let _ = self.net.untap(&self.port());
             kill(first, Signal::SIGKILL)?;
         }
-        self.running
-            .take()
-            .map(|mut child| child.wait())
-            .transpose()?;
+
+        if let Some(container) = self.running.take() {
+            container.wait_for_exit()?;
+        }
         Ok(())
     }
 
-    /// Is it on? One that has asked for a reboot, which the kernel tells by SIGHUP, is started again.
+    /// Whether the server is on. Boots it again if it has asked for a reboot, which the kernel reports as SIGHUP.
     pub fn is_on(&self) -> Result<bool> {
         let ended = self
             .running
             .borrow_mut()
             .as_mut()
-            .map(Child::try_wait)
+            .map(Container::exit_status)
             .transpose()?
             .flatten();
         if let Some(status) = ended {
@@ -222,7 +210,7 @@ impl<'n> Server<'n> {
             .into_owned()
     }
 
-    /// Where the lab finds a file of it, while it is on.
+    /// The host's path of a file on the server, while that is on.
     pub fn path(&self, path: &str) -> Option<PathBuf> {
         self.init()
             .map(|init| format!("/proc/{init}/root{path}").into())
@@ -254,15 +242,14 @@ impl<'n> Server<'n> {
     fn shell(&self, line: &str) -> Result<Command> {
         let init = self
             .init()
-            .with_context(|| format!("server {} is off", self.number))?
-            .to_string();
-        let enter = Command::new("nsenter").args([
-            "--target", &init, "--net", "--mount", "--pid", "--uts", "--ipc", "--root", "--wd",
-        ]);
-        Ok(enter.args(CONFINED).args(["bash", "-c", line]))
+            .with_context(|| format!("server {} is off", self.number))?;
+        Ok(CONTAINER_KIND
+            .enter_command(init)
+            .args(CONFINED)
+            .args(["bash", "-c", line]))
     }
 
-    /// All that a line prints, which must end with `code` and print each of `parts`.
+    /// Runs a line that must end with `code` and print each of `parts`. Returns all that it printed.
     pub fn ends(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
         let output = self.output(line)?;
         let said = output.stderr + &output.stdout;
@@ -275,14 +262,14 @@ impl<'n> Server<'n> {
         Ok(said.trim().to_owned())
     }
 
-    /// The same for a line that must succeed.
+    /// Runs a line that must succeed, and returns all that it printed.
     pub fn run(&self, line: &str) -> Result<String> {
         self.ends(line, 0, &[])
     }
 }
 
 impl Drop for Server<'_> {
-    /// Its logs stay.
+    /// Copies the logs out of the system disk, and removes the disks.
     fn drop(&mut self) {
         let logs = format!("rdump /var/log {}", self.folder.display());
         let copy = Command::new("debugfs")

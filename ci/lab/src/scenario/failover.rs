@@ -12,9 +12,9 @@ use super::services_snapshots::{self, Environment, is_posted};
 use super::snapshots::{self, NODES};
 use super::{Lab, services_checks};
 use crate::guest::{self, Guest};
+use crate::node_shell::creation;
 use crate::sibling::Sibling;
 use crate::slow_motion::SlowMotion;
-use crate::soak::guests::creation;
 use crate::soak::load::Probe;
 use crate::wait::Late;
 

@@ -18,7 +18,7 @@ mod manual;
 mod media;
 mod one_node;
 mod operations;
-pub(crate) mod package;
+mod package;
 mod person;
 mod power;
 mod probes;
@@ -36,39 +36,10 @@ mod three;
 mod tool;
 mod workstation;
 
-use std::path::PathBuf;
-use std::time::Instant;
-
-use anyhow::{Context, Result};
-
 pub use self::demo::demo;
-use crate::base::{Base, Variant};
-use crate::site::Programs;
-
-/// What a scenario runs with.
-pub struct Lab {
-    /// Folder for images and consoles of this run.
-    pub folder: PathBuf,
-    /// The stand-in of the vendor's image.
-    pub base: Base,
-    /// The programs under test.
-    pub programs: Programs,
-    /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is no limit.
-    pub processor: Option<u8>,
-    /// What servers in containers run in place of the package's program.
-    pub unpacked: Option<PathBuf>,
-}
-
-/// One scenario.
-pub struct Scenario {
-    /// Its name on the command line.
-    pub name: &'static str,
-    /// What it shows, in a sentence.
-    pub shows: &'static str,
-    /// The image that it needs.
-    pub image: Variant,
-    run: fn(&Lab) -> Result<()>,
-}
+use crate::base::Variant;
+pub use crate::context::Lab; // shim
+pub use crate::context::Scenario; // shim
 
 /// All scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
@@ -87,7 +58,7 @@ const NEMESIS: Scenario = Scenario {
     run: crate::nemesis::run_short,
 };
 
-/// Those whose servers run in QEMU.
+/// The scenarios whose servers run in QEMU.
 const EMULATED: &[Scenario] = &[
     Scenario {
         name: "services",
@@ -247,19 +218,19 @@ const EMULATED: &[Scenario] = &[
     },
     Scenario {
         name: "attacker",
-        shows: "a stranger who records, forges, floods and says to be the Master keeps no server out and gets in nowhere",
+        shows: "a stranger who records, forges, floods and claims to be the Master keeps no server out and gets in nowhere",
         image: Variant::Plain,
         run: attacker::attacker,
     },
     Scenario {
         name: "late-joiner",
-        shows: "servers whose clocks stand in 2000 and days ahead get the time and a place, and join",
+        shows: "servers whose clocks stand in 2000 and days ahead get the time and an address, and join",
         image: Variant::Plain,
         run: join::late_joiner,
     },
     Scenario {
         name: "rejoin",
-        shows: "a server that is installed again gets its own place; after it was removed, another one",
+        shows: "a server that is installed again gets its old address; after it was removed, another one",
         image: Variant::Plain,
         run: join::rejoin,
     },
@@ -300,18 +271,3 @@ const EMULATED: &[Scenario] = &[
         run: labels::refused,
     },
 ];
-
-impl Scenario {
-    /// Runs it and says how long it took.
-    pub fn run(&self, lab: &Lab) -> Result<()> {
-        let start = Instant::now();
-        eprintln!("lab: {}: {}", self.name, self.shows);
-        (self.run)(lab).with_context(|| format!("scenario {}", self.name))?;
-        eprintln!(
-            "lab: {}: passed in {} s",
-            self.name,
-            start.elapsed().as_secs()
-        );
-        Ok(())
-    }
-}

@@ -1,5 +1,5 @@
-//! A cluster with all its services, and what is beside it on the segment: a NAS, a mail relay, a webhook's
-//! service and a gateway to the outside.
+//! A cluster with all its services, and its surroundings: a NAS, a mail relay, a webhook receiver
+//! and an upstream router.
 
 use anyhow::{Context, Result, ensure};
 use cias_host::runner::Command;
@@ -17,13 +17,10 @@ use crate::sink::Sink;
 use crate::sink::http::{self, Post};
 use crate::sink::smtp::{self, Mail};
 
-/// What these states are made from, besides the fleet.
-pub const RECIPE: &str = include_str!("services_snapshots.rs");
-
-/// The role address, by the plan.
+/// The VIP, by the address plan.
 pub const VIP: &str = "10.254.0.254";
 
-/// The address outside, and the gateway there.
+/// The WAN address, and the upstream router.
 pub const OUTSIDE: (&str, &str) = ("192.168.56.101", "192.168.56.1");
 
 /// The site's NAS.
@@ -69,7 +66,7 @@ pub struct Environment<'n> {
 }
 
 impl<'n> Environment<'n> {
-    /// Switches all of it on.
+    /// Starts the NAS, the relay and the webhook receiver.
     pub fn start(fleet: &'n Fleet) -> Result<Self> {
         let net: &Net = &fleet.net;
         net.run(&Command::new("ip").args([
@@ -102,6 +99,7 @@ impl<'n> Environment<'n> {
             let name = fleet.node(address).ask("hostname")?;
             wanted.push(("joined", format!("[{CLUSTER}] {name}")));
         }
+
         for (event, subject) in wanted {
             guest::all(guests, &format!("mail {subject:?}"), BOOT, |_| {
                 Ok(self
@@ -120,6 +118,7 @@ impl<'n> Environment<'n> {
                     .then_some(()))
             })?;
         }
+
         for mail in self.mails.received() {
             for line in ["\nNode      pve-rack-a-", "\nNext try  ", "\nWay out   "] {
                 ensure!(
@@ -133,13 +132,15 @@ impl<'n> Environment<'n> {
                 "found {mail:?}, wanted one of a node to {ADMINISTRATOR}"
             );
         }
+
         for post in self.posts.received() {
             let json = post.json();
             for key in ["node", "role", "reason", "way_out", "time"] {
-                let said = json[key].as_str().is_some_and(|text| !text.is_empty());
-                ensure!(said, "found {post:?}, wanted text for {key}");
+                let has_text = json[key].as_str().is_some_and(|text| !text.is_empty());
+                ensure!(has_text, "found {post:?}, wanted text for {key}");
             }
         }
+
         let count = |event: &str| {
             self.posts
                 .received()
@@ -163,7 +164,7 @@ fn is_told(mail: &Mail, subject: &str) -> bool {
     })
 }
 
-/// Is it a post of this event?
+/// Whether `post` reports this event for the lab's cluster.
 pub fn is_posted(post: &Post, event: &str) -> bool {
     let json = post.json();
     post.path == HOOK
@@ -225,16 +226,18 @@ pub fn up(
                 phases.note(&done);
             }
         }
-        if !phases.has("role address answers") && fleet.net.answers(VIP)? {
-            phases.note("role address answers");
+
+        if !phases.has("VIP answers") && fleet.net.answers(VIP)? {
+            phases.note("VIP answers");
         }
         Ok(addresses
             .iter()
             .all(|address| phases.has(&format!("all done: {address}")))
             .then_some(()))
     })?;
+
     ensure!(
-        phases.has("role address answers"),
+        phases.has("VIP answers"),
         "all nodes are done, and nobody answers at {VIP}"
     );
     Ok(())

@@ -10,9 +10,6 @@ use super::install_run::{self, ADDRESS, BOOT, PHASES};
 use crate::guest::{self, Guest};
 use crate::phases::Phases;
 
-/// What these states are made from, besides the fleet.
-pub const RECIPE: &str = include_str!("snapshots.rs");
-
 /// The cluster's name, by the site.
 pub const CLUSTER: &str = "DLLL-CIAS";
 
@@ -75,7 +72,7 @@ fn answered(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     })
 }
 
-/// Waits until the founder hands out places.
+/// Waits until the founder assigns addresses.
 pub fn serves(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     let node = fleet.node(ADDRESS);
     guest::all(guests, "founder that serves", BOOT, |_| {
@@ -88,8 +85,8 @@ pub fn serves(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     })
 }
 
-/// Waits until the nodes at `addresses` are one cluster, each with its place and all done, and notes when
-/// each got there.
+/// Waits until the nodes at `addresses` form one cluster and all are done, and notes when each
+/// got there.
 pub fn joined(
     fleet: &Fleet,
     guests: &mut [Guest],
@@ -103,6 +100,7 @@ pub fn joined(
                 phases.note(&name);
             }
         }
+
         if !phases.has(&format!("identity settled: {}", addresses[0])) {
             return Ok(None);
         }
@@ -113,18 +111,21 @@ pub fn joined(
             return Ok(None);
         }
         phases.note("quorum of the founder");
-        let online = |address: &&&str| {
-            let at = |(name, node): (&String, &cias_platform::cluster::members::MemberNode)| {
-                node.ip.is_some_and(|ip| ip.to_string() == **address) && members.is_online(name)
-            };
-            members.nodes.iter().any(at)
+
+        let is_online = |address: &&&str| {
+            let is_at_address =
+                |(name, node): (&String, &cias_platform::cluster::members::MemberNode)| {
+                    node.ip.is_some_and(|ip| ip.to_string() == **address) && members.is_online(name)
+                };
+            members.nodes.iter().any(is_at_address)
         };
-        let there: Vec<_> = addresses.iter().filter(online).collect();
-        for address in &there {
+        let online: Vec<_> = addresses.iter().filter(is_online).collect();
+        for address in &online {
             phases.note(&format!("in the cluster: {address}"));
         }
-        Ok((there.len() == addresses.len()).then_some(()))
+        Ok((online.len() == addresses.len()).then_some(()))
     })?;
+
     for address in addresses {
         let node = fleet.node(address);
         guest::all(guests, &format!("done at {address}"), BOOT, |_| {
@@ -144,11 +145,11 @@ pub fn holds(
     condition: &str,
     what: &str,
 ) -> Result<()> {
-    // Each look starts programs, which takes much of an emulated processor.
+    // Each poll starts programs, which takes much of an emulated processor.
     holds_within(fleet, guests, address, condition, what, 2.0)
 }
 
-/// The same with a look each so many `seconds`.
+/// Like [`holds`], with a poll every `seconds`.
 pub fn holds_within(
     fleet: &Fleet,
     guests: &mut [Guest],
@@ -157,11 +158,11 @@ pub fn holds_within(
     what: &str,
     seconds: f32,
 ) -> Result<()> {
-    let look = format!(
+    let poll_loop = format!(
         "while [ $SECONDS -lt 60 ]; do if {condition}; then exit 0; fi; sleep {seconds}; done; exit 1"
     );
     guest::all(guests, what, BOOT, |_| {
-        Ok(fleet.node(address).try_ask(&look)?.map(drop))
+        Ok(fleet.node(address).try_ask(&poll_loop)?.map(drop))
     })
 }
 
@@ -203,15 +204,16 @@ pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
             "{address}: found {found:?}, wanted {CLUSTER} with {} nodes, quorate, all online",
             addresses.len()
         );
+
         let ledger = ledger(fleet, address)?;
         let entries: Vec<_> = ledger.entries().collect();
         for wanted in addresses {
-            let of = |entry: &&&cias_election::founder::ledger::LedgerEntry| {
+            let has_address = |entry: &&&cias_election::founder::ledger::LedgerEntry| {
                 entry.identity.address.to_string() == **wanted
             };
             let entry = entries
                 .iter()
-                .find(of)
+                .find(has_address)
                 .with_context(|| format!("{address}: {wanted} is not in the ledger"))?;
             ensure!(
                 entry.state.name() == "member",
@@ -225,6 +227,7 @@ pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
             entries.len() == addresses.len(),
             "{address}: found {entries:?}, wanted one entry for each node"
         );
+
         let conf = fleet.node(address).ask("cat /etc/pve/cluster.conf")?;
         let count = conf.matches("<clusternode ").count();
         ensure!(

@@ -9,6 +9,7 @@ use cias_election::master::state::ElectorPhase;
 
 use super::round::Round;
 use super::{guests, handover, histories, metadata};
+use crate::node_shell::{GUARD, STEWARD, process};
 
 /// One kind of round.
 pub struct Fault {
@@ -296,16 +297,6 @@ pub const ALL: &[Fault] = &[
 
 /// The fault that runs only if it is named: it takes long, and needs a program with failpoints.
 pub const CUT: &str = "takeover-cut";
-
-/// The guard's process id, for a shell on the node.
-pub const GUARD: &str = "$(cat /run/sendsigs.omit.d/cias-guard)";
-/// The steward's.
-pub const STEWARD: &str = "$(cat /run/sendsigs.omit.d/cias-steward)";
-
-/// The same of a daemon of `MooseFS`.
-pub fn process(daemon: &str) -> String {
-    format!("$({daemon} test 2>&1 | sed -n 's/.* pid: //p')")
-}
 
 fn phase(round: &Round, at: usize) -> Option<ElectorPhase> {
     round.nodes[at].view().map(|view| view.status.phase)

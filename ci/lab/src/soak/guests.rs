@@ -12,8 +12,8 @@ use anyhow::{Result, ensure};
 use cias_election::master::fencing_policy::FencingClass;
 use cias_firstboot::cluster::peers::ClusterPeer;
 
-use super::faults::{GUARD, STEWARD};
 use super::round::Round;
+use crate::node_shell::{GUARD, STEWARD, creation};
 
 /// Keeps an archive of the gateway, as `cias backup-gateway` does.
 const KEEP_GATEWAY: &str = "cat /etc/pve/nodes/*/qemu-server/100.conf >/run/qemu-server.conf \
@@ -85,23 +85,6 @@ fn is_frozen(round: &Round, at: usize, id: u32) -> bool {
     round.nodes[at]
         .view()
         .is_some_and(|view| view.fencing.frozen.contains(&id))
-}
-
-/// A line for a node's shell that makes and starts a guest with its disk on `local` or `a_mfs`, and these
-/// `options` of `kvm`.
-pub fn creation(id: u32, storage: &str, options: &str) -> String {
-    let folder = format!(
-        "{}/images/{id}",
-        if storage == "local" {
-            "/var/lib/vz"
-        } else {
-            "/mnt/mfs/a"
-        }
-    );
-    format!(
-        "mkdir -p {folder} && : >{folder}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: {options}' \
-         'virtio0: {storage}:{id}/disk.raw' >/etc/pve/local/qemu-server/{id}.conf && qm start {id}"
-    )
 }
 
 /// Starts a guest on a node, and waits until all nodes know it.

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::faults::process;
 use super::round::Round;
+use crate::node_shell::process;
 
 /// Moves the metadata of a node that is not the Master to a small file system of its own.
 const SMALL_DISK: &str = "mfschunkserver stop && mfsmetalogger stop && mkdir /run/small \

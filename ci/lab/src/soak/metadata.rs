@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::faults::{STEWARD, process};
 use super::round::Round;
+use crate::node_shell::{STEWARD, process};
 
 /// Keeps the Master's further changes from its metaloggers.
 const UNLOGGED: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP";

@@ -1,15 +1,16 @@
 //! `lab soak`: rounds in which the Master of a cluster in namespaces fails under load (docs/failover.md).
 
-pub(crate) mod faults;
-pub mod guests;
+mod faults;
+mod guests;
 mod handover;
 mod histories;
 pub mod load;
+mod members;
 mod metadata;
 mod node;
 mod pve;
 mod round;
-pub mod storage;
+mod storage;
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -1,12 +1,12 @@
-//! A stand-in for a node, in namespaces: real keepalived, `MooseFS`, guard and steward.
+//! A minimal node in a container: real keepalived, `MooseFS`, election daemon and failover manager.
 //! It has no agent and never runs `cias run`, so that nothing looks at this machine's disks.
 
 use std::cell::Cell;
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{self, Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -26,6 +26,7 @@ use nix::unistd::Pid;
 
 use super::pve;
 use super::storage::Storage;
+use crate::backends::container::{Container, ContainerKind};
 use crate::net::Net;
 use crate::wait;
 
@@ -52,16 +53,23 @@ const COPY: &str = "mkdir -p \"$1\" && cd \"$1\" && mkdir -p usr var/lib/dpkg va
 
 const PATH: &str = "/usr/sbin:/usr/bin";
 
-/// One node.
+/// A soak node runs the host's programs, with its own directories mounted over the host's.
+const CONTAINER_KIND: ContainerKind = ContainerKind {
+    shell: "sh",
+    boot_script: include_str!("boot.sh"),
+    is_whole_system: false,
+};
+
+/// A node of a soak round. Dropping it cuts the power.
 pub struct Node<'n> {
     net: &'n Net,
     number: u8,
-    /// Its name and address.
+    /// The node's name and address.
     pub place: NodeIdentity,
-    /// Its disk.
+    /// The directory that stands in for the node's disk.
     pub folder: PathBuf,
-    /// What started it, and its first process, while it is on.
-    running: Option<(Child, Pid)>,
+    /// The container and its first process, while the node is on.
+    running: Option<(Container, Pid)>,
     is_connected: Cell<bool>,
     without: String,
 }
@@ -83,6 +91,7 @@ impl<'n> Node<'n> {
         let folder = recipe.folder.join(format!("node-{number}"));
         let paths = [&folder, recipe.firstboot].map(|path| path.display().to_string());
         HostRunner::unrestricted().run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
+
         let root = Sysroot::new(&folder);
         let put = |path: &str, mode, text: &str| crate::base::put(&folder, path, mode, text);
         put(cias_site::installed::SITE_FILE, 0o600, &recipe.site)?;
@@ -107,6 +116,7 @@ impl<'n> Node<'n> {
                 keepalived::SCRIPT_PROGRAM,
             )?,
         )?;
+
         recipe.storage.install(&folder)?;
         let dialect = detect::installed_dialect(&root)?
             .context("found no MooseFS on this machine: run ci/setup")?;
@@ -123,6 +133,7 @@ impl<'n> Node<'n> {
                 &moosefs::render_config(dialect, file, &site, &own, &disks, requires_auth)?,
             )?;
         }
+
         let mut ledger = Ledger::default();
         let mut nodes = Vec::new();
         for other in 0..recipe.count {
@@ -138,6 +149,7 @@ impl<'n> Node<'n> {
         for (row, text) in ledger.to_files()? {
             put(&format!("/../pve/priv/cias/ledger/{row}"), 0o600, &text)?;
         }
+
         Journal::open(&root)?.update(|state| {
             (state.machine_id, state.identity) = (Some(MachineId([number; 16])), Some(own.clone()));
             state.role = Some(if number == 0 {
@@ -155,6 +167,7 @@ impl<'n> Node<'n> {
             }];
         })?;
         files::write(&folder.join("etc/no-guard"), "", 0o644)?;
+
         Ok(Self {
             net,
             number,
@@ -170,41 +183,21 @@ impl<'n> Node<'n> {
         format!("port{}", self.number)
     }
 
-    /// Switches it on. Of its daemons only guard and steward start.
+    /// Boots the node. Only the election daemon and the failover manager start by themselves.
     pub fn power_on(&mut self) -> Result<()> {
-        let console = File::options()
-            .create(true)
-            .append(true)
-            .open(self.folder.join("console"))?;
-        let mut child = process::Command::new("setpriv")
-            .args([
-                "--pdeathsig",
-                "KILL",
-                "unshare",
-                "--net",
-                "--mount",
-                "--pid",
-                "--uts",
-                "--kill-child",
-                "--mount-proc",
-            ])
-            .args(["sh", "-c", include_str!("boot.sh"), "boot"])
+        let mut boot_command = CONTAINER_KIND.boot_command(&self.folder.join("console"))?;
+        boot_command
             .env("PATH", PATH)
             .env("CIAS_WITHOUT", &self.without)
             .arg(&self.folder)
             .arg(self.place.address.to_string())
-            .stdin(Stdio::piped())
-            .stdout(console.try_clone()?)
-            .stderr(console)
-            .spawn()
-            .context("starting unshare")?;
-        let children = format!("/proc/{0}/task/{0}/children", child.id());
-        let cable = child.stdin.take();
-        let first = wait::until(Duration::from_secs(30), || {
-            Ok(fs::read_to_string(&children)?.trim().parse().ok())
-        })?;
-        let first = Pid::from_raw(first.context("the node has no first process")?);
-        self.running = Some((child, first));
+            .stdin(Stdio::piped());
+        let mut container = Container::start(&mut boot_command)?;
+        let boot_input = container.take_stdin();
+        let first = wait::until(Duration::from_secs(30), || Ok(container.first_process()))?;
+        let first = first.context("the node has no first process")?;
+        self.running = Some((container, first));
+
         let port = self.port();
         let number = self.number;
         let add = format!(
@@ -213,7 +206,9 @@ impl<'n> Node<'n> {
         self.net.run(&Command::new("ip").args(add.split(' ')))?;
         self.net.link(&port, true)?;
         self.connect(true)?;
-        writeln!(cable.context("finding the node's input")?)?;
+        // The boot script waits for this line before it sets up the network.
+        writeln!(boot_input.context("finding the node's input")?)?;
+
         let booted = wait::until(Duration::from_secs(30), || {
             Ok(self.root()?.exists("/run/booted").then_some(()))
         })?;
@@ -227,27 +222,27 @@ impl<'n> Node<'n> {
 
     /// Cuts its power. The others hear nothing of that; what its programs wrote stays, unlike on a real disk.
     pub fn power_off(&mut self) -> Result<()> {
-        let Some((mut child, first)) = self.running.take() else {
+        let Some((container, first)) = self.running.take() else {
             return Ok(());
         };
         let unplugged = self.net.untap(&self.port());
         kill(first, Signal::SIGKILL)?;
-        child.wait()?;
+        container.wait_for_exit()?;
         unplugged
     }
 
-    /// Has its port of the switch pass everything or nothing. Its link stays up.
+    /// Makes the node's switch port pass everything or nothing. The link stays up.
     pub fn connect(&self, is_connected: bool) -> Result<()> {
         self.is_connected.set(is_connected);
         self.net.connect(&self.port(), is_connected)
     }
 
-    /// Is it on, and connected?
+    /// Whether the node is on and connected.
     pub fn is_reached(&self) -> bool {
         self.running.is_some() && self.is_connected.get()
     }
 
-    /// Would its watchdog, or its steward, have restarted a real machine?
+    /// Whether the watchdog or the failover manager would have reset a real server.
     pub fn wants_reset(&self) -> bool {
         self.root().is_ok_and(|root| root.exists("/run/reset"))
     }
@@ -259,30 +254,20 @@ impl<'n> Node<'n> {
             .with_context(|| format!("{} is off", self.place.name))
     }
 
-    /// Its files as its own programs see them.
+    /// The node's files as its own programs see them.
     pub fn root(&self) -> Result<Sysroot> {
         Ok(Sysroot::new(format!("/proc/{}/root", self.first()?)))
     }
 
-    /// What its guard says now.
+    /// What the node's election daemon reports now.
     pub fn view(&self) -> Option<ElectorView> {
         ElectorView::read_fresh(&self.root().ok()?)
     }
 
     fn inside(&self, line: &str) -> Result<Command> {
-        let words = [
-            "--target",
-            &self.first()?.to_string(),
-            "--net",
-            "--mount",
-            "--pid",
-            "--uts",
-            "sh",
-            "-c",
-            line,
-        ];
-        Ok(Command::new("nsenter")
-            .args(words)
+        Ok(CONTAINER_KIND
+            .enter_command(self.first()?)
+            .args(["sh", "-c", line])
             .env("PATH", PATH)
             .timeout(wait::here(Duration::from_mins(2))))
     }

@@ -7,9 +7,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use serde_json::json;
 
-use super::node::Node;
+use crate::backends::container::WATCHDOG_SCRIPT;
 use crate::base::put;
 
 /// `qm` and the other programs of the lab's images, as `ci/build standins` makes them.
@@ -35,7 +34,7 @@ const SCRIPTS: [(&str, &str); 6] = [
     ),
 ];
 
-/// Puts all that into the `folder` of the node with this name and address. Its parent is `/mnt/all` there.
+/// Installs the stand-in in the `folder` of a node, which sees that directory's parent as `/mnt/all`.
 pub fn install(folder: &Path, name: &str, address: &str) -> Result<()> {
     let own = format!("../pve/nodes/{name}/qemu-server");
     for path in [
@@ -51,52 +50,24 @@ pub fn install(folder: &Path, name: &str, address: &str) -> Result<()> {
     symlink(folder, folder.join("..").join(address))?;
     put(folder, "/etc/pve/storage.cfg", 0o644, STORAGES)?;
     put(folder, "/var/lib/pve-cluster/config.db", 0o600, "")?;
+
     // The file that is there may be a link to a program of this machine.
-    let fresh = |name: &str| {
+    let clear_program = |name: &str| {
         files::remove(&folder.join("usr/sbin").join(name)).map(|()| format!("usr/sbin/{name}"))
     };
-    put(
-        folder,
-        &fresh("watchdog")?,
-        0o755,
-        include_str!("watchdog.sh"),
-    )?;
+    put(folder, &clear_program("watchdog")?, 0o755, WATCHDOG_SCRIPT)?;
     for (name, line) in SCRIPTS {
         put(
             folder,
-            &fresh(name)?,
+            &clear_program(name)?,
             0o755,
             format!("#!/bin/sh\n# A stand-in for {name}.\n{line}\n"),
         )?;
     }
+
     let standins = fs::canonicalize(STANDINS)
         .with_context(|| format!("finding {STANDINS}: run `ci/build standins`"))?;
     ["qm", "qmrestore", "vma"]
         .iter()
-        .try_for_each(|name| Ok(symlink(&standins, folder.join(fresh(name)?))?))
-}
-
-/// Writes `.members` of each node that is on.
-pub fn tell_members(nodes: &[Node]) -> Result<()> {
-    for node in nodes {
-        let Ok(root) = node.root() else { continue };
-        let sees = |other: &&Node| {
-            other.place == node.place
-                || node.is_reached() && other.is_reached() && !root.exists("/run/no-corosync")
-        };
-        let is_quorate =
-            nodes.iter().filter(sees).count() * 2 > nodes.len() || root.exists("/run/expects-one");
-        let entry = |other| json!({"online": u8::from(sees(&other)), "ip": other.place.address});
-        let list: serde_json::Map<_, _> = nodes
-            .iter()
-            .map(|other| (other.place.name.clone(), entry(other)))
-            .collect();
-        let members = json!({"nodename": node.place.name, "cluster": {"name": "DLLL-CIAS", "quorate": u8::from(is_quorate)}, "nodelist": list});
-        files::write_if_changed(
-            &node.folder.join("etc/pve/.members"),
-            members.to_string(),
-            0o644,
-        )?;
-    }
-    Ok(())
+        .try_for_each(|name| Ok(symlink(&standins, folder.join(clear_program(name)?))?))
 }

@@ -11,10 +11,10 @@ use cias_site::installed;
 use serde::{Deserialize, Serialize};
 
 use super::load::{Writer, Written};
+use super::members;
 use super::node::{Node, Recipe};
-use super::pve;
-use super::storage::set_copies;
 use crate::net::Net;
+use crate::node_shell::set_copies;
 use crate::wait;
 
 /// The longest that anything may take. A writer that waits for the lock of a chunk takes longer.
@@ -175,7 +175,7 @@ impl<'n> Round<'n> {
             if !self.nodes[0].folder.join("var/lib/cias/votes").exists() {
                 verdict::write(&self.nodes[0].root()?, &UptimeInstant::now()?, None)?;
             }
-            pve::tell_members(&self.nodes)?;
+            members::tell_members(&self.nodes)?;
             Ok(holds(self).then_some(()))
         };
         wait::until(LIMIT, look)?.with_context(|| format!("waited in vain for {what}"))

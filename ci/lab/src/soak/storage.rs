@@ -66,15 +66,3 @@ fn list_packages(node: &Path, dialect: &dyn Dialect, version: &str) -> Result<()
     let paragraphs: Vec<String> = dialect.packages().iter().map(paragraph).collect();
     put(node, "/var/lib/dpkg/status", 0o644, paragraphs.concat())
 }
-
-/// A shell command that gives `target`, which may begin with `-r`, so many `copies` with any version of `MooseFS`.
-/// Version 4 refuses a plain number, and needs a storage class that may already exist.
-pub fn set_copies(copies: usize, target: &str) -> String {
-    let (option, path) = target
-        .strip_prefix("-r ")
-        .map_or(("", target), |path| ("-r", path));
-    format!(
-        "{{ mfssetgoal {option} {copies} {path} >/dev/null 2>&1 || {{ \
-         mfscreatesclass -M /mnt/mfs -K '{copies}*' {copies}CP >/dev/null 2>&1; mfssetsclass {option} {copies}CP {path}; }}; }}"
-    )
-}

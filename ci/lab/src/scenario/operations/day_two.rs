@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 
 use super::runs_on;
 use crate::net::Net;
+use crate::node_shell::creation;
 use crate::rack::{NAMES, Rack, image};
 use crate::scenario::Lab;
 use crate::site::Programs;
-use crate::soak::guests::creation;
 
 /// Succeeds on a node whose metadata server would refuse chunkservers without the code.
 const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 
 use super::{guest, runs, runs_on};
+use crate::node_shell::set_copies;
 use crate::rack::{NAMES, Rack};
-use crate::soak::storage::set_copies;
 
 const CONTAINER: &str = "echo 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' >/etc/pve/local/openvz/110.conf && echo 'ONBOOT=\"yes\"' >>/etc/pve/local/openvz/110.conf && pvectl start 110";
 

@@ -18,9 +18,9 @@ use anyhow::Result;
 use super::{Lab, Scenario};
 use crate::base::Variant;
 use crate::net::Net;
+use crate::node_shell::creation;
+use crate::node_shell::set_copies;
 use crate::rack::Rack;
-use crate::soak::guests::creation;
-use crate::soak::storage::set_copies;
 
 /// A scenario that begins with a sound cluster of so many nodes.
 macro_rules! scenario {

@@ -3,8 +3,8 @@
 use anyhow::Result;
 
 use super::{guest, runs_on};
+use crate::node_shell::set_copies;
 use crate::rack::{NAMES, Rack};
-use crate::soak::storage::set_copies;
 
 /// Lines of a VM's configuration that `qm migrate` refuses, and what the plan says about each.
 const OBSTACLES: [(&str, &str); 4] = [

@@ -116,7 +116,7 @@ pub fn founder_boots_alone(round: &mut Round) -> Result<()> {
     let leads = |view: &ElectorView| view.leading_since.is_some();
     never(round, 0, 15, "a second Master", leads)?;
 
-    round.nodes[0].run(&format!("kill -KILL {}", crate::soak::faults::GUARD))?;
+    round.nodes[0].run(&format!("kill -KILL {}", crate::node_shell::GUARD))?;
     never(
         round,
         0,

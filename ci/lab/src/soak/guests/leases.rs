@@ -7,9 +7,10 @@ use cias_election::master::fencing_policy::FencingClass;
 use cias_firstboot::master::guests::site_maintenance;
 
 use super::{
-    add_keys, back_up, configure, create, creation, is_classified, is_frozen, journal, moves_to,
-    ran_on, resets, writes_on,
+    add_keys, back_up, configure, create, is_classified, is_frozen, journal, moves_to, ran_on,
+    resets, writes_on,
 };
+use crate::node_shell::creation;
 use crate::soak::round::Round;
 
 /// Longer than the Master waits before it takes guests.

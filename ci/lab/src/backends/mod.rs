@@ -1,0 +1,3 @@
+//! What servers run on: QEMU, which emulates their hardware, or a container at the speed of the host.
+
+pub mod container;

@@ -1,0 +1,26 @@
+//! Asks the host's apt about packages.
+
+use anyhow::Result;
+use cias_host::runner::{Command, Runner};
+
+use super::Shop;
+
+/// The versions that apt would install, one line a package.
+pub(super) fn versions(shop: &Shop, packages: &[&str]) -> Result<String> {
+    let output = shop
+        .host
+        .run(
+            &Command::new("apt-cache")
+                .arg("policy")
+                .args(packages.iter().copied()),
+        )?
+        .stdout;
+    let wanted =
+        |line: &&str| !line.starts_with(' ') || line.trim_start().starts_with("Candidate:");
+    let lines: Vec<&str> = output.lines().filter(wanted).collect();
+    anyhow::ensure!(
+        lines.len() >= 2 * packages.len(),
+        "apt knows not all of {packages:?}: run `apt-get update`"
+    );
+    Ok(lines.join("\n"))
+}

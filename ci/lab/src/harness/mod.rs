@@ -1,0 +1,3 @@
+//! What several scenarios share: installed servers, saved clusters, and the checks on them.
+
+pub mod unpack;

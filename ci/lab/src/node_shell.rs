@@ -1,0 +1,40 @@
+//! Pieces of shell that scenarios and soak faults run on a node.
+
+/// Expands to the process id of the election daemon.
+pub const GUARD: &str = "$(cat /run/sendsigs.omit.d/cias-guard)";
+
+/// Expands to the process id of the failover manager.
+pub const STEWARD: &str = "$(cat /run/sendsigs.omit.d/cias-steward)";
+
+/// Expands to the process id of a `MooseFS` daemon.
+pub fn process(daemon: &str) -> String {
+    format!("$({daemon} test 2>&1 | sed -n 's/.* pid: //p')")
+}
+
+/// A command that creates and starts a guest with its disk on `local` or `a_mfs`, and passes
+/// `options` to `kvm`.
+pub fn creation(id: u32, storage: &str, options: &str) -> String {
+    let storage_root = if storage == "local" {
+        "/var/lib/vz"
+    } else {
+        "/mnt/mfs/a"
+    };
+    let folder = format!("{storage_root}/images/{id}");
+
+    format!(
+        "mkdir -p {folder} && : >{folder}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: {options}' \
+         'virtio0: {storage}:{id}/disk.raw' >/etc/pve/local/qemu-server/{id}.conf && qm start {id}"
+    )
+}
+
+/// A shell command that gives `target`, which may begin with `-r`, so many `copies` with any version of `MooseFS`.
+/// Version 4 refuses a plain number, and needs a storage class that may already exist.
+pub fn set_copies(copies: usize, target: &str) -> String {
+    let (option, path) = target
+        .strip_prefix("-r ")
+        .map_or(("", target), |path| ("-r", path));
+    format!(
+        "{{ mfssetgoal {option} {copies} {path} >/dev/null 2>&1 || {{ \
+         mfscreatesclass -M /mnt/mfs -K '{copies}*' {copies}CP >/dev/null 2>&1; mfssetsclass {option} {copies}CP {path}; }}; }}"
+    )
+}
