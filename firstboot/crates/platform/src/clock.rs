@@ -9,7 +9,7 @@ use crate::init::{self, ServiceAction};
 pub fn persist_clock(system: &System) {
     let mut commands = vec![Command::new("hwclock").args(["--systohc", "--utc"])];
     if init::is_installed(&system.root, "ntp") {
-        commands.push(init::invoke_rc("ntp", ServiceAction::Restart.as_str()));
+        commands.push(init::invoke_rc("ntp", ServiceAction::Restart));
     }
 
     for command in commands {

@@ -10,7 +10,7 @@ use cias_host::system::{Sysroot, System};
 use crate::programs;
 
 /// Locks and other files that do not survive a reboot.
-const RUN: &str = "/run/cias";
+const RUN_DIR: &str = "/run/cias";
 
 /// Runs `work` as root, logging to `log_file`, which also records the error if it fails. `command` is
 /// what the user typed.
@@ -21,7 +21,7 @@ pub fn logged<T>(
     work: impl FnOnce(&System) -> Result<T>,
 ) -> Result<T> {
     root.require_root(command)?;
-    files::create_dir(&root.path(RUN), 0o755)?;
+    files::create_dir(&root.path(RUN_DIR), 0o755)?;
 
     // Go on without a log: services must stop even if an error has made the disk read-only.
     let _log = open_log(&root.path(log_file)).inspect_err(|error| log::warn!("{error:#}"));
@@ -61,12 +61,12 @@ mod tests {
                 .unwrap()
                 .ends_with("error: cias test: no\n")
         );
-        assert!(root.exists(RUN));
+        assert!(root.exists(RUN_DIR));
     }
 
     #[test]
     fn without_a_log_the_work_is_done_all_the_same() {
-        let tree = Tree::from_text("/var/log = no folder\n");
+        let tree = Tree::from_text("/var/log = no directory\n");
         let done = logged(&tree.root(), "cias test", "/var/log/cias/x.log", |_| Ok(7));
         assert_eq!(done.unwrap(), 7);
     }

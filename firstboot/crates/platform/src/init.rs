@@ -65,12 +65,7 @@ pub fn is_installed(root: &Sysroot, service: &str) -> bool {
 /// Runs the script of `service` as a boot would, so a disabled service is not started. Returns the
 /// script's error text if it failed.
 pub fn control(system: &System, service: &str, action: ServiceAction) -> Result<Option<String>> {
-    invoke(system, service, action.as_str())
-}
-
-pub fn invoke(system: &System, service: &str, word: &str) -> Result<Option<String>> {
-    // obsolete
-    let command = invoke_rc(service, word).timeout(CONTROL_TIMEOUT);
+    let command = invoke_rc(service, action).timeout(CONTROL_TIMEOUT);
     let output = system.runner.output(&command)?;
     if output.code == 0 {
         return Ok(None);
@@ -78,8 +73,8 @@ pub fn invoke(system: &System, service: &str, word: &str) -> Result<Option<Strin
     Ok(Some(output.stderr_summary()))
 }
 
-pub(crate) fn invoke_rc(service: &str, action: &str) -> Command {
-    Command::new("invoke-rc.d").args([service, action])
+pub(crate) fn invoke_rc(service: &str, action: ServiceAction) -> Command {
+    Command::new("invoke-rc.d").args([service, action.as_str()])
 }
 
 /// Runs the script of `service` even if the service is disabled. Returns the script's error text,

@@ -67,13 +67,16 @@ pub const LOCAL_TLS_KEY: &str = "/etc/pve/local/pve-ssl.key";
 
 /// What CIAS keeps on pmxcfs. Only root may read below `priv`.
 pub mod cias {
-    pub const DIR: &str = "/etc/pve/priv/cias";
-
     pub const LEDGER_DIR: &str = "/etc/pve/priv/cias/ledger";
+    /// Until when the enrolment window is open.
     pub const ENROL_WINDOW: &str = "/etc/pve/priv/cias/enrol/window";
+    /// The applications of servers, and the administrator's decisions about them.
     pub const ENROL_SERVERS_DIR: &str = "/etc/pve/priv/cias/enrol/machines";
+    /// The key with which each server was admitted.
     pub const ENROL_KEYS_DIR: &str = "/etc/pve/priv/cias/enrol/keys";
+    /// The keys of removed nodes that may join again.
     pub const RETURNING_DIR: &str = "/etc/pve/priv/cias/returning";
+    /// One marker for each node that is in maintenance.
     pub const MAINTENANCE_DIR: &str = "/etc/pve/priv/cias/maintenance";
     pub const PENDING_REMOVALS: &str = "/etc/pve/priv/cias/going";
     pub const REMOVED_NODES_DIR: &str = "/etc/pve/priv/cias/removed";

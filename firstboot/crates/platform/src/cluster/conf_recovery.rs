@@ -39,7 +39,7 @@ pub fn restore_conf_with_quorum(system: &System) -> Result<()> {
 
     let text = root.read_text(LOCAL_COPY)?;
     require_this_node(root, &text)?;
-    crate::pmxcfs::write_shared(&root.path(CLUSTER_CONF), files::encode_lossless(&text))?;
+    pmxcfs::write_shared(&root.path(CLUSTER_CONF), files::encode_lossless(&text))?;
     log::warn!(
         "{CLUSTER_CONF} was missing, because a `pvecm addnode` or `pvecm delnode` was cut off, and is there again as it was before: repeat that \
          command; a node that joins does so itself"
@@ -68,10 +68,11 @@ pub fn restore_conf_on_lone_node(system: &System) -> Result<()> {
             if root.exists(CLUSTER_CONF_OLD) { CLUSTER_CONF_OLD } else { CLUSTER_CONF_TMP }
         )));
     };
+
     log::info!(
         "{CLUSTER_CONF} is missing, because an edit of it was cut off, and is put back from {source}"
     );
-    crate::pmxcfs::write_shared(
+    pmxcfs::write_shared(
         &root.path(CLUSTER_CONF),
         files::encode_lossless(&root.read_text(source)?),
     )?;

@@ -85,14 +85,14 @@ pub fn create_missing(system: &System) -> Result<()> {
         missing_files.join(", ")
     );
 
-    let pair = tls_files(&Members::read(root)?.unwrap_or_default().own_name);
     // `pvecm` leaves existing files alone, even empty ones. If the key is broken, its certificate
     // is useless, too.
-    let broken = pair
+    let key_and_certificate = tls_files(&Members::read(root)?.unwrap_or_default().own_name);
+    let broken: Vec<&String> = key_and_certificate
         .iter()
-        .position(|path| missing_files.contains(path))
-        .map_or(&[][..], |first| &pair[first..]);
-    for path in broken {
+        .skip_while(|path| !missing_files.contains(path))
+        .collect();
+    for path in &broken {
         files::remove(&root.path(path))?;
     }
 
@@ -158,8 +158,8 @@ fn read_or_empty(root: &Sysroot, path: &str) -> Result<String> {
 
 /// This node's public host keys, without type and comment.
 fn own_host_keys(root: &Sysroot) -> Vec<String> {
-    let names = root.list_dir("/etc/ssh").into_iter();
-    names
+    root.list_dir("/etc/ssh")
+        .into_iter()
         .filter(|file| file.starts_with("ssh_host_") && file.ends_with("_key.pub"))
         .filter_map(|file| root.read_trimmed(&format!("/etc/ssh/{file}")))
         .filter_map(|line| PublicKeyLine::parse(&line).map(|key| key.material.to_owned()))

@@ -2,8 +2,8 @@
 //!
 //! A write below `/etc/pve` is not on the disk when it returns: `SQLite` keeps it in a write-ahead
 //! log that nobody syncs, and a site-wide power cut can undo up to half a minute (docs/facts.md
-//! 15). So [`sync_pmxcfs`] must be called before anything relies on such a write: before an identity is
-//! handed out, or before this node deletes its own copy.
+//! 15). So [`sync_pmxcfs`] must be called before anything relies on such a write: before an
+//! identity is handed out, or before this node deletes its own copy.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind};
@@ -23,6 +23,7 @@ const MEMBERSHIP_FILES: [&str; 2] = [LOCAL_COPY, COROSYNC_KEY];
 /// Syncs all that was written below `/etc/pve` so far to this node's disk.
 pub fn sync_pmxcfs(root: &Sysroot) -> Result<()> {
     failpoint::hit("sync /etc/pve before");
+
     // SQLite syncs both files at a checkpoint, so a write-ahead log that is gone has left nothing
     // unsynced.
     let synced = match sync_file(root, DATABASE_WAL) {
@@ -33,6 +34,7 @@ pub fn sync_pmxcfs(root: &Sysroot) -> Result<()> {
         format!("syncing {DATABASE}, so that a power cut does not take back what was written below /etc/pve")
     })?;
     files::sync_parent_dir(&root.path(DATABASE))?;
+
     failpoint::hit("sync /etc/pve after");
     Ok(())
 }

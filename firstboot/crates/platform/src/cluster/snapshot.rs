@@ -18,7 +18,7 @@ pub struct SnapshotFile {
     /// When the file was written, in Unix time.
     #[serde(rename = "time")]
     pub modified: i64,
-    /// The content, as [`files::decoded`] returns it.
+    /// The content, as [`files::decode_lossless`] returns it.
     pub text: String,
 }
 

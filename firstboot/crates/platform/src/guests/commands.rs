@@ -96,7 +96,7 @@ fn on_guest(kind: GuestKind, action: &str, id: u32) -> Command {
     guest_tool(kind).args([action, &id.to_string()])
 }
 
-pub(super) fn guest_tool(kind: GuestKind) -> Command {
+fn guest_tool(kind: GuestKind) -> Command {
     as_task(match kind {
         GuestKind::Vm => Command::new("qm"),
         GuestKind::Container => Command::new("pvectl"),

@@ -76,7 +76,7 @@ pub fn guests_of_node(root: &Sysroot, node: &str, kind: GuestKind) -> Result<BTr
         .collect())
 }
 
-/// The guests whose configuration is [set aside](aside_of) in the directory of `node`.
+/// The guests whose configuration is [set aside](set_aside_file) in the directory of `node`.
 pub fn set_aside_guests(root: &Sysroot, node: &str, kind: GuestKind) -> BTreeSet<u32> {
     let names = root.list_dir(&kind.config_dir(node));
     names
@@ -210,7 +210,7 @@ impl GuestConfig {
         let disks = || {
             volumes
                 .iter()
-                .filter(|to_volume| to_volume.role == VolumeRole::Disk)
+                .filter(|volume| volume.role == VolumeRole::Disk)
         };
         let devices = numbered_settings(&["hostpci", "hostusb", "usb", "serial", "parallel"]);
 

@@ -164,6 +164,7 @@ pub fn guests_with_processes(root: &Sysroot, kind: GuestKind) -> BTreeSet<u32> {
             let is_locked = |name: &&String| {
                 files::lock_holder(&root.path(&format!("{VM_PID_DIR}/{name}"))).is_some()
             };
+
             let names = root.list_dir(VM_PID_DIR);
             names
                 .iter()

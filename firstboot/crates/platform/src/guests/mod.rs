@@ -9,7 +9,6 @@ mod task_log;
 pub mod vma;
 pub mod volume;
 
-use cias_host::runner::Command;
 use serde::{Deserialize, Serialize};
 
 use crate::pmxcfs;
@@ -26,11 +25,6 @@ pub enum GuestKind {
 
 impl GuestKind {
     pub const ALL: [Self; 2] = [Self::Vm, Self::Container];
-
-    pub fn program(self) -> Command {
-        // obsolete
-        commands::guest_tool(self)
-    }
 
     /// The name of the directory in which each node keeps the configurations of such guests.
     pub const fn dir_name(self) -> &'static str {

@@ -1,7 +1,8 @@
 //! Finds the reason of a failure in the log of a Proxmox VE task.
 //!
-//! `qm`, `qmrestore`, `pvectl`, `vzdump` and `vzrestore` do their work as a task. All that a task and its children print goes
-//! to standard output; standard error gets only a summary such as "migration aborted" or "job errors".
+//! `qm`, `qmrestore`, `pvectl`, `vzdump` and `vzrestore` do their work as a task. All that a task
+//! and its children print goes to standard output; standard error gets only a summary such as
+//! "migration aborted" or "job errors".
 
 /// How many lines of the log are shown at most.
 const MAX_LINES: usize = 3;
@@ -16,6 +17,7 @@ pub(super) fn reasons(stdout: &str) -> Vec<String> {
         .map(str::trim)
         .filter(|line| !line.is_empty())
         .collect();
+
     let mut reasons: Vec<&str> = Vec::new();
     for message in lines.iter().filter_map(|line| error_message(line)) {
         // A migration repeats the first error in its last line.
@@ -23,6 +25,7 @@ pub(super) fn reasons(stdout: &str) -> Vec<String> {
             reasons.push(message);
         }
     }
+
     if reasons.is_empty() {
         // What kvm and vzctl print has no mark, and comes last.
         reasons.extend(&lines[lines.len().saturating_sub(MAX_LINES)..]);

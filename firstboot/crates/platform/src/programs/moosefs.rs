@@ -1,4 +1,4 @@
-//! The rows of `MooseFS`'s programs.
+//! The specifications of `MooseFS`'s programs.
 
 use cias_host::runner::table::ProgramSpec;
 

@@ -1,4 +1,4 @@
-//! The rows of the programs of Proxmox VE.
+//! The specifications of the programs of Proxmox VE.
 
 use cias_host::runner::table::ProgramSpec;
 
@@ -92,7 +92,7 @@ pub(super) const VMA: ProgramSpec = ProgramSpec {
     version: "1.7",
     options: &["config", "verify"],
     values: &[],
-    source: "the vendor's patch vma.c for QEMU 1.7, run (facts.md 19)",
+    source: "Proxmox's patch vma.c for QEMU 1.7, run (facts.md 19)",
 };
 
 pub(super) const VZDUMP: ProgramSpec = ProgramSpec {

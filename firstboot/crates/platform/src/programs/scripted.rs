@@ -2,8 +2,8 @@
 
 use cias_host::runner::table::ProgramSpec;
 
-/// Programs that are started without the runner: by our scripts on the target, and a person's shell. A test
-/// of the lab compares the scripts with this list.
+/// What our scripts call on the target, and the shell that an administrator is given. A test of the
+/// lab compares the scripts with this list.
 pub const SCRIPT_PROGRAMS: &[ProgramSpec] = &[
     ProgramSpec {
         program: "bash",

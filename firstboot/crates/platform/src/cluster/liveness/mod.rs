@@ -74,10 +74,10 @@ impl From<NotLive> for anyhow::Error {
 }
 
 /// Proves that `/etc/pve` has every change that was made before this call. Waits for at most
-/// `limit`.
-pub fn prove(root: &Sysroot, limit: Duration) -> Result<(), NotLive> {
+/// `timeout`.
+pub fn prove(root: &Sysroot, timeout: Duration) -> Result<(), NotLive> {
     match prober(root)? {
-        Some(prober) => prober.prove(limit),
+        Some(prober) => prober.prove(timeout),
         None => Ok(()),
     }
 }
@@ -123,17 +123,18 @@ pub fn wait_until(
 
 /// Like [`prove`], for a command that must end in time. A process cannot end while one of its
 /// threads hangs in pmxcfs, so another process tries first.
-pub fn prove_without_hanging(system: &System, limit: Duration) -> Result<(), NotLive> {
+pub fn prove_without_hanging(system: &System, timeout: Duration) -> Result<(), NotLive> {
     let Some(prober) = prober(&system.root)? else {
         return Ok(());
     };
 
     let rmdir = Command::new("rmdir").arg(system.root.path(PROBE_DIR).display().to_string());
-    match system
-        .runner
-        .output(&rmdir.timeout(limit).kill_grace(Duration::from_millis(100)))
-    {
-        Ok(_) => prober.prove(limit),
+    match system.runner.output(
+        &rmdir
+            .timeout(timeout)
+            .kill_grace(Duration::from_millis(100)),
+    ) {
+        Ok(_) => prober.prove(timeout),
         Err(_) => Err(NotLive::Hangs),
     }
 }

@@ -50,21 +50,19 @@ impl LivenessProber {
         })
     }
 
-    /// The result of a probe that begins after this call, if that comes within `limit`.
-    pub fn prove(self: &Arc<Self>, limit: Duration) -> Result<(), NotLive> {
+    /// The result of a probe that begins after this call, if that comes within `timeout`.
+    pub fn prove(self: &Arc<Self>, timeout: Duration) -> Result<(), NotLive> {
         let requested_at = Instant::now();
         let mut state = self.lock();
         loop {
-            if let Some(last) = state
-                .last
-                .as_ref()
-                .filter(|last| last.began >= requested_at)
+            if let Some(last) = &state.last
+                && last.began >= requested_at
             {
                 return last.result.clone();
             }
 
             self.start_unless_running(&mut state);
-            let remaining = limit.saturating_sub(requested_at.elapsed());
+            let remaining = timeout.saturating_sub(requested_at.elapsed());
             if remaining.is_zero() {
                 return Err(NotLive::Hangs);
             }
