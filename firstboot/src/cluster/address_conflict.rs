@@ -42,11 +42,11 @@ type MacOctets = [u8; 6];
 /// The header of an ARP request: Ethernet, IPv4, addresses of six and four bytes, operation 1.
 const ARP_REQUEST_HEADER: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
 
-/// The target MAC address that marks a [`arp_ping`].
+/// The target MAC address that marks an [`arp_ping`].
 const PING_MARKER: MacOctets = [0xff; 6];
 
 const ARP_PACKET_LENGTH: usize = 28;
-const OPERATION: usize = 7;
+const OPERATION_OFFSET: usize = 7;
 const OPERATION_REQUEST: u8 = 1;
 const SENDER_IP: Range<usize> = 14..18;
 const TARGET_MAC: Range<usize> = 18..24;
@@ -82,7 +82,7 @@ fn sender_mac(packet: &[u8]) -> Option<MacOctets> {
     let (header, body) = packet
         .get(..ARP_PACKET_LENGTH)?
         .split_at(ARP_REQUEST_HEADER.len());
-    if header[..OPERATION] != ARP_REQUEST_HEADER[..OPERATION] {
+    if header[..OPERATION_OFFSET] != ARP_REQUEST_HEADER[..OPERATION_OFFSET] {
         return None;
     }
     body.first_chunk().copied()
@@ -93,7 +93,7 @@ fn claimant(packet: &[u8], address: Ipv4Addr) -> Option<MacOctets> {
     let mac = sender_mac(packet)?;
     let address = address.octets();
     let has_address = packet[SENDER_IP] == address;
-    let is_probe = packet[OPERATION] == OPERATION_REQUEST
+    let is_probe = packet[OPERATION_OFFSET] == OPERATION_REQUEST
         && packet[SENDER_IP] == [0; 4]
         && packet[TARGET_IP] == address
         && packet[TARGET_MAC] != PING_MARKER;
@@ -208,12 +208,14 @@ fn probe_for_conflict(
 }
 
 /// The MAC address of another machine on the LAN of `interface` that answers for `address`. Unlike
-/// in [`find_conflict`], a machine that only probes for it does not count: nodes may probe at the same time.
+/// in [`find_conflict`], a machine that only probes for it does not count: nodes may probe at the
+/// same time.
 pub fn find_holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
     find_holder_within(interface, address, REPLY_TIMEOUT)
 }
 
-/// Like [`find_holder`], but takes half a second. For an address that this node has had for a long time.
+/// Like [`find_holder`], but takes half a second. For an address that this node has had for a long
+/// time.
 pub fn find_holder_quickly(address: Ipv4Addr) -> Result<Option<String>> {
     find_holder_within(BRIDGE, address, QUICK_REPLY_TIMEOUT)
 }
@@ -273,9 +275,9 @@ impl ProbeProgress {
     }
 }
 
-fn wait_for_packet(link: &EthernetLink, left: Duration) -> Result<()> {
+fn wait_for_packet(link: &EthernetLink, remaining: Duration) -> Result<()> {
     let timeout =
-        PollTimeout::try_from(left.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
+        PollTimeout::try_from(remaining.as_millis().saturating_add(1)).unwrap_or(PollTimeout::MAX);
     match poll(&mut [PollFd::new(link.as_fd(), PollFlags::POLLIN)], timeout) {
         Ok(_) | Err(Errno::EINTR) => Ok(()),
         Err(error) => Err(error).context("waiting for answers"),
@@ -471,7 +473,7 @@ mod tests {
 
     #[test]
     fn silence_counts_only_once_the_port_passes_something_or_has_had_its_time() {
-        for (what, looks, questions) in [
+        for (what, rounds, probes_left) in [
             ("the port was open all the time", vec![(false, true); 3], 0),
             ("it may be closed", vec![(false, false); 60], PROBE_COUNT),
             (
@@ -490,14 +492,14 @@ mod tests {
                 0,
             ),
         ] {
-            let mut port = ProbeProgress {
+            let mut progress = ProbeProgress {
                 is_forwarding: false,
                 probes_left: PROBE_COUNT,
             };
-            for (opened, must_pass) in looks {
-                port.count_probe(opened, must_pass);
+            for (saw_first_packet, delay_is_over) in rounds {
+                progress.count_probe(saw_first_packet, delay_is_over);
             }
-            assert_eq!(port.probes_left, questions, "{what}");
+            assert_eq!(progress.probes_left, probes_left, "{what}");
         }
     }
 }

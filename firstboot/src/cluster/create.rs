@@ -62,6 +62,7 @@ impl CreateClusterStep {
         )? {
             return Ok(());
         }
+
         let output = if failure.is_empty() {
             "no error"
         } else {
@@ -78,6 +79,7 @@ impl CreateClusterStep {
 
 impl Step for CreateClusterStep {
     fn name(&self) -> &'static str {
+        // Journals of earlier releases hold this name.
         "found the cluster"
     }
 
@@ -90,7 +92,7 @@ impl Step for CreateClusterStep {
                 Err(membership_steps::refusal(&state, &self.cluster_name))
             }
             _ => Ok(StepFinding::todo(format!(
-                "found the cluster {} with this node",
+                "create the cluster {} with this node",
                 self.cluster_name
             ))),
         }
@@ -127,7 +129,7 @@ mod tests {
         TestNode::assert_survives_power_cuts(step, TestNode::commands);
         let node = TestNode::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
-        node.assert_member("founded");
+        node.assert_member("created");
         let again = node.commands();
         node.run(step(&node).as_ref(), &again).unwrap();
         assert_eq!(again.lines(), [""; 0]);

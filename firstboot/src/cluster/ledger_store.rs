@@ -9,6 +9,7 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::LEDGER_DIR;
 
 use crate::state::runtime;
@@ -16,7 +17,7 @@ use crate::state::runtime;
 /// Reads the whole ledger, which is empty until an identity was assigned. Without the cluster file
 /// system this is [`ErrorClass::TryLater`]: a ledger that cannot be seen is not an empty one.
 pub fn read(root: &Sysroot) -> Result<Ledger> {
-    if !cias_platform::pmxcfs::is_mounted(root) {
+    if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: `service pve-cluster status` tells why",
         ));
@@ -62,7 +63,7 @@ fn write_changed_rows(root: &Sysroot, before: &Ledger, after: &Ledger) -> Result
     let old = before.to_files()?;
     let new = after.to_files()?;
     for (row, text) in new.iter().filter(|(row, text)| old.get(row) != Some(text)) {
-        cias_platform::pmxcfs::write_shared(&root.path(&format!("{LEDGER_DIR}/{row}")), text)?;
+        pmxcfs::write_shared(&root.path(&format!("{LEDGER_DIR}/{row}")), text)?;
     }
     Ok(())
 }
@@ -106,11 +107,11 @@ mod tests {
         let empty = read(&root).unwrap();
         assert_eq!(empty, Ledger::default());
         let mut ledger = empty.clone();
-        let who = HardwareId {
+        let hardware = HardwareId {
             macs: vec!["52:54:00:00:00:01".into()],
             serial: None,
         };
-        let (place, _) = ledger.assign(MachineId([1; 16]), &who, &site).unwrap();
+        let (identity, _) = ledger.assign(MachineId([1; 16]), &hardware, &site).unwrap();
         write_changed_rows(&root, &empty, &ledger).unwrap();
         assert_eq!(read(&root).unwrap(), ledger);
         let untouched = root.path("/etc/pve/priv/cias/ledger/1");
@@ -120,9 +121,9 @@ mod tests {
         assert!(!untouched.exists());
         std::fs::write(&untouched, text).unwrap();
         let mut retired = ledger.clone();
-        retired.set_state(place.address, LedgerState::Retired);
+        retired.set_state(identity.address, LedgerState::Retired);
         write_changed_rows(&root, &ledger, &retired).unwrap();
-        assert!(read(&root).unwrap().is_retired(place.address));
+        assert!(read(&root).unwrap().is_retired(identity.address));
     }
 
     #[test]
@@ -135,12 +136,12 @@ mod tests {
                 let root = &root;
                 let site = &site;
                 scope.spawn(move || {
-                    let who = HardwareId {
+                    let hardware = HardwareId {
                         macs: vec![format!("52:54:00:00:00:{byte:02x}")],
                         serial: None,
                     };
                     update(root, |ledger| {
-                        ledger.assign(MachineId([byte; 16]), &who, site)
+                        ledger.assign(MachineId([byte; 16]), &hardware, site)
                     })
                     .unwrap();
                 });
@@ -162,13 +163,13 @@ mod tests {
         );
         let root = tree.root();
         let site = example_site();
-        let who = HardwareId {
+        let hardware = HardwareId {
             macs: vec!["52:54:00:00:00:01".into()],
             serial: None,
         };
         let grant = || {
             update(&root, |ledger| {
-                ledger.assign(MachineId([1; 16]), &who, &site)
+                ledger.assign(MachineId([1; 16]), &hardware, &site)
             })
         };
         for _ in 0..2 {
@@ -189,8 +190,9 @@ mod tests {
 
     #[test]
     fn an_unreadable_directory_is_not_an_empty_ledger() {
-        let tree =
-            Tree::from_text("/etc/pve/local -> nodes/a\n/etc/pve/priv/cias/ledger = no folder\n");
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/a\n/etc/pve/priv/cias/ledger = no directory\n",
+        );
         let error = read(&tree.root()).unwrap_err();
         assert!(
             error

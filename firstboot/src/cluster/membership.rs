@@ -6,12 +6,12 @@
 //! seen with this node in it.
 
 use cias_host::system::Sysroot;
-use cias_platform::cluster::conf::LOCAL_COPY as COPY;
+use cias_platform::cluster::conf::LOCAL_COPY;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{conf, conf_recovery, credentials};
-use cias_platform::pmxcfs::CLUSTER_CONF as CONF;
+use cias_platform::cluster::{conf, conf_recovery, credentials, liveness};
+use cias_platform::pmxcfs::CLUSTER_CONF;
 
-use super::{last_cluster, members, root_keys};
+use super::{last_cluster, root_keys};
 
 /// The state of the cluster file system on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct ClusterObservation {
 
 impl ClusterObservation {
     pub fn read(root: &Sysroot) -> Self {
-        // If it cannot be read, the file system is just being mounted or unmounted.
+        // If `.members` cannot be read, the file system is just being mounted or unmounted.
         let members = Members::read(root).ok().flatten();
         let mut cluster = None;
         let mut is_quorate = false;
@@ -48,8 +48,11 @@ impl ClusterObservation {
             && let Some(reported) = &members.cluster
         {
             cluster = Some(reported.name.clone());
-            is_quorate = members.is_quorate_in(&reported.name) && members::is_writable(root);
-        } else if let Some(path) = [CONF, COPY].into_iter().find(|path| root.exists(path)) {
+            is_quorate = members.is_quorate_in(&reported.name) && liveness::is_writable(root);
+        } else if let Some(path) = [CLUSTER_CONF, LOCAL_COPY]
+            .into_iter()
+            .find(|path| root.exists(path))
+        {
             cluster = Some(conf::parse_cluster_name(
                 &root.read_trimmed(path).unwrap_or_default(),
             ));
@@ -205,14 +208,14 @@ mod tests {
             };
             assert_eq!(classify(&seen, "A"), wanted, "{seen:?}");
             // In a cluster with quorum, the Master restores the list.
-            let torn = ClusterObservation {
+            let without_conf = ClusterObservation {
                 pmxcfs: PmxcfsState::ConfMissing,
                 ..seen
             };
             assert_eq!(
-                classify(&torn, "A") == MembershipState::ConfMissing,
+                classify(&without_conf, "A") == MembershipState::ConfMissing,
                 !quorate,
-                "{torn:?}"
+                "{without_conf:?}"
             );
         }
     }

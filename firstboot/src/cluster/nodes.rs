@@ -7,13 +7,12 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_election::founder::ledger::LedgerState;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_host::clock;
 use cias_host::system::Sysroot;
 use cias_host::text::write_line;
 use cias_platform::cluster::members::Members;
-use cias_platform::pmxcfs;
-use cias_platform::pmxcfs::LOCAL_NODE_LINK as MOUNTED;
+use cias_platform::pmxcfs::{self, LOCAL_NODE_LINK};
 use serde::{Deserialize, Serialize};
 
 use super::{last_cluster, ledger_store, mismatch};
@@ -57,32 +56,29 @@ pub fn role_name(is_master: bool) -> &'static str {
 
 /// Publishes this node's [`PublishedStatus`] for the others.
 pub fn publish_status(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
-    let contact = PublishedStatus {
+    let status = PublishedStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         role: role_name(is_master).to_owned(),
         at: clock::unix_now(),
     };
-    let text = serde_json::to_string(&contact).context("writing the node's status as JSON")?;
+    let text = serde_json::to_string(&status).context("writing the node's status as JSON")?;
     pmxcfs::write_shared(&root.path(&pmxcfs::cias::node_status(name)), text + "\n")
 }
 
 /// All nodes by address, also those that were removed; none on a node that was never in a cluster.
 /// An error says why the cluster's list cannot be read.
 pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
-    let mounted = std::fs::symlink_metadata(root.path(MOUNTED));
-    if mounted
-        .as_ref()
-        .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
-    {
+    let link = std::fs::symlink_metadata(root.path(LOCAL_NODE_LINK));
+    if link.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
         return Err(ledger_store::not_root_error());
     }
-    if !cias_platform::pmxcfs::is_mounted(root) && last_cluster::read(root).is_none() {
+    if !pmxcfs::is_mounted(root) && last_cluster::read(root).is_none() {
         return Ok(Vec::new());
     }
 
     let ledger = ledger_store::read(root)?;
     let members = Members::read(root)?.unwrap_or_default();
-    let row = |entry: &cias_election::founder::ledger::LedgerEntry| {
+    let row = |entry: &LedgerEntry| {
         let name = &entry.identity.name;
         // A damaged status counts as none; the node publishes a new one soon.
         let published = root
@@ -141,7 +137,6 @@ pub fn write_table(rows: &[NodeRow], now: u64, out: &mut fmt::Formatter<'_>) -> 
 #[cfg(test)]
 mod tests {
     use cias_election::founder::MachineId;
-    use cias_election::founder::ledger::LedgerEntry;
     use cias_host::testing::Tree;
     use cias_site::NodeIdentity;
 
@@ -172,7 +167,7 @@ mod tests {
                 (3, "o", LedgerState::Offered),
                 (4, "p", LedgerState::Retired),
             ] {
-                let place = NodeIdentity {
+                let identity = NodeIdentity {
                     address: [10, 254, 1, byte].into(),
                     name: name.into(),
                     fqdn: name.into(),
@@ -180,7 +175,7 @@ mod tests {
                 ledger.insert(LedgerEntry {
                     machine: MachineId([byte; 16]),
                     state,
-                    identity: place,
+                    identity,
                     serial: None,
                 })?;
             }

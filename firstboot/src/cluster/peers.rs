@@ -10,12 +10,12 @@ use cias_election::founder::ledger::LedgerState;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
-use cias_platform::cluster::conf;
+use cias_platform::cluster::{conf, liveness};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use super::enrol::keys::PublicKey;
-use super::{ledger_store, members};
+use super::ledger_store;
 
 const PEERS_FILE: &str = "/var/lib/cias/peers.json";
 
@@ -111,7 +111,7 @@ pub fn find(root: &Sysroot, typed: &str) -> Result<ClusterPeer> {
 /// Publishes the keys of this node, `me`, and updates its list from `/etc/pve`. Returns false, and
 /// does nothing, if `/etc/pve` has no quorum or does not list this node.
 pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
-    if !members::is_writable(root) {
+    if !liveness::is_writable(root) {
         return Ok(false);
     }
 

@@ -42,23 +42,24 @@ pub fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
         .current_dir("/"))
 }
 
-/// Sends `request` to the hidden `command` on a member, and waits at most `limit` for the reply.
+/// Sends `request` to the hidden `command` on a member, and waits at most `timeout` for the reply.
 pub fn call<T: DeserializeOwned>(
     system: &System,
     peer: &ClusterPeer,
     command: &str,
     request: &impl Serialize,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<T> {
     let ssh = ssh_command(system, peer)?.args(["/usr/sbin/cias-firstboot", command]);
     let name = &peer.name;
-    let mut dialog = system.runner.converse(&ssh.timeout(limit))?;
+    let mut session = system.runner.converse(&ssh.timeout(timeout))?;
+
     let request = serde_json::to_vec(request)?;
     let mut stdout = String::new();
     // These two fail only if ssh has ended, and then its stderr says more.
-    let _ = dialog.input().write_all(&request);
-    let _ = dialog.output().read_to_string(&mut stdout);
-    let ended = dialog.end();
+    let _ = session.input().write_all(&request);
+    let _ = session.output().read_to_string(&mut stdout);
+    let ended = session.end();
 
     // Root's shell may print a greeting before the reply.
     let last_line = stdout.lines().last().unwrap_or_default();
@@ -73,7 +74,7 @@ pub fn call<T: DeserializeOwned>(
             "{name} has an older version of cias-firstboot: install this one there with `dpkg -i`"
         )),
         Ok(output) => unreachable(output.failure()),
-        Err(_) => unreachable(format!("ssh was ended after {} s", limit.as_secs())),
+        Err(_) => unreachable(format!("ssh was ended after {} s", timeout.as_secs())),
     })
 }
 

@@ -355,10 +355,15 @@ pub(crate) fn write_members(tree: &Tree, quorate: u8) {
     cluster::join(tree.path(), "me", quorate, &[("me", 1)]);
 }
 
-/// Enters a machine into the ledger.
-pub(crate) fn add_to_ledger(tree: &Tree, identity: NodeIdentity, port: u8, state: LedgerState) {
+/// Enters a server into the ledger. Its MAC address ends in `last_octet`.
+pub(crate) fn add_to_ledger(
+    tree: &Tree,
+    identity: NodeIdentity,
+    last_octet: u8,
+    state: LedgerState,
+) {
     std::fs::create_dir_all(tree.root().path("/run/cias")).unwrap();
-    let machine = MachineId::from_macs(&[format!("52:54:00:00:00:{port:02x}")]).unwrap();
+    let machine = MachineId::from_macs(&[format!("52:54:00:00:00:{last_octet:02x}")]).unwrap();
     ledger_store::update(&tree.root(), |ledger| {
         ledger.insert(LedgerEntry {
             machine,

@@ -33,7 +33,7 @@ impl BootStage {
     }
 }
 
-/// Plans the stage *identity* from the machine's facts and the agent's decision.
+/// Plans the stage *identity* from the server's facts and the agent's decision.
 pub fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan> {
     let facts =
         ServerFacts::gather(&system.root, system.runner).with_nic_rules(&site.network.ports);
@@ -73,9 +73,9 @@ mod tests {
         let site = example_site();
         let fake = Fake::default();
         let plan = |tree: &str| {
-            let port = "/sys/class/net/eth0/device -> ../../../devices/virtio0\n/sys/class/net/eth0/type = 1\n\
+            let nic = "/sys/class/net/eth0/device -> ../../../devices/virtio0\n/sys/class/net/eth0/type = 1\n\
                         /sys/class/net/eth0/address = 52:54:00:00:00:01\n";
-            let tree = Tree::from_text(&format!("{port}{tree}"));
+            let tree = Tree::from_text(&format!("{nic}{tree}"));
             plan_identity(&site, &fake.on(tree.root()))
         };
         plan("/etc/\n").unwrap();

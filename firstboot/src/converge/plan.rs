@@ -132,15 +132,15 @@ fn check_steps(steps: &[Box<dyn Step>], system: &System) -> Result<Vec<PlannedSt
 /// Formats the plan for people.
 pub fn format_plan(plan: &RunPlan) -> String {
     let mut text = String::new();
-    let who = plan.fqdn.as_ref().zip(plan.address);
-    let who = who.map_or(String::new(), |(fqdn, address)| {
-        format!(": {fqdn}, {address}")
-    });
+    let identity = match (&plan.fqdn, plan.address) {
+        (Some(fqdn), Some(address)) => format!(": {fqdn}, {address}"),
+        _ => String::new(),
+    };
     let reason = plan
         .reason
         .as_ref()
         .map_or(String::new(), |reason| format!(": {reason}"));
-    append_line(&mut text, format_args!("{}{who}{reason}", plan.role));
+    append_line(&mut text, format_args!("{}{identity}{reason}", plan.role));
 
     for stage in &plan.stages {
         let settled = if stage.settled {

@@ -78,6 +78,7 @@ struct HardwareCheckStep;
 
 impl Step for HardwareCheckStep {
     fn name(&self) -> &'static str {
+        // Journals of earlier releases hold this name.
         "judge the hardware"
     }
 
@@ -106,9 +107,9 @@ mod tests {
 
     fn names(role: Option<NodeRole>) -> Vec<String> {
         let site = example_site();
-        let place = role.map(|_| site.founder_identity(None));
+        let identity = role.map(|_| site.founder_identity(None));
         let state = JournalState {
-            identity: place,
+            identity,
             role,
             ..JournalState::default()
         };

@@ -65,12 +65,12 @@ pub fn wait_for_membership_verdict(root: &Sysroot) -> Result<()> {
 /// Is this node in the newest voter set? Every majority knows that set, and a removed node is not
 /// in it.
 fn has_vote(view: &ElectorView) -> bool {
-    let living = view.reachable().map(|(id, _)| id).collect();
+    let reachable = view.reachable().map(|(id, _)| id).collect();
     view.is_voter(view.me)
         && view
             .voter_set
             .as_ref()
-            .is_some_and(|roster| roster.voters.is_majority(&living))
+            .is_some_and(|voter_set| voter_set.voters.is_majority(&reachable))
 }
 
 /// Sets aside everything that made this server the removed node; only its data disks stay. Runs at

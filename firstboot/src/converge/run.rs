@@ -189,15 +189,15 @@ fn keep_identity(
     journal: &mut Journal,
     ids: ServerIds,
 ) -> Result<()> {
-    let hardware = hardware::compare_hardware(journal.state(), &ids);
-    if hardware != HardwareMatch::Same {
+    let comparison = hardware::compare_hardware(journal.state(), &ids);
+    if comparison != HardwareMatch::Same {
         let switched = site
             .get(&system.root)
             .and_then(|site| hardware::switch_to_new_nics(system, site, journal, ids));
         match switched {
             // The unchanged NICs prove that this is the same server, and they carry its address.
             Err(error)
-                if hardware == HardwareMatch::SomeNicsReplaced
+                if comparison == HardwareMatch::SomeNicsReplaced
                     && ErrorClass::of(&error) != ErrorClass::Interrupted =>
             {
                 log::warn!(
@@ -260,13 +260,10 @@ fn read_server_ids(system: &System) -> ServerIds {
 
 /// Waits for the NICs' drivers.
 fn wait_for_devices(system: &System) {
-    let settling = Command::new("udevadm")
+    let settle = Command::new("udevadm")
         .arg("settle")
         .arg(format!("--timeout={}", UDEV_SETTLE_TIMEOUT.as_secs()));
-    if let Err(error) = system
-        .runner
-        .run(&settling.timeout(UDEV_SETTLE_TIMEOUT * 2))
-    {
+    if let Err(error) = system.runner.run(&settle.timeout(UDEV_SETTLE_TIMEOUT * 2)) {
         log::warn!("not all devices may be there yet: {error:#}");
     }
 }

@@ -42,28 +42,29 @@ impl PublicKey {
             return Err("more than one line, or control characters".to_owned());
         }
 
-        let first = line.split(' ').next().unwrap_or_default();
-        let kind = KEY_TYPES
+        let first_word = line.split(' ').next().unwrap_or_default();
+        let key_type = KEY_TYPES
             .into_iter()
-            .find(|kind| *kind == first)
+            .find(|key_type| *key_type == first_word)
             .ok_or_else(|| {
                 format!(
                     "a line that begins with {}",
-                    cias_site::describe_value(first)
+                    cias_site::describe_value(first_word)
                 )
             })?;
 
         let is_complete = |key: &PublicKeyLine| {
-            key.public_number()
-                .is_some_and(|number| kind != "ssh-rsa" || number.len() >= MIN_RSA_MODULUS_BYTES)
+            key.public_number().is_some_and(|number| {
+                key_type != "ssh-rsa" || number.len() >= MIN_RSA_MODULUS_BYTES
+            })
         };
         let key = PublicKeyLine::parse(line)
             .filter(is_complete)
             .ok_or_else(|| {
-                format!("a key that is no whole {kind} key of at least the usual length")
+                format!("a key that is no whole {key_type} key of at least the usual length")
             })?;
         Ok(Self {
-            key_type: kind,
+            key_type,
             blob: key.material.to_owned(),
         })
     }

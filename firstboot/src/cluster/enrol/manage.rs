@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_election::founder::MachineId;
-use cias_election::founder::ledger::{Ledger, LedgerState};
+use cias_election::founder::ledger::{Ledger, LedgerEntry, LedgerState};
 use cias_host::clock;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
@@ -51,8 +51,8 @@ fn require_window_mode(site: &Site) -> Result<()> {
 pub fn set_approval(root: &Sysroot, selector: &str, approval: Approval) -> Result<String> {
     let site = installed::load(root)?;
     let ledger = ledger_store::read(root)?;
-    let admissions = store::read(root)?;
-    let server = find_server(&enrolled_servers(&ledger, &admissions), selector)?.clone();
+    let enrolment = store::read(root)?;
+    let server = find_server(&enrolled_servers(&ledger, &enrolment), selector)?.clone();
     let name = server.name;
     let application = JoinApplication {
         machine: server.id,
@@ -118,14 +118,13 @@ pub struct EnrolledServer {
 pub fn list(root: &Sysroot) -> Result<EnrolmentList> {
     let site = installed::load(root)?;
     let ledger = ledger_store::read(root)?;
-    let admissions = store::read(root)?;
-    let is_window_open =
-        site.enrol.mode == "window" && admissions.is_window_open(clock::unix_now());
-    let open_until = is_window_open.then_some(admissions.window_open_until);
+    let enrolment = store::read(root)?;
+    let is_window_open = site.enrol.mode == "window" && enrolment.is_window_open(clock::unix_now());
+    let open_until = is_window_open.then_some(enrolment.window_open_until);
     Ok(EnrolmentList {
         mode: site.enrol.mode,
         open_until,
-        machines: enrolled_servers(&ledger, &admissions),
+        machines: enrolled_servers(&ledger, &enrolment),
     })
 }
 
@@ -138,27 +137,27 @@ impl fmt::Display for EnrolmentList {
             _ => writeln!(out)?,
         }
 
-        for machine in &self.machines {
-            let standing = machine.approval.map_or("-", Approval::as_str);
-            let hardware_ids: Vec<&str> = machine
-                .macs
-                .iter()
-                .chain(&machine.serial)
-                .map(String::as_str)
-                .collect();
+        for server in &self.machines {
             let EnrolledServer {
                 id,
                 name,
                 address,
-                ledger_state: place,
+                ledger_state,
                 ..
-            } = machine;
+            } = server;
             let address = address.to_string();
+            let approval = server.approval.map_or("-", Approval::as_str);
+            let hardware_ids: Vec<&str> = server
+                .macs
+                .iter()
+                .chain(&server.serial)
+                .map(String::as_str)
+                .collect();
             let hardware_ids = hardware_ids.join(" ");
             write_line(
                 out,
                 format_args!(
-                    "{address:<15} {name:<24} {place:<8} {standing:<8} {id} {hardware_ids}"
+                    "{address:<15} {name:<24} {ledger_state:<8} {approval:<8} {id} {hardware_ids}"
                 ),
             )?;
         }
@@ -167,9 +166,9 @@ impl fmt::Display for EnrolmentList {
 }
 
 /// All servers in the ledger that were not removed, with what was decided about them.
-fn enrolled_servers(ledger: &Ledger, admissions: &EnrolmentState) -> Vec<EnrolledServer> {
-    let machine = |entry: &cias_election::founder::ledger::LedgerEntry| {
-        let application = admissions.applications.get(&entry.machine);
+fn enrolled_servers(ledger: &Ledger, enrolment: &EnrolmentState) -> Vec<EnrolledServer> {
+    let to_server = |entry: &LedgerEntry| {
+        let application = enrolment.applications.get(&entry.machine);
         EnrolledServer {
             id: entry.machine,
             name: entry.identity.name.clone(),
@@ -188,38 +187,38 @@ fn enrolled_servers(ledger: &Ledger, admissions: &EnrolmentState) -> Vec<Enrolle
     ledger
         .entries()
         .filter(|entry| entry.state != LedgerState::Retired)
-        .map(machine)
+        .map(to_server)
         .collect()
 }
 
 /// The one server that `selector` names.
-fn find_server<'a>(machines: &'a [EnrolledServer], selector: &str) -> Result<&'a EnrolledServer> {
+fn find_server<'a>(servers: &'a [EnrolledServer], selector: &str) -> Result<&'a EnrolledServer> {
     let lowercase = selector.to_ascii_lowercase();
     // A machine id follows from the lowest MAC address, so that matches even before the server has
     // asked.
     let by_mac = MachineId::from_macs(std::slice::from_ref(&lowercase));
-    let is_selected = |machine: &&EnrolledServer| {
-        machine.name == lowercase
-            || machine.address.to_string() == selector
-            || machine.id.to_string() == lowercase
-            || machine.macs.contains(&lowercase)
-            || by_mac == Some(machine.id)
-            || machine.serial.as_deref() == Some(selector)
+    let is_selected = |server: &&EnrolledServer| {
+        server.name == lowercase
+            || server.address.to_string() == selector
+            || server.id.to_string() == lowercase
+            || server.macs.contains(&lowercase)
+            || by_mac == Some(server.id)
+            || server.serial.as_deref() == Some(selector)
     };
-    let found: Vec<&EnrolledServer> = machines.iter().filter(is_selected).collect();
+    let found: Vec<&EnrolledServer> = servers.iter().filter(is_selected).collect();
 
     let (problem, candidates) = match found[..] {
         [one] => return Ok(one),
-        [] => ("no server", machines.iter().collect()),
+        [] => ("no server", servers.iter().collect()),
         _ => ("several servers", found),
     };
 
     let listed: Vec<String> = candidates
         .iter()
-        .map(|machine| {
+        .map(|server| {
             format!(
                 "{} ({}, machine {})",
-                machine.name, machine.address, machine.id
+                server.name, server.address, server.id
             )
         })
         .collect();
@@ -263,7 +262,7 @@ mod tests {
             machine(3, "pve-a-1-3", Some("SAME"), &[]),
         ];
         all[1].id = MachineId::from_macs(&["52:54:00:00:00:0a".to_owned()]).unwrap();
-        for (who, wanted) in [
+        for (selector, wanted) in [
             ("pve-a-1-1", Some("pve-a-1-1")),
             ("PVE-A-1-1", Some("pve-a-1-1")),
             ("10.254.1.3", Some("pve-a-1-3")),
@@ -275,11 +274,11 @@ mod tests {
             ("pve-a-1", None),
             ("", None),
         ] {
-            let found = find_server(&all, who);
+            let found = find_server(&all, selector);
             assert_eq!(
                 found.as_ref().ok().map(|machine| machine.name.as_str()),
                 wanted,
-                "{who}"
+                "{selector}"
             );
             if let Err(error) = found {
                 assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput);

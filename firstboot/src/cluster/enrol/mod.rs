@@ -36,8 +36,9 @@ pub fn remove_join_key(system: &System) -> Result<()> {
 mod tests {
     use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+    use cias_site::from_text;
+    use cias_site::keys::REMOVED_JOIN_KEY;
     use cias_site::testing::example;
-    use cias_site::{from_text, keys as keys_of_site};
 
     use super::*;
 
@@ -70,7 +71,7 @@ mod tests {
                 0o600
             );
             let site = installed::load(&root).unwrap();
-            assert_eq!(site.secrets.join_key, keys_of_site::REMOVED_JOIN_KEY);
+            assert_eq!(site.secrets.join_key, REMOVED_JOIN_KEY);
             let findings = from_text(&text).unwrap_err();
             assert_eq!(findings.len(), 1, "{findings:?}");
             assert!(
@@ -119,8 +120,8 @@ mod tests {
 
     #[test]
     fn a_site_file_that_is_no_text_is_left_and_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("site.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("site.toml");
         let bytes = [b"# K\xf6ln\n", example().as_bytes()].concat();
         std::fs::write(&path, &bytes).unwrap();
         let error = format!("{:#}", site_copy::remove_key_from_file(&path).unwrap_err());

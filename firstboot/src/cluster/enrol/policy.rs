@@ -78,13 +78,13 @@ pub enum PolicyVerdict {
 /// Applies the enrolment policy to the server that the ledger knows under `name`.
 pub fn apply_policy(
     site: &Site,
-    admissions: &EnrolmentState,
+    enrolment: &EnrolmentState,
     machine: MachineId,
     hardware: &HardwareId,
     name: &str,
     now: u64,
 ) -> Result<PolicyVerdict> {
-    let approval = admissions
+    let approval = enrolment
         .applications
         .get(&machine)
         .map(|application| application.approval);
@@ -99,7 +99,7 @@ pub fn apply_policy(
 
     Ok(match site.enrol.mode.as_str() {
         "open" => PolicyVerdict::Passes,
-        "window" if admissions.is_window_open(now) => PolicyVerdict::Passes,
+        "window" if enrolment.is_window_open(now) => PolicyVerdict::Passes,
         "window" => PolicyVerdict::Refused(
             "closed",
             "enrol.mode is \"window\", and the window is closed: `cias enrol open --minutes 30` on the Master opens it".to_owned(),
@@ -135,10 +135,10 @@ mod tests {
     const ID: MachineId = MachineId([7; 16]);
     const NOW: u64 = 1_400_000_000;
 
-    fn admissions(until: u64, standing: Option<Approval>) -> EnrolmentState {
-        let application = standing.map(|standing| JoinApplication {
+    fn admissions(until: u64, approval: Option<Approval>) -> EnrolmentState {
+        let application = approval.map(|approval| JoinApplication {
             machine: ID,
-            approval: standing,
+            approval,
             name: "pve-a-1-1".into(),
             address: [10, 254, 1, 1].into(),
             hardware: HardwareId::default(),
@@ -168,7 +168,7 @@ mod tests {
         let approved = Some(Approval::Approved);
         let denied = Some(Approval::Denied);
         let pending = Some(Approval::Pending);
-        for (mode, until, standing, who, wanted) in [
+        for (mode, until, approval, hardware, wanted) in [
             ("open", 0, None, &other, "passes"),
             ("open", 0, denied, &other, "denied"),
             ("open", 0, pending, &other, "passes"),
@@ -197,9 +197,9 @@ mod tests {
             let site = from_text(&text).unwrap();
             let verdict = apply_policy(
                 &site,
-                &admissions(until, standing),
+                &admissions(until, approval),
                 ID,
-                who,
+                hardware,
                 "pve-a-1-1",
                 NOW,
             )
@@ -209,7 +209,7 @@ mod tests {
                 PolicyVerdict::Refused(kind, _) => kind,
                 PolicyVerdict::Pends(_) => "pends",
             };
-            assert_eq!(found, wanted, "{mode} {until} {standing:?} {verdict:?}");
+            assert_eq!(found, wanted, "{mode} {until} {approval:?} {verdict:?}");
         }
     }
 }

@@ -5,6 +5,7 @@ use anyhow::Result;
 use cias_election::founder::MachineId;
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::RETURNING_DIR;
 
 use super::keys::PublicKey;
@@ -20,7 +21,7 @@ fn key_file(machine: MachineId) -> String {
 
 /// Lets a server ask to join with this key.
 pub fn allow(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
-    cias_platform::pmxcfs::write_shared(&root.path(&key_file(machine)), key)
+    pmxcfs::write_shared(&root.path(&key_file(machine)), key)
 }
 
 pub fn is_allowed(root: &Sysroot, machine: MachineId) -> bool {
@@ -50,11 +51,9 @@ pub fn revoke_all(root: &Sysroot) -> Result<()> {
 
 /// The keys of all servers that may return.
 pub fn allowed_keys(root: &Sysroot) -> Vec<String> {
-    let names = root.list_dir(RETURNING_DIR);
-    let lines = names
+    root.list_dir(RETURNING_DIR)
         .iter()
-        .filter_map(|name| root.read_trimmed(&format!("{RETURNING_DIR}/{name}")));
-    lines
+        .filter_map(|name| root.read_trimmed(&format!("{RETURNING_DIR}/{name}")))
         .filter_map(|line| PublicKey::parse(&line).ok())
         .map(|key| key.without_comment())
         .collect()

@@ -49,8 +49,8 @@ pub fn ensure_running(system: &System, site: &Site, listen: Ipv4Addr) -> Result<
     ensure_running_with_command(system, site, listen, FORCED_COMMAND)
 }
 
-/// As [`ensure_running`], with another forced command, for tests that run the program from where it was
-/// built.
+/// As [`ensure_running`], with another forced command, for tests that run the program from where it
+/// was built.
 pub fn ensure_running_with_command(
     system: &System,
     site: &Site,
@@ -58,10 +58,10 @@ pub fn ensure_running_with_command(
     command: &str,
 ) -> Result<()> {
     let root = &system.root;
-    let items = render_files(root, site, listen, command)?;
-    let changed = items
+    let service_files = render_files(root, site, listen, command)?;
+    let changed = service_files
         .iter()
-        .any(|item| !files::has_content(&root.path(&item.path), &item.text, item.mode));
+        .any(|file| !files::has_content(&root.path(&file.path), &file.text, file.mode));
     if !changed && is_running(root) {
         return Ok(());
     }
@@ -70,8 +70,8 @@ pub fn ensure_running_with_command(
     // with the old files for ever.
     stop(system)?;
     files::create_dir(&root.path(ENROL_CONFIG_DIR), 0o700)?;
-    for item in &items {
-        files::write_if_changed(&root.path(&item.path), &item.text, item.mode)?;
+    for file in &service_files {
+        files::write_if_changed(&root.path(&file.path), &file.text, file.mode)?;
     }
     files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
     files::create_dir(&root.path(PRIVILEGE_SEPARATION_DIR), 0o755)?;
@@ -159,15 +159,16 @@ fn render_files(
         &values,
     )?;
     let host_key = format!("{}\n", site.secrets.enrol_host_key.trim());
-    let item = |name: &str, text, mode| ServiceFile {
+
+    let file = |name: &str, text, mode| ServiceFile {
         path: format!("{ENROL_CONFIG_DIR}/{name}"),
         text,
         mode,
     };
     Ok(vec![
-        item("host_key", host_key, 0o600),
-        item("authorized_keys", keys, 0o600),
-        item("sshd_config", config, 0o600),
+        file("host_key", host_key, 0o600),
+        file("authorized_keys", keys, 0o600),
+        file("sshd_config", config, 0o600),
     ])
 }
 

@@ -43,17 +43,13 @@ impl GivenSiteFiles {
             Some(path.with_file_name(name))
         });
 
-        let candidates = std::iter::once(path.to_owned()).chain(secrets_file);
-        let holders = candidates
+        let (local, external) = std::iter::once(path.to_owned())
+            .chain(secrets_file)
             .filter(|path| holds_join_key(path))
-            .filter_map(|path| path.canonicalize().ok());
-        let (here, elsewhere) = holders
+            .filter_map(|path| path.canonicalize().ok())
             .filter(|path| Some(path) != installed.as_ref())
             .partition(|path| std::fs::metadata(path).ok().map(|file| file.dev()) == root_device);
-        Self {
-            local: here,
-            external: elsewhere,
-        }
+        Self { local, external }
     }
 
     /// Records the local files, so that the key is removed from them once this node has joined. If
@@ -127,11 +123,8 @@ fn document_without_key(mut document: DocumentMut) -> Option<String> {
 
 fn read_document(path: &Path) -> Result<DocumentMut> {
     let parsed = || {
-        let DecodedText {
-            text,
-            undecodable: broken,
-        } = decode(&std::fs::read(path)?);
-        if let Some(found) = broken {
+        let DecodedText { text, undecodable } = decode(&std::fs::read(path)?);
+        if let Some(found) = undecodable {
             anyhow::bail!("found {found}, wanted {ENCODING_ADVICE}");
         }
         // Only the message, since the whole error would show the line, which may be a secret.

@@ -6,6 +6,7 @@ use cias_election::founder::MachineId;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
+use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{ENROL_KEYS_DIR, ENROL_SERVERS_DIR, ENROL_WINDOW};
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,7 @@ struct WindowFile {
 
 /// Reads everything; [`ErrorClass::TryLater`] without the cluster's file system.
 pub fn read(root: &Sysroot) -> Result<EnrolmentState> {
-    if !cias_platform::pmxcfs::is_mounted(root) {
+    if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: `service pve-cluster status` tells why",
         ));
@@ -29,7 +30,7 @@ pub fn read(root: &Sysroot) -> Result<EnrolmentState> {
     } else {
         0
     };
-    let mut admissions = EnrolmentState {
+    let mut enrolment = EnrolmentState {
         window_open_until: until,
         ..EnrolmentState::default()
     };
@@ -41,11 +42,11 @@ pub fn read(root: &Sysroot) -> Result<EnrolmentState> {
         .filter(|name| !name.contains('.'))
     {
         let application: JoinApplication = read_json(root, &format!("{ENROL_SERVERS_DIR}/{name}"))?;
-        admissions
+        enrolment
             .applications
             .insert(application.machine, application);
     }
-    Ok(admissions)
+    Ok(enrolment)
 }
 
 fn read_json<T: for<'a> Deserialize<'a>>(root: &Sysroot, file: &str) -> Result<T> {
@@ -85,15 +86,15 @@ pub fn save_admitted_key(root: &Sysroot, machine: MachineId, key: &str) -> Resul
 }
 
 fn write_durably(root: &Sysroot, file: &str, value: &impl Serialize) -> Result<()> {
-    if !cias_platform::pmxcfs::is_mounted(root) {
+    if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so nothing can be kept: `service pve-cluster status` tells why",
         ));
     }
 
     let text = serde_json::to_string(value).context("writing JSON")? + "\n";
-    cias_platform::pmxcfs::write_shared(&root.path(file), text)?;
-    // A machine that was denied must stay so after a power cut.
+    pmxcfs::write_shared(&root.path(file), text)?;
+    // A server that was denied must stay so after a power cut.
     durability::sync_pmxcfs(root)
 }
 
@@ -131,13 +132,13 @@ mod tests {
         )
         .unwrap();
         set_window(&root, 99).unwrap();
-        let admissions = read(&root).unwrap();
+        let enrolment = read(&root).unwrap();
         assert_eq!(
-            (admissions.window_open_until, admissions.applications.len()),
+            (enrolment.window_open_until, enrolment.applications.len()),
             (99, 1)
         );
         assert_eq!(
-            admissions.applications[&application.machine].approval,
+            enrolment.applications[&application.machine].approval,
             Approval::Denied
         );
         std::fs::write(root.path("/etc/pve/priv/cias/enrol/window"), "x").unwrap();

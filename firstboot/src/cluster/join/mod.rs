@@ -60,6 +60,7 @@ impl JoinClusterStep {
     /// Asks the Master to admit this node, and joins.
     fn join(&self, system: &System) -> Result<()> {
         hosts::require_entry(&system.root, &self.identity.name, self.identity.address)?;
+
         let facts = ServerFacts::gather(&system.root, system.runner);
         let hardware = facts.hardware_id();
         let state = journal::read(&system.root)?.unwrap_or_default();
@@ -70,6 +71,7 @@ impl JoinClusterStep {
             AgentStateFile::Valid(agent_state) => agent_state.offer.map(|offer| offer.master),
             AgentStateFile::Missing | AgentStateFile::Unusable(_) => None,
         };
+
         let request = JoinRequest {
             version: PROTOCOL_VERSION,
             site_tag: enrol::site_tag(&self.site.secrets.key)?,
@@ -155,12 +157,12 @@ impl JoinClusterStep {
         let others = [welcome.master.as_str()];
         // If `pvecm add` has configured nothing, there is nothing to wait for, and other nodes wait
         // to join.
-        let limit = if rollback::is_needed(&system.root) {
+        let timeout = if rollback::is_needed(&system.root) {
             membership_steps::CLUSTER_VISIBLE_TIMEOUT
         } else {
             Duration::ZERO
         };
-        if membership_steps::wait_for_members(system, self.cluster_name(), &others, limit)? {
+        if membership_steps::wait_for_members(system, self.cluster_name(), &others, timeout)? {
             return Ok(());
         }
 

@@ -108,15 +108,15 @@ fn the_master_hears_who_asks_and_the_joined_node_leaves_no_key_behind() {
     node.run(step(&node).as_ref(), &commands).unwrap();
     node.assert_member("joined");
     let received = received.lock().unwrap();
-    let NodeMessage::Request(ask) = &received[0] else {
+    let NodeMessage::Request(request) = &received[0] else {
         panic!("{received:?}")
     };
     assert_eq!(
-        (ask.name.as_str(), ask.key.as_str()),
+        (request.name.as_str(), request.key.as_str()),
         ("me", "ssh-rsa OWN me")
     );
     assert_eq!(
-        ask.site_tag,
+        request.site_tag,
         enrol::site_tag(&node.site.secrets.key).unwrap()
     );
     assert_eq!(received[1..], [NodeMessage::Joined]);

@@ -19,7 +19,7 @@ use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
 use cias_platform::init;
-use cias_site::installed::SITE_FILE as SITE;
+use cias_site::installed::SITE_FILE;
 use cias_site::{LoadedSite, Site};
 pub(super) use rename::hold_services;
 
@@ -113,20 +113,20 @@ fn confirm_and_begin(
 /// Carries out the setup that the journal records, as far as possible.
 fn continue_setup(system: &System) -> Result<()> {
     let root = &system.root;
-    let identity = run::run(&run::RunRequest {
+    let identity_result = run::run(&run::RunRequest {
         root: root.clone(),
         stage: Some(BootStage::Identity),
         again: false,
     });
-    let waits = identity
+    let waits = identity_result
         .as_ref()
         .is_err_and(|error| ErrorClass::of(error) == ErrorClass::TryLater);
-    if (identity.is_ok() || waits)
+    if (identity_result.is_ok() || waits)
         && !is_setup_in_progress(&journal::read(root)?.unwrap_or_default())
     {
         restart_network(system)?;
     }
-    identity?;
+    identity_result?;
 
     log::info!(
         "setup: services and data disks follow, which may take minutes; /var/log/cias/firstboot.log tells"
@@ -174,10 +174,10 @@ fn find_site_file(request: &SetupRequest) -> Result<PathBuf> {
     if let Some(given) = &request.site {
         return Ok(given.clone());
     }
-    let candidates = [request.root.path(SITE), PathBuf::from("site.toml")];
+    let candidates = [request.root.path(SITE_FILE), PathBuf::from("site.toml")];
     candidates.into_iter().find(|path| path.exists()).ok_or_else(|| {
         ErrorClass::BadInput.error(format!(
-            "found no site file, neither {SITE} nor site.toml in this directory: make one with `cias-builder init` on your workstation, the same for all \
+            "found no site file, neither {SITE_FILE} nor site.toml in this directory: make one with `cias-builder init` on your workstation, the same for all \
              nodes, copy it here (mode 0600, as it holds secrets), and name it with --site"
         ))
     })
@@ -214,7 +214,7 @@ fn record_setup(root: &Sysroot, loaded: &LoadedSite, given: &GivenSiteFiles) -> 
     let mut journal = Journal::open(root)?;
     given.record(root)?;
     files::create_dir(&root.path("/etc/cias"), 0o700)?;
-    files::write(&root.path(SITE), &loaded.text, 0o600)?;
+    files::write(&root.path(SITE_FILE), &loaded.text, 0o600)?;
     journal.update(|state| state.stage_mut(rename::SETUP_STAGE).progress = WorkProgress::Working)
 }
 

@@ -1,5 +1,5 @@
-//! The preconditions that a server must meet before `cias setup` changes it. Only [`ServerSurvey::read`]
-//! does I/O, and it only reads.
+//! The preconditions that a server must meet before `cias setup` changes it. Only
+//! [`ServerSurvey::read`] does I/O, and it only reads.
 
 use std::net::Ipv4Addr;
 
@@ -17,7 +17,7 @@ use crate::state::journal::{self, JournalState};
 const SUPPORTED_PVE_RELEASE: &str = "3.2";
 
 /// Files that a cluster may have left on a node (docs/facts.md 16).
-const OF_A_CLUSTER: [&str; 3] = [pmxcfs::CLUSTER_CONF, conf::LOCAL_COPY, COROSYNC_KEY];
+const CLUSTER_FILES: [&str; 3] = [pmxcfs::CLUSTER_CONF, conf::LOCAL_COPY, COROSYNC_KEY];
 
 /// What the preconditions are checked against.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl ServerSurvey {
         Ok(Self {
             pve_version: facts.hardware.pve_version.clone(),
             is_pmxcfs_mounted: root.exists(pmxcfs::LOCAL_NODE_LINK),
-            cluster_files: OF_A_CLUSTER
+            cluster_files: CLUSTER_FILES
                 .into_iter()
                 .filter(|path| root.exists(path))
                 .collect(),
@@ -114,8 +114,9 @@ impl ServerSurvey {
 
     /// What an administrator should know before the setup begins.
     pub fn warnings(&self) -> Vec<String> {
-        let unlinked = self.nics.iter().filter(|nic| nic.carrier != Some(true));
-        unlinked
+        self.nics
+            .iter()
+            .filter(|nic| nic.carrier != Some(true))
             .map(|nic| format!("{} has no link", nic.name))
             .collect()
     }
@@ -123,11 +124,9 @@ impl ServerSurvey {
 
 /// The addresses in an interfaces file, without those of the loopback.
 fn configured_addresses(text: &str) -> Vec<Ipv4Addr> {
-    let values = text
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("address"));
-    let parsed = values.filter_map(|rest| rest.trim().split('/').next()?.parse().ok());
-    parsed
+    text.lines()
+        .filter_map(|line| line.trim().strip_prefix("address"))
+        .filter_map(|rest| rest.trim().split('/').next()?.parse().ok())
         .filter(|address: &Ipv4Addr| !address.is_loopback())
         .collect()
 }
@@ -170,7 +169,7 @@ mod tests {
         let site = example_site();
         assert!(good().refusals(&site).is_empty());
         assert_eq!(good().warnings(), ["eth1 has no link"]);
-        let place = NodeIdentity {
+        let identity = NodeIdentity {
             address: [10, 254, 0, 1].into(),
             name: "n".into(),
             fqdn: "n.example.com".into(),
@@ -193,7 +192,7 @@ mod tests {
             (
                 ServerSurvey {
                     journal: JournalState {
-                        identity: Some(place),
+                        identity: Some(identity),
                         ..JournalState::default()
                     },
                     ..good()
@@ -202,7 +201,7 @@ mod tests {
             ),
             (
                 ServerSurvey {
-                    cluster_files: vec![OF_A_CLUSTER[2]],
+                    cluster_files: vec![CLUSTER_FILES[2]],
                     ..good()
                 },
                 "corosync.authkey: found it",
@@ -250,8 +249,8 @@ mod tests {
                 "found 192.168.1.5",
             ),
         ];
-        for (seen, wanted) in table {
-            let refusals = seen.refusals(&site);
+        for (survey, wanted) in table {
+            let refusals = survey.refusals(&site);
             assert!(
                 refusals.len() == 1 && refusals[0].contains(wanted),
                 "{wanted}: {refusals:?}"

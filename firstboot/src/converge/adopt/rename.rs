@@ -104,17 +104,17 @@ impl Step for SaveSettingsStep {
                 Ok(None)
             }
         };
-        let mut kept = CarriedOver {
+        let mut carried_over = CarriedOver {
             keys: read(CLUSTER_AUTHORIZED_KEYS)?.unwrap_or_default(),
             ..CarriedOver::default()
         };
         for name in CARRIED_OVER_FILES {
             if let Some(text) = read(name)? {
-                kept.files.insert(name.to_owned(), text);
+                carried_over.files.insert(name.to_owned(), text);
             }
         }
 
-        let text = serde_json::to_string_pretty(&kept).context("writing JSON")? + "\n";
+        let text = serde_json::to_string_pretty(&carried_over).context("writing JSON")? + "\n";
         files::write(&system.root.path(CARRY_OVER_FILE), text, 0o600)?;
         Ok(Vec::new())
     }
@@ -207,10 +207,10 @@ impl RootKeysStep {
         } else {
             files::read_editable(&root.path(ROOT_AUTHORIZED_KEYS))?
         };
-        let kept = read_carried_over(root)?.keys;
-        let required = self.0.iter().fold(kept, |keys, key| {
-            ssh_keys::merge_authorized_keys(&keys, key)
-        });
+        let mut required = read_carried_over(root)?.keys;
+        for site_key in &self.0 {
+            required = ssh_keys::merge_authorized_keys(&required, site_key);
+        }
         Ok(files::encode_lossless(&ssh_keys::merge_authorized_keys(
             &existing.unwrap_or_default(),
             &required,

@@ -61,6 +61,7 @@ pub fn replace_bond_nics(text: &str, fresh: &str, unused: &[&str], all_new: bool
         }
     }
     change.members.extend(&change.surplus);
+
     if change.members.is_empty() {
         return text.to_owned();
     }
@@ -145,7 +146,7 @@ fn is_manual_stanza(line: &str, name: &str) -> bool {
 
 /// The NICs of the LAN's bond.
 pub fn bond_nics(text: &str) -> Option<Vec<&str>> {
-    find_bond(text).map(|(_, ports)| ports)
+    find_bond(text).map(|(_, nics)| nics)
 }
 
 /// The index of the line that lists the NICs of the LAN's bond, and those NICs. An administrator
@@ -175,15 +176,15 @@ fn find_bond(text: &str) -> Option<(usize, Vec<&str>)> {
 mod tests {
     use super::*;
 
-    fn file(ports: &[&str], more: &str) -> String {
-        let single = ports
+    fn file(nics: &[&str], more: &str) -> String {
+        let single = nics
             .iter()
             .map(|name| manual_stanza(name))
             .collect::<Vec<_>>()
             .concat();
         format!(
             "auto lo\n\n{single}auto bond0\niface bond0 inet manual\n\tslaves {}\n\tbond_mode 1\n{more}",
-            ports.join(" ")
+            nics.join(" ")
         )
     }
 
@@ -224,9 +225,9 @@ mod tests {
                 &["eth0", "eth2"],
                 own,
             ),
-            // Somebody has taken the other port out of the bond.
+            // Somebody has taken the other NIC out of the bond.
             (&["eth0"], &["eth0", "eth2"], false, "", &["eth0"], ""),
-            // Comments name ports and use none.
+            // Comments name NICs and use none.
             (
                 &["eth0"],
                 &["eth2"],
@@ -235,7 +236,7 @@ mod tests {
                 &["eth2"],
                 "# eth0, eth2: left\n",
             ),
-            // A port that exists but is not used is not missing.
+            // A NIC that exists but is not used is not missing.
             (
                 &["usb0", "eth1"],
                 &["eth2", "eth3"],
@@ -267,12 +268,12 @@ mod tests {
 
     #[test]
     fn a_nic_with_another_use_is_not_taken() {
-        let bond = |name: &str, ports: &str| {
-            format!("auto {name}\niface {name} inet manual\n\tslaves {ports}\n\n")
+        let bond = |name: &str, nics: &str| {
+            format!("auto {name}\niface {name} inet manual\n\tslaves {nics}\n\n")
         };
-        let one = |ports: &str| format!("{}{}", manual_stanza("eth0"), bond("bond0", ports));
-        let two = |ports: &str, more: &str| {
-            format!("{}{}{more}", manual_stanza(ports), bond("bond0", ports))
+        let one = |nics: &str| format!("{}{}", manual_stanza("eth0"), bond("bond0", nics));
+        let two = |nics: &str, more: &str| {
+            format!("{}{}{more}", manual_stanza(nics), bond("bond0", nics))
         };
         let vlan = "iface eth2.7 inet manual\n";
         for (what, text, new, all, wanted) in [
@@ -346,7 +347,7 @@ mod tests {
                 "iface bond0 inet manual\n\tslaves eth0 \\\n\teth1\n".into(),
             ),
             (
-                "no bond, and the port is there",
+                "no bond, and the NIC is there",
                 "bridge_ports eth0\n".into(),
                 "eth0",
                 true,

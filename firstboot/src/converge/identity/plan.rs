@@ -8,6 +8,7 @@ use cias_machine::facts::{ServerFacts, nic_rules};
 use cias_site::{NodeIdentity, Site};
 use minijinja::context;
 
+use super::interfaces::{INTERFACES_FILE, UDEV_RULES_FILE};
 use super::role::SettledRole;
 use super::steps::{ReleaseServicesStep, RemoveStrayFileStep, SetHostNameStep, WriteFileStep};
 use super::{merge, nic_names};
@@ -15,7 +16,7 @@ use crate::notify::maincf;
 use crate::state::journal::NodeRole;
 use crate::state::step::Step;
 
-/// Files that are edited rather than replaced: texts as [`files::edited`] reads them.
+/// Files that are edited rather than replaced: texts as [`files::read_editable`] reads them.
 #[derive(Clone, Debug, Default)]
 pub struct ExistingFiles {
     /// `/etc/postfix/main.cf`, if postfix is installed.
@@ -46,27 +47,27 @@ impl IdentityPlan {
         site: &Site,
         facts: &ServerFacts,
         settled: SettledRole,
-        present: &ExistingFiles,
+        existing: &ExistingFiles,
     ) -> Result<Self> {
-        let (role, identity, reason) = match settled {
+        let (role, identity, waiting_reason) = match settled {
             SettledRole::Founder(identity) => (NodeRole::Founder, Some(identity), None),
             SettledRole::Node(identity, _) => (NodeRole::Node, Some(identity), None),
-            SettledRole::Waiting(reason) => (NodeRole::Waiting, None, Some(reason)),
+            SettledRole::Waiting(waiting_reason) => (NodeRole::Waiting, None, Some(waiting_reason)),
         };
 
         let mut files = vec![
             (
-                "/etc/udev/rules.d/70-persistent-net.rules",
+                UDEV_RULES_FILE,
                 nic_names::render_udev_rules(&facts.nics)?.into(),
             ),
             (
-                "/etc/network/interfaces",
+                INTERFACES_FILE,
                 render_interfaces(site, facts, identity.as_ref())?.into(),
             ),
         ];
         if let Some(identity) = &identity {
-            files.extend(host_name_files(site, identity, present)?);
-            if let Some(text) = &present.postfix {
+            files.extend(host_name_files(site, identity, existing)?);
+            if let Some(text) = &existing.postfix {
                 let text = maincf::with_setting(text, "myhostname", &identity.fqdn);
                 files.push(("/etc/postfix/main.cf", files::encode_lossless(&text)));
             }
@@ -75,7 +76,7 @@ impl IdentityPlan {
         Ok(Self {
             role,
             identity,
-            waiting_reason: reason,
+            waiting_reason,
             nic_summary: nic_rules::describe_nics(&facts.nics),
             files,
         })
@@ -128,7 +129,7 @@ fn render_interfaces(
 fn host_name_files(
     site: &Site,
     identity: &NodeIdentity,
-    present: &ExistingFiles,
+    existing: &ExistingFiles,
 ) -> Result<[(&'static str, Vec<u8>); 4]> {
     let hosts = render(
         "hosts",
@@ -150,11 +151,11 @@ fn host_name_files(
         ("/etc/hostname", format!("{}\n", identity.name).into()),
         (
             "/etc/hosts",
-            merged(&present.hosts, merge::merge_hosts, hosts),
+            merged(&existing.hosts, merge::merge_hosts, hosts),
         ),
         (
             "/etc/resolv.conf",
-            merged(&present.resolvers, merge::merge_resolv_conf, resolvers),
+            merged(&existing.resolvers, merge::merge_resolv_conf, resolvers),
         ),
         ("/etc/mailname", format!("{}\n", identity.fqdn).into()),
     ])
@@ -246,13 +247,13 @@ mod tests {
         let facts = facts(&MACS, Some("LAB-1"));
         let theirs = b"# M\xfcller\r\n";
         let found = || Some(files::decode_lossless(theirs));
-        let present = ExistingFiles {
+        let existing = ExistingFiles {
             postfix: found(),
             hosts: found(),
             resolvers: found(),
         };
         let settled = decide_role(&site, &facts, None, Vec::new).unwrap();
-        let plan = IdentityPlan::new(&site, &facts, settled, &present).unwrap();
+        let plan = IdentityPlan::new(&site, &facts, settled, &existing).unwrap();
         for path in ["/etc/postfix/main.cf", "/etc/hosts", "/etc/resolv.conf"] {
             let (_, content) = plan.files.iter().find(|(name, _)| *name == path).unwrap();
             assert!(

@@ -35,16 +35,16 @@ pub fn decide_role(
 ) -> Result<SettledRole> {
     facts.require_nic()?;
     let hardware = facts.hardware_id();
-    let machine = site.matching_entry(&hardware)?;
+    let entry = site.matching_entry(&hardware)?;
     if site.is_founder(&hardware) {
-        return Ok(SettledRole::Founder(site.founder_identity(machine)));
+        return Ok(SettledRole::Founder(site.founder_identity(entry)));
     }
 
     match (decision, pinned_founder(site)) {
         (Some(BootstrapDecision::Offered { address, name, master }), _) => {
             Ok(SettledRole::Node(validate_offer(site, *address, name)?, *master))
         }
-        (Some(BootstrapDecision::Elected), None) => Ok(SettledRole::Founder(site.founder_identity(machine))),
+        (Some(BootstrapDecision::Elected), None) => Ok(SettledRole::Founder(site.founder_identity(entry))),
         // Loading the site pins this impossible founder on a server that was removed from its
         // cluster.
         (_, Some(pinned)) if pinned == cias_site::installed::NEVER_FOUNDER_MARKER => Ok(SettledRole::Waiting(
@@ -233,11 +233,11 @@ pub(in crate::converge::identity) mod tests {
         for (site, decision, wanted) in table {
             let facts = facts(&["52:54:00:00:00:01"], Some("ME"));
             let found = match decide_role(site, &facts, decision, Vec::new) {
-                Ok(SettledRole::Founder(place)) => {
-                    format!("founder {} {}", place.address, place.fqdn)
+                Ok(SettledRole::Founder(identity)) => {
+                    format!("founder {} {}", identity.address, identity.fqdn)
                 }
-                Ok(SettledRole::Node(place, master)) => {
-                    format!("node {} {} of {master}", place.address, place.fqdn)
+                Ok(SettledRole::Node(identity, master)) => {
+                    format!("node {} {} of {master}", identity.address, identity.fqdn)
                 }
                 Ok(SettledRole::Waiting(reason)) => format!("waits: {reason}"),
                 Err(error) => {

@@ -75,8 +75,8 @@ impl Step for WriteFileStep {
 
 const GENERATED_HEADER: &[u8] = b"# Written by cias-firstboot";
 
-/// Writes a file. If the file is one of `FULLY_GENERATED_FILES`, the old one is kept beside it: as `.last` if we
-/// wrote it and an administrator may have changed it, otherwise as `.before`.
+/// Writes a file. If it is one of [`FULLY_GENERATED_FILES`], the old one is kept beside it: as
+/// `.last` if we wrote it and an administrator may have changed it, otherwise as `.before`.
 pub(super) fn replace_with_backup(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> {
     let file = root.path(path);
     let mode = wanted_mode(root, path);

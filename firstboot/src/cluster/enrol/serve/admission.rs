@@ -71,7 +71,7 @@ pub fn decide_admission(
             "online",
             format!(
                 "the cluster sees {name} online already, and a machine in it has nothing to ask for: if this is another machine with the same \
-                 network card, one of the two must go; if it is {name} itself, `cias status` there tells how far it is"
+                 NIC, one of the two must go; if it is {name} itself, `cias status` there tells how far it is"
             ),
         ));
     }

@@ -44,9 +44,9 @@ impl<W: Write> NodeConnection<W> {
         Self { lines, out }
     }
 
-    /// Waits for the next line, at most for `limit`.
-    pub fn receive(&self, limit: Duration) -> Received {
-        match self.lines.recv_timeout(limit) {
+    /// Waits for the next line, at most for `timeout`.
+    pub fn receive(&self, timeout: Duration) -> Received {
+        match self.lines.recv_timeout(timeout) {
             Ok(Ok(line)) => Received::Message(line),
             Ok(Err(error)) => Received::Invalid(error),
             Err(RecvTimeoutError::Timeout) => Received::TimedOut,
@@ -76,10 +76,10 @@ mod tests {
     fn reading_ends_after_an_invalid_line() {
         let input = &b"\"joined\"\n\"what\"\n\"joined\"\n"[..];
         let connection = NodeConnection::new(input, Vec::new());
-        let hear = || connection.receive(Duration::from_secs(30));
-        assert!(matches!(hear(), Received::Message(NodeMessage::Joined)));
-        assert!(matches!(hear(), Received::Invalid(_)));
-        assert!(matches!(hear(), Received::Closed));
+        let receive = || connection.receive(Duration::from_secs(30));
+        assert!(matches!(receive(), Received::Message(NodeMessage::Joined)));
+        assert!(matches!(receive(), Received::Invalid(_)));
+        assert!(matches!(receive(), Received::Closed));
     }
 
     #[test]

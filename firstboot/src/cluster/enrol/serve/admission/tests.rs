@@ -127,7 +127,7 @@ const REFUSALS: [(&str, bool, Change); 20] = [
         case.site.enrol.mode = "window".into();
     }),
     ("denied", false, |case| {
-        let who = HardwareId::default();
+        let hardware = HardwareId::default();
         let address = case.request.address;
         let name = case.request.name.clone();
         let denied = JoinApplication {
@@ -135,7 +135,7 @@ const REFUSALS: [(&str, bool, Change); 20] = [
             approval: Approval::Denied,
             name,
             address,
-            hardware: who,
+            hardware,
             since: 0,
         };
         case.admissions.applications.insert(ID, denied);
@@ -163,7 +163,7 @@ fn each_refusal_has_its_keyword_and_only_permanent_ones_are_final() {
         };
         change(&mut case);
         let Case {
-            request: ask,
+            request,
             site,
             ledger,
             release,
@@ -178,7 +178,7 @@ fn each_refusal_has_its_keyword_and_only_permanent_ones_are_final() {
             admissions,
             requested_at: 1_400_000_000,
         };
-        match decide_admission(ask, &context) {
+        match decide_admission(request, &context) {
             Ok((entry, _)) => assert_eq!((kind, entry.machine), ("", ID)),
             Err(refusal) => {
                 assert_eq!(
