@@ -56,8 +56,10 @@ pub fn lines(site: &Site, work: &Path) -> Result<Vec<Line>> {
     let large_default = calculated(work, CALCULATED, &[])?;
     let large_ours = calculated(work, CALCULATED, &args)?;
     let large_ours = large_ours + count(u64::from(site.disks.journal_mib) << 20);
-    let note = "calculated from `mke2fs -n`, without the journal";
-    lines.push(Line::new(PART, "4 TiB, plain mkfs.ext3", large_default, Unit::Bytes).note(note));
+    let calculated_note = "calculated from `mke2fs -n`, without the journal";
+    lines.push(
+        Line::new(PART, "4 TiB, plain mkfs.ext3", large_default, Unit::Bytes).note(calculated_note),
+    );
     lines.push(
         Line::new(PART, "4 TiB, CIAS", large_ours, Unit::Bytes)
             .against("plain mkfs.ext3", large_default)
