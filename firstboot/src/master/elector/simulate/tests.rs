@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use cias_host::failpoint::leaving_out;
+use cias_host::failpoint::{Precaution, leaving_out};
 use cias_site::RestoreTime;
 
 use super::plan::{AdminCommand, BackgroundNoise, Fault, NEVER, ScheduleStep, StepTarget};
@@ -47,10 +47,10 @@ fn assert_keeps_all_promises(plan: &ElectorRunPlan) {
 
 /// The plan must keep all promises, and break the one that `wanted` names once the precaution is
 /// left out.
-fn assert_needs(precaution: &'static [&'static str], plan: &ElectorRunPlan, wanted: &str) {
+fn assert_needs(precaution: Precaution, plan: &ElectorRunPlan, wanted: &str) {
     assert_keeps_all_promises(plan);
 
-    let outcome = leaving_out(precaution, || world::run(plan, true));
+    let outcome = leaving_out(&[precaution], || world::run(plan, true));
     assert!(
         outcome
             .violation
@@ -73,7 +73,7 @@ fn a_repaired_founder_that_boots_without_network_needs_the_wait_after_a_boot() {
         fault(0, Fault::Cut, 90, Some(200)),
     ];
     assert_needs(
-        &["wait-after-boot"],
+        Precaution::WaitAfterBoot,
         &ElectorRunPlan::scripted(2, steps),
         TWO_MASTERS,
     );
@@ -83,7 +83,7 @@ fn a_repaired_founder_that_boots_without_network_needs_the_wait_after_a_boot() {
 fn a_master_that_sends_but_does_not_receive_needs_check_quorum() {
     let plan = ElectorRunPlan::scripted(3, vec![fault(0, Fault::Deaf, 20, None)]);
     assert_needs(
-        &["check-quorum"],
+        Precaution::CheckQuorum,
         &plan,
         "no Master, although node1, node2 were connected for 15 s",
     );
@@ -92,13 +92,17 @@ fn a_master_that_sends_but_does_not_receive_needs_check_quorum() {
 #[test]
 fn a_node_that_was_cut_off_for_eight_seconds_needs_the_pre_vote() {
     let plan = ElectorRunPlan::scripted(3, vec![fault(2, Fault::Cut, 20, Some(28))]);
-    assert_needs(&["pre-vote"], &plan, "node2 has not got its vote back");
+    assert_needs(
+        Precaution::PreVote,
+        &plan,
+        "node2 has not got its vote back",
+    );
 }
 
 #[test]
 fn a_node_that_is_cut_off_needs_to_freeze_its_guests() {
     let plan = ElectorRunPlan::scripted(3, vec![fault(2, Fault::Cut, 20, Some(90))]);
-    assert_needs(&["freeze"], &plan, "guest 103 runs twice");
+    assert_needs(Precaution::Freeze, &plan, "guest 103 runs twice");
 }
 
 #[test]
@@ -112,7 +116,7 @@ fn a_frozen_node_that_is_told_to_leave_its_guests_alone_needs_the_ownership_chec
         restore: RestoreTime::Minutes(0),
         ..ElectorRunPlan::scripted(3, steps)
     };
-    assert_needs(&["ownership-check"], &plan, "runs twice");
+    assert_needs(Precaution::OwnershipCheck, &plan, "runs twice");
 }
 
 #[test]
@@ -164,10 +168,10 @@ fn a_local_guest_runs_on_when_its_node_is_cut_off_right_after_a_third_one_has_jo
 /// A fault need not be known to be found: the random schedules hit each one.
 #[test]
 fn drawn_schedules_miss_each_precaution_of_the_election() {
-    let precautions: [(&'static [&'static str], u64); 3] = [
-        (&["wait-after-boot"], 4),
-        (&["check-quorum"], 7),
-        (&["pre-vote"], 5),
+    let precautions: [(Precaution, u64); 3] = [
+        (Precaution::WaitAfterBoot, 4),
+        (Precaution::CheckQuorum, 7),
+        (Precaution::PreVote, 5),
     ];
     for (precaution, first_seed) in precautions {
         let breaks = |seed: &u64| {
@@ -175,7 +179,7 @@ fn drawn_schedules_miss_each_precaution_of_the_election() {
                 .violation
                 .is_some()
         };
-        let found = leaving_out(precaution, || {
+        let found = leaving_out(&[precaution], || {
             (first_seed..first_seed + SEARCHED_SEEDS).find(breaks)
         });
 
