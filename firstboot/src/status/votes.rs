@@ -403,7 +403,7 @@ mod tests {
             ),
             (
                 status(3, |peer| {
-                    peer.status.obstacle = Some(CampaignObstacle::CannotSave)
+                    peer.status.obstacle = Some(CampaignObstacle::CannotSave);
                 }),
                 "n2 has no vote: it cannot write",
             ),

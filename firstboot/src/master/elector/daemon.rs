@@ -426,7 +426,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
                     .change_firewall(FirewallChange::RevokeSlots)?,
                 ElectorAction::AdmitClients(term) => self.set_serving_term(Some(term))?,
                 ElectorAction::TakeOver(_) | ElectorAction::StopMetadataServer => {
-                    self.set_serving_term(None)?
+                    self.set_serving_term(None)?;
                 }
                 ElectorAction::StopKeepalived => self.keepalived_paused_until = Duration::MAX,
                 ElectorAction::StartKeepalived => self.keepalived_paused_until = Duration::ZERO,

@@ -329,7 +329,7 @@ impl Elector {
                 );
             }
             ElectorPhase::Candidate if !has_vip => {
-                self.enter_phase(ElectorPhase::Voter, VIP_LOST, now)
+                self.enter_phase(ElectorPhase::Voter, VIP_LOST, now);
             }
             ElectorPhase::Candidate
                 if now.saturating_sub(self.phase_since) >= timing.campaign_timeout =>

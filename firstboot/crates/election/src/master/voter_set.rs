@@ -182,6 +182,32 @@ mod tests {
         })
     }
 
+    /// Takes all steps that the Master `me` would in term 2, and checks each of them.
+    fn follow_census(
+        mut voter_set: VoterSet,
+        me: MachineId,
+        census: &ClusterCensus,
+        what: &str,
+    ) -> VoterSet {
+        assert_eq!(
+            voter_set.next_step(me, 2, Some(census)).unwrap().voters,
+            voter_set.voters,
+            "{what}"
+        );
+        while let Some(next) = voter_set.next_step(me, 2, Some(census)) {
+            assert!(
+                !can_split(&voter_set.voters, &next.voters),
+                "{what}: {voter_set:?}, then {next:?}"
+            );
+            assert!(
+                voter_set.version < next.version && next.version.1 < 10,
+                "{what}"
+            );
+            voter_set = next;
+        }
+        voter_set
+    }
+
     #[test]
     fn the_voter_set_follows_the_members_by_steps_that_cannot_split_the_cluster() {
         for (what, me, before, members, followers, after) in [
@@ -252,7 +278,7 @@ mod tests {
             ),
         ] {
             let voters = VoteWeights::new(ids(before), id(0));
-            let mut voter_set = VoterSet {
+            let voter_set = VoterSet {
                 cluster_id: 1,
                 version: (1, 1),
                 founder: id(0),
@@ -265,25 +291,7 @@ mod tests {
                 witness: Some(id(WITNESS)),
                 followers: ids(followers),
             };
-            assert_eq!(
-                voter_set
-                    .next_step(id(me), 2, Some(&census))
-                    .unwrap()
-                    .voters,
-                voter_set.voters,
-                "{what}"
-            );
-            while let Some(next) = voter_set.next_step(id(me), 2, Some(&census)) {
-                assert!(
-                    !can_split(&voter_set.voters, &next.voters),
-                    "{what}: {voter_set:?}, then {next:?}"
-                );
-                assert!(
-                    voter_set.version < next.version && next.version.1 < 10,
-                    "{what}"
-                );
-                voter_set = next;
-            }
+            let voter_set = follow_census(voter_set, id(me), &census, what);
             assert_eq!(
                 voter_set.voters,
                 VoteWeights::new(ids(after), id(0)),

@@ -62,7 +62,7 @@ impl SimulatedKernel {
             FirewallChange::RevokeSlots => self.grants.fill(false),
             FirewallChange::Admit(admitted) => self.admitted = Some(admitted),
             FirewallChange::IgnoreAdverts(nodes) => {
-                self.ignored_adverts = (nodes, clock + ElectorTiming::default().lease)
+                self.ignored_adverts = (nodes, clock + ElectorTiming::default().lease);
             }
             _ => {}
         }

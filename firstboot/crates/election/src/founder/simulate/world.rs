@@ -391,7 +391,7 @@ impl<'a> Simulation<'a> {
                     self.fail(&format!("node {index} lost its address: {reason}"));
                 }
                 DiscoveryEvent::Refused(reason, _) => {
-                    self.record(index, &format!("is refused: {reason}"))
+                    self.record(index, &format!("is refused: {reason}"));
                 }
                 DiscoveryEvent::MasterMoved(_) => self.record(index, "has another Master"),
                 DiscoveryEvent::Confirmed => self.record(index, "has its address confirmed"),

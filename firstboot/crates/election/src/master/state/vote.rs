@@ -63,7 +63,7 @@ impl Elector {
                 self.answer_pre_vote(from, request, now, &mut actions);
             }
             ElectionMessage::RequestVote(request) => {
-                self.answer_vote_request(from, request, now, &mut actions)
+                self.answer_vote_request(from, request, now, &mut actions);
             }
             ElectionMessage::Vote { term, nonce } => {
                 let round = self
@@ -240,7 +240,7 @@ impl Elector {
                 }
             }
             ElectorPhase::TakingOver | ElectorPhase::Master => {
-                self.extend_lease(slot, lease_expires, actions)
+                self.extend_lease(slot, lease_expires, actions);
             }
         }
     }

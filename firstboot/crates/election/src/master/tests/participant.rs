@@ -29,7 +29,7 @@ fn reply(
         match action {
             ElectorAction::SaveBallot(_) => node.save().unwrap(),
             ElectorAction::Reply(_, message) => {
-                answer = Some(node.envelope(node.status(), message).message)
+                answer = Some(node.envelope(node.status(), message).message);
             }
             _ => {}
         }

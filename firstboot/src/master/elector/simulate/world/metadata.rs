@@ -127,10 +127,10 @@ impl ClusterSimulation<'_> {
                 }
             }
             Some(TakeoverStage::Ready) if view.serving_term == Some(term) => {
-                boot.metadata.takeover = None
+                boot.metadata.takeover = None;
             }
             Some(TakeoverStage::Ready) if is_due => {
-                self.enter_stage(index, term, TakeoverStage::Failed)
+                self.enter_stage(index, term, TakeoverStage::Failed);
             }
             None if term == FIRST_TERM => {
                 boot.machine.report.position = MetadataPosition {

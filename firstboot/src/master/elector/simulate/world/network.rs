@@ -134,7 +134,7 @@ impl ClusterSimulation<'_> {
                     ));
                 }
                 SimulatedFrame::Proof(time) if is_recent(time) => {
-                    *trusted = Some((frame.sender_started, now))
+                    *trusted = Some((frame.sender_started, now));
                 }
                 SimulatedFrame::Proof(_) => {}
                 body if trusted
