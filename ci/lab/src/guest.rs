@@ -18,7 +18,7 @@ use crate::qmp::Qmp;
 use crate::share::Share;
 use crate::wait;
 
-/// Limit for saving or loading a state: five times the longest that either takes here.
+/// Limit for saving or loading a state: five times the longest that either has taken.
 const SAVE: Duration = Duration::from_mins(1);
 
 /// The login prompt of getty.
@@ -33,11 +33,11 @@ const ASK_AGAIN: Duration = Duration::from_secs(10);
 /// How a server is switched on.
 #[derive(Clone, Copy, Debug)]
 pub enum Start<'a> {
-    /// From its disks.
+    /// From the server's disks.
     On,
     /// From a medium that comes before the disks in the boot order.
     From(Medium<'a>),
-    /// From the network by its first NIC, before the disks, at each boot.
+    /// From the network by the first NIC, before the disks, at each boot.
     Network,
     /// From a file with its saved state; the server stays paused until [`Guest::run`].
     Saved(&'a Path),
@@ -51,18 +51,24 @@ pub struct Guest<'n> {
     console: UnixStream,
     folder: PathBuf,
     name: String,
-    /// Its limit on processor time; a control group can only be removed once its process has ended.
+    /// Dropped after QEMU is killed: a control group can only be removed once its process has ended.
     _share: Option<Share>,
 }
 
 impl<'n> Guest<'n> {
     /// Switches a server on.
-    pub fn start(net: &'n Net, machine: &Machine, how: Start<'_>, folder: &Path) -> Result<Self> {
+    pub fn start(
+        net: &'n Net,
+        machine: &Machine,
+        boot_source: Start<'_>,
+        folder: &Path,
+    ) -> Result<Self> {
         std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
         let file = |what: &str| folder.join(format!("{}.{what}", machine.name));
         for old in ["console", "tty", "qmp"] {
             crate::cache::remove(&file(old))?;
         }
+
         let taps: Vec<String> = (0..machine.nics.len())
             .map(|index| format!("{}{index}", machine.name))
             .collect();
@@ -74,6 +80,7 @@ impl<'n> Guest<'n> {
         }
         command.arg("qemu-system-x86_64");
         command.args(machine.words());
+
         let tty = file("tty");
         let log = file("console");
         command.arg("-chardev").arg(format!(
@@ -87,13 +94,14 @@ impl<'n> Guest<'n> {
             "-qmp",
             &format!("unix:{},server=on,wait=off", file("qmp").display()),
         ]);
-        command.args(match how {
+        command.args(match boot_source {
             Start::On | Start::Network => Vec::new(),
             Start::From(medium) => medium.words(),
             Start::Saved(state) => ["-S", "-incoming", &format!("exec:cat {}", state.display())]
                 .map(str::to_owned)
                 .into(),
         });
+
         for ((index, mac), tap) in machine.nics.iter().enumerate().zip(&taps) {
             net.tap(tap)?;
             command.args([
@@ -101,7 +109,7 @@ impl<'n> Guest<'n> {
                 &format!("tap,id=n{index},ifname={tap},script=no,downscript=no"),
             ]);
             // Without its ROM a NIC starts nothing.
-            let boot = if matches!(how, Start::Network) && index == 0 {
+            let boot = if matches!(boot_source, Start::Network) && index == 0 {
                 "bootindex=0"
             } else {
                 "romfile="
@@ -114,6 +122,7 @@ impl<'n> Guest<'n> {
         if taps.is_empty() {
             command.args(["-nic", "none"]);
         }
+
         let errors = std::fs::File::create(file("qemu")).context("making QEMU's log")?;
         let mut qemu = command
             .stdin(Stdio::null())
@@ -121,6 +130,7 @@ impl<'n> Guest<'n> {
             .stderr(errors)
             .spawn()
             .context("starting QEMU")?;
+
         let connected = wait::until(Duration::from_secs(30), || {
             if qemu.try_wait()?.is_some() {
                 bail!(
@@ -138,6 +148,7 @@ impl<'n> Guest<'n> {
             .processor
             .map(|percent| Share::hold(qemu.id(), percent))
             .transpose()?;
+
         let folder = folder.to_owned();
         let name = machine.name.clone();
         let guest = Self {
@@ -149,8 +160,11 @@ impl<'n> Guest<'n> {
             name,
             _share: share,
         };
-        for nic in 0..if machine.link { 0 } else { machine.nics.len() } {
-            guest.link(nic, false)?;
+
+        if !machine.link {
+            for nic in 0..machine.nics.len() {
+                guest.link(nic, false)?;
+            }
         }
         Ok(guest)
     }
@@ -171,14 +185,14 @@ impl<'n> Guest<'n> {
     /// Waits for the login prompt. The agent writes to the same console and may split the prompt; then Enter
     /// makes getty print it again.
     pub fn wait_for_login(&mut self, limit: Duration) -> Result<()> {
-        let mut asked = Instant::now();
+        let mut last_enter = Instant::now();
         self.wait(&format!("{LOGIN:?} on the console"), limit, |guest| {
-            let said = guest.console();
-            if said.contains(LOGIN) {
+            let console = guest.console();
+            if console.contains(LOGIN) {
                 return Ok(Some(()));
             }
-            if said.contains(GETTY_FOLLOWS) && asked.elapsed() >= ASK_AGAIN {
-                asked = Instant::now();
+            if console.contains(GETTY_FOLLOWS) && last_enter.elapsed() >= ASK_AGAIN {
+                last_enter = Instant::now();
                 (&guest.console)
                     .write_all(b"\r")
                     .context("pressing Enter")?;
@@ -223,13 +237,13 @@ impl<'n> Guest<'n> {
     pub fn wait_for_end(&mut self, limit: Duration) -> Result<()> {
         if wait::until(limit, || Ok(self.qemu.try_wait()?))?.is_none() {
             let picture = self.screenshot();
-            let said = format!(
+            let message = format!(
                 "{}: still running after {} s ({picture})\n{}",
                 self.name,
                 wait::here(limit).as_secs(),
                 self.tail()
             );
-            return Err(wait::Late(said).into());
+            return Err(wait::Late(message).into());
         }
         Ok(())
     }
@@ -282,12 +296,12 @@ impl<'n> Guest<'n> {
         Ok(lines.join("\n"))
     }
 
-    /// Its name in files and messages.
+    /// The server's name in files and messages.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The tap devices of its NICs.
+    /// The tap devices of the server's NICs.
     pub fn ports(&self) -> impl Iterator<Item = &str> {
         self.taps.iter().map(String::as_str)
     }
@@ -298,7 +312,7 @@ impl<'n> Guest<'n> {
             .map(drop)
     }
 
-    /// Has the machine hang, or go on. Unlike in a pause its clock runs on.
+    /// Freezes or thaws QEMU itself. Unlike in a pause, the server's clock runs on.
     pub fn hang(&self, hangs: bool) -> Result<()> {
         let signal = if hangs {
             Signal::SIGSTOP
@@ -384,17 +398,18 @@ pub fn all<'n, T>(
     if let Some(value) = found {
         return Ok(value);
     }
-    let mut said = format!("no {what} within {} s", wait::here(limit).as_secs());
+
+    let mut message = format!("no {what} within {} s", wait::here(limit).as_secs());
     for guest in guests {
         let picture = guest.screenshot();
-        let _ = write!(said, "\n{} ({picture}): {}", guest.name, guest.tail());
+        let _ = write!(message, "\n{} ({picture}): {}", guest.name, guest.tail());
     }
-    Err(wait::Late(said).into())
+    Err(wait::Late(message).into())
 }
 
 impl Drop for Guest<'_> {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // QEMU may have ended by itself, so errors are expected.
         let _ = self.qemu.kill();
         let _ = self.qemu.wait();
         crate::slow_motion::clean_up(self.qemu.id());

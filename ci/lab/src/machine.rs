@@ -12,21 +12,20 @@ pub const OVERLAY: &str = "qcow2";
 pub struct Disk {
     /// Image file: qcow2 if it has that extension, as overlays have, else raw.
     pub image: PathBuf,
-    /// Serial number that the server sees.
+    /// The serial number that the server sees.
     pub serial: String,
-    /// Does the firmware boot from it?
+    /// Whether the firmware boots from this disk.
     pub boot: bool,
-    /// What is wrong with it.
     pub fault: Fault,
 }
 
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fault {
-    /// Nothing.
+    /// The disk works.
     #[default]
     None,
-    /// It takes no writes.
+    /// Every write fails.
     ReadOnly,
     /// Every read fails.
     Unreadable,
@@ -53,7 +52,7 @@ impl Disk {
     }
 }
 
-/// What a server is made of.
+/// The hardware of a virtual server.
 #[derive(Clone, Debug)]
 pub struct Machine {
     /// Name for files and messages.
@@ -66,21 +65,21 @@ pub struct Machine {
     pub disks: Vec<Disk>,
     /// MAC addresses, one for each NIC.
     pub nics: Vec<String>,
-    /// Is there a video card?
+    /// Whether there is a video card.
     pub video: bool,
-    /// Are cables in the NICs?
+    /// Whether the NICs have cables.
     pub link: bool,
-    /// Limit on its processor time, in percent of one processor; `None` is no limit.
+    /// Limit on the processor time, in percent of one processor; `None` is no limit.
     pub processor: Option<u8>,
-    /// Where its clock starts, as `2000-01-01T00:00:00`; `None` is now.
+    /// Where the clock starts, as `2000-01-01T00:00:00`; `None` is now.
     pub clock: Option<String>,
-    /// How much slower than real time its clocks run, if they do.
+    /// How much slower than real time the clocks run, if they do.
     pub slow_motion: Option<SlowMotion>,
-    /// Does it run on the host's processor? Scenarios never do, so that they behave alike on every machine.
+    /// Whether the server runs on the host's processor. Scenarios never do, so that they behave alike everywhere.
     pub uses_kvm: bool,
 }
 
-/// Can this machine run servers with KVM? The device may exist without the processor's support, as in some sandboxes.
+/// Whether the host can run servers with KVM. The device may exist without the processor's support, as in some sandboxes.
 pub fn has_kvm() -> bool {
     let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let is_supported = processors
@@ -95,9 +94,9 @@ pub fn has_kvm() -> bool {
 }
 
 impl Machine {
-    /// QEMU's options, but for sockets, files and NICs, which differ from run to run.
+    /// QEMU's options, except for sockets, files and NICs, which differ from run to run.
     pub(crate) fn words(&self) -> Vec<String> {
-        let mut words: Vec<String> = [
+        let mut args: Vec<String> = [
             "-M",
             "pc",
             "-cpu",
@@ -115,7 +114,8 @@ impl Machine {
         ]
         .map(str::to_owned)
         .into();
-        let mut add = |name: &str, value: String| words.extend([name.to_owned(), value]);
+
+        let mut add = |name: &str, value: String| args.extend([name.to_owned(), value]);
         add("-m", self.memory.to_string());
         add("-vga", if self.video { "std" } else { "none" }.to_owned());
         add("-device", "virtio-rng-pci".to_owned());
@@ -123,6 +123,7 @@ impl Machine {
         if let Some(clock) = &self.clock {
             add("-rtc", format!("base={clock}"));
         }
+
         for (index, disk) in self.disks.iter().enumerate() {
             let boot = if disk.boot { ",bootindex=1" } else { "" };
             add("-drive", format!("if=none,id=d{index},{}", disk.drive()));
@@ -131,23 +132,23 @@ impl Machine {
                 format!("virtio-blk-pci,drive=d{index},serial={}{boot}", disk.serial),
             );
         }
-        words
+        args
     }
 }
 
-/// What stands first in the boot order, before the disks.
+/// Install media that come first in the boot order, before the disks.
 #[derive(Clone, Copy, Debug)]
 pub enum Medium<'a> {
     /// A CD in the drive.
     Cd(&'a Path),
-    /// A stick at a USB port.
+    /// A USB drive.
     Stick(&'a Path),
     /// A hard disk beside the server's own.
     Disk(&'a Path),
 }
 
 impl Medium<'_> {
-    /// QEMU's options for it. `-no-reboot` ends QEMU at a reboot, which shows that the installation is over.
+    /// QEMU's options. `-no-reboot` ends QEMU at a reboot, which shows that the installation is over.
     pub(crate) fn words(self) -> Vec<String> {
         let drive = |kind: &str, image: &Path| {
             format!(
@@ -155,7 +156,7 @@ impl Medium<'_> {
                 image.display()
             )
         };
-        let words = match self {
+        let args = match self {
             Self::Cd(image) => {
                 vec![
                     "-drive".to_owned(),
@@ -180,7 +181,7 @@ impl Medium<'_> {
                 "ide-hd,drive=medium,bootindex=0".into(),
             ],
         };
-        words.into_iter().chain(["-no-reboot".to_owned()]).collect()
+        args.into_iter().chain(["-no-reboot".to_owned()]).collect()
     }
 }
 

@@ -42,7 +42,7 @@ enum Command {
         #[arg(long)]
         services: bool,
     },
-    /// Makes what scenarios begin with, unless it is there already: the image, and a server that was installed from it
+    /// Makes what scenarios begin with, unless it is cached: the image, and a server installed from it
     Prepare {
         /// For the scenarios with the services
         #[arg(long)]
@@ -60,13 +60,13 @@ enum Command {
         /// Names of scenarios
         #[arg(required = true)]
         names: Vec<String>,
-        /// So many times slower than a quick one is this machine: deadlines are as many times longer
+        /// How many times slower than a quick machine this one is; deadlines grow by this factor
         #[arg(long, default_value_t = 1.0)]
         slower: f64,
-        /// Holds each server of a cluster to so many hundredths of a processor
+        /// Limit each server of a cluster to this percentage of a processor
         #[arg(long, value_parser = clap::value_parser!(u8).range(5..))]
         processor: Option<u8>,
-        /// Ends with 6 when so many seconds are over
+        /// Exit with 6 after this many seconds
         #[arg(long)]
         seconds: Option<u64>,
         #[command(flatten)]
@@ -78,15 +78,15 @@ enum Command {
     Nemesis {
         #[command(flatten)]
         options: lab::nemesis::Options,
-        /// So many times slower than a quick one is this machine: deadlines are as many times longer
+        /// How many times slower than a quick machine this one is; deadlines grow by this factor
         #[arg(long, default_value_t = 1.0)]
         slower: f64,
         #[command(flatten)]
         with: With,
     },
-    /// Runs what CI runs of scenarios and long checks, most worth first, and names what it had no time for
+    /// Runs CI's scenarios and long checks, the most valuable first, and names those that it had no time for
     Ci {
-        /// The time that there is, in seconds
+        /// The time budget, in seconds
         #[arg(long)]
         seconds: u64,
     },
@@ -106,7 +106,7 @@ struct With {
         default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
     )]
     firstboot: PathBuf,
-    /// What servers in containers run in its place, such as a debug build with the cargo feature `failpoints`
+    /// The program that servers in containers run instead, such as a debug build with the cargo feature `failpoints`
     #[arg(long, value_name = "PROGRAM")]
     unpacked: Option<PathBuf>,
 }
@@ -149,12 +149,13 @@ fn main() -> ExitCode {
             lab.and_then(|lab| lab::scenario::demo(&lab))
         }
         Command::Test { names, .. } if names == ["list"] => {
-            for each in all() {
-                let in_ci = each.name == "one-node" || LIST.iter().any(|job| job.name == each.name);
+            for scenario in all() {
+                let in_ci =
+                    scenario.name == "one-node" || LIST.iter().any(|job| job.name == scenario.name);
                 println!(
                     "{:14} {}{}",
-                    each.name,
-                    each.shows,
+                    scenario.name,
+                    scenario.shows,
                     if in_ci { " (CI)" } else { "" }
                 );
             }
@@ -228,6 +229,7 @@ impl Bench {
                 )));
             }
         }
+
         let programs = Programs {
             builder: std::path::absolute(with.builder).context("finding the builder")?,
             firstboot: std::path::absolute(with.firstboot).context("finding the node's program")?,
@@ -272,9 +274,9 @@ fn chosen(names: &[String]) -> Result<Vec<&'static Scenario>> {
     let mut list = Vec::new();
     for name in names {
         let before = list.len();
-        list.extend(all().filter(|each| name == "all" || name == each.name));
+        list.extend(all().filter(|scenario| name == "all" || name == scenario.name));
         if list.len() == before {
-            let known: Vec<&str> = all().map(|each| each.name).collect();
+            let known: Vec<&str> = all().map(|scenario| scenario.name).collect();
             return Err(ErrorClass::Usage.error(format!(
                 "found the scenario {name}, wanted one of: all, {}",
                 known.join(", ")
@@ -294,10 +296,13 @@ fn test(bench: &Bench, list: &[&Scenario]) -> Result<()> {
             .as_ref()
             .err()
             .and_then(|error| error.downcast_ref::<Late>().map(ToString::to_string));
-        if let (Some(reason), true) = (late, std::env::var_os("CI").is_some()) {
+        if let Some(reason) = late
+            && std::env::var_os("CI").is_some()
+        {
             println!("FLAKY {}: {reason}", scenario.name);
             result = scenario.run(&lab);
         }
+
         if let Err(error) = result {
             if error.is::<TimeIsUp>() {
                 return Err(ErrorClass::TryLater.error(format!("{}: {TimeIsUp}", scenario.name)));
@@ -306,6 +311,7 @@ fn test(bench: &Bench, list: &[&Scenario]) -> Result<()> {
             failed.push(scenario.name);
         }
     }
+
     println!(
         "{} passed, {} failed",
         list.len() - failed.len(),

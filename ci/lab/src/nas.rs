@@ -10,10 +10,9 @@ use cias_host::runner::Command;
 use crate::net::Net;
 use crate::wait;
 
-/// How long it may take to come up.
+/// How long the server may take to start.
 const START: Duration = Duration::from_mins(1);
 
-/// Name of its configuration file.
 const CONFIG: &str = "ganesha.conf";
 
 /// An NFS server that is stopped when this is dropped.
@@ -23,13 +22,13 @@ pub struct Nas<'n> {
     name: String,
     address: String,
     server: Option<Child>,
-    /// The folder that it exports.
+    /// The exported directory.
     pub export: PathBuf,
 }
 
 impl<'n> Nas<'n> {
-    /// Starts a NAS at `address` that exports `/NAME`. Its files are below `folder` and stay there from run
-    /// to run, because saved servers have mounted them.
+    /// Starts a NAS at `address` that exports `/NAME`. The files are below `folder` and stay there
+    /// from run to run, because saved servers have mounted them.
     pub fn start(net: &'n Net, folder: &Path, name: &str, address: &str) -> Result<Self> {
         let (folder, export) = (folder.join(name), folder.join(name).join("export"));
         for made in [&export, &folder.join("clients")] {
@@ -37,6 +36,7 @@ impl<'n> Nas<'n> {
         }
         std::fs::write(folder.join(CONFIG), text(name, &folder))
             .context("writing the NAS's configuration")?;
+
         let name = name.to_owned();
         let address = address.to_owned();
         let mut nas = Self {
@@ -51,12 +51,13 @@ impl<'n> Nas<'n> {
         Ok(nas)
     }
 
-    /// Switches it on, and waits until it answers.
+    /// Powers the NAS on, and waits until it answers.
     pub fn on(&mut self) -> Result<()> {
         self.address("add")?;
         let log = self.folder.join("log");
         let output =
             std::fs::File::create(self.folder.join("output")).context("making the NAS's log")?;
+
         // The NAS has its own /run for the portmapper's sockets, and all its processes end with the first.
         let line = format!(
             "mount -t tmpfs tmpfs /run && mkdir /run/ganesha /run/rpcbind && {{ rpcbind -f & exec ganesha.nfsd -F -f {} -L {} -p /run/ganesha.pid; }}",
@@ -81,20 +82,23 @@ impl<'n> Nas<'n> {
             .stderr(output)
             .spawn()
             .context("starting the NAS")?;
-        let asked = Command::new("showmount").args(["--exports", "--no-headers", &self.address]);
-        let up = wait::until(START, || {
+
+        let list_exports =
+            Command::new("showmount").args(["--exports", "--no-headers", &self.address]);
+        let answered = wait::until(START, || {
             if let Some(status) = server.try_wait()? {
                 bail!("the NAS ended ({status}): {} tells why", log.display());
             }
-            let output = self.net.output(&asked.clone())?;
+            let output = self.net.output(&list_exports.clone())?;
             Ok(output
                 .stdout
                 .contains(&format!("/{} ", self.name))
                 .then_some(()))
         });
         self.server = Some(server);
+
         ensure!(
-            up?.is_some(),
+            answered?.is_some(),
             "no NAS at {} within {} s: {} tells why",
             self.address,
             START.as_secs(),
@@ -103,7 +107,7 @@ impl<'n> Nas<'n> {
         Ok(())
     }
 
-    /// Switches it off: nobody answers at its address any more.
+    /// Powers the NAS off, so that nothing answers at its address.
     pub fn off(&mut self) -> Result<()> {
         self.end();
         self.address("delete")
@@ -118,7 +122,7 @@ impl<'n> Nas<'n> {
 
     fn end(&mut self) {
         if let Some(mut server) = self.server.take() {
-            // It may have ended by itself.
+            // The server may have ended by itself, so errors are expected.
             let _ = server.kill();
             let _ = server.wait();
         }

@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, setns};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-/// The address of the lab itself on the segment; guests take it for their gateway.
+/// The lab's own address on the segment, which is the servers' default route.
 pub const GATEWAY: &str = "10.0.0.254";
 
 /// What the names of our namespaces begin with; the process id follows.
@@ -33,6 +33,7 @@ impl Net {
             shared: tempfile::tempdir().context("making a folder for connections")?,
         };
         net.remove_left_over()?;
+
         net.host
             .run(&Command::new("ip").args(["netns", "add", &net.name]))?;
         for line in [
@@ -67,7 +68,7 @@ impl Net {
         Ok(())
     }
 
-    /// The name of its namespace.
+    /// The namespace's name.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -83,14 +84,14 @@ impl Net {
         Ok(())
     }
 
-    /// Switches a tap device on or off, as a cable does with the port of a switch.
+    /// Takes a tap device up or down, as a cable does with the port of a switch.
     pub fn link(&self, name: &str, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
         self.run(&Command::new("ip").args(["link", "set", name, state]))
             .map(drop)
     }
 
-    /// Has a port pass everything or nothing, while its link stays up.
+    /// Makes a port pass everything or nothing, while its link stays up.
     pub fn connect(&self, name: &str, is_connected: bool) -> Result<()> {
         let bridge = if is_connected {
             "master lan"
@@ -162,7 +163,7 @@ impl Net {
         ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Does an echo request to `address` come back within two seconds?
+    /// Whether a ping to `address` is answered within two seconds.
     pub fn answers(&self, address: &str) -> Result<bool> {
         let output =
             self.output(&Command::new("ping").args(["-n", "-c", "1", "-W", "2", address]))?;
@@ -205,6 +206,7 @@ impl Net {
             ),
             "ServerAliveInterval=20",
         ];
+
         let mut call = Command::new("ssh").args(["-i", &key.display().to_string()]);
         for option in options {
             call = call.args(["-o", option]);
@@ -226,10 +228,7 @@ impl Net {
 /// Name of the control socket for a node and a key.
 fn socket(address: &str, key: &Path) -> String {
     let digest = Sha256::digest(key.as_os_str().as_bytes());
-    format!(
-        "{address}-{:02x}{:02x}{:02x}{:02x}",
-        digest[0], digest[1], digest[2], digest[3]
-    )
+    format!("{address}-{}", cias_host::hex::encode(&digest[..4]))
 }
 
 impl Drop for Net {

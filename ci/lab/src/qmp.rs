@@ -21,6 +21,7 @@ impl Qmp {
         stream
             .set_read_timeout(Some(Duration::from_mins(1)))
             .context("setting a limit")?;
+
         let mut qmp = Self {
             reader: BufReader::new(stream),
         };
@@ -34,6 +35,7 @@ impl Qmp {
         let request = json!({"execute": command, "arguments": arguments});
         writeln!(self.reader.get_mut(), "{request}")
             .with_context(|| format!("sending {command} to QEMU"))?;
+
         loop {
             let mut answer = self
                 .line()

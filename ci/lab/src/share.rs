@@ -1,4 +1,4 @@
-//! Holds a server to a share of one processor, by the kernel's control groups.
+//! Limits a server to a share of one processor, with the kernel's control groups.
 
 use std::path::{Path, PathBuf};
 
@@ -18,22 +18,24 @@ impl Share {
     /// Limits a process and its threads to so many percent of one processor.
     pub fn hold(pid: u32, percent: u8) -> Result<Self> {
         let quota = PERIOD / 100 * u32::from(percent);
-        let of_processors = Path::new(GROUPS).join("cpu");
-        let (above, limits) = if of_processors.join("cpu.cfs_quota_us").exists() {
+        let cgroup_v1_cpu = Path::new(GROUPS).join("cpu");
+        let (parent, limits) = if cgroup_v1_cpu.join("cpu.cfs_quota_us").exists() {
             let limits = [
                 ("cpu.cfs_period_us", PERIOD.to_string()),
                 ("cpu.cfs_quota_us", quota.to_string()),
             ];
-            (of_processors, limits.to_vec())
+            (cgroup_v1_cpu, limits.to_vec())
         } else {
-            let above = PathBuf::from(GROUPS);
-            write(&above.join("cgroup.subtree_control"), "+cpu")?;
-            (above, vec![("cpu.max", format!("{quota} {PERIOD}"))])
+            let parent = PathBuf::from(GROUPS);
+            write(&parent.join("cgroup.subtree_control"), "+cpu")?;
+            (parent, vec![("cpu.max", format!("{quota} {PERIOD}"))])
         };
-        let group = above.join(format!("lab-{pid}"));
+
+        let group = parent.join(format!("lab-{pid}"));
         std::fs::create_dir(&group)
             .with_context(|| format!("making the control group {}", group.display()))?;
         let share = Self(group);
+
         for (file, value) in limits {
             write(&share.0.join(file), &value)?;
         }
@@ -65,10 +67,7 @@ mod tests {
 
     #[test]
     fn a_process_gets_no_more_than_its_share() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: only root makes control groups");
-            return;
-        }
+        cias_host::needs_root!();
         let counts = "read start; i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; times";
         let mut child = Command::new("sh")
             .args(["-c", counts])
@@ -77,15 +76,15 @@ mod tests {
             .spawn()
             .unwrap();
         let share = Share::hold(child.id(), 10).unwrap();
-        // It begins to count when its input ends.
+        // The shell begins to count when its input ends.
         drop(child.stdin.take());
         child.wait().unwrap();
-        let told = std::fs::read_to_string(share.0.join("cpu.stat")).unwrap();
-        let throttled = told
+        let statistics = std::fs::read_to_string(share.0.join("cpu.stat")).unwrap();
+        let throttled = statistics
             .lines()
             .find_map(|line| line.strip_prefix("nr_throttled "))
             .unwrap();
-        assert_ne!(throttled, "0", "{told}");
+        assert_ne!(throttled, "0", "{statistics}");
         let group = share.0.clone();
         drop(share);
         assert!(!group.exists());

@@ -1,5 +1,5 @@
-//! Guests of nodes in QEMU. Each runs in a QEMU of its own beside the nodes, on a disk that the stand-in of `kvm`
-//! serves from inside its node. `standins/sibling` is what it does.
+//! The nodes' own guests. Each runs in a separate QEMU beside the nodes, on a disk that the
+//! stand-in for `kvm` serves from inside its node. Its init script is `standins/sibling`.
 
 use std::fs::File;
 use std::io::Read;
@@ -25,7 +25,7 @@ struct Started {
 
 impl Drop for Started {
     fn drop(&mut self) {
-        // It ends by itself when its disk is gone.
+        // QEMU ends by itself when its disk is gone, so errors are expected.
         let _ = self.qemu.kill();
         let _ = self.qemu.wait();
     }
@@ -39,7 +39,7 @@ pub struct Sibling {
 }
 
 impl Sibling {
-    /// The guest with this number. Its consoles are in `folder`.
+    /// The guest with the VMID `id`, whose consoles go to `folder`.
     pub fn new(net: &Net, base: &Base, id: u16, folder: &Path) -> Result<Self> {
         let port = 10_000 + id;
         let listener = Arc::new(net.enter(|| Ok(TcpListener::bind((GATEWAY, port))?))?);
@@ -48,20 +48,15 @@ impl Sibling {
             listener: listener.clone(),
             starts: Arc::default(),
         };
+
         let system = base::sibling(base)?;
         let folder = folder.to_owned();
         let starts = Arc::downgrade(&sibling.starts);
         std::thread::spawn(move || {
             // `accept` fails once the listener is shut down by `drop`.
             for (number, disk) in listener.incoming().map_while(Result::ok).enumerate() {
-                match (
-                    start(
-                        &system,
-                        disk,
-                        folder.join(format!("guest-{id}-{number}.console")),
-                    ),
-                    starts.upgrade(),
-                ) {
+                let console = folder.join(format!("guest-{id}-{number}.console"));
+                match (start(&system, disk, console), starts.upgrade()) {
                     (Ok(started), Some(starts)) => locked(&starts).push(started),
                     (Ok(_), None) => {}
                     (Err(error), _) => eprintln!("lab: the guest {id} does not start: {error:#}"),
@@ -71,12 +66,12 @@ impl Sibling {
         Ok(sibling)
     }
 
-    /// The options by which the stand-in of `kvm` runs it.
+    /// The options with which the stand-in for `kvm` runs this guest.
     pub fn options(&self) -> String {
         format!("-sibling {GATEWAY}:{}", self.port)
     }
 
-    /// For each of its starts: the node's name, and what it has printed.
+    /// For each start of the guest: the node's name, and the console's text.
     fn consoles(&self) -> Vec<(String, String)> {
         let read = |start: &Started| {
             (
@@ -87,7 +82,7 @@ impl Sibling {
         locked(&self.starts).iter().map(read).collect()
     }
 
-    /// The nodes on which it was started, in that order.
+    /// The nodes on which the guest was started, in order.
     pub fn nodes(&self) -> Vec<String> {
         locked(&self.starts)
             .iter()
@@ -95,31 +90,35 @@ impl Sibling {
             .collect()
     }
 
-    /// How many blocks it has written on this node.
+    /// How many blocks the guest has written on this node.
     pub fn blocks_on(&self, node: &str) -> usize {
         self.consoles()
             .iter()
             .filter(|(on, _)| on == node)
-            .map(|(_, said)| acknowledged(said).count())
+            .map(|(_, console_text)| acknowledged(console_text).count())
             .sum()
     }
 
-    /// Has it found that it runs twice?
+    /// Whether the guest has noticed that it runs twice.
     pub fn has_spoilt(&self) -> bool {
         self.consoles()
             .iter()
-            .any(|(_, said)| said.contains("spoilt"))
+            .any(|(_, console_text)| console_text.contains("spoilt"))
     }
 
-    /// Fails unless each of these `blocks` of its disk has its checksum, and all are there that it has written.
+    /// Fails unless each of the disk's `blocks` has its checksum, and no acknowledged block is missing.
     pub fn judge(&self, blocks: &str) -> Result<()> {
         for block in blocks.lines() {
-            let (text, sum) = block.rsplit_once(' ').unwrap_or_default();
+            let (text, checksum) = block.rsplit_once(' ').unwrap_or_default();
             let wanted = format!("{:x}", Sha256::digest(format!("{text}\n")));
-            ensure!(sum == wanted, "found the guest's block {block:?} spoilt");
+            ensure!(
+                checksum == wanted,
+                "found the guest's block {block:?} spoilt"
+            );
         }
-        for (_, said) in self.consoles() {
-            for block in acknowledged(&said) {
+
+        for (_, console_text) in self.consoles() {
+            for block in acknowledged(&console_text) {
                 ensure!(
                     blocks.lines().any(|found| found == block),
                     "found the guest's block {block:?} lost"
@@ -153,13 +152,15 @@ fn acknowledged(console: &str) -> impl Iterator<Item = &str> {
 fn start(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<Started> {
     let mut node = String::new();
     let mut byte = [0];
-    while disk
-        .read_exact(&mut byte)
-        .map(|()| byte != *b"\n")
-        .context("reading the node's name")?
-    {
+    loop {
+        disk.read_exact(&mut byte)
+            .context("reading the node's name")?;
+        if byte == *b"\n" {
+            break;
+        }
         node.push(byte[0].into());
     }
+
     let log = File::create(&console).with_context(|| format!("making {}", console.display()))?;
     let qemu = Command::new("setpriv")
         .args(

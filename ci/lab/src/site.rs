@@ -37,7 +37,7 @@ pub struct LabSite {
 }
 
 impl LabSite {
-    /// The one that was made in `folder`.
+    /// The site that was made in `folder`.
     pub fn in_folder(folder: &Path) -> Self {
         Self {
             file: folder.join("site.toml"),
@@ -57,6 +57,7 @@ pub fn make(
     let host = HostRunner::unrestricted();
     let site = LabSite::in_folder(folder);
     let file = site.file.display().to_string();
+
     let hash = host
         .run(
             &Command::new("openssl")
@@ -76,6 +77,7 @@ pub fn make(
         hash.trim(),
     ];
     host.run(&Command::new(programs.builder.display().to_string()).args(init))?;
+
     let text = std::fs::read_to_string(&site.file).context("reading the lab's site")?;
     let mut document: DocumentMut = text.parse().context("parsing the lab's site")?;
     open_to_lab(&mut document, &site.key)?;

@@ -1,8 +1,8 @@
 //! Servers whose clocks run slower than real time.
 //!
-//! Under emulation the timers of one idle node take more than half a processor, and the guard's terms are a few
-//! seconds. Three nodes on two processors then starve, and rightly lose their votes. With slow clocks the same
-//! nodes have the same terms, and get more work done within each.
+//! Under emulation the timers of one idle node take more than half a processor, and the election
+//! daemon's timeouts are a few seconds. Three nodes on two processors then starve, and rightly lose
+//! their votes. With slow clocks the nodes keep their timeouts, and get more work done within each.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,12 +22,12 @@ const SECOND: Duration = Duration::from_secs(2);
 /// How much slower than real time a server's clocks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlowMotion {
-    /// How long its second really is.
+    /// The real length of one second on the server.
     second: Duration,
 }
 
 impl SlowMotion {
-    /// As this machine needs it: to its nodes every machine seems equally quick.
+    /// The rate that this host needs, so that every host seems equally quick to its nodes.
     pub fn here() -> Self {
         Self {
             second: wait::here(SECOND),
@@ -39,7 +39,7 @@ impl SlowMotion {
         real.div_f64(self.second.as_secs_f64())
     }
 
-    /// The words that stand before QEMU's command.
+    /// The prefix of QEMU's command line.
     pub(crate) fn prefix(self) -> Result<[String; 3]> {
         if !Path::new(LIBRARY).exists() {
             return Err(ErrorClass::MissingTool

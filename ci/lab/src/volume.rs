@@ -41,25 +41,27 @@ impl<'a> Inside<'a> {
         )
     }
 
-    /// Its text.
+    /// Reads the file.
     pub fn read(&self) -> Result<String> {
         self.debugfs(&["-R", &format!("cat {}", self.path)])
     }
 
-    /// Replaces its text, and sets the mode 0600.
+    /// Replaces the file's text, and sets the mode 0600.
     pub fn write(&self, text: &str) -> Result<()> {
-        let beside = PathBuf::from(format!("{}.file", self.image.display()));
-        cias_host::files::write(&beside, text, 0o600)?;
+        let source = PathBuf::from(format!("{}.file", self.image.display()));
+        cias_host::files::write(&source, text, 0o600)?;
+
         let path = self.path;
-        let shown = beside.display();
+        let source_path = source.display();
         for line in [
             format!("rm {path}"),
-            format!("write {shown} {path}"),
+            format!("write {source_path} {path}"),
             format!("sif {path} mode 0100600"),
         ] {
             self.debugfs(&["-w", "-R", &line])?;
         }
-        crate::cache::remove(&beside)?;
+        crate::cache::remove(&source)?;
+
         // debugfs exits with 0 even if a command fails.
         ensure!(
             self.read()? == text,
@@ -83,6 +85,7 @@ fn file_systems(image: &Path) -> Result<Vec<u64>> {
     let reading = || format!("reading {}", image.display());
     let file = File::open(image).with_context(reading)?;
     let size = file.metadata().with_context(reading)?.len();
+
     let mut found = Vec::new();
     for offset in (0..size / STEP).map(|step| step * STEP) {
         let mut start = [0; MAGIC_AT + 2];

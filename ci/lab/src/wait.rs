@@ -32,7 +32,7 @@ impl std::fmt::Display for TimeIsUp {
 
 impl std::error::Error for TimeIsUp {}
 
-/// How this process waits.
+/// The time limits of this process.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
     /// How many times slower this machine is than a quick one.
@@ -50,6 +50,7 @@ impl Patience {
 
     /// Sets this for the whole process; only the first call counts.
     pub fn set(self) {
+        // A later call is ignored on purpose.
         let _ = PATIENCE.set(self);
     }
 
@@ -60,7 +61,7 @@ impl Patience {
 
 static PATIENCE: OnceLock<Patience> = OnceLock::new();
 
-/// How long a deadline for a quick machine is on this one.
+/// Scales a deadline for a quick machine to this one.
 pub fn here(limit: Duration) -> Duration {
     limit.mul_f64(Patience::now().slower)
 }
@@ -101,8 +102,8 @@ fn until_with<T>(
 }
 
 /// A poll over ssh takes processor time from the server that is awaited, so a pause twice as long follows.
-fn rest(look: Duration) -> Duration {
-    (look * 2).clamp(*REST.start(), *REST.end())
+fn rest(poll_time: Duration) -> Duration {
+    (poll_time * 2).clamp(*REST.start(), *REST.end())
 }
 
 #[cfg(test)]
@@ -111,7 +112,7 @@ mod tests {
 
     #[test]
     fn the_longer_a_look_the_longer_the_rest_within_bounds() {
-        for (look, wanted) in [(0, 100), (30, 100), (400, 800), (60_000, 3000)] {
+        for (poll_time, wanted) in [(0, 100), (30, 100), (400, 800), (60_000, 3000)] {
             assert_eq!(
                 rest(Duration::from_millis(look)),
                 Duration::from_millis(wanted),

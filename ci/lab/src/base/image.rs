@@ -1,4 +1,4 @@
-//! Puts the image together.
+//! Assembles the stand-in ISO.
 
 use std::path::{Path, PathBuf};
 
@@ -44,7 +44,7 @@ pub const STANDINS: &[(&str, &str)] = &[
     ("/init", include_str!("../../standins/init")),
 ];
 
-/// Files in a tree of the vendor's installer, each with its path on the image and its mode.
+/// Files in a tree of Proxmox's installer, each with its path on the image and its mode.
 const VENDOR: &[(&str, &str, u32)] = &[
     ("unconfigured.sh", "/sbin/unconfigured.sh", 0o755),
     ("proxinstall", "/usr/bin/proxinstall", 0o755),
@@ -82,17 +82,15 @@ const MEDIUM_ID: &str = "5a885216-0000-0000-0000-1ab000000032\n";
 
 /// What an image is made of.
 pub struct Parts<'a> {
-    /// The kernel.
     pub kernel: Kernel,
     /// Tar of the installer's root.
     pub installer: PathBuf,
     /// Tar of the node's root.
     pub node: PathBuf,
-    /// The program of the stand-ins.
+    /// The static `pve-standins` program.
     pub standins: &'a Path,
     /// A tree of the vendor's installer.
     pub replace: Option<&'a Path>,
-    /// Which of the images this is.
     pub variant: Variant,
 }
 
@@ -110,25 +108,27 @@ pub fn build(shop: &Shop, parts: &Parts, iso: &Path) -> Result<()> {
 fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
     remove(tree)?;
     std::fs::create_dir_all(tree).context("making the tree")?;
-    let shown = tree.display();
+    let tree_path = tree.display();
     shop.shell(&format!(
-        "tar --numeric-owner -xpf {} -C {shown}",
+        "tar --numeric-owner -xpf {} -C {tree_path}",
         parts.installer.display()
     ))?;
+
     let release = &parts.kernel.release;
     shop.shell(&format!(
-        "cp -a {}/lib/modules {shown}/usr/lib/",
+        "cp -a {}/lib/modules {tree_path}/usr/lib/",
         parts.kernel.folder.display()
     ))?;
     // The vendor's entry script mounts a tmpfs on /var/run, today's Debian uses /run: here they are one.
-    shop.shell(&format!("cd {shown} && rm -rf var/run run dev/* var/cache/apt/*.bin var/lib/apt/lists/* && mkdir -p var/run var/lib/xkb var/log target && ln -s var/run run"))?;
+    shop.shell(&format!("cd {tree_path} && rm -rf var/run run dev/* var/cache/apt/*.bin var/lib/apt/lists/* && mkdir -p var/run var/lib/xkb var/log target && ln -s var/run run"))?;
     // Wheezy's lvcreate zeroes the first 4 KiB and asks nothing; today's would ask about an older system's
     // swap (docs/facts.md 14).
     let lvm = "backup { backup = 0\n archive = 0 }\nallocation { wipe_signatures_when_zeroing_new_lvs = 0 }\n";
     put(tree, "/etc/lvm/lvmlocal.conf", 0o644, lvm)?;
     shop.shell(&format!(
-        "cd {shown} && ln -sf /proc/mounts etc/mtab && ln -sf /tmp/resolv.conf etc/resolv.conf"
+        "cd {tree_path} && ln -sf /proc/mounts etc/mtab && ln -sf /tmp/resolv.conf etc/resolv.conf"
     ))?;
+
     strict::place(tree, strict::INSTALLER)?;
     for (path, text) in STANDINS.iter().filter(|(path, _)| *path != "/init") {
         let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
@@ -145,6 +145,7 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
     if let Some(folder) = parts.replace {
         replace(folder, tree)?;
     }
+
     put(
         tree,
         "/EULA",
@@ -158,6 +159,7 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
         0o644,
         "PRODUCT='pve'\nRELEASE='3.2'\nISORELEASE='lab'\n",
     )?;
+
     for (name, bytes) in packages::vendor(&parts.kernel, parts.standins)? {
         put(tree, &format!("/proxmox/packages/{name}"), 0o644, bytes)?;
     }
@@ -187,13 +189,15 @@ fn replace(folder: &Path, tree: &Path) -> Result<()> {
 fn base(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
     let root = tree.with_file_name(".node");
     remove(&root)?;
+
     std::fs::create_dir_all(&root).context("making the node's root")?;
-    let shown = root.display();
-    shop.shell(&format!("tar --numeric-owner -xpf {} -C {shown} && rm -rf {shown}/dev/* {shown}/var/lib/apt/lists/* {shown}/var/cache/apt/*.bin", parts.node.display()))?;
+    let root_path = root.display();
+    shop.shell(&format!("tar --numeric-owner -xpf {} -C {root_path} && rm -rf {root_path}/dev/* {root_path}/var/lib/apt/lists/* {root_path}/var/cache/apt/*.bin", parts.node.display()))?;
     node::prepare(&root, parts.variant)?;
+
     let base = tree.join("proxmox/pve-base.tar");
     shop.shell(&format!(
-        "tar --sort=name --numeric-owner --mtime=@{EPOCH} --clamp-mtime -C {shown} -cf {} .",
+        "tar --sort=name --numeric-owner --mtime=@{EPOCH} --clamp-mtime -C {root_path} -cf {} .",
         base.display()
     ))?;
     let count = shop.shell(&format!("tar -tf {} | wc -l", base.display()))?;
@@ -221,16 +225,17 @@ fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
         0o644,
         std::fs::read("/usr/lib/syslinux/modules/bios/ldlinux.c32")?,
     )?;
-    let entry = |label: &str, more: &str| {
+
+    let menu_entry = |label: &str, extra_args: &str| {
         format!(
-            "\nlabel {label}\n  kernel linux26\n  append initrd=initrd.img ramdisk_size=16777216 rw splash=silent {}{more}\n",
+            "\nlabel {label}\n  kernel linux26\n  append initrd=initrd.img ramdisk_size=16777216 rw splash=silent {}{extra_args}\n",
             node::WORDS
         )
     };
     let menu = format!(
         "serial 0 115200\ndefault linux\nprompt 1\ntimeout 300\n{}{}",
-        entry("linux", ""),
-        entry("debug", " proxdebug")
+        menu_entry("linux", ""),
+        menu_entry("debug", " proxdebug")
     );
     put(tree, &format!("{folder}/isolinux.cfg"), 0o644, menu)?;
 
@@ -257,6 +262,7 @@ pub(super) fn initrd(
 ) -> Result<()> {
     let root = file.with_file_name(".initrd");
     remove(&root)?;
+
     let modules = kernel.folder.join("lib/modules").join(&kernel.release);
     let mut list = Vec::new();
     for path in with_needs(&modules, names)? {
@@ -269,6 +275,7 @@ pub(super) fn initrd(
         )?;
         list.push(name);
     }
+
     put(&root, "/modules.list", 0o644, list.join("\n") + "\n")?;
     put(&root, "/bin/busybox", 0o755, std::fs::read("/bin/busybox")?)?;
     put(&root, "/init", 0o755, init)?;
@@ -282,18 +289,19 @@ pub(super) fn initrd(
 }
 
 fn write(shop: &Shop, tree: &Path, variant: Variant, iso: &Path) -> Result<()> {
-    let shown = tree.display();
+    let tree_path = tree.display();
     let hybrid = if variant.is_hybrid() {
         "-isohybrid-mbr /usr/lib/ISOLINUX/isohdpfx.bin"
     } else {
         ""
     };
+
     shop.shell(&format!(
-        "find {shown} -newermt @{EPOCH} -exec touch -h -d @{EPOCH} {{}} +"
+        "find {tree_path} -newermt @{EPOCH} -exec touch -h -d @{EPOCH} {{}} +"
     ))?;
     shop.shell(&format!(
         "xorriso -as mkisofs -quiet -R -J -joliet-long -V PVE {hybrid} \
-         -b boot/isolinux/isolinux.bin -c boot/isolinux/boot.cat -no-emul-boot -boot-load-size 4 -boot-info-table -o {} {shown}",
+         -b boot/isolinux/isolinux.bin -c boot/isolinux/boot.cat -no-emul-boot -boot-load-size 4 -boot-info-table -o {} {tree_path}",
         iso.display()
     ))?;
     Ok(())

@@ -1,4 +1,4 @@
-//! What makes minimal Debian a base system like the vendor's.
+//! Turns minimal Debian into a base system like Proxmox's.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use super::{put, strict};
 /// The stand-in for `postfix` and `postsuper` on images without postfix.
 pub const POSTFIX: &str = include_str!("../../standins/postfix");
 
-/// What stands before the daemons of `MooseFS` that every node runs.
+/// A wrapper around the `MooseFS` daemons that every node runs.
 pub const COARSE_TIMERS: &str = include_str!("../../standins/coarse-timers");
 
 /// Kernel parameters of installed nodes and of the installer: fast under emulation, with output on both
@@ -24,6 +24,7 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
         "GRUB_DEFAULT=0\nGRUB_TIMEOUT=1\nGRUB_DISTRIBUTOR=Debian\nGRUB_CMDLINE_LINUX=\"{WORDS}\"\nGRUB_TERMINAL=\"console serial\"\nGRUB_SERIAL_COMMAND=\"serial --unit=0 --speed=115200\"\nGRUB_DISABLE_OS_PROBER=true\n"
     );
     put(root, "/etc/default/grub", 0o644, grub)?;
+
     put(
         root,
         "/etc/initramfs-tools/initramfs.conf",
@@ -48,6 +49,7 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
         0o644,
         "event=button/power.*\naction=/sbin/poweroff\n",
     )?;
+
     if !variant.has_postfix() {
         put(root, "/usr/sbin/postfix", 0o755, POSTFIX)?;
         put(root, "/usr/sbin/postsuper", 0o755, POSTFIX)?;
@@ -56,9 +58,11 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
     if variant.has_services() {
         coarsen_timers(root)?;
     }
+
     strict::place(root, strict::NODE)?;
     put(root, "/etc/hostname", 0o644, "base\n")?;
     put(root, "/etc/resolv.conf", 0o644, "")?;
+
     let inittab = root.join("etc/inittab");
     let text = std::fs::read_to_string(&inittab).context("reading inittab")?;
     // One getty on the screen and one on the serial console are enough, and each costs memory.
@@ -76,6 +80,7 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
         0o644,
         kept.join("\n") + "\nT0:23:respawn:/sbin/getty -L ttyS0 115200 vt100\n",
     )?;
+
     // The vendor's cman starts corosync itself.
     for level in 0..=6 {
         let folder = root.join(format!("etc/rc{level}.d"));
@@ -91,6 +96,7 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
             }
         }
     }
+
     // Each node needs host keys of its own; the real packages make them when they are installed.
     for entry in std::fs::read_dir(root.join("etc/ssh")).context("listing /etc/ssh")? {
         let path = entry.context("listing /etc/ssh")?.path();
@@ -110,7 +116,7 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
     Ok(())
 }
 
-/// Has dpkg install those daemons behind [`COARSE_TIMERS`].
+/// Diverts those daemons, so that dpkg installs them behind [`COARSE_TIMERS`].
 fn coarsen_timers(root: &Path) -> Result<()> {
     let mut diversions = std::fs::read_to_string(root.join("var/lib/dpkg/diversions"))
         .with_context(|| format!("reading var/lib/dpkg/diversions in {}", root.display()))?;

@@ -33,25 +33,32 @@ fn stanza(text: &str) -> Vec<Source> {
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.trim(), value.split_whitespace().collect()))
         .collect();
-    let words = |name: &str| fields.get(name).cloned().unwrap_or_default();
-    if !words("Types").contains(&"deb") || words("Enabled") == ["no"] {
+    let values_of = |name: &str| fields.get(name).cloned().unwrap_or_default();
+    if !values_of("Types").contains(&"deb") || values_of("Enabled") == ["no"] {
         return Vec::new();
     }
-    let key = words("Signed-By")
+
+    let key = values_of("Signed-By")
         .first()
         .filter(|key| key.starts_with('/'))
         .map(|key| (*key).to_owned());
-    let components: Vec<String> = words("Components").into_iter().map(str::to_owned).collect();
+    let components: Vec<String> = values_of("Components")
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
     let source = |uri: &str, suite: &str| Source {
         uri: uri.to_owned(),
         suite: suite.to_owned(),
         components: components.clone(),
         key: key.clone(),
     };
-    let uris = words("URIs");
-    let all = uris
-        .iter()
-        .flat_map(|uri| words("Suites").into_iter().map(|suite| source(uri, suite)));
+
+    let uris = values_of("URIs");
+    let all = uris.iter().flat_map(|uri| {
+        values_of("Suites")
+            .into_iter()
+            .map(|suite| source(uri, suite))
+    });
     all.filter(|source| !source.components.is_empty()).collect()
 }
 
@@ -70,7 +77,10 @@ fn line(text: &str) -> Option<Source> {
     let suite = words.next()?;
     let components: Vec<String> = words.collect();
     let key = key.map(str::to_owned);
-    (!components.is_empty()).then_some(Source {
+    if components.is_empty() {
+        return None;
+    }
+    Some(Source {
         uri,
         suite,
         components,
@@ -92,17 +102,15 @@ pub fn request(
         document["profile"] = value(profile);
     }
     document["packages"] = value(more.iter().copied().collect::<Array>());
+
     let mut array = ArrayOfTables::new();
-    for (
-        number,
-        Source {
+    for (number, source) in sources.iter().enumerate() {
+        let Source {
             uri,
             suite,
             components,
             key,
-        },
-    ) in sources.iter().enumerate()
-    {
+        } = source;
         let mut table = Table::new();
         table["name"] = value(format!("debian-{}", number + 1));
         table["uri"] = value(uri);
@@ -113,6 +121,7 @@ pub fn request(
         table["allow_expired"] = value(expired);
         array.push(table);
     }
+
     array.get(0).context(
         "finding package sources of this machine, wanted a list below /etc/apt with Debian's",
     )?;

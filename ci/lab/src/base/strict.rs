@@ -15,7 +15,7 @@ pub const INSTALLER: &[(&str, &str)] = &[
     ("/sbin/parted", include_str!("../../standins/parted")),
 ];
 
-/// The same for the node's root.
+/// Wrapped programs of the node's root.
 pub const NODE: &[(&str, &str)] = &[
     MOUNT,
     ("/usr/sbin/service", include_str!("../../standins/service")),

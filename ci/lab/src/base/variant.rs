@@ -4,7 +4,7 @@
 /// What an image has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Variant {
-    /// What a server needs to be installed, and to found or join a cluster.
+    /// What a server needs to be installed, and to create or join a cluster.
     Plain,
     /// Also an NFS client, postfix, wget, Python, iptables and bonding, as Proxmox's base system has them. The site adds no
     /// package, and so gets the keepalived and the `MooseFS` that come with `cias-builder`.
@@ -24,7 +24,7 @@ impl Variant {
         }
     }
 
-    /// Does it start from a stick, too?
+    /// Whether the image also boots from a USB drive.
     pub(super) fn is_hybrid(self) -> bool {
         self != Self::Media
     }
@@ -80,17 +80,17 @@ impl Variant {
         }
     }
 
-    /// Do its nodes run keepalived and `MooseFS`?
+    /// Whether the nodes run keepalived and `MooseFS`.
     pub(super) fn has_services(self) -> bool {
         matches!(self, Self::Services | Self::OwnStorage)
     }
 
-    /// Does the node's base system send mail?
+    /// Whether the node's base system sends mail.
     pub(super) fn has_postfix(self) -> bool {
         self.packages().contains(&"postfix")
     }
 
-    /// Subfolder for its runs; empty for the image that most scenarios use.
+    /// The subdirectory for this variant's runs; empty for the image that most scenarios use.
     pub fn folder(self) -> &'static str {
         match self {
             Self::Plain => "",

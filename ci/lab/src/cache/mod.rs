@@ -12,24 +12,26 @@ use sha2::{Digest, Sha256};
 
 use crate::wait;
 
-/// File with the key of the inputs. It is written last: a folder without it is half-made.
+/// The file with the key of the inputs. A directory without it is half-made, so it is written last.
 const KEY: &str = "made-from";
 
-/// How long to wait for another process that makes the same: it may install servers and form a cluster.
+/// How long to wait for another process that makes the same entry, which may mean forming a cluster.
 const OTHERS: Duration = Duration::from_hours(1);
 
 /// Fills `folder` by `make`, unless it was made from the same `parts` before. If another lab is making it,
 /// waits for that one.
 pub fn ensure(folder: &Path, parts: &[Vec<u8>], make: impl FnOnce() -> Result<()>) -> Result<()> {
-    if let Some(above) = folder.parent() {
-        std::fs::create_dir_all(above).with_context(|| format!("making {}", above.display()))?;
+    if let Some(parent) = folder.parent() {
+        std::fs::create_dir_all(parent).with_context(|| format!("making {}", parent.display()))?;
     }
+
     let _locked = lock(folder)?;
     let file = folder.join(KEY);
     let wanted = key(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>());
     if std::fs::read_to_string(&file).is_ok_and(|found| found == wanted) {
         return Ok(());
     }
+
     remove(folder)?;
     std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
     make()?;
@@ -47,7 +49,7 @@ pub fn lock(path: &Path) -> Result<Flock<File>> {
     locked.with_context(busy)
 }
 
-/// Removes what is there; a cached folder is made afresh the next time.
+/// Removes a file or a directory tree, if it exists.
 pub fn remove(path: &Path) -> Result<()> {
     let removed = if path.is_dir() {
         std::fs::remove_dir_all(path)
@@ -70,10 +72,7 @@ pub fn key(parts: &[&[u8]]) -> String {
         hash.update(part.len().to_le_bytes());
         hash.update(part);
     }
-    hash.finalize()
-        .iter()
-        .take(8)
-        .fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
+    cias_host::hex::encode(&hash.finalize()[..8])
 }
 
 #[cfg(test)]

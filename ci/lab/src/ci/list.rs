@@ -1,4 +1,4 @@
-//! What CI runs once the programs are built, most worth first.
+//! What CI runs once the programs are built, the most valuable first.
 
 /// What a job does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,13 +12,13 @@ pub enum Work {
 /// One thing that CI runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// Its name, which is that of a scenario if it is one.
+    /// The job's name; for a scenario, the scenario's.
     pub name: &'static str,
     /// What is done.
     pub work: Work,
-    /// How long it takes on a quick machine with another one beside it, in seconds.
+    /// The job's duration in seconds, on a quick machine that also runs another job.
     pub seconds: u32,
-    /// Nothing may run beside it.
+    /// No other job may run at the same time.
     pub alone: bool,
     /// The job that makes what this one begins with.
     pub after: Option<&'static str>,
@@ -34,13 +34,13 @@ const fn scenario(name: &'static str, seconds: u32) -> Job {
     }
 }
 
-/// It forms and saves a cluster of three servers with all services, which need the whole machine.
+/// Forms and saves a cluster of three servers with all services, which need the whole machine.
 const THREE: Job = Job {
     alone: true,
     ..scenario("three-nodes", 520)
 };
 
-/// A scenario that goes on with that cluster.
+/// A scenario that starts from that cluster.
 const fn of_three(name: &'static str, seconds: u32) -> Job {
     Job {
         name,
@@ -69,7 +69,7 @@ pub const LIST: &[Job] = &[
         &[NODE, "simulate", "guard", "--runs", "1000"],
     ),
     command("model of the guard", 30, &["ci/model/check"]),
-    // Its tests take both processors.
+    // These tests take both processors.
     Job {
         alone: true,
         ..command("old target", 300, &["ci/old-target"])

@@ -35,7 +35,7 @@ enum End {
     Cut,
 }
 
-/// A job that takes so many times longer than expected, and [`GRACE`] more, hangs.
+/// A job counts as hung if it takes this many times longer than expected, plus [`GRACE`].
 const HANGS: u32 = 3;
 
 impl End {
@@ -53,34 +53,36 @@ impl End {
 pub fn run(budget: Duration) -> Result<()> {
     let start = Instant::now();
     let lab = std::env::current_exe().context("finding this program")?;
-    let slower = prepare(&lab)?;
-    eprintln!("lab: this machine takes {slower:.1} times as long as a quick one");
-    let (tell, told) = mpsc::channel();
+    let slowdown = prepare(&lab)?;
+    eprintln!("lab: this machine takes {slowdown:.1} times as long as a quick one");
+
+    let (sender, receiver) = mpsc::channel();
     let mut waiting = LIST.to_vec();
     let mut running = Vec::<(Job, Instant)>::new();
     let mut ended = Vec::new();
     let mut failures = Vec::new();
+
     loop {
         let left = budget.saturating_sub(start.elapsed());
-        let beside: Vec<Running> = running
+        let running_jobs: Vec<Running> = running
             .iter()
             .map(|(job, since)| Running {
                 job: *job,
                 since: since.elapsed(),
             })
             .collect();
-        if let Some(index) = order::next(&waiting, &beside, left, slower) {
+        if let Some(index) = order::next(&waiting, &running_jobs, left, slowdown) {
             let job = waiting.remove(index);
-            let mut command = command(&lab, &job, slower, left + GRACE);
-            let tell = tell.clone();
+            let mut command = command(&lab, &job, slowdown, left + GRACE);
+            let sender = sender.clone();
             eprintln!("lab: {} begins, {} s are left", job.name, left.as_secs());
             running.push((job, Instant::now()));
             // Sending only fails if this function has already returned with an error.
-            std::thread::spawn(move || drop(tell.send((job, output::run(&mut command)))));
+            std::thread::spawn(move || drop(sender.send((job, output::run(&mut command)))));
         } else if running.is_empty() {
             break;
         } else {
-            let (job, result) = told.recv().context("waiting for a job")?;
+            let (job, result) = receiver.recv().context("waiting for a job")?;
             let (status, last_lines) = result.with_context(|| format!("running {}", job.name))?;
             let took = running
                 .iter()
@@ -88,7 +90,8 @@ pub fn run(budget: Duration) -> Result<()> {
                 .map_or(Duration::ZERO, |(_, since)| since.elapsed());
             eprintln!("lab: {} has ended after {} s", job.name, took.as_secs());
             running.retain(|(other, _)| *other != job);
-            let end = End::of(status.code(), took, order::expected(&job, slower));
+
+            let end = End::of(status.code(), took, order::expected(&job, slowdown));
             if end == End::Failed {
                 failures.push(format!(
                     "lab: the last lines of {}, which failed:\n{last_lines}",
@@ -108,7 +111,7 @@ pub fn run(budget: Duration) -> Result<()> {
 
 /// Makes both images and installations, which shows how many times slower than a quick one this machine is.
 fn prepare(lab: &Path) -> Result<f64> {
-    let begin = |words: &[&str]| {
+    let spawn_prepare = |words: &[&str]| {
         Command::new(lab)
             .arg("prepare")
             .args(words)
@@ -116,7 +119,8 @@ fn prepare(lab: &Path) -> Result<f64> {
             .stdout(Stdio::piped())
             .spawn()
     };
-    let both = [begin(&["--services"]), begin(&[])];
+    let both = [spawn_prepare(&["--services"]), spawn_prepare(&[])];
+
     let mut longest = INSTALLATION;
     for child in both {
         let output = child
@@ -126,10 +130,11 @@ fn prepare(lab: &Path) -> Result<f64> {
             output.status.success(),
             "`lab prepare` failed: what it said stands above"
         );
-        let said =
+
+        let stdout =
             String::from_utf8(output.stdout).context("reading what `lab prepare` printed")?;
         // The folder comes last: after a new installation the table of its phases stands before it.
-        let folder = said
+        let folder = stdout
             .lines()
             .last()
             .context("`lab prepare` printed no folder")?;
@@ -177,6 +182,7 @@ fn conclude(ended: &[(Job, End)], waiting: &[Job]) -> Result<()> {
     let failed = names(End::Failed);
     let cut = names(End::Cut);
     let not_begun: Vec<&str> = waiting.iter().map(|job| job.name).collect();
+
     for (what, jobs) in [
         ("not run", &not_begun),
         ("begun, and not run to the end", &cut),

@@ -1,4 +1,4 @@
-//! Chooses the next job by worth and by the time that is left. Pure.
+//! Chooses the next job by its value and by the time that is left. Pure.
 
 use std::time::Duration;
 
@@ -7,12 +7,11 @@ use super::list::Job;
 /// How many jobs run at a time: one for each processor of CI's machines.
 const LANES: usize = 2;
 
-/// A job that runs.
+/// A job that is running.
 #[derive(Clone, Copy, Debug)]
 pub struct Running {
-    /// Which one.
     pub job: Job,
-    /// For how long it has run.
+    /// How long the job has been running.
     pub since: Duration,
 }
 
@@ -28,12 +27,14 @@ pub fn next(waiting: &[Job], running: &[Running], left: Duration, slower: f64) -
     if running.len() >= LANES || running.iter().any(|running| running.job.alone) {
         return None;
     }
+
     let is_ready = |job: &Job| waiting.iter().all(|other| Some(other.name) != job.after);
     let fits = |job: &Job| is_ready(job) && expected(job, slower) <= left;
     let first = waiting.iter().position(fits)?;
-    let Some(other) = running.first().filter(|_| waiting[first].alone) else {
+    let (Some(other), true) = (running.first(), waiting[first].alone) else {
         return Some(first);
     };
+
     let meanwhile = expected(&other.job, slower).saturating_sub(other.since);
     waiting
         .iter()

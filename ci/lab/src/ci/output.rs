@@ -37,6 +37,7 @@ pub fn run(command: &mut Command) -> io::Result<(ExitStatus, String)> {
     });
 
     let status = child.wait()?;
+    // A timeout only means that a leftover process still holds the pipe.
     let _ = end_of_output.recv_timeout(DRAIN);
     let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
     Ok((status, last.make_contiguous().join("\n")))

@@ -35,7 +35,7 @@ const STATE: &str = "cias status; tail -v /run/cias/*.json; ps -eo pid,stat,etim
     timeout -s KILL 10 find /etc/pve/nodes/*/qemu-server /etc/pve/priv/cias /var/lib/vz/images -type f; \
     timeout -s KILL 10 cat /etc/pve/.members; timeout -s KILL 40 cias doctor --patient";
 
-/// Has local guests restored within the length of a fault. By default that takes half an hour.
+/// Makes the site restore local guests within the length of a fault. By default that takes half an hour.
 const RESTORE_EARLY: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 1/' /etc/cias/site.toml && grep ^restore_minutes /etc/cias/site.toml";
 
 /// What to run.
@@ -61,7 +61,7 @@ pub struct Options {
     pub dry_run: bool,
 }
 
-/// All that decides one run.
+/// Everything that determines one run.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     seed: u64,
@@ -240,7 +240,7 @@ fn save_state(rack: &Rack, directory: &Path) -> Result<()> {
             std::fs::File::create(directory.join(format!("{node}/state")))?,
         )?);
     }
-    // One that hangs ends with its node.
+    // A command that hangs ends with its node.
     crate::wait::until(Duration::from_mins(1), || {
         children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         Ok(children.is_empty().then_some(()))

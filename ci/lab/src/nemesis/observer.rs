@@ -63,7 +63,7 @@ pub fn now() -> u64 {
 }
 
 impl<'r> Observer<'r> {
-    /// One that writes its files to `directory`.
+    /// An observer that writes its files to `directory`.
     pub fn new(rack: &'r Rack<'r>, directory: &Path) -> Result<Self> {
         let slower = wait::here(Duration::from_secs(1)).as_secs_f64();
         Ok(Self {
@@ -224,7 +224,7 @@ impl<'r> Observer<'r> {
 }
 
 impl Job {
-    /// How it has ended; nothing while it runs.
+    /// How the command has ended; `None` while it runs.
     pub fn outcome(&mut self) -> Result<Option<Outcome>> {
         let Some(status) = self.child.try_wait()? else {
             return Ok(None);
@@ -240,7 +240,7 @@ impl Job {
 }
 
 impl Drop for Job {
-    /// Stops waiting for it. What it has started on the node ends with the node.
+    /// Stops waiting for the command, which may have ended already. What it has started ends with the node.
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -17,7 +17,7 @@ const RECOVERY_LIMIT: Duration = Duration::from_mins(5);
 /// The pause between two checks that start programs on the nodes.
 const CHECK_PAUSE: Duration = Duration::from_secs(5);
 
-/// What an operator does for the guests that a backup or a migration of his has left locked.
+/// What an operator does for the guests that a backup or a migration has left locked.
 const UNLOCK_GUESTS: &str = "cd /etc/pve/local/qemu-server && for id in $(grep -ls ^lock: *.conf | cut -d. -f1); \
     do echo unlocking guest $id; qm unlock $id && { qm resume $id || qm start $id; }; done";
 
@@ -28,7 +28,7 @@ const GUEST_PROCESSES: &str =
 /// The site has not recovered yet, for this reason.
 struct Pending(anyhow::Error);
 
-/// Waits for the recovery, checks the disks, and returns the Master. The operator only helps if he `may_unlock`.
+/// Waits for the recovery, checks the disks, and returns the Master. Guests are only unlocked if `may_unlock`.
 pub fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<usize> {
     let mut reason = String::new();
     let mut next_check = Instant::now();
@@ -110,8 +110,13 @@ fn check_processes(statuses: &[String], guests: &BTreeMap<u32, usize>) -> Result
     for (id, node) in guests {
         let line = format!("process of guest {id}");
         let mut found = Vec::new();
-        for (at, status) in statuses.iter().enumerate() {
-            found.extend(status.lines().filter(|each| *each == line).map(|_| at));
+        for (server, status) in statuses.iter().enumerate() {
+            found.extend(
+                status
+                    .lines()
+                    .filter(|status_line| *status_line == line)
+                    .map(|_| server),
+            );
         }
         ensure!(
             found == [*node],

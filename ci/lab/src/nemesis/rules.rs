@@ -1,6 +1,6 @@
 //! Checks the three rules of docs/failover.md against what guests record and what happens to nodes. Pure.
 //!
-//! It knows nothing of the product's own state, so a product that is wrong about itself cannot hide a violation.
+//! The rules know nothing of the product's own state, so a product that is wrong about itself cannot hide a violation.
 
 #[cfg(test)]
 mod tests;
@@ -51,7 +51,7 @@ impl Excuses {
             &self.declared_dead
         };
         // A guest that the operator was moving may have had its disk on another node than its last run.
-        given_up.contains(&node) || self.stopping_guests.contains(&node) && !given_up.is_empty()
+        given_up.contains(&node) || (self.stopping_guests.contains(&node) && !given_up.is_empty())
     }
 }
 
@@ -60,7 +60,7 @@ impl Excuses {
 struct Run {
     node: usize,
     disks: BTreeMap<usize, Disk>,
-    /// All its disks are local.
+    /// All disks of the guest are local.
     is_local: bool,
     silent_for: Duration,
     last_alive: u64,
@@ -178,11 +178,10 @@ impl Rules {
                 };
                 let is_newest = guest.runs.keys().next_back() == Some(&record.run);
                 if is_newest {
-                    &mut guest.current
+                    guest.current.insert(block);
                 } else {
-                    &mut guest.left_behind
+                    guest.left_behind.insert(block);
                 }
-                .insert(block);
             }
         }
         guest.check_runs_once(record)
@@ -227,7 +226,9 @@ impl Rules {
             let node = run.node;
             let silent_for = run.silent_for;
 
-            if let Some(reason) = run.failure.as_ref().filter(|_| silent_for > FAILURE_GRACE) {
+            if let Some(reason) = &run.failure
+                && silent_for > FAILURE_GRACE
+            {
                 bail!("rule 3: guest {id} has ended with an I/O error on server {node}: {reason}");
             }
             if self.excuses.stopping_guests.contains(&node) {
@@ -406,12 +407,12 @@ pub fn check_disks(expected: &Expected, found: &Found) -> Result<()> {
             continue;
         };
 
-        let place = match file {
+        let location = match file {
             Some((node, path)) => format!("{path} on server {node}"),
             None => "every disk of the site, since a restore left them behind".to_owned(),
         };
         bail!(
-            "rule 1: {} acknowledged blocks are missing from {place}; the first is {first:?}",
+            "rule 1: {} acknowledged blocks are missing from {location}; the first is {first:?}",
             missing.len()
         );
     }

@@ -261,7 +261,8 @@ impl Action {
             }
             _ => {
                 self == other
-                    || self.switches_off().is_some() && self.switches_off() == other.switches_off()
+                    || (self.switches_off().is_some()
+                        && self.switches_off() == other.switches_off())
             }
         }
     }

@@ -28,7 +28,7 @@ const SHARED_GUEST: &str =
 
 enum Phase {
     Waiting,
-    /// Its command runs.
+    /// The step's command is running.
     Beginning(Job),
     InForce,
     /// The command that undoes it runs.
@@ -121,7 +121,7 @@ impl RunningStep {
         Ok(())
     }
 
-    /// Whether its node has accepted a reboot or a shutdown, and is still at it.
+    /// Whether the step's node has accepted a reboot or a shutdown, and is still at it.
     fn is_going_down(&self, observer: &Observer) -> Result<bool> {
         let (Action::Reboot(node) | Action::Shutdown(node)) = self.step.action else {
             return Ok(false);
@@ -245,7 +245,7 @@ fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
     })
 }
 
-/// The node and the command that undo an action. It is repeated until it succeeds. A boot empties `/run`.
+/// The node and the command that undo an action, which is repeated until it succeeds. A boot empties `/run`.
 fn end_command(action: Action) -> Option<(usize, String)> {
     Some(match action {
         Action::StopPmxcfs(node) => (

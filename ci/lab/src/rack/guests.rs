@@ -34,8 +34,8 @@ impl GuestDisks {
 impl Rack<'_> {
     /// Creates and starts a VM that also starts at boot. Waits until it writes, and all nodes know that it runs.
     ///
-    /// Its disks are named as Proxmox VE names them: `vm-ID-disk-1.raw` on each storage.
-    pub fn create_guest(&self, at: usize, id: u32, disks: GuestDisks) -> Result<()> {
+    /// The disks are named as Proxmox VE names them: `vm-ID-disk-1.raw` on each storage.
+    pub fn create_guest(&self, index: usize, id: u32, disks: GuestDisks) -> Result<()> {
         let [_, _, high, low] = id.to_be_bytes();
         let mut config = vec![
             format!("name: guest-{id}"),
@@ -47,7 +47,7 @@ impl Rack<'_> {
         for (index, (storage, images)) in disks.storages().iter().enumerate() {
             // A disk has its size from the start, like a real one, so that a write changes no metadata of MooseFS.
             let file = format!("{id}/vm-{id}-disk-1.raw");
-            self.servers[at].run(&format!(
+            self.servers[index].run(&format!(
                 "mkdir -p {images}/{id} && dd if=/dev/zero of={images}/{file} bs=512K count=1 conv=fsync"
             ))?;
             config.push(format!("virtio{index}: {storage}:{file},size=512K"));
@@ -55,11 +55,11 @@ impl Rack<'_> {
 
         let config = config.join("\n");
         self.holds(
-            at,
+            index,
             &format!("echo '{config}' >/etc/pve/local/qemu-server/{id}.conf"),
         )?;
-        self.servers[at].run(&format!("qm start {id}"))?;
-        self.guest_writes(at, id)?;
+        self.servers[index].run(&format!("qm start {id}"))?;
+        self.guest_writes(index, id)?;
         self.all_know_that_it_runs(id)
     }
 
@@ -71,20 +71,20 @@ impl Rack<'_> {
     }
 
     /// How many blocks a guest of [`Self::create_guest`] has written on this server since the server's boot.
-    pub fn blocks_written(&self, at: usize, id: u32) -> Result<usize> {
+    pub fn blocks_written(&self, index: usize, id: u32) -> Result<usize> {
         let line =
             format!("cat {GUEST_TRACE} 2>/dev/null | grep -E '^[0-9]+ {id} [0-9]+ wrote ' | wc -l");
-        Ok(self.servers[at].run(&line)?.parse()?)
+        Ok(self.servers[index].run(&line)?.parse()?)
     }
 
     /// Waits until such a guest writes more blocks on this server: it runs there, is not frozen, and its disks work.
-    pub fn guest_writes(&self, at: usize, id: u32) -> Result<()> {
-        let before = self.until(|| self.blocks_written(at, id))?;
+    pub fn guest_writes(&self, index: usize, id: u32) -> Result<()> {
+        let before = self.until(|| self.blocks_written(index, id))?;
         self.until(|| {
             // A round has a block for each disk, so three blocks show that all disks work.
             ensure!(
-                self.blocks_written(at, id)? >= before + 3,
-                "guest {id} does not write on server {at}"
+                self.blocks_written(index, id)? >= before + 3,
+                "guest {id} does not write on server {index}"
             );
             Ok(())
         })

@@ -1,5 +1,5 @@
-//! Stand-ins for whole servers, in containers: the lab's base system with our package, from init on, at the speed of
-//! this machine. They share its kernel and its clock, and have one port in place of a bond.
+//! Stand-ins for whole servers, in containers: the lab's base system with our package, from init
+//! on, at the speed of the host. They share its kernel and its clock, and have one NIC instead of a bond.
 
 mod guests;
 pub mod image;
@@ -10,7 +10,7 @@ mod server;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use cias_host::runner::Command;
 use toml_edit::{DocumentMut, value};
 
@@ -30,7 +30,7 @@ const LIMIT: Duration = Duration::from_mins(4);
 /// The lab's own address in the LAN, where the mail relay is.
 pub const RELAY: &str = crate::net::GATEWAY;
 
-/// The router outside, which the lab stands for.
+/// The upstream router, which the lab stands in for.
 pub const UPSTREAM: &str = "192.168.56.1";
 
 /// The address by which the lab stands for the internet, once a scenario adds it.
@@ -63,7 +63,7 @@ pub struct Rack<'n> {
 }
 
 impl<'n> Rack<'n> {
-    /// An empty one for the scenario `name`. Its first server is the pinned founder.
+    /// An empty rack for the scenario `name`. The first server is the pinned founder.
     pub fn new(lab: &'n Lab, net: &'n Net, name: &'n str) -> Result<Self> {
         let image = image::ensure(lab)?;
         let mut site: DocumentMut = std::fs::read_to_string(image.join("site.toml"))?.parse()?;
@@ -78,7 +78,7 @@ impl<'n> Rack<'n> {
         Self::with_site(lab, net, name, image, site)
     }
 
-    /// An empty one whose servers get copies of the disks in the directory `image`, and this site file.
+    /// An empty rack whose servers get copies of the disks in the directory `image`, and this site file.
     pub fn with_site(
         lab: &'n Lab,
         net: &'n Net,
@@ -98,15 +98,16 @@ impl<'n> Rack<'n> {
             mails: smtp::listen(net)?,
             begin: Instant::now(),
         };
-        rack.address("add", UPSTREAM).map(|()| rack)
+        rack.address("add", UPSTREAM)?;
+        Ok(rack)
     }
 
-    /// Has the lab `add` or `delete` an address of its own.
-    pub fn address(&self, word: &str, address: &str) -> Result<()> {
+    /// Runs `ip address add` or `ip address delete` for an address of the lab itself.
+    pub fn address(&self, verb: &str, address: &str) -> Result<()> {
         self.net
             .run(&Command::new("ip").args([
                 "address",
-                word,
+                verb,
                 &format!("{address}/24"),
                 "dev",
                 "lan",
@@ -114,18 +115,17 @@ impl<'n> Rack<'n> {
             .map(drop)
     }
 
-    /// One more server that was installed and never started.
+    /// Adds a server that was installed and never started.
     pub fn add(&mut self) -> Result<&Server<'n>> {
         let disks = self.image.clone();
         let site = self.site.to_string();
         let server = self.add_with(&disks)?;
-        server
-            .put("/etc/cias/site.toml", 0o600, site)
-            .map(|()| server)
+        server.put("/etc/cias/site.toml", 0o600, site)?;
+        Ok(server)
     }
 
-    /// One more server with copies of the disks in this folder. It gets the program of `--unpacked`, and the stand-ins
-    /// that lie beside that.
+    /// Adds a server with copies of the disks in this directory. The server gets the program of
+    /// `--unpacked`, and the stand-ins that lie beside that.
     fn add_with(&mut self, disks: &Path) -> Result<&Server<'n>> {
         let number = self.servers.len();
         let folder = self.lab.folder.join(format!("{}/{number}", self.name));
@@ -146,12 +146,12 @@ impl<'n> Rack<'n> {
     /// Switches new servers on until there are so many, and waits until all are done. Each gets its name before the next
     /// one starts.
     pub fn fill(&mut self, count: usize) -> Result<()> {
-        for at in self.servers.len()..count {
+        for index in self.servers.len()..count {
             self.add()?.power_on()?;
             // A join that finds no sshd on the founder pauses for half a minute.
             self.holds(
-                at,
-                if at == 0 {
+                index,
+                if index == 0 {
                     "[ -e /run/sshd.pid ]"
                 } else {
                     "hostname | grep ^pve-"
@@ -167,13 +167,12 @@ impl<'n> Rack<'n> {
 
     /// Waits until a line succeeds on each server that is on.
     pub fn on_each(&self, line: &str) -> Result<()> {
-        (0..self.servers.len()).try_for_each(|at| {
-            if self.servers[at].is_on()? {
-                self.holds(at, line)
-            } else {
-                Ok(())
+        for (index, server) in self.servers.iter().enumerate() {
+            if server.is_on()? {
+                self.holds(index, line)?;
             }
-        })
+        }
+        Ok(())
     }
 
     /// Runs a line that edits the site file on all servers, and waits until their election daemons have started again.
@@ -184,8 +183,8 @@ impl<'n> Rack<'n> {
             daemons.push(server.run(&format!("echo {GUARD}"))?);
             server.run(line)?;
         }
-        for (at, old) in daemons.iter().enumerate() {
-            self.holds(at, &format!("[ {GUARD} != {old} ]"))?;
+        for (index, old) in daemons.iter().enumerate() {
+            self.holds(index, &format!("[ {GUARD} != {old} ]"))?;
         }
 
         let count = self.servers.len();
@@ -201,25 +200,26 @@ impl<'n> Rack<'n> {
         self.on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -o '<clusternode ' /etc/pve/cluster.conf | wc -l) = {count} ]"))
     }
 
-    /// The same, and until the doctor finds nothing.
+    /// Waits like [`Self::are_joined`], and then until the doctor finds nothing.
     pub fn whole(&self, count: usize) -> Result<()> {
         self.are_joined(count)?;
-        let on = self
+        let running = self
             .servers
             .iter()
             .position(|server| server.is_on().is_ok_and(|is_on| is_on));
-        let on = on.context("all servers are off")?;
+        let running = running.context("all servers are off")?;
         self.until(|| {
-            let said = self.servers[on].run("cias doctor --patient 2>/dev/null; true")?;
-            let is_sound = !said.is_empty() && said.lines().all(|line| self.is_expected(line));
-            ensure!(is_sound, "the doctor says:\n{said}");
+            let report = self.servers[running].run("cias doctor --patient 2>/dev/null; true")?;
+            let is_healthy =
+                !report.is_empty() && report.lines().all(|line| self.is_expected(line));
+            ensure!(is_healthy, "the doctor says:\n{report}");
             Ok(())
         })?;
         self.note(&format!("a sound cluster of {count}"));
         Ok(())
     }
 
-    /// May the doctor of a sound cluster say this?
+    /// Whether the doctor of a healthy cluster may print this line.
     fn is_expected(&self, line: &str) -> bool {
         // MooseFS takes up to five minutes to make the copies of a node that is gone.
         let is_copying = line.contains(" 0 of them none: MooseFS");
@@ -229,33 +229,34 @@ impl<'n> Rack<'n> {
         line.starts_with("nothing is wrong") || is_copying || is_set_aside || is_old_mount
     }
 
-    /// Waits until `look` succeeds. In the end its last error counts.
-    pub fn until<T>(&self, mut look: impl FnMut() -> Result<T>) -> Result<T> {
+    /// Waits until `attempt` succeeds. After the timeout its last error is returned.
+    pub fn until<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let found = wait::until(LIMIT, || {
-            self.servers
-                .iter()
-                .try_for_each(|server| server.is_on().map(drop))?;
-            // Each look starts programs, which the servers need the processors for.
-            Ok(look()
-                .inspect_err(|_| std::thread::sleep(Duration::from_millis(500)))
-                .ok())
+            // This also boots the servers that have asked for a reboot.
+            for server in &self.servers {
+                server.is_on()?;
+            }
+
+            let result = attempt();
+            if result.is_err() {
+                // Each attempt starts programs, and the servers need the processors.
+                std::thread::sleep(Duration::from_millis(500));
+            }
+            Ok(result.ok())
         })?;
-        found.map_or_else(look, Ok)
+        found.map_or_else(attempt, Ok)
     }
 
     /// Waits until a line succeeds on a server.
-    pub fn holds(&self, at: usize, line: &str) -> Result<()> {
-        self.until(|| self.servers[at].run(line).map(drop))
+    pub fn holds(&self, index: usize, line: &str) -> Result<()> {
+        self.until(|| self.servers[index].run(line).map(drop))
     }
 
     /// Waits until a server has switched itself off.
-    pub fn goes_off(&self, at: usize) -> Result<()> {
+    pub fn goes_off(&self, index: usize) -> Result<()> {
         self.until(|| {
-            if self.servers[at].is_on()? {
-                bail!("server {at} is still on")
-            } else {
-                Ok(())
-            }
+            ensure!(!self.servers[index].is_on()?, "server {index} is still on");
+            Ok(())
         })
     }
 
@@ -277,28 +278,26 @@ impl<'n> Rack<'n> {
             .count()
     }
 
-    /// Waits for such a mail.
+    /// Waits for a mail that has each of `parts`.
     pub fn mails(&self, parts: &[&str]) -> Result<()> {
         self.until(|| {
-            if self.count(parts) > 0 {
-                Ok(())
-            } else {
-                bail!(
-                    "found no mail with {parts:?} in {:#?}",
-                    self.mails.received()
-                )
-            }
+            ensure!(
+                self.count(parts) > 0,
+                "found no mail with {parts:?} in {:#?}",
+                self.mails.received()
+            );
+            Ok(())
         })
     }
 
-    /// Runs a line as an administrator does, and prints what it says and how long it takes. It must say each of `parts`.
-    pub fn show(&self, at: usize, line: &str, parts: &[&str]) -> Result<()> {
+    /// Runs a line as an administrator does, and prints its output and duration. The output must have each of `parts`.
+    pub fn show(&self, index: usize, line: &str, parts: &[&str]) -> Result<()> {
         let begin = Instant::now();
-        let said = self.servers[at].ends(line, 0, parts)?;
+        let output = self.servers[index].ends(line, 0, parts)?;
         self.note(&format!(
             "`{line}` took {:.1} s\n    {}",
             begin.elapsed().as_secs_f32(),
-            said.replace('\n', "\n    ")
+            output.replace('\n', "\n    ")
         ));
         Ok(())
     }

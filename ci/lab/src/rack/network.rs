@@ -27,19 +27,19 @@ pub enum Traffic {
 const COROSYNC: &str = "ether type ip udp dport 5404-5405";
 
 impl Rack<'_> {
-    /// Has the switch drop this traffic until [`Self::pass_traffic`].
+    /// Makes the switch drop this traffic until [`Self::pass_traffic`].
     pub fn drop_traffic(&self, traffic: Traffic) -> Result<()> {
-        let from = |at: usize| format!("iifname {}", self.servers[at].port());
-        let to = |at: usize| format!("oifname {}", self.servers[at].port());
+        let from = |index: usize| format!("iifname {}", self.servers[index].port());
+        let to = |index: usize| format!("oifname {}", self.servers[index].port());
         let conditions = match traffic {
-            Traffic::Port(at) => vec![from(at), to(at)],
-            Traffic::To(at) => vec![to(at)],
-            Traffic::From(at) => vec![from(at)],
+            Traffic::Port(index) => vec![from(index), to(index)],
+            Traffic::To(index) => vec![to(index)],
+            Traffic::From(index) => vec![from(index)],
             Traffic::Between(sender, receiver) => {
                 vec![format!("{} {}", from(sender), to(receiver))]
             }
             Traffic::Corosync => vec![COROSYNC.to_owned()],
-            Traffic::CorosyncOf(at) => [from(at), to(at)]
+            Traffic::CorosyncOf(index) => [from(index), to(index)]
                 .map(|port| format!("{port} {COROSYNC}"))
                 .into(),
             Traffic::All => vec![String::new()],

@@ -8,7 +8,7 @@ use crate::cache;
 impl Rack<'_> {
     /// Makes this empty rack a cluster of so many with all services, whose first server is the Master.
     ///
-    /// The disks are kept beside the image, for each site file. A new program of `--unpacked` does not form them anew.
+    /// The disks are cached beside the image, for each site file. A new program of `--unpacked` does not invalidate them.
     pub fn form(&mut self, count: usize) -> Result<()> {
         let folder = self.image.join(format!(
             "formed-{count}-{}",
@@ -18,15 +18,17 @@ impl Rack<'_> {
         cache::ensure(&folder, &recipe, || {
             self.fill(count)?;
             self.are_joined(count)?;
+
             // What the founder wrote while it was alone would get its second copy only after minutes.
-            let anew = "for file in $(find /mnt/mfs -type f); do cp $file /run/file && dd if=/run/file of=$file conv=fsync";
+            let rewrite_files = "for file in $(find /mnt/mfs -type f); do cp $file /run/file && dd if=/run/file of=$file conv=fsync";
             self.holds(
                 0,
                 &format!(
-                    "{anew} && mfsfileinfo $file | grep 'copy {}:' || exit; done",
+                    "{rewrite_files} && mfsfileinfo $file | grep 'copy {}:' || exit; done",
                     count.min(2)
                 ),
             )?;
+
             self.note("formed");
             // In an orderly shutdown the Master would hand its role over.
             self.servers.iter().rev().try_for_each(Server::power_off)?;
@@ -35,6 +37,7 @@ impl Rack<'_> {
                 .zip(NAMES)
                 .try_for_each(|(server, name)| server.save(&folder.join(name)))
         })?;
+
         for name in &NAMES[self.servers.len()..count] {
             self.add_with(&folder.join(name))?;
         }

@@ -9,7 +9,7 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::DocumentMut;
 
 use super::asserts::Node;
-use super::{Lab, install_run, services_snapshots, snapshots};
+use super::{Lab, install_run};
 use crate::cache;
 use crate::guest::{Guest, Start};
 use crate::machine::{Disk, Fault, Machine, OVERLAY};
@@ -30,14 +30,14 @@ const MEMORY: u32 = 768;
 /// What the servers of a fleet and their saved states are made from, besides the installation.
 const RECIPE: [&str; 3] = [
     include_str!("fleet.rs"),
-    snapshots::RECIPE,
-    services_snapshots::RECIPE,
+    include_str!("snapshots.rs"),
+    include_str!("services_snapshots.rs"),
 ];
 
 /// An installed system disk, from which servers are made.
 #[derive(Clone, Debug)]
 pub struct Template {
-    /// Its image, which nobody writes to any more.
+    /// The disk image, which is no longer written to.
     image: PathBuf,
     /// The key for root on its nodes.
     key: PathBuf,
@@ -63,10 +63,12 @@ impl Template {
         let folder = lab.folder.join(name);
         let image = folder.join(format!("{SYSTEM}.raw"));
         let original = installed.join(format!("{SYSTEM}.raw"));
+
         let text = Inside::find(&original, SITE)?.read()?;
         let mut document: DocumentMut = text.parse().with_context(|| format!("parsing {SITE}"))?;
         change(&mut document);
         let text = document.to_string();
+
         let mut parts = install_run::of_installation(lab)?;
         // Every installation has a site with new keys, so this text also tells one installation from another.
         parts.push(text.clone().into_bytes());
@@ -74,6 +76,7 @@ impl Template {
             install_run::copy(&original, &image)?;
             Inside::find(&image, SITE)?.write(&text)
         })?;
+
         let key = LabSite::in_folder(&installed).key;
         Ok(Self::of_disk(lab, image, key))
     }
@@ -122,7 +125,7 @@ pub fn unpin(site: &mut DocumentMut) {
 /// A server of a fleet.
 #[derive(Clone, Debug)]
 pub struct Server {
-    /// What it is made of.
+    /// The server's hardware.
     pub machine: Machine,
     /// The saved state that it resumes from, if any.
     state: Option<PathBuf>,
@@ -209,24 +212,28 @@ impl Fleet {
     /// Switches servers on together; saved ones resume where they were.
     pub fn start(&self, which: Range<usize>) -> Result<Vec<Guest<'_>>> {
         let servers = &self.servers[which];
-        let start = |server: &Server| {
-            let how = server.state.as_deref().map_or(Start::On, Start::Saved);
-            Guest::start(&self.net, &server.machine, how, &self.folder.join("boot"))
-        };
-        let mut guests = servers.iter().map(start).collect::<Result<Vec<_>>>()?;
-        let saved = || {
-            servers
-                .iter()
-                .enumerate()
-                .filter(|(_, server)| server.state.is_some())
-        };
-        for (index, _) in saved() {
-            guests[index].loaded()?;
+        let mut guests = Vec::new();
+        for server in servers {
+            let boot_source = server.state.as_deref().map_or(Start::On, Start::Saved);
+            guests.push(Guest::start(
+                &self.net,
+                &server.machine,
+                boot_source,
+                &self.folder.join("boot"),
+            )?);
         }
-        // One right after the other: a pause between them would look like a dead node.
-        for (index, _) in saved() {
-            guests[index].run(true)?;
+
+        let saved: Vec<usize> = (0..servers.len())
+            .filter(|index| servers[*index].state.is_some())
+            .collect();
+        for index in &saved {
+            guests[*index].loaded()?;
         }
+        // Resume them in quick succession: a pause between them would look like a dead node.
+        for index in &saved {
+            guests[*index].run(true)?;
+        }
+
         Ok(guests)
     }
 
@@ -240,7 +247,7 @@ impl Fleet {
         )
     }
 
-    /// Which server has an address.
+    /// The index of the server that has this address.
     pub fn at(&self, address: &str) -> Result<usize> {
         let serial = self
             .node(address)
@@ -279,6 +286,7 @@ impl Fleet {
             form(&fleet, &mut guests)?;
             fleet.save(guests)
         })?;
+
         let mut fleet = Self::new(lab, name, template, count)?;
         for server in &mut fleet.servers {
             for disk in &server.machine.disks {

@@ -1,4 +1,4 @@
-//! A stand-in for the service behind a webhook: it takes what is posted, whatever it is, and says so.
+//! A stand-in for the service behind a webhook, which accepts and keeps every POST request.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -8,25 +8,24 @@ use anyhow::Result;
 use super::Sink;
 use crate::net::Net;
 
-/// Where it listens.
+/// The TCP port of the service.
 pub const PORT: u16 = 8008;
 
 /// Longest body that is taken, in bytes.
 const MOST: usize = 1 << 20;
 
-/// Something that was posted.
+/// A POST request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Post {
     /// The path of the request.
     pub path: String,
-    /// The `Content-Type` of its body.
+    /// The `Content-Type` of the body.
     pub kind: String,
-    /// Its body.
     pub body: String,
 }
 
 impl Post {
-    /// The body, which must be JSON; nothing if it is not.
+    /// The body as JSON; `Null` if it is something else.
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.body).unwrap_or_default()
     }
@@ -62,6 +61,7 @@ fn read(from: &mut impl BufRead) -> std::io::Result<Option<Post>> {
         }
         head.push(line.to_owned());
     }
+
     let first: Vec<&str> = head
         .first()
         .map(|line| line.split(' ').collect())
@@ -69,6 +69,7 @@ fn read(from: &mut impl BufRead) -> std::io::Result<Option<Post>> {
     let ["POST", path, version] = first.as_slice() else {
         return Ok(None);
     };
+
     let field = |name: &str| {
         let found = head.iter().filter_map(|line| line.split_once(':'));
         found
@@ -82,6 +83,7 @@ fn read(from: &mut impl BufRead) -> std::io::Result<Option<Post>> {
     let (Some(length), true) = (length, version.starts_with("HTTP/1.")) else {
         return Ok(None);
     };
+
     let mut body = vec![0; length];
     from.read_exact(&mut body)?;
     let Ok(body) = String::from_utf8(body) else {

@@ -13,13 +13,13 @@ use nix::sys::socket::{Shutdown, shutdown};
 
 use crate::net::{GATEWAY, Net};
 
-/// How long a client may say nothing.
+/// How long a client may send nothing.
 const SILENCE: Duration = Duration::from_mins(5);
 
-/// Talks with a client, and hands over each thing that it brought.
+/// Serves one client, and hands over each message that it sent.
 type Talk<T> = fn(&TcpStream, &mut dyn FnMut(T)) -> std::io::Result<()>;
 
-/// Something that listens until it is dropped.
+/// A server that collects messages until it is dropped.
 pub struct Sink<T> {
     listener: Arc<TcpListener>,
     received: Arc<Mutex<Vec<T>>>,
@@ -27,16 +27,16 @@ pub struct Sink<T> {
 
 impl<T: Clone + Send + 'static> Sink<T> {
     /// Listens at a port of the lab's own address on the segment.
-    fn on_segment(net: &Net, port: u16, talk: Talk<T>) -> Result<Self> {
+    fn on_segment(net: &Net, port: u16, handler: Talk<T>) -> Result<Self> {
         // A socket stays in the namespace where it was made, whichever thread uses it.
         let bind = || {
             TcpListener::bind((GATEWAY, port))
                 .with_context(|| format!("listening at {GATEWAY}:{port}"))
         };
-        Ok(Self::of(net.enter(bind)?, talk))
+        Ok(Self::of(net.enter(bind)?, handler))
     }
 
-    fn of(listener: TcpListener, talk: Talk<T>) -> Self {
+    fn of(listener: TcpListener, handler: Talk<T>) -> Self {
         let listener = Arc::new(listener);
         let received = Arc::new(Mutex::new(Vec::new()));
         let source = Arc::clone(&listener);
@@ -53,7 +53,7 @@ impl<T: Clone + Send + 'static> Sink<T> {
                     };
                     let done = client
                         .set_read_timeout(Some(SILENCE))
-                        .and_then(|()| talk(&client, &mut keep));
+                        .and_then(|()| handler(&client, &mut keep));
                     if let Err(error) = done {
                         eprintln!("lab: what {from} sent was not understood: {error}");
                     }
@@ -63,7 +63,7 @@ impl<T: Clone + Send + 'static> Sink<T> {
         Self { listener, received }
     }
 
-    /// What has come so far, in its order.
+    /// The messages so far, in order.
     pub fn received(&self) -> Vec<T> {
         self.received
             .lock()
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn it_keeps_what_several_clients_bring_and_stops_when_it_is_dropped() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let place = listener.local_addr().unwrap();
+        let address = listener.local_addr().unwrap();
         let sink: Sink<String> = Sink::of(listener, |mut client, keep| {
             let mut text = String::new();
             client.read_to_string(&mut text)?;
@@ -97,7 +97,7 @@ mod tests {
             client.write_all(b"kept")
         });
         for text in ["one", "two"] {
-            let mut client = TcpStream::connect(place).unwrap();
+            let mut client = TcpStream::connect(address).unwrap();
             client.write_all(text.as_bytes()).unwrap();
             client.shutdown(std::net::Shutdown::Write).unwrap();
             let mut answer = String::new();
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(sink.received(), ["one", "two"]);
         drop(sink);
         let gone = crate::wait::until(Duration::from_secs(10), || {
-            Ok(TcpStream::connect(place).is_err().then_some(()))
+            Ok(TcpStream::connect(address).is_err().then_some(()))
         });
         assert!(gone.unwrap().is_some(), "it still listens");
     }

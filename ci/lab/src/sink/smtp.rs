@@ -8,15 +8,15 @@ use anyhow::Result;
 use super::Sink;
 use crate::net::Net;
 
-/// Where it listens.
+/// The TCP port of the relay.
 pub const PORT: u16 = 25;
 
 /// A mail that was taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mail {
-    /// The sender on its envelope.
+    /// The envelope's sender.
     pub from: String,
-    /// The recipients on its envelope.
+    /// The envelope's recipients.
     pub to: Vec<String>,
     /// Head and body, with a line feed behind each line.
     pub text: String,
@@ -50,7 +50,9 @@ fn talk(mut client: &TcpStream, keep: &mut dyn FnMut(Mail)) -> std::io::Result<(
         let text = String::from_utf8_lossy(&line);
         let Answer { text, mail, ends } = session.line(text.trim_end_matches(['\r', '\n']));
         // The mail is kept before the client gets the answer, so that whoever looks after that finds it.
-        mail.into_iter().for_each(&mut *keep);
+        if let Some(mail) = mail {
+            keep(mail);
+        }
         client.write_all(text.as_bytes())?;
         if ends {
             break;
@@ -60,7 +62,7 @@ fn talk(mut client: &TcpStream, keep: &mut dyn FnMut(Mail)) -> std::io::Result<(
     Ok(())
 }
 
-/// What a line leads to.
+/// The server's reaction to a line.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Answer {
     text: String,
@@ -80,46 +82,48 @@ impl Session {
         if self.is_text {
             return self.text(line);
         }
-        let say = |text: &str| Answer {
+
+        let reply = |text: &str| Answer {
             text: format!("{text}\r\n"),
             ..Answer::default()
         };
         let upper = line.to_ascii_uppercase();
         if upper.starts_with("EHLO") {
             self.mail = None;
-            return say("250-lab\r\n250 8BITMIME");
+            return reply("250-lab\r\n250 8BITMIME");
         }
         if upper.starts_with("HELO") || upper == "RSET" {
             self.mail = None;
-            return say("250 lab");
+            return reply("250 lab");
         }
         if let Some(from) = path(line, &upper, "MAIL FROM:") {
             self.mail = Some(Mail {
                 from,
                 ..Mail::default()
             });
-            return say("250 sender taken");
+            return reply("250 sender taken");
         }
+
         match (&mut self.mail, path(line, &upper, "RCPT TO:")) {
             (Some(mail), Some(to)) => {
                 mail.to.push(to);
-                return say("250 recipient taken");
+                return reply("250 recipient taken");
             }
-            (None, Some(_)) => return say("503 MAIL comes first"),
+            (None, Some(_)) => return reply("503 MAIL comes first"),
             (_, None) => {}
         }
         match upper.as_str() {
             "DATA" if self.mail.as_ref().is_some_and(|mail| !mail.to.is_empty()) => {
                 self.is_text = true;
-                say("354 end with a dot")
+                reply("354 end with a dot")
             }
-            "DATA" => say("503 MAIL and RCPT come first"),
-            "NOOP" => say("250 nothing"),
+            "DATA" => reply("503 MAIL and RCPT come first"),
+            "NOOP" => reply("250 nothing"),
             "QUIT" => Answer {
                 ends: true,
-                ..say("221 bye")
+                ..reply("221 bye")
             },
-            _ => say("502 not known here"),
+            _ => reply("502 not known here"),
         }
     }
 
@@ -143,7 +147,9 @@ impl Session {
 
 /// The address in `MAIL FROM:<address> ...`.
 fn path(line: &str, upper: &str, command: &str) -> Option<String> {
-    upper.starts_with(command).then_some(())?;
+    if !upper.starts_with(command) {
+        return None;
+    }
     let rest = line[command.len()..].trim_start().strip_prefix('<')?;
     Some(rest.split('>').next().unwrap_or_default().to_owned())
 }

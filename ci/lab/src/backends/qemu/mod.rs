@@ -1,0 +1,1 @@
+//! Servers in QEMU: their hardware, their consoles and their clocks.
