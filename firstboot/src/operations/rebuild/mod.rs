@@ -305,7 +305,7 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
     let archive = archive_holdings(local_node, &all)?;
     let MergedFiles {
         files,
-        warnings: mut warnings,
+        mut warnings,
         ..
     } = merge::merge(&all).map_err(refused)?;
 
