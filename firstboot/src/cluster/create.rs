@@ -103,7 +103,7 @@ impl Step for CreateClusterStep {
             MembershipState::Standalone => self.create(system)?,
             MembershipState::HalfJoined => self.resume_creation(system)?,
             MembershipState::NoQuorum => {
-                membership_steps::wait_for_quorum(system, &self.cluster_name)?
+                membership_steps::wait_for_quorum(system, &self.cluster_name)?;
             }
             _ => {}
         }

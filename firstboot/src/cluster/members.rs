@@ -1,3 +1,3 @@
 //! Only shims.
 
-pub use cias_platform::cluster::liveness::is_writable;
+pub use cias_platform::cluster::liveness::is_writable; // shim

@@ -254,7 +254,7 @@ impl Step for JoinClusterStep {
             MembershipState::Standalone => self.join(system).map_err(make_retryable)?,
             MembershipState::HalfJoined => self.resume_join(system).map_err(make_retryable)?,
             MembershipState::NoQuorum => {
-                membership_steps::wait_for_quorum(system, self.cluster_name())?
+                membership_steps::wait_for_quorum(system, self.cluster_name())?;
             }
             _ => {}
         }

@@ -106,7 +106,7 @@ impl JoinSession {
         loop {
             match self.receive()? {
                 Some(MasterMessage::Wait(reason)) => {
-                    on_wait(&cias_site::escape_invisible(&reason))?
+                    on_wait(&cias_site::escape_invisible(&reason))?;
                 }
                 Some(MasterMessage::Welcome(welcome)) => return Ok((self, welcome)),
                 Some(MasterMessage::Refused(refused)) => {

@@ -53,7 +53,7 @@ fn with_master(commands: Fake, answers: Vec<MasterMessage>) -> (Fake, ReceivedMe
                             .iter()
                             .for_each(|answer| write_message(&mut stream, answer).unwrap()),
                         NodeMessage::Joined => {
-                            write_message(&mut stream, &MasterMessage::Confirmed).unwrap()
+                            write_message(&mut stream, &MasterMessage::Confirmed).unwrap();
                         }
                         NodeMessage::Failed(_) => {}
                     }
@@ -314,7 +314,7 @@ fn a_half_joined_node_rolls_back_only_once_the_master_admits_it_again() {
     // The Master is back.
     let world = node.world.clone();
     let commands = with_welcoming_master(&node).does("service cman stop", move || {
-        world.set_others_reachable(true)
+        world.set_others_reachable(true);
     });
     node.run(step(&node).as_ref(), &commands).unwrap();
     node.assert_member("joined anew");

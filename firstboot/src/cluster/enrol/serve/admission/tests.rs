@@ -82,7 +82,7 @@ const REFUSALS: [(&str, bool, Change); 20] = [
     ("version", false, |case| case.request.version += 1),
     ("site", true, |case| case.request.site_tag = "00".repeat(32)),
     ("release", false, |case| {
-        case.request.pve_version = "3.3-1".into()
+        case.request.pve_version = "3.3-1".into();
     }),
     ("release", false, |case| case.release = None),
     ("quorum", false, |case| case.members = None),
@@ -94,7 +94,7 @@ const REFUSALS: [(&str, bool, Change); 20] = [
     }),
     ("unknown", false, |case| case.ledger = Ledger::default()),
     ("taken", false, |case| {
-        case.request.machine = MachineId([9; 16])
+        case.request.machine = MachineId([9; 16]);
     }),
     ("taken", false, |case| {
         case.request.address = [10, 254, 1, 2].into();
