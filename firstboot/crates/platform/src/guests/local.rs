@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_tells_whether_when_and_from_where_it_starts() {
+    fn a_vms_configuration_tells_whether_when_and_from_where_it_starts() {
         let plain = || read_guest("name: web", GuestKind::Vm);
         let seconds = Duration::from_secs;
         assert_eq!(
@@ -303,10 +303,14 @@ mod tests {
         ] {
             assert_eq!(read_guest(config, GuestKind::Vm), wanted, "{config}");
         }
+    }
+
+    #[test]
+    fn a_containers_configuration_tells_whether_when_and_from_where_it_starts() {
         let plain = || read_guest("HOSTNAME=\"web\"", GuestKind::Container);
         assert_eq!(
             (plain().starts_at_boot, plain().startup_delay),
-            (false, seconds(0))
+            (false, Duration::ZERO)
         );
         for (config, wanted) in [
             (
