@@ -8,12 +8,13 @@ use cias_builder::commands::customize::{PendingWrite, plan_writes};
 use cias_builder::formats::iso9660::IsoImage;
 use cias_builder::image::manifest::Manifest;
 use cias_builder::image::site_files::BootScreen;
+use cias_host::needs_root;
 use cias_site::region;
 use flate2::read::GzDecoder;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::bench::{Bench, HASH, read, refused};
-use crate::build::leftovers::{in_namespace, is_root};
+use crate::build::leftovers::in_namespace;
 use crate::shop::succeeded;
 use crate::{common, release};
 
@@ -281,9 +282,7 @@ fn a_change_of_the_key_and_an_image_that_others_can_read_are_told() {
 
 #[test]
 fn a_stick_is_changed_like_a_file_unless_it_is_in_use() {
-    if !is_root() {
-        return;
-    }
+    needs_root!();
     let bench = Bench::new();
     another_site(&bench);
     bench.built();

@@ -29,5 +29,6 @@ mod site_other_versions;
 mod site_questions;
 mod site_storage;
 mod storage;
+mod terminal_output;
 mod version;
 mod write;

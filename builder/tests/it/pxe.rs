@@ -185,3 +185,17 @@ fn what_cannot_be_done_is_refused_with_its_reason_and_changes_nothing() {
     );
     assert_eq!(bench.names(), before);
 }
+
+#[test]
+fn allow_accepts_a_mac_address_without_separators() {
+    let bench = made();
+
+    let output = bench.run(&["pxe", "allow", "net", "525400abcd01"]);
+    let text = [output.stdout, output.stderr].concat();
+    let text = String::from_utf8(text).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{text}");
+    assert!(text.contains("52:54:00:ab:cd:01"), "{text}");
+
+    let too_short = bench.run(&["pxe", "allow", "net", "525400abcd0"]);
+    assert_eq!(too_short.status.code(), Some(2), "{too_short:?}");
+}

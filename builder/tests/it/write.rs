@@ -5,6 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use cias_host::needs_root;
+
 use crate::bench::Bench;
 use crate::site_questions::Terminal;
 
@@ -68,6 +70,7 @@ fn said(output: &Output) -> (Option<i32>, String, String) {
 
 #[test]
 fn an_iso_is_written_and_compared_and_an_old_table_at_the_end_is_gone() {
+    needs_root!();
     let bench = Bench::new();
     bench.built();
     let disk = Loop::new(&bench, "disk", ROOM);
@@ -140,6 +143,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_end_is_gone() {
 
 #[test]
 fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is() {
+    needs_root!();
     let bench = Bench::new();
     bench.built();
     let disk = Loop::new(&bench, "disk", ROOM);
@@ -243,6 +247,7 @@ fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is
 
 #[test]
 fn what_no_server_starts_from_is_refused() {
+    needs_root!();
     let bench = Bench::new();
     let disk = Loop::new(&bench, "disk", ROOM);
     let mut plain = bench.bytes("in.iso");
@@ -288,6 +293,7 @@ fn the_disks_are_listed_and_that_of_the_system_is_refused() {
 
 #[test]
 fn at_a_terminal_only_a_yes_overwrites_the_disk() {
+    needs_root!();
     let bench = Bench::new();
     bench.built();
     let disk = Loop::new(&bench, "disk", ROOM);

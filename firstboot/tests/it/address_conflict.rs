@@ -1,5 +1,6 @@
 //! Another machine on the wire has this node's address, as where two sites with the same addresses share a wire.
 
+use cias_host::needs_root;
 use nix::sys::signal::Signal;
 
 use crate::support::server::Server;
@@ -37,7 +38,8 @@ fn pinned(wire: &mut Wire) -> Server {
 
 #[test]
 fn an_elected_founder_does_not_take_an_address_that_is_answered() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let _other = holder(&mut wire);
     let server = Server::new(&mut wire, 1, "");
     let found = server.waits_for("the refusal", |published| published["run"].is_string());
@@ -55,7 +57,8 @@ fn an_elected_founder_does_not_take_an_address_that_is_answered() {
 
 #[test]
 fn a_founder_whose_address_is_answered_takes_it_down_and_stops() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let other = holder(&mut wire);
     let _gateway = gateway(&mut wire);
     let mut server = pinned(&mut wire);
@@ -83,7 +86,8 @@ fn a_founder_whose_address_is_answered_takes_it_down_and_stops() {
 
 #[test]
 fn an_address_does_not_count_as_free_while_the_switch_passes_nothing() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let _other = holder(&mut wire);
     let mut server = pinned(&mut wire);
     // Those of the other one, of bond0 and of vmbr0.
@@ -107,7 +111,8 @@ fn an_address_does_not_count_as_free_while_the_switch_passes_nothing() {
 
 #[test]
 fn a_founder_that_was_done_is_only_warned() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let _gateway = gateway(&mut wire);
     let mut server = pinned(&mut wire);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
@@ -125,7 +130,8 @@ fn a_founder_that_was_done_is_only_warned() {
 
 #[test]
 fn a_founder_whose_ports_are_all_other_ones_is_not_sure_of_its_address_any_more() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let _gateway = gateway(&mut wire);
     let mut server = pinned(&mut wire);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));

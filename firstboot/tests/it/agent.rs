@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use cias_election::founder::frame::{DiscoveryFrame, FrameBody, FrameCodec, IdentityOffer};
 use cias_election::founder::{MachineId, Nonce};
+use cias_host::needs_root;
 use cias_site::region::keyed_hash;
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -18,7 +19,8 @@ fn priority(priority: u8) -> String {
 
 #[test]
 fn of_three_the_one_with_the_highest_priority_founds_and_is_settled() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let servers = [10, 60, 30].map(|value| Server::new(&mut wire, value, &priority(value)));
     servers[1].waits_until_settled();
     let founder = servers[1].waits_for_phase("serving");
@@ -108,7 +110,8 @@ fn of_three_the_one_with_the_highest_priority_founds_and_is_settled() {
 
 #[test]
 fn a_pinned_founder_serves_and_nothing_else_is_done_there() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let pin = "[role]\nfounder = { serial = \"LAB-2\" }\npriority = 90\n";
     let other = Server::new(&mut wire, 1, pin);
     let mut founder = Server::new(&mut wire, 2, pin);
@@ -136,7 +139,8 @@ fn a_pinned_founder_serves_and_nothing_else_is_done_there() {
 
 #[test]
 fn a_killed_founder_goes_on_from_its_file() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
     server.waits_until_settled();
     let first = server.waits_for_phase("serving");
@@ -166,7 +170,8 @@ fn a_killed_founder_goes_on_from_its_file() {
 
 #[test]
 fn nothing_is_begun_before_it_can_be_remembered() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let server = Server::new(&mut wire, 1, "");
     server.waits_for_phase("listening");
     // In place of a disk that takes nothing.
@@ -189,7 +194,8 @@ fn nothing_is_begun_before_it_can_be_remembered() {
 
 #[test]
 fn what_fails_is_told_once_and_tried_again_until_it_is_done() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let server = Server::new(&mut wire, 1, "");
     server
         .node
@@ -218,7 +224,8 @@ fn what_fails_is_told_once_and_tried_again_until_it_is_done() {
 
 #[test]
 fn two_sites_on_one_wire_count_and_ignore_each_other() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let ours = Server::new(&mut wire, 1, "");
     let mut theirs = Server::new(&mut wire, 2, "");
     theirs.kill(Signal::SIGKILL);
@@ -249,7 +256,8 @@ fn of_version(version: u8, frame: &[u8]) -> Vec<u8> {
 
 #[test]
 fn an_attacker_changes_nothing_and_is_counted() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let tap = Tap::new(&mut wire);
     let server = Server::new(&mut wire, 1, "");
     let codec = FrameCodec::new(KEY).unwrap();
@@ -327,7 +335,8 @@ fn an_attacker_changes_nothing_and_is_counted() {
 
 #[test]
 fn a_port_that_goes_away_and_comes_back_is_opened_again() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
     server.waits_for("its port", |published| {
         published["port"] == "bond0" && published["carrier"] == true
@@ -353,7 +362,8 @@ fn a_port_that_goes_away_and_comes_back_is_opened_again() {
 
 #[test]
 fn once_the_bridge_has_the_bond_it_is_spoken_on() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
     server.waits_for("its port", |published| published["port"] == "bond0");
     server.space.run("ip link add vmbr0 type bridge forward_delay 0 && ip link set bond0 master vmbr0 && ip link set vmbr0 up");
@@ -371,7 +381,8 @@ fn once_the_bridge_has_the_bond_it_is_spoken_on() {
 
 #[test]
 fn where_nobody_may_found_each_miss_is_named() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
     server.kill(Signal::SIGKILL);
     std::fs::write(server.node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
@@ -400,7 +411,8 @@ fn where_nobody_may_found_each_miss_is_named() {
 /// init starts it anew, as this test does.
 #[test]
 fn an_agent_ends_for_another_site_file_and_the_next_one_goes_by_that() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, &priority(0));
     server.waits_for("priority 0", |published| published["priority"] == 0);
     server.node.site("[role]\npriority = ");

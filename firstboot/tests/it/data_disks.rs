@@ -5,6 +5,7 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::state::step::Step;
+use cias_host::needs_root;
 use cias_host::outcome::ErrorClass;
 use cias_machine::data_disks::site_uuid;
 use cias_machine::facts::disks::Disk;
@@ -12,7 +13,6 @@ use cias_machine::facts::signatures::SignatureKind;
 use cias_site::Site;
 
 use crate::support::loops::{Machine, put, put_signature, put_table};
-use crate::support::needs_root;
 use crate::support::node::site_with;
 
 const GIB: u64 = 1 << 30;
@@ -270,7 +270,7 @@ fn a_name_that_comes_to_mean_another_disk_is_not_formatted() {
         let site = site_with("");
         machine.add("eda", GIB, |_| ());
         machine.add("edb", GIB, |file| {
-            put(file, 600 << 20, b"data in its middle")
+            put(file, 600 << 20, b"data in its middle");
         });
         let before = machine.fingerprint("edb");
         let name = machine.root().join("dev/eda");

@@ -324,22 +324,22 @@ fn each_refusal_reaches_the_node_and_the_same_one_is_mailed_once() {
     let table: [(&str, bool, Change); 7] = [
         ("speaks version 2", false, |ask| ask.version = 2),
         ("is of another site", true, |ask| {
-            ask.site_tag = "0".repeat(64)
+            ask.site_tag = "0".repeat(64);
         }),
         ("has Proxmox VE \"3.3-1\", wanted 3.2-4", false, |ask| {
-            ask.pve_version = "3.3-1".into()
+            ask.pve_version = "3.3-1".into();
         }),
         ("the ledger has no entry for machine", false, |ask| {
-            ask.machine = MachineId([9; 16])
+            ask.machine = MachineId([9; 16]);
         }),
         ("the ledger has it as \"pve-rack-a-1-1\"", false, |ask| {
-            ask.name = "x".into()
+            ask.name = "x".into();
         }),
         ("the ledger has it as \"pve-rack-a-1-1\"", false, |ask| {
-            ask.address = [10, 254, 1, 2].into()
+            ask.address = [10, 254, 1, 2].into();
         }),
         ("wanted one line with an ssh-rsa key", false, |ask| {
-            ask.key = format!("{}\n{}", ask.key, ask.key)
+            ask.key = format!("{}\n{}", ask.key, ask.key);
         }),
     ];
     for (wanted, wanted_final, change) in table {

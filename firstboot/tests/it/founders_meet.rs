@@ -1,5 +1,6 @@
 //! Drives `cias agent` where two were elected that did not hear each other: two wires, which are joined afterwards.
 
+use cias_host::needs_root;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -64,9 +65,9 @@ fn dies(server: &mut Server) {
 
 #[test]
 fn a_founder_that_has_begun_nothing_yields_and_takes_a_place_from_the_other() {
-    let (Some(mut here), Some(mut there)) = (Wire::new(), Wire::new()) else {
-        return;
-    };
+    needs_root!();
+    let mut here = Wire::new();
+    let mut there = Wire::new();
     let (server, other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
     let [run, _] = held(&server);
     let before = server.memory();
@@ -99,9 +100,9 @@ fn a_founder_that_has_begun_nothing_yields_and_takes_a_place_from_the_other() {
 
 #[test]
 fn a_founder_whose_identity_was_begun_stops() {
-    let (Some(mut here), Some(mut there)) = (Wire::new(), Wire::new()) else {
-        return;
-    };
+    needs_root!();
+    let mut here = Wire::new();
+    let mut there = Wire::new();
     let (server, _other) = founder_and_master(&mut here, &mut there, "hostname", "-F");
     until("what is remembered", || {
         server.memory()["progress"] == "settled"
@@ -112,9 +113,9 @@ fn a_founder_whose_identity_was_begun_stops() {
 
 #[test]
 fn of_two_founders_that_one_serial_number_pins_the_later_stops_and_names_the_way_out() {
-    let (Some(mut here), Some(mut there)) = (Wire::new(), Wire::new()) else {
-        return;
-    };
+    needs_root!();
+    let mut here = Wire::new();
+    let mut there = Wire::new();
     let pin = "[role]\nfounder = { serial = \"LAB-1\" }\n";
     let server = Server::new(&mut here, 1, pin);
     // It has its name and address, and no cluster.
@@ -164,9 +165,9 @@ fn stops(server: &Server) {
 
 #[test]
 fn a_run_that_takes_the_identity_while_the_other_is_heard_is_waited_for() {
-    let (Some(mut here), Some(mut there)) = (Wire::new(), Wire::new()) else {
-        return;
-    };
+    needs_root!();
+    let mut here = Wire::new();
+    let mut there = Wire::new();
     let (mut server, _other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
     dies(&mut server);
     // Of somebody else, who does not wait for the agent; the election is of this boot, and counts.
@@ -190,9 +191,9 @@ fn a_run_that_takes_the_identity_while_the_other_is_heard_is_waited_for() {
 
 #[test]
 fn a_founder_that_died_before_it_began_yields_to_the_one_elected_in_its_place() {
-    let (Some(mut here), Some(mut there)) = (Wire::new(), Wire::new()) else {
-        return;
-    };
+    needs_root!();
+    let mut here = Wire::new();
+    let mut there = Wire::new();
     let (mut server, _other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
     dies(&mut server);
     server.node.answers("udevadm", None);

@@ -4,13 +4,14 @@ use std::fs::{File, FileTimes};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
+use cias_host::{needs, needs_root};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
 
-use crate::support::let_go;
 use crate::support::node::{Node, PIN};
 use crate::support::wire::until;
+use crate::support::{is_under_old_target_filter, let_go};
 
 const BOOT: &str = "proc/sys/kernel/random/boot_id";
 
@@ -163,10 +164,7 @@ fn a_clock_that_went_back_changes_nothing() {
 
 #[test]
 fn a_read_only_file_system_is_named_and_nothing_is_begun() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: a mount needs root");
-        return;
-    }
+    needs_root!();
     let node = node();
     let before = node.snapshot();
     let run = node.command(&["run"], &[]);
@@ -193,10 +191,10 @@ fn a_read_only_file_system_is_named_and_nothing_is_begun() {
 /// power cut, and one whose folder was not synced may be the old one.
 #[test]
 fn the_journal_is_on_the_disk_before_it_is_renamed_and_its_folder_after() {
-    if std::env::var_os("CARGO_TARGET_X86_64_UNKNOWN_LINUX_MUSL_RUNNER").is_some() {
-        eprintln!("skipped: the filter of ci/old-target is no place for a tracer");
-        return;
-    }
+    needs!(
+        !is_under_old_target_filter(),
+        "strace does not run under the filter of ci/old-target"
+    );
     let node = node();
     let run = node.command(&["run"], &[]);
     let trace = node.path("trace");

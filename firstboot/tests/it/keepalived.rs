@@ -13,6 +13,7 @@ use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_firstboot::cluster::ledger_store;
 use cias_firstboot::services::keepalived::conf::{VrrpMode, render_config};
 use cias_firstboot::state::journal::{Journal, NodeRole};
+use cias_host::needs_root;
 use cias_site::{NodeIdentity, installed};
 use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, kill};
@@ -248,7 +249,8 @@ impl Drop for Machine {
 
 #[test]
 fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut master = Machine::new(&mut wire, 1, NodeRole::Founder);
     crown(&master.node);
     // What it may not have is not a matter of its priority.
@@ -309,7 +311,8 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
 
 #[test]
 fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_back() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut first = Machine::new(&mut wire, 1, NodeRole::Founder);
     let mut second = Machine::new(&mut wire, 2, NodeRole::Node);
     crown(&first.node);
@@ -343,7 +346,8 @@ fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_bac
 
 #[test]
 fn keepalived_takes_each_file_without_a_complaint() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut machine = Machine::new(&mut wire, 1, NodeRole::Founder);
     for mode in [VrrpMode::Normal(1), VrrpMode::Normal(50), VrrpMode::Manual] {
         for more in [WAN, ""] {

@@ -47,3 +47,4 @@ mod site_variants;
 mod support;
 mod support_bundle;
 mod survey;
+mod terminal_output;

@@ -1,5 +1,6 @@
 //! A founder whose agent runs and whose keepalived is a real one: the Master's addresses come, and come back.
 
+use cias_host::needs_root;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::server::Server;
@@ -80,7 +81,8 @@ fn has_all(server: &mut Server, when: &str) {
 
 #[test]
 fn the_masters_addresses_come_back_after_the_bridge_was_made_anew_and_after_a_crash() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut server = master(&mut wire);
     server.space.run(&format!("{IFDOWN}; {IFUP}"));
     has_all(&mut server, "on the new bridge");
@@ -103,7 +105,8 @@ fn the_masters_addresses_come_back_after_the_bridge_was_made_anew_and_after_a_cr
 
 #[test]
 fn another_site_with_the_same_vrrp_number_is_shown_and_told() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let server = Server::new(&mut wire, 1, "[network]\nvrid = 51\n");
     server.node.answers("ifup", Some(IFUP));
     server
@@ -168,7 +171,8 @@ const WAITING: &str = r#"{"schema": 1, "role": "founder", "boot": "this", "stage
 
 #[test]
 fn what_waits_for_the_masters_address_goes_on_when_it_comes_and_not_after_its_pause() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
     let node = &server.node;
     node.put("proc/sys/kernel/random/boot_id", "this\n");

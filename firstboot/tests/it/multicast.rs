@@ -7,9 +7,9 @@ use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
 use cias_firstboot::cluster::probe::{ProbeOutcome, ProbeResponder, probe};
+use cias_host::needs_root;
 use nix::sched::{CloneFlags, unshare};
 
-use crate::support::needs_root;
 use crate::support::wire::{Wire, until};
 
 const CLUSTER: &str = "DLLL-CIAS";
@@ -69,7 +69,7 @@ fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
 /// What a node finds on a wire that `changes` has changed: port 1 is the Master's, port 2 the node's.
 fn found(key_of_master: &str, changes: impl FnOnce(&mut Wire)) -> (ProbeOutcome, Duration) {
     let key = "5a".repeat(32);
-    let mut wire = Wire::new().unwrap();
+    let mut wire = Wire::new();
     let (end, thread) = master(&mut wire, key_of_master);
     let (go, wait) = channel();
     let node = on(&mut wire, NODE, move || {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use cias_host::needs_root;
 use serde_json::Value;
 
 use crate::support::node::{Node, PIN};
@@ -293,7 +294,8 @@ fn the_relay_is_postfixs_after_a_boot_and_stays_so() {
 
 #[test]
 fn the_agent_sends_what_others_have_kept_also_after_it_was_started_anew() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
     server.node.answers("sendmail", Some("exit 75"));
     server.waits_until_settled();

@@ -10,6 +10,7 @@ use cias_election::founder::rank::FounderProgress;
 use cias_election::founder::state::{FounderElection, OwnProfile};
 use cias_election::founder::timing::DiscoveryTiming;
 use cias_election::founder::{MachineId, Nonce};
+use cias_host::needs_root;
 use cias_site::HardwareId;
 use nix::sys::signal::Signal;
 
@@ -73,7 +74,8 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
 
 #[test]
 fn a_server_takes_the_place_that_a_master_gives_and_keeps_it() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let tap = Tap::new(&mut wire);
     let mut server = Server::new(&mut wire, 1, "");
     serve(&tap, [10, 254, 1, 7].into(), || {
@@ -121,11 +123,12 @@ fn founder(wire: &mut Wire, hold_up: impl Fn(&Server)) -> Server {
 
 #[test]
 fn a_founder_that_has_begun_nothing_yields_to_a_master() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let tap = Tap::new(&mut wire);
     // It does not come to the first step.
     let server = founder(&mut wire, |server| {
-        server.node.finds_another("exec /bin/sleep 600")
+        server.node.finds_another("exec /bin/sleep 600");
     });
     serve(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "offered"
@@ -141,11 +144,12 @@ fn a_founder_that_has_begun_nothing_yields_to_a_master() {
 
 #[test]
 fn a_founder_that_has_begun_stops_when_it_hears_a_master() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let tap = Tap::new(&mut wire);
     // It has its name and address, and no cluster.
     let server = founder(&mut wire, |server| {
-        server.node.answers("pvecm", Some("exec /bin/sleep 600"))
+        server.node.answers("pvecm", Some("exec /bin/sleep 600"));
     });
     until("its place", || server.memory()["progress"] == "settled");
     serve(&tap, [10, 254, 1, 7].into(), || {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use cias_election::founder::MachineId;
 use cias_firstboot::state::journal;
+use cias_host::needs_root;
 use serde_json::Value;
 
 use crate::support::node::{Node, PIN};
@@ -340,7 +341,8 @@ fn a_disk_that_does_not_answer_holds_up_no_identity() {
 
 #[test]
 fn servers_whose_controllers_show_one_address_are_two_and_one_of_them_founds() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let server =
         |wire: &mut Wire, number| Server::prepared(wire, number, "", |node| put(node, CONTROLLER));
     let servers = [server(&mut wire, 1), server(&mut wire, 2)];

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::state::step::Step;
 use cias_host::console::Console;
+use cias_host::needs_root;
 use cias_machine::install::preinstall::disk_lock::DiskLock;
 use cias_machine::install::{preinstall, unattended};
 
 use crate::support::installer::{self, GIB, facts, options};
 use crate::support::loops::{self, Machine, put, put_signature};
-use crate::support::needs_root;
 use crate::support::node::site_with;
 
 /// What the shell makes of signal 9.

@@ -7,6 +7,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use cias_host::needs_root;
 use cias_host::outcome::ErrorClass;
 use cias_machine::facts::{Nic, ServerFacts};
 use cias_machine::install::preinstall;
@@ -17,7 +18,6 @@ use crate::support::installer::{
     refuses,
 };
 use crate::support::loops::{put, put_signature, put_table};
-use crate::support::needs_root;
 
 #[test]
 fn the_chosen_disk_is_cleared_at_its_ends_and_nothing_else_is_touched() {

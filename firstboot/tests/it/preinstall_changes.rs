@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 
+use cias_host::needs_root;
 use cias_host::outcome::ErrorClass;
 
 use crate::support::installer::{
@@ -11,7 +12,6 @@ use crate::support::installer::{
     refuses, refuses_after, tool,
 };
 use crate::support::loops::{Machine, put, put_signature, put_table};
-use crate::support::needs_root;
 
 fn written(machine: &Machine, disk: &str, write: impl FnOnce(&mut File)) {
     let mut file = File::options()
@@ -123,7 +123,7 @@ fn another_disk_that_changes_the_choice_or_trips_a_guard_stops_it() {
     let change = |machine: &mut Machine| {
         machine
             .answers
-            .insert(0, ("vgs ".into(), 0, "  data,/dev/eda\n".into()))
+            .insert(0, ("vgs ".into(), 0, "  data,/dev/eda\n".into()));
     };
     refuses_after(
         &mut machine,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::state::step::Step;
+use cias_host::needs_root;
 use cias_host::outcome::ErrorClass;
 use cias_site::HardwareId;
 
@@ -17,7 +18,6 @@ use crate::support::installer::{
     refuses, tool,
 };
 use crate::support::loops::{Machine, put, put_table};
-use crate::support::needs_root;
 use crate::support::node::site_with;
 
 /// A look that takes longer hangs.
@@ -67,12 +67,12 @@ fn a_marker_that_is_no_plain_small_file_still_names_its_build_and_nothing_is_rea
         tool(
             "mkfifo",
             &[folder.join("cias-installed-ffff").to_str().unwrap()],
-        )
+        );
     }));
     let outside = tempfile::NamedTempFile::new().unwrap();
     fs::write(outside.path(), "{\"site\": \"outside\"}").unwrap();
     named(beside(|folder| {
-        symlink(outside.path(), folder.join("cias-installed-ffff")).unwrap()
+        symlink(outside.path(), folder.join("cias-installed-ffff")).unwrap();
     }));
     named(beside(|folder| {
         let mut file = File::create(folder.join("cias-installed-ffff")).unwrap();
@@ -81,7 +81,7 @@ fn a_marker_that_is_no_plain_small_file_still_names_its_build_and_nothing_is_rea
         put(&mut file, 1 << 20, b"{\"site\": \"large\"}");
     }));
     named(beside(|folder| {
-        fs::create_dir(folder.join("cias-installed-ffff")).unwrap()
+        fs::create_dir(folder.join("cias-installed-ffff")).unwrap();
     }));
 }
 

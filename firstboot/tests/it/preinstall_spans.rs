@@ -2,9 +2,10 @@
 
 use std::fs::{self, File};
 
+use cias_host::needs_root;
+
 use crate::support::installer::{GIB, MIB, PARTITION, decide, installer, named, refuses};
 use crate::support::loops::{Machine, put, put_signature, put_table};
-use crate::support::needs_root;
 
 /// A btrfs over so many disks.
 fn btrfs(disks: u8) -> impl FnOnce(&mut File) {

@@ -6,12 +6,12 @@ use std::{fs, thread};
 
 use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::state::step::Step;
+use cias_host::needs_root;
 use cias_host::outcome::ErrorClass;
 use cias_machine::install::preinstall::disk_lock::DiskLock;
 
 use crate::support::installer::{GIB, PARTITION, decide, installer, options, put_boot_partition};
 use crate::support::loops::{Machine, put_table};
-use crate::support::needs_root;
 use crate::support::node::site_with;
 
 const LIMIT: Duration = Duration::from_mins(1);

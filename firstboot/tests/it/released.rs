@@ -9,12 +9,13 @@ use cias_election::founder::MachineId;
 use cias_election::founder::frame::{FrameBody, FrameCodec};
 use cias_election::founder::rank::{DiscoveryPhase, FounderProgress};
 use cias_firstboot::state::agent::{self, AgentStateFile};
+use cias_host::needs_root;
 use cias_site::HardwareId;
 
 use crate::support::installer::{GIB, PARTITION, installer, prepare_boot_partition, refuses};
 use crate::support::loops::put_table;
 use crate::support::node::Node;
-use crate::support::{needs_root, released};
+use crate::support::released;
 
 /// The machines of the fixtures: their ids in the ledger, and the ports that these follow from.
 const FOUNDER: (&str, [&str; 2]) = (

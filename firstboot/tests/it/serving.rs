@@ -1,5 +1,6 @@
 //! Stand-in: a plain folder in place of the cluster's file system. Drives `cias agent` as a Master that serves and as the node that it serves.
 
+use cias_host::needs_root;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -16,9 +17,18 @@ fn takes_mails(server: &Server, seconds: u8) {
 }
 
 #[test]
-fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_quorum_refuses() {
-    let Some(mut wire) = Wire::new() else { return };
-    let founder = Server::new(&mut wire, 1, "");
+fn a_founder_assigns_addresses_only_with_quorum_and_a_removed_node_stays_stopped() {
+    needs_root!();
+    let mut wire = Wire::new();
+    let founder = serving_founder(&mut wire);
+    let mut node = node_that_is_refused_without_quorum(&mut wire, &founder);
+    assert_joins_when_quorum_returns(&founder, &node);
+    assert_stays_stopped_after_removal(&founder, &mut node);
+}
+
+/// A founder that has created its cluster and announced that by mail.
+fn serving_founder(wire: &mut Wire) -> Server {
+    let founder = Server::new(wire, 1, "");
     takes_mails(&founder, 0);
     founder.waits_until_settled();
     founder
@@ -46,12 +56,16 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
         mails.contains("\nNode      pve-rack-a-0-1.example.com (founder)\n"),
         "{mails}"
     );
+    founder
+}
+
+fn node_that_is_refused_without_quorum(wire: &mut Wire, founder: &Server) -> Server {
     for file in ["sent", "mails"] {
         std::fs::remove_file(founder.node.path(file)).unwrap();
     }
-    takes_mails(&founder, 19);
+    takes_mails(founder, 19);
     founder.node.joins(0, OTHER);
-    let mut node = Server::new(&mut wire, 2, "");
+    let node = Server::new(wire, 2, "");
     node.waits_for("a refusal", |published| {
         published["refused"].as_str().is_some_and(|reason| {
             reason.contains("has no quorum") && reason.contains("; tried again in ")
@@ -66,7 +80,7 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
         node.node.read("stderr")
     );
     assert_eq!(founder.published()["phase"], "serving");
-    // Each stands in the log, and the same one is mailed once.
+    // Each refusal is logged, but a repeated one is mailed only once.
     let log = || founder.node.read("var/log/cias/agent.log");
     until("some refusals", || {
         log().matches("no address: the Master gives").count() >= 3
@@ -86,8 +100,12 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
         mails.contains("has no quorum") && mails.contains("52:54:00:00:01:02, "),
         "{mails}"
     );
+    node
+}
+
+fn assert_joins_when_quorum_returns(founder: &Server, node: &Server) {
     founder.node.joins(1, &[]);
-    // The enrolment's ssh is one that reaches nobody.
+    // The stand-in for ssh reaches nobody, so the join has to wait.
     node.waits_for("the join's wait", |published| {
         published["run"]
             .as_str()
@@ -109,8 +127,10 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
     );
     node.node.joins(1, &[]);
     node.waits_for_phase("member");
+}
 
-    // Taken out of the cluster for good, it finds out when it comes back, and stays so over restarts.
+/// A node that was removed finds that out when it returns, and stays stopped across restarts.
+fn assert_stays_stopped_after_removal(founder: &Server, node: &mut Server) {
     let row = founder.node.path("etc/pve/priv/cias/ledger/1");
     let text = std::fs::read_to_string(&row)
         .unwrap()
@@ -152,7 +172,8 @@ fn a_founder_with_a_quorate_cluster_serves_places_from_the_ledger_and_without_qu
 
 #[test]
 fn a_serving_founder_goes_on_with_what_failed_while_it_booted() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let mut founder = Server::new(&mut wire, 1, "");
     founder.waits_until_settled();
     founder
@@ -176,7 +197,8 @@ fn a_serving_founder_goes_on_with_what_failed_while_it_booted() {
 
 #[test]
 fn a_lone_master_that_a_removed_node_has_left_without_quorum_serves_again() {
-    let Some(mut wire) = Wire::new() else { return };
+    needs_root!();
+    let mut wire = Wire::new();
     let founder = Server::new(&mut wire, 1, "");
     founder.waits_until_settled();
     founder.node.joins(1, &[]);
@@ -210,9 +232,9 @@ fn a_lone_master_that_a_removed_node_has_left_without_quorum_serves_again() {
 
 #[test]
 fn two_founders_that_meet_say_so_on_the_console_and_by_mail_and_the_lower_one_stops() {
-    let (Some(mut wire), Some(mut other)) = (Wire::new(), Wire::new()) else {
-        return;
-    };
+    needs_root!();
+    let mut wire = Wire::new();
+    let mut other = Wire::new();
     let master = Server::new(&mut wire, 1, "");
     let lower = Server::new(&mut other, 2, "");
     takes_mails(&master, 0);

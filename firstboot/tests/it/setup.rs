@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 
+use cias_host::{needs, testing};
 use nix::pty::openpty;
 
 use crate::support::by_hand::{CREATE, by_hand};
@@ -219,14 +220,14 @@ fn a_file_on_another_file_system_is_left_alone() {
     let node = by_hand(PIN);
     let site = elsewhere(&node);
     let Ok(stick) = tempfile::tempdir_in("/dev/shm") else {
-        eprintln!("skipped: no /dev/shm");
+        testing::skip("needs /dev/shm");
         return;
     };
     let device = |path: &std::path::Path| std::fs::metadata(path).unwrap().dev();
-    if device(stick.path()) == device(&node.path("")) {
-        eprintln!("skipped: /dev/shm is on the tests' file system");
-        return;
-    }
+    needs!(
+        device(stick.path()) != device(&node.path("")),
+        "needs /dev/shm on another file system than the temporary directory"
+    );
     let there = stick.path().join("site.toml");
     std::fs::copy(&site, &there).unwrap();
     let (plan, stderr) = node.wants(0, &["setup", "--site", there.to_str().unwrap(), "--yes"]);

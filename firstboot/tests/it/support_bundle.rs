@@ -9,6 +9,7 @@ use std::process::Command;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use cias_host::{needs, needs_program, needs_root};
 
 use crate::support::let_go;
 use crate::support::node::Node;
@@ -252,12 +253,10 @@ fn where_a_log_has_no_room_its_newest_lines_stay_and_it_says_what_is_left_out() 
         )
         .output()
         .unwrap();
-    if limited.status.code() == Some(77) {
-        eprintln!(
-            "skipped: this shell cannot limit files under the filter of ci/old-target (docs/target.md)"
-        );
-        return;
-    }
+    needs!(
+        limited.status.code() != Some(77),
+        "the shell cannot limit file sizes under the filter of ci/old-target"
+    );
     assert!(
         limited.status.success(),
         "{}",
@@ -345,16 +344,9 @@ fn what_is_missing_is_listed_and_no_error() {
 /// NTFS as most have it mounted keeps no modes.
 #[test]
 fn a_stick_that_keeps_no_modes_takes_a_bundle_and_a_warning_says_who_reads_it() {
-    let has_ntfs = Command::new("sh")
-        .args(["-c", "command -v mkntfs ntfs-3g"])
-        .output()
-        .unwrap()
-        .status
-        .success();
-    if !nix::unistd::geteuid().is_root() || !has_ntfs {
-        println!("skipped: there is no ntfs-3g");
-        return;
-    }
+    needs_root!();
+    needs_program!("mkntfs");
+    needs_program!("ntfs-3g");
     let node = Node::new("fresh-node", MORE);
     let cias = node.command(&["support", "--out", "stick/b.tar.gz"], &[]);
     let variables = cias.get_envs().filter_map(|(name, value)| {

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use cias_host::needs_root;
 use cias_machine::install::preinstall::system_disk_filter;
 use cias_machine::install::survey::Survey;
 use cias_machine::install::survey::forecast::forecast_install;
@@ -12,7 +13,6 @@ use crate::support::installer::{
     tool,
 };
 use crate::support::loops::{Machine, put, put_signature, put_table};
-use crate::support::needs_root;
 
 /// Gathers the facts of a machine, as they arrive elsewhere.
 fn survey(machine: &Machine) -> Survey {
@@ -72,7 +72,7 @@ fn the_decision_that_is_foreseen_is_the_one_that_is_made() {
     let debian = |machine: &mut Machine| {
         machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
         prepare_boot_partition(machine, "eda", |folder| {
-            fs::write(folder.join("vmlinuz"), "").unwrap()
+            fs::write(folder.join("vmlinuz"), "").unwrap();
         });
         machine.add("edb", 5 * GIB, |file| put_signature(file, "ntfs"));
     };

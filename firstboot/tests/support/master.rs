@@ -61,15 +61,12 @@ impl Master {
 
     /// The same, all of whose waits are divided by `hurry`.
     pub fn in_a_hurry(mode: &str, at_its_end: &str, hurry: u32) -> Option<Self> {
-        if std::env::var_os("CARGO_TARGET_X86_64_UNKNOWN_LINUX_MUSL_RUNNER").is_some() {
-            eprintln!(
-                "skipped: OpenSSH of Debian 12 does not live under the filter of ci/old-target (docs/target.md)"
-            );
-            return None;
-        }
-        if !super::is_root() {
-            return None;
-        }
+        cias_host::needs!(
+            !super::is_under_old_target_filter(),
+            "Debian 12's OpenSSH does not run under the filter of ci/old-target",
+            None
+        );
+        cias_host::needs_root!(None);
         // sshd takes no keys from below a folder that others may write to, as /tmp is; and it locks itself in /run/sshd.
         fs::create_dir_all("/run/sshd").unwrap();
         let node = Node::with(Tree::within(Path::new("/run"), FILES));
@@ -137,7 +134,7 @@ impl Master {
     pub fn keep(&self) {
         let command = self.line(&["enrol", "serve", "--hurry", &self.hurry.to_string()]);
         self.as_system(|system| {
-            service::ensure_running_with_command(system, &self.site(), LISTEN, &command).unwrap()
+            service::ensure_running_with_command(system, &self.site(), LISTEN, &command).unwrap();
         });
     }
 

@@ -1,4 +1,4 @@
-//! What the tests share: pretended machines, clusters and wires.
+//! Shared test support: simulated nodes, disks and networks.
 
 pub mod by_hand;
 pub mod installer;
@@ -12,8 +12,13 @@ pub mod server;
 pub mod standins;
 pub mod wire;
 
-/// What a shell does first in a mount namespace of its own: the disks that other tests have mounted at this moment are mounted there,
-/// too, and would stay so.
+/// Whether the tests run under the system-call filter of `ci/old-target` (docs/target.md).
+pub fn is_under_old_target_filter() -> bool {
+    std::env::var_os("CARGO_TARGET_X86_64_UNKNOWN_LINUX_MUSL_RUNNER").is_some()
+}
+
+/// The first command for a shell in a new mount namespace. The namespace inherits the mounts of
+/// other running tests, and would keep their loop devices busy.
 pub fn let_go() -> String {
     let folder = std::env::temp_dir();
     format!(
@@ -21,22 +26,3 @@ pub fn let_go() -> String {
         folder.display()
     )
 }
-
-/// Is this root's process? If not, says that a test is skipped.
-pub fn is_root() -> bool {
-    let is_root = nix::unistd::geteuid().is_root();
-    if !is_root {
-        eprintln!("skipped: loop devices, network namespaces and an sshd need root");
-    }
-    is_root
-}
-
-/// Leaves a test that makes loop devices, unless root runs it.
-macro_rules! needs_root {
-    () => {
-        if !crate::support::is_root() {
-            return;
-        }
-    };
-}
-pub(crate) use needs_root;

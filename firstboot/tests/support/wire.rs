@@ -127,17 +127,14 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// A new one with nobody on it; `None` where this process may not make network namespaces.
-    pub fn new() -> Option<Self> {
-        if !super::is_root() {
-            return None;
-        }
+    /// An empty network. The test must have checked `needs_root!()`.
+    pub fn new() -> Self {
         let mut hub = Space::new();
         // Forwards at once, as a switch without spanning tree does.
         hub.run(
             "ip link add wire type bridge forward_delay 0 mcast_snooping 0 && ip link set wire up",
         );
-        Some(Self { hub, ports: 0 })
+        Self { hub, ports: 0 }
     }
 
     /// Has the port that was plugged in as the `number`-th (from 1) get no multicast, as a switch that snoops without a querier.

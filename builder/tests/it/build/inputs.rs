@@ -7,9 +7,10 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use cias_builder::formats::iso9660::{EntryKind, IsoImage};
+use cias_host::{needs_program, needs_root};
 use serde_json::Value;
 
-use super::leftovers::{in_namespace, is_root};
+use super::leftovers::in_namespace;
 use crate::bench::{ARGS, Bench, refused};
 
 #[test]
@@ -101,9 +102,7 @@ fn a_pipe_or_a_folder_as_input_ends_with_a_sentence() {
 
 #[test]
 fn an_image_in_a_drive_is_as_good_as_in_a_file() {
-    if !is_root() {
-        return;
-    }
+    needs_root!();
     let bench = Bench::new();
     bench.built();
     let builder = env!("CARGO_BIN_EXE_cias-builder");
@@ -200,16 +199,9 @@ fn names_that_are_no_utf_8_are_told_apart() {
 /// NTFS as most have it mounted keeps no modes, and an open file that is removed stays in its folder under another name.
 #[test]
 fn a_stick_that_keeps_no_modes_takes_an_image_and_nothing_else() {
-    let has_ntfs = Command::new("sh")
-        .args(["-c", "command -v mkntfs ntfs-3g"])
-        .output()
-        .unwrap()
-        .status
-        .success();
-    if !is_root() || !has_ntfs {
-        println!("skipped: there is no ntfs-3g");
-        return;
-    }
+    needs_root!();
+    needs_program!("mkntfs");
+    needs_program!("ntfs-3g");
     let bench = Bench::new();
     let text = in_namespace(
         &bench,

@@ -8,6 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use cias_host::needs_root;
+
 use crate::bench::{ARGS, Bench, refused};
 use crate::common;
 
@@ -292,15 +294,6 @@ fn what_is_staged_is_for_us_alone() {
     );
 }
 
-/// Whether this test may mount; says so if not.
-pub fn is_root() -> bool {
-    let root = fs::metadata("/proc/self").unwrap().uid() == 0;
-    if !root {
-        println!("skipped: mounting needs root");
-    }
-    root
-}
-
 /// Runs lines of shell in a mount namespace of their own, so that no mount outlives them, with `builder` as a function.
 pub fn in_namespace(bench: &Bench, lines: &str) -> String {
     let builder = env!("CARGO_BIN_EXE_cias-builder");
@@ -345,9 +338,7 @@ fn on_small_disk(bench: &Bench, mount: &str, kib: u64) -> (i32, String) {
 
 #[test]
 fn a_full_disk_is_named_and_nothing_is_left_on_it() {
-    if !is_root() {
-        return;
-    }
+    needs_root!();
     let bench = Bench::new();
     bench.built();
     let need = fs::metadata(bench.path().join("out.iso")).unwrap().len() / 1024;
@@ -396,9 +387,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
 
 #[test]
 fn the_source_is_never_opened_for_writing() {
-    if !is_root() {
-        return;
-    }
+    needs_root!();
     let bench = Bench::new();
     let source = bench.path().join("in.iso");
     let bytes = bench.bytes("in.iso");

@@ -1,22 +1,30 @@
-//! Where files can share bytes, the same image comes out, and a wrong hash is found although it is looked at last.
+//! On a file system with reflinks the build gives the same ISO, and still detects a wrong checksum.
 
 use std::fs;
+use std::process::Command;
 
-use super::leftovers::{in_namespace, is_root};
+use cias_host::{needs, needs_program, needs_root};
+
+use super::leftovers::in_namespace;
 use crate::bench::Bench;
 
-#[test]
-fn a_shared_copy_gives_the_same_image_and_a_wrong_sum_leaves_nothing() {
-    if !is_root() {
-        return;
-    }
-    if !fs::read_to_string("/proc/filesystems")
+/// Whether btrfs is in the running kernel, or is a module that `mount` will load.
+fn kernel_has_btrfs() -> bool {
+    let is_loaded = fs::read_to_string("/proc/filesystems")
         .unwrap()
-        .contains("\tbtrfs\n")
-    {
-        eprintln!("skipped: this kernel has no btrfs");
-        return;
-    }
+        .contains("\tbtrfs\n");
+    is_loaded
+        || Command::new("modprobe")
+            .args(["--dry-run", "--quiet", "btrfs"])
+            .status()
+            .is_ok_and(|status| status.success())
+}
+
+#[test]
+fn a_reflinked_copy_gives_the_same_iso_and_a_wrong_checksum_leaves_nothing() {
+    needs_root!();
+    needs_program!("mkfs.btrfs");
+    needs!(kernel_has_btrfs(), "needs a kernel with btrfs");
     let bench = Bench::new();
     bench.built();
     let right = cias_builder::io::copy::hash_bytes(&bench.bytes("in.iso"));

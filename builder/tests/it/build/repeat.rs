@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use cias_builder::formats::iso9660::{BLOCK_BYTES, EntryKind};
+use cias_host::testing;
 
 use crate::bench::Bench;
 use crate::common;
@@ -152,12 +153,11 @@ fn build(bench: &Bench, around: &Around) -> Vec<u8> {
 #[test]
 fn builds_on_other_days_by_other_users_in_other_folders_give_the_same_bytes() {
     let bench = Bench::new();
-    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
     fs::set_permissions(bench.path(), Permissions::from_mode(0o755)).unwrap();
     let mut first: Option<Vec<u8>> = None;
     for around in &AROUND {
-        if around.nobody && !is_root {
-            println!("skipped: to build as another user needs root");
+        if around.nobody && !testing::is_root() {
+            testing::skip("building as another user needs root");
             continue;
         }
         // In another second, so that a date of the clock would show.

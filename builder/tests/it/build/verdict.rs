@@ -65,20 +65,20 @@ fn an_image_that_would_end_in_a_failure_is_refused_by_every_command_for_the_same
             },
         ),
         ("found no /proxmox/country.dat", |bench| {
-            without(bench, "proxmox/country.dat")
+            without(bench, "proxmox/country.dat");
         }),
         ("/usr/bin/proxinstall is empty", |bench| {
-            replaced(bench, "usr/bin/proxinstall", b"")
+            replaced(bench, "usr/bin/proxinstall", b"");
         }),
         ("/sbin/unconfigured.sh is empty", |bench| {
-            replaced(bench, "sbin/unconfigured.sh", b"")
+            replaced(bench, "sbin/unconfigured.sh", b"");
         }),
         (
             "/usr/bin/perl is not on the image, or it is empty",
             |bench| replaced(bench, "usr/bin/perl", b""),
         ),
         ("is no installer of Proxmox's", |bench| {
-            replaced(bench, "usr/bin/proxinstall", b"#!/bin/sh\n")
+            replaced(bench, "usr/bin/proxinstall", b"#!/bin/sh\n");
         }),
         (
             "a copy of a whole USB drive or disk; cut the image out with `dd if=in.iso ",

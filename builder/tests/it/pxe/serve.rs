@@ -3,6 +3,8 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStderr, Command, Output, Stdio};
 
+use cias_host::needs_root;
+
 use crate::bench::Bench;
 
 /// The client's MAC address.
@@ -109,6 +111,7 @@ fn line(said: &mut impl BufRead) -> String {
 
 #[test]
 fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
+    needs_root!();
     let bench = super::made();
     let wire = Wire::new("get");
     let (mut child, mut said) = wire.serve(&bench, "net", &["--allow", MAC]);
@@ -170,6 +173,7 @@ fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
 
 #[test]
 fn dnsmasq_does_not_outlive_a_program_that_was_killed() {
+    needs_root!();
     let bench = super::made();
     let wire = Wire::new("kill");
     let (mut child, mut said) = wire.serve(&bench, "net", &[]);
@@ -186,6 +190,7 @@ fn dnsmasq_does_not_outlive_a_program_that_was_killed() {
 
 #[test]
 fn a_second_one_and_a_port_that_is_taken_are_told() {
+    needs_root!();
     let bench = super::made();
     let wire = Wire::new("port");
     let copied = Command::new("cp")
@@ -213,6 +218,7 @@ fn a_second_one_and_a_port_that_is_taken_are_told() {
 
 #[test]
 fn addresses_are_given_only_where_that_was_asked_for() {
+    needs_root!();
     let bench = super::made();
     let wire = Wire::new("dhcp");
     // dnsmasq asks for three seconds whether an address is taken.

@@ -3,9 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
+use cias_host::needs_root;
+
 use super::world::{ADMIN, INTERNET, MASTER, NODE, VM101, World};
 use super::{EXAMPLE, example_with};
-use crate::support::needs_root;
 
 /// The example in which guest 101 also has the name `new` and the port 10107.
 pub fn newer() -> String {

@@ -5,7 +5,7 @@ use super::world::{
     World,
 };
 use super::{EXAMPLE, example_with};
-use crate::support::needs_root;
+use cias_host::{needs, needs_root};
 
 #[test]
 fn a_public_port_leads_to_its_guest_which_sees_the_client_but_not_on_another_index() {
@@ -221,10 +221,13 @@ fn ssh_can_be_tied_to_cards_and_has_no_ipv6() {
             .ok(),
         "in"
     );
-    if world.gate("ip address add fe80::1/64 dev lan0 nodad").code == 0 {
-        let ask = "ip address add fe80::2/64 dev eth0 nodad; socat - 'TCP6:[fe80::1%eth0]:22,connect-timeout=0.7'";
-        world.on("founder", ask).fails(1, "timed out");
-    }
+
+    needs!(
+        world.gate("ip address add fe80::1/64 dev lan0 nodad").code == 0,
+        "the last check needs a kernel with IPv6"
+    );
+    let connect = "ip address add fe80::2/64 dev eth0 nodad; socat - 'TCP6:[fe80::1%eth0]:22,connect-timeout=0.7'";
+    world.on("founder", connect).fails(1, "timed out");
 }
 
 #[test]

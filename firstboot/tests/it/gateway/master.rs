@@ -9,13 +9,13 @@ use std::net::TcpStream;
 use cias_gateway::edit::SiteHost;
 use cias_gateway::initial::InitialConfig;
 use cias_gateway::{load, probe, serve, store};
+use cias_host::needs_root;
 use cias_host::runner::CancelToken;
 use cias_host::system::Sysroot;
 
 use super::apply::{is_newer, newer, wrap};
 use super::world::{ADMIN, INTERNET, MASTER, World};
 use super::{EXAMPLE, Ran};
-use crate::support::needs_root;
 
 /// A cluster of the founder and one more node, and a gateway that follows it.
 struct Site {
@@ -369,7 +369,7 @@ fn a_cluster_that_has_lost_its_versions_gets_them_from_a_node_or_goes_on_with_hi
     let site = Site::new(EXAMPLE);
     let world = &site.world;
     site.with_agents(&["founder"], || {
-        drop(site.cias("founder", "vm add 102").ok())
+        drop(site.cias("founder", "vm add 102").ok());
     });
     world
         .gate("flock /run/founder/run/cias-router/store.lock rm -r /run/priv/cias")

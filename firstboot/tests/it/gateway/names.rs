@@ -1,8 +1,9 @@
 //! DNS and DHCP.
 
+use cias_host::needs_root;
+
 use super::world::{ADMIN, INTERNET, VM101, World};
 use super::{EXAMPLE, example_with};
-use crate::support::needs_root;
 
 #[test]
 fn the_lan_gets_all_names_and_no_invented_one() {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use cias_host::needs_root;
+
 use super::world::{ADMIN, BLACKLISTED, Client, INTERNET, NODE, VM205, WORKPLACE, World};
 use super::{EXAMPLE, example_with};
-use crate::support::needs_root;
 
 const FAR: [&str; 8] = [
     "203.0.113.1",

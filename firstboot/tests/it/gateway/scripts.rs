@@ -3,7 +3,6 @@
 use super::apply::wrap;
 use super::world::{ADMIN, NODE, World};
 use super::{EXAMPLE, Ran, example_with};
-use crate::support::needs_root;
 
 /// Runs a script, whose last line must tell its exit code.
 #[track_caller]
@@ -197,6 +196,7 @@ fn cleaning_removes_traces_and_keeps_the_configuration() {
 /// A stand-in of Zentyal's shell. Like the real one it splits at semicolons, prints errors and exits with 0. Its
 /// modules take any call and note it; `/run/refuse` makes `setViface` fail.
 const SHELL: &str = r#"#!/usr/bin/perl
+use cias_host::needs_root;
 use strict;
 package Module;
 sub DESTROY {}
