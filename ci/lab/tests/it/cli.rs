@@ -97,8 +97,8 @@ fn headed(page: &str) -> String {
 #[test]
 fn the_reference_is_what_the_programs_say_themselves() {
     let mut text = "# The command lines\n\n\
-        What `--help` prints, but for the command `help` itself. `CIAS_WRITE_DOCS=1 cargo test -p lab` writes\n\
-        this file and the pages in [docs/man](man) anew. `cias` runs on a node, where `cias-firstboot` is the same program.\n"
+        This page and the [man pages](man) are generated from `--help`. `cias-builder` runs on your workstation, and `cias` on\n\
+        a node, where `cias-firstboot` is the same program.\n"
         .to_owned();
     for (program, _) in programs() {
         for command in commands(&program) {
