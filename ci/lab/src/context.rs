@@ -10,13 +10,14 @@ use crate::site::Programs;
 
 /// What a scenario runs with.
 pub struct Lab {
-    /// Folder for images and consoles of this run.
-    pub folder: PathBuf,
-    /// The stand-in of the vendor's image.
+    /// Directory for images and consoles of this run.
+    pub directory: PathBuf,
+    /// The stand-in for the stock image.
     pub base: Base,
     /// The programs under test.
     pub programs: Programs,
-    /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is no limit.
+    /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is
+    /// no limit.
     pub processor: Option<u8>,
     /// What servers in containers run in place of the package's program.
     pub unpacked: Option<PathBuf>,

@@ -30,7 +30,7 @@ const GETTY_FOLLOWS: &str = "INIT: Entering runlevel";
 /// How long to wait for a prompt before Enter is pressed to get a new one.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 
-/// How a server is switched on.
+/// How a server is powered on.
 #[derive(Clone, Copy, Debug)]
 pub enum Start<'a> {
     /// From the server's disks.
@@ -49,22 +49,24 @@ pub struct Guest<'n> {
     taps: Vec<String>,
     qemu: Child,
     console: UnixStream,
-    folder: PathBuf,
+    directory: PathBuf,
     name: String,
-    /// Dropped after QEMU is killed: a control group can only be removed once its process has ended.
+    /// Dropped after QEMU is killed: a control group can only be removed once its process has
+    /// ended.
     _share: Option<Share>,
 }
 
 impl<'n> Guest<'n> {
-    /// Switches a server on.
+    /// Powers a server on.
     pub fn start(
         net: &'n Net,
         machine: &Machine,
         boot_source: Start<'_>,
-        folder: &Path,
+        directory: &Path,
     ) -> Result<Self> {
-        std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
-        let file = |what: &str| folder.join(format!("{}.{what}", machine.name));
+        std::fs::create_dir_all(directory)
+            .with_context(|| format!("making {}", directory.display()))?;
+        let file = |what: &str| directory.join(format!("{}.{what}", machine.name));
         for old in ["console", "tty", "qmp"] {
             crate::cache::remove(&file(old))?;
         }
@@ -149,14 +151,14 @@ impl<'n> Guest<'n> {
             .map(|percent| Share::hold(qemu.id(), percent))
             .transpose()?;
 
-        let folder = folder.to_owned();
+        let directory = directory.to_owned();
         let name = machine.name.clone();
         let guest = Self {
             net,
             taps,
             qemu,
             console,
-            folder,
+            directory,
             name,
             _share: share,
         };
@@ -182,8 +184,8 @@ impl<'n> Guest<'n> {
         })
     }
 
-    /// Waits for the login prompt. The agent writes to the same console and may split the prompt; then Enter
-    /// makes getty print it again.
+    /// Waits for the login prompt. The agent writes to the same console and may split the prompt;
+    /// then Enter makes getty print it again.
     pub fn wait_for_login(&mut self, limit: Duration) -> Result<()> {
         let mut last_enter = Instant::now();
         self.wait(&format!("{LOGIN:?} on the console"), limit, |guest| {
@@ -201,8 +203,8 @@ impl<'n> Guest<'n> {
         })
     }
 
-    /// Waits until `condition` gives a value. Fails after `limit`, or when QEMU ends or the guest runs out of
-    /// memory; the error ends with the last lines of the console.
+    /// Waits until `condition` gives a value. Fails after `limit`, or when QEMU ends or the guest
+    /// runs out of memory; the error ends with the last lines of the console.
     pub fn wait<T>(
         &mut self,
         what: &str,
@@ -233,7 +235,8 @@ impl<'n> Guest<'n> {
         Ok(())
     }
 
-    /// Waits until QEMU ends: the guest has switched off, or has rebooted with the image in the drive.
+    /// Waits until QEMU ends: the guest has powered off, or has rebooted with the image in the
+    /// drive.
     pub fn wait_for_end(&mut self, limit: Duration) -> Result<()> {
         if wait::until(limit, || Ok(self.qemu.try_wait()?))?.is_none() {
             let picture = self.screenshot();
@@ -255,14 +258,15 @@ impl<'n> Guest<'n> {
             .with_context(|| format!("typing on the console of {}", self.name))
     }
 
-    /// Pulls the cable of a NIC, or puts it back. The bridge's port follows, and forgets what was behind it.
+    /// Pulls the cable of a NIC, or puts it back. The bridge's port follows, and forgets what was
+    /// behind it.
     pub fn link(&self, nic: usize, up: bool) -> Result<()> {
         self.qmp("set_link", &json!({"name": format!("nic{nic}"), "up": up}))?;
         self.net.link(&self.taps[nic], up)
     }
 
-    /// Limits each disk to so many operations a second; 0 means no limit. Slow disks make short stages long
-    /// enough for a power cut to hit them.
+    /// Limits each disk to so many operations a second; 0 means no limit. Slow disks make short
+    /// stages long enough for a power cut to hit them.
     pub fn slow_disks(&self, count: usize, operations: u32) -> Result<()> {
         for index in 0..count {
             let limits = json!({"device": format!("d{index}"), "bps": 0, "bps_rd": 0, "bps_wr": 0,
@@ -277,7 +281,8 @@ impl<'n> Guest<'n> {
         Qmp::connect(&self.file("qmp"))?.run(command, arguments)
     }
 
-    /// The video card's text screen: 25 lines of 80 characters, each followed by a byte for its colour.
+    /// The video card's text screen: 25 lines of 80 characters, each followed by a byte for its
+    /// colour.
     pub fn screen(&self) -> Result<String> {
         let memory = self.file("screen");
         self.qmp(
@@ -322,8 +327,8 @@ impl<'n> Guest<'n> {
         Ok(kill(Pid::from_raw(self.qemu.id().try_into()?), signal)?)
     }
 
-    /// Saves the state of a paused server to a file. The state only fits the disks as they are now, so the
-    /// server must not be resumed.
+    /// Saves the state of a paused server to a file. The state only fits the disks as they are now,
+    /// so the server must not be resumed.
     pub fn save(&mut self, state: &Path) -> Result<()> {
         self.qmp(
             "migrate-set-parameters",
@@ -354,7 +359,7 @@ impl<'n> Guest<'n> {
     }
 
     fn file(&self, what: &str) -> PathBuf {
-        self.folder.join(format!("{}.{what}", self.name))
+        self.directory.join(format!("{}.{what}", self.name))
     }
 
     fn screenshot(&self) -> String {
@@ -379,7 +384,8 @@ impl<'n> Guest<'n> {
     }
 }
 
-/// As [`Guest::wait`], for several servers; after `limit` the error ends with the last lines of each.
+/// As [`Guest::wait`], for several servers; after `limit` the error ends with the last lines of
+/// each.
 pub fn all<'n, T>(
     guests: &mut [Guest<'n>],
     what: &str,

@@ -41,7 +41,8 @@ impl Disk {
             "raw"
         };
         match self.fault {
-            // With `cache=unsafe`, flushed data still reaches the host's cache, which outlives QEMU.
+            // With `cache=unsafe`, flushed data still reaches the host's cache, which outlives
+            // QEMU.
             Fault::None => format!("format={format},cache=unsafe,file={image}"),
             Fault::ReadOnly => format!("format=raw,readonly=on,file={image}"),
             Fault::Unreadable => format!(
@@ -75,11 +76,13 @@ pub struct Machine {
     pub clock: Option<String>,
     /// How much slower than real time the clocks run, if they do.
     pub slow_motion: Option<SlowMotion>,
-    /// Whether the server runs on the host's processor. Scenarios never do, so that they behave alike everywhere.
+    /// Whether the server runs on the host's processor. Scenarios never do, so that they behave
+    /// alike everywhere.
     pub uses_kvm: bool,
 }
 
-/// Whether the host can run servers with KVM. The device may exist without the processor's support, as in some sandboxes.
+/// Whether the host can run servers with KVM. The device may exist without the processor's support,
+/// as in some sandboxes.
 pub fn has_kvm() -> bool {
     let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let is_supported = processors
@@ -148,7 +151,8 @@ pub enum Medium<'a> {
 }
 
 impl Medium<'_> {
-    /// QEMU's options. `-no-reboot` ends QEMU at a reboot, which shows that the installation is over.
+    /// QEMU's options. `-no-reboot` ends QEMU at a reboot, which shows that the installation is
+    /// over.
     pub(crate) fn words(self) -> Vec<String> {
         let drive = |kind: &str, image: &Path| {
             format!(

@@ -13,11 +13,11 @@ use lab::scenario::{Lab, Scenario, all, install_run};
 use lab::site::Programs;
 use lab::wait::{Late, Patience, TimeIsUp};
 
-/// Builds a stand-in of the vendor's image and installs servers from it in QEMU
+/// Builds a stand-in for the stock image and installs servers from it in QEMU
 #[derive(Debug, Parser)]
 #[command(name = "lab", version)]
 struct Cli {
-    /// Folder for caches and images
+    /// Directory for caches and images
     #[arg(long, default_value = "target/lab", global = true)]
     work: PathBuf,
     /// The static program of the cluster's stand-ins
@@ -33,16 +33,17 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Makes the stand-in of the vendor's image and prints its path
+    /// Makes the stand-in for the stock image and prints its path
     Base {
-        /// Put this tree of the vendor's installer on the image
+        /// Put this tree of the stock installer on the image
         #[arg(long)]
         installer: Option<PathBuf>,
         /// The image of the scenarios with the services
         #[arg(long)]
         services: bool,
     },
-    /// Makes what scenarios begin with, unless it is cached: the image, and a server installed from it
+    /// Makes what scenarios begin with, unless it is cached: the image, and a server installed from
+    /// it
     Prepare {
         /// For the scenarios with the services
         #[arg(long)]
@@ -50,7 +51,8 @@ enum Command {
         #[command(flatten)]
         with: With,
     },
-    /// Follows the README with the package of `ci/package`, forms a cluster of three from that ISO, and has its Master die
+    /// Follows the README with the package of `ci/package`, forms a cluster of three from that ISO,
+    /// and has its Master die
     Run {
         #[command(flatten)]
         with: With,
@@ -74,7 +76,8 @@ enum Command {
     },
     /// Has the Master of a cluster in namespaces fail under load, round after round
     Soak(lab::soak::Options),
-    /// Runs whole nodes in containers under random faults and operator commands, and checks that no guest is harmed
+    /// Runs whole nodes in containers under random faults and operator commands, and checks that no
+    /// guest is harmed
     Nemesis {
         #[command(flatten)]
         options: lab::nemesis::Options,
@@ -84,7 +87,8 @@ enum Command {
         #[command(flatten)]
         with: With,
     },
-    /// Runs CI's scenarios and long checks, the most valuable first, and names those that it had no time for
+    /// Runs CI's scenarios and long checks, the most valuable first, and names those that it had no
+    /// time for
     Ci {
         /// The time budget, in seconds
         #[arg(long)]
@@ -94,7 +98,7 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct With {
-    /// Put this tree of the vendor's installer on the image
+    /// Put this tree of the stock installer on the image
     #[arg(long)]
     installer: Option<PathBuf>,
     /// The cias-builder to test
@@ -106,7 +110,8 @@ struct With {
         default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
     )]
     firstboot: PathBuf,
-    /// The program that servers in containers run instead, such as a debug build with the cargo feature `failpoints`
+    /// The program that servers in containers run instead, such as a debug build with the cargo
+    /// feature `failpoints`
     #[arg(long, value_name = "PROGRAM")]
     unpacked: Option<PathBuf>,
 }
@@ -141,7 +146,7 @@ fn main() -> ExitCode {
             let lab = Bench::new(&cli.work, &cli.standins, with)
                 .and_then(|bench| bench.lab(variant(services)));
             lab.and_then(|lab| install_run::installation(&lab))
-                .map(|folder| println!("{}", folder.display()))
+                .map(|directory| println!("{}", directory.display()))
         }
         Command::Run { with } => {
             let lab = Bench::new(&cli.work, &cli.standins, with)
@@ -220,7 +225,7 @@ struct Bench {
 
 impl Bench {
     fn new(work: &Path, standins: &Path, with: With) -> Result<Self> {
-        let work = std::path::absolute(work).context("finding the work folder")?;
+        let work = std::path::absolute(work).context("finding the work directory")?;
         for program in [&with.builder, &with.firstboot] {
             if !program.exists() {
                 return Err(ErrorClass::MissingTool.error(format!(
@@ -250,7 +255,7 @@ impl Bench {
         })
     }
 
-    fn folder(&self) -> PathBuf {
+    fn directory(&self) -> PathBuf {
         self.options.work.join("run")
     }
 
@@ -259,9 +264,9 @@ impl Bench {
             variant,
             ..self.options.clone()
         })?;
-        let folder = self.folder().join(variant.folder());
+        let directory = self.directory().join(variant.directory());
         Ok(Lab {
-            folder,
+            directory,
             base,
             programs: self.programs.clone(),
             processor: self.processor,
@@ -321,7 +326,7 @@ fn test(bench: &Bench, list: &[&Scenario]) -> Result<()> {
         failed.is_empty(),
         "failed: {}: their consoles are below {}",
         failed.join(", "),
-        bench.folder().display()
+        bench.directory().display()
     );
     Ok(())
 }

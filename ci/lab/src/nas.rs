@@ -1,4 +1,5 @@
-//! A NAS on the segment: nfs-ganesha with one export, and the portmapper that Proxmox VE asks first.
+//! A NAS on the segment: nfs-ganesha with one export, and the portmapper that Proxmox VE asks
+//! first.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -18,7 +19,7 @@ const CONFIG: &str = "ganesha.conf";
 /// An NFS server that is stopped when this is dropped.
 pub struct Nas<'n> {
     net: &'n Net,
-    folder: PathBuf,
+    directory: PathBuf,
     name: String,
     address: String,
     server: Option<Child>,
@@ -27,21 +28,21 @@ pub struct Nas<'n> {
 }
 
 impl<'n> Nas<'n> {
-    /// Starts a NAS at `address` that exports `/NAME`. The files are below `folder` and stay there
-    /// from run to run, because saved servers have mounted them.
-    pub fn start(net: &'n Net, folder: &Path, name: &str, address: &str) -> Result<Self> {
-        let (folder, export) = (folder.join(name), folder.join(name).join("export"));
-        for made in [&export, &folder.join("clients")] {
+    /// Starts a NAS at `address` that exports `/NAME`. The files are below `directory` and stay
+    /// there from run to run, because saved servers have mounted them.
+    pub fn start(net: &'n Net, directory: &Path, name: &str, address: &str) -> Result<Self> {
+        let (directory, export) = (directory.join(name), directory.join(name).join("export"));
+        for made in [&export, &directory.join("clients")] {
             std::fs::create_dir_all(made).with_context(|| format!("making {}", made.display()))?;
         }
-        std::fs::write(folder.join(CONFIG), text(name, &folder))
+        std::fs::write(directory.join(CONFIG), text(name, &directory))
             .context("writing the NAS's configuration")?;
 
         let name = name.to_owned();
         let address = address.to_owned();
         let mut nas = Self {
             net,
-            folder,
+            directory,
             name,
             address,
             server: None,
@@ -54,14 +55,15 @@ impl<'n> Nas<'n> {
     /// Powers the NAS on, and waits until it answers.
     pub fn on(&mut self) -> Result<()> {
         self.address("add")?;
-        let log = self.folder.join("log");
+        let log = self.directory.join("log");
         let output =
-            std::fs::File::create(self.folder.join("output")).context("making the NAS's log")?;
+            std::fs::File::create(self.directory.join("output")).context("making the NAS's log")?;
 
-        // The NAS has its own /run for the portmapper's sockets, and all its processes end with the first.
+        // The NAS has its own /run for the portmapper's sockets, and all its processes end with the
+        // first.
         let line = format!(
             "mount -t tmpfs tmpfs /run && mkdir /run/ganesha /run/rpcbind && {{ rpcbind -f & exec ganesha.nfsd -F -f {} -L {} -p /run/ganesha.pid; }}",
-            self.folder.join(CONFIG).display(),
+            self.directory.join(CONFIG).display(),
             log.display()
         );
         let [first, rest @ ..] = self.net.inside();
@@ -136,12 +138,12 @@ impl Drop for Nas<'_> {
 }
 
 /// The configuration: no root squash, and no grace period for clients of an earlier run.
-fn text(name: &str, folder: &Path) -> String {
-    let folder = folder.display();
+fn text(name: &str, directory: &Path) -> String {
+    let directory = directory.display();
     format!(
         "NFS_CORE_PARAM {{ Protocols = 3, 4; Enable_NLM = false; Enable_RQUOTA = false; mount_path_pseudo = true; }}\n\
-         NFSV4 {{ Graceless = true; RecoveryBackend = fs; RecoveryRoot = \"{folder}/clients\"; }}\n\
-         EXPORT {{ Export_Id = 1; Path = \"{folder}/export\"; Pseudo = \"/{name}\"; Access_Type = RW; Squash = No_root_squash; SecType = sys; \
+         NFSV4 {{ Graceless = true; RecoveryBackend = fs; RecoveryRoot = \"{directory}/clients\"; }}\n\
+         EXPORT {{ Export_Id = 1; Path = \"{directory}/export\"; Pseudo = \"/{name}\"; Access_Type = RW; Squash = No_root_squash; SecType = sys; \
          Protocols = 3, 4; Transports = TCP; FSAL {{ Name = VFS; }} }}\n\
          LOG {{ Default_Log_Level = EVENT; }}\n"
     )

@@ -1,4 +1,5 @@
-//! The lab's network: a namespace of its own with one bridge, to which every NIC of every guest is plugged.
+//! The lab's network: a namespace of its own with one bridge, to which every NIC of every guest is
+//! plugged.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -20,7 +21,7 @@ const PREFIX: &str = "cias-lab-";
 pub struct Net {
     name: String,
     host: HostRunner<'static>,
-    /// Folder for the control sockets of shared ssh connections.
+    /// Directory for the control sockets of shared ssh connections.
     shared: TempDir,
 }
 
@@ -30,7 +31,7 @@ impl Net {
         let net = Self {
             name: format!("{PREFIX}{}", std::process::id()),
             host: HostRunner::unrestricted(),
-            shared: tempfile::tempdir().context("making a folder for connections")?,
+            shared: tempfile::tempdir().context("making a directory for connections")?,
         };
         net.remove_left_over()?;
 
@@ -48,7 +49,8 @@ impl Net {
         Ok(net)
     }
 
-    /// Removes namespaces of labs that were killed: their names end in the id of a process that is gone.
+    /// Removes namespaces of labs that were killed: their names end in the id of a process that is
+    /// gone.
     fn remove_left_over(&self) -> Result<()> {
         let listed = self
             .host
@@ -106,7 +108,8 @@ impl Net {
         .map(drop)
     }
 
-    /// Lets multicast through to these ports, or drops it as a switch with IGMP snooping and no querier does.
+    /// Lets multicast through to these ports, or drops it as a switch with IGMP snooping and no
+    /// querier does.
     pub fn multicast<'p>(
         &self,
         ports: impl IntoIterator<Item = &'p str>,
@@ -187,9 +190,9 @@ impl Net {
         self.host.output(&self.wrapped(call))
     }
 
-    /// Runs a command on the node at `address` as root, over ssh from the lab's address, whatever its exit
-    /// code; `stdin` goes to its standard input. Commands in quick succession share a connection, since a key
-    /// exchange takes an emulated server seconds.
+    /// Runs a command on the node at `address` as root, over ssh from the lab's address, whatever
+    /// its exit code; `stdin` goes to its standard input. Commands in quick succession share a
+    /// connection, since a key exchange takes an emulated server seconds.
     pub fn ssh(&self, address: &str, key: &Path, command: &str, stdin: &str) -> Result<Output> {
         let options = [
             "StrictHostKeyChecking=no",

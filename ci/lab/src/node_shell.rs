@@ -19,16 +19,17 @@ pub fn creation(id: u32, storage: &str, options: &str) -> String {
     } else {
         "/mnt/mfs/a"
     };
-    let folder = format!("{storage_root}/images/{id}");
+    let directory = format!("{storage_root}/images/{id}");
 
     format!(
-        "mkdir -p {folder} && : >{folder}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: {options}' \
+        "mkdir -p {directory} && : >{directory}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: {options}' \
          'virtio0: {storage}:{id}/disk.raw' >/etc/pve/local/qemu-server/{id}.conf && qm start {id}"
     )
 }
 
-/// A shell command that gives `target`, which may begin with `-r`, so many `copies` with any version of `MooseFS`.
-/// Version 4 refuses a plain number, and needs a storage class that may already exist.
+/// A shell command that gives `target`, which may begin with `-r`, so many `copies` with any
+/// version of `MooseFS`. Version 4 refuses a plain number, and needs a storage class that may
+/// already exist.
 pub fn set_copies(copies: usize, target: &str) -> String {
     let (option, path) = target
         .strip_prefix("-r ")

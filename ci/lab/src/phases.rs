@@ -52,12 +52,12 @@ impl Phases {
         }
     }
 
-    /// Has it happened?
+    /// Whether this has been noted.
     pub fn has(&self, what: &str) -> bool {
         self.rows.iter().any(|(name, _)| name == what)
     }
 
-    /// Prints them and keeps them in `file`.
+    /// Prints the phases, and saves them in `file`.
     pub fn end(&self, file: &Path) -> Result<()> {
         print!("{}", self.table());
         let row = |(what, at): &(String, Duration)| Row {
@@ -76,20 +76,20 @@ impl Phases {
             .map(|(what, _)| what.chars().count())
             .max()
             .unwrap_or_default();
-        let mut last = Duration::ZERO;
-        self.rows
-            .iter()
-            .fold(String::new(), |mut text, (what, at)| {
-                let step = at.saturating_sub(last);
-                last = *at;
-                let _ = writeln!(
-                    text,
-                    "  {what:width$}  {:>6.1} s  (+{:.1} s)",
-                    at.as_secs_f32(),
-                    step.as_secs_f32()
-                );
-                text
-            })
+
+        let mut text = String::new();
+        let mut previous = Duration::ZERO;
+        for (what, at) in &self.rows {
+            let step = at.saturating_sub(previous);
+            previous = *at;
+            let _ = writeln!(
+                text,
+                "  {what:width$}  {:>6.1} s  (+{:.1} s)",
+                at.as_secs_f32(),
+                step.as_secs_f32()
+            );
+        }
+        text
     }
 }
 
@@ -124,8 +124,8 @@ mod tests {
             phases.table(),
             "  power on          0.0 s  (+0.0 s)\n  identity of a    61.0 s  (+61.0 s)\n  quorum           90.0 s  (+29.0 s)\n"
         );
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("phases.json");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("phases.json");
         phases.end(&file).unwrap();
         let read: serde_json::Value =
             serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();

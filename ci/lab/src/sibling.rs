@@ -39,8 +39,8 @@ pub struct Sibling {
 }
 
 impl Sibling {
-    /// The guest with the VMID `id`, whose consoles go to `folder`.
-    pub fn new(net: &Net, base: &Base, id: u16, folder: &Path) -> Result<Self> {
+    /// The guest with the VMID `id`, whose consoles go to `directory`.
+    pub fn new(net: &Net, base: &Base, id: u16, directory: &Path) -> Result<Self> {
         let port = 10_000 + id;
         let listener = Arc::new(net.enter(|| Ok(TcpListener::bind((GATEWAY, port))?))?);
         let sibling = Self {
@@ -50,12 +50,12 @@ impl Sibling {
         };
 
         let system = base::sibling(base)?;
-        let folder = folder.to_owned();
+        let directory = directory.to_owned();
         let starts = Arc::downgrade(&sibling.starts);
         std::thread::spawn(move || {
             // `accept` fails once the listener is shut down by `drop`.
             for (number, disk) in listener.incoming().map_while(Result::ok).enumerate() {
-                let console = folder.join(format!("guest-{id}-{number}.console"));
+                let console = directory.join(format!("guest-{id}-{number}.console"));
                 match (start(&system, disk, console), starts.upgrade()) {
                     (Ok(started), Some(starts)) => locked(&starts).push(started),
                     (Ok(_), None) => {}
@@ -106,7 +106,8 @@ impl Sibling {
             .any(|(_, console_text)| console_text.contains("spoilt"))
     }
 
-    /// Fails unless each of the disk's `blocks` has its checksum, and no acknowledged block is missing.
+    /// Fails unless each of the disk's `blocks` has its checksum, and no acknowledged block is
+    /// missing.
     pub fn judge(&self, blocks: &str) -> Result<()> {
         for block in blocks.lines() {
             let (text, checksum) = block.rsplit_once(' ').unwrap_or_default();

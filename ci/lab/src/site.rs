@@ -37,25 +37,26 @@ pub struct LabSite {
 }
 
 impl LabSite {
-    /// The site that was made in `folder`.
-    pub fn in_folder(folder: &Path) -> Self {
+    /// The site that was made in `directory`.
+    pub fn in_folder(directory: &Path) -> Self {
         Self {
-            file: folder.join("site.toml"),
-            key: folder.join("key"),
+            file: directory.join("site.toml"),
+            key: directory.join("key"),
             gateway: None,
         }
     }
 }
 
-/// Makes a site in `folder`; `change` edits the file before it is used.
+/// Makes a site in `directory`; `change` edits the file before it is used.
 pub fn make(
     programs: &Programs,
-    folder: &Path,
+    directory: &Path,
     change: impl FnOnce(&mut DocumentMut),
 ) -> Result<LabSite> {
-    std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    std::fs::create_dir_all(directory)
+        .with_context(|| format!("making {}", directory.display()))?;
     let host = HostRunner::unrestricted();
-    let site = LabSite::in_folder(folder);
+    let site = LabSite::in_folder(directory);
     let file = site.file.display().to_string();
 
     let hash = host
@@ -90,8 +91,9 @@ pub fn make(
     Ok(site)
 }
 
-/// The least that the lab must change in a site: root accepts a new ssh key, which is written to `key`; a server may be Master
-/// although it is far below the hardware minimum; and the nodes ping nothing outside the lab.
+/// The least that the lab must change in a site: root accepts a new ssh key, which is written to
+/// `key`; a server may be Master although it is far below the hardware minimum; and the nodes ping
+/// nothing outside the lab.
 pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
     let public_file = key.with_extension("pub");
     files::remove(key)?;

@@ -15,8 +15,8 @@ use crate::wait;
 /// The library that slows the clocks of QEMU, and with them those of its guest.
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// How long a node's second is on a quick machine. With 1.5 s, three nodes and their guests take nearly all of two
-/// processors, and a takeover has none to spare.
+/// How long a node's second is on a quick machine. With 1.5 s, three nodes and their guests take
+/// nearly all of two processors, and a takeover has none to spare.
 const SECOND: Duration = Duration::from_secs(2);
 
 /// How much slower than real time a server's clocks run.

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-/// Runs `command` until it ends. `answer` is given all that was shown since the last answer, and says what is typed then.
-/// Returns whether the command succeeded, and all that it showed.
+/// Runs `command` until it ends. `answer` is given all that was shown since the last answer, and
+/// says what is typed then. Returns whether the command succeeded, and all that it showed.
 pub fn converse(
     command: &mut Command,
     answer: impl Fn(&str) -> Option<String>,
@@ -36,7 +36,8 @@ pub fn converse(
     }
 }
 
-/// What is left on the screen of all that was `shown`. A progress bar erases its line before it draws it again.
+/// What is left on the screen of all that was `shown`. A progress bar erases its line before it
+/// draws it again.
 pub fn final_screen(shown: &str) -> String {
     const ERASE_LINE: &str = "\u{1b}[2K";
 

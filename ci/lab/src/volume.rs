@@ -1,4 +1,5 @@
-//! A file on an installed disk, read and changed by debugfs (e2fsprogs) without starting the system.
+//! A file on an installed disk, read and changed by debugfs (e2fsprogs) without starting the
+//! system.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -10,12 +11,14 @@ use cias_host::runner::{Command, HostRunner, Runner};
 /// Partitions and extents of LVM begin at multiples of this many bytes.
 const STEP: u64 = 1 << 20;
 
-/// Offset of the super block, its magic number, and where that is in it. Source: the kernel's fs/ext2/ext2.h.
+/// Offset of the super block, its magic number, and where that is in it. Source: the kernel's
+/// fs/ext2/ext2.h.
 const SUPER: u64 = 1024;
 const MAGIC: [u8; 2] = [0x53, 0xef];
 const MAGIC_AT: usize = 56;
 
-/// The file `path` in one of the file systems of `image`, which nothing else may use at the same time.
+/// The file `path` in one of the file systems of `image`, which nothing else may use at the same
+/// time.
 pub struct Inside<'a> {
     image: &'a Path,
     path: &'a str,
@@ -104,14 +107,14 @@ mod tests {
 
     #[test]
     fn a_file_is_found_in_the_second_file_system_and_changed() {
-        let folder = tempfile::tempdir().unwrap();
-        let image = folder.path().join("disk");
-        let tree = folder.path().join("tree/etc");
+        let directory = tempfile::tempdir().unwrap();
+        let image = directory.path().join("disk");
+        let tree = directory.path().join("tree/etc");
         std::fs::create_dir_all(&tree).unwrap();
         std::fs::write(tree.join("file"), "old\n").unwrap();
         File::create(&image).unwrap().set_len(32 << 20).unwrap();
         let host = HostRunner::unrestricted();
-        for (offset, more) in [(1, None), (11, Some(folder.path().join("tree")))] {
+        for (offset, more) in [(1, None), (11, Some(directory.path().join("tree")))] {
             let mut call = Command::new("mkfs.ext3").args([
                 "-q",
                 "-F",

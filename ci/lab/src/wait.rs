@@ -1,7 +1,7 @@
 //! Waiting for a condition with a deadline.
 //!
-//! Deadlines are written for a quick machine, and are multiplied on a slower one. None reaches past the end
-//! of the time that the lab was given.
+//! Deadlines are written for a quick machine, and are multiplied on a slower one. None reaches past
+//! the end of the time that the lab was given.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -70,7 +70,8 @@ pub fn here(limit: Duration) -> Duration {
 const REST: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(3);
 
-/// Polls `condition` until it gives a value; `None` after `limit`, which is longer on a slow machine.
+/// Polls `condition` until it gives a value; `None` after `limit`, which is longer on a slow
+/// machine.
 pub fn until<T>(
     limit: Duration,
     condition: impl FnMut() -> Result<Option<T>>,
@@ -101,7 +102,8 @@ fn until_with<T>(
     }
 }
 
-/// A poll over ssh takes processor time from the server that is awaited, so a pause twice as long follows.
+/// A poll over ssh takes processor time from the server that is awaited, so a pause twice as long
+/// follows.
 fn rest(poll_time: Duration) -> Duration {
     (poll_time * 2).clamp(*REST.start(), *REST.end())
 }
@@ -114,9 +116,9 @@ mod tests {
     fn the_longer_a_look_the_longer_the_rest_within_bounds() {
         for (poll_time, wanted) in [(0, 100), (30, 100), (400, 800), (60_000, 3000)] {
             assert_eq!(
-                rest(Duration::from_millis(look)),
+                rest(Duration::from_millis(poll_time)),
                 Duration::from_millis(wanted),
-                "{look} ms"
+                "{poll_time} ms"
             );
         }
     }

@@ -52,7 +52,8 @@ impl ContainerKind {
         Ok(command)
     }
 
-    /// The command that enters the container of `first_process`. The caller adds the program to run.
+    /// The command that enters the container of `first_process`. The caller adds the program to
+    /// run.
     pub fn enter_command(&self, first_process: Pid) -> Command {
         let command = Command::new("nsenter")
             .args(["--target", &first_process.to_string()])

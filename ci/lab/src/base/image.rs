@@ -89,7 +89,7 @@ pub struct Parts<'a> {
     pub node: PathBuf,
     /// The static `pve-standins` program.
     pub standins: &'a Path,
-    /// A tree of the vendor's installer.
+    /// A tree of the stock installer.
     pub replace: Option<&'a Path>,
     pub variant: Variant,
 }
@@ -117,12 +117,13 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
     let release = &parts.kernel.release;
     shop.shell(&format!(
         "cp -a {}/lib/modules {tree_path}/usr/lib/",
-        parts.kernel.folder.display()
+        parts.kernel.directory.display()
     ))?;
-    // The vendor's entry script mounts a tmpfs on /var/run, today's Debian uses /run: here they are one.
+    // The stock entry script mounts a tmpfs on /var/run, today's Debian uses /run: here they are
+    // one.
     shop.shell(&format!("cd {tree_path} && rm -rf var/run run dev/* var/cache/apt/*.bin var/lib/apt/lists/* && mkdir -p var/run var/lib/xkb var/log target && ln -s var/run run"))?;
-    // Wheezy's lvcreate zeroes the first 4 KiB and asks nothing; today's would ask about an older system's
-    // swap (docs/facts.md 14).
+    // Wheezy's lvcreate zeroes the first 4 KiB and asks nothing; today's would ask about an older
+    // system's swap (docs/facts.md 14).
     let lvm = "backup { backup = 0\n archive = 0 }\nallocation { wipe_signatures_when_zeroing_new_lvs = 0 }\n";
     put(tree, "/etc/lvm/lvmlocal.conf", 0o644, lvm)?;
     shop.shell(&format!(
@@ -142,15 +143,15 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
             format!("<html><!-- a stand-in page -->{page}</html>\n"),
         )?;
     }
-    if let Some(folder) = parts.replace {
-        replace(folder, tree)?;
+    if let Some(directory) = parts.replace {
+        replace(directory, tree)?;
     }
 
     put(
         tree,
         "/EULA",
         0o644,
-        "A stand-in: the lab has no licence of the vendor's to accept.\n",
+        "A stand-in: the lab has no licence to accept.\n",
     )?;
     put(tree, "/.pve-cd-id.txt", 0o644, MEDIUM_ID)?;
     put(
@@ -167,14 +168,14 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
     boot(shop, &parts.kernel, tree).with_context(|| format!("making the boot files for {release}"))
 }
 
-fn replace(folder: &Path, tree: &Path) -> Result<()> {
+fn replace(directory: &Path, tree: &Path) -> Result<()> {
     let read =
         |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
     for (name, path, mode) in VENDOR {
-        put(tree, path, *mode, read(&folder.join(name))?)?;
+        put(tree, path, *mode, read(&directory.join(name))?)?;
     }
-    for page in std::fs::read_dir(folder.join("html")).context("listing the vendor's pages")? {
-        let page = page.context("listing the vendor's pages")?;
+    for page in std::fs::read_dir(directory.join("html")).context("listing the stock pages")? {
+        let page = page.context("listing the stock pages")?;
         let name = page.file_name().to_string_lossy().into_owned();
         put(
             tree,
@@ -206,22 +207,22 @@ fn base(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
 }
 
 fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
-    let folder = "/boot/isolinux";
+    let directory = "/boot/isolinux";
     put(
         tree,
-        &format!("{folder}/linux26"),
+        &format!("{directory}/linux26"),
         0o644,
-        std::fs::read(kernel.folder.join("vmlinuz"))?,
+        std::fs::read(kernel.directory.join("vmlinuz"))?,
     )?;
     put(
         tree,
-        &format!("{folder}/isolinux.bin"),
+        &format!("{directory}/isolinux.bin"),
         0o644,
         std::fs::read("/usr/lib/ISOLINUX/isolinux.bin")?,
     )?;
     put(
         tree,
-        &format!("{folder}/ldlinux.c32"),
+        &format!("{directory}/ldlinux.c32"),
         0o644,
         std::fs::read("/usr/lib/syslinux/modules/bios/ldlinux.c32")?,
     )?;
@@ -237,7 +238,7 @@ fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
         menu_entry("linux", ""),
         menu_entry("debug", " proxdebug")
     );
-    put(tree, &format!("{folder}/isolinux.cfg"), 0o644, menu)?;
+    put(tree, &format!("{directory}/isolinux.cfg"), 0o644, menu)?;
 
     let init = STANDINS
         .iter()
@@ -252,7 +253,8 @@ fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
     )
 }
 
-/// Writes an initrd to `file` in which busybox runs the script `init`, with these modules of the kernel.
+/// Writes an initrd to `file` in which busybox runs the script `init`, with these modules of the
+/// kernel.
 pub(super) fn initrd(
     shop: &Shop,
     kernel: &Kernel,
@@ -263,7 +265,7 @@ pub(super) fn initrd(
     let root = file.with_file_name(".initrd");
     remove(&root)?;
 
-    let modules = kernel.folder.join("lib/modules").join(&kernel.release);
+    let modules = kernel.directory.join("lib/modules").join(&kernel.release);
     let mut list = Vec::new();
     for path in with_needs(&modules, names)? {
         let name = path.rsplit('/').next().unwrap_or(&path).to_owned();

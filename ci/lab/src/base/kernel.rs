@@ -8,8 +8,9 @@ use anyhow::{Context, Result};
 use super::{Shop, apt, make, put};
 use crate::cache;
 
-/// Modules that the initrd loads to find the medium, in this order, each after its dependencies. The last two
-/// are for the installer: the kernel looks for a `modprobe` in the initrd, which has none.
+/// Modules that the initrd loads to find the install media, in this order, each after its
+/// dependencies. The last two are for the installer: the kernel looks for a `modprobe` in the
+/// initrd, which has none.
 pub const INITRD: &[&str] = &[
     "virtio_pci",
     "virtio_scsi",
@@ -58,12 +59,12 @@ const NODE: &[&str] = &[
 pub struct Kernel {
     /// As `6.1.0-1-cloud-amd64`.
     pub release: String,
-    /// Folder with `vmlinuz`, `config` and `lib/modules/RELEASE`.
-    pub folder: PathBuf,
+    /// Directory with `vmlinuz`, `config` and `lib/modules/RELEASE`.
+    pub directory: PathBuf,
 }
 
-/// Unpacks the kernel that apt would install for `package`, with only the modules of the lists above and of
-/// `more`.
+/// Unpacks the kernel that apt would install for `package`, with only the modules of the lists
+/// above and of `more`.
 pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
     let release = shop.shell(&format!(
         "apt-cache depends {package} | sed -n 's/.*Depends: linux-image-\\([0-9].*-amd64\\).*/\\1/p' | head -n 1"
@@ -77,15 +78,15 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
     let versions = apt::versions(shop, &[&format!("linux-image-{release}")])?;
     let recipe = include_bytes!("kernel.rs");
     let more_key = more.join(" ");
-    let folder = shop.cache.join(format!(
+    let directory = shop.cache.join(format!(
         "kernel-{}",
         cache::key(&[versions.as_bytes(), recipe, more_key.as_bytes()])
     ));
 
-    make(&folder, |part| {
+    make(&directory, |part| {
         let raw = part.join("raw");
         let shown = part.display();
-        std::fs::create_dir_all(&raw).context("making a folder")?;
+        std::fs::create_dir_all(&raw).context("making a directory")?;
         shop.shell(&format!("cd {shown} && apt-get -q download linux-image-{release} >&2 && dpkg-deb -x *.deb raw && rm -f *.deb"))?;
         std::fs::copy(
             raw.join(format!("boot/vmlinuz-{release}")),
@@ -124,10 +125,11 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
         shop.shell(&format!("depmod -b {shown} {release}"))?;
         crate::cache::remove(&raw)
     })?;
-    Ok(Kernel { release, folder })
+    Ok(Kernel { release, directory })
 }
 
-/// The files of `names` below `modules`, each after its dependencies. A name without a file is built in.
+/// The files of `names` below `modules`, each after its dependencies. A name without a file is
+/// built in.
 pub fn with_needs(modules: &Path, names: &[&str]) -> Result<Vec<String>> {
     let table = modules.join("modules.dep");
     let table =

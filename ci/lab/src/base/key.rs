@@ -41,8 +41,8 @@ pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
     .concat();
     parts.push(apt::versions(shop, &packages)?.into_bytes());
 
-    if let Some(folder) = &options.installer {
-        let mut files: Vec<_> = walkdir::WalkDir::new(folder)
+    if let Some(directory) = &options.installer {
+        let mut files: Vec<_> = walkdir::WalkDir::new(directory)
             .into_iter()
             .filter_map(Result::ok)
             .collect();

@@ -1,6 +1,8 @@
-//! `lab base`: a stand-in of the Proxmox VE 3.2 image, in the vendor's layout, from Debian 12 packages.
+//! `lab base`: a stand-in of the Proxmox VE 3.2 image, in the stock layout, from Debian 12
+//! packages.
 //!
-//! Everything is cached below the work folder under a key of its inputs: a second run only compares keys.
+//! Everything is cached below the work directory under a key of its inputs: a second run only
+//! compares keys.
 
 mod apt;
 mod image;
@@ -30,9 +32,9 @@ pub const EPOCH: u64 = 1_394_409_600;
 /// Where the lab works and what it builds from.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Folder for caches and images, below `target`.
+    /// Directory for caches and images, below `target`.
     pub work: PathBuf,
-    /// A tree of the vendor's installer to put on the image instead of the stand-in.
+    /// A tree of the stock installer to put on the image instead of the stand-in.
     pub installer: Option<PathBuf>,
     /// The static program of the cluster's stand-ins.
     pub standins: PathBuf,
@@ -75,7 +77,7 @@ pub fn ensure(options: &Options) -> Result<Base> {
     }
 
     let cache =
-        std::path::absolute(options.work.join("cache")).context("finding the work folder")?;
+        std::path::absolute(options.work.join("cache")).context("finding the work directory")?;
     std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
     let shop = Shop {
         cache,
@@ -126,14 +128,14 @@ pub fn sibling(base: &Base) -> Result<PathBuf> {
         Variant::Services.modules(),
     )?;
     let key = cache::key(&[base.iso.as_os_str().as_encoded_bytes(), init.as_bytes()]);
-    let folder = shop.cache.join(format!("sibling-{key}"));
+    let directory = shop.cache.join(format!("sibling-{key}"));
 
-    make(&folder, |part| {
+    make(&directory, |part| {
         put(
             part,
             "vmlinuz",
             0o644,
-            std::fs::read(kernel.folder.join("vmlinuz"))?,
+            std::fs::read(kernel.directory.join("vmlinuz"))?,
         )?;
         image::initrd(
             &shop,
@@ -143,7 +145,7 @@ pub fn sibling(base: &Base) -> Result<PathBuf> {
             &part.join("initrd.img"),
         )
     })?;
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Where caches are, and how commands are run.
@@ -174,8 +176,8 @@ impl Shop {
     }
 }
 
-/// Makes `wanted` under a temporary name and renames it, so that an interrupted run leaves no half-made
-/// cache. If another lab is making it, waits for that one.
+/// Makes `wanted` under a temporary name and renames it, so that an interrupted run leaves no
+/// half-made cache. If another lab is making it, waits for that one.
 fn make(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let _locked = cache::lock(wanted)?;
     if wanted.exists() {
@@ -199,7 +201,7 @@ fn make(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     Ok(())
 }
 
-/// Writes a file of the image with its mode, and makes its folders.
+/// Writes a file of the image with its mode, and makes its directories.
 pub(crate) fn put(root: &Path, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let full = root.join(path.trim_start_matches('/'));

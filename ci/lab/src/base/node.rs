@@ -13,9 +13,9 @@ pub const POSTFIX: &str = include_str!("../../standins/postfix");
 /// A wrapper around the `MooseFS` daemons that every node runs.
 pub const COARSE_TIMERS: &str = include_str!("../../standins/coarse-timers");
 
-/// Kernel parameters of installed nodes and of the installer: fast under emulation, with output on both
-/// consoles. Without `no_timer_check` the kernel tests the timer by counting ticks, which fails in an
-/// emulator on a loaded machine: "IO-APIC + timer doesn't work", and a panic.
+/// Kernel parameters of installed nodes and of the installer: fast under emulation, with output on
+/// both consoles. Without `no_timer_check` the kernel tests the timer by counting ticks, which
+/// fails in an emulator on a loaded machine: "IO-APIC + timer doesn't work", and a panic.
 pub const WORDS: &str = "console=tty0 console=ttyS0,115200 no_timer_check net.ifnames=0 mitigations=off nokaslr tsc=reliable audit=0 transparent_hugepage=never quiet";
 
 /// Turns the unpacked minimal system at `root` into the base of a node.
@@ -81,11 +81,11 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
         kept.join("\n") + "\nT0:23:respawn:/sbin/getty -L ttyS0 115200 vt100\n",
     )?;
 
-    // The vendor's cman starts corosync itself.
+    // The stock cman starts corosync itself.
     for level in 0..=6 {
-        let folder = root.join(format!("etc/rc{level}.d"));
-        for entry in
-            std::fs::read_dir(&folder).with_context(|| format!("listing {}", folder.display()))?
+        let directory = root.join(format!("etc/rc{level}.d"));
+        for entry in std::fs::read_dir(&directory)
+            .with_context(|| format!("listing {}", directory.display()))?
         {
             let path = entry.context("listing run levels")?.path();
             if path
@@ -120,12 +120,12 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
 fn coarsen_timers(root: &Path) -> Result<()> {
     let mut diversions = std::fs::read_to_string(root.join("var/lib/dpkg/diversions"))
         .with_context(|| format!("reading var/lib/dpkg/diversions in {}", root.display()))?;
-    for (folder, name) in [
+    for (directory, name) in [
         ("sbin", "mfschunkserver"),
         ("sbin", "mfsmetalogger"),
         ("bin", "mfsmount"),
     ] {
-        let path = format!("/usr/{folder}/{name}");
+        let path = format!("/usr/{directory}/{name}");
         put(root, &path, 0o755, COARSE_TIMERS)?;
         diversions.extend([&path, "\n/usr/libexec/", name, "\n:\n"]);
     }

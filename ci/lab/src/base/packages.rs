@@ -1,4 +1,4 @@
-//! Packages on the image: the vendor's as stand-ins, and real ones that a site adds.
+//! Packages on the image: Proxmox's as stand-ins, and real ones that a site adds.
 
 use std::path::{Path, PathBuf};
 
@@ -29,8 +29,8 @@ const BANNER_INIT: &str = include_str!("../../standins/pvebanner.init");
 const CMAN_INIT: &str = include_str!("../../standins/cman.init");
 const IDLE_INIT: &str = include_str!("../../standins/idle-service.init");
 
-/// The held services that do nothing in the lab, each after those that it needs. cman is optional (`+`) here,
-/// because the scenario `package` does not install it.
+/// The held services that do nothing in the lab, each after those that it needs. cman is optional
+/// (`+`) here, because the scenario `package` does not install it.
 const IDLE_SERVICES: [(&str, &str); 8] = [
     ("clvm", "pve-cluster +cman"),
     ("pvedaemon", "pve-cluster +cman clvm"),
@@ -52,10 +52,7 @@ fn package(name: &str, version: &str, depends: &str) -> DebPackage {
         ("Architecture", "amd64"),
         ("Maintainer", "CIAS lab <lab@example.com>"),
         ("Depends", depends),
-        (
-            "Description",
-            "stand-in of the vendor's package for the lab",
-        ),
+        ("Description", "stand-in for the stock package for the lab"),
     ];
     let fields: Vec<_> = fields
         .into_iter()
@@ -64,26 +61,45 @@ fn package(name: &str, version: &str, depends: &str) -> DebPackage {
     DebPackage::new(EPOCH, &fields)
 }
 
-/// The vendor's packages, as stand-ins, with the program `standins` in them: file name and bytes.
+/// The stock packages, as stand-ins, with the program `standins` in them: file name and bytes.
 pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>> {
-    let name = format!("pve-kernel-{}", kernel.release);
-    let mut image = package(&name, "2.6.32-121", "initramfs-tools");
+    let kernel_name = format!("pve-kernel-{}", kernel.release);
+    let image = kernel_package(&kernel_name, kernel)?;
+    let cluster = cluster_package(standins);
+    let cman = cman_package();
+    let manager = manager_package();
+    // The stock image has vzctl, though its pve-manager does not depend on it.
+    let containers = package("vzctl", "4.0-1pve4", "");
+    let meta = package(
+        "proxmox-ve-2.6.32",
+        "3.2-121",
+        &format!("pve-manager, {kernel_name}"),
+    );
+
+    [image, cluster, cman, manager, containers, meta]
+        .iter()
+        .map(|package| Ok((package.file_name(), package.to_bytes()?)))
+        .collect()
+}
+
+fn kernel_package(name: &str, kernel: &Kernel) -> Result<DebPackage> {
+    let mut image = package(name, "2.6.32-121", "initramfs-tools");
     image.gzip_level = 1;
     image.add(
         &format!("/boot/vmlinuz-{}", kernel.release),
         0o644,
-        FileContent::File(kernel.folder.join("vmlinuz")),
+        FileContent::File(kernel.directory.join("vmlinuz")),
     );
     image.add(
         &format!("/boot/config-{}", kernel.release),
         0o644,
-        FileContent::File(kernel.folder.join("config")),
+        FileContent::File(kernel.directory.join("config")),
     );
-    for file in walkdir::WalkDir::new(kernel.folder.join("lib")).sort_by_file_name() {
+    for file in walkdir::WalkDir::new(kernel.directory.join("lib")).sort_by_file_name() {
         let file = file.context("listing modules")?;
         let inside = file
             .path()
-            .strip_prefix(&kernel.folder)
+            .strip_prefix(&kernel.directory)
             .context("listing modules")?;
         if file.file_type().is_file() {
             image.add(
@@ -98,12 +114,17 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         "postinst",
         "#!/bin/sh\nset -e\n[ ! -e /proxmox_install_mode ] || exit 0\nupdate-initramfs -u\nupdate-grub\n",
     );
+    Ok(image)
+}
 
-    let postinst_starting = |service: &str| {
-        format!(
-            "#!/bin/sh\nset -e\nupdate-rc.d {service} defaults >/dev/null\n[ ! -e /proxmox_install_mode ] || exit 0\ninvoke-rc.d {service} start\n"
-        )
-    };
+/// A `postinst` that enables `service`, and starts it unless the installer is running.
+fn postinst_starting(service: &str) -> String {
+    format!(
+        "#!/bin/sh\nset -e\nupdate-rc.d {service} defaults >/dev/null\n[ ! -e /proxmox_install_mode ] || exit 0\ninvoke-rc.d {service} start\n"
+    )
+}
+
+fn cluster_package(standins: &Path) -> DebPackage {
     let mut cluster = package("pve-cluster", "3.0-12", "cron");
     cluster.add(
         "/etc/init.d/pve-cluster",
@@ -125,7 +146,10 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
     cluster.add("/var/lib/pve-cluster", 0o700, FileContent::Directory);
     cluster.add("/etc/pve", 0o755, FileContent::Directory);
     cluster.add_script("postinst", postinst_starting("pve-cluster"));
+    cluster
+}
 
+fn cman_package() -> DebPackage {
     let mut cman = package("redhat-cluster-pve", "3.2.0-2", "pve-cluster, corosync");
     cman.add(
         "/etc/init.d/cman",
@@ -138,7 +162,10 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         FileContent::Link("../bin/pve-standins".to_owned()),
     );
     cman.add_script("postinst", postinst_starting("cman"));
+    cman
+}
 
+fn manager_package() -> DebPackage {
     let mut manager = package(
         "pve-manager",
         "3.2-1",
@@ -149,7 +176,7 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         0o755,
         FileContent::Bytes(MANAGER_INIT.into()),
     );
-    let version = "#!/bin/sh\n# A stand-in of the vendor's program.\necho 'pve-manager/3.2-1/lab (running kernel: '\"$(uname -r)\"')'\n";
+    let version = "#!/bin/sh\n# A stand-in for the stock program.\necho 'pve-manager/3.2-1/lab (running kernel: '\"$(uname -r)\"')'\n";
     manager.add(
         "/usr/bin/pveversion",
         0o755,
@@ -160,8 +187,8 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         0o755,
         FileContent::Bytes(BANNER_INIT.into()),
     );
-    // The vendor has most of these in libpve-storage-perl, qemu-server and pve-qemu-kvm, on which pve-manager
-    // depends.
+    // Proxmox has most of these in libpve-storage-perl, qemu-server and pve-qemu-kvm, on which
+    // pve-manager depends.
     for name in ["pvesm", "qm", "qmrestore"] {
         manager.add(
             &format!("/usr/sbin/{name}"),
@@ -192,22 +219,12 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
         "postinst",
         postinst_starting("pve-manager").replacen("set -e\n", &enable, 1),
     );
-
-    // The vendor's image has vzctl, though its pve-manager does not depend on it.
-    let containers = package("vzctl", "4.0-1pve4", "");
-    let meta = package(
-        "proxmox-ve-2.6.32",
-        "3.2-121",
-        &format!("pve-manager, {name}"),
-    );
-    [image, cluster, cman, manager, containers, meta]
-        .iter()
-        .map(|package| Ok((package.file_name(), package.to_bytes()?)))
-        .collect()
+    manager
 }
 
-/// The folder of real packages that the lab's site adds, with their dependencies that the image `iso` lacks.
-/// They are resolved and fetched as a user would, once for each version; downloads are cached.
+/// The directory of real packages that the lab's site adds, with their dependencies that the image
+/// `iso` lacks. They are resolved and fetched as a user would, once for each version; downloads are
+/// cached.
 pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf>> {
     if variant.profile().is_none() && variant.added_packages().is_empty() {
         return Ok(None);
@@ -236,17 +253,17 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
         .collect();
     let versions = apt::versions(shop, &names)?;
     let image = iso.file_name().unwrap_or_default().as_encoded_bytes();
-    let folder = shop.cache.join(format!(
+    let directory = shop.cache.join(format!(
         "added-{}",
         cache::key(&[request.as_bytes(), versions.as_bytes(), image])
     ));
 
-    make(&folder, |part| {
+    make(&directory, |part| {
         put(part, "packages.toml", 0o644, &request)?;
         let file = part.join("packages.toml");
         let interrupt = Interrupt::default();
         let present = resolve::resolve(&file, iso, &interrupt)?.present;
-        // The scenarios are to show that the vendor's own loop installs added packages.
+        // The scenarios are to show that the stock loop installs added packages.
         anyhow::ensure!(
             present.is_empty(),
             "found {present:?} on the image already, wanted the site to bring them"
@@ -261,7 +278,8 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
             cache: Some(debs),
             force: false,
         };
-        fetch::fetch(&fetch_request, Progress::new(), &interrupt).map(drop)
+        fetch::fetch(&fetch_request, Progress::new(), &interrupt)?;
+        Ok(())
     })?;
-    Ok(Some(folder))
+    Ok(Some(directory))
 }

@@ -1,4 +1,5 @@
-//! The packages that come with `cias-builder`, unpacked, for the parts of the lab that run without an installation.
+//! The packages that come with `cias-builder`, unpacked, for the parts of the lab that run without
+//! an installation.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! This machine's own package sources, in the form of a `packages.toml`. The lab's code names no mirror.
+//! This machine's own package sources, in the form of a `packages.toml`. The lab's code names no
+//! mirror.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ pub struct Source {
     key: Option<String>,
 }
 
-/// Reads a source list of apt: deb822 stanzas, or one source a line. Sources without components are left out.
+/// Reads a source list of apt: deb822 stanzas, or one source a line. Sources without components are
+/// left out.
 pub fn parse(text: &str) -> Vec<Source> {
     let plain: Vec<&str> = text
         .lines()
@@ -88,8 +90,8 @@ fn line(text: &str) -> Option<Source> {
     })
 }
 
-/// A `packages.toml` for a profile and `more` packages. `keys` are for sources that name none themselves.
-/// `expired` accepts outdated archives, as this machine's apt does then.
+/// A `packages.toml` for a profile and `more` packages. `keys` are for sources that name none
+/// themselves. `expired` accepts outdated archives, as this machine's apt does then.
 pub fn request(
     sources: &[Source],
     keys: &[String],
@@ -167,8 +169,8 @@ mod tests {
 
     #[test]
     fn the_builder_takes_what_is_asked_for() {
-        let folder = tempfile::tempdir().unwrap();
-        let key = folder.path().join("key.asc");
+        let directory = tempfile::tempdir().unwrap();
+        let key = directory.path().join("key.asc");
         std::fs::write(&key, "-----BEGIN PGP PUBLIC KEY BLOCK-----\n").unwrap();
         let keys = [key.display().to_string()];
         let sources = [
@@ -185,7 +187,7 @@ mod tests {
                 None,
             ),
         ];
-        let path = folder.path().join("packages.toml");
+        let path = directory.path().join("packages.toml");
         for profile in [None, Some("lab")] {
             let asked = request(&sources, &keys, (profile, &["ethtool"]), true).unwrap();
             std::fs::write(&path, asked).unwrap();

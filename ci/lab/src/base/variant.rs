@@ -1,15 +1,17 @@
-//! The images. A scenario that needs no services does not pay for them: its image is smaller, installs
-//! and boots sooner.
+//! The images. A scenario that needs no services does not pay for them: its image is smaller,
+//! installs and boots sooner.
 
 /// What an image has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Variant {
     /// What a server needs to be installed, and to create or join a cluster.
     Plain,
-    /// Also an NFS client, postfix, wget, Python, iptables and bonding, as Proxmox's base system has them. The site adds no
-    /// package, and so gets the keepalived and the `MooseFS` that come with `cias-builder`.
+    /// Also an NFS client, postfix, wget, Python, iptables and bonding, as Proxmox's base system
+    /// has them. The site adds no package, and so gets the keepalived and the `MooseFS` that come
+    /// with `cias-builder`.
     Services,
-    /// The same image, to which the site adds Debian 12's keepalived and `MooseFS` 3.0, as sites of earlier releases did.
+    /// The same image, to which the site adds Debian 12's keepalived and `MooseFS` 3.0, as sites of
+    /// earlier releases did.
     OwnStorage,
     /// As plain, but only a CD drive starts it, and its kernel has drivers for USB.
     Media,
@@ -71,7 +73,8 @@ impl Variant {
         }
     }
 
-    /// The other packages that the site adds: bond0 needs them, and the small base system lacks them.
+    /// The other packages that the site adds: bond0 needs them, and the small base system lacks
+    /// them.
     pub(super) fn added_packages(self) -> &'static [&'static str] {
         if self.has_services() {
             &[]
@@ -91,7 +94,7 @@ impl Variant {
     }
 
     /// The subdirectory for this variant's runs; empty for the image that most scenarios use.
-    pub fn folder(self) -> &'static str {
+    pub fn directory(self) -> &'static str {
         match self {
             Self::Plain => "",
             Self::Services => "with-services",

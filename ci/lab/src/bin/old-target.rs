@@ -1,5 +1,5 @@
-//! `old-target PROGRAM [ARGS]` runs a program and its children as on the target's kernel: system calls that
-//! are newer than 2.6.32 fail with ENOSYS. Cargo uses it as a test runner.
+//! `old-target PROGRAM [ARGS]` runs a program and its children as on the target's kernel: system
+//! calls that are newer than 2.6.32 fail with ENOSYS. Cargo uses it as a test runner.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -27,7 +27,8 @@ const IF_EQUAL: u16 = 0x15;
 const IF_AT_LEAST: u16 = 0x35;
 const RETURN: u16 = 0x06;
 
-/// 32-bit calls have another architecture, and x32 calls have numbers above 2^30: both are refused too.
+/// 32-bit calls have another architecture, and x32 calls have numbers above 2^30: both are refused
+/// too.
 const FILTER: [sock_filter; 6] = [
     step(LOAD, 0, 0, ARCHITECTURE),
     step(IF_EQUAL, 0, 3, X86_64),

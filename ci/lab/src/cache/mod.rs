@@ -1,4 +1,4 @@
-//! Folders that are kept from run to run until their inputs change.
+//! Directories that are kept from run to run until their inputs change.
 
 use std::fs::File;
 use std::path::Path;
@@ -15,25 +15,31 @@ use crate::wait;
 /// The file with the key of the inputs. A directory without it is half-made, so it is written last.
 const KEY: &str = "made-from";
 
-/// How long to wait for another process that makes the same entry, which may mean forming a cluster.
+/// How long to wait for another process that makes the same entry, which may mean forming a
+/// cluster.
 const OTHERS: Duration = Duration::from_hours(1);
 
-/// Fills `folder` by `make`, unless it was made from the same `parts` before. If another lab is making it,
-/// waits for that one.
-pub fn ensure(folder: &Path, parts: &[Vec<u8>], make: impl FnOnce() -> Result<()>) -> Result<()> {
-    if let Some(parent) = folder.parent() {
+/// Fills `directory` by `make`, unless it was made from the same `parts` before. If another lab is
+/// making it, waits for that one.
+pub fn ensure(
+    directory: &Path,
+    parts: &[Vec<u8>],
+    make: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    if let Some(parent) = directory.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("making {}", parent.display()))?;
     }
 
-    let _locked = lock(folder)?;
-    let file = folder.join(KEY);
+    let _locked = lock(directory)?;
+    let file = directory.join(KEY);
     let wanted = key(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>());
     if std::fs::read_to_string(&file).is_ok_and(|found| found == wanted) {
         return Ok(());
     }
 
-    remove(folder)?;
-    std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    remove(directory)?;
+    std::fs::create_dir_all(directory)
+        .with_context(|| format!("making {}", directory.display()))?;
     make()?;
     std::fs::write(&file, wanted).with_context(|| format!("writing {}", file.display()))
 }
@@ -81,18 +87,18 @@ mod tests {
 
     #[test]
     fn two_labs_make_it_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path().join("x");
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path().join("x");
         let made = std::sync::atomic::AtomicU32::new(0);
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
-                    ensure(&folder, &[vec![1]], || {
+                    ensure(&directory, &[vec![1]], || {
                         made.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                        std::fs::write(folder.join("content"), "x").map_err(Into::into)
+                        std::fs::write(directory.join("content"), "x").map_err(Into::into)
                     })
                     .unwrap();
-                    assert!(folder.join("content").exists());
+                    assert!(directory.join("content").exists());
                 });
             }
         });
@@ -101,17 +107,17 @@ mod tests {
 
     #[test]
     fn it_is_made_once_for_the_same_parts_and_afresh_for_others_or_when_it_failed() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path().join("x");
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path().join("x");
         let made = |parts: &[&str], ok: bool| {
             let parts: Vec<Vec<u8>> = parts.iter().map(|part| part.as_bytes().to_vec()).collect();
             let mut made = false;
-            let result = ensure(&folder, &parts, || {
+            let result = ensure(&directory, &parts, || {
                 assert!(
-                    std::fs::read_dir(&folder).unwrap().next().is_none(),
+                    std::fs::read_dir(&directory).unwrap().next().is_none(),
                     "leftovers"
                 );
-                std::fs::write(folder.join("content"), "x").unwrap();
+                std::fs::write(directory.join("content"), "x").unwrap();
                 made = true;
                 anyhow::ensure!(ok, "failed");
                 Ok(())

@@ -5,7 +5,7 @@
 pub enum Work {
     /// The scenario of the job's name.
     Scenario,
-    /// A command, from the repository's folder.
+    /// A command, from the repository's directory.
     Command(&'static [&'static str]),
 }
 

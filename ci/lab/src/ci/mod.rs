@@ -1,4 +1,5 @@
-//! Runs CI's jobs within the time that CI has left, two at a time, and names those that were not run.
+//! Runs CI's jobs within the time that CI has left, two at a time, and names those that were not
+//! run.
 
 pub mod list;
 pub mod order;
@@ -17,7 +18,8 @@ use self::order::Running;
 use crate::phases::Phases;
 use crate::scenario::install_run::PHASES;
 
-/// How long [`prepare`] takes on a quick machine for the longer of its two simultaneous installations.
+/// How long [`prepare`] takes on a quick machine for the longer of its two simultaneous
+/// installations.
 const INSTALLATION: Duration = Duration::from_mins(2);
 
 /// How long a job may run past the end of the budget.
@@ -109,7 +111,8 @@ pub fn run(budget: Duration) -> Result<()> {
     conclude(&ended, &waiting)
 }
 
-/// Makes both images and installations, which shows how many times slower than a quick one this machine is.
+/// Makes both images and installations, which shows how many times slower than a quick one this
+/// machine is.
 fn prepare(lab: &Path) -> Result<f64> {
     let spawn_prepare = |words: &[&str]| {
         Command::new(lab)
@@ -133,12 +136,13 @@ fn prepare(lab: &Path) -> Result<f64> {
 
         let stdout =
             String::from_utf8(output.stdout).context("reading what `lab prepare` printed")?;
-        // The folder comes last: after a new installation the table of its phases stands before it.
-        let folder = stdout
+        // The directory comes last: after a new installation the table of its phases stands before
+        // it.
+        let directory = stdout
             .lines()
             .last()
-            .context("`lab prepare` printed no folder")?;
-        longest = longest.max(Phases::length(&Path::new(folder).join(PHASES))?);
+            .context("`lab prepare` printed no directory")?;
+        longest = longest.max(Phases::length(&Path::new(directory).join(PHASES))?);
     }
     Ok(longest.as_secs_f64() / INSTALLATION.as_secs_f64())
 }

@@ -20,9 +20,9 @@ pub fn expected(job: &Job, slower: f64) -> Duration {
     Duration::from_secs(job.seconds.into()).mul_f64(slower)
 }
 
-/// The index in `waiting` of the job to start now, if any: the first that fits into the time left. If that
-/// one needs the whole machine while another job still runs, a job that ends before the running one goes
-/// first.
+/// The index in `waiting` of the job to start now, if any: the first that fits into the time left.
+/// If that one needs the whole machine while another job still runs, a job that ends before the
+/// running one goes first.
 pub fn next(waiting: &[Job], running: &[Running], left: Duration, slower: f64) -> Option<usize> {
     if running.len() >= LANES || running.iter().any(|running| running.job.alone) {
         return None;

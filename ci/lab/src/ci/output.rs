@@ -9,10 +9,12 @@ use std::time::Duration;
 /// How many lines are kept.
 const LINES: usize = 150;
 
-/// How long the output is still read after the job's end. A process that it has left may hold the pipe for ever.
+/// How long the output is still read after the job's end. A process that it has left may hold the
+/// pipe for ever.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// Runs `command` and passes its error output on. Returns how it ended, and the last lines of that output.
+/// Runs `command` and passes its error output on. Returns how it ended, and the last lines of that
+/// output.
 pub fn run(command: &mut Command) -> io::Result<(ExitStatus, String)> {
     let mut child = command.stderr(Stdio::piped()).spawn()?;
     let errors = child

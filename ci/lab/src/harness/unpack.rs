@@ -7,7 +7,8 @@ use anyhow::{Context, Result};
 use cias_builder::formats::iso9660::IsoImage;
 use cias_host::runner::{Command, HostRunner, Runner};
 
-/// Unpacks the base system into `root`, copies the image's packages to its `/tmp`, and returns their names.
+/// Unpacks the base system into `root`, copies the image's packages to its `/tmp`, and returns
+/// their names.
 pub fn unpack(image: &IsoImage, root: &Path) -> Result<Vec<String>> {
     std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
     let extract = |path: &str, to: &Path| -> Result<()> {

@@ -1,5 +1,6 @@
-//! `ci/soak --nemesis`: whole nodes in containers under a seeded random mix of faults and operator commands
-//! (docs/testing-failover.md). The three rules are checked all the time, and the site's recovery after each round.
+//! `ci/soak --nemesis`: whole nodes in containers under a seeded random mix of faults and operator
+//! commands (docs/testing-failover.md). The three rules are checked all the time, and the site's
+//! recovery after each round.
 
 mod observer;
 mod recovery;
@@ -21,7 +22,8 @@ use crate::rack::{GuestDisks, Rack};
 use crate::scenario::Lab;
 use crate::wait::TimeIsUp;
 
-/// The guests of the nodes. One node has only a local guest, so that nothing there calls for a reset.
+/// The guests of the nodes. One node has only a local guest, so that nothing there calls for a
+/// reset.
 const GUESTS: [&[GuestDisks]; 5] = [
     &[GuestDisks::Shared, GuestDisks::Local],
     &[GuestDisks::Mixed, GuestDisks::Shared],
@@ -35,7 +37,8 @@ const STATE: &str = "cias status; tail -v /run/cias/*.json; ps -eo pid,stat,etim
     timeout -s KILL 10 find /etc/pve/nodes/*/qemu-server /etc/pve/priv/cias /var/lib/vz/images -type f; \
     timeout -s KILL 10 cat /etc/pve/.members; timeout -s KILL 40 cias doctor --patient";
 
-/// Makes the site restore local guests within the length of a fault. By default that takes half an hour.
+/// Makes the site restore local guests within the length of a fault. By default that takes half an
+/// hour.
 const RESTORE_EARLY: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 1/' /etc/cias/site.toml && grep ^restore_minutes /etc/cias/site.toml";
 
 /// What to run.
@@ -103,7 +106,8 @@ fn pick(seed: u64, count: usize) -> usize {
     usize::try_from(seed % count as u64).unwrap_or_default()
 }
 
-/// Does all runs, also after one has failed. `lab_options` are repeated in the command that a failure prints.
+/// Does all runs, also after one has failed. `lab_options` are repeated in the command that a
+/// failure prints.
 pub fn run(lab: &Lab, options: &Options, lab_options: &str) -> Result<()> {
     let mut failed = Vec::new();
     for plan in options.plans() {
@@ -158,7 +162,7 @@ impl Plan {
             from_round,
         } = self;
         let name = format!("nemesis-{seed}-{nodes}");
-        let directory = lab.folder.join(&name);
+        let directory = lab.directory.join(&name);
 
         self.run_rounds(lab, &name, &directory).map_err(|error| {
             if error.is::<TimeIsUp>() {
@@ -199,7 +203,8 @@ impl Plan {
         result
     }
 
-    /// Each guest gets an archive, which is outdated a second later. VM 100 is among them: the site has no gateway.
+    /// Each guest gets an archive, which is outdated a second later. VM 100 is among them: the site
+    /// has no gateway.
     fn create_guests(self, rack: &Rack) -> Result<()> {
         let mut id = 100;
         for (index, kinds) in GUESTS[..self.nodes].iter().enumerate() {

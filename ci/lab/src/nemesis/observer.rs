@@ -1,4 +1,5 @@
-//! Watches the nodes from outside while anything else waits: feeds their traces to the rules, and keeps a timeline.
+//! Watches the nodes from outside while anything else waits: feeds their traces to the rules, and
+//! keeps a timeline.
 //!
 //! A poll starts no program, so waiting costs almost no processor time.
 
@@ -15,7 +16,8 @@ use super::trace::{Event, Record};
 use crate::rack::{GUEST_TRACE, Rack};
 use crate::wait;
 
-/// One poll counts for at most this long. If the lab itself was held up, the guests probably were, too.
+/// One poll counts for at most this long. If the lab itself was held up, the guests probably were,
+/// too.
 const LONGEST_POLL: Duration = Duration::from_secs(1);
 
 /// How long a command that only reads may take.
@@ -76,7 +78,8 @@ impl<'r> Observer<'r> {
         })
     }
 
-    /// Adds a line to the timeline, with the time of day in UTC, by which it can be found in the nodes' logs.
+    /// Adds a line to the timeline, with the time of day in UTC, by which it can be found in the
+    /// nodes' logs.
     pub fn log(&self, text: &str) {
         let seconds = now() / 1000;
         let time = format!(
@@ -209,7 +212,8 @@ impl<'r> Observer<'r> {
         }))
     }
 
-    /// Runs a command that only reads. A node that is off or does not answer gives an outcome without a code.
+    /// Runs a command that only reads. A node that is off or does not answer gives an outcome
+    /// without a code.
     pub fn query(&mut self, node: usize, line: &str) -> Result<Outcome> {
         let unanswered = |why: &str| Outcome {
             code: None,
@@ -240,7 +244,8 @@ impl Job {
 }
 
 impl Drop for Job {
-    /// Stops waiting for the command, which may have ended already. What it has started ends with the node.
+    /// Stops waiting for the command, which may have ended already. What it has started ends with
+    /// the node.
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,4 +1,5 @@
-//! After each round the site must recover by itself, and the disks must have every acknowledged block.
+//! After each round the site must recover by itself, and the disks must have every acknowledged
+//! block.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +12,8 @@ use super::rules::{Found, check_disks};
 use super::trace::Block;
 use crate::rack::NAMES;
 
-/// A node that has booted waits two minutes for the last Master, and a chunk may stay locked for two more.
+/// A node that has booted waits two minutes for the last Master, and a chunk may stay locked for
+/// two more.
 const RECOVERY_LIMIT: Duration = Duration::from_mins(5);
 
 /// The pause between two checks that start programs on the nodes.
@@ -28,7 +30,8 @@ const GUEST_PROCESSES: &str =
 /// The site has not recovered yet, for this reason.
 struct Pending(anyhow::Error);
 
-/// Waits for the recovery, checks the disks, and returns the Master. Guests are only unlocked if `may_unlock`.
+/// Waits for the recovery, checks the disks, and returns the Master. Guests are only unlocked if
+/// `may_unlock`.
 pub fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<usize> {
     let mut reason = String::new();
     let mut next_check = Instant::now();
@@ -71,7 +74,8 @@ fn unlock_guests(observer: &mut Observer) -> Result<()> {
     Ok(())
 }
 
-/// The Master of a site that has recovered. The cheapest checks come first. The outer error is a broken rule.
+/// The Master of a site that has recovered. The cheapest checks come first. The outer error is a
+/// broken rule.
 fn check_site(observer: &mut Observer) -> Result<Result<usize, Pending>> {
     let guests = match observer.rules.working_guests(now()) {
         Ok(guests) => guests,
@@ -140,7 +144,7 @@ fn agreed_master(statuses: &[String]) -> Result<usize> {
             .position(|name| votes.contains(&format!("{name} is the Master")));
         match master {
             Some(master) if votes.contains(&format!("; {count} of {count} voters")) => {
-                masters.push(master)
+                masters.push(master);
             }
             _ => bail!("server {node} lacks a Master or a voter: {votes}"),
         }
@@ -163,8 +167,8 @@ struct Finding {
     found: String,
 }
 
-/// The doctor may only find chunks that MooseFS is still copying, which it begins minutes after a fault, and disks
-/// that a restore has set aside. The rules decide whether that restore was right.
+/// The doctor may only find chunks that MooseFS is still copying, which it begins minutes after a
+/// fault, and disks that a restore has set aside. The rules decide whether that restore was right.
 fn check_doctor(json: &str) -> Result<()> {
     let report: DoctorReport =
         serde_json::from_str(json).with_context(|| format!("the doctor says {json:?}"))?;

@@ -1,6 +1,8 @@
-//! Checks the three rules of docs/failover.md against what guests record and what happens to nodes. Pure.
+//! Checks the three rules of docs/failover.md against what guests record and what happens to nodes.
+//! Pure.
 //!
-//! The rules know nothing of the product's own state, so a product that is wrong about itself cannot hide a violation.
+//! The rules know nothing of the product's own state, so a product that is wrong about itself
+//! cannot hide a violation.
 
 #[cfg(test)]
 mod tests;
@@ -15,13 +17,16 @@ use super::trace::{Block, Event, Record, RunId};
 /// How long a guest with only local disks may stand still on a living node.
 const LOCAL_STALL_LIMIT: Duration = Duration::from_secs(12);
 
-/// How long any other guest may stand still on a healthy node of a healthy majority. An election takes less.
+/// How long any other guest may stand still on a healthy node of a healthy majority. An election
+/// takes less.
 const SHARED_STALL_LIMIT: Duration = Duration::from_secs(45);
 
-/// How many signs of life the replaced copy of a local guest may give while it is shut down. It gives two a second.
+/// How many signs of life the replaced copy of a local guest may give while it is shut down. It
+/// gives two a second.
 const SHUTDOWN_HEARTBEATS: u32 = 60;
 
-/// An I/O error does not count if the node goes down this soon: its mount may end before its guests do.
+/// An I/O error does not count if the node goes down this soon: its mount may end before its guests
+/// do.
 const FAILURE_GRACE: Duration = Duration::from_secs(10);
 
 /// A guest counts as working if each disk has acknowledged a block within so many milliseconds.
@@ -43,14 +48,16 @@ pub struct Excuses {
 }
 
 impl Excuses {
-    /// Whether a guest that last ran on this node may lose the newest blocks of a local disk to a restore.
+    /// Whether a guest that last ran on this node may lose the newest blocks of a local disk to a
+    /// restore.
     fn allow_restore(&self, node: usize, restores_early: bool) -> bool {
         let given_up = if restores_early {
             &self.faulty
         } else {
             &self.declared_dead
         };
-        // A guest that the operator was moving may have had its disk on another node than its last run.
+        // A guest that the operator was moving may have had its disk on another node than its last
+        // run.
         given_up.contains(&node) || (self.stopping_guests.contains(&node) && !given_up.is_empty())
     }
 }
@@ -80,7 +87,8 @@ struct Guest {
     runs: BTreeMap<RunId, Run>,
     /// The acknowledged blocks that its present disks must have.
     current: BTreeSet<Block>,
-    /// The acknowledged blocks that a permitted restore has left behind. Some file must still have them.
+    /// The acknowledged blocks that a permitted restore has left behind. Some file must still have
+    /// them.
     left_behind: BTreeSet<Block>,
 }
 
@@ -106,7 +114,8 @@ pub struct Rules {
     round_start: u64,
 }
 
-/// The blocks that must be found, with the node and path of their disk. Any file will do for those without one.
+/// The blocks that must be found, with the node and path of their disk. Any file will do for those
+/// without one.
 pub type Expected = Vec<(Option<(usize, String)>, BTreeSet<Block>)>;
 
 /// The blocks in each file, by node and path.
@@ -129,7 +138,8 @@ impl Rules {
         }
     }
 
-    /// Takes a line of a trace in, and fails if it shows that a guest runs twice or has lost a block.
+    /// Takes a line of a trace in, and fails if it shows that a guest runs twice or has lost a
+    /// block.
     pub fn record(&mut self, record: &Record) -> Result<()> {
         let guest = self.guests.entry(record.guest).or_default();
         // Until a run has opened its disks, it counts as being of its predecessor's kind.
@@ -296,7 +306,8 @@ impl Rules {
         expected
     }
 
-    /// Ends a round after the site has recovered. Fails if a node was reset or a guest restarted without need.
+    /// Ends a round after the site has recovered. Fails if a node was reset or a guest restarted
+    /// without need.
     pub fn end_round(&mut self, now: u64) -> Result<()> {
         for Reset { node, ended } in std::mem::take(&mut self.resets) {
             let has_moved_with_shared_disk = |(id, run): &(u32, RunId)| {
@@ -333,7 +344,8 @@ impl Rules {
 }
 
 impl Guest {
-    /// Rule 2. Records of different nodes arrive in any order, so each one is compared with all other runs.
+    /// Rule 2. Records of different nodes arrive in any order, so each one is compared with all
+    /// other runs.
     fn check_runs_once(&mut self, record: &Record) -> Result<()> {
         let id = record.guest;
         let mut runs: Vec<(&RunId, &mut Run)> = self.runs.iter_mut().collect();
@@ -351,7 +363,8 @@ impl Guest {
                 old.is_local && old_node != new_node,
                 "rule 2: guest {id} ran on server {old_node} {overlap} ms after its start on server {new_node}"
             );
-            // The restored copy of a local guest has disks of its own, and the old copy may run to shut down.
+            // The restored copy of a local guest has disks of its own, and the old copy may run to
+            // shut down.
             if **old_id == record.run && record.event == Event::Alive {
                 old.heartbeats_since_replaced += 1;
             }
@@ -363,7 +376,8 @@ impl Guest {
         Ok(())
     }
 
-    /// Rule 1: a guest starts with all that it has written, unless the operator has given its local disk up.
+    /// Rule 1: a guest starts with all that it has written, unless the operator has given its local
+    /// disk up.
     fn check_opened_disk(
         &mut self,
         record: &Record,

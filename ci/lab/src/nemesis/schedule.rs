@@ -1,4 +1,5 @@
-//! Which faults and commands happen when. A schedule is a pure function of its seed, node count and length.
+//! Which faults and commands happen when. A schedule is a pure function of its seed, node count and
+//! length.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -13,8 +14,8 @@ const PLANNED_RECOVERY: u32 = 40;
 /// The steps of a round begin within so many seconds.
 const START_SPREAD: u32 = 50;
 
-/// The lengths of steps in seconds. They end before an election, before guests move, after that, and after MooseFS
-/// would give a write up by default.
+/// The lengths of steps in seconds. They end before an election, before guests move, after that,
+/// and after MooseFS would give a write up by default.
 const LENGTHS: [(RangeInclusive<u32>, u32); 4] =
     [(1..=12, 3), (13..=49, 4), (50..=110, 6), (200..=220, 1)];
 
@@ -32,7 +33,8 @@ pub enum Daemon {
     Mount,
 }
 
-/// The daemons that the product starts again. Guests cannot survive the end of the mount, and pmxcfs needs a person.
+/// The daemons that the product starts again. Guests cannot survive the end of the mount, and
+/// pmxcfs needs a person.
 const RESTARTED: [Daemon; 7] = [
     Daemon::Elector,
     Daemon::FailoverManager,
@@ -45,7 +47,8 @@ const RESTARTED: [Daemon; 7] = [
 
 /// A fault, or a command of the operator. Each is undone at the end of its step.
 ///
-/// In a schedule, node 0 is the Master at the start of the round, and the other nodes follow in the rack's order.
+/// In a schedule, node 0 is the Master at the start of the round, and the other nodes follow in the
+/// rack's order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     PowerCut(usize),
@@ -249,7 +252,8 @@ impl Action {
         }
     }
 
-    /// Whether the end of one would undo the other. Above all, a node that is declared dead must stay off.
+    /// Whether the end of one would undo the other. Above all, a node that is declared dead must
+    /// stay off.
     fn conflicts_with(self, other: Self) -> bool {
         match (self, other) {
             (Self::Switch(_), Self::Switch(_))

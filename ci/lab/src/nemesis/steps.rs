@@ -19,7 +19,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const FILL_DISK: &str = "fallocate -l $(($(stat -f -c '%f * %S' /) - 20000000)) /filler; \
     for size in 1M 4K; do dd if=/dev/zero bs=$size status=none >>/filler; done; df /";
 
-/// pmxcfs ends when it cannot write its database, and the operator who frees the disk starts it again.
+/// pmxcfs ends when it cannot write its database, and the operator who frees the disk starts it
+/// again.
 const FREE_DISK: &str = "rm -f /filler && [ -e /run/sshd.pid ] && { [ -e /etc/pve/local ] || service pve-cluster restart; }";
 
 /// Prints the number of a guest of this node that has no local disk.
@@ -46,7 +47,8 @@ struct RunningStep {
     has_failed: bool,
 }
 
-/// Runs a round until all its faults are repaired. Returns whether a command that locks guests has failed.
+/// Runs a round until all its faults are repaired. Returns whether a command that locks guests has
+/// failed.
 pub fn run(observer: &mut Observer, round: &Round, master: usize) -> Result<bool> {
     let nodes = observer.rack.servers.len();
     let mut steps = Vec::new();
@@ -95,7 +97,7 @@ impl RunningStep {
         let is_over = seconds >= u64::from(self.step.end) && !self.is_going_down(observer)?;
         match &mut self.phase {
             Phase::Waiting if seconds >= u64::from(self.step.start) => {
-                self.phase = self.begin(observer)?
+                self.phase = self.begin(observer)?;
             }
             Phase::Beginning(job) => {
                 if let Some(has_succeeded) = finish(observer, job)? {
@@ -170,7 +172,7 @@ impl RunningStep {
         };
         match action {
             Action::PowerCut(node) | Action::DeclareDead(node) | Action::Shutdown(node) => {
-                power_on(node)?
+                power_on(node)?;
             }
             Action::SitePowerCut => (0..rack.servers.len()).try_for_each(power_on)?,
             Action::PullCable(node) => rack.servers[node].plug_cable()?,
@@ -245,7 +247,8 @@ fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
     })
 }
 
-/// The node and the command that undo an action, which is repeated until it succeeds. A boot empties `/run`.
+/// The node and the command that undo an action, which is repeated until it succeeds. A boot
+/// empties `/run`.
 fn end_command(action: Action) -> Option<(usize, String)> {
     Some(match action {
         Action::StopPmxcfs(node) => (
@@ -299,7 +302,7 @@ fn excuse(excuses: &mut Excuses, action: Action, nodes: usize) {
         | Action::Hang(node, _)
         | Action::FillDisk(node) => excuses.faulty.extend([node]),
         Action::Drop(Traffic::Between(sender, receiver)) => {
-            excuses.faulty.extend([sender, receiver])
+            excuses.faulty.extend([sender, receiver]);
         }
         Action::Drop(Traffic::All) => excuses.faulty.extend(0..nodes),
         // The guests come back from any node.

@@ -1,20 +1,23 @@
 #!/bin/bash
 # A stand-in for the hardware and the boot loader of the server number $2, as the first process of new namespaces. It sees only the
-# two disks in the folder $1, and one port, which is plugged into the lab's network $3. The other words start its init.
+# two disks in the directory $1, and one port, which is plugged into the lab's network $3. The other arguments start its init.
 set -euo pipefail
 cd "$1"
 mac=52:54:00:cd:00:0$2
 ip link add bond0 address "$mac" type veth peer name "port$2" netns "$3"
 ip -n "$3" link set "port$2" master lan up
+
 system=$(losetup --show -f system) data=$(losetup --show -P -f data)
-# They are given back when the server's last process has ended.
+# The loop devices are released when the server's last process has ended.
 exec 8<"$system" 9<"$data"
 losetup -d "$system" "$data"
 mount -o barrier=0 "$system" root
 tar -C changes -c . | tar -C root -x --no-overwrite-dir
 rm -rf changes/*
 cd root
-for folder in dev sys run; do mount -t tmpfs -o mode=755 tmpfs $folder; done
+
+# A private /dev, /sys and /run that show only this server's hardware.
+for directory in dev sys run; do mount -t tmpfs -o mode=755 tmpfs $directory; done
 mkdir -p sys/{.kernel,class/{dmi/id,watchdog/watchdog0,net/eth0/device}} dev/{net,shm,pts} run/lock
 cp -a /dev/{null,zero,fuse,random,urandom,fd,stdin,stdout,stderr} dev
 cp -a /dev/net/tun dev/net
@@ -33,12 +36,15 @@ echo 1 | tee sys/class/net/eth0/type >sys/class/net/eth0/carrier
 echo "LAB-$2" >sys/class/dmi/id/product_serial
 echo 10 | tee sys/panic >sys/class/watchdog/watchdog0/timeout
 cp /proc/sys/kernel/random/uuid sys/boot_id
+
+# A /proc in which the host's kernel settings are read-only.
 mount -t proc proc proc
 mount --bind -o ro proc/sys proc/sys
 mount --bind /proc/sys/net proc/sys/net
 mount --bind sys/panic proc/sys/kernel/panic
 mount --bind sys/boot_id proc/sys/kernel/random/boot_id
 for file in cmdline swaps partitions sysrq-trigger; do [ ! -e proc/$file ] || mount --bind /dev/null proc/$file; done
+
 pivot_root . .
 umount -l .
 cd /

@@ -4,7 +4,8 @@ use anyhow::{Result, ensure};
 
 use super::Rack;
 
-/// The trace of all guests on a node since its boot. `ci/pve-standins/src/guests/kvm/traced.rs` describes its lines.
+/// The trace of all guests on a node since its boot. `ci/pve-standins/src/guests/kvm/traced.rs`
+/// describes its lines.
 pub const GUEST_TRACE: &str = "/run/guest-trace";
 
 /// Where a guest has its disks.
@@ -32,7 +33,8 @@ impl GuestDisks {
 }
 
 impl Rack<'_> {
-    /// Creates and starts a VM that also starts at boot. Waits until it writes, and all nodes know that it runs.
+    /// Creates and starts a VM that also starts at boot. Waits until it writes, and all nodes know
+    /// that it runs.
     ///
     /// The disks are named as Proxmox VE names them: `vm-ID-disk-1.raw` on each storage.
     pub fn create_guest(&self, index: usize, id: u32, disks: GuestDisks) -> Result<()> {
@@ -45,7 +47,8 @@ impl Rack<'_> {
             format!("args: -trace {GUEST_TRACE}"),
         ];
         for (index, (storage, images)) in disks.storages().iter().enumerate() {
-            // A disk has its size from the start, like a real one, so that a write changes no metadata of MooseFS.
+            // A disk has its size from the start, like a real one, so that a write changes no
+            // metadata of MooseFS.
             let file = format!("{id}/vm-{id}-disk-1.raw");
             self.servers[index].run(&format!(
                 "mkdir -p {images}/{id} && dd if=/dev/zero of={images}/{file} bs=512K count=1 conv=fsync"
@@ -70,14 +73,16 @@ impl Rack<'_> {
         ))
     }
 
-    /// How many blocks a guest of [`Self::create_guest`] has written on this server since the server's boot.
+    /// How many blocks a guest of [`Self::create_guest`] has written on this server since the
+    /// server's boot.
     pub fn blocks_written(&self, index: usize, id: u32) -> Result<usize> {
         let line =
             format!("cat {GUEST_TRACE} 2>/dev/null | grep -E '^[0-9]+ {id} [0-9]+ wrote ' | wc -l");
         Ok(self.servers[index].run(&line)?.parse()?)
     }
 
-    /// Waits until such a guest writes more blocks on this server: it runs there, is not frozen, and its disks work.
+    /// Waits until such a guest writes more blocks on this server: it runs there, is not frozen,
+    /// and its disks work.
     pub fn guest_writes(&self, index: usize, id: u32) -> Result<()> {
         let before = self.until(|| self.blocks_written(index, id))?;
         self.until(|| {

@@ -1,4 +1,5 @@
-//! The system disk of a server in a container: the base system and the packages of a remastered image.
+//! The system disk of a server in a container: the base system and the packages of a remastered
+//! image.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,28 +17,30 @@ use crate::{cache, site, wait};
 
 const INSTALL: &str = include_str!("install.sh");
 
-/// The folder with the disk `system`, a blank disk `data`, the site file and our package `cias.deb`.
+/// The directory with the disk `system`, a blank disk `data`, the site file and our package
+/// `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
-    let folder = lab.folder.join("container");
+    let directory = lab.directory.join("container");
     let mut parts = install_run::of_installation(lab)?;
     parts.extend([INSTALL, WATCHDOG_SCRIPT, include_str!("image.rs")].map(Vec::from));
-    cache::ensure(&folder, &parts, || {
-        let iso = folder.join("cluster.iso");
+    cache::ensure(&directory, &parts, || {
+        let iso = directory.join("cluster.iso");
         site::remaster(
             &lab.programs,
             &lab.base,
-            &site::make(&lab.programs, &folder, |_| ())?,
+            &site::make(&lab.programs, &directory, |_| ())?,
             &iso,
         )?;
-        install(&iso, &folder)?;
+        install(&iso, &directory)?;
         cache::remove(&iso)
     })?;
-    Ok(folder)
+    Ok(directory)
 }
 
-/// Makes the disks `system` and `data` in `folder` from the remastered image `iso`, and copies our package there.
-pub fn install(iso: &Path, folder: &Path) -> Result<()> {
-    let root = folder.join("root");
+/// Makes the disks `system` and `data` in `directory` from the remastered image `iso`, and copies
+/// our package there.
+pub fn install(iso: &Path, directory: &Path) -> Result<()> {
+    let root = directory.join("root");
     unpack(&IsoImage::open(iso)?, &root)?;
     put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG_SCRIPT)?;
 
@@ -58,15 +61,15 @@ pub fn install(iso: &Path, folder: &Path) -> Result<()> {
         "-c",
         INSTALL,
     ]))?;
-    std::fs::copy(root.join("root/cias.deb"), folder.join("cias.deb"))?;
+    std::fs::copy(root.join("root/cias.deb"), directory.join("cias.deb"))?;
 
     run(Command::new("mkfs.ext4").args([
         "-q",
         "-d",
         &shown(&root),
-        &shown(&folder.join("system")),
+        &shown(&directory.join("system")),
         "4G",
     ]))?;
-    std::fs::File::create(folder.join("data"))?.set_len(8 << 30)?;
+    std::fs::File::create(directory.join("data"))?.set_len(8 << 30)?;
     cache::remove(&root)
 }

@@ -1,5 +1,5 @@
 #!/bin/bash
-# A stand-in for the vendor's installer, for servers in containers: installs the packages in /tmp of the base system that is the root.
+# A stand-in for the stock installer, for servers in containers: installs the packages in /tmp of the base system that is the root.
 set -euo pipefail
 export DEBIAN_FRONTEND=noninteractive
 echo cias.auto >/proc/cmdline

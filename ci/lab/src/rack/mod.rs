@@ -1,5 +1,6 @@
 //! Stand-ins for whole servers, in containers: the lab's base system with our package, from init
-//! on, at the speed of the host. They share its kernel and its clock, and have one NIC instead of a bond.
+//! on, at the speed of the host. They share its kernel and its clock, and have one NIC instead of a
+//! bond.
 
 mod guests;
 pub mod image;
@@ -78,7 +79,8 @@ impl<'n> Rack<'n> {
         Self::with_site(lab, net, name, image, site)
     }
 
-    /// An empty rack whose servers get copies of the disks in the directory `image`, and this site file.
+    /// An empty rack whose servers get copies of the disks in the directory `image`, and this site
+    /// file.
     pub fn with_site(
         lab: &'n Lab,
         net: &'n Net,
@@ -86,7 +88,7 @@ impl<'n> Rack<'n> {
         image: PathBuf,
         site: DocumentMut,
     ) -> Result<Self> {
-        cache::remove(&lab.folder.join(name))?;
+        cache::remove(&lab.directory.join(name))?;
         let rack = Self {
             servers: Vec::new(),
             net,
@@ -128,8 +130,8 @@ impl<'n> Rack<'n> {
     /// `--unpacked`, and the stand-ins that lie beside that.
     fn add_with(&mut self, disks: &Path) -> Result<&Server<'n>> {
         let number = self.servers.len();
-        let folder = self.lab.folder.join(format!("{}/{number}", self.name));
-        let server = Server::new(self.net, number, folder, disks)?;
+        let directory = self.lab.directory.join(format!("{}/{number}", self.name));
+        let server = Server::new(self.net, number, directory, disks)?;
         if let Some(program) = &self.lab.unpacked {
             let read = |path: &Path| {
                 std::fs::read(path).with_context(|| format!("reading {}", path.display()))
@@ -143,8 +145,8 @@ impl<'n> Rack<'n> {
         Ok(&self.servers[number])
     }
 
-    /// Switches new servers on until there are so many, and waits until all are done. Each gets its name before the next
-    /// one starts.
+    /// Powers new servers on until there are so many, and waits until all are done. Each gets its
+    /// name before the next one starts.
     pub fn fill(&mut self, count: usize) -> Result<()> {
         for index in self.servers.len()..count {
             self.add()?.power_on()?;
@@ -175,8 +177,8 @@ impl<'n> Rack<'n> {
         Ok(())
     }
 
-    /// Runs a line that edits the site file on all servers, and waits until their election daemons have started again.
-    /// Meanwhile no Master would take their guests.
+    /// Runs a line that edits the site file on all servers, and waits until their election daemons
+    /// have started again. Meanwhile no Master would take their guests.
     pub fn edit_site(&self, line: &str) -> Result<()> {
         let mut daemons = Vec::new();
         for server in &self.servers {
@@ -193,7 +195,8 @@ impl<'n> Rack<'n> {
         ))
     }
 
-    /// Waits until the servers that are on are a cluster of so many, in which all vote and know each other's keys.
+    /// Waits until the servers that are on are a cluster of so many, in which all vote and know
+    /// each other's keys.
     pub fn are_joined(&self, count: usize) -> Result<()> {
         self.are_done()?;
         self.on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
@@ -290,7 +293,8 @@ impl<'n> Rack<'n> {
         })
     }
 
-    /// Runs a line as an administrator does, and prints its output and duration. The output must have each of `parts`.
+    /// Runs a line as an administrator does, and prints its output and duration. The output must
+    /// have each of `parts`.
     pub fn show(&self, index: usize, line: &str, parts: &[&str]) -> Result<()> {
         let begin = Instant::now();
         let output = self.servers[index].ends(line, 0, parts)?;

@@ -1,4 +1,5 @@
-//! Faults of the rack's switch. They are rules in its bridge, so links stay up and a fault outlasts a reboot.
+//! Faults of the rack's switch. They are rules in its bridge, so links stay up and a fault outlasts
+//! a reboot.
 
 use anyhow::Result;
 use cias_host::runner::Command;

@@ -6,20 +6,23 @@ use super::{NAMES, Rack, Server};
 use crate::cache;
 
 impl Rack<'_> {
-    /// Makes this empty rack a cluster of so many with all services, whose first server is the Master.
+    /// Makes this empty rack a cluster of so many with all services, whose first server is the
+    /// Master.
     ///
-    /// The disks are cached beside the image, for each site file. A new program of `--unpacked` does not invalidate them.
+    /// The disks are cached beside the image, for each site file. A new program of `--unpacked`
+    /// does not invalidate them.
     pub fn form(&mut self, count: usize) -> Result<()> {
-        let folder = self.image.join(format!(
+        let directory = self.image.join(format!(
             "formed-{count}-{}",
             cache::key(&[self.site.to_string().as_bytes()])
         ));
         let recipe = [include_str!("boot.sh"), include_str!("saved.rs")].map(Vec::from);
-        cache::ensure(&folder, &recipe, || {
+        cache::ensure(&directory, &recipe, || {
             self.fill(count)?;
             self.are_joined(count)?;
 
-            // What the founder wrote while it was alone would get its second copy only after minutes.
+            // What the founder wrote while it was alone would get its second copy only after
+            // minutes.
             let rewrite_files = "for file in $(find /mnt/mfs -type f); do cp $file /run/file && dd if=/run/file of=$file conv=fsync";
             self.holds(
                 0,
@@ -35,11 +38,11 @@ impl Rack<'_> {
             self.servers
                 .iter()
                 .zip(NAMES)
-                .try_for_each(|(server, name)| server.save(&folder.join(name)))
+                .try_for_each(|(server, name)| server.save(&directory.join(name)))
         })?;
 
         for name in &NAMES[self.servers.len()..count] {
-            self.add_with(&folder.join(name))?;
+            self.add_with(&directory.join(name))?;
         }
         self.servers.iter().try_for_each(Server::power_on)?;
         self.are_joined(count)?;

@@ -24,7 +24,8 @@ const CONTAINER_KIND: ContainerKind = ContainerKind {
     is_whole_system: true,
 };
 
-/// The prefix of every program on a server, which must not reach the host's clock, kernel or devices.
+/// The prefix of every program on a server, which must not reach the host's clock, kernel or
+/// devices.
 const CONFINED: [&str; 7] = [
     "setpriv",
     "--bounding-set",
@@ -42,7 +43,7 @@ const DISKS: [&str; 2] = ["system", "data"];
 pub struct Server<'n> {
     net: &'n Net,
     number: usize,
-    folder: PathBuf,
+    directory: PathBuf,
     /// `None` while the server is off.
     running: RefCell<Option<Container>>,
     is_cable_pulled: Cell<bool>,
@@ -51,18 +52,23 @@ pub struct Server<'n> {
 
 impl<'n> Server<'n> {
     /// A server with copies of the disk images in the directory `disks`.
-    pub(super) fn new(net: &'n Net, number: usize, folder: PathBuf, disks: &Path) -> Result<Self> {
+    pub(super) fn new(
+        net: &'n Net,
+        number: usize,
+        directory: PathBuf,
+        disks: &Path,
+    ) -> Result<Self> {
         for name in ["root", "changes"] {
-            fs::create_dir_all(folder.join(name))?;
+            fs::create_dir_all(directory.join(name))?;
         }
         for disk in DISKS {
-            install_run::copy(&disks.join(disk), &folder.join(disk))?;
+            install_run::copy(&disks.join(disk), &directory.join(disk))?;
         }
 
         Ok(Self {
             net,
             number,
-            folder,
+            directory,
             running: RefCell::default(),
             is_cable_pulled: Cell::new(false),
             boots: Cell::new(0),
@@ -75,7 +81,7 @@ impl<'n> Server<'n> {
         fs::create_dir_all(to)?;
         DISKS
             .iter()
-            .try_for_each(|disk| install_run::copy(&self.folder.join(disk), &to.join(disk)))
+            .try_for_each(|disk| install_run::copy(&self.directory.join(disk), &to.join(disk)))
     }
 
     /// Waits until the kernel has let go of its disks.
@@ -83,7 +89,7 @@ impl<'n> Server<'n> {
         let is_free = |disk| {
             let call = Command::new("losetup")
                 .arg("-j")
-                .arg(self.folder.join(disk).display().to_string());
+                .arg(self.directory.join(disk).display().to_string());
             HostRunner::unrestricted()
                 .run(&call)
                 .is_ok_and(|output| output.stdout.is_empty())
@@ -101,7 +107,7 @@ impl<'n> Server<'n> {
 
     /// Writes a file on the server: at once if it is on, otherwise at its next boot.
     pub fn put(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
-        let root = self.init().map_or(self.folder.join("changes"), |init| {
+        let root = self.init().map_or(self.directory.join("changes"), |init| {
             format!("/proc/{init}/root").into()
         });
         base::put(&root, path, mode, content)
@@ -113,9 +119,9 @@ impl<'n> Server<'n> {
         // The kernel may have removed it already.
         let _ = self.net.untap(&self.port());
 
-        let mut boot_command = CONTAINER_KIND.boot_command(&self.folder.join("console"))?;
+        let mut boot_command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
         boot_command
-            .arg(&self.folder)
+            .arg(&self.directory)
             .args([&self.number.to_string(), self.net.name()])
             .args(CONFINED)
             // Otherwise init mounts the kernel's own /sys over ours, to look for a policy.
@@ -175,7 +181,8 @@ impl<'n> Server<'n> {
     /// Cuts its power. What its programs wrote stays, unlike on a real disk.
     pub fn power_off(&self) -> Result<()> {
         if let Some(first) = self.first() {
-            // The port goes first, so that the other servers hear nothing more. It may be gone already.
+            // The port goes first, so that the other servers hear nothing more. It may be gone
+            // already.
             let _ = self.net.untap(&self.port());
             kill(first, Signal::SIGKILL)?;
         }
@@ -186,7 +193,8 @@ impl<'n> Server<'n> {
         Ok(())
     }
 
-    /// Whether the server is on. Boots it again if it has asked for a reboot, which the kernel reports as SIGHUP.
+    /// Whether the server is on. Boots it again if it has asked for a reboot, which the kernel
+    /// reports as SIGHUP.
     pub fn is_on(&self) -> Result<bool> {
         let ended = self
             .running
@@ -206,7 +214,7 @@ impl<'n> Server<'n> {
 
     /// All that its console has shown.
     pub fn console(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.folder.join("console")).unwrap_or_default())
+        String::from_utf8_lossy(&fs::read(self.directory.join("console")).unwrap_or_default())
             .into_owned()
     }
 
@@ -225,7 +233,8 @@ impl<'n> Server<'n> {
         )
     }
 
-    /// Starts a line in root's shell, unless the server is off. All that it prints goes to `output`.
+    /// Starts a line in root's shell, unless the server is off. All that it prints goes to
+    /// `output`.
     pub fn spawn(&self, line: &str, output: File) -> Result<Option<Child>> {
         let Ok(shell) = self.shell(line) else {
             return Ok(None);
@@ -249,7 +258,8 @@ impl<'n> Server<'n> {
             .args(["bash", "-c", line]))
     }
 
-    /// Runs a line that must end with `code` and print each of `parts`. Returns all that it printed.
+    /// Runs a line that must end with `code` and print each of `parts`. Returns all that it
+    /// printed.
     pub fn ends(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
         let output = self.output(line)?;
         let said = output.stderr + &output.stdout;
@@ -271,17 +281,17 @@ impl<'n> Server<'n> {
 impl Drop for Server<'_> {
     /// Copies the logs out of the system disk, and removes the disks.
     fn drop(&mut self) {
-        let logs = format!("rdump /var/log {}", self.folder.display());
+        let logs = format!("rdump /var/log {}", self.directory.display());
         let copy = Command::new("debugfs")
             .args(["-c", "-R", &logs])
-            .arg(self.folder.join("system").display().to_string());
+            .arg(self.directory.join("system").display().to_string());
         let ended = self
             .power_off()
             .and_then(|()| HostRunner::unrestricted().run(&copy));
         if let Err(error) = ended.and_then(|_| {
             DISKS
                 .iter()
-                .try_for_each(|disk| cache::remove(&self.folder.join(disk)))
+                .try_for_each(|disk| cache::remove(&self.directory.join(disk)))
         }) {
             eprintln!("lab: {error:#}");
         }

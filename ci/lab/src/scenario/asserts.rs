@@ -1,4 +1,4 @@
-//! Questions to a running node, and what the answers must be.
+//! Commands on a running node, and assertions on their output.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -13,14 +13,14 @@ use crate::guest::Guest;
 use crate::net::Net;
 use crate::site::PASSWORD;
 
-/// A node that is asked over ssh.
+/// A node that is reached over ssh.
 #[derive(Clone, Copy)]
 pub struct Node<'a> {
     /// The network.
     pub net: &'a Net,
     /// The lab's key.
     pub key: &'a Path,
-    /// Its address.
+    /// The node's address.
     pub address: &'a str,
 }
 
@@ -44,13 +44,13 @@ impl Node<'_> {
         Ok(output.stdout.trim().to_owned())
     }
 
-    /// Standard output of a command; nothing if it fails, or the node does not answer.
+    /// Standard output of a command; `None` if it fails, or the node does not answer.
     pub fn try_ask(&self, command: &str) -> Result<Option<String>> {
         let output = self.net.ssh(self.address, self.key, command, "")?;
         Ok((output.code == 0).then(|| output.stdout.trim().to_owned()))
     }
 
-    /// Does it answer, and say that all is done?
+    /// Whether the node answers, and reports that all is done.
     pub fn is_done(&self) -> Result<bool> {
         let output = self
             .net
@@ -82,7 +82,7 @@ impl Node<'_> {
     }
 }
 
-/// Waits until the first boot has done its work: the node answers and says that it is done.
+/// Waits until the first boot has done its work: the node answers and reports that it is done.
 pub fn settled(run: &InstallRun, guest: &mut Guest) -> Result<()> {
     guest.wait("status done over ssh", BOOT, |_| {
         Ok(run.node().is_done()?.then_some(()))
@@ -100,8 +100,8 @@ pub fn password_login(guest: &mut Guest) -> Result<()> {
     guest.wait_for("LAB-42", BOOT)
 }
 
-/// A hash that changes with every byte of a file: SHA-256 over all pieces that are not all zero, with their
-/// offsets. Holes of a sparse image count as zeroes and are not read.
+/// A hash that changes with every byte of a file: SHA-256 over all pieces that are not all zero,
+/// with their offsets. Holes of a sparse image count as zeroes and are not read.
 pub fn fingerprint(path: &Path) -> Result<String> {
     let read = || -> Result<String> {
         let mut hash = Sha256::new();
@@ -109,32 +109,34 @@ pub fn fingerprint(path: &Path) -> Result<String> {
         let size = i64::try_from(file.metadata()?.len())?;
         let mut piece = vec![0; PIECE];
         let mut at = 0;
+
         // lseek fails with ENXIO when there is no more data behind `at`.
         while let Ok(data) = lseek(&file, at, Whence::SeekData) {
             let start = data - data % i64::try_from(PIECE)?;
             file.seek(SeekFrom::Start(u64::try_from(start)?))?;
             let mut length = 0;
-            while let Some(count) =
-                Some(file.read(&mut piece[length..])?).filter(|count| *count > 0)
-            {
+            loop {
+                let count = file.read(&mut piece[length..])?;
+                if count == 0 {
+                    break;
+                }
                 length += count;
             }
+
             if piece[..length].iter().any(|byte| *byte != 0) {
                 hash.update(start.to_le_bytes());
                 hash.update(&piece[..length]);
             }
             at = start + i64::try_from(PIECE)?;
         }
+
         hash.update(size.to_le_bytes());
-        Ok(hash
-            .finalize()
-            .iter()
-            .fold(String::new(), |text, byte| format!("{text}{byte:02x}")))
+        Ok(cias_host::hex::encode(hash.finalize()))
     };
     read().with_context(|| format!("reading {}", path.display()))
 }
 
-/// How much of a disk is looked at at a time, in bytes.
+/// How many bytes of a disk are read at a time.
 const PIECE: usize = 1 << 20;
 
 #[cfg(test)]
@@ -145,8 +147,8 @@ mod tests {
 
     #[test]
     fn a_fingerprint_depends_on_every_byte_and_its_place_but_not_on_holes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("disk");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("disk");
         let with = |writes: &[(u64, &[u8])]| {
             let file = File::create(&path).unwrap();
             file.set_len(8 << 20).unwrap();

@@ -20,7 +20,7 @@ use crate::phases::Phases;
 /// Pause between two bursts of frames.
 const PAUSE: Duration = Duration::from_millis(40);
 
-/// Frames that are kept to be sent again.
+/// How many frames are recorded for replays.
 const KEPT: usize = 500;
 
 /// Where the site's tag is in a frame (docs/cluster.md).
@@ -37,11 +37,12 @@ const STRANGER: MachineId = MachineId([0xee; 16]);
 pub fn attacker(lab: &Lab) -> Result<()> {
     let mut fleet = snapshots::founder(lab, "attacker")?;
     fleet.add(&Template::unpinned(lab)?)?;
-    let keys = Keys::make(lab, &fleet.folder)?;
+    let keys = Keys::make(lab, &fleet.directory)?;
     let link = fleet
         .net
         .enter(|| EthernetLink::open("lan"))?
         .context("opening the lab's port")?;
+
     let stop = AtomicBool::new(false);
     let sent = std::thread::scope(|scope| {
         let attack = scope.spawn(|| attack(&link, &stop));
@@ -64,28 +65,29 @@ fn settle(fleet: &Fleet, keys: &Keys) -> Result<()> {
     snapshots::joined(fleet, &mut guests, &NODES[..2], &mut phases)?;
     snapshots::whole(fleet, &NODES[..2])?;
     intruder::is_kept_out(fleet, keys, NODES[0])?;
+
     for (address, wanted) in NODES.iter().zip(["serving", "member"]) {
         let text = fleet.node(address).ask("cat /run/cias/agent.json")?;
-        let said: RuntimeStatus =
+        let status: RuntimeStatus =
             serde_json::from_str(&text).context("reading what the agent says")?;
-        let it = said.dropped;
+        let dropped = status.dropped;
         ensure!(
-            it.malformed > 0 && it.forged > 0 && it.foreign > 0,
-            "{address}: found {it:?}, wanted some of each that the stranger sent"
+            dropped.malformed > 0 && dropped.forged > 0 && dropped.foreign > 0,
+            "{address}: found {dropped:?}, wanted some of each that the stranger sent"
         );
         ensure!(
-            said.phase == wanted && said.rivals.is_empty(),
-            "{address}: found {said:?}, wanted {wanted}"
+            status.phase == wanted && status.rivals.is_empty(),
+            "{address}: found {status:?}, wanted {wanted}"
         );
         ensure!(
-            said.peers_heard == 1 && !said.has_duplicate_id,
-            "{address}: found {said:?}, wanted the other node alone to be heard"
+            status.peers_heard == 1 && !status.has_duplicate_id,
+            "{address}: found {status:?}, wanted the other node alone to be heard"
         );
     }
-    phases.end(&fleet.folder.join(PHASES))
+    phases.end(&fleet.directory.join(PHASES))
 }
 
-/// Sends what a stranger without the key can, until it is told to stop; returns how many frames that were.
+/// Sends what a stranger without the key can, until `stop` is set. Returns the number of frames.
 fn attack(link: &EthernetLink, stop: &AtomicBool) -> Result<u64> {
     let codec = FrameCodec::new(&"5a".repeat(32))?;
     let mut recorded: Vec<Vec<u8>> = Vec::new();
@@ -96,10 +98,10 @@ fn attack(link: &EthernetLink, stop: &AtomicBool) -> Result<u64> {
                 recorded.push(frame);
             }
         }
-        let some = recorded
+        let replayed = recorded
             .get(usize::try_from(count).unwrap_or_default() % recorded.len().max(1))
             .cloned();
-        let burst = burst(&codec, some, count)?;
+        let burst = burst(&codec, replayed, count)?;
         for frame in &burst {
             link.send(frame)?;
         }
@@ -110,8 +112,8 @@ fn attack(link: &EthernetLink, stop: &AtomicBool) -> Result<u64> {
     Ok(count)
 }
 
-/// A recorded frame as it was, changed, and cut off; a false Master and its offer, under a wrong tag and the
-/// right one.
+/// A recorded frame as it was, changed, and cut off; a false Master and its offer, under a wrong
+/// tag and the right one.
 fn burst(codec: &FrameCodec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Vec<u8>>> {
     let nonce = Nonce(number);
     let rank = Rank {
@@ -126,7 +128,9 @@ fn burst(codec: &FrameCodec, recorded: Option<Vec<u8>>, number: u64) -> Result<V
         echoes: Vec::new(),
         challenged: Vec::new(),
     });
-    // The offer goes to the sender of the recorded frame and repeats its number, as a real answer would.
+
+    // The offer goes to the sender of the recorded frame and repeats its number, as a real answer
+    // would.
     let heard =
         |range: std::ops::Range<usize>| recorded.as_ref().and_then(|recorded| recorded.get(range));
     let to = heard(SENDER)
@@ -144,6 +148,7 @@ fn burst(codec: &FrameCodec, recorded: Option<Vec<u8>>, number: u64) -> Result<V
         host_key: "ecdsa-sha2-nistp256 AAAA".into(),
         time: 1,
     });
+
     let mut frames = vec![
         b"CIAS".to_vec(),
         b"CIAS\x01\x01\xff\xff".to_vec(),

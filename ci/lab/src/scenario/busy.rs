@@ -8,7 +8,8 @@ use super::{Lab, asserts};
 use crate::guest::Guest;
 use crate::machine::Fault;
 
-/// Disks after the usual four, in bus order: serial number, device, fault, and why it must be refused.
+/// Disks after the usual four, in bus order: serial number, device, fault, and why it must be
+/// refused.
 const DISKS: [(&str, &str, Fault, &str); 8] = [
     ("MD1", "/dev/vde", Fault::None, "it is in use by md7"),
     ("MD2", "/dev/vdf", Fault::None, "it is in use by md7"),
@@ -39,17 +40,19 @@ const USE: &str = "set -e; mdadm --create /dev/md7 --run --assume-clean --level=
 /// Commands that end the use.
 const LEAVE: &str = "set -e; mdadm --stop /dev/md7; vgchange -q -an busy; umount /mnt/busy; swapoff /dev/vdi; dmsetup remove held; udevadm settle";
 
-/// Busy and broken disks are left alone even if the site may wipe all; busy ones only until they are free.
+/// Busy and broken disks are left alone even if the site may wipe all; busy ones only until they
+/// are free.
 pub fn busy_disks(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::installed(lab, "busy-disks")?;
     for (serial, _, fault, _) in DISKS {
-        let disk = install_run::disk(&run.folder, serial, 2, false)?;
+        let disk = install_run::disk(&run.directory, serial, 2, false)?;
         run.machine
             .disks
             .push(crate::machine::Disk { fault, ..disk });
         // Foreign data, so that the first boot leaves the disk alone.
         run.scribble(serial, 0, &[0xa5; 4096])?;
     }
+
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
     let node = run.node();
@@ -59,6 +62,7 @@ pub fn busy_disks(lab: &Lab) -> Result<()> {
         let state = run.node().ask("cat /sys/block/md7/md/array_state")?;
         Ok((state == "clean").then_some(()))
     })?;
+
     let before = fingerprints(&run, &guest)?;
     let node = run.node();
     node.ask("cias run --stage provision --again")?;
@@ -73,13 +77,15 @@ pub fn busy_disks(lab: &Lab) -> Result<()> {
             "{device}: found {line:?}, wanted {reason:?} in:\n{status}"
         );
     }
+
     for ((serial, ..), (old, new)) in DISKS
         .iter()
         .zip(before.iter().zip(fingerprints(&run, &guest)?))
     {
         ensure!(*old == new, "{serial} was written to");
     }
-    // The policy works: the disk with foreign data was formatted, and the others are once they are free.
+    // The policy works: the disk with foreign data was formatted, and the others are once they are
+    // free.
     node.equals("grep -c ' /data/' /proc/mounts", "3")?;
     node.ask(LEAVE)?;
     node.ask("cias run --stage provision --again")?;

@@ -10,6 +10,7 @@ pub fn of_one(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "cluster-of-one")?;
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
+
     let node = run.node();
     node.contains("cat /etc/pve/user.cfg", "user:root@pam:1:")?;
     node.ask("pvecm create DLLL-CIAS </dev/null")?;
@@ -20,6 +21,7 @@ pub fn of_one(lab: &Lab) -> Result<()> {
             .contains("\"quorate\": 1")
             .then_some(()))
     })?;
+
     let node = run.node();
     node.contains("cman_tool status", "Quorum: 1")?;
     node.contains("corosync-cmapctl runtime.members.", "joined")?;

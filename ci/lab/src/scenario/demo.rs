@@ -1,4 +1,5 @@
-//! What `ci/demo` shows: the README's commands, an unattended installation, a cluster of three, and the death of its Master.
+//! What `ci/demo` shows: the README's commands, an unattended installation, a cluster of three, and
+//! the death of its Master.
 
 use std::path::Path;
 
@@ -25,7 +26,7 @@ const STATUS: &str = "cias status && df -h /mnt/mfs";
 
 /// Runs the demo, and prints what a user would see.
 pub fn demo(lab: &Lab) -> Result<()> {
-    let built = readme::follow_readme(lab, &lab.folder.join(NAME))?;
+    let built = readme::follow_readme(lab, &lab.directory.join(NAME))?;
     println!("{}", final_screen(&built.screen));
 
     open_iso_to_lab(lab, &built)?;
@@ -78,7 +79,8 @@ pub fn demo(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Puts the site with the lab's changes on the ISO. That must precede the installation, which is what gives root its ssh keys.
+/// Puts the site with the lab's changes on the ISO. That must precede the installation, which is
+/// what gives root its ssh keys.
 fn open_iso_to_lab(lab: &Lab, built: &Built) -> Result<()> {
     let file = &built.site.file;
     let mut site: DocumentMut = std::fs::read_to_string(file)?.parse()?;
@@ -96,12 +98,13 @@ fn open_iso_to_lab(lab: &Lab, built: &Built) -> Result<()> {
     Ok(())
 }
 
-/// Installs one server that has two blank disks. To save time, all three nodes boot copies of its system disk.
+/// Installs one server that has two blank disks. To save time, all three nodes boot copies of its
+/// system disk.
 fn install(lab: &Lab, built: Built) -> Result<Template> {
-    let folder = lab.folder.join(NAME);
+    let directory = lab.directory.join(NAME);
     let disks = vec![
-        disk(&folder, "LARGE", 40, false)?,
-        disk(&folder, SYSTEM, 8, true)?,
+        disk(&directory, "LARGE", 40, false)?,
+        disk(&directory, SYSTEM, 8, true)?,
     ];
     let mut run = InstallRun::of_iso(lab, NAME, built.site, built.iso, disks)?;
     run.machine.uses_kvm = has_kvm();

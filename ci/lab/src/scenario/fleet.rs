@@ -1,5 +1,5 @@
-//! Several servers on one segment, all from one installed disk: each has its own overlay, MAC addresses and
-//! serial number.
+//! Several servers on one segment, all from one installed disk: each has its own overlay, MAC
+//! addresses and serial number.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,8 @@ pub const SITE: &str = "/etc/cias/site.toml";
 /// Serial number of the one data disk of each server, and its size in GiB.
 const DATA: (&str, u32) = ("DATA1", 1);
 
-/// Memory of a server in MiB: enough for Proxmox VE's stand-ins and corosync, but not for `MooseFS`.
+/// Memory of a server in MiB: enough for Proxmox VE's stand-ins and corosync, but not for
+/// `MooseFS`.
 const MEMORY: u32 = 768;
 
 /// What the servers of a fleet and their saved states are made from, besides the installation.
@@ -57,11 +58,12 @@ impl Template {
         Self::changed(lab, "unpinned", unpin)
     }
 
-    /// An installation of the lab's site whose file `change` has changed; each change needs its own `name`.
+    /// An installation of the lab's site whose file `change` has changed; each change needs its own
+    /// `name`.
     pub fn changed(lab: &Lab, name: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<Self> {
         let installed = install_run::installation(lab)?;
-        let folder = lab.folder.join(name);
-        let image = folder.join(format!("{SYSTEM}.raw"));
+        let directory = lab.directory.join(name);
+        let image = directory.join(format!("{SYSTEM}.raw"));
         let original = installed.join(format!("{SYSTEM}.raw"));
 
         let text = Inside::find(&original, SITE)?.read()?;
@@ -70,9 +72,10 @@ impl Template {
         let text = document.to_string();
 
         let mut parts = install_run::of_installation(lab)?;
-        // Every installation has a site with new keys, so this text also tells one installation from another.
+        // Every installation has a site with new keys, so this text also tells one installation
+        // from another.
         parts.push(text.clone().into_bytes());
-        cache::ensure(&folder, &parts, || {
+        cache::ensure(&directory, &parts, || {
             install_run::copy(&original, &image)?;
             Inside::find(&image, SITE)?.write(&text)
         })?;
@@ -133,8 +136,8 @@ pub struct Server {
 
 /// Servers on one segment.
 pub struct Fleet {
-    /// Folder of this scenario.
-    pub folder: PathBuf,
+    /// Directory of this scenario.
+    pub directory: PathBuf,
     /// The key for root on every node.
     pub key: PathBuf,
     /// The servers.
@@ -146,10 +149,11 @@ pub struct Fleet {
 impl Fleet {
     /// `count` servers that were installed and never started.
     pub fn new(lab: &Lab, name: &str, template: &Template, count: usize) -> Result<Self> {
-        let folder = lab.folder.join(name);
-        std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
+        let directory = lab.directory.join(name);
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("making {}", directory.display()))?;
         let mut fleet = Self {
-            folder,
+            directory,
             key: template.key.clone(),
             servers: Vec::new(),
             net: Net::new()?,
@@ -200,7 +204,7 @@ impl Fleet {
     }
 
     fn disk(&self, name: &str, serial: &str, boot: bool) -> Disk {
-        let image = self.folder.join(format!("{name}-{serial}.{OVERLAY}"));
+        let image = self.directory.join(format!("{name}-{serial}.{OVERLAY}"));
         Disk {
             image,
             serial: serial.to_owned(),
@@ -209,7 +213,7 @@ impl Fleet {
         }
     }
 
-    /// Switches servers on together; saved ones resume where they were.
+    /// Powers servers on together; saved ones resume where they were.
     pub fn start(&self, which: Range<usize>) -> Result<Vec<Guest<'_>>> {
         let servers = &self.servers[which];
         let mut guests = Vec::new();
@@ -219,7 +223,7 @@ impl Fleet {
                 &self.net,
                 &server.machine,
                 boot_source,
-                &self.folder.join("boot"),
+                &self.directory.join("boot"),
             )?);
         }
 
@@ -237,13 +241,13 @@ impl Fleet {
         Ok(guests)
     }
 
-    /// Switches one server on, from its disks.
+    /// Powers one server on, from its disks.
     pub fn boot(&self, index: usize) -> Result<Guest<'_>> {
         Guest::start(
             &self.net,
             &self.servers[index].machine,
             Start::On,
-            &self.folder.join("boot"),
+            &self.directory.join("boot"),
         )
     }
 
@@ -270,8 +274,8 @@ impl Fleet {
         }
     }
 
-    /// Servers in the state that `form` brings them to. The state is saved and reused while the programs are
-    /// the same; each scenario resumes it with overlays of its own.
+    /// Servers in the state that `form` brings them to. The state is saved and reused while the
+    /// programs are the same; each scenario resumes it with overlays of its own.
     pub fn saved(
         lab: &Lab,
         template: &Template,
@@ -279,8 +283,8 @@ impl Fleet {
         (state, count): (&str, usize),
         form: impl FnOnce(&Fleet, &mut Vec<Guest<'_>>) -> Result<()>,
     ) -> Result<Self> {
-        let folder = lab.folder.join(state);
-        cache::ensure(&folder, &of_saved(lab, template, count)?, || {
+        let directory = lab.directory.join(state);
+        cache::ensure(&directory, &of_saved(lab, template, count)?, || {
             let fleet = Self::new(lab, state, template, count)?;
             let mut guests = fleet.start(0..count)?;
             form(&fleet, &mut guests)?;
@@ -291,28 +295,30 @@ impl Fleet {
         for server in &mut fleet.servers {
             for disk in &server.machine.disks {
                 let file = disk.image.file_name().context("finding a disk")?;
-                layer(&folder.join(file), OVERLAY, &disk.image)?;
+                layer(&directory.join(file), OVERLAY, &disk.image)?;
             }
-            server.state = Some(state_file(&folder, &server.machine.name));
+            server.state = Some(state_file(&directory, &server.machine.name));
         }
         Ok(fleet)
     }
 
-    /// Pauses all servers, saves their states and ends them; their disks must not change after that.
+    /// Pauses all servers, saves their states and ends them; their disks must not change after
+    /// that.
     fn save(&self, mut guests: Vec<Guest<'_>>) -> Result<()> {
         guests.iter().try_for_each(|guest| guest.run(false))?;
         guests.iter_mut().try_for_each(|guest| {
-            let file = state_file(&self.folder, guest.name());
+            let file = state_file(&self.directory, guest.name());
             guest.save(&file)
         })
     }
 }
 
-fn state_file(folder: &Path, name: &str) -> PathBuf {
-    folder.join(format!("{name}.state"))
+fn state_file(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}.state"))
 }
 
-/// The inputs of a saved state. QEMU's version is one: another version may not be able to load the state.
+/// The inputs of a saved state. QEMU's version is one: another version may not be able to load the
+/// state.
 fn of_saved(lab: &Lab, template: &Template, count: usize) -> Result<Vec<Vec<u8>>> {
     let qemu = HostRunner::unrestricted()
         .run(&Command::new("qemu-system-x86_64").arg("--version"))?

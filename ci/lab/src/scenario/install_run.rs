@@ -1,4 +1,5 @@
-//! One installation: a server boots the image in its drive, installs itself, and boots from its disk.
+//! One installation: a server boots the image in its drive, installs itself, and boots from its
+//! disk.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -18,29 +19,29 @@ use crate::net::Net;
 use crate::phases::Phases;
 use crate::site::{self, FOUNDER, LabSite, SYSTEM};
 
-/// The founder's address, by the plan.
+/// The founder's address, by the address plan.
 pub const ADDRESS: &str = "10.254.0.1";
 
-/// How long each part of a scenario took, in its folder.
+/// The file in a scenario's directory that records how long each phase took.
 pub const PHASES: &str = "phases.json";
 
-/// Five times what an installation takes here at most.
+/// Five times the longest that an installation takes on a quick machine.
 pub const INSTALL: Duration = Duration::from_mins(12);
 
-/// Five times what a boot takes here at most.
+/// Five times the longest that a boot takes on a quick machine.
 pub const BOOT: Duration = Duration::from_mins(6);
 
 const GIB: u64 = 1 << 30;
 
-/// The remastered image in a scenario's folder.
+/// The remastered image in a scenario's directory.
 const ISO: &str = "cluster.iso";
 
 /// The disks of a server in the order of the bus, with their sizes in GiB.
 const DISKS: [(&str, u64); 4] = [("DATA1", 2), (SYSTEM, 8), ("DATA2", 3), ("FOREIGN", 2)];
 
-/// An empty disk of `gib` GiB in `folder`; `boot` makes the firmware start from it.
-pub fn disk(folder: &Path, serial: &str, gib: u64, boot: bool) -> Result<Disk> {
-    let image = folder.join(format!("{serial}.raw"));
+/// An empty disk of `gib` GiB in `directory`; `boot` makes the firmware start from it.
+pub fn disk(directory: &Path, serial: &str, gib: u64, boot: bool) -> Result<Disk> {
+    let image = directory.join(format!("{serial}.raw"));
     crate::cache::remove(&image)?;
     File::create(&image)
         .and_then(|file| file.set_len(gib * GIB))
@@ -61,18 +62,19 @@ const RECIPE: [&str; 4] = [
     include_str!("../guest.rs"),
 ];
 
-/// The folder with the site, the image and the disks of a server that was installed and never started.
+/// The directory with the site, the image and the disks of a server that was installed and never
+/// started.
 pub fn installation(lab: &Lab) -> Result<PathBuf> {
-    let folder = lab.folder.join("installed");
-    cache::ensure(&folder, &of_installation(lab)?, || {
+    let directory = lab.directory.join("installed");
+    cache::ensure(&directory, &of_installation(lab)?, || {
         let run = InstallRun::prepare(lab, "installed", FOUNDER, |_| ())?;
         run.put_foreign_data()?;
         let mut phases = Phases::begin();
         run.install()?;
         phases.note("installed (one server, alone)");
-        phases.end(&folder.join(PHASES))
+        phases.end(&directory.join(PHASES))
     })?;
-    Ok(folder)
+    Ok(directory)
 }
 
 /// What an installation is made from.
@@ -92,7 +94,7 @@ pub fn of_installation(lab: &Lab) -> Result<Vec<Vec<u8>>> {
     Ok(parts)
 }
 
-/// A copy that takes no more room than the original.
+/// Copies a disk image, and keeps it sparse.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let call = Command::new("cp").args(["--sparse=always", "--reflink=auto", "--"]);
     let call = call.args([from, to].map(|path| path.display().to_string()));
@@ -118,11 +120,11 @@ fn machine(serial: &str, disks: Vec<Disk>) -> Machine {
     }
 }
 
-/// A site, its image, and a server that can be switched on.
+/// A site, its image, and a server that can be powered on.
 pub struct InstallRun<'l> {
     lab: &'l Lab,
-    /// Folder of this scenario.
-    pub folder: PathBuf,
+    /// Directory of this scenario.
+    pub directory: PathBuf,
     /// The site.
     pub site: LabSite,
     /// The remastered image.
@@ -134,8 +136,8 @@ pub struct InstallRun<'l> {
 }
 
 impl<'l> InstallRun<'l> {
-    /// Makes the site and its image, and a server with two NICs, two blank data disks and one with foreign
-    /// data; the disk that becomes the system's is the second one.
+    /// Makes the site and its image, and a server with two NICs, two blank data disks and one with
+    /// foreign data; the disk that becomes the system's is the second one.
     pub fn prepare(
         lab: &'l Lab,
         name: &str,
@@ -146,27 +148,28 @@ impl<'l> InstallRun<'l> {
             lab,
             name,
             serial,
-            site::make(&lab.programs, &lab.folder.join(name), change)?,
+            site::make(&lab.programs, &lab.directory.join(name), change)?,
         )
     }
 
-    /// The same for a site that is there already.
+    /// Like [`Self::prepare`], for a site that exists already.
     pub fn of_site(lab: &'l Lab, name: &str, serial: &str, site: LabSite) -> Result<Self> {
-        let folder = lab.folder.join(name);
+        let directory = lab.directory.join(name);
         let start = Instant::now();
-        let iso = folder.join(ISO);
+        let iso = directory.join(ISO);
         site::remaster(&lab.programs, &lab.base, &site, &iso)?;
         eprintln!(
             "lab: {name}: image made in {:.1} s",
             start.elapsed().as_secs_f32()
         );
+
         let disks = DISKS
-            .map(|(serial, gib)| disk(&folder, serial, gib, serial == SYSTEM))
+            .map(|(serial, gib)| disk(&directory, serial, gib, serial == SYSTEM))
             .into_iter()
             .collect::<Result<Vec<_>>>()?;
         Ok(Self {
             lab,
-            folder,
+            directory,
             site,
             iso,
             machine: machine(serial, disks),
@@ -184,7 +187,7 @@ impl<'l> InstallRun<'l> {
     ) -> Result<Self> {
         Ok(Self {
             lab,
-            folder: lab.folder.join(name),
+            directory: lab.directory.join(name),
             site,
             iso,
             machine: machine(FOUNDER, disks),
@@ -192,15 +195,17 @@ impl<'l> InstallRun<'l> {
         })
     }
 
-    /// A server that was installed and never started since, with disks of its own. All scenarios that begin
-    /// there share one installation.
+    /// A server that was installed and never started since, with disks of its own. All scenarios
+    /// that begin there share one installation.
     pub fn installed(lab: &'l Lab, name: &str) -> Result<Self> {
         let shared = installation(lab)?;
-        let folder = lab.folder.join(name);
-        std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
+        let directory = lab.directory.join(name);
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("making {}", directory.display()))?;
+
         let mut disks = Vec::new();
         for (serial, _) in DISKS {
-            let image = folder.join(format!("{serial}.raw"));
+            let image = directory.join(format!("{serial}.raw"));
             copy(&shared.join(format!("{serial}.raw")), &image)?;
             disks.push(Disk {
                 image,
@@ -209,11 +214,12 @@ impl<'l> InstallRun<'l> {
                 fault: Fault::None,
             });
         }
+
         let site = LabSite::in_folder(&shared);
         let iso = shared.join(ISO);
         Ok(Self {
             lab,
-            folder,
+            directory,
             site,
             iso,
             machine: machine(FOUNDER, disks),
@@ -255,7 +261,7 @@ impl<'l> InstallRun<'l> {
         self.scribble("FOREIGN", 700 << 20, b"somebody's data")
     }
 
-    /// Installs the server: from power-on to the vendor's reboot, with nobody at the keyboard.
+    /// Installs the server: from power-on to the stock reboot, with nobody at the keyboard.
     pub fn install(&self) -> Result<()> {
         let start = Instant::now();
         let mut guest = self.boot_image()?;
@@ -265,13 +271,13 @@ impl<'l> InstallRun<'l> {
         Ok(())
     }
 
-    /// Switches the server on; it starts from its disk.
+    /// Powers the server on, to boot from its disk.
     pub fn start(&self) -> Result<Guest<'_>> {
         Guest::start(
             &self.net,
             &self.machine,
             Start::On,
-            &self.folder.join("boot"),
+            &self.directory.join("boot"),
         )
     }
 
@@ -289,13 +295,13 @@ impl<'l> InstallRun<'l> {
         self.boot_medium(Medium::Cd(&self.iso))
     }
 
-    /// Boots a medium that comes before the disks, and leaves the rest to the scenario.
+    /// Boots install media that come before the disks, and leaves the rest to the scenario.
     pub fn boot_medium(&self, medium: Medium<'_>) -> Result<Guest<'_>> {
         Guest::start(
             &self.net,
             &self.machine,
             Start::From(medium),
-            &self.folder.join("install"),
+            &self.directory.join("install"),
         )
     }
 

@@ -1,4 +1,4 @@
-//! A stranger on the segment who tries to get in by the enrolment's port.
+//! An unauthorized host on the segment that tries to get in through the enrolment port.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,9 +19,9 @@ const PORT: &str = "7322";
 const MARK: &str = "LAB-42";
 const SHELL: &str = "echo LAB-$((6*7))\n";
 
-/// The keys that the stranger tries.
+/// The keys that the intruder tries.
 pub struct Keys {
-    /// The site's join key, which its medium carries.
+    /// The site's join key, which the install media carry.
     pub join: PathBuf,
     /// A key that nobody knows.
     pub wrong: PathBuf,
@@ -29,13 +29,13 @@ pub struct Keys {
 
 impl Keys {
     /// Takes the join key from the lab's site, and makes another.
-    pub fn make(lab: &Lab, folder: &Path) -> Result<Self> {
+    pub fn make(lab: &Lab, directory: &Path) -> Result<Self> {
         let keys = Self {
-            join: folder.join("join-key"),
-            wrong: folder.join("wrong-key"),
+            join: directory.join("join-key"),
+            wrong: directory.join("wrong-key"),
         };
         files::write(&keys.join, join_key(lab)?, 0o600)?;
-        for old in [keys.wrong.clone(), folder.join("wrong-key.pub")] {
+        for old in [keys.wrong.clone(), directory.join("wrong-key.pub")] {
             files::remove(&old)?;
         }
         let wrong = keys.wrong.display().to_string();
@@ -58,23 +58,26 @@ pub fn join_key(lab: &Lab) -> Result<String> {
     Ok(key.to_owned())
 }
 
-/// Tries everything at the enrolment's port at `address`, and the join key at port 22; all of it must fail.
+/// Tries everything at the enrolment's port at `address`, and the join key at port 22; all of it
+/// must fail.
 pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
     let join = &keys.join;
     let wrong = &keys.wrong;
     // The enrolment must run and accept the join key, or the attempts below would show nothing.
-    let door = attempt(fleet, join, PORT, &[], address, &["true"], "")?;
+    let enrolment = attempt(fleet, join, PORT, &[], address, &["true"], "")?;
     ensure!(
-        !door.stderr.contains("refused") && !door.stderr.contains("denied"),
-        "the join key found {door:?}"
+        !enrolment.stderr.contains("refused") && !enrolment.stderr.contains("denied"),
+        "the join key found {enrolment:?}"
     );
+
     // Root's key at the usual port must give a shell, which shows that a shell would be noticed.
     let shell = attempt(fleet, &fleet.key, "22", &[], address, &[], SHELL)?;
     ensure!(
         shell.stdout.contains(MARK),
         "found {shell:?}, wanted {MARK} from a shell"
     );
-    for (what, key, port, options, words, stdin) in [
+
+    for (what, key, port, options, command, stdin) in [
         ("a wrong key", wrong, PORT, &[][..], &["true"][..], ""),
         (
             "the join key at the usual port",
@@ -111,12 +114,14 @@ pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
             "\0\0\0\x05\x01\0\0\0\x03",
         ),
     ] {
-        let found = attempt(fleet, key, port, options, address, words, stdin)?;
-        let inside = found.stdout.contains(MARK)
+        let found = attempt(fleet, key, port, options, address, command, stdin)?;
+        let got_in = found.stdout.contains(MARK)
             || found.stdout.contains("SSH-2.0")
             || found.stdout.starts_with('\0');
-        // The join key always runs the enrolment, whatever is asked for; without input it ends quietly.
-        ensure!(!inside, "{what}: found {found:?}, wanted a refusal");
+        // The join key always runs the enrolment, whatever is asked for; without input it ends
+        // quietly.
+        ensure!(!got_in, "{what}: found {found:?}, wanted a refusal");
+
         let is_key = what.contains("key");
         ensure!(
             !is_key || found.stderr.contains("Permission denied"),
@@ -126,7 +131,7 @@ pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
     Ok(())
 }
 
-/// What the enrolment at `address` answers to whoever has the join key and says `line`.
+/// Sends `line` to the enrolment at `address` with the join key, and returns the answer.
 pub fn says(fleet: &Fleet, keys: &Keys, address: &str, line: &str) -> Result<String> {
     attempt(fleet, &keys.join, PORT, &[], address, &["true"], line).map(|output| output.stdout)
 }
@@ -137,7 +142,7 @@ fn attempt(
     port: &str,
     options: &[&str],
     address: &str,
-    words: &[&str],
+    command: &[&str],
     stdin: &str,
 ) -> Result<Output> {
     let mut call = Command::new("ssh").args(["-p", port, "-i", &key.display().to_string()]);
@@ -154,7 +159,7 @@ fn attempt(
     let call = call
         .args(options.iter().copied())
         .arg(format!("root@{address}"))
-        .args(words.iter().copied());
+        .args(command.iter().copied());
     fleet.net.output(
         &call
             .stdin(stdin)

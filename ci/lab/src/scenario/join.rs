@@ -15,11 +15,11 @@ const FIRST: &str = "pve-rack-a-1-1";
 /// Name of the second node, by the plan.
 const SECOND: &str = "pve-rack-a-1-2";
 
-/// How far two clocks may be apart, in seconds: reading one over ssh takes some of them here.
+/// How far two clocks may be apart, in seconds: reading one over ssh takes several.
 const APART: i64 = 20;
 
-/// The power of a node is cut while it joins, then the Master's while another node joins: both recover, and
-/// nobody is listed twice.
+/// The power of a node is cut while it joins, then the Master's while another node joins: both
+/// recover, and nobody is listed twice.
 pub fn join_interrupted(lab: &Lab) -> Result<()> {
     let template = Template::unpinned(lab)?;
     let mut fleet = snapshots::founder(lab, "join-interrupted")?;
@@ -27,9 +27,10 @@ pub fn join_interrupted(lab: &Lab) -> Result<()> {
     fleet.add(&template)?;
     let mut guests = fleet.start(0..2)?;
     let mut phases = Phases::begin();
+
     begun(&fleet, &mut guests, FIRST)?;
     phases.note("the first node is being added");
-    // Off as by a power cut.
+    // Dropping a server cuts its power.
     drop(guests.pop());
     guests.push(fleet.boot(1)?);
     phases.note("its power was cut");
@@ -46,7 +47,7 @@ pub fn join_interrupted(lab: &Lab) -> Result<()> {
     snapshots::joined(&fleet, &mut guests, &NODES, &mut phases)?;
     snapshots::whole(&fleet, &NODES)?;
     once(&fleet)?;
-    phases.end(&fleet.folder.join(PHASES))
+    phases.end(&fleet.directory.join(PHASES))
 }
 
 /// A removed node says so, has ended its services and does not report success.
@@ -58,7 +59,8 @@ fn stays_out(guest: &mut Guest) -> Result<()> {
     guest.wait_for("(node, 10.254.1.2): STOPPED", BOOT)
 }
 
-/// Waits until the Master's configuration has the node `name`: it has begun to join, and is not in yet.
+/// Waits until the Master's configuration has the node `name`: it has begun to join, and is not in
+/// yet.
 fn begun(fleet: &Fleet, guests: &mut [Guest], name: &str) -> Result<()> {
     let there = format!("grep -q {name} /etc/pve/cluster.conf");
     snapshots::holds_within(
@@ -97,7 +99,7 @@ fn once(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// Servers whose clocks stand years back or days ahead get the time, a place, and join.
+/// Servers whose clocks are years behind or days ahead get the time and an address, and join.
 pub fn late_joiner(lab: &Lab) -> Result<()> {
     let template = Template::unpinned(lab)?;
     let mut fleet = snapshots::founder(lab, "late-joiner")?;
@@ -106,6 +108,7 @@ pub fn late_joiner(lab: &Lab) -> Result<()> {
         let last = fleet.servers.len() - 1;
         fleet.servers[last].machine.clock = Some(clock);
     }
+
     let mut guests = fleet.start(0..1)?;
     let mut phases = Phases::begin();
     for count in 1..=2 {
@@ -118,12 +121,13 @@ pub fn late_joiner(lab: &Lab) -> Result<()> {
                 .parse()
                 .context("reading a clock")
         };
-        let theirs = clock(NODES[0])?;
-        let mine = clock(NODES[count])?;
+        let master_time = clock(NODES[0])?;
+        let node_time = clock(NODES[count])?;
         ensure!(
-            (theirs - mine).abs() < APART,
-            "found the clocks {theirs} and {mine}, wanted the Master's"
+            (master_time - node_time).abs() < APART,
+            "found the clocks {master_time} and {node_time}, wanted the Master's"
         );
+
         // The hardware clock must be set too, or the next boot starts years back again.
         let hardware: i64 = fleet
             .node(NODES[count])
@@ -131,12 +135,12 @@ pub fn late_joiner(lab: &Lab) -> Result<()> {
             .parse()
             .context("reading the hardware's clock")?;
         ensure!(
-            (theirs - hardware).abs() < APART,
-            "found the hardware's clock {hardware}, wanted {theirs}"
+            (master_time - hardware).abs() < APART,
+            "found the hardware's clock {hardware}, wanted {master_time}"
         );
     }
     snapshots::whole(&fleet, &NODES)?;
-    phases.end(&fleet.folder.join(PHASES))
+    phases.end(&fleet.directory.join(PHASES))
 }
 
 /// A date some days after today, as QEMU takes it.
@@ -150,7 +154,7 @@ fn later() -> Result<String> {
         .to_owned())
 }
 
-/// A server that is installed again gets its own place; after it was removed, another one.
+/// A reinstalled server gets its old address; after it was removed, another one.
 pub fn rejoin(lab: &Lab) -> Result<()> {
     let template = Template::unpinned(lab)?;
     let fleet = snapshots::three(lab, "rejoin")?;
@@ -167,8 +171,9 @@ pub fn rejoin(lab: &Lab) -> Result<()> {
     snapshots::joined(&fleet, &mut guests, &NODES, &mut phases)?;
     snapshots::whole(&fleet, &NODES)?;
     once(&fleet)?;
+
     drop(guests.remove(index));
-    // What a later `cias remove` is to do: take the node out of the cluster, and retire its place.
+    // What `cias remove` does: take the node out of the cluster, and retire its address.
     node.ask(&format!("pvecm delnode {SECOND}"))?;
     node.ask("cd /etc/pve/priv/cias/ledger && sed '/10\\.254\\.1\\.2\"/s/\"member\"/\"retired\"/' 1 >1.new && mv 1.new 1")?;
     ensure!(
@@ -187,6 +192,7 @@ pub fn rejoin(lab: &Lab) -> Result<()> {
             "{address}: found {members:?}, wanted a quorate cluster of two"
         );
     }
+
     fleet.renew(index, &template)?;
     guests.insert(index, fleet.boot(index)?);
     phases.note("removed, and installed again");
@@ -200,5 +206,5 @@ pub fn rejoin(lab: &Lab) -> Result<()> {
         "somebody answers at the old address {}",
         NODES[2]
     );
-    phases.end(&fleet.folder.join(PHASES))
+    phases.end(&fleet.directory.join(PHASES))
 }

@@ -1,4 +1,5 @@
-//! What the boot menu offers beside the unattended installation, and what happens when that is refused.
+//! What the boot menu offers beside the unattended installation, and what happens when that is
+//! refused.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::{Lab, asserts};
 use crate::guest::Guest;
 use crate::site::FOUNDER;
 
-/// A person types the vendor's label and gets the vendor's installer.
+/// A person types the stock label and gets the stock installer.
 pub fn vendor_label(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "vendor-label", FOUNDER, |_| ())?;
     let mut guest = run.boot_image()?;
@@ -27,7 +28,8 @@ pub fn vendor_label(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// No disk passes the filter: nothing is written, the reason stands on the console, and the server stays.
+/// No disk passes the filter: nothing is written, the console shows the reason, and the server
+/// stays up.
 pub fn refused(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "refused", FOUNDER, |site| {
         site["install"]["disk"]["serial"] = value("NO-SUCH-DISK");

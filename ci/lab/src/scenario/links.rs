@@ -11,6 +11,7 @@ pub fn nic_loss(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "nic-loss")?;
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
+
     for (nic, other) in [(0, 1), (1, 0)] {
         guest.link(nic, false)?;
         carried_by(&run, &mut guest, &format!("eth{other}"))?;
@@ -18,6 +19,7 @@ pub fn nic_loss(lab: &Lab) -> Result<()> {
         // The next cable is only pulled once this one is known to be back.
         active(&run, &mut guest, &format!("eth{nic}"), "up")?;
     }
+
     for nic in [0, 1] {
         guest.link(nic, false)?;
     }
@@ -25,6 +27,7 @@ pub fn nic_loss(lab: &Lab) -> Result<()> {
         !run.net.answers(ADDRESS)?,
         "{ADDRESS} answers although no NIC has a link: the scenario shows nothing"
     );
+
     for nic in [0, 1] {
         guest.link(nic, true)?;
     }

@@ -1,4 +1,5 @@
-//! Installation by hand: a person installs Proxmox VE by the vendor's label, and then runs `cias setup`.
+//! Installation by hand: a person installs Proxmox VE by the stock label, and then runs `cias
+//! setup`.
 
 use std::io::Read;
 
@@ -17,7 +18,8 @@ use crate::site::FOUNDER;
 /// `cias setup` as the original plan has it: with a file as the argument.
 const SETUP: &str = "dlll_cias-setup.sh /root/site.toml";
 
-/// The nodes' addresses and names by the plan: the founder's, and the first that it gives away.
+/// The nodes' addresses and names by the address plan: the founder's, and the first that it
+/// assigns.
 const NODES: [(&str, &str); 2] = [
     (ADDRESS, "pve-rack-a-0-1"),
     ("10.254.1.1", "pve-rack-a-1-1"),
@@ -43,6 +45,7 @@ pub fn manual_setup(lab: &Lab) -> Result<()> {
             ByHand::is_installed(guest)?;
         }
     }
+
     let mut guests = servers
         .iter()
         .map(|server| server.logs_in(&run))
@@ -52,17 +55,20 @@ pub fn manual_setup(lab: &Lab) -> Result<()> {
         let site = std::fs::read_to_string(&run.site.file).context("reading the lab's site")?;
         server.takes(&run, "umask 077 && cat >/root/site.toml", &site, "")?;
     }
+
     gets_the_package(&run, &servers[0])?;
     refuses_without_a_person(&run, &servers[0])?;
     for guest in &guests {
-        let said = guest.console();
-        let since = said.rsplit(LET_IN).next().unwrap_or_default();
+        let console = guest.console();
+        let since = console.rsplit(LET_IN).next().unwrap_or_default();
         ensure!(
             !since.contains("cias"),
             "the console is the person's, and it said: {since}"
         );
     }
-    // The joining server's setup ends with 6 (try later); its agent continues once the Master gives a place.
+
+    // The joining server's setup ends with 6 (try later); its agent continues once the Master
+    // assigns an address.
     for (number, code) in [0, 6].into_iter().enumerate() {
         sets_up(&mut guests[number], code)?;
         let node = node(&run, NODES[number].0);
@@ -73,6 +79,7 @@ pub fn manual_setup(lab: &Lab) -> Result<()> {
     for ((address, name), disks) in NODES.into_iter().zip(["2", "1"]) {
         is_node(&node(&run, address), name, disks)?;
     }
+
     // After a forced power-off both come up as nodes by themselves.
     for (address, _) in NODES {
         node(&run, address)
@@ -82,6 +89,7 @@ pub fn manual_setup(lab: &Lab) -> Result<()> {
         guest.wait_for_end(BOOT)?;
     }
     drop(guests);
+
     let mut guests = servers
         .iter()
         .map(|server| server.starts(&run))
@@ -104,8 +112,8 @@ fn node<'a>(run: &'a InstallRun, address: &'a str) -> Node<'a> {
     }
 }
 
-/// Without `cias setup` a server stays the person's: Proxmox VE runs under the name that they gave, and no
-/// disk was touched.
+/// Without `cias setup` a server stays the person's: Proxmox VE runs under the name that they gave,
+/// and no disk was touched.
 fn is_the_persons(run: &InstallRun, server: &ByHand) -> Result<()> {
     server.says(run, "test -L /etc/pve/local && hostname", server.name)?;
     server.says(run, "ls /sys/class/net/vmbr0/brif", "eth0")?;
@@ -121,7 +129,8 @@ fn is_the_persons(run: &InstallRun, server: &ByHand) -> Result<()> {
     )
 }
 
-/// Removes the package and installs it on the running system, as after a medium that is not ours.
+/// Removes the package and installs it on the running system, as after an installation from the
+/// stock ISO.
 fn gets_the_package(run: &InstallRun, server: &ByHand) -> Result<()> {
     let image = IsoImage::open(&run.iso)?;
     let is_ours = |entry: &&IsoEntry| entry.path.starts_with("/proxmox/packages/cias-firstboot_");
@@ -134,8 +143,9 @@ fn gets_the_package(run: &InstallRun, server: &ByHand) -> Result<()> {
         .reader(entry)?
         .read_to_end(&mut package)
         .context("reading our package")?;
-    let there = "dpkg -P cias-firstboot >&2 && test ! -e /usr/sbin/cias-firstboot && base64 -d >/root/cias.deb";
-    server.takes(run, there, &STANDARD.encode(package), "")?;
+
+    let remove_and_upload = "dpkg -P cias-firstboot >&2 && test ! -e /usr/sbin/cias-firstboot && base64 -d >/root/cias.deb";
+    server.takes(run, remove_and_upload, &STANDARD.encode(package), "")?;
     server.says(
         run,
         "dpkg -i /root/cias.deb >&2 && readlink /usr/sbin/dlll_cias-setup.sh",

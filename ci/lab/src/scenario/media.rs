@@ -1,4 +1,4 @@
-//! An image as CD, as stick and as hard disk.
+//! An image as CD, as USB drive and as hard disk.
 
 use anyhow::{Context, Result, ensure};
 
@@ -13,7 +13,8 @@ const CHOSEN: &str = "Press any key to stop. Erasing /dev/vdb";
 /// Seconds; long enough that the server is off before they end.
 const COUNTDOWN: i64 = 600;
 
-/// Builds from an image that only a CD drive can start, and starts the result from each kind of medium.
+/// Builds from an image that only a CD drive can start, and starts the result from each kind of
+/// medium.
 pub fn media(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "media", FOUNDER, |site| {
         site["install"]["countdown"] = toml_edit::value(COUNTDOWN);
@@ -27,7 +28,7 @@ pub fn media(lab: &Lab) -> Result<()> {
         guest
             .wait_for(CHOSEN, BOOT)
             .with_context(|| format!("starting from {medium:?}"))?;
-        // A stick and a hard disk are among the disks that the installer sees, and none that it may take.
+        // The installer sees a USB drive or a hard disk among its disks, and must refuse it.
         let console = guest.console();
         let is_refused = console
             .lines()

@@ -68,7 +68,7 @@ const EMULATED: &[Scenario] = &[
     },
     Scenario {
         name: "three-nodes",
-        shows: "three servers switched on together become one cluster: one founder, two that join, nobody else gets in",
+        shows: "three servers powered on together become one cluster: one founder, two that join, nobody else gets in",
         image: Variant::Services,
         run: three::three_nodes,
     },
@@ -104,13 +104,13 @@ const EMULATED: &[Scenario] = &[
     },
     Scenario {
         name: "medium-left-in",
-        shows: "with the CD or a stick left in, an installed server starts its own system; the overrides work",
+        shows: "with the CD or a USB drive left in, an installed server starts its own system; the overrides work",
         image: Variant::Plain,
         run: guard::medium_left_in,
     },
     Scenario {
         name: "media",
-        shows: "an image whose vendor made no hybrid starts as CD, as stick and as hard disk",
+        shows: "an image that is no hybrid starts as CD, as USB drive and as hard disk",
         image: Variant::Media,
         run: media::media,
     },
@@ -206,7 +206,7 @@ const EMULATED: &[Scenario] = &[
     },
     Scenario {
         name: "manual-setup",
-        shows: "of two servers that a person installed by the vendor's label, `cias setup` makes the founder and a node that joins it",
+        shows: "of two servers that a person installed by the stock label, `cias setup` makes the founder and a node that joins it",
         image: Variant::Plain,
         run: manual::manual_setup,
     },
@@ -242,7 +242,7 @@ const EMULATED: &[Scenario] = &[
     },
     Scenario {
         name: "multicast-dropped",
-        shows: "a join over a wire without multicast is not begun, and the sentence names the IGMP querier",
+        shows: "a join over a wire without multicast is not begun, and the message names the IGMP querier",
         image: Variant::Plain,
         run: sites::multicast_dropped,
     },
@@ -254,13 +254,13 @@ const EMULATED: &[Scenario] = &[
     },
     Scenario {
         name: "services-cold-boot",
-        shows: "three nodes that were off, switched on in three orders, have the same files again with nobody's help",
+        shows: "three nodes that were off, powered on in three orders, have the same files again with nobody's help",
         image: Variant::Services,
         run: services_boot::cold_boot,
     },
     Scenario {
         name: "vendor-label",
-        shows: "the vendor's own label still reaches the vendor's X starter",
+        shows: "the stock label still reaches the stock X starter",
         image: Variant::Plain,
         run: labels::vendor_label,
     },

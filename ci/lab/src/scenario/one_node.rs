@@ -7,8 +7,8 @@ use super::install_run::{BOOT, InstallRun};
 use super::{Lab, asserts};
 use crate::site::{FOUNDER, SYSTEM};
 
-/// Installs without video and DHCP onto the second BIOS disk, which was used before; then checks everything
-/// that the first boot must have done.
+/// Installs without video and DHCP onto the second BIOS disk, which was used before; then checks
+/// everything that the first boot must have done.
 pub fn one_node(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "one-node", FOUNDER, |site| {
         site["install"]["filesystem"] = value("ext4");
@@ -18,9 +18,11 @@ pub fn one_node(lab: &Lab) -> Result<()> {
     leave(&run)?;
     run.put_foreign_data()?;
     let foreign = asserts::fingerprint(run.disk("FOREIGN")?)?;
+
     run.install()?;
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
+
     let node = run.node();
     let name = "pve-rack-a-0-1";
     node.equals("hostname", name)?;
@@ -35,23 +37,27 @@ pub fn one_node(lab: &Lab) -> Result<()> {
     node.equals("ls /sys/class/net/vmbr0/brif", "bond0")?;
     node.contains("ip -4 -o addr show vmbr0", "10.254.0.1/8")?;
     node.contains("ip route", &format!("default via {}", crate::net::GATEWAY))?;
-    // The vendor's own start-up must never have seen the installer's throw-away name.
+
+    // The stock start-up must never have seen the installer's throw-away name.
     node.equals("sort -u /var/lib/pve-cluster/started-as", name)?;
     // The cluster's file system is mounted, with what the installer put into its database.
     node.equals("readlink /etc/pve/local", &format!("nodes/{name}"))?;
     node.contains("cat /etc/pve/user.cfg", "user:root@pam:1:")?;
     node.equals("ls /etc/pve/nodes", name)?;
-    // What the site says of the system disk reaches the vendor's installer.
+
+    // What the site says of the system disk reaches the stock installer.
     node.equals("df --output=fstype / | tail -n 1", "ext4")?;
     node.equals(
         "lvs --noheadings --units g -o lv_size pve/data | tr -d ' '",
         "1.00g",
     )?;
+
     // Both blank disks, mounted by UUID; the third was refused with its reason.
     node.equals("mount | grep -c ' on /data/.* type ext3 '", "2")?;
     node.equals("grep -c '^UUID=[^ ]* /data/[^ ]* ext3 ' /etc/fstab", "2")?;
     node.contains("cias status --json", "vdd")?;
-    // Packages that came through the image and the vendor's own loop.
+
+    // Packages that came through the image and the stock loop.
     node.equals(
         "dpkg-query -W -f '${Status}\\n' cias-firstboot ifenslave ethtool | sort -u",
         "install ok installed",
@@ -63,13 +69,16 @@ pub fn one_node(lab: &Lab) -> Result<()> {
         "grep -ci 'there is a loop' /var/log/cias/install.log || true",
         "0",
     )?;
-    // The vendor's last boot script writes to /etc/issue too, so this waits until ours is back.
+
+    // The stock last boot script writes to /etc/issue too, so this waits until ours is back.
     node.ask("until [ -z \"$(pidof -x rc)\" ] && grep -q '^CIAS ' /etc/issue; do sleep 0.2; done")?;
+
     // A second run changes nothing.
     let state = "md5sum /etc/fstab /etc/hosts /etc/network/interfaces /etc/hostname; dumpe2fs -h /dev/vda 2>/dev/null | grep UUID";
     let before = node.ask(state)?;
     node.ask("cias run")?;
     node.equals(state, &before)?;
+
     asserts::password_login(&mut guest)?;
     drop(guest);
     ensure!(
@@ -104,13 +113,16 @@ pub fn used_disk(lab: &Lab) -> Result<()> {
     asserts::settled(&run, &mut guest)
 }
 
-/// A server that is not pinned as the founder waits, says so, and holds back what needs an identity.
+/// A server that is not pinned as the founder waits, says so, and holds back what needs an
+/// identity.
 pub fn not_founder(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::installed(lab, "not-founder")?;
-    // Only the serial number tells it from the founder, and nothing reads that before the first boot.
+    // Only the serial number tells it from the founder, and nothing reads that before the first
+    // boot.
     "LAB-OTHER".clone_into(&mut run.machine.serial);
     let mut guest = run.boot()?;
     asserts::password_login(&mut guest)?;
+
     for (question, answer) in [
         ("cias run; echo \"code-$?\"", "code-6"),
         (
@@ -122,6 +134,7 @@ pub fn not_founder(lab: &Lab) -> Result<()> {
         guest.send(&format!("{question}\n"))?;
         guest.wait_for(answer, BOOT)?;
     }
+
     let console = guest.console();
     ensure!(
         console.contains("role.founder"),
@@ -130,8 +143,8 @@ pub fn not_founder(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// No founder is pinned: the agent hears no other server, elects its own, and brings it up under its name
-/// without a reboot. After a power cut it is still the founder.
+/// No founder is pinned: the agent hears no other server, elects its own, and brings it up under
+/// its name without a reboot. After a power cut it is still the founder.
 pub fn elected(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "elected", "LAB-OTHER", |site| {
         if let Some(role) = site["role"].as_table_like_mut() {
@@ -144,7 +157,8 @@ pub fn elected(lab: &Lab) -> Result<()> {
     run.install()?;
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
-    let founded = || -> Result<()> {
+
+    let check_is_founder = || -> Result<()> {
         let node = run.node();
         node.equals("hostname", "pve-rack-a-0-1")?;
         node.contains("cat /run/cias/agent.json", "\"phase\": \"founder\"")?;
@@ -152,11 +166,12 @@ pub fn elected(lab: &Lab) -> Result<()> {
         node.equals("sort -u /var/lib/pve-cluster/started-as", "pve-rack-a-0-1")?;
         node.equals("readlink /etc/pve/local", "nodes/pve-rack-a-0-1")
     };
-    founded()?;
+    check_is_founder()?;
+
     drop(guest);
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
     guest.wait("the founder's phase", BOOT, |_| {
-        Ok(founded().is_ok().then_some(()))
+        Ok(check_is_founder().is_ok().then_some(()))
     })
 }

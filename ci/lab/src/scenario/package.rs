@@ -32,7 +32,7 @@ const OWNED: [(&str, &str); 9] = [
     ("/usr/share/man/man8/cias.8.gz", "644 root:root"),
 ];
 
-/// A base system in a folder.
+/// A base system in a directory.
 struct Root<'a>(&'a Path);
 
 impl Root<'_> {
@@ -66,12 +66,12 @@ impl Root<'_> {
 
 /// The whole life of the package.
 pub fn package(lab: &Lab) -> Result<()> {
-    let folder = lab.folder.join("package");
-    let site = site::make(&lab.programs, &folder, |_| ())?;
-    let iso = folder.join("cluster.iso");
+    let directory = lab.directory.join("package");
+    let site = site::make(&lab.programs, &directory, |_| ())?;
+    let iso = directory.join("cluster.iso");
     site::remaster(&lab.programs, &lab.base, &site, &iso)?;
 
-    let root = folder.join("root");
+    let root = directory.join("root");
     crate::cache::remove(&root)?;
     let debs = unpack(&IsoImage::open(&iso)?, &root)?;
     let our_package = debs

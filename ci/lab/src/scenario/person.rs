@@ -1,4 +1,4 @@
-//! A server in the hands of a person: installed by the vendor's label, and then at its console.
+//! A server that a person installs through the stock boot label, and then uses at its console.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::guest::{Guest, Start};
 use crate::machine::{Machine, Medium};
 use crate::site::{PASSWORD, SYSTEM};
 
-/// What the vendor's X starter prints; the pages for the person come after it.
+/// What the stock X starter prints before the installer's pages.
 pub const AT_X: &str = "LAB vendor xinit started with: -- -dpi 96";
 
 /// What the console shows once the lab's key is let in.
@@ -20,15 +20,15 @@ pub const LET_IN: &str = "KEY-42";
 /// The system's disk, the second one of the bus.
 const DISK: &str = "/dev/vdb";
 
-/// A server that a person sets up.
+/// A server that is installed by hand.
 pub struct ByHand {
-    /// What it is made of.
+    /// The server's hardware.
     pub machine: Machine,
-    /// The address that the person gives it.
+    /// The address that the person enters.
     pub address: &'static str,
-    /// The name that the person gives it.
+    /// The host name that the person enters.
     pub name: &'static str,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl ByHand {
@@ -38,17 +38,18 @@ impl ByHand {
             machine: run.machine.clone(),
             address,
             name,
-            folder: run.folder.clone(),
+            directory: run.directory.clone(),
         }
     }
 
     /// Another server on the same wire, with an empty disk for the system and one for data.
     pub fn second(run: &InstallRun, name: &'static str, address: &'static str) -> Result<Self> {
-        let folder = run.folder.join("second");
-        std::fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
+        let directory = run.directory.join("second");
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("making {}", directory.display()))?;
         let disks = [
-            install_run::disk(&folder, "DATA3", 2, false)?,
-            install_run::disk(&folder, SYSTEM, 8, true)?,
+            install_run::disk(&directory, "DATA3", 2, false)?,
+            install_run::disk(&directory, SYSTEM, 8, true)?,
         ];
         let machine = Machine {
             name: "second".into(),
@@ -61,21 +62,26 @@ impl ByHand {
             machine,
             address,
             name,
-            folder,
+            directory,
         })
     }
 
-    /// Boots the image, and types the vendor's label.
+    /// Boots the image, and types the stock label.
     pub fn types_the_label<'n>(&self, run: &'n InstallRun) -> Result<Guest<'n>> {
         let how = Start::From(Medium::Cd(&run.iso));
-        let mut guest = Guest::start(&run.net, &self.machine, how, &self.folder.join("install"))?;
+        let mut guest = Guest::start(
+            &run.net,
+            &self.machine,
+            how,
+            &self.directory.join("install"),
+        )?;
         guest.wait_for("boot: ", BOOT)?;
         guest.send("linux\r")?;
         guest.wait_for(AT_X, BOOT)?;
         Ok(guest)
     }
 
-    /// Fills the vendor's pages.
+    /// Fills the stock pages.
     pub fn fills_the_pages(&self, guest: &mut Guest) -> Result<()> {
         let answers = json!({
             "disk": DISK, "country": "Germany", "timezone": "Europe/Berlin", "keymap": "German",
@@ -87,7 +93,7 @@ impl ByHand {
         guest.send(&format!("{answers}\n"))
     }
 
-    /// Waits until the vendor's installer is done and reboots.
+    /// Waits until the stock installer is done and reboots.
     pub fn is_installed(guest: &mut Guest) -> Result<()> {
         guest.wait_for("cias: installation done", INSTALL)?;
         guest.wait_for_end(BOOT)
@@ -99,7 +105,7 @@ impl ByHand {
             &run.net,
             &self.machine,
             Start::On,
-            &self.folder.join("boot"),
+            &self.directory.join("boot"),
         )
     }
 
@@ -108,6 +114,7 @@ impl ByHand {
         let mut guest = self.starts(run)?;
         guest.wait_for_login(BOOT)?;
         asserts::password_login(&mut guest)?;
+
         let public = std::fs::read_to_string(run.site.key.with_extension("pub"))
             .context("reading the lab's key")?;
         guest.send(&format!(

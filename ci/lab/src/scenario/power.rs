@@ -1,4 +1,4 @@
-//! Power cuts: QEMU is killed at moments that a seed chooses, and the server is switched on again.
+//! Power cuts: QEMU is killed at moments that a seed chooses, and the server is powered on again.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
@@ -24,10 +24,10 @@ const ROUNDS: u32 = 2;
 /// Further cuts, if those fell before or after the stage.
 const AIMED: u32 = 3;
 
-/// Prints the state of a finished node without random numbers: names, network, which disk is mounted where.
-/// Left out are `look`, the empty mount point for checks of half-made file systems, and the files that the agent
-/// adds to /var/lib/cias at any later time. The stand-in of pve-cluster does not sync `started-as`, so a cut
-/// may leave zeroes in it.
+/// Prints the state of a finished node without random numbers: names, network, which disk is
+/// mounted where. Left out are `look`, the empty mount point for checks of half-made file systems,
+/// and the files that the agent adds to /var/lib/cias at any later time. The stand-in for
+/// pve-cluster does not sync `started-as`, so a cut may leave zeroes in it.
 const STATE: &str = "cd /etc; md5sum hostname hosts network/interfaces udev/rules.d/70-persistent-net.rules resolv.conf mailname postfix/main.cf; \
     sed 's/UUID=[^ ]*/UUID/' fstab; mount | grep ' on /data/' | sort; blkid -s TYPE -s LABEL /dev/vd[a-z] | sort; ls -A /data/*; \
     ls -I look -I agent.json -I notify -I peers.json -I peers.lock -I known_hosts -I etc-pve.json /var/lib/cias; \
@@ -35,23 +35,24 @@ const STATE: &str = "cd /etc; md5sum hostname hosts network/interfaces udev/rule
 
 /// A stage of the first boot, found by its lines on the console.
 struct Stage {
-    /// Its name in the journal.
+    /// The stage's name in the journal.
     name: &'static str,
     /// The disks are slowed down at this line.
     from: &'static str,
-    /// How to see that it has begun; from then on the power may be cut.
+    /// How to see that the stage has begun; from then on the power may be cut.
     begun: Begun,
-    /// This line shows that it is done.
+    /// The line that shows that the stage is done.
     until: &'static str,
 }
 
 /// How to see that a stage has begun.
 #[derive(Clone, Copy)]
 enum Begun {
-    /// By the last line of the script before it, as its own lines may show only at its end. The power may then
-    /// go before its first step.
+    /// By the last line of the script before it, as its own lines may show only at its end. The
+    /// power may then go before its first step.
     After(&'static str),
-    /// The first bytes on a blank disk: programs in runlevel 2 only show their output when they have ended.
+    /// The first bytes on a blank disk: programs in runlevel 2 only show their output when they
+    /// have ended.
     Written(&'static str),
 }
 
@@ -112,13 +113,13 @@ enum Fell {
     After,
 }
 
-/// Cuts the power in each round at some moment of the `window` seconds that the stage takes; the next boot
-/// must end in the `wanted` state. A node that forgets a cut looks like one that was cut before the stage, so
-/// one cut at least must be noticed.
+/// Cuts the power in each round at some moment of the `window` seconds that the stage takes; the
+/// next boot must end in the `wanted` state. A node that forgets a cut looks like one that was cut
+/// before the stage, so one cut at least must be noticed.
 fn cut(lab: &Lab, name: &str, stage: &Stage, wanted: &str, window: f64) -> Result<()> {
     let seed = seed()?;
     let mut cuts = Vec::new();
-    let was_noticed = |cuts: &[(f64, Fell)]| cuts.iter().any(|(_, fell)| *fell == Fell::Inside);
+    let was_noticed = |cuts: &[(f64, Fell)]| cuts.iter().any(|(_, timing)| *timing == Fell::Inside);
     for round in 0..ROUNDS + AIMED {
         let share = match round {
             ..ROUNDS => fraction(seed, name, round),
@@ -127,13 +128,14 @@ fn cut(lab: &Lab, name: &str, stage: &Stage, wanted: &str, window: f64) -> Resul
         };
         let moment = Duration::from_secs_f64(window * share);
         eprintln!("lab: {name}: seed {seed}: power cut after {moment:.1?} of {window:.1} s");
-        let fell = cut_once(lab, name, stage, wanted, moment)?;
+        let timing = cut_once(lab, name, stage, wanted, moment)?;
         eprintln!(
             "lab: {name}: that was {} the stage",
-            format!("{fell:?}").to_lowercase()
+            format!("{timing:?}").to_lowercase()
         );
-        cuts.push((share, fell));
+        cuts.push((share, timing));
     }
+
     ensure!(
         was_noticed(&cuts),
         "found the cuts {cuts:.2?}, wanted one that the node tells of"
@@ -141,11 +143,12 @@ fn cut(lab: &Lab, name: &str, stage: &Stage, wanted: &str, window: f64) -> Resul
     Ok(())
 }
 
-/// The share of the window in the middle between the cuts that were too early and those that were too late.
+/// The share of the window in the middle between the cuts that were too early and those that were
+/// too late.
 fn aim(cuts: &[(f64, Fell)]) -> f64 {
     let shares = |of| {
         cuts.iter()
-            .filter(move |(_, fell)| *fell == of)
+            .filter(move |(_, timing)| *timing == of)
             .map(|(share, _)| *share)
     };
     f64::midpoint(
@@ -158,12 +161,14 @@ fn cut_once(lab: &Lab, name: &str, stage: &Stage, wanted: &str, moment: Duration
     // A copy of the disks as they were before the first boot.
     let run = InstallRun::installed(lab, name)?;
     let foreign = asserts::fingerprint(run.disk("FOREIGN")?)?;
+
     let mut guest = run.start()?;
     reach(&run, &mut guest, stage)?;
     // The moment itself is what is tested, so this does not wait for a condition.
     std::thread::sleep(moment);
     let had_ended = guest.console().contains(stage.until);
     drop(guest);
+
     let mut guest = run.boot()?;
     asserts::settled(&run, &mut guest)?;
     let node = run.node();
@@ -172,6 +177,7 @@ fn cut_once(lab: &Lab, name: &str, stage: &Stage, wanted: &str, moment: Duration
         found == wanted,
         "after the cut found:\n{found}\nwanted:\n{wanted}"
     );
+
     let console = guest.console();
     let status = node.ask("cias status")?;
     drop(guest);
@@ -182,7 +188,7 @@ fn cut_once(lab: &Lab, name: &str, stage: &Stage, wanted: &str, moment: Duration
 
     let is_resumed = console.contains(&format!("{}: resumed", stage.name));
     // The console may lag behind, so the stage may have ended without its last line.
-    if had_ended || !is_resumed && !console.contains(STEP) {
+    if had_ended || (!is_resumed && !console.contains(STEP)) {
         Ok(Fell::After)
     } else if status.contains("after power loss") && console.contains("after power loss") {
         Ok(Fell::Inside)
@@ -207,11 +213,11 @@ struct Usual {
 impl Usual {
     /// Boots once for the same programs, and keeps the result for every scenario.
     fn find(lab: &Lab) -> Result<Self> {
-        let folder = lab.folder.join("undisturbed");
-        let file = folder.join("usual.json");
+        let directory = lab.directory.join("undisturbed");
+        let file = directory.join("usual.json");
         let mut parts = install_run::of_installation(lab)?;
         parts.push(include_bytes!("power.rs").to_vec());
-        cache::ensure(&folder, &parts, || {
+        cache::ensure(&directory, &parts, || {
             let text = serde_json::to_vec(&Self::boot(lab)?).context("writing a state as JSON")?;
             std::fs::write(&file, text).with_context(|| format!("writing {}", file.display()))
         })?;
@@ -259,28 +265,31 @@ fn reach(run: &InstallRun, guest: &mut Guest, stage: &Stage) -> Result<()> {
     }
 }
 
-/// Cuts the power up to twice while the vendor's installer runs, at moments that the seed chooses, and once
-/// right after the marker was written. The medium stays in: a half-done installation starts afresh, a
-/// finished one boots.
+/// Cuts the power up to twice while the stock installer runs, at moments that the seed chooses, and
+/// once right after the marker was written. The install media stay in: a half-done installation
+/// starts afresh, a finished one boots.
 pub fn install(lab: &Lab) -> Result<()> {
     const NAME: &str = "power-cut-install";
-    /// The share of an installation in which the disk is written, between the medium's boot and the reset.
+    /// The share of an installation in which the disk is written, between the boot of the media and
+    /// the reset.
     const WRITING: f64 = 0.7;
     /// The marker is written between these two lines, so after a cut there either way on is right.
     const LAST_STEP: &str = "cias: settings of the site";
     const DONE: &str = "cias: installation done";
+
     let seed = seed()?;
     let usual = Phases::length(&install_run::installation(lab)?.join(PHASES))?;
     let run = InstallRun::prepare(lab, NAME, FOUNDER, |_| ())?;
     run.put_foreign_data()?;
+
     let mut before = String::new();
     let mut rounds = 0..ROUNDS;
     loop {
         let mut guest = run.boot_image()?;
         let is_found = guest.wait("installer or installed system", BOOT, |guest| {
             let console = guest.console();
-            Ok((console.contains(FOUND) || console.contains("Erasing"))
-                .then(|| console.contains(FOUND)))
+            let is_found = console.contains(FOUND);
+            Ok((is_found || console.contains("Erasing")).then_some(is_found))
         })?;
         if is_found {
             ensure!(
@@ -290,6 +299,7 @@ pub fn install(lab: &Lab) -> Result<()> {
             guest.wait_for_login(BOOT)?;
             return complete(&run, &mut guest);
         }
+
         ensure!(
             !before.contains(DONE),
             "found the installer at work again, wanted the finished system started:\n{before}"

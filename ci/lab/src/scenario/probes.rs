@@ -1,4 +1,5 @@
-//! Questions about an image that only a boot answers (docs/facts.md 7.2), each with its own installation.
+//! Questions about an image that only a boot answers (docs/facts.md 7.2), each with its own
+//! installation.
 
 use anyhow::Result;
 
@@ -29,5 +30,6 @@ pub fn two_disks(lab: &Lab) -> Result<()> {
 
 fn there_and_back(run: &InstallRun) -> Result<()> {
     run.install()?;
-    run.boot().map(drop)
+    run.boot()?;
+    Ok(())
 }

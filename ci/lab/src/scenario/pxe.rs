@@ -20,38 +20,48 @@ use crate::net::Net;
 use crate::site::{FOUNDER, SYSTEM};
 use crate::wait;
 
-/// Port of the DHCP server, of which there is one on the network already, and of TFTP.
+/// The ports of DHCP and TFTP.
 const PORTS: [u16; 2] = [67, 69];
+
 /// How long a program may take to begin or to end.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Two servers install from one folder and then start their disks, with the network first in the boot order
-/// all the time. One comes by plain PXE, the other one by the iPXE in its firmware.
+/// Two servers install from one directory and then start their disks, with the network first in the
+/// boot order all the time. One comes by plain PXE, the other one by the iPXE in its firmware.
 pub fn pxe(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "pxe", FOUNDER, |_| ())?;
-    let folder = run.folder.join("net");
-    crate::cache::remove(&folder)?;
-    let made = builder(
+    let directory = run.directory.join("net");
+    crate::cache::remove(&directory)?;
+    let report = builder(
         lab,
-        &["pxe", &shown(&run.iso), "--out", &shown(&folder), "--json"],
+        &[
+            "pxe",
+            &shown(&run.iso),
+            "--out",
+            &shown(&directory),
+            "--json",
+        ],
     )?;
+
     // As much as the program says, and no more.
-    let memory = made["memory_mib"]
+    let memory = report["memory_mib"]
         .as_u64()
         .and_then(|memory| u32::try_from(memory).ok());
     run.machine.memory = memory.context("reading the memory that is needed")?;
     run.machine.disks.retain(|disk| disk.boot);
     run.machine.name = "plain".into();
+
     let mut other = run.machine.clone();
     (other.name, other.serial) = ("ipxe".into(), "LAB-OTHER".into());
     other.nics = vec!["52:54:00:ca:00:11".into()];
-    let place = run.folder.join("other");
-    std::fs::create_dir_all(&place).with_context(|| format!("making {}", place.display()))?;
-    other.disks = vec![disk(&place, SYSTEM, 8, true)?];
+    let other_directory = run.directory.join("other");
+    std::fs::create_dir_all(&other_directory)
+        .with_context(|| format!("making {}", other_directory.display()))?;
+    other.disks = vec![disk(&other_directory, SYSTEM, 8, true)?];
     let macs = [run.machine.nics[0].clone(), other.nics[0].clone()];
 
-    let dhcp = Dhcp::start(&run.net, &run.folder)?;
-    let serve = Serve::start(lab, &run, &folder, &macs)?;
+    let dhcp = Dhcp::start(&run.net, &run.directory)?;
+    let serve = Serve::start(lab, &run, &directory, &macs)?;
     let start = Instant::now();
     let mut guests = Vec::new();
     for machine in [&run.machine, &other] {
@@ -59,10 +69,11 @@ pub fn pxe(lab: &Lab) -> Result<()> {
             &run.net,
             machine,
             Start::Network,
-            &run.folder.join("boot"),
+            &run.directory.join("boot"),
         )?);
     }
-    let said = |text: &'static str| {
+
+    let all_consoles_show = |text: &'static str| {
         move |guests: &[Guest]| {
             Ok(guests
                 .iter()
@@ -74,11 +85,21 @@ pub fn pxe(lab: &Lab) -> Result<()> {
         &mut guests,
         "end of both installations",
         2 * INSTALL,
-        said("cias: installation done"),
+        all_consoles_show("cias: installation done"),
     )?;
     eprintln!("lab: both installed in {} s", start.elapsed().as_secs());
-    guest::all(&mut guests, "start of both systems", BOOT, said(FOUND))?;
-    guest::all(&mut guests, "login prompts", BOOT, said("login: "))?;
+    guest::all(
+        &mut guests,
+        "start of both systems",
+        BOOT,
+        all_consoles_show(FOUND),
+    )?;
+    guest::all(
+        &mut guests,
+        "login prompts",
+        BOOT,
+        all_consoles_show("login: "),
+    )?;
     drop(guests);
 
     let events = serve.end()?;
@@ -94,11 +115,15 @@ pub fn pxe(lab: &Lab) -> Result<()> {
             "{mac} did not install once: {events:#?}"
         );
     }
+
     // The lab's own DHCP server is bound to another interface.
     let free = |port: &u16| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, *port)).is_ok();
     drop(dhcp);
-    let left = run.net.enter(|| Ok(PORTS.iter().all(free)))?;
-    ensure!(left, "something still answers after the end of `pxe serve`");
+    let are_ports_free = run.net.enter(|| Ok(PORTS.iter().all(free)))?;
+    ensure!(
+        are_ports_free,
+        "something still answers after the end of `pxe serve`"
+    );
     Ok(())
 }
 
@@ -115,12 +140,12 @@ fn builder(lab: &Lab, args: &[&str]) -> Result<Value> {
     serde_json::from_str(&output.stdout).context("reading what the builder says")
 }
 
-/// The DHCP server that the network has already. It knows nothing of network boots.
+/// The network's existing DHCP server, which knows nothing of network boots.
 struct Dhcp(Child);
 
 impl Dhcp {
-    /// Starts it at a port of its own on the bridge.
-    fn start(net: &Net, folder: &Path) -> Result<Self> {
+    /// Starts the server on a port of its own on the bridge.
+    fn start(net: &Net, directory: &Path) -> Result<Self> {
         for line in [
             "link add dhcp type veth peer name dhcp-port",
             "link set dhcp-port master lan up",
@@ -129,7 +154,8 @@ impl Dhcp {
         ] {
             net.run(&Command::new("ip").args(line.split(' ')))?;
         }
-        let leases = folder.join("leases");
+
+        let leases = directory.join("leases");
         crate::cache::remove(&leases)?;
         let [first, rest @ ..] = net.inside();
         let child = std::process::Command::new(first)
@@ -157,7 +183,7 @@ impl Dhcp {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(
-                File::create(folder.join("dhcp.log"))
+                File::create(directory.join("dhcp.log"))
                     .context("making the log of the DHCP server")?,
             )
             .spawn()
@@ -168,7 +194,7 @@ impl Dhcp {
 
 impl Drop for Dhcp {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The server may have ended by itself, so errors are expected.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -181,9 +207,9 @@ struct Serve {
 }
 
 impl Serve {
-    fn start(lab: &Lab, run: &InstallRun, folder: &Path, macs: &[String; 2]) -> Result<Self> {
-        let events = run.folder.join("serve.events");
-        let errors = run.folder.join("serve.errors");
+    fn start(lab: &Lab, run: &InstallRun, directory: &Path, macs: &[String; 2]) -> Result<Self> {
+        let events = run.directory.join("serve.events");
+        let errors = run.directory.join("serve.errors");
         let create =
             |path: &Path| File::create(path).with_context(|| format!("making {}", path.display()));
         let [first, rest @ ..] = run.net.inside();
@@ -193,7 +219,7 @@ impl Serve {
             .args([
                 "pxe",
                 "serve",
-                &shown(folder),
+                &shown(directory),
                 "--interface",
                 "lan",
                 "--json",
@@ -211,14 +237,15 @@ impl Serve {
             .stderr(create(&errors)?)
             .spawn()
             .context("starting `pxe serve`")?;
+
         let mut serve = Self { child, events };
         let begun = wait::until(SOON, || {
-            let said = std::fs::read_to_string(&errors).unwrap_or_default();
+            let stderr = std::fs::read_to_string(&errors).unwrap_or_default();
             ensure!(
                 serve.child.try_wait()?.is_none(),
-                "`pxe serve` ended: {said}"
+                "`pxe serve` ended: {stderr}"
             );
-            Ok(said.contains("serving build").then_some(()))
+            Ok(stderr.contains("serving build").then_some(()))
         })?;
         ensure!(
             begun.is_some(),
@@ -228,7 +255,7 @@ impl Serve {
         Ok(serve)
     }
 
-    /// Ends it as Ctrl-C does; returns its events.
+    /// Stops the server as Ctrl-C does, and returns its events.
     fn end(mut self) -> Result<Vec<Value>> {
         kill(Pid::from_raw(self.child.id().try_into()?), Signal::SIGINT)?;
         let ended = wait::until(SOON, || Ok(self.child.try_wait()?))?;
@@ -245,6 +272,7 @@ impl Serve {
 
 impl Drop for Serve {
     fn drop(&mut self) {
+        // The server has usually ended already, so errors are expected.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,5 +1,6 @@
-//! The README's way from the package to a cluster that outlives its Master. Here the servers are containers, so the ISO's
-//! packages are installed without its installer; `ci/demo` boots the ISO in QEMU.
+//! The README's way from the package to a cluster that outlives its Master. Here the servers are
+//! containers, so the ISO's packages are installed without its installer; `ci/demo` boots the ISO
+//! in QEMU.
 
 use std::path::{Path, PathBuf};
 
@@ -40,15 +41,16 @@ pub struct Built {
     pub screen: String,
 }
 
-/// Installs the .deb on a fresh Debian, and has its user type the README's commands. The results are moved to `folder`.
-pub fn follow_readme(lab: &Lab, folder: &Path) -> Result<Built> {
+/// Installs the .deb on a fresh Debian, and has its user type the README's commands. The results
+/// are moved to `directory`.
+pub fn follow_readme(lab: &Lab, directory: &Path) -> Result<Built> {
     let readme = std::fs::read_to_string("README.md").context("reading README.md")?;
     let commands = commands_for_an_iso(&readme)
         .context("found no block of README.md that runs `cias-builder init`")?;
 
-    cache::remove(folder)?;
+    cache::remove(directory)?;
     script("ci/package", &[])?;
-    let root = folder.join("workstation");
+    let root = directory.join("workstation");
     let workstation = Workstation::new(lab, &root)?;
     workstation.install_package()?;
 
@@ -59,8 +61,8 @@ pub fn follow_readme(lab: &Lab, folder: &Path) -> Result<Built> {
     );
 
     let built = Built {
-        iso: folder.join("cluster.iso"),
-        site: LabSite::in_folder(folder),
+        iso: directory.join("cluster.iso"),
+        site: LabSite::in_folder(directory),
         screen,
     };
     for (name, target) in [("cluster.iso", &built.iso), ("site.toml", &built.site.file)] {
@@ -96,15 +98,15 @@ fn answer(screen: &str) -> Option<String> {
 }
 
 fn run(lab: &Lab) -> Result<()> {
-    let folder = lab.folder.join("readme-iso");
-    let built = follow_readme(lab, &folder)?;
-    rack::image::install(&built.iso, &folder)?;
+    let directory = lab.directory.join("readme-iso");
+    let built = follow_readme(lab, &directory)?;
+    rack::image::install(&built.iso, &directory)?;
 
     let mut site: DocumentMut = std::fs::read_to_string(&built.site.file)?.parse()?;
     site::open_to_lab(&mut site, &built.site.key)?;
 
     let net = Net::new()?;
-    let mut rack = Rack::with_site(lab, &net, SCENARIO.name, folder.clone(), site)?;
+    let mut rack = Rack::with_site(lab, &net, SCENARIO.name, directory.clone(), site)?;
     for _ in 0..3 {
         rack.add()?.power_on()?;
     }
@@ -124,10 +126,10 @@ fn run(lab: &Lab) -> Result<()> {
     ));
 
     drop(rack);
-    cache::remove(&folder)
+    cache::remove(&directory)
 }
 
-/// Waits until exactly one running server has the virtual IP address, and returns it.
+/// Waits until exactly one running server has the VIP, and returns its index.
 fn holder_of_vip(rack: &Rack) -> Result<usize> {
     rack.until(|| {
         let has_vip = |index: &usize| {

@@ -6,7 +6,8 @@ use super::install_run::{ADDRESS, BOOT};
 use super::{Lab, snapshots};
 use crate::guest;
 
-/// A founder's processes and clocks resume twice from the same state, and both servers hear each other again.
+/// A founder's processes and clocks resume twice from the same state, and both servers hear each
+/// other again.
 pub fn saved_fleet(lab: &Lab) -> Result<()> {
     let mut before = None;
     for round in 0..2 {
@@ -17,6 +18,7 @@ pub fn saved_fleet(lab: &Lab) -> Result<()> {
             "lab: saved-fleet: restored in {:.1} s",
             start.elapsed().as_secs_f32()
         );
+
         guest::all(&mut guests, "answer of the founder", BOOT, |_| {
             Ok(fleet.net.answers(ADDRESS)?.then_some(()))
         })?;
@@ -24,6 +26,7 @@ pub fn saved_fleet(lab: &Lab) -> Result<()> {
         let boot = node.ask(
             "cat /proc/sys/kernel/random/boot_id; pgrep -x -f '/usr/sbin/cias-firstboot agent'",
         )?;
+
         let uptime: f64 = node
             .ask("cut -d ' ' -f 1 /proc/uptime")?
             .parse()
@@ -38,13 +41,14 @@ pub fn saved_fleet(lab: &Lab) -> Result<()> {
                 "found an uptime of {uptime} s, wanted one near {up} s"
             );
         }
+
         node.ask(&format!("touch /root/round-{round}"))?;
         node.equals("ls /root/round-*", &format!("/root/round-{round}"))?;
         // The agent only counts servers that it heard in the last seconds.
         guest::all(&mut guests, "hello of the other server", BOOT, |_| {
-            let said: serde_json::Value =
+            let status: serde_json::Value =
                 serde_json::from_str(&node.ask("cat /run/cias/agent.json")?)?;
-            Ok((said["phase"] == "founder" && said["heard"] == 1).then_some(()))
+            Ok((status["phase"] == "founder" && status["heard"] == 1).then_some(()))
         })?;
     }
     Ok(())

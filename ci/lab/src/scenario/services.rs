@@ -7,7 +7,7 @@ use super::fleet::Fleet;
 use super::install_run::{BOOT, PHASES};
 use super::services_snapshots::{self, Environment, VIP};
 use super::snapshots::{self, NODES};
-use super::{Lab, services_alerts, services_checks as shown};
+use super::{Lab, services_alerts, services_checks};
 use crate::guest::{self, Guest};
 use crate::phases::Phases;
 
@@ -23,21 +23,22 @@ pub fn services(lab: &Lab) -> Result<()> {
     let environment = Environment::start(&fleet)?;
     let mut phases = Phases::begin();
     let mut guests = fleet.start(0..3)?;
+
     guest::all(&mut guests, "answer of the Master", BOOT, |_| {
         Ok(fleet.net.answers(VIP)?.then_some(()))
     })?;
     snapshots::whole(&fleet, &NODES)?;
     phases.note("the cluster goes on");
     serves(&fleet, &mut guests, &environment, (&NODES, 2), &mut phases)?;
-    shown::strangers_are_refused(&fleet, NODES[1])?;
+    services_checks::strangers_are_refused(&fleet, NODES[1])?;
     phases.note("a stranger is refused");
-    shown::what_was_killed_comes_back(&fleet, &mut guests, NODES[2])?;
+    services_checks::what_was_killed_comes_back(&fleet, &mut guests, NODES[2])?;
     phases.note("what was killed is back");
     cron(&fleet, &mut guests)?;
     phases.note("jobs run");
     services_alerts::arrives(lab, &fleet, &mut guests, &environment)?;
     phases.note("what happened is told");
-    phases.end(&fleet.folder.join(PHASES))
+    phases.end(&fleet.directory.join(PHASES))
 }
 
 /// A founder alone keeps one copy of all files, and has all services.
@@ -48,15 +49,17 @@ pub fn one_node(lab: &Lab) -> Result<()> {
         &services_snapshots::template(lab)?,
         1,
     )?;
+
     let mut environment = Environment::start(&fleet)?;
     environment.nas.off()?;
     let mut guests = fleet.start(0..1)?;
     let mut phases = Phases::begin();
     services_snapshots::up(&fleet, &mut guests, &NODES[..1], &mut phases)?;
-    shown::defined(&fleet, &mut guests, &NODES[..1], false)?;
+    services_checks::defined(&fleet, &mut guests, &NODES[..1], false)?;
     phases.note("a NAS that is off stalls nothing");
     environment.nas.on()?;
     snapshots::serves(&fleet, &mut guests)?;
+
     // insserv changes the boot order when scripts depend on each other, and only logs it.
     let loops = "grep -ci 'there is a loop' /var/log/cias/install.log || true";
     fleet.node(NODES[0]).equals(loops, "0")?;
@@ -67,9 +70,9 @@ pub fn one_node(lab: &Lab) -> Result<()> {
         (&NODES[..1], 1),
         &mut phases,
     )?;
-    shown::what_was_killed_comes_back(&fleet, &mut guests, NODES[0])?;
+    services_checks::what_was_killed_comes_back(&fleet, &mut guests, NODES[0])?;
     phases.note("what was killed is back");
-    phases.end(&fleet.folder.join(PHASES))?;
+    phases.end(&fleet.directory.join(PHASES))?;
     environment.has_told(&fleet, &mut guests, &NODES[..1])
 }
 
@@ -81,23 +84,23 @@ fn serves(
     (addresses, copies): (&[&str], usize),
     phases: &mut Phases,
 ) -> Result<()> {
-    shown::addresses(fleet, addresses)?;
+    services_checks::addresses(fleet, addresses)?;
     phases.note("addresses");
-    shown::moosefs(fleet, guests, addresses, copies)?;
+    services_checks::moosefs(fleet, guests, addresses, copies)?;
     phases.note("MooseFS");
-    shown::files(fleet, guests, addresses, copies)?;
+    services_checks::files(fleet, guests, addresses, copies)?;
     phases.note("files");
-    shown::storages(fleet, guests, &environment.nas, addresses)?;
+    services_checks::storages(fleet, guests, &environment.nas, addresses)?;
     phases.note("storages");
-    shown::schedules(fleet, addresses)?;
+    services_checks::schedules(fleet, addresses)?;
     phases.note("schedules");
-    shown::folders(fleet, addresses)?;
-    phases.note("management folders");
+    services_checks::directories(fleet, addresses)?;
+    phases.note("management directories");
     Ok(())
 }
 
-/// Every node's cron runs the cluster's jobs, and our line that fetches the gateway's archive on Mondays at four.
-/// The lab's site has no gateway, so only this test writes that line.
+/// Every node's cron runs the cluster's jobs, and our line that fetches the gateway's archive on
+/// Mondays at four. The lab's site has no gateway, so only this test writes that line.
 fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     fleet
         .node(NODES[0])
@@ -111,6 +114,7 @@ fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
             "job of the cluster's table",
         )?;
     }
+
     let node = fleet.node(NODES[2]);
     let archive = format!("/mnt/mfs/backup/dump/{ARCHIVE}");
     node.ask(&format!("[ ! -e {KEPT} ] && echo 'memory: 512' >/root/qemu-server.conf && vma create {archive} -c /root/qemu-server.conf"))?;
@@ -130,10 +134,12 @@ fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
         "cias backup-gateway",
         &format!("{ARCHIVE}, the newest one, already"),
     )?;
+
     // Without a gateway, `cias run` does not copy the archive of VM 100.
     fleet.node(NODES[1]).ask(&format!(
         "cias run && [ ! -e /run/cias/backup-gateway.pid ] && [ ! -e {KEPT} ]"
     ))?;
+
     // A broken or unfinished archive does not replace the kept one.
     node.ask(&format!(
         "echo rubbish >{}",

@@ -1,4 +1,4 @@
-//! What the administrator of a cluster is told, and in which words, when something happens to it.
+//! Checks the notifications that the administrator gets when something happens to a cluster.
 
 use anyhow::{Context, Result, ensure};
 use cias_firstboot::cluster::enrol::protocol::NodeMessage;
@@ -14,7 +14,8 @@ use crate::guest::{self, Guest};
 /// A cron table that a step of the provisioning reads.
 const TABLE: &str = "/etc/cron.d/cias";
 
-/// A test, a connection that is refused and a step that fails: each arrives by mail and by the webhook.
+/// Causes a test message, a refused connection and a failed step. Each must arrive by mail and by
+/// webhook.
 pub fn arrives(
     lab: &Lab,
     fleet: &Fleet,
@@ -32,12 +33,12 @@ pub fn arrives(
         &["Next try  none"],
     )?;
 
-    let keys = Keys::make(lab, &fleet.folder)?;
+    let keys = Keys::make(lab, &fleet.directory)?;
     let early = serde_json::to_string(&NodeMessage::Joined).context("writing what a node says")?;
-    let said = intruder::says(fleet, &keys, NODES[0], &format!("{early}\n"))?;
+    let answer = intruder::says(fleet, &keys, NODES[0], &format!("{early}\n"))?;
     ensure!(
-        said.contains("before it had asked for one"),
-        "found {said:?}, wanted a refusal"
+        answer.contains("before it had asked for one"),
+        "found {answer:?}, wanted a refusal"
     );
     let lines = [
         "Node      a connection (newcomer)",

@@ -1,4 +1,4 @@
-//! A cluster that was off as a whole.
+//! A cluster boots after all its nodes were off.
 
 use std::time::Duration;
 
@@ -9,18 +9,19 @@ use super::fleet::Fleet;
 use super::install_run::{BOOT, PHASES};
 use super::services_snapshots::{self, Environment, VIP};
 use super::snapshots::{self, CLUSTER, NODES};
-use super::{Lab, services_checks as shown};
+use super::{Lab, services_checks};
 use crate::guest::{self, Guest};
 use crate::phases::Phases;
 
 /// How a cluster goes off and on.
 struct Order {
     what: &'static str,
-    /// Are the nodes shut down, or is their power cut?
+    /// The nodes are shut down cleanly; otherwise their power is cut.
     is_told: bool,
-    /// Who is switched on first; the others follow when these have done all that they can alone.
+    /// The nodes that are powered on first. The others follow when these have done all that they
+    /// can alone.
     first: &'static [usize],
-    /// Is the NAS there when they come back?
+    /// The NAS is on when the nodes come back.
     has_nas: bool,
 }
 
@@ -46,8 +47,8 @@ const ORDERS: [Order; 3] = [
     },
 ];
 
-/// Prints names, sums and chunks of all files, and when the file system was founded. Files below `cias` are
-/// left out, because they are written anew when they change.
+/// Prints the names, checksums and chunks of all files, and when the file system was created.
+/// Files below `cias` are left out, because they are rewritten when they change.
 const FILES: &str = "cd /mnt/mfs && files=$(find . -path ./cias -prune -o -type f -print | sort) && find . | sort && sha256sum $files && \
                      for file in $files; do mfsfileinfo $file | grep -o 'id:[0-9]*'; done; cat /etc/pve/priv/cias/moosefs-founded";
 
@@ -61,12 +62,13 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
         guest::all(&mut guests, "answer of the Master", BOOT, |_| {
             Ok(fleet.net.answers(VIP)?.then_some(()))
         })?;
-        shown::files(&fleet, &mut guests, &NODES, 2)?;
+        services_checks::files(&fleet, &mut guests, &NODES, 2)?;
         let before = fleet.node(NODES[1]).ask(FILES)?;
         ensure!(
             before.contains("./a/probe-2"),
             "found no probes in:\n{before}"
         );
+
         // The servers by address: which of them became the Master varies.
         let servers = NODES
             .iter()
@@ -79,16 +81,17 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
 
         let mut phases = Phases::begin();
         let mut guests = Vec::new();
-        for place in order.first {
-            guests.push(fleet.boot(servers[*place])?);
+        for index in order.first {
+            guests.push(fleet.boot(servers[*index])?);
         }
         first_are_up(&fleet, &mut guests, order)?;
-        for place in (0..NODES.len()).filter(|place| !order.first.contains(place)) {
-            guests.push(fleet.boot(servers[place])?);
+        for index in (0..NODES.len()).filter(|index| !order.first.contains(index)) {
+            guests.push(fleet.boot(servers[index])?);
         }
         services_snapshots::up(&fleet, &mut guests, &NODES, &mut phases)?;
-        phases.end(&fleet.folder.join(PHASES))?;
+        phases.end(&fleet.directory.join(PHASES))?;
         snapshots::whole(&fleet, &NODES)?;
+
         // The role moves if the Master shuts down before the others, or comes late.
         let master = fleet.at(VIP)?;
         let mut master_first = NODES;
@@ -98,8 +101,8 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
                 .position(|server| *server == master)
                 .unwrap_or(0),
         );
-        shown::addresses(&fleet, &master_first)?;
-        shown::moosefs(&fleet, &mut guests, &master_first, 2)?;
+        services_checks::addresses(&fleet, &master_first)?;
+        services_checks::moosefs(&fleet, &mut guests, &master_first, 2)?;
         for address in NODES {
             let after = fleet.node(address).ask(FILES)?;
             ensure!(
@@ -108,22 +111,24 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
                 order.what
             );
         }
-        shown::files(&fleet, &mut guests, &NODES, 2)?;
-        shown::schedules(&fleet, &NODES)?;
-        shown::defined(&fleet, &mut guests, &NODES, order.has_nas)?;
+
+        services_checks::files(&fleet, &mut guests, &NODES, 2)?;
+        services_checks::schedules(&fleet, &NODES)?;
+        services_checks::defined(&fleet, &mut guests, &NODES, order.has_nas)?;
     }
     Ok(())
 }
 
-/// Switches all servers off: by their power buttons, or by a power cut.
-fn off(fleet: &Fleet, mut guests: Vec<Guest>, is_told: bool) -> Result<()> {
-    if !is_told {
+/// Powers all servers off: by their power buttons, or by a power cut.
+fn off(fleet: &Fleet, mut guests: Vec<Guest>, is_clean_shutdown: bool) -> Result<()> {
+    if !is_clean_shutdown {
         for address in NODES {
             // Unwritten data is lost in a power cut, which is not what this tests.
             fleet.node(address).ask("sync")?;
         }
         return Ok(());
     }
+
     for guest in &guests {
         guest.qmp("system_powerdown", &json!({}))?;
     }
@@ -132,14 +137,15 @@ fn off(fleet: &Fleet, mut guests: Vec<Guest>, is_told: bool) -> Result<()> {
         .try_for_each(|guest| guest.wait_for_end(BOOT + Duration::from_mins(4)))
 }
 
-/// Waits until those that were switched on first have done what they can without the others.
+/// Waits until those that were powered on first have done what they can without the others.
 fn first_are_up(fleet: &Fleet, guests: &mut [Guest], order: &Order) -> Result<()> {
-    for place in order.first {
-        let address = NODES[*place];
+    for index in order.first {
+        let address = NODES[*index];
         guest::all(guests, &format!("answer of {address}"), BOOT, |_| {
             Ok(fleet.net.answers(address)?.then_some(()))
         })?;
-        // A majority has quorum. A single node also has its cluster file system, but nobody may write there.
+        // A majority has quorum. A single node also has its cluster file system, but nobody may
+        // write there.
         let is_majority = order.first.len() * 2 > NODES.len();
         guest::all(
             guests,
@@ -147,16 +153,17 @@ fn first_are_up(fleet: &Fleet, guests: &mut [Guest], order: &Order) -> Result<()
             BOOT,
             |_| {
                 let members = snapshots::members(fleet, address)?;
-                Ok(members
-                    .filter(|members| members.is_quorate_in(CLUSTER) == is_majority)
-                    .map(drop))
+                let is_as_expected =
+                    members.is_some_and(|members| members.is_quorate_in(CLUSTER) == is_majority);
+                Ok(is_as_expected.then_some(()))
             },
         )?;
     }
+
     if order.first.len() == 1 {
         ensure!(
             !fleet.net.answers(VIP)?,
-            "somebody has the role address before a majority is there"
+            "somebody has the VIP before a majority is there"
         );
     }
     Ok(())

@@ -10,7 +10,7 @@ use crate::cache::remove;
 use crate::guest::{self, Guest};
 use crate::nas::Nas;
 
-/// A host that is only reachable through the gateway outside.
+/// A host that is only reachable through the upstream router.
 const FAR: &str = "198.51.100.7";
 
 /// The port of the web view.
@@ -33,31 +33,37 @@ const CONFIGURATIONS: [(&str, &str); 2] = [
 /// A stranger's address: in the LAN, and not of the cluster.
 const STRANGER: &str = "10.0.7.7";
 
-/// The Master, the first of `addresses`, alone has both addresses. Both answer, and replies from the one
-/// outside leave by the gateway there.
+/// Only the Master, the first of `addresses`, has the VIP and the WAN address. Both answer, and
+/// replies from the WAN address go through the upstream router.
 pub fn addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
-    for (place, address) in addresses.iter().enumerate() {
-        let shown = fleet.node(address).ask("ip -4 -o addr show")?;
+    for (index, address) in addresses.iter().enumerate() {
+        let listing = fleet.node(address).ask("ip -4 -o addr show")?;
         for wanted in [VIP, OUTSIDE.0] {
-            let count = shown.matches(&format!(" {wanted}/")).count();
+            let count = listing.matches(&format!(" {wanted}/")).count();
             ensure!(
-                count == usize::from(place == 0),
-                "{address}: found {wanted} {count} times in:\n{shown}"
+                count == usize::from(index == 0),
+                "{address}: found {wanted} {count} times in:\n{listing}"
             );
         }
     }
+
     for address in [VIP, OUTSIDE.0] {
         ensure!(fleet.net.answers(address)?, "{address} does not answer");
     }
+
     let master = fleet.node(addresses[0]);
-    let way = format!("via {} ", OUTSIDE.1);
-    master.contains(&format!("ip route get {FAR} from {}", OUTSIDE.0), &way)?;
-    let own = master.ask(&format!("ip route get {FAR}"))?;
+    let via_upstream = format!("via {} ", OUTSIDE.1);
+    master.contains(
+        &format!("ip route get {FAR} from {}", OUTSIDE.0),
+        &via_upstream,
+    )?;
+    let own_route = master.ask(&format!("ip route get {FAR}"))?;
     ensure!(
-        !own.contains(&way),
-        "{}: what it says itself leaves by the gateway outside: {own}",
+        !own_route.contains(&via_upstream),
+        "{}: what it says itself leaves by the gateway outside: {own_route}",
         addresses[0]
     );
+
     for address in &addresses[1..] {
         fleet
             .node(address)
@@ -66,8 +72,8 @@ pub fn addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// The metadata server runs on the Master alone and knows a metalogger and a chunkserver on every node; new
-/// files get so many `copies`.
+/// The metadata server runs on the Master alone and knows a metalogger and a chunkserver on every
+/// node; new files get so many `copies`.
 pub fn moosefs(
     fleet: &Fleet,
     guests: &mut [Guest],
@@ -75,34 +81,37 @@ pub fn moosefs(
     copies: usize,
 ) -> Result<()> {
     let master = fleet.node(addresses[0]);
-    for (place, address) in addresses.iter().enumerate() {
+    for (index, address) in addresses.iter().enumerate() {
         let node = fleet.node(address);
         node.equals(
             "ss -Hltn 'sport = :9421' | wc -l",
-            if place == 0 { "1" } else { "0" },
+            if index == 0 { "1" } else { "0" },
         )?;
         node.equals(
             "pidof mfsmaster >/dev/null && echo runs || echo none",
-            if place == 0 { "runs" } else { "none" },
+            if index == 0 { "runs" } else { "none" },
         )?;
         node.equals("pidof mfsmetalogger mfschunkserver mfsmount | wc -w", "3")?;
         node.contains("grep ' /mnt/mfs fuse' /proc/mounts", "mfs")?;
     }
+
     for (what, section) in [("chunkservers", "-SCS"), ("metaloggers", "-SMB")] {
         guest::all(guests, &format!("connection of all {what}"), BOOT, |_| {
-            let shown = master.ask(&format!("mfscli -H {VIP} -n -p {section}"))?;
+            let listing = master.ask(&format!("mfscli -H {VIP} -n -p {section}"))?;
             Ok(addresses
                 .iter()
-                .all(|address| is_connected(&shown, address))
+                .all(|address| is_connected(&listing, address))
                 .then_some(()))
         })?;
     }
-    for (place, address) in addresses.iter().enumerate() {
+
+    for (index, address) in addresses.iter().enumerate() {
         let listens = format!("ss -Hltn 'sport = :{WEB}' | wc -l");
         fleet
             .node(address)
-            .equals(&listens, if place == 0 { "1" } else { "0" })?;
+            .equals(&listens, if index == 0 { "1" } else { "0" })?;
     }
+
     // The page finds the metadata server without being told its name.
     let page = master.ask(&format!(
         "wget -qO- 'http://127.0.0.1:{WEB}/mfs.cgi?sections=CS'"
@@ -113,41 +122,43 @@ pub fn moosefs(
             "the web view does not list the chunkserver {address}:\n{page}"
         );
     }
+
     master.equals("mfsgetsclass /mnt/mfs", &format!("/mnt/mfs: {copies}CP"))?;
     // What `init` writes: an hour.
     master.equals("mfsgettrashtime /mnt/mfs | tail -n 1", "/mnt/mfs: 3600")
 }
 
-/// Does a table of the metadata server list the one at `address` as connected?
-fn is_connected(shown: &str, address: &str) -> bool {
-    shown.lines().any(|line| {
+/// Whether a table of the metadata server lists `address` as connected.
+fn is_connected(listing: &str, address: &str) -> bool {
+    listing.lines().any(|line| {
         line.split(|c: char| !c.is_ascii_digit() && c != '.')
             .any(|word| word == address)
             && !line.contains("isconnected")
     })
 }
 
-/// On every node, both management folders have the commands and links of the original plan, and the files
-/// that the Master keeps in them are the same everywhere.
-pub fn folders(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
-    let sums = "cd /data/cias && sha256sum cias-network.conf pve_master_vmid.conf";
+/// On every node, both management directories have the commands and links of the original plan, and
+/// the files that the Master keeps in them are the same everywhere.
+pub fn directories(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+    let print_checksums = "cd /data/cias && sha256sum cias-network.conf pve_master_vmid.conf";
     fleet.node(addresses[0]).ask("cias export-vms")?;
-    let wanted = fleet.node(addresses[0]).ask(sums)?;
+    let wanted = fleet.node(addresses[0]).ask(print_checksums)?;
+
     for address in addresses {
         let node = fleet.node(address);
-        for folder in ["/data/cias", "/mnt/mfs/cias"] {
+        for directory in ["/data/cias", "/mnt/mfs/cias"] {
             for (name, usage) in COMMANDS {
-                node.contains(&format!("{folder}/{name} --help"), usage)?;
+                node.contains(&format!("{directory}/{name} --help"), usage)?;
             }
             for (name, target) in CONFIGURATIONS {
-                node.equals(&format!("readlink {folder}/{name}"), target)?;
+                node.equals(&format!("readlink {directory}/{name}"), target)?;
             }
         }
-        node.equals(sums, &wanted)?;
+        node.equals(print_checksums, &wanted)?;
     }
     fleet
         .node(addresses[0])
-        .equals(&sums.replace("/data/", "/mnt/mfs/"), &wanted)
+        .equals(&print_checksums.replace("/data/", "/mnt/mfs/"), &wanted)
 }
 
 /// A file that one node writes is read by every other one, and has its copies.
@@ -155,14 +166,15 @@ pub fn files(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: us
     for (number, address) in addresses.iter().enumerate() {
         let path = format!("/mnt/mfs/a/probe-{number}");
         let node = fleet.node(address);
-        let sum = node.ask(&format!(
+        let checksum = node.ask(&format!(
             "head -c 300000 /dev/urandom >{path} && sync {path} && sha256sum <{path}"
         ))?;
         for other in addresses {
             fleet
                 .node(other)
-                .equals(&format!("sha256sum <{path}"), &sum)?;
+                .equals(&format!("sha256sum <{path}"), &checksum)?;
         }
+
         let wanted = format!("{copies} full cop");
         guest::all(guests, &format!("{copies} copies of {path}"), BOOT, |_| {
             Ok(node
@@ -174,8 +186,9 @@ pub fn files(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: us
     Ok(())
 }
 
-/// All storages are defined and active on each node, the NAS only if it is on. This is polled: Proxmox VE
-/// takes a NAS for off that needs more than two seconds to answer, as this one may on a busy machine.
+/// All storages are defined and active on each node, the NAS only if it is on. This is polled:
+/// Proxmox VE takes a NAS for off that needs more than two seconds to answer, as this one may on a
+/// busy machine.
 pub fn defined(
     fleet: &Fleet,
     guests: &mut [Guest],
@@ -185,14 +198,14 @@ pub fn defined(
     let nas = format!("{} nfs {}", NAS.0, u8::from(has_nas));
     let wanted = ["a_mfs dir 1", "local dir 1", "mfs-backup dir 1", &nas];
     for address in addresses {
-        let mut shown = String::new();
+        let mut listing = String::new();
         let seen = guest::all(
             guests,
             &format!("storages {wanted:?} on {address}"),
             BOOT,
             |_| {
-                shown = fleet.node(address).ask("pvesm status")?;
-                let found = shown.lines().map(|line| {
+                listing = fleet.node(address).ask("pvesm status")?;
+                let found = listing.lines().map(|line| {
                     line.split_whitespace()
                         .take(3)
                         .collect::<Vec<_>>()
@@ -203,7 +216,7 @@ pub fn defined(
                     .then_some(()))
             },
         );
-        seen.with_context(|| format!("{address}: found the storages:\n{shown}"))?;
+        seen.with_context(|| format!("{address}: found the storages:\n{listing}"))?;
     }
     Ok(())
 }
@@ -225,6 +238,7 @@ pub fn storages(fleet: &Fleet, guests: &mut [Guest], nas: &Nas, addresses: &[&st
             NAS.0
         ))?;
     }
+
     for address in addresses {
         let kept = nas.export.join("dump").join(address);
         let text = std::fs::read_to_string(&kept)
@@ -238,8 +252,8 @@ pub fn storages(fleet: &Fleet, guests: &mut [Guest], nas: &Nas, addresses: &[&st
     Ok(())
 }
 
-/// The schedules are in the cluster's shared table, which every node's cron reads. The gateway's own schedule
-/// is missing, because the lab has no gateway.
+/// The schedules are in the cluster's shared table, which every node's cron reads. The gateway's
+/// own schedule is missing, because the lab has no gateway.
 pub fn schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for address in addresses {
         let node = fleet.node(address);
@@ -253,8 +267,9 @@ pub fn schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// A mount that works for the node at `address` is refused for an address outside the cluster's network: by the Master's
-/// firewall, and on the Master itself, where the firewall passes everything, by the metadata server.
+/// A mount that works for the node at `address` is refused for an address outside the cluster's
+/// network: by the Master's firewall, and on the Master itself, where the firewall passes
+/// everything, by the metadata server.
 pub fn strangers_are_refused(fleet: &Fleet, address: &str) -> Result<()> {
     let mount = |from: &str| {
         format!(
@@ -271,10 +286,10 @@ pub fn strangers_are_refused(fleet: &Fleet, address: &str) -> Result<()> {
             mount(address)
         ))?;
 
-        let said = node.ask(&format!("if {}; then exit 1; fi", mount(STRANGER)))?;
+        let refusal = node.ask(&format!("if {}; then exit 1; fi", mount(STRANGER)))?;
         ensure!(
-            said.contains(wanted),
-            "a stranger at {STRANGER} on {address}: found {said:?}, wanted {wanted:?}"
+            refusal.contains(wanted),
+            "a stranger at {STRANGER} on {address}: found {refusal:?}, wanted {wanted:?}"
         );
 
         node.ask(&format!(
@@ -295,6 +310,7 @@ pub fn what_was_killed_comes_back(
     node.ask("! ls /mnt/mfs/a 2>/dev/null")?;
     // Nobody may write to the bare mount point, which another mount of the same disk shows.
     node.ask("mkdir -p /root/bare && mount --bind / /root/bare && ! touch /root/bare/mnt/mfs/lost && umount /root/bare")?;
+
     // Between the unmount and the new mount the bare point can be listed.
     snapshots::holds(
         fleet,
@@ -305,6 +321,7 @@ pub fn what_was_killed_comes_back(
     )?;
     node.equals("ls /mnt/mfs/a", &before)?;
     node.equals("grep -c ' /mnt/mfs ' /proc/mounts", "1")?;
+
     node.ask("kill -KILL $(pidof mfschunkserver mfsmetalogger)")?;
     let both = "[ $(pidof mfschunkserver mfsmetalogger | wc -w) = 2 ]";
     snapshots::holds(fleet, guests, address, both, "return of killed daemons")
@@ -316,13 +333,13 @@ mod tests {
 
     #[test]
     fn one_that_is_away_or_has_a_longer_address_is_not_connected() {
-        let shown = "chunk servers: 10.254.1.1  9422  1  3.0.117\nchunk servers: 10.254.1.2  9422  2  disconnected\n";
+        let listing = "chunk servers: 10.254.1.1  9422  1  3.0.117\nchunk servers: 10.254.1.2  9422  2  disconnected\n";
         for (address, wanted) in [
             ("10.254.1.1", true),
             ("10.254.1.2", false),
             ("10.254.1", false),
         ] {
-            assert_eq!(is_connected(shown, address), wanted, "{address}");
+            assert_eq!(is_connected(listing, address), wanted, "{address}");
         }
     }
 }

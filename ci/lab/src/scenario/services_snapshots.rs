@@ -29,7 +29,7 @@ pub const NAS: (&str, &str) = ("nas-1", "10.253.1.1");
 /// Path of the site's webhook.
 pub const HOOK: &str = "/hook/T0KEN";
 
-/// The folder of the saved cluster of three.
+/// The directory of the saved cluster of three.
 pub const THREE: &str = "saved-services";
 
 /// Memory of a server in MiB: with less the metadata server is killed at the first mount.
@@ -76,20 +76,21 @@ impl<'n> Environment<'n> {
             "dev",
             "lan",
         ]))?;
-        // All scenarios share one NAS folder, because the saved cluster that they start from has mounted it.
-        let folder = fleet
-            .folder
+        // All scenarios share one NAS directory, because the saved cluster that they start from has
+        // mounted it.
+        let directory = fleet
+            .directory
             .parent()
-            .context("finding the folder of the scenarios")?;
+            .context("finding the directory of the scenarios")?;
         Ok(Self {
-            nas: Nas::start(net, folder, NAS.0, NAS.1)?,
+            nas: Nas::start(net, directory, NAS.0, NAS.1)?,
             mails: smtp::listen(net)?,
             posts: http::listen(net)?,
         })
     }
 
-    /// Waits until mail and webhook have told the administrator that the cluster was founded and which nodes
-    /// have joined.
+    /// Waits until mail and webhook have told the administrator that the cluster was created and
+    /// which nodes have joined.
     pub fn has_told(&self, fleet: &Fleet, guests: &mut [Guest], addresses: &[&str]) -> Result<()> {
         let mut wanted = vec![(
             "founded",
@@ -173,7 +174,8 @@ pub fn is_posted(post: &Post, event: &str) -> bool {
         && json["cluster"] == CLUSTER
 }
 
-/// Three servers that were switched on together and have all services; the administrator was told of it.
+/// Three servers that were powered on together and have all services; the administrator was told of
+/// it.
 pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
     Fleet::saved(
         lab,
@@ -181,11 +183,12 @@ pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
         name,
         (THREE, 3),
         |fleet, guests| {
-            // The servers are copies of that installation and were just switched on: the phases go on from it.
+            // The servers are copies of that installation and were just powered on: the phases go
+            // on from it.
             let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
             let environment = Environment::start(fleet)?;
             up(fleet, guests, &NODES, &mut phases)?;
-            phases.end(&fleet.folder.join(PHASES))?;
+            phases.end(&fleet.directory.join(PHASES))?;
             snapshots::whole(fleet, &NODES)?;
             snapshots::holds(
                 fleet,
@@ -199,7 +202,8 @@ pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
     )
 }
 
-/// Waits until the nodes at `addresses` have all services and all is done, and notes when each got there.
+/// Waits until the nodes at `addresses` have all services and all is done, and notes when each got
+/// there.
 pub fn up(
     fleet: &Fleet,
     guests: &mut [Guest],

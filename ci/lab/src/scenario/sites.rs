@@ -1,4 +1,4 @@
-//! Two sites on one wire, and a wire that passes no multicast.
+//! Two sites on one segment, and a segment that passes no multicast.
 
 use anyhow::{Context, Result, ensure};
 use toml_edit::{DocumentMut, value};
@@ -16,7 +16,8 @@ const SITES: [(&str, &str, &str); 2] = [
     ("10.253.0.1", "10.253.1.1", "OTHER"),
 ];
 
-/// Two sites with their own keys and pools form two clusters; with equal pools the second founder stops.
+/// Two sites with their own keys and pools form two clusters; with equal pools the second founder
+/// stops.
 pub fn two_sites(lab: &Lab) -> Result<()> {
     apart(lab)?;
     equal(lab)
@@ -32,11 +33,13 @@ fn apart(lab: &Lab) -> Result<()> {
         site["network"]["vip"] = value("10.253.0.254");
         site["network"]["vrid"] = value(52);
     };
+
     let mut fleet = Fleet::new(lab, "two-sites", &Template::unpinned(lab)?, 2)?;
     let other = other_site(lab, "other-site", apart)?;
     fleet.add(&other)?;
     fleet.add(&other)?;
     let mut guests = fleet.start(0..4)?;
+
     for (founder, node, name) in SITES {
         guest::all(
             &mut guests,
@@ -52,6 +55,7 @@ fn apart(lab: &Lab) -> Result<()> {
                 Ok((members.is_quorate_in(name) && online == 2).then_some(()))
             },
         )?;
+
         let members = snapshots::members(&fleet, founder)?.context("asking a founder")?;
         let mut found: Vec<String> = members
             .nodes
@@ -63,6 +67,7 @@ fn apart(lab: &Lab) -> Result<()> {
             found == [founder, node],
             "{name}: found the nodes {found:?}, wanted {founder} and {node}"
         );
+
         let there = fleet.node(node);
         guest::all(&mut guests, &format!("done at {node}"), BOOT, |_| {
             Ok(there.is_done()?.then_some(()))
@@ -90,7 +95,7 @@ fn equal(lab: &Lab) -> Result<()> {
 fn other_site(lab: &Lab, name: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<Template> {
     let made = site::make(
         &lab.programs,
-        &lab.folder.join(format!("{name}-keys")),
+        &lab.directory.join(format!("{name}-keys")),
         |_| (),
     )?;
     let text = std::fs::read_to_string(&made.file).context("reading the other site")?;
@@ -102,11 +107,13 @@ fn other_site(lab: &Lab, name: &str, change: impl FnOnce(&mut DocumentMut)) -> R
     })
 }
 
-/// Switches that drop multicast are found before anything is begun, and the sentence says what to do.
+/// A switch that drops multicast is noticed before the join begins, and the message says what to
+/// do.
 pub fn multicast_dropped(lab: &Lab) -> Result<()> {
     let mut fleet = snapshots::founder(lab, "multicast-dropped")?;
     fleet.add(&Template::unpinned(lab)?)?;
     let mut guests = fleet.start(0..2)?;
+
     fleet
         .net
         .multicast(guests.iter().flat_map(Guest::ports), false)?;
@@ -116,6 +123,7 @@ pub fn multicast_dropped(lab: &Lab) -> Result<()> {
         conf.matches("<clusternode ").count() == 1,
         "found a second node in:\n{conf}"
     );
+
     fleet
         .net
         .multicast(guests.iter().flat_map(Guest::ports), true)?;

@@ -16,7 +16,7 @@ pub const CLUSTER: &str = "DLLL-CIAS";
 /// The addresses that the first nodes get, by the plan.
 pub const NODES: [&str; 3] = [ADDRESS, "10.254.1.1", "10.254.1.2"];
 
-/// The folder of the saved cluster of three.
+/// The directory of the saved cluster of three.
 const THREE: &str = "saved-three";
 
 /// Two servers without a pinned founder, of which one was elected and has settled.
@@ -35,7 +35,7 @@ pub fn elected(lab: &Lab, name: &str) -> Result<Fleet> {
     )
 }
 
-/// One server that was elected, has founded its cluster and serves.
+/// One server that was elected, has created its cluster and serves.
 pub fn founder(lab: &Lab, name: &str) -> Result<Fleet> {
     Fleet::saved(
         lab,
@@ -49,7 +49,7 @@ pub fn founder(lab: &Lab, name: &str) -> Result<Fleet> {
     )
 }
 
-/// Three servers that were switched on together and are one cluster.
+/// Three servers that were powered on together and are one cluster.
 pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
     Fleet::saved(
         lab,
@@ -60,7 +60,7 @@ pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
             // The servers are copies of that installation, so the phases continue from it.
             let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
             joined(fleet, guests, &NODES, &mut phases)?;
-            phases.end(&fleet.folder.join(PHASES))
+            phases.end(&fleet.directory.join(PHASES))
         },
     )
 }
@@ -136,8 +136,8 @@ pub fn joined(
     Ok(())
 }
 
-/// Waits until a shell condition holds on the node at `address`. The node itself polls it, because a short
-/// moment would be over before ssh gets there.
+/// Waits until a shell condition holds on the node at `address`. The node itself polls it, because
+/// a short moment would be over before ssh gets there.
 pub fn holds(
     fleet: &Fleet,
     guests: &mut [Guest],
@@ -166,8 +166,8 @@ pub fn holds_within(
     })
 }
 
-/// The cluster's members as the node at `address` sees them; `None` while the node or its cluster file system
-/// does not answer.
+/// The cluster's members as the node at `address` sees them; `None` while the node or its cluster
+/// file system does not answer.
 pub fn members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
     let text = fleet
         .node(address)
@@ -186,8 +186,8 @@ pub fn ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
     Ok(ledger)
 }
 
-/// Every node at `addresses` sees all of them in one quorate cluster, and the ledger has each of them once,
-/// as a member.
+/// Every node at `addresses` sees all of them in one quorate cluster, and the ledger has each of
+/// them once, as a member.
 pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for address in addresses {
         let found =

@@ -1,4 +1,5 @@
-//! A cluster of three servers that were switched on together. The scenario `services` tests its services.
+//! A cluster of three servers that were powered on together. The scenario `services` tests its
+//! services.
 
 use anyhow::{Context, Result, ensure};
 
@@ -7,12 +8,13 @@ use super::snapshots::{self, NODES};
 use super::{Lab, services_snapshots};
 use crate::cache;
 
-/// Nobody is pinned: one founds, two join, and nobody else gets in.
+/// Nobody is pinned: one server creates the cluster, two join, and nobody else gets in.
 pub fn three_nodes(lab: &Lab) -> Result<()> {
-    // The cluster is formed anew: one that an earlier run saved would show nothing about this run.
-    cache::remove(&lab.folder.join(services_snapshots::THREE))?;
+    // The cluster is formed again: a saved one would show nothing about this run.
+    cache::remove(&lab.directory.join(services_snapshots::THREE))?;
     let fleet = services_snapshots::three(lab, "three-nodes")?;
     let _guests = fleet.start(0..3)?;
+
     let serials: Vec<String> = NODES
         .iter()
         .map(|address| {
@@ -28,6 +30,7 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
         "found the serial numbers {serials:?}, wanted three servers"
     );
     snapshots::whole(&fleet, &NODES)?;
+
     let elected = |address: &&str| {
         fleet
             .node(address)
@@ -39,6 +42,7 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
         "found the elected servers {elected:?}, wanted the one at {} alone",
         NODES[0]
     );
+
     for (address, phase) in NODES.iter().zip(["serving", "member", "member"]) {
         let node = fleet.node(address);
         node.contains(
@@ -49,12 +53,13 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
         // All nodes can read what one writes.
         node.ask(&format!("echo {address} >/etc/pve/{address}"))?;
     }
+
     for address in NODES {
         fleet
             .node(address)
             .equals("cat /etc/pve/10.254.*", &NODES.join("\n"))?;
     }
-    intruder::is_kept_out(&fleet, &Keys::make(lab, &fleet.folder)?, NODES[0])
+    intruder::is_kept_out(&fleet, &Keys::make(lab, &fleet.directory)?, NODES[0])
 }
 
 /// A stolen disk of a node must not contain the join key.

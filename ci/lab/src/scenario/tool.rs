@@ -1,5 +1,6 @@
-//! `cias-builder` as people install it: from the .deb, from the .tar.gz, and by cargo from a repository and from a clone. Each
-//! one makes an image in an empty folder, without this repository, as an ordinary user of a freshly installed Debian.
+//! `cias-builder` as people install it: from the .deb, from the .tar.gz, and by cargo from a
+//! repository and from a clone. Each one makes an image in an empty directory, without this
+//! repository, as an ordinary user of a freshly installed Debian.
 
 use std::path::PathBuf;
 
@@ -9,7 +10,7 @@ use super::Lab;
 use super::workstation::{Workstation, bash, run, script, shown};
 use crate::cache;
 
-/// What a user does in an empty folder; Proxmox's image lies beside it.
+/// What a user does in an empty directory; Proxmox's image lies beside it.
 const BUILD: &str = "\
     mkdir empty && cd empty\n\
     cias-builder init --mail admin@example.com --accept-eula --password-hash \"$(cat ../hash)\"\n\
@@ -17,14 +18,15 @@ const BUILD: &str = "\
     cias-builder inspect --verify --site site.toml cluster.iso\n\
     cd .. && rm -r empty\n";
 
-/// Copies the tracked files of this repository into a new one, because CI's own may lack its history.
+/// Copies the tracked files of this repository into a new one, because CI's own may lack its
+/// history.
 const CLONE: &str = "\
     git ls-files -z | tar --null --files-from=- --create | tar --extract --directory \"$1\"\n\
     cd \"$1\" && git init --quiet && git add --all\n\
     git -c user.name=lab -c user.email=lab@example.com commit --quiet --message 'the files of today'\n";
 
-/// `cargo install` from a folder where the toolchain and the settings of this repository don't count. Without link-time
-/// optimization it takes half as long.
+/// `cargo install` from a directory where the toolchain and the settings of this repository don't
+/// count. Without link-time optimization it takes half as long.
 const INSTALL: &str = "\
     toolchain=$(rustup show active-toolchain | cut -d ' ' -f 1)\n\
     export CARGO_TARGET_DIR=$1 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16\n\
@@ -32,10 +34,10 @@ const INSTALL: &str = "\
 
 /// Each way to install, with a build after it.
 pub fn tool(lab: &Lab) -> Result<()> {
-    let folder = lab.folder.join("tool");
-    cache::remove(&folder)?;
+    let directory = lab.directory.join("tool");
+    cache::remove(&directory)?;
     pack_twice()?;
-    let workstation = Workstation::new(lab, &folder.join("root"))?;
+    let workstation = Workstation::new(lab, &directory.join("root"))?;
     script(
         "openssl passwd -6 secret >\"$1/hash\"",
         &[&shown(&workstation.home())],
@@ -55,42 +57,44 @@ pub fn tool(lab: &Lab) -> Result<()> {
     workstation.user("tar -xzf cias-builder-*.tar.gz && mv cias-builder-*/ unpacked")?;
     builds(&workstation, "/home/anna/unpacked/bin")?;
 
-    let clone = folder.join("clone");
+    let clone = directory.join("clone");
     std::fs::create_dir_all(&clone).with_context(|| format!("making {}", clone.display()))?;
     script(CLONE, &[&shown(&clone)])?;
-    // Kept from run to run: it holds the libraries of others.
-    let built = shown(&lab.folder.join("cargo"));
+    // Kept from run to run, because it holds the compiled dependencies.
+    let built = shown(&lab.directory.join("cargo"));
     let (repository, path) = (
         format!("file://{}", shown(&clone)),
         shown(&clone.join("builder")),
     );
     let git = ["--git", &repository, "cias-builder"];
     let path = ["--path", &path];
-    // The first one has to build the program of the nodes, the second is given it.
+    // The first way has to build the nodes' program; the second is given it.
     let ways = [
         ("git", git.as_slice(), None),
         ("path", path.as_slice(), Some(&lab.programs.firstboot)),
     ];
     for (name, from, node) in ways {
         let root = shown(&workstation.home().join(name));
-        let call = bash(INSTALL, &[&[&built, "--root", &root], from].concat());
-        run(node
-            .into_iter()
-            .fold(call, |call, node| call.env("CIAS_NODE_BINARY", node)))?;
+        let mut call = bash(INSTALL, &[&[&built, "--root", &root], from].concat());
+        if let Some(node) = node {
+            call = call.env("CIAS_NODE_BINARY", node);
+        }
+        run(call)?;
+
         if name == "git" {
             compiles_the_storage_once(&workstation, "/home/anna/git/bin")?;
         }
         builds(&workstation, &format!("/home/anna/{name}/bin"))?;
     }
-    cache::remove(&folder)
+    cache::remove(&directory)
 }
 
 /// Packs the programs twice, which must give the same bytes.
 fn pack_twice() -> Result<()> {
     let pack = || -> Result<Vec<(PathBuf, Vec<u8>)>> {
         script("ci/package", &[])?;
-        let folder = std::fs::read_dir("target/package").context("listing the packages")?;
-        let mut files = folder
+        let directory = std::fs::read_dir("target/package").context("listing the packages")?;
+        let mut files = directory
             .map(|entry| {
                 let path = entry?.path();
                 Ok((path.clone(), std::fs::read(path)?))
@@ -135,8 +139,9 @@ fn builds(workstation: &Workstation, bin: &str) -> Result<()> {
     Ok(())
 }
 
-/// After `cargo install` the first build names the tools that it lacks. With exactly those it compiles the packages, and gets the
-/// bytes that this machine got for the .tar.gz, in another directory and as another user.
+/// After `cargo install` the first build names the tools that it lacks. With exactly those it
+/// compiles the packages, and gets the bytes that this machine got for the .tar.gz, in another
+/// directory and as another user.
 fn compiles_the_storage_once(workstation: &Workstation, bin: &str) -> Result<()> {
     let build = format!("PATH={bin}:/usr/bin:/bin\n{BUILD}");
     let refusal = workstation.user(&format!(
@@ -163,7 +168,8 @@ fn compiles_the_storage_once(workstation: &Workstation, bin: &str) -> Result<()>
         "the second build has compiled again: {second}"
     );
 
-    // Only the same compiler gives the same bytes, and this machine's may be older than the one that was just installed.
+    // Only the same compiler gives the same bytes, and this machine's may be older than the one
+    // that was just installed.
     let versions = "dpkg-query --show gcc-12 libgcc-12-dev binutils musl-dev linux-libc-dev";
     if workstation.root(versions)? == script(versions, &[])? {
         workstation.user("for made in .cache/cias-builder/storage/*/*.deb; do cmp $made unpacked/lib/cias-builder/${made##*/}; done")?;

@@ -1,4 +1,5 @@
-//! The machine of somebody who builds an ISO: a freshly installed Debian without this repository, and an ordinary user.
+//! The machine of somebody who builds an ISO: a freshly installed Debian without this repository,
+//! and an ordinary user.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,19 +17,21 @@ const ENTER: [&str; 4] = ["--pid", "--kill-child", "--mount-proc", "--root"];
 /// How long one command may take.
 const LIMIT: Duration = Duration::from_mins(15);
 
-/// A freshly installed Debian in a folder, with the user `anna`.
+/// A freshly installed Debian in a directory, with the user `anna`.
 pub struct Workstation(PathBuf);
 
 impl Workstation {
-    /// Installs it in `root`. The user has the ISO under the name that the README uses.
+    /// Installs Debian in `root`. The user has the ISO under the name that the README uses.
     pub fn new(lab: &Lab, root: &Path) -> Result<Self> {
         std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
         let tar = shown(&base::debian(&lab.base)?);
-        // The lab's roots leave out manuals and documents; the mirror is reached as from this machine.
-        let settle = "tar --numeric-owner -C \"$1\" -xpf \"$2\" && cd \"$1\" && rm -f etc/dpkg/dpkg.cfg.d/99mmdebstrap\n\
+        // The lab's roots leave out manuals and documents; the mirror is reached as from this
+        // machine.
+        let set_up = "tar --numeric-owner -C \"$1\" -xpf \"$2\" && cd \"$1\" && rm -f etc/dpkg/dpkg.cfg.d/99mmdebstrap\n\
                       apt-config dump Acquire >etc/apt/apt.conf.d/99acquire\n\
                       cp -L /etc/resolv.conf /etc/hosts etc/";
-        script(settle, &[&shown(root), &tar])?;
+        script(set_up, &[&shown(root), &tar])?;
+
         let workstation = Self(root.to_owned());
         workstation.root("useradd --create-home --shell /bin/bash anna")?;
         // A link, because the image is large, and nobody writes to it.
@@ -52,8 +55,8 @@ impl Workstation {
             .map(drop)
     }
 
-    /// Runs lines of shell as the user at a terminal. `answer` is given all that was shown since the last answer, and says what
-    /// the user types then.
+    /// Runs lines of shell as the user at a terminal. `answer` is given all that was shown since
+    /// the last answer, and says what the user types then.
     pub fn user_at_terminal(
         &self,
         lines: &str,
@@ -116,7 +119,7 @@ pub fn bash(lines: &str, args: &[&str]) -> Command {
         .args(args.iter().copied())
 }
 
-/// Runs lines of shell on this machine, from the repository's folder.
+/// Runs lines of shell on this machine, from the repository's directory.
 pub fn script(lines: &str, args: &[&str]) -> Result<String> {
     run(bash(lines, args))
 }

@@ -1,4 +1,5 @@
-//! Servers on the lab's side of the segment that keep what nodes send: a mail relay and a webhook's service.
+//! Servers on the lab's side of the segment that keep what nodes send: a mail relay and a webhook's
+//! service.
 
 pub mod http;
 pub mod smtp;
@@ -46,10 +47,10 @@ impl<T: Clone + Send + 'static> Sink<T> {
             while let Ok((client, from)) = source.accept() {
                 let kept = Arc::clone(&kept);
                 std::thread::spawn(move || {
-                    let mut keep = |one| {
+                    let mut keep = |message| {
                         kept.lock()
                             .unwrap_or_else(PoisonError::into_inner)
-                            .push(one)
+                            .push(message);
                     };
                     let done = client
                         .set_read_timeout(Some(SILENCE))

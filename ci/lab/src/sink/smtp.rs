@@ -1,4 +1,5 @@
-//! A stand-in for a site's mail relay: it takes every mail (RFC 5321), offers no TLS, and sends nothing on.
+//! A stand-in for a site's mail relay: it takes every mail (RFC 5321), offers no TLS, and sends
+//! nothing on.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -49,7 +50,8 @@ fn talk(mut client: &TcpStream, keep: &mut dyn FnMut(Mail)) -> std::io::Result<(
     while reader.read_until(b'\n', &mut line)? > 0 {
         let text = String::from_utf8_lossy(&line);
         let Answer { text, mail, ends } = session.line(text.trim_end_matches(['\r', '\n']));
-        // The mail is kept before the client gets the answer, so that whoever looks after that finds it.
+        // The mail is kept before the client gets the answer, so that whoever looks after that
+        // finds it.
         if let Some(mail) = mail {
             keep(mail);
         }

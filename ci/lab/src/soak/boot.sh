@@ -1,11 +1,11 @@
 #!/bin/sh
 # A stand-in for the boot and the init of a node: the first process of new namespaces, in which this machine's programs see the
-# files of the folder $1. $2 is the node's address.
+# files of the directory $1. $2 is the node's address.
 set -eu
 cd "$1"
 # A whole tree for each, because overlays do not work on every file system.
-for folder in etc usr/sbin var/lib var/log mnt; do
-    mount --bind "$folder" "/$folder"
+for directory in etc usr/sbin var/lib var/log mnt; do
+    mount --bind "$directory" "/$directory"
 done
 mount -t tmpfs -o mode=755 tmpfs /run
 mount -t sysfs sysfs /sys
@@ -13,7 +13,7 @@ mount --bind .. /mnt/all
 mount --bind ../pve/nodes /etc/pve/nodes
 mount --bind ../pve/priv /etc/pve/priv
 cat /etc/hostname >/proc/sys/kernel/hostname
-# The guard must reach neither this machine's watchdog nor its kernel's settings.
+# The election daemon must reach neither this machine's watchdog nor its kernel's settings.
 mkdir -p /run/dev /run/class/net /run/class/watchdog/watchdog0
 cp -a /dev/null /dev/zero /dev/fuse /dev/random /dev/urandom /run/dev
 mkfifo /run/dev/watchdog

@@ -13,11 +13,11 @@ use crate::node_shell::{GUARD, STEWARD, process};
 
 /// One kind of round.
 pub struct Fault {
-    /// Its name on the command line.
+    /// The name on the command line.
     pub name: &'static str,
     /// How many nodes the cluster has.
     pub nodes: u8,
-    /// Makes it, and waits for what must follow.
+    /// Causes the fault, and waits for what must follow.
     pub run: fn(&mut Round) -> Result<()>,
 }
 
@@ -56,7 +56,11 @@ pub const ALL: &[Fault] = &[
     Fault {
         name: "guard-stalls-15s",
         nodes: 3,
-        run: |round| stall(round, 15).and_then(|()| round.successor(0).map(drop)),
+        run: |round| {
+            stall(round, 15)?;
+            round.successor(0)?;
+            Ok(())
+        },
     },
     Fault {
         name: "programs-hang",
@@ -295,11 +299,12 @@ pub const ALL: &[Fault] = &[
     },
 ];
 
-/// The fault that runs only if it is named: it takes long, and needs a program with failpoints.
+/// The fault that runs only if it is named, because it takes long, and needs a program with
+/// failpoints.
 pub const CUT: &str = "takeover-cut";
 
-fn phase(round: &Round, at: usize) -> Option<ElectorPhase> {
-    round.nodes[at].view().map(|view| view.status.phase)
+fn phase(round: &Round, index: usize) -> Option<ElectorPhase> {
+    round.nodes[index].view().map(|view| view.status.phase)
 }
 
 fn keeps_its_reign(round: &mut Round, fault: fn(&mut Round) -> Result<()>) -> Result<()> {
@@ -310,9 +315,9 @@ fn keeps_its_reign(round: &mut Round, fault: fn(&mut Round) -> Result<()>) -> Re
 }
 
 /// A former Master is an ordinary node, and has kept its metadata.
-fn is_back(round: &Round, at: usize, voters: usize) -> Result<()> {
+fn is_back(round: &Round, index: usize, voters: usize) -> Result<()> {
     round.whole(voters)?;
-    round.nodes[at].run("! ss -Hltn | grep :9421 && cd /var/lib/mfs && ls before-reign-*/metadata.mfs* && ! ls metadata.mfs*").map(drop)
+    round.nodes[index].run("! ss -Hltn | grep :9421 && cd /var/lib/mfs && ls before-reign-*/metadata.mfs* && ! ls metadata.mfs*").map(drop)
 }
 
 fn killed(round: &mut Round) -> Result<()> {
@@ -328,6 +333,7 @@ fn killed(round: &mut Round) -> Result<()> {
     round.nodes[3 - new]
         .run("cias status | grep 'is the Master in term .*; 2 of 3 voters are heard'")?;
     round.writers_go_on()?;
+
     round.boot(0)?;
     is_back(round, 0, 3)
 }
@@ -340,6 +346,7 @@ fn isolated(round: &mut Round) -> Result<()> {
         .run("! timeout 1 bash -c ': </dev/tcp/10.254.0.1/9421'")
         .context("the former Master still answers")?;
     round.writers_go_on()?;
+
     round.nodes[0].connect(true)?;
     is_back(round, 0, 3)?;
     round.mails(0, "its successor did not get")?;
@@ -348,17 +355,19 @@ fn isolated(round: &mut Round) -> Result<()> {
         .map(drop)
 }
 
-/// The whole machine hangs. Its keepalived, which has the highest priority, is the first program to go on.
+/// The whole machine hangs. Its keepalived, which has the highest priority, is the first program to
+/// go on.
 fn hung(round: &mut Round) -> Result<()> {
     const KEEPALIVED: &str = "$(cat /run/keepalived.pid /run/vrrp.pid)";
     round.strike(|round| {
-        round.nodes[0]
-            .connect(false)
-            .and_then(|()| round.nodes[0].run("kill -STOP -1").map(drop))
+        round.nodes[0].connect(false)?;
+        round.nodes[0].run("kill -STOP -1")?;
+        Ok(())
     })?;
     let new = round.successor(0)?;
     round.writers_go_on()?;
-    let reign = round.reign()?;
+    let term = round.reign()?;
+
     round.nodes[0].connect(true)?;
     round.nodes[0].run(&format!("kill -CONT {KEEPALIVED}"))?;
     let woken = Instant::now();
@@ -371,23 +380,24 @@ fn hung(round: &mut Round) -> Result<()> {
     );
     round.nodes[0].run("kill -CONT -1")?;
     is_back(round, 0, 3)?;
-    ensure!(round.reign()? == reign, "the role has moved again");
+    ensure!(round.reign()? == term, "the role has moved again");
     Ok(())
 }
 
-/// Both spellings of the original plan's script, and the command for another node. Nothing may be lost.
+/// Both spellings of the original plan's script, and the command for another node. Nothing may be
+/// lost.
 fn by_hand(round: &mut Round) -> Result<()> {
     ensure!(
         round.nodes[0].output("cias switch nobody")?.code == 3,
         "an unknown node is not refused"
     );
-    for (on, name, words, to) in [
+    for (on, name, arguments, to) in [
         (1, "dlll_cias-switch_to_master.sh", "", 1),
         (2, "dlll_cias-swtich_to_master.sh", "", 2),
         (1, "cias", "switch pve-rack-a-0-1", 0),
     ] {
         round.nodes[on].run(&format!(
-            "ln -s /usr/sbin/cias-firstboot /run/cias/{name} && /run/cias/{name} {words}"
+            "ln -s /usr/sbin/cias-firstboot /run/cias/{name} && /run/cias/{name} {arguments}"
         ))?;
         ensure!(
             round.master() == Some(to),
@@ -398,7 +408,8 @@ fn by_hand(round: &mut Round) -> Result<()> {
         round.writers_go_on()?;
         round.whole(3)?;
     }
-    let reign = round.reign()?;
+
+    let term = round.reign()?;
     round.nodes[2].run("cias status | grep 'by hand' && cias release && mfschunkserver stop")?;
     for node in &round.nodes {
         node.run("grep nopreempt /etc/keepalived/keepalived.conf")?;
@@ -409,7 +420,7 @@ fn by_hand(round: &mut Round) -> Result<()> {
         "found {refused:?}"
     );
     round.nodes[2].run("mfschunkserver start")?;
-    ensure!(round.reign()? == reign, "the release has moved the role");
+    ensure!(round.reign()? == term, "the release has moved the role");
     Ok(())
 }
 
@@ -434,7 +445,8 @@ fn programs_hang(round: &mut Round) -> Result<()> {
     is_back(round, 0, 3)
 }
 
-/// Guard and steward are killed, and somebody removes the kernel's rules.
+/// The election daemon and the failover manager are killed, and somebody removes the kernel's
+/// rules.
 fn guard_killed(round: &mut Round) -> Result<()> {
     for line in [
         &format!("kill -KILL {GUARD} {STEWARD}"),
@@ -467,8 +479,8 @@ fn server_killed(round: &mut Round) -> Result<()> {
             .run(&format!("kill -KILL {}", process("mfsmaster")))
             .map(drop)
     })?;
-    round.until("a new reign", |round| {
-        round.reign().is_ok_and(|reign| reign > 1)
+    round.until("a new term", |round| {
+        round.reign().is_ok_and(|term| term > 1)
     })?;
     round.whole(3)
 }
@@ -476,16 +488,16 @@ fn server_killed(round: &mut Round) -> Result<()> {
 /// The successor dies while it takes over, and the first Master comes back with its old history.
 fn killed_twice(round: &mut Round) -> Result<()> {
     round.strike(|round| round.power_off(0))?;
-    let taker = |round: &Round| {
-        (1..3).find(|at| {
+    let successor = |round: &Round| {
+        (1..3).find(|index| {
             matches!(
-                phase(round, *at),
+                phase(round, *index),
                 Some(ElectorPhase::TakingOver | ElectorPhase::Master)
             )
         })
     };
-    round.until("a takeover", |round| taker(round).is_some())?;
-    let second = taker(round).context("finding the successor")?;
+    round.until("a takeover", |round| successor(round).is_some())?;
+    let second = successor(round).context("finding the successor")?;
     sleep(Duration::from_millis(fastrand::u64(0..2500)));
     round.strike(|round| round.power_off(second))?;
     round.boot(0)?;
@@ -503,6 +515,7 @@ fn freshest_elsewhere(round: &mut Round) -> Result<()> {
     round.strike(|round| round.power_off(0))?;
     round.mails(1, "metadata restored from pve-rack-a-1-2")?;
     round.writers_go_on()?;
+
     round.boot(0)?;
     round.whole(3)
 }
@@ -519,8 +532,8 @@ fn other_node_dead(round: &mut Round) -> Result<()> {
 }
 
 fn site_off(round: &mut Round) -> Result<()> {
-    round.strike(|round| (0..3).try_for_each(|at| round.power_off(at)))?;
-    (0..3).rev().try_for_each(|at| round.boot(at))?;
+    round.strike(|round| (0..3).try_for_each(|index| round.power_off(index)))?;
+    (0..3).rev().try_for_each(|index| round.boot(index))?;
     round.whole(3)?;
     ensure!(
         round.master() == Some(0),
@@ -534,15 +547,17 @@ fn witness(round: &mut Round) -> Result<()> {
     founder.run(
         "cias status | grep 'witness .* is unreachable, and has no vote' && cias witness --print-key >/mnt/key",
     )?;
+
     let [first, rest @ ..] = round.net.inside();
     let mut witness = process::Command::new(first)
         .args(rest)
-        .arg(founder.folder.join("usr/sbin/cias"))
+        .arg(founder.directory.join("usr/sbin/cias"))
         .args(["witness", "--key"])
-        .arg(founder.folder.join("mnt/key"))
+        .arg(founder.directory.join("mnt/key"))
         .stderr(Stdio::null())
         .spawn()?;
-    let mut meanwhile = || {
+
+    let mut fail_over = || {
         round.whole(3)?;
         round.strike(|round| round.power_off(0))?;
         round.successor(0)?;
@@ -550,15 +565,15 @@ fn witness(round: &mut Round) -> Result<()> {
         round.boot(0)?;
         is_back(round, 0, 3)
     };
-    let result = meanwhile();
+    let result = fail_over();
     witness.kill()?;
     witness.wait()?;
     result
 }
 
-/// Of two nodes without a witness the second one takes over only by a person's word.
+/// Of two nodes without a witness the second one takes over only on the administrator's command.
 fn last_node(round: &mut Round) -> Result<()> {
-    let alone = |round: &Round, typed: &str| {
+    let promote_alone = |round: &Round, typed: &str| {
         Ok::<_, anyhow::Error>(
             round.nodes[1]
                 .output(&format!("echo {typed} | cias promote --alone"))?
@@ -566,7 +581,7 @@ fn last_node(round: &mut Round) -> Result<()> {
         )
     };
     ensure!(
-        alone(round, "DLLL-CIAS")? == 5,
+        promote_alone(round, "DLLL-CIAS")? == 5,
         "it goes on alone beside a Master"
     );
     round.strike(|round| round.power_off(0))?;
@@ -576,21 +591,27 @@ fn last_node(round: &mut Round) -> Result<()> {
             .is_ok()
     })?;
     ensure!(
-        alone(round, "yes")? == 5 && round.master().is_none(),
+        promote_alone(round, "yes")? == 5 && round.master().is_none(),
         "it goes on without the cluster's name"
     );
-    ensure!(alone(round, "DLLL-CIAS")? == 0, "it does not go on alone");
+    ensure!(
+        promote_alone(round, "DLLL-CIAS")? == 0,
+        "it does not go on alone"
+    );
     round.writers_go_on()?;
+
     round.boot(0)?;
     is_back(round, 0, 2)
 }
 
-/// The founder of two, which counts twice, hands over and gives its votes back. Nothing may be lost.
+/// The founder of two, which counts twice, hands over and gives its votes back. Nothing may be
+/// lost.
 fn shutdown(round: &mut Round) -> Result<()> {
     round.nodes[0].run("cias end-services")?;
     round.power_off(0)?;
     round.whole(1)?;
     round.writers_go_on()?;
+
     round.boot(0)?;
     is_back(round, 0, 2)
 }

@@ -38,8 +38,8 @@ pub fn server_hangs(round: &mut Round) -> Result<()> {
 
 /// All nodes lose `/etc/pve`, which moves nothing. Then all but the Master get it back.
 pub fn etc_pve_lost(round: &mut Round) -> Result<()> {
-    let give_back = |round: &Round, at: usize| {
-        round.nodes[at]
+    let give_back = |round: &Round, index: usize| {
+        round.nodes[index]
             .run("mv /etc/pve/gone /etc/pve/local")
             .map(drop)
     };
@@ -107,7 +107,8 @@ pub fn disk_read_only(round: &mut Round) -> Result<()> {
     round.whole(3)
 }
 
-/// There is no Master for longer than a mount of earlier releases waited. A write of that time must not fail.
+/// There is no Master for longer than a mount of earlier releases waited. A write of that time must
+/// not fail.
 pub fn master_away(round: &mut Round) -> Result<()> {
     const AWAY: Duration = Duration::from_mins(4);
     round.nodes[1].run("echo before >/mnt/mfs/disk && mkfifo /run/opened /run/go")?;
@@ -115,7 +116,11 @@ pub fn master_away(round: &mut Round) -> Result<()> {
         "(exec 3<>/mnt/mfs/disk; : >/run/opened; cat /run/go; echo after. | dd conv=fsync >&3; echo $? >/run/result) \
          >/dev/null 2>&1 & cat /run/opened",
     )?;
-    round.strike(|round| [0, 2].into_iter().try_for_each(|at| round.power_off(at)))?;
+    round.strike(|round| {
+        [0, 2]
+            .into_iter()
+            .try_for_each(|index| round.power_off(index))
+    })?;
     round.nodes[1].run(": >/run/go")?;
     let begin = Instant::now();
     while begin.elapsed() < AWAY {

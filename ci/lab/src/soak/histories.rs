@@ -12,7 +12,8 @@ use crate::net::GATEWAY;
 /// Succeeds if a node's chunkserver runs.
 const CHUNKSERVER_RUNS: &str = "mfschunkserver test 2>&1 | grep pid:";
 
-/// The founder of two is only cut off when the other node goes on alone, and both write to one chunk.
+/// The founder of two is only cut off when the other node goes on alone, and both write to one
+/// chunk.
 pub fn rival_history(round: &mut Round) -> Result<()> {
     let write = |text: &str| format!("echo {text} | dd of=/mnt/mfs/disk conv=fsync,notrunc");
     round.nodes[0].run(&format!(
@@ -36,7 +37,7 @@ pub fn rival_history(round: &mut Round) -> Result<()> {
     round.whole(2)?;
     round.mails(0, "keeps its chunkserver out")?;
     round.nodes[0].run(&format!("! {CHUNKSERVER_RUNS}"))?;
-    // It stays out after a boot, too.
+    // The chunkserver stays out after a boot, too.
     round.power_off(0)?;
     round.boot(0)?;
     round.until("the chunkserver's end", |round| {
@@ -67,7 +68,8 @@ pub fn rival_history(round: &mut Round) -> Result<()> {
     round.nodes[0].run("grep winner /mnt/mfs/disk").map(drop)
 }
 
-/// The whole site shuts down, the Master last and after one more change. The other two start it again.
+/// The whole site shuts down, the Master last and after one more change. The other two start it
+/// again.
 pub fn final_metadata(round: &mut Round) -> Result<()> {
     shutdown::announce_site_shutdown(&round.nodes[0].root()?)?;
     round.until("the announcement", |round| {
@@ -86,11 +88,11 @@ pub fn final_metadata(round: &mut Round) -> Result<()> {
     })?;
     round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services")?;
     round.power_off(0)?;
-    for at in 1..3 {
+    for index in 1..3 {
         round.until("the end of the services", |round| {
-            round.nodes[at].run("[ -e /run/ended ]").is_ok()
+            round.nodes[index].run("[ -e /run/ended ]").is_ok()
         })?;
-        round.power_off(at)?;
+        round.power_off(index)?;
     }
 
     round.boot(1)?;
@@ -102,13 +104,14 @@ pub fn final_metadata(round: &mut Round) -> Result<()> {
     round.nodes[1].run("ls -d /mnt/mfs/last-change").map(drop)
 }
 
-/// The new metadata server skips its change log without an error. The takeover must notice, and restore first.
+/// The new metadata server skips its change log without an error. The takeover must notice, and
+/// restore first.
 pub fn log_skipped(round: &mut Round) -> Result<()> {
     const SPOILER: &str = "#!/bin/sh\n# A stand-in for a metadata server that cannot read its log.\n\
         [ \"$1\" != -a ] || printf x 1<>/var/lib/mfs/changelog.0.mfs\nexec /usr/sbin/real/mfsmaster \"$@\"\n";
     for node in &round.nodes[1..] {
         node.run("mkdir /usr/sbin/real && mv /usr/sbin/mfsmaster /usr/sbin/real")?;
-        crate::base::put(&node.folder, "/usr/sbin/mfsmaster", 0o755, SPOILER)?;
+        crate::base::put(&node.directory, "/usr/sbin/mfsmaster", 0o755, SPOILER)?;
     }
 
     round.strike(|round| round.power_off(0))?;
@@ -167,7 +170,8 @@ pub fn million_files(round: &mut Round) -> Result<()> {
     Ok(())
 }
 
-/// Prints the lines of a takeover's timeline in `log` from the time `died` on, each with its duration.
+/// Prints the lines of a takeover's timeline in `log` from the time `died` on, each with its
+/// duration.
 fn print_phases(log: &str, died: SystemTime) -> Result<()> {
     eprintln!("lab: soak: since the fault | this phase | ended by");
     let mut last = died;

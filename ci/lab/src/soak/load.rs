@@ -1,4 +1,5 @@
-//! What goes on during a round: writers that note each acknowledged file, and a probe for two Masters.
+//! What goes on during a round: writers that note each acknowledged file, and a probe for two
+//! Masters.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -24,9 +25,9 @@ const PROBE: Duration = Duration::from_millis(100);
 /// A file whose `fsync` has returned.
 #[derive(Clone, Debug)]
 pub struct Written {
-    /// Its name.
+    /// The file's name.
     pub name: String,
-    /// When it was created.
+    /// When the file was created.
     pub begun: Instant,
     /// When `fsync` returned.
     pub acknowledged: Instant,
@@ -38,7 +39,7 @@ fn content(name: &str) -> String {
 }
 
 impl Written {
-    /// Is it whole in the file system that is mounted at `point`?
+    /// Whether the file is intact in the file system that is mounted at `point`?
     pub fn is_in(&self, point: &Path) -> bool {
         fs::read_to_string(point.join(&self.name)).is_ok_and(|found| found == content(&self.name))
     }
@@ -52,10 +53,11 @@ impl Writer {
     pub fn start(point: PathBuf, prefix: String) -> Result<Self> {
         let all = Arc::new(Mutex::new(Vec::new()));
         let noted = Arc::downgrade(&all);
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         thread::spawn(move || {
-            // A program that the lab starts would inherit the open file, and wait for the Master when it closes that.
-            let _ = tell.send(unshare(CloneFlags::CLONE_FILES));
+            // A program that the lab starts would inherit the open file, and wait for the Master
+            // when it closes that.
+            let _ = sender.send(unshare(CloneFlags::CLONE_FILES));
             for number in 0..u32::MAX {
                 let name = format!("{prefix}-{number}");
                 let begun = Instant::now();
@@ -65,23 +67,25 @@ impl Writer {
                 };
                 let is_written = File::create(point.join(&name)).and_then(write).is_ok();
                 let Some(noted) = noted.upgrade() else { return };
-                let written = is_written.then(|| Written {
-                    name,
-                    begun,
-                    acknowledged: Instant::now(),
-                });
-                noted
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .extend(written);
+                if is_written {
+                    let written = Written {
+                        name,
+                        begun,
+                        acknowledged: Instant::now(),
+                    };
+                    noted
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .push(written);
+                }
                 thread::sleep(PACE);
             }
         });
-        told.recv()??;
+        receiver.recv()??;
         Ok(Self(all))
     }
 
-    /// What it has written so far.
+    /// The files written so far.
     pub fn written(&self) -> Vec<Written> {
         self.0
             .lock()
@@ -123,7 +127,7 @@ impl Probe {
             ensure!(was_answered, "the probe never reached a metadata server");
             Ok(())
         };
-        // A thread is born in the network of its parent.
+        // A thread starts in the network of its parent.
         Ok(Self {
             is_over,
             thread: net.enter(|| Ok(thread::spawn(watch)))?,

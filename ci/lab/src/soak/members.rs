@@ -23,7 +23,7 @@ pub fn tell_members(nodes: &[Node]) -> Result<()> {
             .collect();
         let members = json!({"nodename": node.place.name, "cluster": {"name": "DLLL-CIAS", "quorate": u8::from(is_quorate)}, "nodelist": list});
         files::write_if_changed(
-            &node.folder.join("etc/pve/.members"),
+            &node.directory.join("etc/pve/.members"),
             members.to_string(),
             0o644,
         )?;

@@ -96,7 +96,8 @@ pub fn chunkserver_late(round: &mut Round) -> Result<()> {
     })
 }
 
-/// A Master that is cut off makes more changes than its successor, and is back when that one has died.
+/// A Master that is cut off makes more changes than its successor, and is back when that one has
+/// died.
 pub fn old_history_longer(round: &mut Round) -> Result<()> {
     round.strike(|round| round.nodes[0].connect(false))?;
     // By this address its lease does not end the changes, as if the machine were quicker.
@@ -114,11 +115,13 @@ pub fn old_history_longer(round: &mut Round) -> Result<()> {
     round.whole(3)
 }
 
-/// The steward is killed after each write and each command of a takeover, one after the other.
+/// The failover manager is killed after each write and each command of a takeover, one after the
+/// other.
 pub fn takeover_cut(round: &mut Round) -> Result<()> {
-    // The next steward begins with these variables. Then the end of the metadata server has it take over.
+    // The next failover manager starts with these variables, and takes over when the metadata
+    // server is killed. Returns whether that manager has died meanwhile.
     let takeover = |round: &mut Round, variables: &str| {
-        let reign = round.reign()?;
+        let term = round.reign()?;
         std::fs::write(
             round.nodes[0].root()?.path("/run/steward-variables"),
             variables,
@@ -129,19 +132,21 @@ pub fn takeover_cut(round: &mut Round) -> Result<()> {
                 .run(&format!("[ {STEWARD} != {} ]", old.trim()))
                 .is_ok()
         };
-        round.until("a new steward", |round| is_another(round, &old))?;
+        round.until("a new failover manager", |round| is_another(round, &old))?;
         let new = round.nodes[0].run(&format!("echo {STEWARD}"))?;
         round.strike(|round| {
             round.nodes[0]
                 .run(&format!("kill -KILL {}", process("mfsmaster")))
                 .map(drop)
         })?;
-        round.until("a new reign", |round| {
-            round.reign().is_ok_and(|new| new > reign)
+        round.until("a new term", |round| {
+            round.reign().is_ok_and(|new| new > term)
         })?;
         round.whole(2)?;
-        round.writers_go_on().map(|()| is_another(round, &new))
+        round.writers_go_on()?;
+        anyhow::Ok(is_another(round, &new))
     };
+
     // The first takeover finds other files than all later ones.
     takeover(round, "")?;
     takeover(round, "CIAS_FAILPOINT_LIST=/run/points")?;
@@ -153,13 +158,14 @@ pub fn takeover_cut(round: &mut Round) -> Result<()> {
         .lines()
         .filter(|point| point.contains("mfs") && point.ends_with(" after"))
         .collect();
+
     let mut cuts = 0;
     for point in &points {
         let point = point.replace(&listed, &format!("reign-{}", round.reign()? + 1));
         cuts += usize::from(takeover(round, &format!("CIAS_FAILPOINT={point}")).context(point)?);
     }
     eprintln!(
-        "lab: soak: the steward was killed at {cuts} of {} points",
+        "lab: soak: the failover manager was killed at {cuts} of {} points",
         points.len()
     );
     ensure!(

@@ -1,4 +1,5 @@
-//! `lab soak`: rounds in which the Master of a cluster in namespaces fails under load (docs/failover.md).
+//! `lab soak`: rounds in which the Master of a cluster in namespaces fails under load
+//! (docs/failover.md).
 
 mod faults;
 mod guests;
@@ -29,16 +30,17 @@ use self::storage::Storage;
 use crate::cache;
 use crate::net::{GATEWAY, Net};
 
-/// How long the writers work before a fault, in milliseconds. Each keepalived has seen its node fit by then.
+/// How long the writers work before a fault, in milliseconds. Each keepalived has seen its node fit
+/// by then.
 const BEFORE: std::ops::Range<u64> = 5000..7000;
 
 /// What to run.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// The faults, which take turns; else all but takeover-cut
+    /// The faults, in rotation; by default all but takeover-cut
     #[arg(value_parser = PossibleValuesParser::new(ALL.iter().map(|fault| fault.name)))]
     faults: Vec<String>,
-    /// How many rounds; else one for each fault
+    /// How many rounds; by default one for each fault
     #[arg(long)]
     rounds: Option<usize>,
     /// Seed of the first round, from which its times are drawn; the others follow
@@ -50,13 +52,14 @@ pub struct Options {
     /// Use this machine's MooseFS 3.0 and keepalived instead of the shipped ones
     #[arg(long, conflicts_with = "old_moosefs")]
     host_moosefs: bool,
-    /// Use the programs of MooseFS 1.6.27 in this folder, built for /etc and /var/lib
+    /// Use the programs of MooseFS 1.6.27 in this directory, built for /etc and /var/lib
     #[arg(long, value_name = "DIR")]
     old_moosefs: Option<PathBuf>,
     /// Leave a precaution out, to see a round fail
     #[arg(long, requires = "firstboot", conflicts_with = "results", value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold", "check-quorum", "pre-vote", "wait-after-boot", "keep-voters", "handover", "quarantine", "final-copy"])]
     without: Option<String>,
-    /// The cias-firstboot to test; --without and takeover-cut need one with the cargo feature `failpoints`
+    /// The cias-firstboot to test; --without and takeover-cut need one with the cargo feature
+    /// `failpoints`
     #[arg(
         long,
         default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
@@ -76,7 +79,7 @@ struct Passed {
 /// Runs the rounds below `work`, up to the first that fails, and prints a table of all results.
 pub fn run(options: &Options, work: &Path) -> Result<()> {
     let is_chosen = |fault: &&Fault| {
-        options.faults.is_empty() && fault.name != CUT
+        (options.faults.is_empty() && fault.name != CUT)
             || options.faults.iter().any(|name| name == fault.name)
     };
     let chosen: Vec<&Fault> = ALL.iter().filter(is_chosen).collect();
@@ -85,6 +88,8 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
         None if options.host_moosefs => Storage::Host,
         None => Storage::Shipped(crate::base::shipped::tree(work)?),
     };
+
+    // The file does not exist before the first run, and its last line may be cut off.
     let earlier = options
         .results
         .as_ref()
@@ -94,6 +99,7 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok())
         .collect();
+
     for (seed, fault) in (options.seed..)
         .zip(chosen.iter().cycle())
         .take(options.rounds.unwrap_or(chosen.len()))
@@ -104,13 +110,14 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
         {
             continue;
         }
-        let folder = std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?;
+
+        let directory = std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?;
         let begin = Instant::now();
-        let figures = one(fault, seed, &folder, &storage, options).with_context(|| {
+        let figures = one(fault, seed, &directory, &storage, options).with_context(|| {
             format!(
                 "`lab soak {} --seed {seed}`, whose nodes are below {}",
                 fault.name,
-                folder.display()
+                directory.display()
             )
         })?;
         eprintln!(
@@ -118,6 +125,7 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
             fault.name,
             begin.elapsed().as_secs()
         );
+
         let passed = Passed {
             fault: fault.name.to_owned(),
             seed,
@@ -139,12 +147,12 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
 fn one(
     fault: &Fault,
     seed: u64,
-    folder: &Path,
+    directory: &Path,
     storage: &Storage,
     options: &Options,
 ) -> Result<Figures> {
     fastrand::seed(seed);
-    cache::remove(folder)?;
+    cache::remove(directory)?;
     let net = Net::new()?;
     let site = include_str!("../../../../firstboot/tests/support/site.toml");
     let site = format!(
@@ -154,7 +162,7 @@ fn one(
     let mut round = Round::form(
         &net,
         &Recipe {
-            folder,
+            directory,
             firstboot,
             storage,
             without: options.without.as_deref().unwrap_or_default(),
@@ -162,6 +170,7 @@ fn one(
             count: fault.nodes,
         },
     )?;
+
     let probe = Probe::start(
         &net,
         round.nodes.iter().map(|node| node.place.address).collect(),
@@ -170,11 +179,12 @@ fn one(
     let begin = Instant::now();
     let figures = (fault.run)(&mut round).and_then(|()| round.judge(begin));
     let figures = probe.end().and(figures)?;
+
     // The logs stay.
     for (node, part) in
         (0..fault.nodes).flat_map(|node| ["etc", "mnt", "usr", "var/lib"].map(|part| (node, part)))
     {
-        cache::remove(&folder.join(format!("node-{node}/{part}")))?;
+        cache::remove(&directory.join(format!("node-{node}/{part}")))?;
     }
     Ok(figures)
 }
@@ -186,8 +196,8 @@ fn print_table(all: &[Passed]) {
     for Fault { name, .. } in ALL {
         let mut rounds: Vec<Figures> = all
             .iter()
-            .filter(|it| it.fault == *name)
-            .map(|it| it.figures)
+            .filter(|passed| passed.fault == *name)
+            .map(|passed| passed.figures)
             .collect();
         rounds.sort_by(|one, other| one.quickest.total_cmp(&other.quickest));
         let Some(median) = rounds.get(rounds.len() / 2) else {

@@ -32,8 +32,8 @@ use crate::wait;
 
 /// What the nodes of a round are made from.
 pub struct Recipe<'a> {
-    /// Where their folders are.
-    pub folder: &'a Path,
+    /// Where their directories are.
+    pub directory: &'a Path,
     /// The program under test.
     pub firstboot: &'a Path,
     /// Their `MooseFS` and keepalived.
@@ -46,7 +46,7 @@ pub struct Recipe<'a> {
     pub count: u8,
 }
 
-/// Makes a node's folder `$1` from this machine's files and the program `$2`.
+/// Makes a node's directory `$1` from this machine's files and the program `$2`.
 const COPY: &str = "mkdir -p \"$1\" && cd \"$1\" && mkdir -p usr var/lib/dpkg var/lib/mfs var/log mnt/mfs mnt/new mnt/guests mnt/disk \
     && cp -a /etc . && cp -a /usr/sbin usr && cp /var/lib/dpkg/status var/lib/dpkg && cp \"$2\" usr/sbin/cias-firstboot \
     && ln -s cias-firstboot usr/sbin/cias && chown mfs:mfs var/lib/mfs mnt/disk";
@@ -67,7 +67,7 @@ pub struct Node<'n> {
     /// The node's name and address.
     pub place: NodeIdentity,
     /// The directory that stands in for the node's disk.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The container and its first process, while the node is on.
     running: Option<(Container, Pid)>,
     is_connected: Cell<bool>,
@@ -85,18 +85,19 @@ fn place(number: u8) -> NodeIdentity {
 }
 
 impl<'n> Node<'n> {
-    /// A node with the files that `cias run` leaves on a member of the cluster; number 0 is the founder.
+    /// A node with the files that `cias run` leaves on a member of the cluster; number 0 is the
+    /// founder.
     pub fn install(net: &'n Net, recipe: &Recipe, number: u8) -> Result<Self> {
         let own = place(number);
-        let folder = recipe.folder.join(format!("node-{number}"));
-        let paths = [&folder, recipe.firstboot].map(|path| path.display().to_string());
+        let directory = recipe.directory.join(format!("node-{number}"));
+        let paths = [&directory, recipe.firstboot].map(|path| path.display().to_string());
         HostRunner::unrestricted().run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
 
-        let root = Sysroot::new(&folder);
-        let put = |path: &str, mode, text: &str| crate::base::put(&folder, path, mode, text);
+        let root = Sysroot::new(&directory);
+        let put = |path: &str, mode, text: &str| crate::base::put(&directory, path, mode, text);
         put(cias_site::installed::SITE_FILE, 0o600, &recipe.site)?;
         let site = cias_site::installed::load(&root)?;
-        pve::install(&folder, &own.name, &own.address.to_string())?;
+        pve::install(&directory, &own.name, &own.address.to_string())?;
         put("/etc/hostname", 0o644, &own.name)?;
         put(
             "/etc/hosts",
@@ -117,7 +118,7 @@ impl<'n> Node<'n> {
             )?,
         )?;
 
-        recipe.storage.install(&folder)?;
+        recipe.storage.install(&directory)?;
         let dialect = detect::installed_dialect(&root)?
             .context("found no MooseFS on this machine: run ci/setup")?;
         let disks = [cias_firstboot::services::moosefs::data_disks::DataDisk {
@@ -166,13 +167,13 @@ impl<'n> Node<'n> {
                 resumed: None,
             }];
         })?;
-        files::write(&folder.join("etc/no-guard"), "", 0o644)?;
+        files::write(&directory.join("etc/no-guard"), "", 0o644)?;
 
         Ok(Self {
             net,
             number,
             place: own,
-            folder,
+            directory,
             running: None,
             is_connected: Cell::default(),
             without: recipe.without.to_owned(),
@@ -185,11 +186,11 @@ impl<'n> Node<'n> {
 
     /// Boots the node. Only the election daemon and the failover manager start by themselves.
     pub fn power_on(&mut self) -> Result<()> {
-        let mut boot_command = CONTAINER_KIND.boot_command(&self.folder.join("console"))?;
+        let mut boot_command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
         boot_command
             .env("PATH", PATH)
             .env("CIAS_WITHOUT", &self.without)
-            .arg(&self.folder)
+            .arg(&self.directory)
             .arg(self.place.address.to_string())
             .stdin(Stdio::piped());
         let mut container = Container::start(&mut boot_command)?;
@@ -215,12 +216,13 @@ impl<'n> Node<'n> {
         booted.with_context(|| {
             format!(
                 "the node did not boot: see {}/console",
-                self.folder.display()
+                self.directory.display()
             )
         })
     }
 
-    /// Cuts its power. The others hear nothing of that; what its programs wrote stays, unlike on a real disk.
+    /// Cuts its power. The others hear nothing of that; what its programs wrote stays, unlike on a
+    /// real disk.
     pub fn power_off(&mut self) -> Result<()> {
         let Some((container, first)) = self.running.take() else {
             return Ok(());
@@ -282,7 +284,8 @@ impl<'n> Node<'n> {
         HostRunner::unrestricted().output(&self.inside(line)?)
     }
 
-    /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets it.
+    /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets
+    /// it.
     pub fn mount(&self, point: &str) -> Result<()> {
         let address = self.place.address;
         let line = format!(
@@ -296,7 +299,7 @@ impl<'n> Node<'n> {
 
     /// All mails that it has sent.
     pub fn mails(&self) -> String {
-        fs::read_to_string(self.folder.join("var/log/mails")).unwrap_or_default()
+        fs::read_to_string(self.directory.join("var/log/mails")).unwrap_or_default()
     }
 }
 

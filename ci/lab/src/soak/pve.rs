@@ -1,5 +1,5 @@
-//! A stand-in for Proxmox VE on nodes in namespaces. `/etc/pve` has folders that all nodes share, also when they
-//! are cut off, and the lab says who is online.
+//! A stand-in for Proxmox VE on nodes in namespaces. `/etc/pve` has directories that all nodes
+//! share, also when they are cut off, and the lab says who is online.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -34,8 +34,9 @@ const SCRIPTS: [(&str, &str); 6] = [
     ),
 ];
 
-/// Installs the stand-in in the `folder` of a node, which sees that directory's parent as `/mnt/all`.
-pub fn install(folder: &Path, name: &str, address: &str) -> Result<()> {
+/// Installs the stand-in in the `directory` of a node, which sees that directory's parent as
+/// `/mnt/all`.
+pub fn install(directory: &Path, name: &str, address: &str) -> Result<()> {
     let own = format!("../pve/nodes/{name}/qemu-server");
     for path in [
         &own,
@@ -44,21 +45,26 @@ pub fn install(folder: &Path, name: &str, address: &str) -> Result<()> {
         "mnt/all",
         "var/lib/vz/dump",
     ] {
-        fs::create_dir_all(folder.join(path))?;
+        fs::create_dir_all(directory.join(path))?;
     }
-    symlink(format!("nodes/{name}"), folder.join("etc/pve/local"))?;
-    symlink(folder, folder.join("..").join(address))?;
-    put(folder, "/etc/pve/storage.cfg", 0o644, STORAGES)?;
-    put(folder, "/var/lib/pve-cluster/config.db", 0o600, "")?;
+    symlink(format!("nodes/{name}"), directory.join("etc/pve/local"))?;
+    symlink(directory, directory.join("..").join(address))?;
+    put(directory, "/etc/pve/storage.cfg", 0o644, STORAGES)?;
+    put(directory, "/var/lib/pve-cluster/config.db", 0o600, "")?;
 
     // The file that is there may be a link to a program of this machine.
     let clear_program = |name: &str| {
-        files::remove(&folder.join("usr/sbin").join(name)).map(|()| format!("usr/sbin/{name}"))
+        files::remove(&directory.join("usr/sbin").join(name)).map(|()| format!("usr/sbin/{name}"))
     };
-    put(folder, &clear_program("watchdog")?, 0o755, WATCHDOG_SCRIPT)?;
+    put(
+        directory,
+        &clear_program("watchdog")?,
+        0o755,
+        WATCHDOG_SCRIPT,
+    )?;
     for (name, line) in SCRIPTS {
         put(
-            folder,
+            directory,
             &clear_program(name)?,
             0o755,
             format!("#!/bin/sh\n# A stand-in for {name}.\n{line}\n"),
@@ -69,5 +75,5 @@ pub fn install(folder: &Path, name: &str, address: &str) -> Result<()> {
         .with_context(|| format!("finding {STANDINS}: run `ci/build standins`"))?;
     ["qm", "qmrestore", "vma"]
         .iter()
-        .try_for_each(|name| Ok(symlink(&standins, folder.join(clear_program(name)?))?))
+        .try_for_each(|name| Ok(symlink(&standins, directory.join(clear_program(name)?))?))
 }

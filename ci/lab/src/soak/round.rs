@@ -26,7 +26,8 @@ const LAST_SECOND: Duration = Duration::from_secs(1);
 /// The most files that may be lost so: what was on its way to the metaloggers.
 const MOST_LOST: usize = 20;
 
-/// Starts the daemons of a node, as `cias run` does at a boot. The steward may be starting the metalogger, too.
+/// Starts the daemons of a node, as `cias run` does at a boot. The failover manager may be starting
+/// the metalogger, too.
 const DAEMONS: &str = "service keepalived start && mfschunkserver start \
     && { [ -e /run/cias/mfsmetalogger-held ] || mfsmetalogger start || true; }";
 
@@ -35,7 +36,7 @@ const DAEMONS: &str = "service keepalived start && mfschunkserver start \
 pub struct Figures {
     /// The longest pause of the quickest writer, in seconds.
     pub quickest: f64,
-    /// The longest pause of the slowest one.
+    /// The longest pause of the slowest writer, in seconds.
     pub slowest: f64,
     /// How many files were acknowledged.
     pub files: usize,
@@ -47,9 +48,9 @@ pub struct Figures {
 
 /// A cluster under load.
 pub struct Round<'n> {
-    /// Its segment.
+    /// The cluster's network.
     pub net: &'n Net,
-    /// Its nodes; the founder is the first.
+    /// The nodes; the founder is the first.
     pub nodes: Vec<Node<'n>>,
     /// How long after the fault guests wrote on their new nodes.
     pub guests: Option<Duration>,
@@ -57,17 +58,17 @@ pub struct Round<'n> {
     pub is_unlogged: bool,
     /// The writers of each node that is on.
     writers: Vec<(usize, Writer)>,
-    /// What the writers of nodes wrote that went off.
+    /// The files of writers that have ended.
     written: Vec<Written>,
-    /// From when to when each fault was made by which the Master could lose its last changes.
+    /// The start and end of each fault in which the Master may lose its last changes.
     faults: Vec<(Instant, Instant)>,
     /// From when on pauses count, if a fault needs preparations that interrupt the writers.
     measured_from: Option<Instant>,
 }
 
 impl<'n> Round<'n> {
-    /// Forms a cluster without guards, as earlier versions did, with writers on all nodes but the founder. Then
-    /// the nodes get their guards one by one.
+    /// Forms a cluster without election daemons, as earlier versions did, with writers on all nodes
+    /// but the founder. Then the nodes get theirs one by one.
     pub fn form(net: &'n Net, recipe: &Recipe) -> Result<Self> {
         let mut nodes: Vec<_> = (0..recipe.count)
             .map(|number| Node::install(net, recipe, number))
@@ -83,6 +84,7 @@ impl<'n> Round<'n> {
             faults: Vec::new(),
             measured_from: None,
         };
+
         let founder = &round.nodes[0];
         founder.run("mkdir -p /run/cias")?;
         round.until("the founder's verdict", |_| true)?;
@@ -99,6 +101,7 @@ impl<'n> Round<'n> {
         founder.run(
             "mkdir /mnt/mfs/backup && mkdir /mnt/mfs/a && mfsmaster stop && mfsmaster start",
         )?;
+
         for node in &round.nodes {
             node.run(DAEMONS)?;
         }
@@ -111,10 +114,11 @@ impl<'n> Round<'n> {
         );
         round.until("all chunkservers", |_| founder.run(&has_all_copies).is_ok())?;
         round.check_counters()?;
-        for at in 1..round.nodes.len() {
-            round.write_on(at)?;
+        for index in 1..round.nodes.len() {
+            round.write_on(index)?;
         }
         round.writers_go_on()?;
+
         for node in &round.nodes {
             let root = node.root()?;
             round.until("a copy of the metadata", |_| {
@@ -123,10 +127,10 @@ impl<'n> Round<'n> {
             })?;
             ensure!(
                 round.views().all(|(_, view)| view.voter_set.is_none()),
-                "the nodes vote before all have a guard"
+                "the nodes vote before all have an election daemon"
             );
             node.run("rm /etc/no-guard")?;
-            round.until("a guard", |_| node.view().is_some())?;
+            round.until("an election daemon", |_| node.view().is_some())?;
         }
         round.whole(round.nodes.len())?;
         ensure!(
@@ -136,7 +140,8 @@ impl<'n> Round<'n> {
         Ok(round)
     }
 
-    /// The product must read the real metadata server's counters rightly: the doctor and a drain rely on them.
+    /// The product must read the real metadata server's counters rightly: the doctor and a drain
+    /// rely on them.
     fn check_counters(&self) -> Result<()> {
         let founder = &self.nodes[0];
         let count = self.nodes.len();
@@ -146,7 +151,7 @@ impl<'n> Round<'n> {
         let usage = self.net.enter(|| server.usage())?;
         let has_space = usage
             .iter()
-            .all(|each| each.is_connected && each.free > 0 && each.free <= each.size);
+            .all(|server| server.is_connected && server.free > 0 && server.free <= server.size);
         ensure!(
             usage.len() == count && has_space,
             "found the chunkservers {usage:?}, wanted {count} with space"
@@ -166,19 +171,20 @@ impl<'n> Round<'n> {
         self.nodes
             .iter()
             .enumerate()
-            .filter_map(|(at, node)| Some((at, node.view()?)))
+            .filter_map(|(index, node)| Some((index, node.view()?)))
     }
 
-    /// Waits for a condition. Until the nodes vote it keeps the founder's verdict fresh, as its agent would.
-    pub fn until(&self, what: &str, mut holds: impl FnMut(&Self) -> bool) -> Result<()> {
-        let look = || {
-            if !self.nodes[0].folder.join("var/lib/cias/votes").exists() {
+    /// Waits for a condition. Until the nodes vote it keeps the founder's verdict fresh, as its
+    /// agent would.
+    pub fn until(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) -> Result<()> {
+        let poll = || {
+            if !self.nodes[0].directory.join("var/lib/cias/votes").exists() {
                 verdict::write(&self.nodes[0].root()?, &UptimeInstant::now()?, None)?;
             }
             members::tell_members(&self.nodes)?;
-            Ok(holds(self).then_some(()))
+            Ok(condition(self).then_some(()))
         };
-        wait::until(LIMIT, look)?.with_context(|| format!("waited in vain for {what}"))
+        wait::until(LIMIT, poll)?.with_context(|| format!("timed out waiting for {what}"))
     }
 
     /// Lets a fault last for so long.
@@ -191,10 +197,10 @@ impl<'n> Round<'n> {
     pub fn master(&self) -> Option<usize> {
         self.views()
             .find(|(_, view)| view.is_master)
-            .map(|(at, _)| at)
+            .map(|(index, _)| index)
     }
 
-    /// The Master's reign.
+    /// The Master's term.
     pub fn reign(&self) -> Result<u64> {
         self.views()
             .find(|(_, view)| view.is_master)
@@ -210,19 +216,20 @@ impl<'n> Round<'n> {
         self.master().context("the new Master is gone")
     }
 
-    /// Waits until there are so many `voters` and a Master, and each node that is on could succeed it.
+    /// Waits until there are so many `voters` and a Master, and each node that is on could succeed
+    /// it.
     pub fn whole(&self, voters: usize) -> Result<()> {
         self.until(&format!("a whole cluster of {voters} voters"), |round| {
             let is_ready = |view: ElectorView| {
                 let follows = view
                     .leader()
-                    .is_some_and(|(_, card)| card.history == view.status.history);
+                    .is_some_and(|(_, leader)| leader.history == view.status.history);
                 let is_fit = view.vip_refusal.is_none() || voters == 2;
                 follows
                     && is_fit
                     && view
                         .voter_set
-                        .is_some_and(|roster| roster.voters.count() == voters)
+                        .is_some_and(|voter_set| voter_set.voters.count() == voters)
             };
             let mut on = round.nodes.iter().filter(|node| node.root().is_ok());
             round.master().is_some() && on.all(|node| node.view().is_some_and(is_ready))
@@ -230,13 +237,13 @@ impl<'n> Round<'n> {
     }
 
     /// Mounts the file system on a node, and starts two writers there.
-    pub fn write_on(&mut self, at: usize) -> Result<()> {
-        self.nodes[at].mount("/mnt/mfs")?;
+    pub fn write_on(&mut self, index: usize) -> Result<()> {
+        self.nodes[index].mount("/mnt/mfs")?;
         for number in 0..2 {
-            let prefix = format!("{at}-{number}-{}", self.written.len());
+            let prefix = format!("{index}-{number}-{}", self.written.len());
             self.writers.push((
-                at,
-                Writer::start(self.nodes[at].root()?.path("/mnt/mfs/a"), prefix)?,
+                index,
+                Writer::start(self.nodes[index].root()?.path("/mnt/mfs/a"), prefix)?,
             ));
         }
         Ok(())
@@ -272,24 +279,24 @@ impl<'n> Round<'n> {
     }
 
     /// Cuts a node's power.
-    pub fn power_off(&mut self, at: usize) -> Result<()> {
-        self.nodes[at].power_off()?;
-        let gone = self.writers.extract_if(.., |(node, _)| *node == at);
+    pub fn power_off(&mut self, index: usize) -> Result<()> {
+        self.nodes[index].power_off()?;
+        let gone = self.writers.extract_if(.., |(node, _)| *node == index);
         self.written
             .extend(gone.flat_map(|(_, writer)| writer.written()));
         Ok(())
     }
 
-    /// Switches a node on, with its daemons.
-    pub fn boot(&mut self, at: usize) -> Result<()> {
-        self.nodes[at].power_on()?;
-        self.nodes[at].run(DAEMONS).map(drop)
+    /// Powers a node on, with its daemons.
+    pub fn boot(&mut self, index: usize) -> Result<()> {
+        self.nodes[index].power_on()?;
+        self.nodes[index].run(DAEMONS).map(drop)
     }
 
     /// Waits until a node has mailed this text.
-    pub fn mails(&self, at: usize, text: &str) -> Result<()> {
+    pub fn mails(&self, index: usize, text: &str) -> Result<()> {
         self.until(&format!("a mail with {text:?}"), |round| {
-            round.nodes[at].mails().contains(text)
+            round.nodes[index].mails().contains(text)
         })
     }
 
@@ -307,7 +314,9 @@ impl<'n> Round<'n> {
             pauses.extend(times.windows(2).map(|pair| pair[1] - pair[0]).max());
             self.written.extend(written);
         }
-        // A mount prefers its own node's chunkserver, and the last node's is the one that faults keep away.
+
+        // A mount prefers its own node's chunkserver, and the last node's is the one that faults
+        // keep away.
         let node = self
             .nodes
             .iter()
@@ -316,6 +325,7 @@ impl<'n> Round<'n> {
         // A read of a chunk that is lost would be repeated for minutes.
         node.mount("/mnt/new -o mfsioretries=8")?;
         let point = node.root()?.path("/mnt/new/a");
+
         let is_excused = |file: &Written| {
             self.faults
                 .iter()
@@ -334,6 +344,7 @@ impl<'n> Round<'n> {
             lost <= MOST_LOST || self.is_unlogged,
             "{lost} files of the last second are lost"
         );
+
         let seconds = |pause: Option<&Duration>| {
             pause
                 .map(Duration::as_secs_f64)

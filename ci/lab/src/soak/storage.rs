@@ -1,4 +1,5 @@
-//! Which `MooseFS` and keepalived the nodes of a soak run, and the commands that differ between the versions.
+//! Which `MooseFS` and keepalived the nodes of a soak run, and the commands that differ between the
+//! versions.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ pub enum Storage {
 }
 
 impl Storage {
-    /// Puts the programs into the directory of a node, which begins as a copy of this machine's files.
+    /// Puts the programs into the directory of a node, which begins as a copy of this machine's
+    /// files.
     pub fn install(&self, node: &Path) -> Result<()> {
         // A node has no /usr/bin of its own, and /usr/sbin comes first in its PATH.
         let programs = node.join("usr/sbin");
@@ -52,7 +54,8 @@ fn copy_contents(from: &Path, to: &Path) -> Result<()> {
         .map(drop)
 }
 
-/// The shipped script names an interpreter below /usr/lib, where a node sees only this machine's files.
+/// The shipped script names an interpreter below /usr/lib, where a node sees only this machine's
+/// files.
 fn use_host_python(script: &Path) -> Result<()> {
     let text = fs::read_to_string(script)?;
     let body = text.split_once('\n').map_or("", |(_, body)| body);

@@ -9,7 +9,8 @@ fn feed(rules: &mut Rules, node: usize, line: &str) -> Result<()> {
     rules.record(&Record::parse(node, line).unwrap())
 }
 
-/// Three nodes. Guest 101 has started on node 1 at the time 10, and has written two blocks to each disk.
+/// Three nodes. Guest 101 has started on node 1 at the time 10, and has written two blocks to each
+/// disk.
 fn running(disks: &[&str]) -> Rules {
     let mut rules = Rules::new(3, 1.0);
     for (disk, path) in disks.iter().enumerate() {
@@ -24,7 +25,8 @@ fn running(disks: &[&str]) -> Rules {
     rules
 }
 
-/// The same after `cias dead` and a restore on node 2 from an archive that has only the first block.
+/// The same after `cias dead` and a restore on node 2 from an archive that has only the first
+/// block.
 fn restored() -> Rules {
     let mut rules = running(&[LOCAL]);
     rules.excuses.declared_dead.insert(1);

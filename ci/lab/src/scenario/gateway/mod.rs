@@ -1,5 +1,6 @@
-//! The gateway VM on servers in containers (docs/gateway-machine.md). The real image runs in QEMU on the Master, and dies
-//! with it. The lab has no address in the LAN: it is the upstream router, and a client on the internet.
+//! The gateway VM on servers in containers (docs/gateway-machine.md). The real image runs in QEMU
+//! on the Master, and dies with it. The lab has no address in the LAN: it is the upstream router,
+//! and a client on the internet.
 
 pub mod on_iso;
 mod props;
@@ -16,14 +17,14 @@ use crate::base::Variant;
 use crate::net::{GATEWAY, Net};
 use crate::rack::{INTERNET, NAMES, Rack, UPSTREAM};
 
-/// The outside addresses for the nodes and for the guests.
+/// The WAN addresses for the nodes and for the guests.
 const NODES: &str = "192.168.56.102";
 const GUESTS: &str = "192.168.56.104";
 
 const PAGE: &str = "the page of the guest 101";
 const MOST_BYTES: u64 = 400 << 20;
 
-/// Logs in to the gateway from a node; the address that it comes from follows.
+/// Logs in to the gateway from a node. The source address and the target follow.
 const SSH: &str = "cd /etc/pve/priv/cias/gateway-machine; ssh -i key -o UserKnownHostsFile=known_hosts -o ConnectTimeout=15 -b";
 const ROLE: &str = "10.254.0.254 10.0.0.254";
 
@@ -46,6 +47,7 @@ fn gateway(lab: &Lab) -> Result<()> {
     );
     rack.note(&format!("an image of {} MiB", image.bytes >> 20));
     let archive = std::fs::read(&image.out)?;
+
     net.run(&Command::new("ip").args([
         "address",
         "delete",
@@ -87,7 +89,7 @@ fn add_gateway(site: &mut DocumentMut) {
 
 /// The founder brings the gateway up by itself, and two nodes join.
 fn found(rack: &mut Rack) -> Result<()> {
-    for (at, is_up) in [
+    for (index, is_up) in [
         "[ -e /run/sshd.pid ]",
         "hostname | grep ^pve-",
         "hostname | grep ^pve-",
@@ -98,8 +100,9 @@ fn found(rack: &mut Rack) -> Result<()> {
         let server = rack.add()?;
         props::give_qemu(server)?;
         server.power_on()?;
-        rack.holds(at, is_up)?;
+        rack.holds(index, is_up)?;
     }
+
     rack.holds(0, "qm status 100 | grep running")?;
     rack.note("the guest 100 runs");
     rack.are_joined(3)?;
@@ -109,6 +112,7 @@ fn found(rack: &mut Rack) -> Result<()> {
         "cmp /var/lib/vz/dump/zentyal.tar.vma /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma",
     )?;
     rack.holds(0, "grep '^[^#].*vzdump 100 ' /etc/pve/vzdump.cron")?;
+
     let accounts = rack.servers[0].run(&format!(
         "{SSH} {ROLE} \"grep -F ':\\$' /etc/shadow | cut -d: -f1\""
     ))?;
@@ -151,14 +155,15 @@ fn rotate(rack: &Rack) -> Result<()> {
     Ok(())
 }
 
-/// A line that succeeds if there are so many backups of the gateway, and the node has its own copy of the last.
+/// A line that succeeds if there are so many backups of the gateway, and the node has its own copy
+/// of the last.
 fn has_newest_backup(count: usize) -> String {
     format!(
         "set /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma; [ $# = {count} ] && cmp /var/lib/vz/dump/zentyal.tar.vma ${count}"
     )
 }
 
-/// What a client on the internet gets, and its status; `000` if nothing answers.
+/// The page that a client on the internet gets, and its HTTP status; `000` if nothing answers.
 fn fetch(rack: &Rack, host: &str, port: u16) -> Result<String> {
     let call = Command::new("curl").args([
         "-s",
@@ -181,7 +186,7 @@ fn fetch(rack: &Rack, host: &str, port: u16) -> Result<String> {
         .stdout)
 }
 
-/// The guest is reached by its name and by its port.
+/// Fails unless the guest is reachable by its name and by its port.
 fn is_open(rack: &Rack) -> Result<()> {
     for port in [80, 10180] {
         let found = fetch(rack, "www.example.com", port)?;
@@ -200,6 +205,7 @@ fn publish(rack: &Rack) -> Result<()> {
     );
     rack.show(1, "cias gateway vm add 101 --domain www.example.com", &[])?;
     rack.until(|| is_open(rack))?;
+
     let dig = |name: &str| {
         let call = Command::new("dig").args(["-b", INTERNET, &format!("@{NODES}"), name]);
         rack.net.run(&call).map(|output| output.stdout)
@@ -210,6 +216,7 @@ fn publish(rack: &Rack) -> Result<()> {
         own.contains(GUESTS) && foreign.contains("REFUSED"),
         "{own}{foreign}"
     );
+
     for (host, port, wanted) in [("other.example.com", 80, " 503"), (GUESTS, 10280, " 000")] {
         let found = fetch(rack, host, port)?;
         ensure!(
@@ -227,14 +234,16 @@ fn publish(rack: &Rack) -> Result<()> {
     Ok(())
 }
 
-/// The backup is older than the guest's row, so the restored gateway must ask the new Master. Returns that one.
+/// The backup is older than the guest's row, so the restored gateway must ask the new Master.
+/// Returns the new Master.
 fn outlive_the_master(rack: &Rack) -> Result<usize> {
     rack.servers[0].power_off()?;
     let begin = Instant::now();
     ensure!(is_open(rack).is_err(), "the gateway has outlived its node");
+
     let has = |line: &str| {
         (1..3)
-            .find(|at| rack.servers[*at].run(line).is_ok())
+            .find(|index| rack.servers[*index].run(line).is_ok())
             .context(line.to_owned())
     };
     let master = rack.until(|| has("qm status 100 | grep running"))?;
@@ -244,9 +253,9 @@ fn outlive_the_master(rack: &Rack) -> Result<usize> {
     rack.note(&format!(
         "after the Master's death the gateway started in {started} s, and answered in {open} s"
     ));
-    rack.servers[master]
-        .run("ip address | grep -F 10.254.0.254")
-        .map(|_| master)
+
+    rack.servers[master].run("ip address | grep -F 10.254.0.254")?;
+    Ok(master)
 }
 
 /// A new image takes the place of the old one, by the commands of the manual.
@@ -265,7 +274,8 @@ fn replace(rack: &Rack, master: usize, archive: &[u8]) -> Result<()> {
     rack.on_each(&has_newest_backup(3))
 }
 
-/// The machine becomes a stand-in for a Zentyal: it loses what tells an appliance, and gets a shell that notes its calls.
+/// Turns the VM into a stand-in for Zentyal: it loses the marks of an appliance, and gets a shell
+/// that records its calls.
 fn zentyal(rack: &Rack, master: usize) -> Result<()> {
     let server = &rack.servers[master];
     server.put(
@@ -276,6 +286,7 @@ fn zentyal(rack: &Rack, master: usize) -> Result<()> {
     let disguise = "rm -r /etc/cias-router/appliance /opt/cias && mkdir /usr/share/zentyal && cd /usr/share/zentyal && \
                     cat >shell && chmod +x shell && cp shell global-action";
     server.run(&format!("{SSH} {ROLE} '{disguise}' </root/shell"))?;
+
     server.run(
         "echo none | dd of=/var/lib/vz/images/100/vm-100-disk-1.raw bs=1M seek=1 conv=notrunc",
     )?;

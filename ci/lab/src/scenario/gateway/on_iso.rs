@@ -1,5 +1,5 @@
-//! The way of the gateway's image over the ISO to a founder. An emulated server cannot run it, so the scenario
-//! `gateway` goes on from there.
+//! The gateway's image travels on the ISO to a founder. An emulated server cannot run the VM, so
+//! the scenario `gateway` covers the rest.
 
 use anyhow::Result;
 use toml_edit::value;
@@ -22,7 +22,7 @@ pub const SCENARIO: Scenario = Scenario {
 
 fn run(lab: &Lab) -> Result<()> {
     let image = props::image(lab)?;
-    let site = site::make(&lab.programs, &lab.folder.join(SCENARIO.name), |site| {
+    let site = site::make(&lab.programs, &lab.directory.join(SCENARIO.name), |site| {
         site["network"]["wan_address"] = value("192.168.56.101/24");
         site["network"]["wan_gateway"] = value(UPSTREAM);
         add_gateway(site);
@@ -31,6 +31,7 @@ fn run(lab: &Lab) -> Result<()> {
         gateway: Some(image.out.into()),
         ..site
     };
+
     let mut run = InstallRun::of_site(lab, SCENARIO.name, FOUNDER, site)?;
     run.machine.memory = MEMORY;
     run.install()?;

@@ -1,4 +1,5 @@
-//! What the scenario needs besides servers: the gateway's image, QEMU for the nodes, and web servers.
+//! What the scenario needs besides servers: the gateway's image, QEMU for the nodes, and web
+//! servers.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -24,7 +25,7 @@ const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 /// Puts a tap device on the node's bridge, whose address must not become that of the device.
 const PLUG: &str = "#!/bin/sh\nexec /usr/sbin/ip link set \"$1\" address \"fe:00:00:00:00:0${1#tap}\" master vmbr0 up\n";
 
-/// What the slow part of the image is made by.
+/// The sources that determine the slow part of the image.
 const RECIPE: [&str; 2] = [
     include_str!("../../../../../builder/src/commands/gateway_image/debian.rs"),
     include_str!("../../../../../overlay/gateway/finish.sh"),
@@ -46,25 +47,29 @@ pub fn image(lab: &Lab) -> Result<GatewayImageReport> {
         .lines()
         .filter(|line| line.contains("Candidate:"))
         .collect();
-    let folder = lab.folder.join("gateway-image");
-    cache::ensure(&folder, &[RECIPE.concat().into(), versions.into()], || {
-        Ok(())
-    })?;
+    let directory = lab.directory.join("gateway-image");
+    cache::ensure(
+        &directory,
+        &[RECIPE.concat().into(), versions.into()],
+        || Ok(()),
+    )?;
+
     // This machine's own package sources, whatever they are.
     let lists = "grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list | head -n 1";
     let args = GatewayImageArgs {
-        out: folder.join("gateway.vma.gz"),
+        out: directory.join("gateway.vma.gz"),
         sources: Some(said("sh", &["-c", lists])?.trim().into()),
-        system: Some(folder.join("system")),
+        system: Some(directory.join("system")),
         force: true,
         json: false,
         firstboot: None,
     };
+
     let program = fs::read(lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot))?;
     gateway_image::make_image(&args, &program, &Interrupt::default())
 }
 
-/// Gives a server this machine's QEMU, with which its stand-in of `qm` really runs guests.
+/// Gives a server this machine's QEMU, with which its stand-in for `qm` really runs guests.
 pub fn give_qemu(server: &Server) -> Result<()> {
     let libraries = said("ldd", &[QEMU])?;
     // The C library belongs to the loader, which is the node's own.
@@ -88,6 +93,7 @@ pub fn give_qemu(server: &Server) -> Result<()> {
 pub fn serve(listener: TcpListener, body: Vec<u8>) {
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
+            // Reads up to the end of the request's header, whose content does not matter.
             let _ = BufReader::new(&client)
                 .lines()
                 .map_while(Result::ok)
@@ -101,7 +107,8 @@ pub fn serve(listener: TcpListener, body: Vec<u8>) {
     });
 }
 
-/// A stand-in for a guest at `address`: port 80 in a network namespace of its own, which lasts as long as the listener.
+/// A stand-in for a guest at `address`: port 80 in a network namespace of its own, which lasts as
+/// long as the listener.
 pub fn guest(net: &Net, address: &str) -> Result<TcpListener> {
     let lab = net.name();
     let lines = [
@@ -111,6 +118,7 @@ pub fn guest(net: &Net, address: &str) -> Result<TcpListener> {
         "link set eth0 up".to_owned(),
         format!("route add default via {GATEWAY}"),
     ];
+
     net.enter(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
         for line in &lines {

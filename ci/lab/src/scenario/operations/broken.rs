@@ -9,17 +9,19 @@ use crate::rack::{NAMES, Rack, Server};
 
 const DAMAGE: &str = "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && ! service pve-cluster start";
 
-/// A NAS with the only archive of guest 103. Its folder stands for the mount, as containers have no NFS.
+/// A NAS with the only archive of guest 103. A directory stands in for the mount, as containers
+/// have no NFS.
 const NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
     && pvesm add nas -type dir -path /mnt/pve/nas -content backup && : >/mnt/pve/nas/dump/vzdump-qemu-103-2099_01_01-00_00_00.vma.dat";
 
 pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
-    [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")]
-        .into_iter()
-        .try_for_each(|(at, id, storage)| guest(rack, at, id, storage))?;
+    for (index, id, storage) in [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")] {
+        guest(rack, index, id, storage)?;
+    }
     rack.servers[2].run(&format!(
         "{NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"
     ))?;
+
     let process = || rack.servers[1].run("pgrep -f ^guest-101");
     let before = process()?;
     rack.servers[1].run(DAMAGE)?;
@@ -27,9 +29,9 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
     rack.servers[1].run("qm status 101 && grep rubbish /var/lib/cias/saved/*/config.db")?;
 
     rack.on_each("grep -q /mnt/pve/nas /var/lib/cias/etc-pve.json")?;
-    rack.servers
-        .iter()
-        .try_for_each(|server| server.run(DAMAGE).map(drop))?;
+    for server in &rack.servers {
+        server.run(DAMAGE)?;
+    }
     rack.show(
         1,
         "cias rebuild --dry-run && [ ! -e /etc/pve/local ]",
@@ -41,20 +43,21 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
         &["guest 103 is on pve-rack-a-1-2, RESTORED from /mnt/pve/nas"],
     )?;
     rack.whole(3)?;
-    [102, 103]
-        .into_iter()
-        .try_for_each(|id| runs_on(rack, id, 2))?;
+    for id in [102, 103] {
+        runs_on(rack, id, 2)?;
+    }
     ensure!(process()? == before, "guest 101 did not run on");
     rack.on_each("grep rubbish /var/lib/cias/saved/*-rebuild/config.db")?;
     rack.mails(&["the cluster was rebuilt"])
 }
 
-/// Neither of two nodes has quorum without the other, and after a boot without databases nothing is mounted.
+/// Neither of two nodes has quorum without the other, and after a boot without databases nothing is
+/// mounted.
 pub fn databases_of_two(rack: &mut Rack) -> Result<()> {
     let guests = [(0, 101, "a_mfs"), (1, 102, "local")];
-    guests
-        .into_iter()
-        .try_for_each(|(at, id, storage)| guest(rack, at, id, storage))?;
+    for (index, id, storage) in guests {
+        guest(rack, index, id, storage)?;
+    }
     rack.servers[1].run(&format!("service cman stop; {DAMAGE}"))?;
     rack.holds(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
     rack.show(
@@ -64,9 +67,9 @@ pub fn databases_of_two(rack: &mut Rack) -> Result<()> {
     )?;
     rack.holds(0, "grep -q 102.conf /var/lib/cias/etc-pve.json")?;
 
-    rack.servers
-        .iter()
-        .try_for_each(|server| server.run(DAMAGE).map(drop))?;
+    for server in &rack.servers {
+        server.run(DAMAGE)?;
+    }
     rack.servers.iter().try_for_each(Server::power_off)?;
     rack.servers.iter().try_for_each(Server::power_on)?;
     rack.on_each("[ -e /run/sshd.pid ]")?;
@@ -91,6 +94,7 @@ pub fn two_histories(rack: &mut Rack) -> Result<()> {
     rack.servers[2].run(
         "qm stop 103 && echo 'name: renamed' >>/etc/pve/nodes/pve-rack-a-1-1/qemu-server/101.conf",
     )?;
+
     finds(rack, 2, "two-histories")?;
     rack.servers[0].ends("cias doctor --fix", 1, &["cias rebuild"])?;
     rack.servers[1].run("service ssh stop")?;
@@ -101,11 +105,12 @@ pub fn two_histories(rack: &mut Rack) -> Result<()> {
         &["is heard"],
     )?;
     rack.servers[1].run("service ssh start")?;
+
     cure(rack, 0, "two-histories", "DLLL-CIAS")?;
     rack.whole(3)?;
-    [(101, 1), (102, 0), (103, 2)]
-        .into_iter()
-        .try_for_each(|(id, at)| runs_on(rack, id, at))?;
+    for (id, index) in [(101, 1), (102, 0), (103, 2)] {
+        runs_on(rack, id, index)?;
+    }
     rack.on_each(
         "grep ann /etc/pve/user.cfg && grep renamed /etc/pve/nodes/*/qemu-server/101.conf",
     )?;
@@ -175,15 +180,16 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
 }
 
 fn fix_spares_the_only_live_database(rack: &Rack) -> Result<()> {
-    rack.servers[1..]
-        .iter()
-        .try_for_each(|server| server.run(KILL_COROSYNC).map(drop))?;
+    for server in &rack.servers[1..] {
+        server.run(KILL_COROSYNC)?;
+    }
     rack.holds(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
     cure(rack, 0, "no-quorum", "")?;
     rack.whole(3)?;
-    rack.servers
-        .iter()
-        .try_for_each(|server| server.run("! ls /var/lib/cias/saved/*-doctor").map(drop))
+    for server in &rack.servers {
+        server.run("! ls /var/lib/cias/saved/*-doctor")?;
+    }
+    Ok(())
 }
 
 fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
@@ -211,6 +217,7 @@ pub fn one_left(rack: &mut Rack) -> Result<()> {
         .zip(101..)
         .try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
     rack.servers[..2].iter().try_for_each(Server::power_off)?;
+
     cure(rack, 2, "no-master", "DLLL-CIAS")?;
     cure(rack, 2, "no-quorum", NAMES[0])?;
     rack.show(
@@ -237,11 +244,12 @@ pub fn one_left(rack: &mut Rack) -> Result<()> {
 }
 
 pub fn half_joined(rack: &mut Rack) -> Result<()> {
-    // Its join stops once it is in cluster.conf.
+    // The third server's join stops once it is in cluster.conf.
     let third = rack.add()?;
     third.put("/usr/sbin/rsync", 0o755, "#!/bin/sh\ncase $* in *corosync.authkey*) rm /usr/sbin/rsync; exec sleep 999 ;; esac\nexec /usr/bin/rsync \"$@\"\n")?;
     third.power_on()?;
     rack.holds(2, "[ ! -e /usr/sbin/rsync ]")?;
+
     [0, 2]
         .iter()
         .try_for_each(|at| rack.servers[*at].power_off())?;

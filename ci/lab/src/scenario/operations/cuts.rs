@@ -8,7 +8,7 @@ use crate::rack::Rack;
 const VARIABLE: &str = "CIAS_FAILPOINT_EACH=/run/cut";
 
 /// Runs a line until it succeeds. Each run ends at the first write at which none has ended yet.
-pub(super) fn cut(rack: &Rack, at: usize, line: &str) -> Result<()> {
+pub(super) fn cut(rack: &Rack, index: usize, line: &str) -> Result<()> {
     rack.on_each(&format!("echo {VARIABLE} >/etc/environment; : >/run/cut"))?;
     let count = || {
         rack.servers
@@ -16,31 +16,36 @@ pub(super) fn cut(rack: &Rack, at: usize, line: &str) -> Result<()> {
             .filter_map(|server| server.run("wc -l </run/cut").ok()?.parse::<usize>().ok())
             .sum::<usize>()
     };
+
     let mut cuts = 0;
-    while let Err(error) = rack.servers[at].run(&format!("{VARIABLE} {line}")) {
-        if std::mem::replace(&mut cuts, count()) == cuts {
-            return Err(error.context(format!(
-                "after these cuts:\n{}",
-                rack.servers[at].run("cat /run/cut")?
-            )));
+    while let Err(error) = rack.servers[index].run(&format!("{VARIABLE} {line}")) {
+        let previous_cuts = cuts;
+        cuts = count();
+        if cuts == previous_cuts {
+            let passed_points = rack.servers[index].run("cat /run/cut")?;
+            return Err(error.context(format!("after these cuts:\n{passed_points}")));
         }
     }
+
     ensure!(cuts > 0, "the program has no failpoints: see --unpacked");
     rack.note(&format!("`{line}` was killed {cuts} times"));
     rack.on_each(": >/etc/environment")
 }
 
 pub fn rebuild(rack: &mut Rack) -> Result<()> {
-    [(101, "a_mfs"), (102, "local")]
-        .into_iter()
-        .try_for_each(|(id, storage)| guest(rack, 1, id, storage))?;
+    for (id, storage) in [(101, "a_mfs"), (102, "local")] {
+        guest(rack, 1, id, storage)?;
+    }
+
     rack.servers[1].run(day_two::EDIT)?;
     cut(rack, 1, "cias site apply /root/new.toml --yes")?;
     rack.on_each(day_two::IS_EDITED)?;
+
     cut(rack, 1, "cias rotate --yes --out /run/site-$$.toml")?;
     let key = rack.servers[1].run("grep '^key =' $(ls -t /run/site-*.toml | head -1)")?;
     rack.on_each(&format!("grep -xF '{key}' /etc/cias/site.toml"))?;
     rack.whole(2)?;
+
     rack.servers[1]
         .run("vzdump 102 -storage a_mfs && qm stop 102 && rm /var/lib/vz/images/102/*")?;
     cut(rack, 0, "cias rebuild --yes")?;

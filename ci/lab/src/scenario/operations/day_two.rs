@@ -19,7 +19,8 @@ const EARLIER: &str = "target/lab/earlier";
 pub const EDIT: &str =
     "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
 
-/// Succeeds on a node that has it. Each node has another number, from the site's downwards.
+/// Succeeds on a node that has applied that file. Each node has another priority, from the site's
+/// downwards.
 pub const IS_EDITED: &str = "grep -E 'priority (60|59|58)$' /etc/keepalived/keepalived.conf";
 
 /// Makes the versions 8 and 9 of the package, and a version 10 whose program fails.
@@ -27,20 +28,21 @@ const PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/ci
     sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb; \
     [ $version != 9 ] || cp /bin/false tree/usr/sbin/cias-firstboot; done";
 
-/// Starts guest 101 on the third server. It notes each block in a file before it writes it to its disk.
+/// Starts guest 101 on the third server. The guest notes each block in a file before it writes it
+/// to its disk.
 fn start_writer(rack: &Rack) -> Result<()> {
     rack.servers[2].run(&creation(101, "a_mfs", "-journal /root/guest-101"))?;
     rack.holds(2, "[ -s /root/guest-101 ]")
 }
 
-/// Waits until guest 101 has written more. All that it wrote is on its disk.
-fn writes(rack: &Rack, at: usize) -> Result<()> {
-    let before = rack.servers[at].run("wc -l </root/guest-101")?;
+/// Waits until guest 101 has written more, and checks that its disk has all earlier blocks.
+fn writes(rack: &Rack, index: usize) -> Result<()> {
+    let before = rack.servers[index].run("wc -l </root/guest-101")?;
     rack.holds(
-        at,
+        index,
         &format!("[ $(wc -l </root/guest-101) -gt $(({before} + 2)) ]"),
     )?;
-    rack.servers[at]
+    rack.servers[index]
         .run(&format!(
             "cmp -n $(({before} * 32)) /root/guest-101 /mnt/mfs/a/images/101/disk.raw"
         ))
@@ -49,11 +51,31 @@ fn writes(rack: &Rack, at: usize) -> Result<()> {
 
 pub fn run(rack: &mut Rack) -> Result<()> {
     start_writer(rack)?;
+
+    let first_term = master_term(rack)?;
+    apply_site_file(rack)?;
+    upgrade_and_go_back(rack)?;
+    rack.whole(3)?;
+    ensure!(
+        master_term(rack)? == first_term,
+        "the Master was elected again for a site file or an upgrade"
+    );
+
+    rotate_secrets(rack)?;
+    toggle_chunkserver_auth(rack)?;
+
+    runs_on(rack, 101, 2)?;
+    writes(rack, 2)
+}
+
+fn master_term(rack: &Rack) -> Result<String> {
+    rack.servers[1].run("cias status | grep -o 'in term [0-9]*'")
+}
+
+fn apply_site_file(rack: &Rack) -> Result<()> {
     let second = &rack.servers[1];
-    let reign = || second.run("cias status | grep -o 'in term [0-9]*'");
-    let first_reign = reign()?;
     second.run(EDIT)?;
-    for (edit, code, said) in [
+    for (edit, code, message) in [
         (
             "s/^domain = .*/domain = \"example.org\"/",
             5,
@@ -72,17 +94,21 @@ pub fn run(rack: &mut Rack) -> Result<()> {
                 "umask 077; sed '{edit}' /root/new.toml >/root/bad.toml; cias site apply /root/bad.toml --yes"
             ),
             code,
-            &[said],
+            &[message],
         )?;
     }
+
     rack.show(
         1,
         "cias site apply /root/new.toml --dry-run && grep -q '^priority = 50' /etc/cias/site.toml",
         &["pve-rack-a-0-1: changes role.priority", "keepalived.conf"],
     )?;
     rack.show(1, "cias site apply /root/new.toml --yes", &[])?;
-    rack.on_each(IS_EDITED)?;
+    rack.on_each(IS_EDITED)
+}
 
+fn upgrade_and_go_back(rack: &Rack) -> Result<()> {
+    let second = &rack.servers[1];
     second.run(PACKAGES)?;
     second.ends("cias upgrade /root/new.toml", 3, &["no Debian package"])?;
     rack.show(
@@ -109,13 +135,12 @@ pub fn run(rack: &mut Rack) -> Result<()> {
         1,
         "cias upgrade --back --yes",
         &["pve-rack-a-1-1 keeps 9", "pve-rack-a-0-1 keeps 9"],
-    )?;
-    rack.whole(3)?;
-    ensure!(
-        reign()? == first_reign,
-        "the Master was elected anew for a site file or an upgrade"
-    );
+    )
+}
 
+/// After `cias rotate` a server with the old site file is refused, and joins with the new one.
+fn rotate_secrets(rack: &mut Rack) -> Result<()> {
+    let second = &rack.servers[1];
     let old = second.run("grep '^key =' /etc/cias/site.toml")?;
     let csrf_secret = second.run("sha256sum /etc/pve/pve-www.key")?;
     rack.show(1, "cias rotate --yes", &["old media are refused"])?;
@@ -126,17 +151,21 @@ pub fn run(rack: &mut Rack) -> Result<()> {
     let new = second.run("cat /root/site-rotated.toml")?;
     rack.on_each(&format!("! grep -xF '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
     rack.whole(3)?;
+
     // A data disk that fstab does not have, as after a new installation, is still the site's.
     second.ends(
         "sed -i.all '\\,/data/,d' /etc/fstab; cias plan; mv /etc/fstab.all /etc/fstab",
         0,
         &["which is ours"],
     )?;
+
     rack.add()?.power_on()?;
     rack.holds(3, "cias status; cias status | grep 'has replaced'")?;
     rack.servers[3].put("/etc/cias/site.toml", 0o600, new)?;
-    rack.whole(4)?;
+    rack.whole(4)
+}
 
+fn toggle_chunkserver_auth(rack: &Rack) -> Result<()> {
     // The node from the new media has the same code as those from before the rotation.
     rack.on_each(REQUIRES_AUTH)?;
     rack.holds(3, "cias run")?;
@@ -151,10 +180,7 @@ pub fn run(rack: &mut Rack) -> Result<()> {
         "cias chunkserver-auth on --yes",
         &["refuses chunkservers"],
     )?;
-    rack.on_each(REQUIRES_AUTH)?;
-
-    runs_on(rack, 101, 2)?;
-    writes(rack, 2)
+    rack.on_each(REQUIRES_AUTH)
 }
 
 /// The founder stays the Master with the same metadata server, and hands over once all nodes vote.
@@ -169,44 +195,46 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
         "found no programs in {EARLIER}: run `ci/upgrade COMMIT`"
     );
     let old = Lab {
-        folder: lab.folder.join("earlier"),
+        directory: lab.directory.join("earlier"),
         base: lab.base.clone(),
         programs,
         processor: None,
         unpacked: None,
     };
+
     let net = Net::new()?;
     let package = std::fs::read(image::ensure(lab)?.join("cias.deb"))?;
     let mut rack = Rack::new(&old, &net, "upgrade")?;
     rack.has_old_mounts = true;
     rack.fill(3)?;
+
     let founder = &rack.servers[0];
     let server = "pgrep -xo mfsmaster";
     let mut before = founder.run(server)?;
-    let has_guard = founder.run("cias guard --help").is_ok();
+    let has_elector = founder.run("cias guard --help").is_ok();
     start_writer(&rack)?;
-    for at in [1, 0, 2] {
+    for index in [1, 0, 2] {
         ensure!(
-            has_guard || founder.run("[ ! -e /var/lib/cias/votes ]").is_ok(),
-            "the nodes vote before all have a guard"
+            has_elector || founder.run("[ ! -e /var/lib/cias/votes ]").is_ok(),
+            "the nodes vote before all have an election daemon"
         );
-        rack.servers[at].put("/root/cias.deb", 0o600, &package)?;
+        rack.servers[index].put("/root/cias.deb", 0o600, &package)?;
         if let Some(program) = &lab.unpacked {
-            rack.servers[at].run("dpkg-deb -R /root/cias.deb /root/tree")?;
-            rack.servers[at].put(
+            rack.servers[index].run("dpkg-deb -R /root/cias.deb /root/tree")?;
+            rack.servers[index].put(
                 "/root/tree/usr/sbin/cias-firstboot",
                 0o755,
                 std::fs::read(program)?,
             )?;
-            rack.servers[at].run("dpkg-deb -Znone -b /root/tree /root/cias.deb")?;
+            rack.servers[index].run("dpkg-deb -Znone -b /root/tree /root/cias.deb")?;
         }
-        rack.servers[at]
+        rack.servers[index]
             .run("dpkg -i /root/cias.deb && { grep -q '^\\[power]' /etc/cias/site.toml || printf '[power]\\ntargets = []\\n' >>/etc/cias/site.toml; }")?;
-        rack.holds(at, "[ -e /run/cias/guard.json ] && cias run")?;
+        rack.holds(index, "[ -e /run/cias/guard.json ] && cias run")?;
         writes(&rack, 2)?;
-        rack.note(&format!("server {at} has today's package"));
+        rack.note(&format!("server {index} has today's package"));
 
-        if has_guard && at == 1 {
+        if has_elector && index == 1 {
             ensure!(
                 founder.run(server)? == before,
                 "the metadata server was restarted"
@@ -215,6 +243,7 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
             before = founder.run(server)?;
         }
     }
+
     rack.whole(3)?;
     rack.holds(
         0,
@@ -232,7 +261,8 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
         "the metadata server was restarted"
     );
 
-    // The upgrade locks nobody out. After the command all chunkservers must authenticate at the next Master.
+    // The upgrade locks nobody out. After the command all chunkservers must authenticate at the
+    // next Master.
     rack.on_each(&format!("! {REQUIRES_AUTH}"))?;
     rack.show(
         2,
@@ -245,19 +275,20 @@ pub fn from_earlier(lab: &Lab) -> Result<()> {
     writes(&rack, 2)
 }
 
-/// The only upgraded node is elected by two of the earlier release, and then hands the role back to one of them.
+/// The only upgraded node is elected by two of the earlier release, and then hands the role back to
+/// one of them.
 fn move_role_between_releases(rack: &Rack) -> Result<()> {
-    for at in [1, 0] {
-        rack.holds(at, "cias switch && cias release && pgrep -x mfsmaster")?;
+    for index in [1, 0] {
+        rack.holds(index, "cias switch && cias release && pgrep -x mfsmaster")?;
         rack.holds(
             2,
             &format!(
                 "cias status | grep '{} is the Master.*3 of 3 voters'",
-                NAMES[at]
+                NAMES[index]
             ),
         )?;
         writes(rack, 2)?;
-        rack.note(&format!("server {at} is the Master of a mixed cluster"));
+        rack.note(&format!("server {index} is the Master of a mixed cluster"));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Each finding of the doctor, and its cure.
+//! Each finding of the doctor, and its remedy.
 
 use anyhow::{Context, Result, ensure};
 use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
@@ -92,7 +92,8 @@ const FAULTS: &[(&str, usize, &str)] = &[
     ("silent", 2, "kill -STOP $(cat /run/pve-cluster.pid)"),
 ];
 
-/// A stand-in for a server's own clock, as containers share the machine's: `date` is ahead by the seconds in a file.
+/// A stand-in for a server's own clock, as containers share the machine's: `date` is ahead by the
+/// seconds in a file.
 const DATE: &str = r#"#!/bin/sh
 case $1 in
     +%s) echo $(($(/usr/bin/date +%s) + $(cat /run/ahead 2>/dev/null || echo 0))) ;;
@@ -144,17 +145,19 @@ fn is_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
         let is_open = |finding: &Finding| {
             [kind, "slow"].contains(&&*finding.kind) || finding.found.contains("ssh fails")
         };
-        ensure!(!all.iter().any(is_open), "{kind} is not cured: {all:#?}");
+        ensure!(!all.iter().any(is_open), "{kind} is still found: {all:#?}");
         Ok(())
     })
 }
 
-/// Waits for a finding, runs its cure with this `answer` to its question, and waits until it is gone.
+/// Waits for a finding, runs its remedy with this `answer` to its question, and waits until the
+/// finding is gone.
 pub fn cure(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
     let Finding { node, cure, .. } = finds(rack, on, kind)?;
     let at = NAMES.iter().position(|name| *name == node).context(node)?;
-    // It ends with 6 while the agent is at work, and `--fix` with 1 while anything else is wrong.
-    let cure = cure.context("it has no cure")?;
+    // The remedy ends with 6 while the agent is at work, and `--fix` with 1 while anything else is
+    // wrong.
+    let cure = cure.context("the finding has no remedy")?;
     let line = format!(
         "while ({cure}) <<<'{answer}'; code=$?; [ $code = 6 ]; do sleep 1; done; [ $code -le 1 ]"
     );
@@ -167,25 +170,30 @@ pub fn each(rack: &mut Rack) -> Result<()> {
     rack.servers[2].put("/usr/local/sbin/date", 0o755, DATE)?;
     rack.servers[2].put("/usr/sbin/date", 0o755, DATE)?;
     rack.until(|| rack.show(1, "cias doctor", &["nothing is wrong"]))?;
+
     rack.address("add", "10.254.1.2")?;
     finds(rack, 2, "stranger")?;
     rack.address("delete", "10.254.1.2")?;
+
     let multicast =
         |word| rack.servers[1].run(&format!("iptables {word} INPUT -d 239.192.0.0/16 -j DROP"));
     multicast("-I")?;
     finds(rack, 0, "multicast")?;
     multicast("-D")?;
     rack.whole(3)?;
+
     rack.servers[0].run(
         "printf '# no end' >>/etc/pve/vzdump.cron; for look in 1 2 3; do cias watch health; done",
     )?;
     rack.mails(&["NO BACKUP RUNS", "cias doctor --fix"])?;
+
     // The agent must not be quicker than the doctor where cman is stopped.
     rack.on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
     for (kind, at, fault) in FAULTS {
         rack.servers[*at].run(fault)?;
         cure(rack, 0, kind, "").context(*fault)?;
     }
+
     rack.mails(&["/mnt/mfs hung on pve-rack-a-1-2"])?;
     ensure!(
         rack.count(&["its last line has no end"]) == 1,

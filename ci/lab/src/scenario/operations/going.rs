@@ -1,4 +1,4 @@
-//! Nodes that go, for a while or for good.
+//! Nodes that leave, for a while or for good.
 
 use anyhow::{Result, ensure};
 
@@ -34,6 +34,7 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
         set_copies(1, "/mnt/mfs/one")
     ))?;
     first.run("for i in {1..12}; do echo $i >/mnt/mfs/one/$i; done")?;
+
     first.ends(
         "echo 'hostpci0: 01:00.0' >/etc/pve/local/qemu-server/104.conf; cias leave --yes",
         5,
@@ -54,6 +55,7 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
         ],
     )?;
     runs_on(rack, 101, 0)?;
+
     rack.show(
         0,
         "hostname | cias leave --mail night@example.com",
@@ -64,9 +66,9 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
         rack.mails(&[to, "pve-rack-a-0-1 has left", "guest 102 is on"])?;
     }
     rack.whole(2)?;
-    [(100, 1), (101, 2), (102, 2)]
-        .into_iter()
-        .try_for_each(|(id, at)| runs_on(rack, id, at))?;
+    for (id, index) in [(100, 1), (101, 2), (102, 2)] {
+        runs_on(rack, id, index)?;
+    }
     rack.servers[2].run("qm status 103 | grep stopped && grep -q 0-1 /var/lib/vz/images/102/disk.raw && pvectl list | grep running")?;
     rack.servers[2]
         .run("pvectl list | grep '111.*running' && [ -s /var/lib/vz/private/111/srv/data ]")?;
@@ -82,6 +84,7 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
         &["Permission denied"],
     )?;
     first.power_off()?;
+
     rack.show(
         2,
         "cias leave --stay --yes",
@@ -90,30 +93,29 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
     rack.servers[2].run("touch /etc/pve/alone && ! pgrep 'corosync|keepalived'")?;
     rack.servers[2].power_off()?;
     rack.whole(1)?;
-    rack.servers[1]
-        .ends(
-            "cat /mnt/mfs/one/{1..12} | cmp - <(seq 12) && cias leave --yes",
-            5,
-            &["the only node"],
-        )
-        .map(drop)
+    rack.servers[1].ends(
+        "cat /mnt/mfs/one/{1..12} | cmp - <(seq 12) && cias leave --yes",
+        5,
+        &["the only node"],
+    )?;
+    Ok(())
 }
 
 /// Gives a node one guest of each fate: it runs on, is restored, or is lost with the node.
-pub fn populate(rack: &Rack, at: usize) -> Result<()> {
+pub fn populate(rack: &Rack, index: usize) -> Result<()> {
     for (id, storage) in [
         (101, "a_mfs"),
         (102, "local"),
         (103, "local"),
         (104, "a_mfs"),
     ] {
-        guest(rack, at, id, storage)?;
+        guest(rack, index, id, storage)?;
     }
-    rack.servers[at].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {CONTAINER}"))?;
+    rack.servers[index].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {CONTAINER}"))?;
     rack.on_each("grep -F '\"guests\":[101]' /run/cias/guard.json | grep -F '\"local\":[103]'")
 }
 
-/// What must have become of them.
+/// Checks what has become of the guests of [`populate`] after their node's removal.
 pub fn are_adopted(rack: &Rack, on: usize, name: &str) -> Result<()> {
     runs(rack, 101)?;
     rack.servers[on].run(&format!("cd /etc/pve && ls nodes/*/qemu-server/{{102,104}}.conf nodes/*/openvz/110.conf priv/cias/removed/{name}/qemu-server-103.conf && [ ! -e nodes/{name} ] && ! grep {name} priv/authorized_keys"))?;
@@ -125,6 +127,7 @@ pub fn remove_dead(rack: &mut Rack) -> Result<()> {
     let starts = "grep -c pve-rack-a-0-1 /var/lib/pve-cluster/started-as";
     let before = rack.servers[0].run(starts)?;
     rack.servers[0].power_off()?;
+
     rack.holds(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;
     rack.servers[1].ends("cias remove nobody", 3, &NAMES[..3])?;
     rack.servers[1].ends("cias remove 10.254.0.1", 5, &["MAKE SURE"])?;
@@ -180,6 +183,7 @@ pub fn maintenance(rack: &mut Rack) -> Result<()> {
             "pve-rack-a-1-1 is the Master",
         ],
     )?;
+
     rack.servers[0].run("poweroff")?;
     rack.goes_off(0)?;
     rack.holds(1, "cias watch nodes | grep 'in maintenance' && cias doctor")?;
@@ -193,7 +197,7 @@ pub fn maintenance(rack: &mut Rack) -> Result<()> {
     )?;
     runs_on(rack, 101, 0)?;
 
-    // It is cut off and runs on, with its guest frozen.
+    // The node is cut off and runs on, with its guest frozen.
     rack.holds(
         1,
         "grep -E '0-1[^[]*\\[[^[]*\\[101\\]' /run/cias/guard.json",
@@ -212,6 +216,7 @@ pub fn maintenance(rack: &mut Rack) -> Result<()> {
     rack.show(1, "cias watch nodes --later 30", &["is no member any more"])?;
     rack.holds(1, "cias status | grep '2 of 2 voters'")?;
     runs_on(rack, 101, 2)?;
+
     rack.servers[2].power_off()?;
     rack.holds(1, "cias watch nodes | grep 'more minutes'")?;
     rack.show(1, "cias watch nodes --later 30", &["only two nodes"])?;
@@ -223,5 +228,6 @@ pub fn maintenance(rack: &mut Rack) -> Result<()> {
     rack.net.connect(&rack.servers[0].port(), true)?;
     rack.holds(0, "hostname | grep pve-rack-a-1-3")?;
     rack.whole(3)?;
-    runs(rack, 101).map(drop)
+    runs(rack, 101)?;
+    Ok(())
 }

@@ -13,9 +13,10 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
     cut(rack, 1, "cias remove pve-rack-a-1-2 --yes")?;
     going::are_adopted(rack, 0, NAMES[2])?;
     rack.whole(2)?;
-    [(100, "local"), (105, "a_mfs")]
-        .into_iter()
-        .try_for_each(|(id, storage)| guest(rack, 0, id, storage))?;
+
+    for (id, storage) in [(100, "local"), (105, "a_mfs")] {
+        guest(rack, 0, id, storage)?;
+    }
     cut(rack, 0, "cias leave --stay --yes")?;
     rack.servers[0]
         .run("touch /etc/pve/alone && [ ! -e /etc/pve/cluster.conf ] && ! pgrep corosync")?;

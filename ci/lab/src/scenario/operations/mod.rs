@@ -1,4 +1,4 @@
-//! The days after the first, on servers in containers (docs/operations.md).
+//! Operations on a running cluster, on servers in containers (docs/operations.md).
 
 mod broken;
 mod cuts;
@@ -22,7 +22,7 @@ use crate::node_shell::creation;
 use crate::node_shell::set_copies;
 use crate::rack::Rack;
 
-/// A scenario that begins with a sound cluster of so many nodes.
+/// A scenario that begins with a healthy cluster of so many nodes.
 macro_rules! scenario {
     ($name:literal, $count:literal, $run:path, $shows:literal) => {
         Scenario {
@@ -34,7 +34,7 @@ macro_rules! scenario {
     };
 }
 
-/// All of them.
+/// All scenarios of this module.
 pub const ALL: &[Scenario] = &[
     scenario!(
         "leave",
@@ -112,7 +112,7 @@ pub const ALL: &[Scenario] = &[
         "database-corrupt",
         3,
         broken::database_corrupt,
-        "the doctor mends one damaged database, and a rebuild all three"
+        "the doctor repairs one damaged database, and a rebuild all three"
     ),
     scenario!(
         "databases-of-two",
@@ -136,13 +136,13 @@ pub const ALL: &[Scenario] = &[
         "doctor",
         3,
         findings::each,
-        "each fault is found, and the printed command cures it"
+        "each fault is found, and the printed command fixes it"
     ),
     scenario!(
         "power-flicker",
         2,
         power::flicker,
-        "a silent gateway does nothing, and a shutdown is called off when the line returns"
+        "an unreachable gateway does nothing, and a shutdown is called off when the line returns"
     ),
     scenario!(
         "whole-site-power-loss",
@@ -154,7 +154,7 @@ pub const ALL: &[Scenario] = &[
         "mount-hangs",
         2,
         mounts::hangs,
-        "MooseFS hangs on one node, and is mounted anew at the second look"
+        "MooseFS hangs on one node, and is remounted at the second check"
     ),
     scenario!(
         "day-two",
@@ -188,7 +188,7 @@ pub const ALL: &[Scenario] = &[
     },
 ];
 
-/// A file on `MooseFS` must outlive each scenario.
+/// Forms a cluster and runs the scenario, which a file on `MooseFS` must outlive.
 fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>) -> Result<()> {
     let net = Net::new()?;
     let mut rack = Rack::new(lab, &net, name)?;
@@ -197,13 +197,14 @@ fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>)
         "cd /mnt/mfs/a && : >kept && {} && seq 99999 | dd of=kept conv=fsync",
         set_copies(if name == "one-left-of-three" { 3 } else { 2 }, "kept")
     ))?;
+
     run(&mut rack)?;
     rack.on_each("seq 99999 | cmp - /mnt/mfs/a/kept")
 }
 
 /// Starts a guest that writes to its disk, and waits until all nodes know that it runs.
-fn guest(rack: &Rack, at: usize, id: u32, storage: &str) -> Result<()> {
-    rack.servers[at].run(&creation(
+fn guest(rack: &Rack, index: usize, id: u32, storage: &str) -> Result<()> {
+    rack.servers[index].run(&creation(
         id,
         storage,
         &format!("-journal /root/guest-{id}"),
@@ -211,35 +212,36 @@ fn guest(rack: &Rack, at: usize, id: u32, storage: &str) -> Result<()> {
     rack.all_know_that_it_runs(id)
 }
 
-/// Succeeds if a thread of `$process` can run. One that waits for storage is frozen once it has a SIGSTOP pending.
+/// Succeeds if a thread of `$process` can run. One that waits for storage is frozen once it has a
+/// SIGSTOP pending.
 const IS_NOT_FROZEN: &str = "for status in /proc/$process/task/*/status; do \
     grep -q '^State:.[TZ]' $status || (( 0x$(sed -n 's/^SigPnd:.//p' $status) >> 18 & 1 )) || exit 0; done; exit 1";
 
-/// Waits until a guest runs on exactly one server, and returns that.
+/// Waits until a guest runs on exactly one server, and returns that server's index.
 fn runs(rack: &Rack, id: u32) -> Result<usize> {
     rack.until(|| {
-        let runs_there = |at: &usize| {
+        let runs_there = |index: &usize| {
             let line = format!(
                 "process=$(pgrep -of '^guest-{id}/kvm') && ({IS_NOT_FROZEN}) && qm status {id}"
             );
-            rack.servers[*at].run(&line).is_ok()
+            rack.servers[*index].run(&line).is_ok()
         };
         match (0..rack.servers.len())
             .filter(runs_there)
             .collect::<Vec<_>>()[..]
         {
-            [at] => Ok(at),
+            [index] => Ok(index),
             ref found => anyhow::bail!("found guest {id} on the servers {found:?}, wanted one"),
         }
     })
 }
 
-/// The same for this server.
-fn runs_on(rack: &Rack, id: u32, at: usize) -> Result<()> {
+/// Like [`runs`], but the guest must run on this server.
+fn runs_on(rack: &Rack, id: u32, index: usize) -> Result<()> {
     let found = runs(rack, id)?;
     anyhow::ensure!(
-        found == at,
-        "found guest {id} on server {found}, wanted {at}"
+        found == index,
+        "found guest {id} on server {found}, wanted {index}"
     );
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! A server whose `MooseFS` differs from the cluster's joins without storage, and takes part once its packages match.
+//! A server whose `MooseFS` differs from the cluster's joins without storage, and takes part once
+//! its packages match.
 
 use anyhow::{Result, ensure};
 
@@ -8,12 +9,14 @@ use crate::scenario::Lab;
 
 const DPKG_STATUS: &str = "/var/lib/dpkg/status";
 
-/// Stand-in for other install media: dpkg's database claims `MooseFS` 3.0, while the programs stay the shipped ones.
+/// Stand-in for other install media: dpkg's database claims `MooseFS` 3.0, while the programs stay
+/// the shipped ones.
 const CLAIM_VERSION_3: &str = "/^Package: cias-moosefs$/,/^$/{s/^Package:.*/Package: moosefs-master/;s/^Version:.*/Version: 3.0.117-1/}";
 
 const IS_DONE: &str = "cias status --json | grep '\"state\": \"done\"' || { cias status; false; }";
 
-/// Succeeds on a node that runs neither `MooseFS` nor keepalived, has no metadata, and cannot write to `/mnt/mfs`.
+/// Succeeds on a node that runs neither `MooseFS` nor keepalived, has no metadata, and cannot write
+/// to `/mnt/mfs`.
 const IS_WITHOUT_STORAGE: &str = "! pgrep '^(mfs|keepalived)' && ! grep ' /mnt/mfs ' /proc/mounts \
     && ! ls /var/lib/mfs | grep -v '\\.empty$' && [ ! -e /var/lib/cias/votes ] && ! mkdir /mnt/mfs/a";
 

@@ -6,14 +6,14 @@ use super::{guest, runs_on};
 use crate::net::GATEWAY;
 use crate::rack::{INTERNET, Rack, UPSTREAM};
 
-fn line(rack: &Rack, word: &str) -> Result<()> {
+fn line(rack: &Rack, verb: &str) -> Result<()> {
     [UPSTREAM, INTERNET]
         .iter()
-        .try_for_each(|address| rack.address(word, address))
+        .try_for_each(|address| rack.address(verb, address))
 }
 
-fn ups(rack: &Rack, at: usize, status: &str) -> Result<()> {
-    rack.servers[at].put(
+fn ups(rack: &Rack, index: usize, status: &str) -> Result<()> {
+    rack.servers[index].put(
         "/usr/sbin/apcaccess",
         0o755,
         format!("#!/bin/sh\n# A stand-in for apcupsd.\necho 'STATUS   : {status}'\n"),
@@ -24,9 +24,10 @@ pub fn flicker(rack: &mut Rack) -> Result<()> {
     let is_on = "cias watch power && cias watch power --later 99 | grep 'the power is on'";
     rack.address("add", INTERNET)?;
     rack.on_each(is_on)?;
-    let gateway = |word| {
+
+    let gateway = |verb| {
         rack.on_each(&format!(
-            "iptables {word} INPUT -s {GATEWAY},{INTERNET} -j DROP"
+            "iptables {verb} INPUT -s {GATEWAY},{INTERNET} -j DROP"
         ))
     };
     gateway("-I")?;
@@ -75,16 +76,17 @@ pub fn flicker(rack: &mut Rack) -> Result<()> {
 pub fn loss(rack: &mut Rack) -> Result<()> {
     (0..3)
         .zip(101..)
-        .try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
+        .try_for_each(|(index, id)| guest(rack, index, id, "a_mfs"))?;
     rack.address("add", INTERNET)?;
     rack.on_each("cias watch power")?;
+
     line(rack, "delete")?;
     rack.show(
         0,
         "cias watch power && cias watch power --later 15",
         &["the site shuts down now"],
     )?;
-    (0..3).try_for_each(|at| rack.goes_off(at))?;
+    (0..3).try_for_each(|index| rack.goes_off(index))?;
     rack.note("all servers are off");
     line(rack, "add")?;
 
@@ -96,7 +98,8 @@ pub fn loss(rack: &mut Rack) -> Result<()> {
     rack.whole(3)?;
     (0..3)
         .zip(101..)
-        .try_for_each(|(at, id)| runs_on(rack, id, at))?;
+        .try_for_each(|(index, id)| runs_on(rack, id, index))?;
+
     let times = |what: &str| -> Result<Vec<String>> {
         rack.servers
             .iter()

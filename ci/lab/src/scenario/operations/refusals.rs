@@ -35,7 +35,7 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
         node.run(&format!("echo '{line}' >>{config}"))?;
     }
     for command in ["cias maintenance on", "cias leave --yes"] {
-        node.ends(command, 5, &OBSTACLES.map(|(_, said)| said))?;
+        node.ends(command, 5, &OBSTACLES.map(|(_, message)| message))?;
     }
     node.run(&format!(
         "cat /root/101.conf >{config} && rm -r /var/lib/vz/images/101"
@@ -55,7 +55,8 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
         NAMES[2]
     ))?;
 
-    // The second node would be the first choice. This site has no gateway, so VM 100 comes back like any guest.
+    // The second node would be the first choice. This site has no gateway, so VM 100 comes back
+    // like any guest.
     rack.servers[0].run("rm -r /var/lib/vz/images/100")?;
     rack.show(
         2,
@@ -73,8 +74,8 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
         ],
     )?;
     runs_on(rack, 100, 0)?;
-    for at in [1, 2] {
-        rack.servers[at].run("grep -x newer /var/lib/vz/images/100/disk.raw")?;
+    for index in [1, 2] {
+        rack.servers[index].run("grep -x newer /var/lib/vz/images/100/disk.raw")?;
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Guests with local disks whose node is cut off for so long that they are restored, and the way back.
+//! Guests with local disks whose node is cut off for so long that they are restored, and the way
+//! back.
 
 use anyhow::{Context, Result, ensure};
 
@@ -10,7 +11,7 @@ const AWAY: usize = 2;
 
 const DISK: &str = "/var/lib/vz/images/112/vm-112-disk-1.raw";
 
-/// A VM with only a local disk. Its disk names the moment of its last write.
+/// Creates a VM with only a local disk, whose content names the moment of its last write.
 fn create(node: &Server, id: u32, name: &str, mac: u8) -> Result<()> {
     node.run(&format!(
         "mkdir -p /var/lib/vz/images/{id} && echo backed-up >/var/lib/vz/images/{id}/vm-{id}-disk-1.raw \
@@ -40,9 +41,9 @@ fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
     back_up(away, 116)?;
     away.run("qm start 116")?;
     guest(rack, AWAY, 115, "a_mfs")?;
-    [115, 116]
-        .into_iter()
-        .try_for_each(|id| rack.all_know_that_it_runs(id))?;
+    for id in [115, 116] {
+        rack.all_know_that_it_runs(id)?;
+    }
 
     rack.net.connect(&away.port(), false)?;
     rack.holds(AWAY, "ps -o stat= -p $(pgrep -f ^guest-116/kvm) | grep T")?;
@@ -63,16 +64,16 @@ fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
     let away = &rack.servers[AWAY];
     create(away, 112, "web", 1)?;
     create(away, 113, "old-test-box", 2)?;
-    [112, 113]
-        .into_iter()
-        .try_for_each(|id| back_up(away, id))?;
+    for id in [112, 113] {
+        back_up(away, id)?;
+    }
     create(away, 113, "payroll", 3)?;
     away.run(&format!(
         "echo newest >{DISK} && qm start 112 && qm start 113"
     ))?;
-    [112, 113]
-        .into_iter()
-        .try_for_each(|id| rack.all_know_that_it_runs(id))?;
+    for id in [112, 113] {
+        rack.all_know_that_it_runs(id)?;
+    }
     let payroll = away.run("pgrep -f ^guest-113/kvm")?;
 
     rack.net.connect(&away.port(), false)?;
@@ -135,12 +136,12 @@ fn go_back(rack: &Rack, host: usize) -> Result<()> {
     )?;
     rack.show(0, &format!("{revert} --dry-run"), &["SHUT DOWN"])?;
 
-    let said = rack.servers[0].run(&format!("echo 112 | {revert}"))?;
+    let output = rack.servers[0].run(&format!("echo 112 | {revert}"))?;
     runs_on(rack, 112, AWAY)?;
     rack.servers[AWAY].run(&format!("grep newest {DISK}"))?;
     rack.servers[host].run(&format!("grep since-the-restore {DISK}.set-aside-*"))?;
 
-    rack.show(1, &format!("{} --yes", command_in(&said)?), &["runs on"])?;
+    rack.show(1, &format!("{} --yes", command_in(&output)?), &["runs on"])?;
     runs_on(rack, 112, host)?;
     rack.servers[host].run(&format!("grep since-the-restore {DISK}"))?;
     rack.servers[AWAY].run(&format!(
@@ -159,11 +160,10 @@ fn migration_overwrites_nothing(rack: &Rack) -> Result<()> {
     }
     rack.servers[AWAY].ends("cias maintenance on", 5, &["would overwrite", file])?;
     runs_on(rack, 113, AWAY)?;
-    rack.servers[..AWAY].iter().try_for_each(|other| {
-        other
-            .run(&format!("grep precious {file} && rm {file}"))
-            .map(drop)
-    })
+    for other in &rack.servers[..AWAY] {
+        other.run(&format!("grep precious {file} && rm {file}"))?;
+    }
+    Ok(())
 }
 
 fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
@@ -176,9 +176,9 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
          && printf '%s\\n' 'virtio1: a_mfs:114/vm-114-disk-1.raw' 'ide2: local:iso/debian.iso,media=cdrom' >>/etc/pve/local/qemu-server/114.conf \
          && printf '%s\\n' 'HOSTNAME=\"ct\"' 'ONBOOT=\"yes\"' 'VE_PRIVATE=\"/var/lib/vz/private/$VEID\"' >/etc/pve/local/openvz/110.conf"
     ))?;
-    [110, 114]
-        .into_iter()
-        .try_for_each(|id| back_up(away, id))?;
+    for id in [110, 114] {
+        back_up(away, id)?;
+    }
     away.run(&format!(
         "echo newest | dd of={data} conv=fsync && echo newest >/var/lib/vz/private/110/state && qm start 114 && pvectl start 110"
     ))?;

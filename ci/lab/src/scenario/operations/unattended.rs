@@ -1,4 +1,5 @@
-//! What the watchers and the doctor make of a switch that is off, a dead node, a full disk and a guest that runs twice.
+//! What the watchers and the doctor make of a switch that is off, a dead node, a full disk and a
+//! guest that runs twice.
 
 use anyhow::{Result, ensure};
 

@@ -1,4 +1,5 @@
-//! Faults of the election itself: one-way cuts, lost votes, boots without network, and a shutdown of the site.
+//! Faults of the election itself: one-way cuts, lost votes, boots without network, and a shutdown
+//! of the site.
 
 use std::time::Duration;
 
@@ -9,38 +10,38 @@ use cias_host::runner::Command;
 use super::{create, journal, ran_on, writes_on};
 use crate::soak::round::Round;
 
-fn view(round: &Round, at: usize) -> Result<ElectorView> {
-    round.nodes[at]
+fn view(round: &Round, index: usize) -> Result<ElectorView> {
+    round.nodes[index]
         .view()
-        .with_context(|| format!("the election daemon of node {at} is silent"))
+        .with_context(|| format!("the election daemon of node {index} does not answer"))
 }
 
 /// Waits until `cias status` on a node has this text.
-fn status_says(round: &Round, at: usize, text: &str) -> Result<()> {
+fn status_says(round: &Round, index: usize, text: &str) -> Result<()> {
     let line = format!("cias status | grep '{text}'");
     round.until(&format!("the status {text:?}"), |round| {
-        round.nodes[at].run(&line).is_ok()
+        round.nodes[index].run(&line).is_ok()
     })
 }
 
 /// Lets so many seconds pass, and fails as soon as a node's view shows `what`.
 fn never(
     round: &Round,
-    at: usize,
+    index: usize,
     seconds: u64,
     what: &str,
     shows: fn(&ElectorView) -> bool,
 ) -> Result<()> {
-    let end = view(round, at)?.written_at + Duration::from_secs(seconds);
+    let end = view(round, index)?.written_at + Duration::from_secs(seconds);
     let mut was_seen = false;
     round.until("the time to pass", |round| {
-        let Some(view) = round.nodes[at].view() else {
+        let Some(view) = round.nodes[index].view() else {
             return false;
         };
         was_seen = shows(&view);
         was_seen || view.written_at >= end
     })?;
-    ensure!(!was_seen, "found {what} on node {at}");
+    ensure!(!was_seen, "found {what} on node {index}");
     Ok(())
 }
 
@@ -138,9 +139,9 @@ pub fn founder_boots_alone(round: &mut Round) -> Result<()> {
 /// All nodes end their services at once. The site starts again without its last Master.
 pub fn site_shutdown(round: &mut Round) -> Result<()> {
     // The writers would hold their mounts.
-    for at in 1..3 {
-        round.power_off(at)?;
-        round.boot(at)?;
+    for index in 1..3 {
+        round.power_off(index)?;
+        round.boot(index)?;
         round.whole(3)?;
     }
 
@@ -153,9 +154,9 @@ pub fn site_shutdown(round: &mut Round) -> Result<()> {
             .iter()
             .all(|node| node.root().is_ok_and(|root| root.exists("/run/has-ended")))
     })?;
-    (0..3).try_for_each(|at| round.power_off(at))?;
+    (0..3).try_for_each(|index| round.power_off(index))?;
 
-    (1..3).try_for_each(|at| round.boot(at))?;
+    (1..3).try_for_each(|index| round.boot(index))?;
     // They wait two minutes for the last Master.
     round.pass(Duration::from_secs(80))?;
     round.whole(3)?;
@@ -185,7 +186,8 @@ pub fn votes_read_only(round: &mut Round) -> Result<()> {
     ran_on(round, 101, &[2], true)
 }
 
-/// The Master reboots, and the other nodes have the priority 0. Nobody can take their guests, so none freezes.
+/// The Master reboots, and the other nodes have the priority 0. Nobody can take their guests, so
+/// none freezes.
 pub fn no_successor(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
     for node in &round.nodes[1..] {

@@ -17,29 +17,30 @@ use crate::soak::round::Round;
 const OUTAGE: Duration = Duration::from_mins(1);
 
 /// Lets an outage last, and fails if a guest is frozen meanwhile.
-fn runs_throughout(round: &Round, at: usize, id: u32, outage: Duration) -> Result<()> {
+fn runs_throughout(round: &Round, index: usize, id: u32, outage: Duration) -> Result<()> {
     let begin = Instant::now();
     round.until("the outage to pass", |round| {
-        is_frozen(round, at, id) || begin.elapsed() >= outage
+        is_frozen(round, index, id) || begin.elapsed() >= outage
     })?;
-    ensure!(!is_frozen(round, at, id), "the guest {id} is frozen");
+    ensure!(!is_frozen(round, index, id), "the guest {id} is frozen");
     Ok(())
 }
 
-fn has_lease_again(round: &Round, at: usize) -> Result<()> {
+fn has_lease_again(round: &Round, index: usize) -> Result<()> {
     round.until("a new lease", |round| {
-        round.nodes[at]
+        round.nodes[index]
             .view()
             .is_some_and(|view| view.fencing.heartbeat.has_lease)
     })?;
     ensure!(
-        !round.nodes[at].wants_reset(),
+        !round.nodes[index].wants_reset(),
         "a machine restarts without need"
     );
     Ok(())
 }
 
-/// A node with a local guest is cut off for a while. The guest has an archive, and is not rolled back to it.
+/// A node with a local guest is cut off for a while. The guest has an archive, and is not rolled
+/// back to it.
 pub fn cable_pulled(round: &mut Round) -> Result<()> {
     create(round, 2, 100, "local")?;
     back_up(round, 2, 100)?;
@@ -56,7 +57,8 @@ pub fn cable_pulled(round: &mut Round) -> Result<()> {
     ran_on(round, 100, &[2], true)
 }
 
-/// The node stays cut off until the node watcher's time is over. It freezes its guest before the copy starts.
+/// The node stays cut off until the node watcher's time is over. It freezes its guest before the
+/// copy starts.
 pub fn restored_late(round: &mut Round) -> Result<()> {
     configure(round, "[watch]\nminutes = 2\n")?;
     create(round, 2, 102, "local")?;
@@ -78,10 +80,10 @@ pub fn restored_late(round: &mut Round) -> Result<()> {
         "the watcher was not waited for"
     );
 
-    let said = watch()?;
+    let output = watch()?;
     ensure!(
-        said.contains("its local guests are restored"),
-        "found {said:?}"
+        output.contains("its local guests are restored"),
+        "found {output:?}"
     );
     moves_to(round, 1, 102)?;
     ran_on(round, 102, &[2, 1], false)?;
@@ -90,7 +92,8 @@ pub fn restored_late(round: &mut Round) -> Result<()> {
     has_lease_again(round, 2)
 }
 
-/// `guests.takeover = "leave"` is set on a node that is cut off, and whose guest already runs elsewhere.
+/// `guests.takeover = "leave"` is set on a node that is cut off, and whose guest already runs
+/// elsewhere.
 pub fn setting_changed(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
     round.nodes[2].connect(false)?;
@@ -109,7 +112,7 @@ pub fn setting_changed(round: &mut Round) -> Result<()> {
     ran_on(round, 101, &[2, 1], true)
 }
 
-/// The founder of two is off, and a person thaws the other node's guest.
+/// The founder of two is off, and the administrator thaws the other node's guest.
 pub fn thawed_by_hand(round: &mut Round) -> Result<()> {
     configure(round, "[guests]\nrestore_minutes = 0\n")?;
     create(round, 1, 102, "local")?;
@@ -139,20 +142,18 @@ pub fn thawed_by_hand(round: &mut Round) -> Result<()> {
 pub fn no_quorum(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
     round.strike(|round| round.nodes.iter().try_for_each(|node| node.connect(false)))?;
-    round
-        .nodes
-        .iter()
-        .try_for_each(|node| node.run(": >/run/no-corosync").map(drop))?;
+    for node in &round.nodes {
+        node.run(": >/run/no-corosync")?;
+    }
     round.until("a frozen guest", |round| is_frozen(round, 2, 101))?;
 
     round.nodes.iter().try_for_each(|node| node.connect(true))?;
     writes_on(round, 2, 101)?;
     round.nodes[2].run("grep 'may run, says every member' /var/log/cias/master.log")?;
 
-    round
-        .nodes
-        .iter()
-        .try_for_each(|node| node.run("rm /run/no-corosync").map(drop))?;
+    for node in &round.nodes {
+        node.run("rm /run/no-corosync")?;
+    }
     round.whole(3)?;
     has_lease_again(round, 2)?;
     ran_on(round, 101, &[2], true)
@@ -163,21 +164,23 @@ pub fn no_gateway(round: &mut Round) -> Result<()> {
     create(round, 2, 100, "a_mfs")?;
     round.nodes[1].run("cias switch")?;
     round.mails(1, "no change is missing")?;
-    // A new Master looks at the guests every 8 s.
+    // A new Master checks the guests every 8 s.
     round.pass(Duration::from_secs(20))?;
 
     writes_on(round, 2, 100)?;
     ran_on(round, 100, &[2], true)
 }
 
-/// While the whole site is in maintenance nothing is frozen or taken, not even by a Master that does not know of it.
+/// While the whole site is in maintenance nothing is frozen or taken, not even by a Master that
+/// does not know of it.
 pub fn site_maintenance(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
     site_maintenance::begin(&round.nodes[2].root()?)?;
     round.until("the maintenance", |round| {
-        round.nodes[0]
-            .view()
-            .is_some_and(|view| view.heartbeats().any(|(_, pulse)| pulse.is_suspended))
+        round.nodes[0].view().is_some_and(|view| {
+            view.heartbeats()
+                .any(|(_, heartbeat)| heartbeat.is_suspended)
+        })
     })?;
 
     round.nodes[2].connect(false)?;
@@ -190,7 +193,8 @@ pub fn site_maintenance(round: &mut Round) -> Result<()> {
     ran_on(round, 101, &[2], true)
 }
 
-/// A node is cut off with a guest that cannot start elsewhere, and one that only a backup has started.
+/// A node is cut off with a guest that cannot start elsewhere, and one that only a backup has
+/// started.
 pub fn not_startable(round: &mut Round) -> Result<()> {
     create(round, 2, 101, "a_mfs")?;
     round.nodes[2].run(&creation(102, "a_mfs", "-S"))?;
@@ -214,7 +218,8 @@ pub fn not_startable(round: &mut Round) -> Result<()> {
     ran_on(round, 101, &[2], true)
 }
 
-/// A node dies during a live migration, whose target process waits on. That delays neither another guest nor the mail.
+/// A node dies during a live migration, whose target process waits on. That delays neither another
+/// guest nor the mail.
 pub fn move_stuck(round: &mut Round) -> Result<()> {
     const PID_FILE: &str = "/var/run/qemu-server/103.pid";
     create(round, 2, 101, "a_mfs")?;
@@ -226,7 +231,7 @@ pub fn move_stuck(round: &mut Round) -> Result<()> {
     round.until("both ends of the migration", |round| {
         round.nodes[0].view().is_some_and(|view| {
             view.heartbeats()
-                .filter(|(_, pulse)| pulse.runs(103))
+                .filter(|(_, heartbeat)| heartbeat.runs(103))
                 .count()
                 == 2
         })
