@@ -25,11 +25,11 @@ pub struct Lab {
 
 /// One scenario.
 pub struct Scenario {
-    /// Its name on the command line.
+    /// The name on the command line.
     pub name: &'static str,
-    /// What it shows, in a sentence.
+    /// What the scenario shows, in a sentence.
     pub shows: &'static str,
-    /// The image that it needs.
+    /// The image that the scenario needs.
     pub image: Variant,
     /// The steps and checks. [`Scenario::run`] adds the log lines.
     pub(crate) run: fn(&Lab) -> Result<()>,

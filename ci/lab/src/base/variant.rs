@@ -10,7 +10,7 @@ pub enum Variant {
     /// has them. The site adds no package, and so gets the keepalived and the `MooseFS` that come
     /// with `cias-builder`.
     Services,
-    /// The same image, to which the site adds Debian 12's keepalived and `MooseFS` 3.0, as sites of
+    /// Like `Services`, but the site adds Debian 12's keepalived and `MooseFS` 3.0, as sites of
     /// earlier releases did.
     OwnStorage,
     /// As plain, but only a CD drive starts it, and its kernel has drivers for USB.

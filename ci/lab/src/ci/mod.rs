@@ -131,7 +131,7 @@ fn prepare(lab: &Path) -> Result<f64> {
             .context("running `lab prepare`")?;
         ensure!(
             output.status.success(),
-            "`lab prepare` failed: what it said stands above"
+            "`lab prepare` failed: its output is above"
         );
 
         let stdout =

@@ -201,7 +201,7 @@ impl Round {
 }
 
 impl Action {
-    /// The same action on other nodes.
+    /// This action, applied to other nodes.
     pub fn map_nodes(self, to: impl Fn(usize) -> usize) -> Self {
         match self {
             Self::PowerCut(node) => Self::PowerCut(to(node)),

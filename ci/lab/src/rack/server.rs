@@ -262,14 +262,14 @@ impl<'n> Server<'n> {
     /// printed.
     pub fn ends(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
         let output = self.output(line)?;
-        let said = output.stderr + &output.stdout;
+        let printed = output.stderr + &output.stdout;
         ensure!(
-            output.code == code && parts.iter().all(|part| said.contains(part)),
-            "server {}: `{line}`: wanted exit code {code} and {parts:?}, found {}:\n{said}",
+            output.code == code && parts.iter().all(|part| printed.contains(part)),
+            "server {}: `{line}`: wanted exit code {code} and {parts:?}, found {}:\n{printed}",
             self.number,
             output.code
         );
-        Ok(said.trim().to_owned())
+        Ok(printed.trim().to_owned())
     }
 
     /// Runs a line that must succeed, and returns all that it printed.

@@ -180,7 +180,7 @@ pub fn rejoin(lab: &Lab) -> Result<()> {
         snapshots::ledger(&fleet, NODES[0])?.is_retired([10, 254, 1, 2].into()),
         "the ledger does not have the node as retired"
     );
-    // It boots with its old cluster configuration and key, and is told that it was removed.
+    // The node boots with its old cluster configuration and key, and learns that it was removed.
     guests.insert(index, fleet.boot(index)?);
     stays_out(&mut guests[index])?;
     phases.note("removed, booted again and stopped");

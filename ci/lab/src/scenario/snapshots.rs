@@ -78,10 +78,10 @@ pub fn serves(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
     guest::all(guests, "founder that serves", BOOT, |_| {
         let quorate =
             members(fleet, ADDRESS)?.is_some_and(|members| members.is_quorate_in(CLUSTER));
-        let said = node
+        let agent_status = node
             .try_ask("cat /run/cias/agent.json")?
             .unwrap_or_default();
-        Ok((quorate && said.contains("\"phase\": \"serving\"")).then_some(()))
+        Ok((quorate && agent_status.contains("\"phase\": \"serving\"")).then_some(()))
     })
 }
 

@@ -1,5 +1,5 @@
 //! A minimal node in a container: real keepalived, `MooseFS`, election daemon and failover manager.
-//! It has no agent and never runs `cias run`, so that nothing looks at this machine's disks.
+//! The node has no agent and never runs `cias run`, so that nothing touches the host's disks.
 
 use std::cell::Cell;
 use std::fs;

@@ -25,7 +25,7 @@ fn running(disks: &[&str]) -> Rules {
     rules
 }
 
-/// The same after `cias dead` and a restore on node 2 from an archive that has only the first
+/// [`running`], after `cias dead` and a restore on node 2 from an archive with only the first
 /// block.
 fn restored() -> Rules {
     let mut rules = running(&[LOCAL]);

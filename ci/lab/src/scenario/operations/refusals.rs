@@ -111,7 +111,7 @@ pub fn last_copy(rack: &mut Rack) -> Result<()> {
         &["is not in maintenance"],
     )?;
 
-    // Its disks take chunks again, also if another node ends the maintenance.
+    // The node's disks take chunks again, also if another node ends the maintenance.
     rack.servers[2].power_on()?;
     rack.are_joined(3)?;
     rack.show(
