@@ -1,86 +1,16 @@
-//! Commands on a running node, and assertions on their output.
+//! Checks on an installed server: its first boot, its console login and its disks.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use nix::unistd::{Whence, lseek};
 use sha2::{Digest, Sha256};
 
 use super::install_run::{BOOT, InstallRun};
 use crate::guest::Guest;
-use crate::net::Net;
 use crate::site::PASSWORD;
-
-/// A node that is reached over ssh.
-#[derive(Clone, Copy)]
-pub struct Node<'a> {
-    /// The network.
-    pub net: &'a Net,
-    /// The lab's key.
-    pub key: &'a Path,
-    /// The node's address.
-    pub address: &'a str,
-}
-
-impl Node<'_> {
-    /// Standard output of a command that must succeed.
-    pub fn ask(&self, command: &str) -> Result<String> {
-        self.told(command, "")
-    }
-
-    /// Standard output of a command that must succeed with `stdin` as its standard input.
-    pub fn told(&self, command: &str, stdin: &str) -> Result<String> {
-        let output = self.net.ssh(self.address, self.key, command, stdin)?;
-        ensure!(
-            output.code == 0,
-            "{}: `{command}` ended with {}: {}{}",
-            self.address,
-            output.code,
-            output.stdout,
-            output.stderr
-        );
-        Ok(output.stdout.trim().to_owned())
-    }
-
-    /// Standard output of a command; `None` if it fails, or the node does not answer.
-    pub fn try_ask(&self, command: &str) -> Result<Option<String>> {
-        let output = self.net.ssh(self.address, self.key, command, "")?;
-        Ok((output.code == 0).then(|| output.stdout.trim().to_owned()))
-    }
-
-    /// Whether the node answers, and reports that all is done.
-    pub fn is_done(&self) -> Result<bool> {
-        let output = self
-            .net
-            .ssh(self.address, self.key, "cias status --json", "")?;
-        let json: serde_json::Value = serde_json::from_str(&output.stdout).unwrap_or_default();
-        Ok(json["state"] == "done")
-    }
-
-    /// A command's output must be exactly `wanted`.
-    pub fn equals(&self, command: &str, wanted: &str) -> Result<()> {
-        let found = self.ask(command)?;
-        ensure!(
-            found == wanted,
-            "{}: `{command}`: found {found:?}, wanted {wanted:?}",
-            self.address
-        );
-        Ok(())
-    }
-
-    /// A command's output must contain `wanted`.
-    pub fn contains(&self, command: &str, wanted: &str) -> Result<()> {
-        let found = self.ask(command)?;
-        ensure!(
-            found.contains(wanted),
-            "{}: `{command}`: found {found:?}, wanted {wanted:?} in it",
-            self.address
-        );
-        Ok(())
-    }
-}
 
 /// Waits until the first boot has done its work: the node answers and reports that it is done.
 pub fn settled(run: &InstallRun, guest: &mut Guest) -> Result<()> {

@@ -8,10 +8,10 @@ use anyhow::{Context, Result};
 use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::DocumentMut;
 
-use super::asserts::Node;
 use super::{Lab, install_run};
 use crate::cache;
 use crate::guest::{Guest, Start};
+use crate::harness::ssh_node::Node;
 use crate::machine::{Disk, Fault, Machine, OVERLAY};
 use crate::net::Net;
 use crate::site::{LabSite, SYSTEM};

@@ -11,9 +11,9 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::DocumentMut;
 
 use super::Lab;
-use super::asserts::Node;
 use crate::cache;
 use crate::guest::{Guest, Start};
+use crate::harness::ssh_node::Node;
 use crate::machine::{Disk, Fault, Machine, Medium};
 use crate::net::Net;
 use crate::phases::Phases;

@@ -9,10 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use cias_builder::formats::iso9660::{IsoEntry, IsoImage};
 
 use super::Lab;
-use super::asserts::Node;
 use super::install_run::{ADDRESS, BOOT, InstallRun};
 use super::person::{ByHand, LET_IN};
 use crate::guest::{self, Guest};
+use crate::harness::ssh_node::Node;
 use crate::site::FOUNDER;
 
 /// `cias setup` as the original plan has it: with a file as the argument.
