@@ -16,14 +16,14 @@ use std::io::Write;
 use std::marker::PhantomData;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use log::{Level, LevelFilter, Metadata, Record};
 
 use crate::colour::Palette;
-use crate::{text, wait};
+use crate::{clock, text, wait};
 
 /// The log file of `cias run` and most other commands.
 pub const FIRSTBOOT_LOG: &str = "/var/log/cias/firstboot.log";
@@ -99,7 +99,7 @@ pub fn to_file(path: &Path) -> Result<LogScope> {
     let file = Arc::new(file);
     open_files().push(Arc::clone(&file));
 
-    let mut scope = Destination::File(Arc::clone(&file)).enter();
+    let mut scope = Destination::File(Arc::downgrade(&file)).enter();
     scope.opened = Some(file);
     Ok(scope)
 }
@@ -133,7 +133,9 @@ pub fn sync() {
 pub enum Destination {
     #[default]
     OldestFile,
-    File(Arc<File>),
+    /// Only the scope that opened the file keeps it open. A worker that hangs must not, since an
+    /// open file prevents the read-only remount at shutdown.
+    File(Weak<File>),
     Muted,
 }
 
@@ -153,7 +155,7 @@ impl Destination {
 
     fn file(&self) -> Option<Arc<File>> {
         match self {
-            Self::File(file) => Some(Arc::clone(file)),
+            Self::File(file) => file.upgrade(),
             Self::OldestFile if PROGRAM.get().is_some() => open_files().first().cloned(),
             Self::OldestFile | Self::Muted => None,
         }
@@ -240,7 +242,8 @@ fn append(destination: &Destination, level: Level, message: &str) {
     let Some(file) = destination.file() else {
         return;
     };
-    let time = humantime::format_rfc3339_seconds(SystemTime::now());
+    // The formatter panics on a time before 1970.
+    let time = humantime::format_rfc3339_seconds(clock::from_unix(clock::unix_now()));
     let line = format!("{time} {} {}\n", label(level), text::line(message));
     // One write for each line keeps the lines of different threads and processes apart. A full disk
     // must not stop the work.
@@ -280,6 +283,15 @@ mod tests {
         );
     }
 
+    #[test]
+    fn a_worker_that_outlives_the_scope_does_not_keep_the_file_open() {
+        let captured = CapturedLog::start();
+        let inherited = Destination::current();
+        assert!(inherited.file().is_some());
+
+        drop(captured);
+        assert!(inherited.file().is_none());
+    }
     #[test]
     fn the_innermost_scope_gets_the_line() {
         let outer = CapturedLog::start();
