@@ -1,10 +1,12 @@
 //! The five scripts, in an appliance and in a stand-in of a Zentyal.
 
+use cias_host::needs_root;
+
 use super::apply::wrap;
 use super::world::{ADMIN, NODE, World};
 use super::{EXAMPLE, Ran, example_with};
 
-/// Runs a script, whose last line must tell its exit code.
+/// Runs a script, and asserts that its last line agrees with its exit code.
 #[track_caller]
 fn script(world: &World, line: &str) -> Ran {
     let ran = world.gate(&format!("PATH=/opt/cias:$PATH; {line}"));
@@ -61,7 +63,7 @@ fn refuses_wrong_calls(world: &World) {
     }
 }
 
-/// Is this the password of anna?
+/// Whether this is the password of the user anna.
 fn is_password(world: &World, password: &str) -> bool {
     let check = format!(
         "perl -e '$hash = (getpwnam \"anna\")[1]; exit(crypt(\"{password}\", $hash) ne $hash)'"
@@ -70,7 +72,7 @@ fn is_password(world: &World, password: &str) -> bool {
 }
 
 #[test]
-fn the_address_scripts_change_the_file_once_and_refuse_what_is_wrong() {
+fn the_address_scripts_are_idempotent_and_refuse_bad_arguments() {
     needs_root!();
     let world = World::with(EXAMPLE);
     refuses_wrong_calls(&world);
@@ -86,16 +88,16 @@ fn the_address_scripts_change_the_file_once_and_refuse_what_is_wrong() {
         script(&world, &format!("{line}; {line}")).ok();
     }
     assert_eq!(world.gate("cias gateway versions").ok().lines().count(), 6);
-    for (place, machine) in [
+    for (endpoint, machine) in [
         ("112:10222", "node"),
         ("113:10122", "nas"),
         ("115:50122", "vm10501"),
     ] {
         assert!(
             world
-                .greeting(ADMIN, &format!("192.168.56.{place}"))
+                .greeting(ADMIN, &format!("192.168.56.{endpoint}"))
                 .starts_with(machine),
-            "{place}"
+            "{endpoint}"
         );
     }
     assert_eq!(
@@ -119,7 +121,7 @@ fn the_address_scripts_change_the_file_once_and_refuse_what_is_wrong() {
 }
 
 #[test]
-fn a_script_whose_change_is_taken_back_exits_with_4() {
+fn a_script_whose_change_is_rolled_back_exits_with_4() {
     needs_root!();
     let world = World::with(EXAMPLE);
     wrap(
@@ -168,7 +170,7 @@ fn an_administrator_may_run_the_address_scripts_and_nothing_else() {
 fn cleaning_removes_traces_and_keeps_the_configuration() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    // The overlay would first copy each log of this machine into memory.
+    // Truncating a log on the overlay would first copy the host's file into memory.
     world.gate("mount -t tmpfs logs /var/log").ok();
     let traces = [
         "/var/log/a/b.log",
@@ -193,10 +195,9 @@ fn cleaning_removes_traces_and_keeps_the_configuration() {
     assert_eq!(world.lookup("www.example.com"), "192.168.56.104");
 }
 
-/// A stand-in of Zentyal's shell. Like the real one it splits at semicolons, prints errors and exits with 0. Its
-/// modules take any call and note it; `/run/refuse` makes `setViface` fail.
+/// A stand-in for Zentyal's shell. Like the real one it splits at semicolons, prints errors and exits
+/// with 0. Its modules record every call; `/run/refuse` makes `setViface` fail.
 const SHELL: &str = r#"#!/usr/bin/perl
-use cias_host::needs_root;
 use strict;
 package Module;
 sub DESTROY {}
