@@ -1,21 +1,26 @@
-//! The commands that the documents tell a reader to give: blocks fenced as `sh`.
+//! Finds the shell commands in the documents, which are the code blocks fenced as `sh`.
 
 use super::drift::root;
 
-/// One block.
 pub struct Block {
-    /// Which document, and the line of its fence.
-    pub place: String,
-    /// Its lines.
+    /// The document and the line of the opening fence, as `path:line`.
+    pub location: String,
     pub text: String,
-    /// Why it is not run, if a comment before it says so.
-    pub not_run: Option<String>,
+    /// The reason that a marker before the block gives for not running it.
+    pub skip_reason: Option<String>,
 }
 
-/// What stands on the line before a block that is not run.
+/// Begins the line before a block that is not run.
 const MARKER: &str = "<!-- not run: ";
 
-/// The documents with their blocks, in the order of their names.
+/// The kind of code block that a line is in.
+#[derive(Clone, Copy, PartialEq)]
+enum Fence {
+    Shell,
+    Other,
+}
+
+/// The path and the blocks of each document, sorted by path.
 pub fn of_all_documents() -> Vec<(String, Vec<Block>)> {
     let mut paths = vec!["README.md".to_owned(), "CONTRIBUTING.md".to_owned()];
     for entry in std::fs::read_dir(root().join("docs")).unwrap() {
@@ -25,6 +30,7 @@ pub fn of_all_documents() -> Vec<(String, Vec<Block>)> {
         }
     }
     paths.sort();
+
     let read = |path: String| {
         let blocks = of(&path, &std::fs::read_to_string(root().join(&path)).unwrap());
         (path, blocks)
@@ -32,52 +38,55 @@ pub fn of_all_documents() -> Vec<(String, Vec<Block>)> {
     paths.into_iter().map(read).collect()
 }
 
-/// The blocks of one document. A fence with another name of a shell, and a marker without a block, are mistakes.
+/// Parses one document. Panics at a fence that names another shell, and at a marker without a block.
 pub fn of(path: &str, text: &str) -> Vec<Block> {
     let mut blocks: Vec<Block> = Vec::new();
-    let mut fence: Option<bool> = None;
+    let mut fence: Option<Fence> = None;
     let mut marker: Option<String> = None;
+
     for (index, line) in text.lines().enumerate() {
-        let place = format!("{path}:{}", index + 1);
+        let location = format!("{path}:{}", index + 1);
         match (line.trim_start().strip_prefix("```"), fence) {
             (Some(_), Some(_)) => fence = None,
-            (Some(name), None) => {
-                assert!(
-                    !["bash", "shell", "console"].contains(&name),
-                    "{place}: fence it as sh or text"
-                );
-                fence = Some(name == "sh");
-                if name == "sh" {
-                    blocks.push(Block {
-                        place,
-                        text: String::new(),
-                        not_run: marker.take(),
-                    });
-                }
+            (Some("sh"), None) => {
+                fence = Some(Fence::Shell);
+                blocks.push(Block {
+                    location,
+                    text: String::new(),
+                    skip_reason: marker.take(),
+                });
             }
-            (None, Some(true)) => {
+            (Some(language), None) => {
+                assert!(
+                    !["bash", "shell", "console"].contains(&language),
+                    "{location}: fence the block as sh or text"
+                );
+                fence = Some(Fence::Other);
+            }
+            (None, Some(Fence::Shell)) => {
                 if let Some(block) = blocks.last_mut() {
                     block.text += &[line, "\n"].concat();
                 }
             }
-            (None, Some(false)) => {}
+            (None, Some(Fence::Other)) => {}
             (None, None) => {
                 assert!(
                     marker.is_none(),
-                    "{place}: the marker above stands before no block fenced as sh"
+                    "{location}: the marker above is not followed by a block fenced as sh"
                 );
                 let reason = line
                     .strip_prefix(MARKER)
                     .and_then(|rest| rest.strip_suffix(" -->"));
-                assert!(reason != Some(""), "{place}: the marker says no reason");
+                assert!(reason != Some(""), "{location}: the marker gives no reason");
                 marker = reason.map(ToOwned::to_owned);
             }
         }
         assert!(
-            fence != Some(false) || marker.is_none(),
-            "{path}: a marker stands before no block fenced as sh"
+            fence != Some(Fence::Other) || marker.is_none(),
+            "{path}: a marker is not followed by a block fenced as sh"
         );
     }
-    assert!(fence.is_none(), "{path}: a block has no end");
+
+    assert!(fence.is_none(), "{path}: a block is not closed");
     blocks
 }

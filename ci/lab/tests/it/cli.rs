@@ -1,4 +1,4 @@
-//! docs/cli.md and the man pages, made from the command lines themselves.
+//! Generates docs/cli.md and the man pages from the programs' help.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use clap::{Command, CommandFactory};
 
 use crate::drift;
 
-/// The programs, and the section of the manual that each belongs to.
+/// Each program with its section of the manual.
 fn programs() -> [(Command, &'static str); 2] {
     let built = |command: Command| {
         let mut command = command.term_width(80).disable_help_subcommand(true);
@@ -20,7 +20,7 @@ fn programs() -> [(Command, &'static str); 2] {
     ]
 }
 
-/// Commands whose examples need more than a node without a cluster, as documents are tried on; and what they need.
+/// The commands whose examples cannot run on a single simulated node, each with the reason.
 const NOT_RUN: &[(&str, &str)] = &[
     ("cias backup-gateway", "needs MooseFS"),
     ("cias chunkserver-auth", "needs a cluster"),
@@ -55,7 +55,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("cias-builder write", "overwrites a disk"),
 ];
 
-/// The program and its commands, and theirs, without those that only other programs call.
+/// `program` and all its subcommands, except the hidden ones.
 fn commands(program: &Command) -> Vec<&Command> {
     let shown = program
         .get_subcommands()
@@ -65,13 +65,14 @@ fn commands(program: &Command) -> Vec<&Command> {
         .collect()
 }
 
-/// The help and its examples, which are commands.
+/// Splits a command's long help into the text and the examples.
 fn parts(command: &Command) -> (String, Option<String>) {
     let help = command.clone().render_long_help().to_string();
     let help = help
         .lines()
         .map(|line| line.trim_end().to_owned() + "\n")
         .collect::<String>();
+
     match help.split_once("\nExamples:\n") {
         None => (help, None),
         Some((help, examples)) => {
@@ -83,7 +84,7 @@ fn parts(command: &Command) -> (String, Option<String>) {
     }
 }
 
-/// The manual's own headings for what clap gives as one text; examples are not filled.
+/// Splits clap's trailing text into the sections EXIT STATUS and EXAMPLES. Examples keep their line breaks.
 fn headed(page: &str) -> String {
     let page = page.replace(".SH EXTRA\nExit codes: ", ".SH \"EXIT STATUS\"\n");
     match page.split_once("\n\nExamples:\n") {
@@ -100,30 +101,27 @@ fn the_reference_is_what_the_programs_say_themselves() {
         This page and the [man pages](man) are generated from `--help`. `cias-builder` runs on your workstation, and `cias` on\n\
         a node, where `cias-firstboot` is the same program.\n"
         .to_owned();
+
     for (program, _) in programs() {
         for command in commands(&program) {
             let name = command.get_bin_name().unwrap_or(command.get_name());
             let level = "#".repeat(2 + name.matches(' ').count());
-            let needs = NOT_RUN
-                .iter()
-                .find(|(beginning, _)| name.starts_with(beginning));
-            let marker = needs.map_or(String::new(), |(_, needs)| {
-                format!("<!-- not run: {needs} -->\n")
+            let reason = NOT_RUN.iter().find(|(prefix, _)| name.starts_with(prefix));
+            let marker = reason.map_or(String::new(), |(_, reason)| {
+                format!("<!-- not run: {reason} -->\n")
             });
             let (help, examples) = parts(command);
             let examples = examples.map_or(String::new(), |examples| {
                 format!("\n{marker}```sh\n{examples}```\n")
             });
+
             let help = help.trim_end();
-            text.push_str(
-                &[
-                    &format!("\n{level} {name}\n\n```text\n{help}\n```\n"),
-                    &*examples,
-                ]
-                .concat(),
-            );
+            let section = format!("\n{level} {name}\n\n```text\n{help}\n```\n");
+            text.push_str(&section);
+            text.push_str(&examples);
         }
     }
+
     drift::hold("docs/cli.md", &text);
 }
 
@@ -142,6 +140,7 @@ fn the_man_pages_are_what_the_programs_say_themselves() {
                 .section(section)
                 .source(format!("CIAS {}", env!("CARGO_PKG_VERSION")))
                 .manual("CIAS");
+
             let mut text = Vec::new();
             man.render(&mut text).unwrap();
             drift::hold(
@@ -151,13 +150,14 @@ fn the_man_pages_are_what_the_programs_say_themselves() {
             pages.insert(page);
         }
     }
+
     let found = std::fs::read_dir(drift::root().join("docs/man")).unwrap();
     let found: BTreeSet<String> = found
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
     assert_eq!(
         found, pages,
-        "docs/man holds other pages than the programs have commands: remove or write them"
+        "docs/man does not have exactly one page for each command: remove or generate the others"
     );
 }
 
@@ -169,6 +169,7 @@ fn every_command_and_option_says_what_it_does_and_every_command_its_exit_codes_a
                 .get_after_help()
                 .is_some_and(|text| text.to_string() == EXIT_CODES_HELP)
         );
+
         for command in commands(&program) {
             let name = command.get_bin_name().unwrap_or(command.get_name());
             let (help, examples) = parts(command);
@@ -179,8 +180,9 @@ fn every_command_and_option_says_what_it_does_and_every_command_its_exit_codes_a
             assert_eq!(
                 examples.is_some(),
                 name.contains(' '),
-                "{name}: examples belong to its commands"
+                "{name}: every subcommand needs examples, and the program itself has none"
             );
+
             for line in help
                 .lines()
                 .chain(examples.iter().flat_map(|text| text.lines()))
@@ -190,6 +192,7 @@ fn every_command_and_option_says_what_it_does_and_every_command_its_exit_codes_a
                     "{name}: wider than 80 columns: {line}"
                 );
             }
+
             for argument in command
                 .get_arguments()
                 .filter(|argument| !argument.is_hide_set())

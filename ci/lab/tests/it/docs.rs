@@ -1,4 +1,4 @@
-//! The documents and the code say the same.
+//! Checks the references from the code to the documents.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,12 +7,12 @@ fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }
 
-/// All text files of the project that may cite facts.
+/// The path and the content of every text file that may cite a fact.
 fn sources() -> Vec<(String, String)> {
-    let folders = ["builder", "firstboot", "ci", "overlay", "preseed", "docs"];
-    let files = folders
+    let directories = ["builder", "firstboot", "ci", "overlay", "preseed", "docs"];
+    let files = directories
         .iter()
-        .flat_map(|folder| walkdir::WalkDir::new(root().join(folder)))
+        .flat_map(|directory| walkdir::WalkDir::new(root().join(directory)))
         .map(Result::unwrap);
     files
         .filter(|file| file.file_type().is_file())
@@ -33,6 +33,7 @@ fn every_cited_fact_stands_in_the_facts() {
         .filter(|line| line.starts_with('#'))
         .filter_map(|line| line.split(' ').nth(1))
         .collect();
+
     let mut cited = 0;
     for (path, text) in sources() {
         for rest in text.split("docs/facts.md ").skip(1) {
@@ -47,10 +48,11 @@ fn every_cited_fact_stands_in_the_facts() {
             cited += 1;
             assert!(
                 sections.contains(section),
-                "{path}: found docs/facts.md {section}, which has no such section"
+                "{path} cites docs/facts.md {section}, which does not exist"
             );
         }
     }
+
     assert!(
         cited > 10,
         "only {cited} citations were seen: the search is broken"

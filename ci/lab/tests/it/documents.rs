@@ -1,7 +1,7 @@
-//! What the documents tell a reader to type is run: each document in a folder of its own, its blocks in their order.
+//! Runs the commands in the documents: each document in a directory of its own, its blocks in order.
 //!
-//! Stand-ins: the vendor's image is the builder's look-alike, the node is a folder, and a person at a terminal answers what
-//! `init` asks. A block after `<!-- not run: REASON -->` is not run; those are counted and listed.
+//! The stock ISO is replaced by the builder's look-alike, the node by a directory, and the reader by
+//! canned answers to the prompts. A block after `<!-- not run: REASON -->` is only counted and listed.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -12,7 +12,7 @@ use cias_host::testing::Tree;
 
 use crate::{blocks, drift, look_alike, shell, standins};
 
-/// What blocks may call; anything else needs the marker, because this runs as root.
+/// The programs that a block may call. The test runs as root, so any other needs the marker.
 const ALLOWED: [&str; 12] = [
     "cargo",
     "cat",
@@ -28,7 +28,7 @@ const ALLOWED: [&str; 12] = [
     "target/release/cias-builder",
 ];
 
-/// What `init` and `openssl passwd` ask, and what the person types then.
+/// The end of each prompt of `init` and `openssl passwd`, with the answer.
 const ANSWERS: [(&str, &str); 11] = [
     ("Password: ", "correct horse"),
     ("Root's password for all nodes: ", "correct horse"),
@@ -43,10 +43,10 @@ const ANSWERS: [(&str, &str); 11] = [
     ("(yes/no) ", "yes"),
 ];
 
-/// How long a block may take, in seconds; the longest builds the release.
+/// The slowest block builds the release.
 const LIMIT: &str = "600";
 
-/// The node's site file ends so: the machine of the folder is the founder.
+/// Appended to the node's site file, to make the simulated node the founder.
 const PIN: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
 
 fn commands(text: &str) -> usize {
@@ -55,31 +55,37 @@ fn commands(text: &str) -> usize {
 
 #[test]
 fn every_block_is_one_that_can_be_run_or_says_why_not() {
-    let mut run = 0;
+    let mut checked = 0;
     for block in blocks::of_all_documents()
         .into_iter()
         .flat_map(|(_, blocks)| blocks)
     {
-        for words in shell::calls_of(&block.text) {
-            let program = words[0].as_str();
-            let place = &block.place;
-            if block.not_run.is_none() {
-                run += 1;
-                assert!(
-                    ALLOWED.contains(&program),
-                    "{place}: {program}: mark the block as not run, or allow it"
-                );
-                let left = words.iter().find(|word| word.contains("/tmp/"));
-                assert_eq!(
-                    left, None,
-                    "{place}: a second run on this machine would find what the first left there"
-                );
-            }
+        if block.skip_reason.is_some() {
+            // Parsing checks the syntax of these blocks, too.
+            shell::calls_of(&block.text);
+            continue;
+        }
+
+        let location = &block.location;
+        for argv in shell::calls_of(&block.text) {
+            checked += 1;
+            let program = argv[0].as_str();
+            assert!(
+                ALLOWED.contains(&program),
+                "{location}: {program}: mark the block as not run, or allow the program"
+            );
+
+            let temporary_path = argv.iter().find(|arg| arg.contains("/tmp/"));
+            assert_eq!(
+                temporary_path, None,
+                "{location}: a second run on this machine would find the files of the first"
+            );
         }
     }
+
     assert!(
-        run > 10,
-        "only {run} commands were seen: the search is broken"
+        checked > 10,
+        "only {checked} commands were seen: the search is broken"
     );
 }
 
@@ -89,7 +95,7 @@ fn blocks_and_markers_are_seen() {
     let found = blocks::of("a.md", text);
     let seen: Vec<_> = found
         .iter()
-        .map(|block| (&*block.place, &*block.text, block.not_run.as_deref()))
+        .map(|block| (&*block.location, &*block.text, block.skip_reason.as_deref()))
         .collect();
     assert_eq!(
         seen,
@@ -98,14 +104,15 @@ fn blocks_and_markers_are_seen() {
             ("a.md:7", "ls\ncat a\n", None)
         ]
     );
-    for wrong in [
+
+    for malformed in [
         "```bash\nls\n```\n",
         "<!-- not run: a -->\n\n```sh\nls\n```\n",
         "```sh\n",
     ] {
         assert!(
-            std::panic::catch_unwind(|| blocks::of("a.md", wrong)).is_err(),
-            "{wrong}"
+            std::panic::catch_unwind(|| blocks::of("a.md", malformed)).is_err(),
+            "{malformed}"
         );
     }
 }
@@ -113,24 +120,26 @@ fn blocks_and_markers_are_seen() {
 #[test]
 #[ignore = "builds the release; ci/test runs it after ci/build"]
 fn the_documented_commands_do_what_they_are_documented_for() {
-    let folder = tempfile::tempdir().unwrap();
-    let iso = look_alike::live_root(folder.path());
-    let mut run = 0;
+    let directory = tempfile::tempdir().unwrap();
+    let iso = look_alike::live_root(directory.path());
+    let mut executed = 0;
     let mut marked = Vec::new();
+
     for (_, blocks) in blocks::of_all_documents() {
-        let place = Place::new(&iso);
+        let workspace = ReaderWorkspace::new(&iso);
         for block in blocks {
-            let number = commands(&block.text);
-            if let Some(reason) = &block.not_run {
-                marked.push(format!("{} ({number} commands): {reason}", block.place));
+            let count = commands(&block.text);
+            if let Some(reason) = &block.skip_reason {
+                marked.push(format!("{} ({count} commands): {reason}", block.location));
             } else {
-                place.run(&block);
-                run += number;
+                workspace.run(&block);
+                executed += count;
             }
         }
     }
+
     println!(
-        "{run} documented commands were run; marked as not run: {}",
+        "{executed} documented commands were run; marked as not run: {}",
         marked.len()
     );
     for line in marked {
@@ -138,13 +147,14 @@ fn the_documented_commands_do_what_they_are_documented_for() {
     }
 }
 
-/// Where a reader works: a folder that looks like a clone with an image in it.
-struct Place {
+/// A directory that looks like a clone of the repository with a stock ISO in it, and a simulated node.
+struct ReaderWorkspace {
+    directory: tempfile::TempDir,
     folder: tempfile::TempDir,
     node: Tree,
 }
 
-impl Place {
+impl ReaderWorkspace {
     fn new(iso: &Path) -> Self {
         let machine = drift::root().join("firstboot/tests/fixtures/machines/fresh-node.txt");
         let node = Tree::from_text(&fs::read_to_string(machine).unwrap());
@@ -156,12 +166,13 @@ impl Place {
             [site, PIN].concat().as_bytes(),
         );
         fs::create_dir_all(node.path().join("root")).unwrap();
-        let place = Self {
-            folder: tempfile::tempdir().unwrap(),
+
+        let workspace = Self {
+            directory: tempfile::tempdir().unwrap(),
             node,
         };
-        let here = place.folder.path();
-        let bin = place.folder.path().join("bin");
+        let here = workspace.directory.path();
+        let bin = here.join("bin");
         fs::create_dir_all(bin.join("node")).unwrap();
         standins::write(&bin.join("node"));
         fs::copy(iso, here.join("proxmox-ve_3.2.iso")).unwrap();
@@ -171,58 +182,63 @@ impl Place {
             bin.join("cias-builder"),
         )
         .unwrap();
-        let shown = |path: &Path| path.canonicalize().unwrap().display().to_string();
-        // The project is built where it is.
-        place.script(
+
+        let absolute = |path: &Path| path.canonicalize().unwrap().display().to_string();
+        // Cargo builds in the real repository.
+        workspace.script(
             "cargo",
             &format!(
                 "cd {} && exec {} \"$@\"",
-                shown(&drift::root()),
+                absolute(&drift::root()),
                 env!("CARGO")
             ),
         );
+
         let program = built().join("x86_64-unknown-linux-musl/release/cias-firstboot");
-        place.script(
+        workspace.script(
             "cias",
             &format!(
                 "ROOT={root} PATH={} exec {} --root {root} \"$@\"",
-                shown(&bin.join("node")),
+                absolute(&bin.join("node")),
                 program.display(),
-                root = shown(place.node.path()),
+                root = absolute(workspace.node.path()),
             ),
         );
-        place
+        workspace
     }
 
     fn script(&self, name: &str, line: &str) {
-        let path = self.folder.path().join("bin").join(name);
+        let path = self.directory.path().join("bin").join(name);
         fs::write(&path, format!("#!/bin/sh\n{line}\n")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    /// Runs a block at a terminal of its own.
+    /// Runs a block in a pseudo-terminal of its own.
     fn run(&self, block: &blocks::Block) {
-        let here = self.folder.path();
+        let here = self.directory.path();
         let path = here.join("block.sh");
         fs::write(&path, &block.text).unwrap();
-        let search = format!(
+
+        let search_path = format!(
             "{}:{}",
             here.join("bin").display(),
             std::env::var("PATH").unwrap_or_default()
         );
+
         let mut command = Command::new("timeout");
         command
             .args([LIMIT, "script", "--quiet", "--return", "--command"])
             .arg(format!("bash -euo pipefail {}", path.display()))
             .arg("/dev/null")
             .current_dir(here)
-            .env("PATH", search);
-        let (succeeded, said) = lab::terminal::converse(&mut command, answer).unwrap();
-        assert!(succeeded, "{}:\n{}\n{said}", block.place, block.text);
+            .env("PATH", search_path);
+
+        let (succeeded, output) = lab::terminal::converse(&mut command, answer).unwrap();
+        assert!(succeeded, "{}:\n{}\n{output}", block.location, block.text);
     }
 }
 
-/// What the person types when the screen ends with a question.
+/// What the reader types if the screen ends with a known prompt.
 fn answer(screen: &str) -> Option<String> {
     let (_, typed) = ANSWERS
         .iter()
@@ -230,7 +246,7 @@ fn answer(screen: &str) -> Option<String> {
     Some((*typed).to_owned())
 }
 
-/// Where cargo builds.
+/// Cargo's target directory.
 fn built() -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_old-target"))
         .ancestors()

@@ -1,13 +1,13 @@
-//! Documents that are made from the code: rewritten on demand, else compared.
+//! Keeps the generated documents in step with the code.
 
 use std::path::{Path, PathBuf};
 
-/// The project's folder.
+/// The root of the repository.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Holds the file `path` of the project against `wanted`, or writes it if `CIAS_WRITE_DOCS` is set.
+/// Asserts that the file at `path` contains `wanted`, or rewrites the file if `CIAS_WRITE_DOCS` is set.
 pub fn hold(path: &str, wanted: &str) {
     let file = root().join(path);
     if std::env::var_os("CIAS_WRITE_DOCS").is_some() {
@@ -15,16 +15,17 @@ pub fn hold(path: &str, wanted: &str) {
         std::fs::write(&file, wanted).unwrap();
         return;
     }
+
     let found = std::fs::read_to_string(&file).unwrap_or_default();
     let pairs = found.lines().zip(wanted.lines());
     let line = 1 + pairs.take_while(|(found, wanted)| found == wanted).count();
     assert!(
         found == wanted,
-        "{path} is not what the code says (line {line}); `CIAS_WRITE_DOCS=1 cargo test -p lab` writes it anew"
+        "{path} is out of date (line {line}); `CIAS_WRITE_DOCS=1 cargo test -p lab` regenerates it"
     );
 }
 
-/// The same for the part of a file after `<!-- generated: NAME -->` and before `<!-- end -->`.
+/// Checks or rewrites only the part of a file between `<!-- generated: NAME -->` and `<!-- end -->`.
 pub fn hold_part(path: &str, name: &str, wanted: &str) {
     let found = std::fs::read_to_string(root().join(path)).unwrap();
     let (before, rest) = found

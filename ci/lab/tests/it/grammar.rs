@@ -1,13 +1,13 @@
-//! The scripts of the target keep to the shells of the target: dash 0.5.7, and bash 4.2 where an administrator made it
-//! /bin/sh. Their Perl is held to 5.14 by preseed/t/syntax.t.
+//! The scripts for the target must run in its shells: dash 0.5.7, and bash 4.2 where an
+//! administrator made that /bin/sh. preseed/t/syntax.t checks the Perl code against 5.14.
 //!
-//! Neither shell can be had today, so a script must be in the grammar of POSIX, which both read; in the words of it that
-//! dash knows; and without what either learnt later.
+//! Neither shell is available today. So a script must parse as POSIX shell, use only what dash
+//! supports, and avoid the features that either shell gained later.
 
 use crate::drift;
 use crate::shell::{self, read_by};
 
-/// Pieces of text that an older shell does not know or takes for something else, and the version that brought them.
+/// Syntax that an older shell rejects or misreads, each with the version that introduced it.
 const LATER: [(&str, &str); 28] = [
     ("LINENO", "dash 0.5.11"),
     ("pipefail", "dash 0.5.13"),
@@ -39,11 +39,12 @@ const LATER: [(&str, &str); 28] = [
     ("${ ", "bash 5.3"),
 ];
 
-/// The first thing that keeps a script from the target.
+/// The first reason why a script would not run on the target.
 fn fault(text: &str) -> Option<String> {
     if text.lines().next() != Some("#!/bin/sh") {
         return Some("its first line is not #!/bin/sh".into());
     }
+
     let checks: [(&str, &[&str]); 4] = [
         ("shfmt", &["-ln", "posix", "--to-json"]),
         ("dash", &["-n"]),
@@ -56,31 +57,37 @@ fn fault(text: &str) -> Option<String> {
     for (program, args) in checks {
         let output = read_by(program, args, text);
         if !output.status.success() {
-            let said = [output.stdout, output.stderr].concat();
-            return Some(format!("{program}: {}", String::from_utf8_lossy(&said)));
+            let report = [output.stdout, output.stderr].concat();
+            return Some(format!("{program}: {}", String::from_utf8_lossy(&report)));
         }
     }
+
     let code = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
-    code.flat_map(|line| LATER.iter().map(move |later| (line, later)))
-        .find(|(line, (piece, _))| line.contains(piece))
-        .map(|(line, (piece, since))| format!("{piece:?} came with {since}: {line}"))
+    for line in code {
+        for (syntax, since) in LATER {
+            if line.contains(syntax) {
+                return Some(format!("{syntax:?} came with {since}: {line}"));
+            }
+        }
+    }
+    None
 }
 
 #[test]
 fn every_script_of_the_target_is_in_the_grammar_of_its_shells() {
     for script in shell::of_the_target() {
         let text = std::fs::read_to_string(drift::root().join(&script)).unwrap();
-        if let Some(fault) = fault(&text) {
-            panic!("{script}: {fault}");
+        if let Some(reason) = fault(&text) {
+            panic!("{script}: {reason}");
         }
     }
 }
 
 #[test]
 fn what_the_target_does_not_read_is_seen() {
-    for (line, by) in [
+    for (line, rejected_by) in [
         ("words=(one two)", "shfmt"),
         ("[[ -e /etc ]] || exit 1", "shellcheck"),
         ("cat <<<\"text\"", "shfmt"),
@@ -100,12 +107,13 @@ fn what_the_target_does_not_read_is_seen() {
         ("echo \"$LINENO\"", "\"LINENO\""),
         ("wait -f 1", "shellcheck"),
     ] {
-        let fault = fault(&format!("#!/bin/sh\n{line}\n")).unwrap_or_default();
+        let reason = fault(&format!("#!/bin/sh\n{line}\n")).unwrap_or_default();
         assert!(
-            fault.starts_with(by),
-            "{line}: wanted {by}, found {fault:?}"
+            reason.starts_with(rejected_by),
+            "{line}: wanted {rejected_by}, found {reason:?}"
         );
     }
+
     assert!(fault("#!/bin/bash\ntrue\n").is_some());
     assert_eq!(
         fault("#!/bin/sh\nset -eu\n# wait -f is newer\ntrue\n"),

@@ -1,4 +1,4 @@
-//! The documents, the target's rules and the lab's own programs.
+//! Tests of the documents, of the rules for the target, and of the lab's own programs.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod blocks;

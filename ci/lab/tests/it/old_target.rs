@@ -1,10 +1,10 @@
-//! The filter of system calls answers as the target's kernel would.
+//! The seccomp filter of `old-target` answers system calls as the target's kernel would.
 
 use std::process::{Command, Output};
 
 use crate::program;
 
-/// What the target answers to a call that it does not have.
+/// The errno of a system call that the kernel does not have.
 const ENOSYS: i32 = 38;
 
 fn under_the_filter(program: &str, args: &[&str]) -> Output {
@@ -15,11 +15,11 @@ fn under_the_filter(program: &str, args: &[&str]) -> Output {
         .unwrap()
 }
 
-/// Makes a call by its number, all arguments 0, and prints its errno.
+/// A Perl program that makes the system call with the given number and prints its errno.
 const CALL: &str = "$! = 0; syscall($ARGV[0], (0) x 5) == -1 or $! = 0; print $! + 0";
 
-fn errno(number: u32, output: fn(&str, &[&str]) -> Output) -> i32 {
-    let output = output("perl", &["-e", CALL, &number.to_string()]);
+fn errno(number: u32, run: fn(&str, &[&str]) -> Output) -> i32 {
+    let output = run("perl", &["-e", CALL, &number.to_string()]);
     assert!(
         output.status.success(),
         "{}",
@@ -38,11 +38,13 @@ fn calls_that_came_after_the_target_answer_enosys_and_older_ones_do_not() {
     for number in [39, 280, 298] {
         assert_ne!(errno(number, under_the_filter), ENOSYS, "call {number}");
     }
-    // recvmmsg, prlimit64, renameat2, getrandom, statx and openat2; then what no kernel has yet.
+
+    // recvmmsg, prlimit64, renameat2, getrandom, statx, openat2, and a number that no kernel has yet.
     for number in [299, 302, 316, 318, 332, 437, 0x3FFF_FFFF] {
         assert_eq!(errno(number, under_the_filter), ENOSYS, "call {number}");
     }
-    // Without the filter this kernel has them: it is the filter that refuses.
+
+    // This kernel has statx, so the refusals come from the filter.
     assert_ne!(errno(332, unfiltered), ENOSYS);
 }
 
@@ -52,7 +54,7 @@ fn calls_of_x32_are_refused() {
     assert_eq!(errno(0x4000_0027, under_the_filter), ENOSYS);
 }
 
-/// A 64-bit ELF program of one segment, which calls getuid of the 32-bit table by `int 0x80` and exits with minus its
+/// A 64-bit ELF program with one segment. The code calls the 32-bit getuid and exits with the negated
 /// result: `mov eax, 199; int 0x80; neg eax; mov edi, eax; mov eax, 60; syscall`.
 fn by_int_0x80() -> Vec<u8> {
     const BASE: u64 = 0x40_0000;
@@ -67,6 +69,7 @@ fn by_int_0x80() -> Vec<u8> {
     for value in [BASE + HEADERS, 64, 0] {
         elf.extend(value.to_le_bytes());
     }
+
     // Flags; sizes of the header and of the one program header.
     elf.extend([0, 0, 0, 0, 64, 0, 56, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
     // Type LOAD, readable and executable; offset, addresses, sizes, alignment.
@@ -81,19 +84,21 @@ fn by_int_0x80() -> Vec<u8> {
 
 #[test]
 fn calls_of_32_bit_programs_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let program = folder.path().join("int80");
+    let directory = tempfile::tempdir().unwrap();
+    let program = directory.path().join("int80");
     program::write(&program, by_int_0x80());
     let program = program.to_str().unwrap();
-    let outcome = unfiltered(program, &[]).status;
-    if outcome.code().is_none() {
-        println!("skipped: this kernel runs no 32-bit calls at all ({outcome})");
-        return;
-    }
+
+    let status = unfiltered(program, &[]).status;
+    cias_host::needs!(
+        status.code().is_some(),
+        &format!("needs a kernel with 32-bit system calls ({status})")
+    );
+
     assert_ne!(
-        outcome.code(),
+        status.code(),
         Some(ENOSYS),
-        "the call is there without the filter"
+        "the call must exist without the filter"
     );
     assert_eq!(under_the_filter(program, &[]).status.code(), Some(ENOSYS));
 }
@@ -120,6 +125,7 @@ fn a_program_that_is_missing_is_named() {
             .unwrap()
             .starts_with("error: starting /nowhere/at-all: ")
     );
+
     let output = Command::new(env!("CARGO_BIN_EXE_old-target"))
         .output()
         .unwrap();

@@ -1,4 +1,5 @@
-//! Licences, sources and bans of everything that is built (ci/deny.toml).
+//! Checks the licence and the source of every dependency against ci/deny.toml.
+
 use std::process::Command;
 
 use serde_json::Value;
@@ -13,6 +14,7 @@ fn packages() -> Vec<Value> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
     metadata["packages"].as_array().unwrap().clone()
 }
@@ -35,15 +37,16 @@ fn every_licence_is_one_that_we_may_ship() {
         .iter()
         .map(|text| spdx::Licensee::parse(text).unwrap())
         .collect();
+
     for package in packages() {
         let name = package["name"].as_str().unwrap();
         let licence = package["license"].as_str().unwrap_or("");
         let expression = spdx::Expression::parse_mode(licence, spdx::ParseMode::LAX)
             .unwrap_or_else(|error| panic!("{name}: {licence:?}: {error}"));
-        let fine =
+        let is_allowed =
             expression.evaluate(|needed| allowed.iter().any(|licensee| licensee.satisfies(needed)));
         assert!(
-            fine,
+            is_allowed,
             "{name}: found the licence {licence}, wanted one of ci/deny.toml"
         );
     }
@@ -52,9 +55,10 @@ fn every_licence_is_one_that_we_may_ship() {
 #[test]
 fn everything_comes_from_the_registry_or_from_here() {
     for package in packages() {
-        let source = package["source"].as_str().unwrap_or("here");
+        // The packages of this workspace have no source.
+        let source = package["source"].as_str().unwrap_or("workspace");
         assert!(
-            source == "here" || source.starts_with("registry+"),
+            source == "workspace" || source.starts_with("registry+"),
             "{}: found the source {source}",
             package["name"]
         );

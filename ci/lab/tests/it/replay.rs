@@ -1,4 +1,4 @@
-//! What the fuzzer found once (ci/fuzz) never comes back, and damaged images and packages are met with an error.
+//! Replays the corpora of the fuzzer (ci/fuzz), and feeds damaged input to the parsers.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,26 +6,25 @@ use std::time::{Duration, Instant};
 
 use crate::inputs;
 
-/// What is done with one input.
 type Target = fn(&[u8]);
 
-/// Far more than any input takes; an endless loop takes longer.
+/// Far more than any input needs.
 const LIMIT: Duration = Duration::from_mins(1);
 
 fn corpus(target: &str) -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../fuzz-targets/corpus")
         .join(target);
-    let mut files: Vec<PathBuf> = std::fs::read_dir(&folder)
+    let mut files: Vec<PathBuf> = std::fs::read_dir(&directory)
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .collect();
     files.sort();
-    assert!(!files.is_empty(), "{} is empty", folder.display());
+    assert!(!files.is_empty(), "{} is empty", directory.display());
     files
 }
 
-/// Feeds `bytes` to a target; what it does must end.
+/// Feeds `bytes` to a target, which must neither panic nor be slow.
 fn feed(what: &str, bytes: &[u8], target: Target) {
     let start = Instant::now();
     target(bytes);
@@ -78,7 +77,7 @@ fn the_corpora_have_inputs_that_are_accepted() {
     }
 }
 
-/// A small generator (xorshift), so that a failure is found again.
+/// Xorshift with a fixed seed, so that a failure can be reproduced.
 fn roll(state: &mut u64) -> u64 {
     *state ^= *state << 13;
     *state ^= *state >> 7;
@@ -86,22 +85,24 @@ fn roll(state: &mut u64) -> u64 {
     *state
 }
 
-/// Cuts `whole` off at many places, and flips bits in many others, most of them in `dense`, where the structures are.
-fn damage(whole: &[u8], dense: std::ops::Range<usize>, target: Target) {
-    for at in (0..whole.len()).step_by(whole.len() / 64 + 1) {
-        feed(&format!("cut off at {at}"), &whole[..at], target);
+/// Feeds the target truncated copies of `intact`, and copies with flipped bits. Most of the flips
+/// fall into `metadata`.
+fn damage(intact: &[u8], metadata: std::ops::Range<usize>, target: Target) {
+    for length in (0..intact.len()).step_by(intact.len() / 64 + 1) {
+        feed(&format!("truncated at {length}"), &intact[..length], target);
     }
-    let mut dice = 0x9e37_79b9_7f4a_7c15;
+
+    let mut state = 0x9e37_79b9_7f4a_7c15;
     for round in 0..400 {
-        let mut bytes = whole.to_vec();
-        for _ in 0..=roll(&mut dice) % 4 {
-            let range = if roll(&mut dice).is_multiple_of(4) {
+        let mut bytes = intact.to_vec();
+        for _ in 0..=roll(&mut state) % 4 {
+            let range = if roll(&mut state).is_multiple_of(4) {
                 0..bytes.len()
             } else {
-                dense.clone()
+                metadata.clone()
             };
-            let at = range.start + usize::try_from(roll(&mut dice)).unwrap() % range.len();
-            bytes[at] ^= 1 << (roll(&mut dice) % 8);
+            let offset = range.start + usize::try_from(roll(&mut state)).unwrap() % range.len();
+            bytes[offset] ^= 1 << (roll(&mut state) % 8);
         }
         feed(&format!("round {round}"), &bytes, target);
     }
@@ -109,8 +110,8 @@ fn damage(whole: &[u8], dense: std::ops::Range<usize>, target: Target) {
 
 #[test]
 fn a_damaged_image_is_met_without_a_panic() {
-    let folder = tempfile::tempdir().unwrap();
-    let tree = folder.path().join("tree");
+    let directory = tempfile::tempdir().unwrap();
+    let tree = directory.path().join("tree");
     for name in [
         "boot/isolinux/isolinux.cfg",
         "sbin/unconfigured.sh",
@@ -122,7 +123,8 @@ fn a_damaged_image_is_met_without_a_panic() {
         std::fs::write(path, name.repeat(200)).unwrap();
     }
     std::os::unix::fs::symlink("../usr/bin/xinit", tree.join("sbin/xinit")).unwrap();
-    let image = folder.path().join("image.iso");
+
+    let image = directory.path().join("image.iso");
     let output = Command::new("xorriso")
         .args(["-padding", "0", "-outdev"])
         .arg(&image)
@@ -136,9 +138,10 @@ fn a_damaged_image_is_met_without_a_panic() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let whole = std::fs::read(&image).unwrap();
+
+    let intact = std::fs::read(&image).unwrap();
     // Descriptors begin at 32 KiB; path tables, directories and System Use entries follow.
-    damage(&whole, (32 << 10)..whole.len(), inputs::iso);
+    damage(&intact, (32 << 10)..intact.len(), inputs::iso);
 }
 
 #[test]
@@ -150,24 +153,28 @@ fn a_damaged_package_is_met_without_a_panic() {
         ("Maintainer", "a"),
         ("Description", "x"),
     ];
-    let whole = cias_builder::formats::deb::DebPackage::new(0, &fields)
+    let intact = cias_builder::formats::deb::DebPackage::new(0, &fields)
         .to_bytes()
         .unwrap();
-    damage(&whole, 0..whole.len(), inputs::deb);
+    damage(&intact, 0..intact.len(), inputs::deb);
 }
 
 #[test]
 fn a_damaged_frame_is_met_without_a_panic() {
     let key = "5a".repeat(32);
     let codec = cias_election::founder::frame::FrameCodec::new(&key).unwrap();
-    let mut whole = 0;
+
+    let mut valid_frames = 0;
     for file in corpus("hello") {
         let bytes = std::fs::read(file).unwrap();
-        whole += usize::from(codec.decode(&inputs::sign(&key, &bytes).unwrap()).is_ok());
+        if codec.decode(&inputs::sign(&key, &bytes).unwrap()).is_ok() {
+            valid_frames += 1;
+        }
         damage(&bytes, 0..bytes.len(), inputs::hello);
     }
+
     assert!(
-        whole >= 5,
-        "only {whole} frames of the corpus are whole, wanted one of each kind"
+        valid_frames >= 5,
+        "only {valid_frames} frames of the corpus are valid, wanted one of each kind"
     );
 }

@@ -1,4 +1,4 @@
-//! The shell scripts that go to the target, and what they call, by the syntax tree of `shfmt`.
+//! Finds the shell scripts for the target, and the commands that they call. `shfmt` parses them.
 #![allow(dead_code, reason = "each test program uses its part")]
 
 use std::io::{Seek, Write};
@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use super::drift::root;
 
-/// Commands that dash has itself.
+/// The commands that are built into dash.
 pub const BUILTINS: [&str; 8] = ["[", "echo", "exit", "read", "set", "true", "shift", "cd"];
 
-/// The scripts of the folders that go to the target.
+/// The paths of the shell scripts that are installed on the target.
 pub fn of_the_target() -> Vec<String> {
     let output = Command::new("git")
         // The gateway is Debian 12, not the target.
@@ -21,6 +21,7 @@ pub fn of_the_target() -> Vec<String> {
         .output()
         .unwrap();
     let names = String::from_utf8(output.stdout).unwrap();
+
     let is_script = |name: &&str| {
         let text = std::fs::read_to_string(root().join(name)).unwrap_or_default();
         text.lines()
@@ -36,21 +37,22 @@ pub fn of_the_target() -> Vec<String> {
     found
 }
 
-/// The simple commands of a script, each as its words; a word that is not plain text is `?`. `exec X` is `X`.
+/// The simple commands of the script at the path `script`.
 pub fn calls(script: &str) -> Vec<Vec<String>> {
     calls_of(&std::fs::read_to_string(root().join(script)).unwrap())
 }
 
-/// The same of a script's text.
+/// The simple commands in `text`, each as its arguments. An expansion becomes `?`, and a leading
+/// `exec` is dropped.
 pub fn calls_of(text: &str) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     collect(&tree(text), &mut found);
-    // The script's own functions are no programs; what they call was found.
+    // The script's own functions are not programs, and their bodies have been searched.
     found.retain(|words| !text.contains(&format!("\n{}() {{", words[0])));
     found
 }
 
-/// The syntax tree, by the grammar of POSIX.
+/// Parses `text` as POSIX shell.
 fn tree(text: &str) -> Value {
     let output = read_by("shfmt", &["-ln", "posix", "--to-json"], text);
     assert!(
@@ -61,7 +63,7 @@ fn tree(text: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Runs a program that reads a script from standard input.
+/// Runs a program with `text` as its standard input.
 pub fn read_by(program: &str, args: &[&str], text: &str) -> Output {
     let mut input = tempfile::tempfile().unwrap();
     input.write_all(text.as_bytes()).unwrap();
@@ -92,7 +94,7 @@ fn collect(node: &Value, found: &mut Vec<Vec<String>>) {
     }
 }
 
-/// A word's text, if it has no expansion.
+/// The text of a shell word, with `?` for each part that is not literal.
 fn plain(word: &Value) -> String {
     let parts = word["Parts"].as_array().into_iter().flatten();
     parts

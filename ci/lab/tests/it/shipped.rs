@@ -1,11 +1,12 @@
-//! The shipped programs work with only the system calls of kernel 2.6.32. They run in namespaces of their own.
+//! The shipped programs work with only the system calls of kernel 2.6.32. Each test has its own
+//! namespaces.
 
 use std::process::Command;
 
 use crate::drift;
 
-/// Runs lines of shell in a new directory. `old PROGRAM` runs a shipped program as on the old kernel, and `eventually COMMAND`
-/// waits up to two minutes for a command to succeed.
+/// Runs a shell script in a new directory. In the script, `old PROGRAM` runs a shipped program as on
+/// the old kernel, and `eventually COMMAND` waits up to two minutes for a command to succeed.
 fn run(lines: &str) {
     const PRELUDE: &str = r#"
         tree=$1 filter=$2
@@ -18,6 +19,8 @@ fn run(lines: &str) {
         ip link set other-end up
         mount -t tmpfs tmpfs /run
     "#;
+    cias_host::needs_root!();
+
     let tree = lab::base::shipped::tree(&drift::root().join("target/lab")).unwrap();
     let directory = tempfile::tempdir().unwrap();
 
@@ -37,11 +40,12 @@ fn run(lines: &str) {
         .current_dir(directory.path())
         .output()
         .unwrap();
-    let said = [output.stdout, output.stderr].concat();
+
+    let transcript = [output.stdout, output.stderr].concat();
     assert!(
         output.status.success(),
         "{}",
-        String::from_utf8_lossy(&said)
+        String::from_utf8_lossy(&transcript)
     );
 }
 

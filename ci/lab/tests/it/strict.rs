@@ -1,13 +1,14 @@
-//! The lab's stand-ins refuse what the target refuses, and hand over everything else (docs/target.md).
+//! The lab's stand-ins refuse what the target refuses, and pass on everything else (docs/target.md).
 
 use std::process::Command;
 
 use crate::{drift, program};
 
-/// The exit code of the stand-in `name`, and all that it and the program behind it said. That one says its arguments and ends with 7.
+/// Runs the stand-in `name`, and returns its exit code and output. The real program behind it is
+/// replaced by one that prints its arguments and exits with 7.
 fn ended(name: &str, line: &str) -> (i32, String) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join(name);
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join(name);
     program::write(
         &path,
         std::fs::read_to_string(drift::root().join("ci/lab/standins").join(name)).unwrap(),
@@ -16,17 +17,18 @@ fn ended(name: &str, line: &str) -> (i32, String) {
         &path.with_extension("real"),
         "#!/bin/sh\necho \"real: $*\"\nexit 7\n",
     );
+
     let output = Command::new(&path).args(line.split(' ')).output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
+    let printed = [output.stdout, output.stderr].concat();
     (
         output.status.code().unwrap(),
-        String::from_utf8(said).unwrap(),
+        String::from_utf8(printed).unwrap(),
     )
 }
 
 #[test]
 fn services_know_the_actions_and_exit_codes_of_the_target() {
-    for (name, line, code, said) in [
+    for (name, line, wanted_code, wanted_prefix) in [
         (
             "service",
             "keepalived status",
@@ -49,10 +51,10 @@ fn services_know_the_actions_and_exit_codes_of_the_target() {
         ("pve-manager.init", "status", 1, "Usage: "),
         ("pve-manager.init", "restart", 0, ""),
     ] {
-        let found = ended(name, line);
+        let (code, output) = ended(name, line);
         assert!(
-            found.0 == code && found.1.starts_with(said),
-            "{name} {line}: {found:?}"
+            code == wanted_code && output.starts_with(wanted_prefix),
+            "{name} {line}: exit code {code}, {output:?}"
         );
     }
 }
@@ -69,15 +71,15 @@ fn ext3_is_not_mounted_without_its_journal() {
         ("-t ext3 -o ro,noloadx /dev/sda1 /mnt", false),
         ("-a", false),
     ] {
-        let wanted = if is_refused {
+        let (wanted_code, wanted_prefix) = if is_refused {
             (32, refused.to_owned())
         } else {
             (7, format!("real: {line}\n"))
         };
-        let found = ended("mount", line);
+        let (code, output) = ended("mount", line);
         assert!(
-            found.0 == wanted.0 && found.1.starts_with(&wanted.1),
-            "{line}: {found:?}"
+            code == wanted_code && output.starts_with(&wanted_prefix),
+            "{line}: exit code {code}, {output:?}"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! docs/target.md, made from the table of programs, and the scripts held against it.
+//! Generates the tables of docs/target.md, and checks the scripts against the table of programs.
 
 use std::collections::BTreeSet;
 
@@ -49,6 +49,7 @@ fn the_document_has_every_program_and_option_with_version_and_source() {
             row.program
         );
     }
+
     let text = table("Started by the binary", NODE_PROGRAMS)
         + &table(
             "Started by scripts, and the shell for a person",
@@ -58,15 +59,15 @@ fn the_document_has_every_program_and_option_with_version_and_source() {
     drift::hold_part("docs/target.md", "programs", &text);
 }
 
-/// What a script may start besides: the programs of ours and of the vendor's installer.
+/// The programs of CIAS and of Proxmox's installer, which the table does not list.
 const OURS: [&str; 3] = ["cias-firstboot", "xinit.vendor", "proxinstall"];
 
 #[test]
 fn scripts_of_the_target_start_just_what_the_table_lists() {
     let mut called = BTreeSet::from(["bash".to_owned()]);
     for script in shell::of_the_target() {
-        for words in shell::calls(&script) {
-            let (program, arguments) = words.split_first().unwrap();
+        for argv in shell::calls(&script) {
+            let (program, arguments) = argv.split_first().unwrap();
             let call = Command::new(program.clone()).args(arguments.to_vec());
             if shell::BUILTINS.contains(&program.as_str()) || OURS.contains(&call.program()) {
                 continue;
@@ -76,6 +77,7 @@ fn scripts_of_the_target_start_just_what_the_table_lists() {
             called.insert(call.program().to_owned());
         }
     }
+
     let listed: BTreeSet<String> = SCRIPT_PROGRAMS
         .iter()
         .map(|row| row.program.to_owned())
