@@ -23,10 +23,11 @@ fn the_sources_call_exactly_what_the_table_lists() {
     for file in product_sources() {
         let text = file.text;
         let word = "Command::new(\"";
-        // The standard library's own type is for the few that may do without the runner.
-        let ours = text
-            .match_indices(word)
-            .filter(|(at, _)| !text[..*at].ends_with("process::"));
+        // The types of that name in `std::process` and in clap do not go through the runner.
+        let ours = text.match_indices(word).filter(|(at, _)| {
+            let before = &text[..*at];
+            !before.ends_with("process::") && !before.ends_with("clap::")
+        });
         for (at, _) in ours {
             let program = text[at + word.len()..].split('"').next().unwrap();
             called.insert(program.rsplit('/').next().unwrap().to_owned());
