@@ -150,7 +150,6 @@ fn the_documented_commands_do_what_they_are_documented_for() {
 /// A directory that looks like a clone of the repository with a stock ISO in it, and a simulated node.
 struct ReaderWorkspace {
     directory: tempfile::TempDir,
-    folder: tempfile::TempDir,
     node: Tree,
 }
 
