@@ -11,13 +11,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use cias_firstboot::services::backup::archive_names;
-use cias_firstboot::services::inventory::guests as vmlist;
 use cias_firstboot::services::storage::{config as storage, schedule};
 use cias_host::runner::{Command, Output, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::conf;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
+use cias_platform::guests::list::GuestList;
 use cias_platform::guests::{GuestKind, local};
 use cias_site::BackupConfig;
 use transcripts::Record;
@@ -31,7 +31,7 @@ fn record(file: &str, line: usize) -> Record {
     found.unwrap_or_else(|| panic!("no record begins at {file}.txt:{line}"))
 }
 
-/// Answers every command as the record did.
+/// Answers every command with the recorded output.
 impl Runner for Record {
     fn output(&self, _: &Command) -> anyhow::Result<Output> {
         Ok(Output {
@@ -116,7 +116,7 @@ fn the_list_of_guests_may_have_no_ids() {
     for (line, wanted) in [(14, &[][..]), (127, &[101, 102, 103])] {
         let (_directory, root) =
             node(&[("/etc/pve/.vmlist", &record("pmxcfs-files", line).stdout)]);
-        let guests = vmlist::read(&root).unwrap().ids;
+        let guests = GuestList::read(&root).unwrap().ids;
         assert_eq!(guests.keys().copied().collect::<Vec<_>>(), wanted);
         assert!(
             guests
@@ -161,7 +161,7 @@ fn the_recorded_storages_need_no_change() {
 }
 
 #[test]
-fn a_disabled_nas_is_told_from_an_enabled_one() {
+fn a_disabled_nas_is_distinguished_from_an_enabled_one() {
     for (line, is_disabled) in [(52, true), (68, false)] {
         let nas = cias_platform::storage::parse_storage_cfg(&record("pvesm", line).stdout)
             .remove("nas1")
@@ -175,7 +175,7 @@ fn a_disabled_nas_is_told_from_an_enabled_one() {
 }
 
 #[test]
-fn the_schedule_that_the_real_web_interface_listed_is_the_products() {
+fn the_backup_schedule_matches_the_recorded_one() {
     let backup = BackupConfig {
         guests: "0 2 * * 7".to_owned(),
         gateway: "0 2 * * 1".to_owned(),

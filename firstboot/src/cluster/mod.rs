@@ -9,7 +9,6 @@ pub mod join;
 pub mod last_cluster;
 pub mod ledger_store;
 pub mod lone_quorum;
-pub mod members;
 pub mod membership;
 pub mod membership_steps;
 pub mod mismatch;

@@ -16,12 +16,12 @@ use anyhow::{Context, Result, ensure};
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::settings::GuestSettings;
+use cias_platform::guests::vma;
 use cias_platform::{command, pmxcfs};
 
 use super::moosefs::mount_point::is_moosefs_mounted;
@@ -178,9 +178,7 @@ fn copy_archive(source: &Path, size: u64, target: &Path) -> Result<()> {
 /// header, which a truncated archive has too.
 fn verify(system: &System, name: &str) -> Result<()> {
     let root = &system.root;
-    let command = Command::new("vma")
-        .arg("verify")
-        .arg(root.path(UNVERIFIED_COPY).display().to_string());
+    let command = vma::verify(&root.path(UNVERIFIED_COPY).display().to_string());
     let output = system.runner.output(&command.timeout(VERIFY_TIMEOUT))?;
     if output.code == 0 {
         return Ok(());
@@ -197,11 +195,9 @@ fn verify(system: &System, name: &str) -> Result<()> {
 /// Checks that the file begins with the configuration of a guest.
 fn require_archive_header(system: &System, path: &Path) -> Result<()> {
     let shown = path.display().to_string();
-    let output = system.runner.output(
-        &Command::new("vma")
-            .args(["config", &shown])
-            .timeout(READ_HEADER_TIMEOUT),
-    )?;
+    let output = system
+        .runner
+        .output(&vma::print_config(&shown).timeout(READ_HEADER_TIMEOUT))?;
     if output.code == 0 && !output.stdout.trim().is_empty() {
         return Ok(());
     }

@@ -4,9 +4,10 @@ use anyhow::Result;
 use cias_gateway::edit::SiteHost;
 use cias_gateway::store;
 use cias_host::system::Sysroot;
+use cias_platform::cluster::liveness;
 use cias_site::Site;
 
-use crate::cluster::{members, peers};
+use crate::cluster::peers;
 use crate::state::journal;
 use crate::state::role::MasterRole;
 
@@ -21,7 +22,7 @@ pub fn sync_router_members(root: &Sysroot, site: &Site) -> Result<()> {
         })
         .collect();
     // An empty list means that the nodes are unknown. Using it would remove all their entries.
-    if nodes.is_empty() || !MasterRole::of(root, role).is_master() || !members::is_writable(root) {
+    if nodes.is_empty() || !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {
         return Ok(());
     }
 

@@ -16,11 +16,6 @@ pub const GUEST_LIST_NAME: &str = "pve_master_vmid.conf";
 pub const GUEST_LIST_HEADER: &str =
     "# The guests of the cluster, written by `cias export-vms`: VMID NODE TYPE NAME\n";
 
-// obsolete
-pub fn read(root: &Sysroot) -> Result<GuestList> {
-    GuestList::read(root)
-}
-
 /// The text that the file should have now.
 pub fn render(root: &Sysroot) -> Result<String> {
     let mut text = GUEST_LIST_HEADER.to_owned();
