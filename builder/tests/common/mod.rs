@@ -1,6 +1,6 @@
-//! Small images in the shapes that the vendor's had, made with xorriso.
+//! Small ISOs with the layout of Proxmox's, made with xorriso.
 //!
-//! A stand-in: kernel, initrd and installer hold only what the builder looks at; nothing here boots.
+//! Stand-in: kernel, initrd and installer contain only what the builder checks; nothing here boots.
 
 use std::fs;
 use std::io::Write;
@@ -31,7 +31,7 @@ kernel linux26
 append initrd=initrd.img ramdisk_size=16777216 rw quiet splash=verbose proxdebug
 ";
 
-/// An installer with the shape of the vendor's calls.
+/// An installer that makes the same kinds of calls as Proxmox's.
 pub const PROXINSTALL: &str = r#"#!/usr/bin/perl -w
 use strict;
 use Gtk3 '-init';
@@ -137,19 +137,19 @@ pub fn live_root_tree(root: &Path) {
     fs::create_dir_all(root.join("target")).unwrap();
 }
 
-/// Makes a live-root image, with `/usr` stored as zisofs as the vendor may have done.
+/// Makes a live-root ISO, with `/usr` stored as zisofs, as it may be on the stock ISO.
 pub fn live_root(directory: &Path) -> PathBuf {
     let tree = directory.join("tree");
     live_root_tree(&tree);
     master(directory, &tree)
 }
 
-/// Masters `tree` with isolinux and a hybrid MBR.
+/// Makes `in.iso` from `tree`, with isolinux and a hybrid MBR.
 pub fn master(directory: &Path, tree: &Path) -> PathBuf {
     master_at(directory, tree, None)
 }
 
-/// The same, on a day in seconds since 1970 instead of today.
+/// Like [`master`], with all dates set to `day`, in seconds since 1970.
 pub fn master_at(directory: &Path, tree: &Path, day: Option<u64>) -> PathBuf {
     let image = directory.join("in.iso");
     let mut xorriso = Command::new("xorriso");
@@ -195,7 +195,7 @@ pub fn kernel(version: &str) -> Vec<u8> {
     bytes
 }
 
-/// A gzip-compressed newc archive with the parts of `/init` that are looked for.
+/// A gzip-compressed newc archive with the parts of `/init` that the builder checks.
 pub fn initrd() -> Vec<u8> {
     let init = b"#!/bin/sh\nif [ -f /proxmox.iso ]; then mount -t iso9660 -o loop,ro /proxmox.iso /mnt; fi\n\
         for device in /sys/block/*; do cat /mnt/.pve-cd-id.txt; done\nchroot /mnt /sbin/unconfigured.sh\n";

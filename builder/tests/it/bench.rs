@@ -1,4 +1,4 @@
-//! A folder with an image, a site and a program to build from.
+//! A temporary directory with everything that a build needs.
 
 use std::fs;
 use std::path::Path;
@@ -8,10 +8,9 @@ use cias_builder::formats::iso9660::IsoImage;
 
 use crate::common;
 
-/// A password's hash.
 pub const HASH: &str = "$6$saltsalt$qFmFH.bQmmtXzyBY0s9v7Oicd2z4XSIecDzlB5KiA2/jctKu9YterLp8wwnSq.qc.eoxqOmSuNp2xS0ktL3nh/";
 
-/// A build of what [`Bench::new`] makes, but for the output.
+/// The arguments that build from the files of [`Bench::new`], without `--out`.
 pub const ARGS_WITH_STORAGE: [&str; 7] = [
     "build",
     "--iso",
@@ -22,7 +21,7 @@ pub const ARGS_WITH_STORAGE: [&str; 7] = [
     "cias-firstboot",
 ];
 
-/// The same without the shipped packages, which would make most tests several times slower.
+/// The arguments for a build without the shipped packages, which is several times faster.
 pub const ARGS: [&str; 8] = [
     "build",
     "--iso",
@@ -34,13 +33,12 @@ pub const ARGS: [&str; 8] = [
     "--without=keepalived",
 ];
 
-/// A folder with all that a build needs.
 pub struct Bench {
     pub folder: tempfile::TempDir,
 }
 
 impl Bench {
-    /// An image in the vendor's shape, a site and a program; the program is a stand-in that only has the right header.
+    /// Creates a stand-in ISO, a site file, and a node program that is only an ELF header.
     pub fn new() -> Self {
         let bench = Self {
             folder: tempfile::tempdir().unwrap(),
@@ -116,7 +114,7 @@ pub fn read(image: &IsoImage, path: &str) -> Vec<u8> {
         .unwrap()
 }
 
-/// It ends with this code, says this, and leaves nothing behind.
+/// Asserts the exit code and the message, and that the directory still has only the files `before`.
 pub fn refused(bench: &Bench, output: &Output, code: i32, wanted: &str, before: &[String]) {
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{error}");

@@ -79,7 +79,7 @@ fn every_shell_knows_every_command() {
 }
 
 #[test]
-fn an_unknown_shell_is_refused_with_those_that_there_are() {
+fn an_unknown_shell_is_refused_and_the_known_ones_are_listed() {
     let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
         .args(["completions", "tcsh"])
         .output()

@@ -1,4 +1,4 @@
-//! `customize`: another site on an image, in place.
+//! `customize` replaces the site on an ISO, in place.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -102,7 +102,7 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
     }
 }
 
-/// The image with the first of the writes, and as much of the next one as reached the medium.
+/// The ISO after `whole` complete writes and the first `torn` bytes of the next.
 fn cut_off(image: &[u8], writes: &[PendingWrite], whole: usize, torn: usize) -> Vec<u8> {
     let mut bytes = image.to_vec();
     for (at, write) in writes.iter().enumerate().take(whole + 1) {
@@ -118,7 +118,7 @@ fn cut_off(image: &[u8], writes: &[PendingWrite], whole: usize, torn: usize) -> 
 }
 
 #[test]
-fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_completes_it() {
+fn after_a_power_cut_the_old_or_the_new_site_is_valid_and_a_second_run_completes() {
     let bench = Bench::new();
     another_site(&bench);
     let image = bench.built();
@@ -147,7 +147,7 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
         for torn in [0, 512, 8192, region::COPY_SIZE - 512] {
             let left = cut_off(&old, &steps, whole, torn);
             names.push(name(&left));
-            // The second run finds one copy that may be torn, and is cut off, too.
+            // The second run may find one torn copy, and is interrupted too.
             let image = IsoImage::from_source(Box::new(left.clone())).unwrap();
             let (current, _) =
                 region::decode_with_index(&read(&image, region::REGION_PATH)).unwrap();
@@ -175,7 +175,7 @@ fn wherever_the_power_goes_the_old_or_the_new_site_is_there_and_a_second_run_com
 }
 
 #[test]
-fn what_can_not_be_changed_is_refused_before_a_byte_is_written() {
+fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
     let bench = Bench::new();
     bench.built();
     fs::copy(
@@ -259,7 +259,7 @@ fn what_can_not_be_changed_is_refused_before_a_byte_is_written() {
 }
 
 #[test]
-fn a_change_of_the_key_and_an_image_that_others_can_read_are_told() {
+fn a_new_site_key_and_a_world_readable_iso_are_reported() {
     let bench = Bench::new();
     another_site(&bench);
     bench.built();
@@ -281,14 +281,14 @@ fn a_change_of_the_key_and_an_image_that_others_can_read_are_told() {
 }
 
 #[test]
-fn a_stick_is_changed_like_a_file_unless_it_is_in_use() {
+fn a_usb_drive_is_customized_like_a_file_unless_it_is_in_use() {
     needs_root!();
     let bench = Bench::new();
     another_site(&bench);
     bench.built();
     let builder = env!("CARGO_BIN_EXE_cias-builder");
-    // A stick is larger than what was written to it. A program that opens it as `mount` does stands for a mounted file system,
-    // which not every kernel can read.
+    // The drive is larger than the ISO. Not every kernel can mount an ISO, so perl opens the drive
+    // exclusively, as `mount` does.
     let text = in_namespace(
         &bench,
         &format!(
@@ -332,7 +332,7 @@ fn a_stream_whose_reader_ends_or_stops_leaves_nothing_behind() {
         "{error}"
     );
     assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
-    // It reads the first byte and no more, so that the program waits.
+    // This reader takes one byte and no more, so the builder blocks.
     let mut child = start();
     let mut pipe = child.stdout.take().unwrap();
     std::io::Read::read_exact(&mut pipe, &mut [0]).unwrap();

@@ -1,4 +1,5 @@
-//! The packages that we write, seen by Debian's own tools.
+//! The packages that the builder writes, checked with Debian's own tools.
+
 use std::path::Path;
 use std::process::Command;
 
@@ -43,12 +44,12 @@ fn output(program: &str, args: &[&str]) -> String {
 }
 
 #[test]
-fn dpkg_reads_it_and_everything_belongs_to_root() {
+fn dpkg_reads_the_package_and_everything_belongs_to_root() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("demo.deb");
     std::fs::write(&path, package().to_bytes().unwrap()).unwrap();
     let deb = path.to_str().unwrap();
-    // By number: dpkg goes by names first, and a root without them by numbers.
+    // Check the numeric owners too: dpkg uses them where it does not know the names.
     for archive in ["--fsys-tarfile", "--ctrl-tarfile"] {
         let line = format!("dpkg-deb {archive} \"$0\" | tar --numeric-owner -tvf -");
         let listed = output("sh", &["-c", &line, deb]);

@@ -18,7 +18,7 @@ fn lines(bench: &Bench, before: &str, after: &str) -> Vec<String> {
 }
 
 #[test]
-fn equal_images_are_the_same_and_the_exit_code_tells_only_if_asked() {
+fn equal_isos_are_the_same_and_only_exit_code_makes_a_difference_fail() {
     let bench = Bench::new();
     bench.built();
     fs::copy(bench.path().join("out.iso"), bench.path().join("copy.iso")).unwrap();
@@ -38,7 +38,7 @@ fn equal_images_are_the_same_and_the_exit_code_tells_only_if_asked() {
 }
 
 #[test]
-fn what_a_build_adds_moves_and_replaces_is_told() {
+fn what_a_build_adds_moves_and_replaces_is_listed() {
     let bench = Bench::new();
     bench.built();
     let lines = lines(&bench, "in.iso", "out.iso");
@@ -137,7 +137,7 @@ fn a_file_that_is_only_compressed_on_one_image_is_the_same() {
 }
 
 #[test]
-fn of_two_sites_the_keys_that_differ_are_told_and_no_secret() {
+fn differing_site_keys_are_listed_without_their_secrets() {
     let bench = Bench::new();
     another_site(&bench);
     change(

@@ -12,7 +12,7 @@ use crate::shop::succeeded;
 #[test]
 fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
     let bench = Bench::new();
-    // A secret that somebody has put aside in a comment.
+    // Secrets in comments must be hidden too.
     crate::customize::change(
         &bench,
         "site.toml",
@@ -44,7 +44,7 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
             "{secret} in {text}"
         );
     }
-    // All else is as it was written.
+    // Everything else is printed unchanged.
     let hidden: Vec<&str> = text
         .lines()
         .filter(|line| line.contains("[redacted]"))
@@ -57,7 +57,7 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
 }
 
 #[test]
-fn both_meanings_of_the_option_are_told_apart() {
+fn the_site_option_takes_a_file_only_with_verify() {
     let bench = Bench::new();
     bench.built();
     let before = bench.names();

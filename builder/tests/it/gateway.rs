@@ -11,7 +11,7 @@ use crate::bench::{Bench, HASH, read, refused};
 use crate::common::put;
 use crate::shop::succeeded;
 
-/// A stand-in for mmdebstrap, which leaves the files of an installation beside the tar, and counts its runs.
+/// A stand-in for mmdebstrap, which writes an installation's files next to the tar and logs each run.
 const MMDEBSTRAP: &str = r#"#!/bin/sh
 [ "$1" != --version ] || exit 0
 [ -z "$NO_MIRROR" ] || { echo 'E: apt-get update failed' >&2; exit 25; }
@@ -24,7 +24,7 @@ for name in root.tar vmlinuz busybox 10-virtio.ko packages; do echo "the $name" 
 const TAR2SQFS: &str =
     "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\nfor last; do :; done\ncat >\"$last\"\n";
 
-/// The beginning of somebody's own archive.
+/// The beginning of a user's own VM archive.
 const ZENTYAL: &[u8] = b"VMA\0\0\0\0\x01 net0: virtio=52:54:00:00:00:01,bridge=vmbr0\n";
 
 fn bench(kind: &str) -> Bench {
@@ -86,7 +86,7 @@ fn the_same_system_gives_the_same_image_and_is_installed_once() {
 }
 
 #[test]
-fn no_image_is_made_over_something_else_or_without_a_mirror() {
+fn gateway_image_overwrites_nothing_and_fails_without_a_mirror() {
     let bench = bench("none");
     put(bench.path(), "old.vma.gz", 0o644, b"old");
     let before = bench.names();
@@ -113,7 +113,7 @@ fn no_image_is_made_over_something_else_or_without_a_mirror() {
 }
 
 #[test]
-fn the_image_goes_onto_the_iso_and_stays_there_when_that_is_built_again() {
+fn the_gateway_image_is_added_to_the_iso_and_survives_a_rebuild() {
     let bench = bench("appliance");
     succeeded(&image(&bench, &[], ""));
     assert!(
@@ -142,7 +142,7 @@ fn the_image_goes_onto_the_iso_and_stays_there_when_that_is_built_again() {
 }
 
 #[test]
-fn an_archive_gets_the_ending_of_its_content_whatever_its_name() {
+fn an_archive_gets_the_extension_of_its_content_whatever_its_name() {
     let bench = bench("zentyal3");
     for (content, path) in [
         (ZENTYAL, "/cias/gateway.vma"),
@@ -163,7 +163,7 @@ fn an_archive_gets_the_ending_of_its_content_whatever_its_name() {
 }
 
 #[test]
-fn a_site_is_not_built_without_the_machine_that_it_names() {
+fn a_build_needs_the_kind_of_gateway_vm_that_the_site_names() {
     let appliance = bench("appliance");
     let zentyal = bench("zentyal3");
     succeeded(&image(&appliance, &[], ""));

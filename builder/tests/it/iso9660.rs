@@ -114,7 +114,7 @@ fn a_truncated_image_is_refused_as_bad_input() {
     }
 }
 
-/// A small generator with a fixed start, so that a failure can be repeated.
+/// A small seeded random number generator, so that a failure can be repeated.
 struct Dice(u64);
 
 impl Dice {
@@ -143,12 +143,13 @@ fn no_broken_image_makes_the_reader_panic() {
     let mut opened = 0;
     let mut refused = 0;
     for seed in 1..=800 {
-        let mut dice = Dice(0x9E37_79B9_7F4A_7C15 ^ (seed << 20));
+        let mut random = Dice(0x9E37_79B9_7F4A_7C15 ^ (seed << 20));
         let mut broken = bytes.clone();
-        for _ in 0..=dice.roll(12) {
-            let block = usize::try_from(blocks[dice.roll(blocks.len())] * BLOCK_BYTES).unwrap();
-            let at = block + dice.roll(400);
-            broken[at] = [0, 1, 0x7F, 0xFF, u8::try_from(dice.roll(256)).unwrap()][dice.roll(5)];
+        for _ in 0..=random.roll(12) {
+            let block = usize::try_from(blocks[random.roll(blocks.len())] * BLOCK_BYTES).unwrap();
+            let at = block + random.roll(400);
+            broken[at] =
+                [0, 1, 0x7F, 0xFF, u8::try_from(random.roll(256)).unwrap()][random.roll(5)];
         }
         match open(&broken) {
             Ok(image) => {
@@ -174,9 +175,8 @@ fn no_broken_image_makes_the_reader_panic() {
     );
 }
 
-/// Directory records whose lengths and places are extreme.
 #[test]
-fn a_directory_that_contains_itself_ends() {
+fn a_directory_that_contains_itself_is_refused() {
     let (_directory, mut bytes) = image();
     let image = open(&bytes).unwrap();
     let root = image.volume().root.0;

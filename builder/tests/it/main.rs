@@ -1,4 +1,4 @@
-//! The builder as its users drive it: each test starts the built binary.
+//! Integration tests of the builder. Most of them run the built binary.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod bench;

@@ -1,11 +1,12 @@
-//! The maintainer scripts, run by dash with stand-ins of the programs that they call, in a folder of their own.
+//! The package's maintainer scripts, run by dash in a temporary root with stand-ins for commands.
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 const HELD: &str = "pve-manager pve-cluster";
 
-/// A root in which each script may only touch what lies below; paths in the scripts are led there.
+/// Runs a script with its paths redirected below `root`, and returns its calls of `update-rc.d`.
 fn run(root: &Path, script: &str, args: &[&str]) -> String {
     let text = fs::read_to_string(
         Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -60,11 +61,11 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
     fs::read_to_string(calls).unwrap_or_default()
 }
 
-/// What the kernel was started with by our label, and by the vendor's.
+/// The kernel command lines of our boot label and of Proxmox's.
 const OUR_LABEL: &str = "initrd=/cias/initrd.img cias.auto console=ttyS0\n";
 const VENDORS_LABEL: &str = "initrd=/boot/initrd.img splash=verbose console=ttyS0\n";
 
-/// A root: under the installer if that was started with `install` on the kernel's line.
+/// A root directory. With `install`, it is one that the installer with this command line is filling.
 fn root(install: Option<&str>) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     for folder in [
@@ -95,7 +96,7 @@ fn root(install: Option<&str>) -> tempfile::TempDir {
 const OURS: &str = "cias-identity defaults\ncias-provision defaults\n";
 
 #[test]
-fn an_unattended_installation_holds_the_cluster_back_those_that_need_others_first() {
+fn an_unattended_installation_disables_the_cluster_services_dependants_first() {
     let root = root(Some(OUR_LABEL));
     let calls = run(root.path(), "postinst", &["configure", ""]);
     assert_eq!(
@@ -125,9 +126,10 @@ fn an_upgrade_or_an_installation_by_hand_holds_nothing_back() {
     );
 }
 
-/// A version before may not have noted it, and then `cias run` would start again what a person has shut down since.
+/// An earlier version may not have recorded it, and `cias run` would then restart guests that the
+/// administrator has shut down since.
 #[test]
-fn an_upgrade_notes_that_the_guests_of_this_boot_were_started_unless_that_is_under_way() {
+fn an_upgrade_records_that_guests_were_started_unless_that_is_under_way() {
     for (version, is_under_way, is_noted) in [
         ("0.1.0", false, true),
         ("0.1.0", true, false),
@@ -148,7 +150,7 @@ fn an_upgrade_notes_that_the_guests_of_this_boot_were_started_unless_that_is_und
 }
 
 #[test]
-fn removal_releases_what_is_held_in_the_other_order() {
+fn removal_enables_the_held_services_in_reverse_order() {
     let root = root(Some(OUR_LABEL));
     run(root.path(), "postinst", &["configure", ""]);
     assert_eq!(
@@ -162,13 +164,12 @@ fn removal_releases_what_is_held_in_the_other_order() {
     );
 }
 
-/// Of Debian 7, without its comments.
+/// Debian 7's inittab, without its comments.
 const INITTAB: &str = "id:2:initdefault:\nsi::sysinit:/etc/init.d/rcS\nl0:0:wait:/etc/init.d/rc 0\nl2:2:wait:/etc/init.d/rc 2\n\
                        l6:6:wait:/etc/init.d/rc 6\nz6:6:respawn:/sbin/sulogin\n1:2345:respawn:/sbin/getty 38400 tty1\n";
 
 #[test]
-fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_between_the_last_and_a_login()
- {
+fn inittab_starts_the_daemons_before_the_boot_scripts_and_the_banner_before_the_login() {
     let root = root(None);
     let inittab = root.path().join("etc/inittab");
     fs::write(&inittab, INITTAB).unwrap();
@@ -193,7 +194,7 @@ fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_betw
         whole.contains("\nciab:2345:wait:/usr/sbin/cias-firstboot write-issue\n"),
         "{whole}"
     );
-    // A person's own word stays, and a version before knew the first alone.
+    // An upgrade keeps the administrator's change to one of our lines.
     fs::write(&inittab, whole.replace("ciab:2345:wait", "ciab:2345:off")).unwrap();
     run(root.path(), "postinst", &["configure", "0.1.0"]);
     assert!(
@@ -203,22 +204,22 @@ fn init_keeps_the_agent_from_the_first_boot_script_on_and_writes_the_banner_betw
     );
     run(root.path(), "prerm", &["remove"]);
     assert_eq!(fs::read_to_string(&inittab).unwrap(), INITTAB);
-    // Somebody's own table, which has other ids.
+    // A custom inittab has other ids.
     fs::write(&inittab, "r2:2:wait:/etc/init.d/rc 2\n").unwrap();
     run(root.path(), "postinst", &["configure", "0.1.0"]);
     assert_eq!(ids(), ["r2", "cias", "ciag", "ciaw", "ciav", "ciab"]);
 }
 
-/// The scripts that are held back must be there when ours is configured, and their own packages' scripts must have run.
+/// The held services' init scripts must be installed and configured before our package is.
 #[test]
-fn the_package_needs_whatever_has_a_script_that_it_holds_back() {
+fn the_package_depends_on_every_package_whose_service_it_holds_back() {
     let control = include_str!("../../../overlay/debian/control");
     let depends = control
         .lines()
         .find_map(|line| line.strip_prefix("Depends: "))
         .unwrap();
     let names: Vec<&str> = depends.split(", ").collect();
-    // pve-manager needs all others: qemu-server, redhat-cluster-pve and, by libpve-storage-perl, clvm.
+    // pve-manager depends on the others: qemu-server, redhat-cluster-pve and (indirectly) clvm.
     for name in ["pve-cluster", "pve-manager", "vzctl"] {
         assert!(names.contains(&name), "{name}: {names:?}");
     }

@@ -1,4 +1,4 @@
-//! `cias-builder match`: what a site file means for machines whose facts are known.
+//! `cias-builder match`: what a site file means for servers whose facts are known.
 
 use std::fs;
 use std::io::Write;
@@ -51,15 +51,15 @@ fn facts(disks: &[Value]) -> Value {
     })
 }
 
-/// The same with another value at a JSON pointer.
-fn with(mut facts: Value, place: &str, value: Value) -> Value {
+/// Replaces the value at a JSON pointer.
+fn with(mut facts: Value, pointer: &str, value: Value) -> Value {
     *facts
-        .pointer_mut(place)
-        .unwrap_or_else(|| panic!("{place}")) = value;
+        .pointer_mut(pointer)
+        .unwrap_or_else(|| panic!("{pointer}")) = value;
     facts
 }
 
-/// A folder with a site file, which ends with `more`.
+/// A directory with the test site plus `more`.
 fn folder(more: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let site = folder.path().join("site.toml");
@@ -75,7 +75,7 @@ fn folder(more: &str) -> tempfile::TempDir {
     folder
 }
 
-/// Runs `match` with `input` on its standard input, and wants `code`; returns standard output and standard error.
+/// Runs `match` with `input`, asserts its exit code, and returns standard output and standard error.
 #[track_caller]
 fn wants(code: i32, folder: &Path, args: &[&str], input: &str) -> (String, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
@@ -101,7 +101,7 @@ fn wants(code: i32, folder: &Path, args: &[&str], input: &str) -> (String, Strin
     (stdout, stderr)
 }
 
-/// Runs `match` for one machine.
+/// Runs `match` for one server, and returns standard output.
 #[track_caller]
 fn one(code: i32, site: &str, facts: &Value, args: &[&str]) -> String {
     wants(
@@ -114,7 +114,7 @@ fn one(code: i32, site: &str, facts: &Value, args: &[&str]) -> String {
 }
 
 #[test]
-fn all_that_would_become_of_a_machine_is_said() {
+fn the_forecast_covers_disks_nics_identity_and_role() {
     let ext4 = json!({"kind": "ext4", "offset": 1024, "label": "photos", "uuid": "u"});
     let disks = [
         disk("sda", 146 * GB),
@@ -141,7 +141,7 @@ Master    if the servers elect it, with priority 50; then it is pve-rack-a-1-7.e
     assert_eq!(one(0, site, &facts(&disks), &[]), wanted);
 }
 
-/// A folder with the site file that `init` writes without a terminal and without `--system-disk`.
+/// A directory with the site file that `init` writes without a terminal and without `--system-disk`.
 fn fresh_site() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
@@ -200,8 +200,7 @@ fn a_fresh_site_erases_no_disk_that_holds_data() {
     assert!(!text.contains("WOULD BE LOST"), "{text}");
 }
 
-/// A case of a table: what it is about, the exit code, the end of the site file, the facts, the options, and what is
-/// said.
+/// Description, exit code, end of the site file, facts, options, and part of the expected output.
 type Case<'a> = (&'a str, i32, &'a str, Value, &'a [&'a str], &'a str);
 
 #[track_caller]
@@ -319,7 +318,7 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
 }
 
 #[test]
-fn the_site_file_and_the_facts_decide_about_ports_and_role() {
+fn the_site_file_and_the_facts_decide_about_nics_and_role() {
     let weak = || with(only(), "/memory", json!(2_u64 << 30));
     let forged = with(only(), "/product", json!("a\nsystem    none\u{1b}[2J"));
     let except = |mark: &str| format!("[network]\nports.except = [\"{mark}\"]\n");
@@ -343,7 +342,7 @@ fn the_site_file_and_the_facts_decide_about_ports_and_role() {
             "\nREFUSED   found no network port to use",
         ),
         (
-            "no place of its own",
+            "no position of its own",
             0,
             "",
             only(),
@@ -386,7 +385,7 @@ fn the_site_file_and_the_facts_decide_about_ports_and_role() {
 }
 
 #[test]
-fn several_machines_have_a_line_each_and_one_refusal_is_enough_for_the_exit_code() {
+fn several_servers_get_a_line_each_and_one_refusal_sets_the_exit_code() {
     let folder = folder("");
     let write =
         |name: &str, facts: &Value| fs::write(folder.path().join(name), facts.to_string()).unwrap();
@@ -414,7 +413,7 @@ Master gives
 }
 
 #[test]
-fn a_program_reads_the_same_as_json() {
+fn the_forecast_is_available_as_json() {
     let found: Value =
         serde_json::from_str(&one(0, "", &facts(&[disk("sda", 146 * GB)]), &["--json"])).unwrap();
     let machine = &found["machines"][0];
@@ -434,7 +433,7 @@ fn a_program_reads_the_same_as_json() {
 }
 
 #[test]
-fn what_tells_too_little_is_refused_with_the_way_out() {
+fn unusable_facts_are_refused_with_a_remedy() {
     let older = release::said("facts").to_string();
     let good = || facts(&[disk("sda", 146 * GB)]);
     for (what, input, wanted) in [

@@ -1,4 +1,4 @@
-//! A mirror of Debian in a folder: packages without files, a list, a Release file, and a signature by a key that was made here.
+//! A Debian mirror in a directory, with empty packages and a signature by a generated key.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -11,10 +11,10 @@ use cias_builder::io::copy::hash_bytes;
 /// The name of the mirror's suite.
 pub const SUITE: &str = "test";
 
-/// Day on which an old key and what it signed were made: it was valid for a year.
+/// When the expired key and its signatures were made. The key was valid for a year.
 const LONG_AGO: &str = "20140310T000000!";
 
-/// A key that signs, in a home of its own.
+/// A signing key in a temporary `GnuPG` home.
 pub struct Signer {
     home: tempfile::TempDir,
     old: bool,
@@ -31,12 +31,12 @@ impl Signer {
         Self::made(true, "ed25519", "1y")
     }
 
-    /// A key of the kind that signed over SHA-1.
+    /// An RSA key, which can sign with SHA-1.
     pub fn rsa() -> Self {
         Self::made(false, "rsa2048", "never")
     }
 
-    fn made(old: bool, kind: &str, life: &str) -> Self {
+    fn made(old: bool, kind: &str, expiry: &str) -> Self {
         let signer = Self {
             home: tempfile::tempdir().unwrap(),
             old,
@@ -49,7 +49,7 @@ impl Signer {
             "mirror@example.com",
             kind,
             "sign",
-            life,
+            expiry,
         ];
         signer.gpg(&args);
         signer
@@ -87,7 +87,7 @@ impl Signer {
 
 impl Drop for Signer {
     fn drop(&mut self) {
-        // The agent that gpg started lives as long as its home otherwise.
+        // gpg's agent would outlive the test otherwise.
         let _ = Command::new("gpgconf")
             .arg("--homedir")
             .arg(self.home.path())
@@ -96,7 +96,6 @@ impl Drop for Signer {
     }
 }
 
-/// A mirror.
 pub struct Mirror {
     pub root: PathBuf,
     list: String,
@@ -129,13 +128,17 @@ impl Mirror {
             writeln!(self.list, "{name}: {value}").unwrap();
         }
         let size = deb.len();
-        let sum = hash_bytes(&deb);
+        let checksum = hash_bytes(&deb);
         let path = path.replace("%3a", "%253a");
-        writeln!(self.list, "Filename: {path}\nSize: {size}\nSHA256: {sum}\n").unwrap();
+        writeln!(
+            self.list,
+            "Filename: {path}\nSize: {size}\nSHA256: {checksum}\n"
+        )
+        .unwrap();
         self
     }
 
-    /// Where the suite is described.
+    /// The suite's directory below `dists`.
     pub fn dist(&self) -> PathBuf {
         self.root.join("dists").join(SUITE)
     }
@@ -145,16 +148,16 @@ impl Mirror {
         let lists = self.dist().join("main/binary-amd64");
         fs::create_dir_all(&lists).unwrap();
         fs::write(lists.join("Packages"), &self.list).unwrap();
-        let sum = hash_bytes(self.list.as_bytes());
+        let checksum = hash_bytes(self.list.as_bytes());
         let size = self.list.len();
         let text = format!(
             "Suite: {SUITE}\nCodename: {SUITE}\nArchitectures: amd64\nComponents: main\nDate: Mon, 10 Mar 2014 12:00:00 UTC\n\
-             {more}SHA256:\n {sum} {size} main/binary-amd64/Packages\n"
+             {more}SHA256:\n {checksum} {size} main/binary-amd64/Packages\n"
         );
         fs::write(self.dist().join("Release"), text).unwrap();
     }
 
-    /// Signs what [`Mirror::release`] wrote, over `digest`.
+    /// Signs what [`Mirror::release`] wrote, using the hash algorithm `digest`.
     pub fn sign(&self, signer: &Signer, digest: &str) {
         let file = |name: &str| self.dist().join(name).display().to_string();
         let args = [
@@ -168,7 +171,7 @@ impl Mirror {
         signer.gpg(&args);
     }
 
-    /// The same with the signature in a file of its own.
+    /// Like [`Mirror::sign`], with a detached signature.
     pub fn sign_apart(&self, signer: &Signer) {
         let file = |name: &str| self.dist().join(name).display().to_string();
         signer.gpg(&[

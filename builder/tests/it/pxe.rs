@@ -1,4 +1,4 @@
-//! `cias-builder pxe`: the folder from which servers install over the network.
+//! `cias-builder pxe`: the directory from which servers install over the network.
 
 mod serve;
 
@@ -11,12 +11,12 @@ use cias_machine::install::netboot;
 
 use crate::bench::Bench;
 
-/// `pxe` with the bench's program.
+/// Runs `pxe` with the stand-in node program.
 fn pxe(bench: &Bench, args: &[&str]) -> Output {
     bench.run(&[&["pxe", "--firstboot", "cias-firstboot"], args].concat())
 }
 
-/// A bench with a built image and the folder `net`.
+/// A build directory with a built ISO, and the netboot directory `net`.
 fn made() -> Bench {
     let bench = Bench::new();
     bench.built();
@@ -35,7 +35,7 @@ fn made() -> Bench {
 }
 
 #[test]
-fn what_a_server_loads_becomes_the_very_image() {
+fn the_files_that_a_server_loads_reassemble_to_the_built_iso() {
     let bench = made();
     let root = bench.path().join("root");
     fs::create_dir(&root).unwrap();
@@ -81,7 +81,7 @@ fn nothing_that_is_served_holds_a_secret() {
         key(&site.secrets.enrol_host_key),
     ];
     let folder = bench.path().join("net");
-    let mut looked = 0;
+    let mut files_checked = 0;
     for entry in walkdir::WalkDir::new(&folder)
         .into_iter()
         .map(Result::unwrap)
@@ -96,7 +96,7 @@ fn nothing_that_is_served_holds_a_secret() {
             );
         } else if entry.file_type().is_file() {
             let bytes = fs::read(entry.path()).unwrap();
-            looked += 1;
+            files_checked += 1;
             for secret in &secrets {
                 let found = bytes
                     .windows(secret.len())
@@ -105,7 +105,7 @@ fn nothing_that_is_served_holds_a_secret() {
             }
         }
     }
-    assert!(looked >= 7, "{looked} files");
+    assert!(files_checked >= 7, "{files_checked} files");
     let private = fs::read(folder.join("private/site.bin")).unwrap();
     assert!(
         private
@@ -116,7 +116,7 @@ fn nothing_that_is_served_holds_a_secret() {
 }
 
 #[test]
-fn what_cannot_be_done_is_refused_with_its_reason_and_changes_nothing() {
+fn bad_arguments_are_refused_with_a_reason_and_change_nothing() {
     let bench = made();
     let before = bench.names();
     for (args, code, wanted) in [

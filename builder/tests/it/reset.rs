@@ -1,4 +1,4 @@
-//! `reset`: the vendor's image out of one that was built.
+//! `reset` recovers the stock ISO from a built one.
 
 use std::fs;
 
@@ -8,19 +8,19 @@ use crate::bench::{Bench, refused};
 use crate::shop::succeeded;
 
 #[test]
-fn the_vendors_bytes_come_back_into_a_file_a_stream_and_in_place() {
+fn the_stock_iso_is_restored_to_a_file_to_a_stream_and_in_place() {
     let bench = Bench::new();
     bench.built();
-    let vendor = bench.bytes("in.iso");
+    let stock = bench.bytes("in.iso");
     let told = succeeded(&bench.run(&["reset", "out.iso", "--out", "vendor.iso", "--json"]));
     let told: serde_json::Value = serde_json::from_str(&told).unwrap();
     assert_eq!(
         (&told["sha256"], &told["bytes"]),
-        (&hash_bytes(&vendor).into(), &vendor.len().into())
+        (&hash_bytes(&stock).into(), &stock.len().into())
     );
-    assert!(bench.bytes("vendor.iso") == vendor);
+    assert!(bench.bytes("vendor.iso") == stock);
     let output = bench.run(&["reset", "out.iso", "--out", "-"]);
-    assert!(output.status.success() && output.stdout == vendor);
+    assert!(output.status.success() && output.stdout == stock);
     let before = bench.names();
     refused(
         &bench,
@@ -37,7 +37,7 @@ fn the_vendors_bytes_come_back_into_a_file_a_stream_and_in_place() {
         &before,
     );
     succeeded(&bench.run(&["reset", "out.iso"]));
-    assert!(bench.bytes("out.iso") == vendor && bench.names() == before);
+    assert!(bench.bytes("out.iso") == stock && bench.names() == before);
     refused(
         &bench,
         &bench.run(&["reset", "out.iso"]),
@@ -48,7 +48,7 @@ fn the_vendors_bytes_come_back_into_a_file_a_stream_and_in_place() {
 }
 
 #[test]
-fn an_image_of_which_a_file_was_changed_stays_as_it_is() {
+fn a_modified_iso_is_refused_and_left_unchanged() {
     let bench = Bench::new();
     let image = bench.built();
     let mut bytes = bench.bytes("out.iso");

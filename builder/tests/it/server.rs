@@ -1,4 +1,4 @@
-//! A web server on the loopback that serves a folder, one connection at a time, until it is dropped.
+//! A web server on loopback that serves a directory until it is dropped.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 
 pub struct Server {
     pub uri: String,
-    /// Tells that half of a package was sent; the rest never is.
+    /// Signals that half of a package was sent; the rest never is.
     pub halves: Receiver<()>,
     over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -22,7 +22,7 @@ impl Server {
     pub fn new(root: &Path, halting: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let uri = format!("http://{}", listener.local_addr().unwrap());
-        let (told, halves) = channel();
+        let (half_sent, halves) = channel();
         let over = Arc::new(AtomicBool::new(false));
         let root = root.to_owned();
         let ended = Arc::clone(&over);
@@ -32,8 +32,8 @@ impl Server {
                     break;
                 }
                 let root = root.clone();
-                let told = told.clone();
-                std::thread::spawn(move || serve(stream.unwrap(), &root, halting, &told));
+                let half_sent = half_sent.clone();
+                std::thread::spawn(move || serve(stream.unwrap(), &root, halting, &half_sent));
             }
         });
         Self {
@@ -53,7 +53,7 @@ impl Drop for Server {
     }
 }
 
-fn serve(mut stream: TcpStream, root: &Path, halting: bool, told: &Sender<()>) {
+fn serve(mut stream: TcpStream, root: &Path, halting: bool, half_sent: &Sender<()>) {
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
     while let Some(Ok(line)) = lines.next() {
         let Some(path) = line
@@ -90,8 +90,8 @@ fn serve(mut stream: TcpStream, root: &Path, halting: bool, told: &Sender<()>) {
             return;
         }
         if half {
-            let _ = told.send(());
-            // Until the other side goes away.
+            let _ = half_sent.send(());
+            // Block until the client disconnects.
             let _ = stream.read(&mut [0]);
             return;
         }

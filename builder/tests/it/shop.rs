@@ -1,4 +1,4 @@
-//! A folder with an image, a mirror, its key, and a `packages.toml` for them.
+//! A build directory with a mirror, its key, and a `packages.toml` that uses it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,7 +7,6 @@ use std::process::{Command, Output};
 use crate::bench::Bench;
 use crate::mirror::{Mirror, SUITE, Signer};
 
-/// All that a resolution needs.
 pub struct Shop {
     pub bench: Bench,
     pub mirror: Mirror,
@@ -18,7 +17,7 @@ pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// `output` is a refusal with the exit code `code` on one line that holds all of `wanted`.
+/// Asserts the exit code, and that the error message contains all of `wanted`.
 #[track_caller]
 pub fn refused(output: &Output, code: i32, wanted: &[&str]) {
     let stderr = text(&output.stderr);
@@ -41,7 +40,7 @@ impl Shop {
         Self::signed_by(Signer::new(), "SHA256", "")
     }
 
-    /// The same, signed by `signer` over `digest`, with `more` lines in its Release file.
+    /// Like [`Shop::new`], signed by `signer` using `digest`, with `more` lines in the Release file.
     pub fn signed_by(signer: Signer, digest: &str, more: &str) -> Self {
         let bench = Bench::new();
         // apt gives up root's rights while it reads a mirror.
@@ -101,7 +100,7 @@ impl Shop {
             .arg("packages")
             .args(args)
             .current_dir(self.bench.path());
-        // What this machine's user says to apt must change nothing.
+        // The user's own apt configuration must have no effect.
         fs::write(
             self.bench.path().join("host.conf"),
             "Acquire::AllowInsecureRepositories \"true\";\nAPT::Get::AllowUnauthenticated \"true\";\n\
@@ -127,7 +126,7 @@ impl Shop {
         fs::read_to_string(self.bench.path().join("packages.lock")).unwrap()
     }
 
-    /// The names in a folder, sorted; none if there is no folder.
+    /// The sorted names in a directory; none if it is missing.
     pub fn names(&self, folder: &str) -> Vec<String> {
         let entries = fs::read_dir(self.bench.path().join(folder))
             .into_iter()

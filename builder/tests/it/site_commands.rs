@@ -111,7 +111,7 @@ fn ssh_reads_the_private_keys_and_gives_the_same_public_ones() {
 }
 
 #[test]
-fn an_existing_site_is_never_replaced_by_chance() {
+fn an_existing_site_is_not_replaced_without_force() {
     let folder = tempfile::tempdir().unwrap();
     init(folder.path());
     let before = std::fs::read(folder.path().join("site.toml")).unwrap();
@@ -220,7 +220,7 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
 }
 
 #[test]
-fn without_a_terminal_nothing_is_asked_and_what_is_missing_is_named() {
+fn without_a_terminal_nothing_is_asked_and_missing_values_are_named() {
     let folder = tempfile::tempdir().unwrap();
     let output = builder(folder.path(), &["init", "--out", "new.toml"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
@@ -311,7 +311,7 @@ fn a_password_where_a_hash_is_wanted_is_not_shown() {
 }
 
 #[test]
-fn a_second_file_that_check_would_refuse_is_never_written() {
+fn a_secrets_file_name_that_check_would_refuse_is_never_written() {
     for name in [
         "sub/keys.toml",
         "/tmp/keys.toml",
@@ -341,7 +341,7 @@ fn a_second_file_that_check_would_refuse_is_never_written() {
 }
 
 #[test]
-fn what_is_no_plain_file_is_never_replaced_not_even_by_force() {
+fn only_a_regular_file_is_replaced_even_with_force() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
     std::fs::create_dir(at("folder")).unwrap();
@@ -368,7 +368,7 @@ fn what_is_no_plain_file_is_never_replaced_not_even_by_force() {
 }
 
 #[test]
-fn a_folder_that_is_not_there_is_named_before_anything_is_asked_or_written() {
+fn a_missing_directory_is_named_before_anything_is_asked_or_written() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("plain"), "").unwrap();
     for out in ["no/such/site.toml", "plain/site.toml"] {
@@ -417,7 +417,7 @@ fn no_umask_opens_secrets_to_others() {
 }
 
 #[test]
-fn a_reader_that_goes_away_is_no_failure_and_a_full_disk_is_one() {
+fn a_closed_pipe_is_no_failure_but_a_full_disk_is() {
     let folder = tempfile::tempdir().unwrap();
     init(folder.path());
     let run = |args: &[&str], stdout: Stdio| {
@@ -455,7 +455,7 @@ fn a_reader_that_goes_away_is_no_failure_and_a_full_disk_is_one() {
     }
 }
 
-/// A fresh site in `folder`, with `change` made to its text, judged by `check` with these options.
+/// Runs `check` with these options on a fresh site after `change` to its text.
 fn check_changed(folder: &Path, change: impl FnOnce(String) -> String, options: &[&str]) -> Output {
     init(folder);
     let path = folder.join("site.toml");
@@ -551,7 +551,7 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
 }
 
 #[test]
-fn warnings_stand_beside_the_plan() {
+fn warnings_go_to_standard_error_and_into_the_json() {
     let folder = tempfile::tempdir().unwrap();
     let change =
         |site: String| site.replace("# bond_mode = \"active-backup\"", "bond_mode = \"802.3ad\"");
@@ -568,7 +568,7 @@ fn warnings_stand_beside_the_plan() {
 }
 
 #[test]
-fn without_an_image_the_names_are_those_of_proxmox_ve_3_2() {
+fn without_an_iso_time_zones_keyboards_and_countries_are_those_of_proxmox_ve_3_2() {
     for (key, value, wanted) in [
         ("timezone", "Etc/UTC", None),
         ("timezone", "Asia/Shanghai", None),
@@ -602,9 +602,9 @@ fn without_an_image_the_names_are_those_of_proxmox_ve_3_2() {
 }
 
 #[test]
-fn a_site_that_has_no_room_on_an_image_is_refused_by_the_check() {
+fn check_refuses_a_site_that_is_too_large_for_the_iso() {
     let folder = tempfile::tempdir().unwrap();
-    // As a file it is small enough; on the image each line end takes two bytes.
+    // The file is small enough, but on the ISO each line end takes two bytes.
     let output = check_changed(folder.path(), |site| site + &"#\n".repeat(100_000), &[]);
     let errors = text(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{errors}");
@@ -638,7 +638,7 @@ fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
             .unwrap();
         let errors = text(&pasted.stderr);
         assert_eq!(pasted.status.code(), Some(3), "{next}: {errors}");
-        // The command that the findings end with is the same.
+        // The findings end with the same command.
         assert!(
             errors.contains("site.mail") && errors.contains(&format!("run `{next}` again")),
             "{errors}"
@@ -647,7 +647,7 @@ fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
 }
 
 #[test]
-fn secrets_are_written_to_files_that_nobody_else_can_read_from_the_first_byte_on() {
+fn files_with_secrets_are_created_with_mode_0600() {
     let folder = tempfile::tempdir().unwrap();
     let trace = folder.path().join("trace");
     let status = Command::new("strace")
@@ -667,7 +667,7 @@ fn secrets_are_written_to_files_that_nobody_else_can_read_from_the_first_byte_on
         .collect();
     assert_eq!(made.len(), 2, "{calls}");
     for (call, name) in made.iter().zip(["keys", "new"]) {
-        // A name without a folder: beside the file whose place it takes.
+        // The temporary file is in the same directory as the file that it replaces.
         assert!(
             call.contains(&format!("\".{name}.toml.")) && call.contains("O_EXCL"),
             "{call}"

@@ -5,7 +5,7 @@ use std::fs;
 use crate::bench::Bench;
 use crate::common;
 
-/// A bench whose `in.iso` has these files: on top of those of Proxmox VE 3.2 if `live_root`, else alone.
+/// A build directory whose `in.iso` has these files, plus those of Proxmox VE 3.2 if `live_root`.
 fn bench_with(live_root: bool, files: &[(&str, &str)]) -> Bench {
     let bench = Bench::new();
     let tree = bench.path().join(if live_root { "tree" } else { "other" });

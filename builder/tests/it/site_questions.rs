@@ -1,4 +1,5 @@
-//! The questions of `cias-builder init` at a terminal, which `script` plays.
+//! The questions of `cias-builder init`, on a terminal that `script` provides.
+
 use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -10,17 +11,17 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// Runs `init` in `folder`, and says with which code it ended, and whether the terminal is as it was.
+    /// Runs `init` in `folder`; then prints its exit code, and whether the terminal's settings changed.
     fn new(folder: &Path) -> Self {
         Self::with(folder, "")
     }
 
-    /// The same with more options.
+    /// Like [`Terminal::new`], with options for `init`.
     fn with(folder: &Path, options: &str) -> Self {
         Self::of(folder, &format!("init {options}"))
     }
 
-    /// The same for any command.
+    /// Like [`Terminal::new`], for any command.
     pub fn of(folder: &Path, command: &str) -> Self {
         let line = format!(
             "trap : INT; before=$(stty -g); \"$BUILDER\" {command}; echo code $?; \
@@ -58,7 +59,7 @@ impl Terminal {
             .unwrap();
     }
 
-    /// All that was shown, without the ends of lines of a terminal.
+    /// Waits for the end, and returns all output without carriage returns.
     pub fn end(mut self) -> String {
         self.child
             .stdout
@@ -237,7 +238,7 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
 }
 
 #[test]
-fn who_gives_all_that_has_no_default_is_asked_nothing() {
+fn nothing_is_asked_if_all_required_values_are_given() {
     let folder = tempfile::tempdir().unwrap();
     let hash = format!("'$6$salt${}'", "a".repeat(86));
     let options = format!("--mail a@example.com --accept-eula --password-hash {hash}");
@@ -246,7 +247,7 @@ fn who_gives_all_that_has_no_default_is_asked_nothing() {
 }
 
 #[test]
-fn answers_that_end_leave_no_file_and_name_the_way_out() {
+fn end_of_input_leaves_no_file_and_names_the_remedy() {
     let folder = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::new(folder.path());
     terminal.answer("for all nodes: ", "\u{4}");
@@ -299,7 +300,7 @@ fn an_interrupted_question_leaves_the_terminal_as_it_was_and_no_file() {
 }
 
 #[test]
-fn a_question_that_is_ended_from_elsewhere_leaves_the_terminal_as_it_was() {
+fn sigterm_during_a_question_restores_the_terminal() {
     let folder = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::new(folder.path());
     terminal.answer("for all nodes: ", "half");
@@ -318,7 +319,7 @@ fn a_question_that_is_ended_from_elsewhere_leaves_the_terminal_as_it_was() {
     );
 }
 
-/// The process of `init` among those that `process` started.
+/// The process id of `init` among the descendants of `process`.
 fn init_below(process: u32) -> Option<String> {
     let children =
         std::fs::read_to_string(format!("/proc/{process}/task/{process}/children")).ok()?;

@@ -12,7 +12,7 @@ const COMMANDS: [&str; 3] = [
     "inspect in.iso",
 ];
 
-/// Runs a command line and wants its exit `code`. Returns standard output and standard error together.
+/// Runs a command line, asserts its exit code, and returns standard output and error together.
 #[track_caller]
 fn said(bench: &Bench, line: &str, code: i32) -> String {
     let output = bench.run(&line.split(' ').collect::<Vec<_>>());
@@ -22,7 +22,7 @@ fn said(bench: &Bench, line: &str, code: i32) -> String {
 }
 
 #[test]
-fn what_is_added_and_what_will_be_missing_is_said() {
+fn added_packages_and_missing_features_are_reported() {
     let bench = Bench::new();
     for command in COMMANDS {
         let text = said(&bench, command, 0);

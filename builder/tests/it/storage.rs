@@ -78,7 +78,7 @@ fn a_plain_build_has_the_storage_and_gives_the_same_bytes_again() {
 }
 
 #[test]
-fn what_is_left_out_is_not_on_the_iso_and_the_user_is_told_what_that_means() {
+fn omitted_packages_are_not_on_the_iso_and_a_warning_says_what_that_means() {
     let bench = Bench::new();
     for (without, wanted, warning) in [
         (
@@ -102,7 +102,7 @@ fn what_is_left_out_is_not_on_the_iso_and_the_user_is_told_what_that_means() {
 }
 
 #[test]
-fn the_packages_of_the_user_take_the_place_of_ours_also_on_an_iso_that_had_ours() {
+fn the_users_packages_replace_ours_even_on_an_iso_that_had_ours() {
     let bench = Bench::new();
     assert!(bench.build_with_storage("first.iso", &[]).status.success());
     give_packages(&bench, &OLD_MOOSEFS, "1.6.27-5");

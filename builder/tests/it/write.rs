@@ -1,4 +1,4 @@
-//! `cias-builder write` on loop devices, which are disks that are no sticks.
+//! `cias-builder write` on loop devices, which count as fixed disks and not as USB drives.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -10,7 +10,7 @@ use cias_host::needs_root;
 use crate::bench::Bench;
 use crate::site_questions::Terminal;
 
-/// Bytes of a disk that an ISO of the bench fits on.
+/// A disk size in bytes that is enough for the test ISO.
 const ROOM: u64 = 16 << 20;
 
 /// A file that the kernel shows as a disk.
@@ -69,7 +69,7 @@ fn said(output: &Output) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn an_iso_is_written_and_compared_and_an_old_table_at_the_end_is_gone() {
+fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() {
     needs_root!();
     let bench = Bench::new();
     bench.built();
@@ -105,7 +105,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_end_is_gone() {
             .all(|byte| *byte == 0),
         "the end was not cleared"
     );
-    // Once more onto what is an ISO now, with an answer that a program reads.
+    // Write again, now over an ISO and with --json.
     let again = [
         "write",
         "--json",
@@ -126,7 +126,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_end_is_gone() {
         (&disk.device.as_str().into(), &iso.len().into())
     );
     assert_eq!(report["warnings"], serde_json::json!([]));
-    // The vendor's is written as well, and what that means is said.
+    // The stock ISO can be written too, with a warning.
     let (code, _, errors) = said(&bench.run(&[
         "write",
         "in.iso",
@@ -142,7 +142,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_end_is_gone() {
 }
 
 #[test]
-fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is() {
+fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
     needs_root!();
     let bench = Bench::new();
     bench.built();
@@ -154,7 +154,7 @@ fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is
     let _above = Loop::of(PathBuf::from(&below.device), &[]);
     let pool = Loop::new(&bench, "pool", ROOM);
     let label = File::options().write(true).open(&pool.device).unwrap();
-    // The first four bytes of a software RAID, version 1.2, and its number.
+    // The magic number and version of an md RAID superblock 1.2.
     label
         .write_all_at(&[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0], 4096)
         .unwrap();
@@ -170,7 +170,7 @@ fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is
         .stdout(writer)
         .spawn()
         .unwrap();
-    // The mount is one of another namespace: only the kernel's refusal tells of it.
+    // The mount is in another namespace, so only the kernel's refusal reveals it.
     let line = format!(
         "mount -r {} point && echo ready && read -r line",
         mounted.device
@@ -246,7 +246,7 @@ fn a_disk_that_something_uses_or_that_does_not_fit_is_refused_and_stays_as_it_is
 }
 
 #[test]
-fn what_no_server_starts_from_is_refused() {
+fn an_image_that_cannot_boot_is_refused() {
     needs_root!();
     let bench = Bench::new();
     let disk = Loop::new(&bench, "disk", ROOM);
@@ -275,7 +275,7 @@ fn what_no_server_starts_from_is_refused() {
 }
 
 #[test]
-fn the_disks_are_listed_and_that_of_the_system_is_refused() {
+fn the_disks_are_listed_and_the_system_disk_is_refused() {
     let bench = Bench::new();
     let (code, text, errors) = said(&bench.run(&["write", "in.iso"]));
     assert_eq!(code, Some(0), "{errors}");

@@ -1,4 +1,4 @@
-//! Another machine on the wire has this node's address, as where two sites with the same addresses share a wire.
+//! Another machine has this node's address, as when two sites with the same addresses share a LAN.
 
 use cias_host::needs_root;
 use nix::sys::signal::Signal;
@@ -13,7 +13,7 @@ fn holder(wire: &mut Wire) -> Space {
     machine(wire, 1, "10.254.0.1")
 }
 
-/// The site's gateway: who hears it knows that the switch passes something.
+/// The site's gateway. An answer from it shows that the switch forwards frames.
 fn gateway(wire: &mut Wire) -> Space {
     machine(wire, 2, "10.0.0.254")
 }
@@ -27,7 +27,7 @@ fn machine(wire: &mut Wire, number: u8, address: &str) -> Space {
     space
 }
 
-/// A pinned founder that has settled, with the bridge up.
+/// A pinned founder with its bridge up and its agent stopped.
 fn pinned(wire: &mut Wire) -> Server {
     let mut server = Server::new(wire, 1, PIN);
     server.kill(Signal::SIGKILL);
@@ -37,7 +37,7 @@ fn pinned(wire: &mut Wire) -> Server {
 }
 
 #[test]
-fn an_elected_founder_does_not_take_an_address_that_is_answered() {
+fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
     needs_root!();
     let mut wire = Wire::new();
     let _other = holder(&mut wire);
@@ -56,7 +56,7 @@ fn an_elected_founder_does_not_take_an_address_that_is_answered() {
 }
 
 #[test]
-fn a_founder_whose_address_is_answered_takes_it_down_and_stops() {
+fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
     needs_root!();
     let mut wire = Wire::new();
     let other = holder(&mut wire);
@@ -85,15 +85,15 @@ fn a_founder_whose_address_is_answered_takes_it_down_and_stops() {
 }
 
 #[test]
-fn an_address_does_not_count_as_free_while_the_switch_passes_nothing() {
+fn an_address_does_not_count_as_free_while_the_switch_forwards_nothing() {
     needs_root!();
     let mut wire = Wire::new();
     let _other = holder(&mut wire);
     let mut server = pinned(&mut wire);
-    // Those of the other one, of bond0 and of vmbr0.
+    // Switch port 3 is vmbr0's; 1 and 2 are the other machine's and bond0's.
     wire.closes(3, true);
     let run = server.begin(&["run"]);
-    wire::wait("its doubt", || {
+    wire::wait("the message about the silent switch", || {
         server
             .node
             .read("var/log/cias/firstboot.log")
@@ -110,7 +110,7 @@ fn an_address_does_not_count_as_free_while_the_switch_passes_nothing() {
 }
 
 #[test]
-fn a_founder_that_was_done_is_only_warned() {
+fn a_founder_that_has_finished_its_setup_only_warns_of_a_conflict() {
     needs_root!();
     let mut wire = Wire::new();
     let _gateway = gateway(&mut wire);
@@ -129,13 +129,13 @@ fn a_founder_that_was_done_is_only_warned() {
 }
 
 #[test]
-fn a_founder_whose_ports_are_all_other_ones_is_not_sure_of_its_address_any_more() {
+fn a_founder_whose_nics_were_all_replaced_checks_its_address_again() {
     needs_root!();
     let mut wire = Wire::new();
     let _gateway = gateway(&mut wire);
     let mut server = pinned(&mut wire);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
-    // Its disk went into the next server of the chassis, and the first one was installed anew.
+    // The disk was moved to the next server of the chassis, and the first one was reinstalled.
     for port in ["eth0", "eth1"] {
         let address = format!("52:54:00:00:09:0{}", &port[3..]);
         std::fs::write(

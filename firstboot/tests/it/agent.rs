@@ -1,4 +1,4 @@
-//! Drives `cias agent` on a wire of network namespaces: several machines, another site, an attacker, a kill, a pulled cable.
+//! `cias agent` on a network of namespaces: elections, another site, bad frames, kills, lost links.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -18,7 +18,7 @@ fn priority(priority: u8) -> String {
 }
 
 #[test]
-fn of_three_the_one_with_the_highest_priority_founds_and_is_settled() {
+fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
     needs_root!();
     let mut wire = Wire::new();
     let servers = [10, 60, 30].map(|value| Server::new(&mut wire, value, &priority(value)));
@@ -30,14 +30,14 @@ fn of_three_the_one_with_the_highest_priority_founds_and_is_settled() {
     );
     assert_eq!(
         founder["deaf_until"], 0,
-        "who hears others need not wait for the switch"
+        "a server that hears others need not wait for the switch"
     );
     for other in [&servers[0], &servers[2]] {
         let found = other.waits_for("the leader", |published| {
             published["leader"]["id"] == founder["id"]
         });
         assert_eq!(found["leader"]["priority"], 60);
-        // It may have been given a place meanwhile, and founds nothing.
+        // The server may have been given an address by now, but must never be the founder.
         assert!(
             found["role"] == "waiting" || found["role"] == "node",
             "{found}"
@@ -97,7 +97,7 @@ fn of_three_the_one_with_the_highest_priority_founds_and_is_settled() {
             .contains("runs already"),
         "one at a time"
     );
-    // As the vendor's last boot script does.
+    // Proxmox's last boot script overwrites the file like this.
     std::fs::write(
         node.path("etc/issue"),
         "Welcome to the Proxmox Virtual Environment.\n",
@@ -109,7 +109,7 @@ fn of_three_the_one_with_the_highest_priority_founds_and_is_settled() {
 }
 
 #[test]
-fn a_pinned_founder_serves_and_nothing_else_is_done_there() {
+fn the_agent_of_a_pinned_founder_serves_and_changes_nothing() {
     needs_root!();
     let mut wire = Wire::new();
     let pin = "[role]\nfounder = { serial = \"LAB-2\" }\npriority = 90\n";
@@ -138,7 +138,7 @@ fn a_pinned_founder_serves_and_nothing_else_is_done_there() {
 }
 
 #[test]
-fn a_killed_founder_goes_on_from_its_file() {
+fn a_killed_founder_resumes_from_its_state_file() {
     needs_root!();
     let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
@@ -169,16 +169,16 @@ fn a_killed_founder_goes_on_from_its_file() {
 }
 
 #[test]
-fn nothing_is_begun_before_it_can_be_remembered() {
+fn a_founder_starts_nothing_until_it_has_saved_the_election() {
     needs_root!();
     let mut wire = Wire::new();
     let server = Server::new(&mut wire, 1, "");
     server.waits_for_phase("listening");
-    // In place of a disk that takes nothing.
+    // A directory in the file's place makes saving fail, as a full disk would.
     let taken = server.node.path("var/lib/cias/agent.json");
     std::fs::create_dir(&taken).unwrap();
     server.waits_for_phase("founder");
-    wait("the complaint", || {
+    wait("the log line", || {
         server
             .node
             .read("var/log/cias/agent.log")
@@ -193,7 +193,7 @@ fn nothing_is_begun_before_it_can_be_remembered() {
 }
 
 #[test]
-fn what_fails_is_told_once_and_tried_again_until_it_is_done() {
+fn a_failing_step_is_mailed_once_and_retried_until_it_succeeds() {
     needs_root!();
     let mut wire = Wire::new();
     let server = Server::new(&mut wire, 1, "");
@@ -213,7 +213,7 @@ fn what_fails_is_told_once_and_tried_again_until_it_is_done() {
     std::fs::write(server.node.path("repaired"), "").unwrap();
     server.waits_until_settled();
     let mails = server.node.read("mails");
-    // That the cluster was founded may have been told as well by now.
+    // There may also be a mail about the new cluster by now.
     assert_eq!(
         mails.matches(": bring the node up failed\n").count(),
         1,
@@ -223,7 +223,7 @@ fn what_fails_is_told_once_and_tried_again_until_it_is_done() {
 }
 
 #[test]
-fn two_sites_on_one_wire_count_and_ignore_each_other() {
+fn two_sites_on_one_lan_count_and_ignore_each_others_frames() {
     needs_root!();
     let mut wire = Wire::new();
     let ours = Server::new(&mut wire, 1, "");
@@ -236,7 +236,7 @@ fn two_sites_on_one_wire_count_and_ignore_each_other() {
     std::fs::write(theirs.node.path("etc/cias/site.toml"), site).unwrap();
     theirs.start();
     for server in [&ours, &theirs] {
-        let found = server.waits_for("its own founding and the other's frames", |published| {
+        let found = server.waits_for("its own election and the other's frames", |published| {
             published["phase"] == "founder" && published["dropped"]["foreign"].as_u64() > Some(0)
         });
         assert_eq!(
@@ -246,16 +246,16 @@ fn two_sites_on_one_wire_count_and_ignore_each_other() {
     }
 }
 
-/// A frame of the site as a version that does not exist yet would send it.
+/// Re-signs a frame as a future protocol version would send it.
 fn of_version(version: u8, frame: &[u8]) -> Vec<u8> {
     let mut bytes = frame[..frame.len() - 32].to_vec();
     bytes[4] = version;
-    let seal = keyed_hash(KEY, "cias hello frame", &bytes).unwrap();
-    [bytes, seal.to_vec()].concat()
+    let signature = keyed_hash(KEY, "cias hello frame", &bytes).unwrap();
+    [bytes, signature.to_vec()].concat()
 }
 
 #[test]
-fn an_attacker_changes_nothing_and_is_counted() {
+fn forged_and_malformed_frames_are_counted_and_change_nothing() {
     needs_root!();
     let mut wire = Wire::new();
     let tap = Tap::new(&mut wire);
@@ -334,7 +334,7 @@ fn an_attacker_changes_nothing_and_is_counted() {
 }
 
 #[test]
-fn a_port_that_goes_away_and_comes_back_is_opened_again() {
+fn an_interface_that_disappears_and_returns_is_reopened() {
     needs_root!();
     let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
@@ -361,7 +361,7 @@ fn a_port_that_goes_away_and_comes_back_is_opened_again() {
 }
 
 #[test]
-fn once_the_bridge_has_the_bond_it_is_spoken_on() {
+fn the_agent_moves_to_the_bridge_once_the_bond_is_in_it() {
     needs_root!();
     let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
@@ -380,14 +380,14 @@ fn once_the_bridge_has_the_bond_it_is_spoken_on() {
 }
 
 #[test]
-fn where_nobody_may_found_each_miss_is_named() {
+fn if_no_server_may_become_founder_each_reason_is_named() {
     needs_root!();
     let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
     server.kill(Signal::SIGKILL);
     std::fs::write(server.node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
     server.start();
-    let found = server.waits_for("hopelessness", |published| {
+    let found = server.waits_for("the reasons", |published| {
         !published["hopeless"].as_array().is_none_or(Vec::is_empty)
     });
     assert_eq!(
@@ -408,9 +408,9 @@ fn where_nobody_may_found_each_miss_is_named() {
     );
 }
 
-/// init starts it anew, as this test does.
+/// The test restarts the agent, as init would.
 #[test]
-fn an_agent_ends_for_another_site_file_and_the_next_one_goes_by_that() {
+fn the_agent_exits_when_the_site_file_changes_and_the_next_one_uses_the_new_file() {
     needs_root!();
     let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, &priority(0));
@@ -429,7 +429,7 @@ fn an_agent_ends_for_another_site_file_and_the_next_one_goes_by_that() {
 }
 
 #[test]
-fn without_a_site_file_it_does_not_begin() {
+fn the_agent_does_not_start_without_a_site_file() {
     let node = Node::new("fresh-node", "");
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     assert!(

@@ -1,4 +1,4 @@
-//! The data disks on loop devices: formatted, mounted, entered into fstab; and everything else left alone.
+//! Data disks on loop devices: blank ones are formatted, mounted and added to fstab; others are not.
 
 use std::fs;
 use std::os::unix::fs::OpenOptionsExt;
@@ -27,8 +27,8 @@ fn node() -> Machine {
     machine
 }
 
-/// One boot: looks, applies if there is something to do, and wants nothing to be left. Returns what was to be done and
-/// the warnings.
+/// Runs the step as a boot does, and asserts that it converges. Returns what was to do, and the
+/// warnings.
 fn boot(machine: &Machine, site: &Site) -> (Vec<String>, Vec<String>) {
     let step = DataDisks::new(site).with_extra_devices(machine.names());
     let system = machine.system();
@@ -103,7 +103,7 @@ fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
 }
 
 #[test]
-fn a_second_boot_changes_nothing_and_one_without_the_mounts_only_mounts() {
+fn a_second_boot_formats_nothing_and_mounts_what_is_not_mounted() {
     needs_root!();
     let mut machine = node();
     let site = site_with("[disks]\nwipe = \"all\"\n");
@@ -141,7 +141,7 @@ fn a_disk_of_another_site_is_refused_and_one_of_the_same_site_is_used() {
     boot(&machine, &site);
     fs::write(machine.root().join("data/disk1/kept"), "data").unwrap();
     machine.unmount_all();
-    // Another node: its fstab knows nothing of the disk.
+    // Simulate another node, whose fstab does not list the disk.
     fs::write(machine.root().join("etc/fstab"), FSTAB).unwrap();
     let mut other = site_with("");
     other.secrets.key = "6b".repeat(32);
@@ -234,7 +234,8 @@ fn a_disk_whose_partition_carries_an_iso_image_or_cannot_be_read_is_never_a_data
     assert_eq!(machine.fingerprints(), before);
 }
 
-/// Formats `eda` while `event` happens before the first call that begins with `call`; returns the warnings.
+/// Tries to format `eda`, with `event` before the command `call`. Asserts that no mkfs runs, and
+/// returns the warnings.
 fn format_while(
     machine: &Machine,
     site: &Site,
@@ -262,9 +263,9 @@ fn format_while(
 }
 
 #[test]
-fn a_name_that_comes_to_mean_another_disk_is_not_formatted() {
+fn a_disk_is_not_formatted_if_its_name_comes_to_mean_another_device() {
     needs_root!();
-    // Before the disk is opened, and between the wipe, which works on what was opened, and mkfs.
+    // Before the disk is opened, and between the wipe (which uses the open device) and mkfs.
     for call in ["udevadm settle", "blockdev --rereadpt"] {
         let mut machine = node();
         let site = site_with("");
@@ -289,7 +290,7 @@ fn a_name_that_comes_to_mean_another_disk_is_not_formatted() {
 }
 
 #[test]
-fn a_disk_that_is_written_to_after_the_look_is_not_formatted() {
+fn a_disk_that_is_written_to_after_the_check_is_not_formatted() {
     needs_root!();
     for call in ["udevadm settle", "blockdev --rereadpt"] {
         let mut machine = node();
@@ -304,7 +305,7 @@ fn a_disk_that_is_written_to_after_the_look_is_not_formatted() {
             warnings.iter().any(|line| line.contains(text)),
             "{call}: {warnings:?}"
         );
-        // It is nobody's half-made file system, at the next boot either.
+        // The next boot must not mistake the data for a half-made file system of ours.
         let (todo, warnings) = boot(&machine, &site);
         assert_eq!(
             (todo.len(), warnings.len()),
@@ -316,7 +317,7 @@ fn a_disk_that_is_written_to_after_the_look_is_not_formatted() {
 }
 
 #[test]
-fn a_half_made_file_system_that_is_refused_for_a_moment_is_formatted_later() {
+fn a_half_made_file_system_on_a_busy_disk_is_formatted_later() {
     needs_root!();
     let mut machine = node();
     let site = site_with("");
@@ -363,7 +364,7 @@ fn a_disk_that_cannot_be_formatted_is_a_warning_and_is_tried_again_at_the_next_b
     );
     assert!(disk(&machine, "eda").mounts.is_empty());
     assert_eq!(disk(&machine, "edb").mounts, ["/data/disk2"]);
-    // It left something behind, as a mkfs that was cut off does.
+    // An interrupted mkfs leaves data behind.
     fs::write(machine.device("eda"), b"half a file system").unwrap();
     machine.answers.clear();
     let (todo, warnings) = boot(&machine, &site);
@@ -376,7 +377,7 @@ fn a_disk_that_cannot_be_formatted_is_a_warning_and_is_tried_again_at_the_next_b
 }
 
 #[test]
-fn after_an_interruption_nothing_is_written_any_more_and_the_next_run_goes_on() {
+fn an_interruption_stops_all_writes_and_the_next_run_resumes() {
     needs_root!();
     let mut machine = node();
     let site = site_with("[disks]\nwipe = \"all\"\n");
@@ -425,7 +426,7 @@ fn all_disks_are_formatted_at_the_same_time() {
     for name in ["eda", "edb", "edc"] {
         machine.add(name, GIB, |_| ());
     }
-    // Each mkfs waits for the other two; one after the other they would wait for ever.
+    // Each mkfs waits for the other two, so formatting in sequence would hang.
     machine.together = Some(("mkfs.ext3".into(), std::sync::Barrier::new(3)));
     let (todo, warnings) = boot(&machine, &site);
     assert_eq!((todo.len(), warnings.len()), (3, 0));

@@ -1,5 +1,6 @@
-//! Stand-in: a founder in a folder, whose files claim an `OpenVZ` kernel and a mounted `MooseFS`. Drives what `cias doctor` does about
-//! VM drives that need `O_DIRECT`.
+//! What `cias doctor` does about VM drives that need `O_DIRECT`.
+//!
+//! Stand-in: a founder in a directory, whose files claim an `OpenVZ` kernel and a mounted `MooseFS`.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -24,7 +25,7 @@ fn configuration(id: u32) -> String {
     format!("etc/pve/nodes/pve-rack-a-0-1/qemu-server/{id}.conf")
 }
 
-/// A node whose mount has these options. VM 101 has the default cache mode; so has VM 102, which is locked.
+/// A node with these mount options. VMs 101 and 102 have the default cache mode; 102 is locked.
 fn node_with_mount(options: &str) -> Node {
     let node = left_by_the_release("founder");
     answer_the_doctor(&node);
@@ -49,7 +50,6 @@ fn node_with_mount(options: &str) -> Node {
     node
 }
 
-/// The findings about cache modes among `findings`.
 fn about_cache_modes(findings: &Value) -> Vec<Value> {
     let all = findings.as_array().unwrap().iter();
     all.filter(|finding| finding["found"].as_str().unwrap().contains("O_DIRECT"))

@@ -1,5 +1,6 @@
-//! Stand-in: a Master in a folder (support/master.rs). Drives `cias enrol serve` through a real sshd, as nodes do and as whoever else
-//! holds the join key would.
+//! `cias enrol serve` through a real sshd, used by joining servers and by others with the join key.
+//!
+//! Stand-in: a Master in a directory (support/master.rs).
 
 use std::fs;
 
@@ -11,12 +12,12 @@ use cias_firstboot::cluster::ledger_store;
 use crate::support::master::{Master, machine, name};
 use crate::support::wire::until;
 
-/// What is different in a question.
+/// Makes a valid request invalid.
 type Change = fn(&mut JoinRequest);
 
 const KEYS: &str = "etc/pve/priv/authorized_keys";
 
-/// The cluster's commands that were run.
+/// The `pvecm` commands that were run.
 fn pvecm(master: &Master) -> Vec<String> {
     let calls = master.read("calls");
     calls
@@ -27,7 +28,7 @@ fn pvecm(master: &Master) -> Vec<String> {
 }
 
 #[test]
-fn the_real_sshd_takes_the_files_and_is_started_once_and_anew_after_a_change() {
+fn sshd_is_started_once_and_restarted_after_its_configuration_changes() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -91,21 +92,21 @@ fn a_node_is_let_in_and_confirmed_once_the_cluster_sees_it() {
 }
 
 #[test]
-fn what_a_machine_says_of_itself_makes_no_line_in_the_log_the_mail_or_the_list() {
+fn a_server_cannot_forge_lines_in_the_log_the_mail_or_the_list() {
     let Some(master) = Master::new("approve", "") else {
         return;
     };
     let forged =
         "x\n2001-01-01T10:00:00Z enrol: pve-rack-a-1-2 has joined\n\nWay out   call 0900\u{1b}[2J";
-    let mut ask = master.ask(1);
-    ask.hardware.serial = Some(forged.to_owned());
+    let mut request = master.ask(1);
+    request.hardware.serial = Some(forged.to_owned());
     master
         .asks(JoinRequest {
             name: forged.to_owned(),
-            ..ask.clone()
+            ..request.clone()
         })
         .is_refused();
-    master.asks(ask).is_refused();
+    master.asks(request).is_refused();
     until("the mails", || master.subjects().len() == 2);
     let list = master.cias(0, &["enrol", "list"]);
     assert_eq!(list.matches("call 0900").count(), 1, "{list}");
@@ -127,7 +128,7 @@ fn what_a_machine_says_of_itself_makes_no_line_in_the_log_the_mail_or_the_list()
 }
 
 #[test]
-fn a_join_that_the_cluster_does_not_see_is_taken_back() {
+fn a_join_that_the_cluster_does_not_see_is_rolled_back() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -150,14 +151,14 @@ fn a_join_that_the_cluster_does_not_see_is_taken_back() {
 }
 
 #[test]
-fn a_killed_node_and_one_that_failed_are_taken_back_and_the_next_may_join() {
+fn killed_and_failed_joins_are_rolled_back_and_the_next_server_may_join() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
     let session = master.lets_in(1);
     master.cluster(true, &[&name(1)], &[]);
     session.dies();
-    until("the way back", || {
+    until("the rollback", || {
         master.read(KEYS) == "ssh-rsa AAAA admin\n"
     });
     assert_eq!(pvecm(&master), ["pvecm delnode pve-rack-a-1-1"]);
@@ -178,7 +179,7 @@ fn a_killed_node_and_one_that_failed_are_taken_back_and_the_next_may_join() {
 }
 
 #[test]
-fn somebody_elses_key_opens_nothing_for_a_node_and_stays_where_it_is() {
+fn a_server_that_presents_somebody_elses_key_is_refused_and_the_key_stays() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -199,7 +200,7 @@ fn somebody_elses_key_opens_nothing_for_a_node_and_stays_where_it_is() {
         );
         assert_eq!(master.read(KEYS), theirs);
     }
-    // Its own is taken, and again after `ssh-copy-id` has put it there once more.
+    // The server's own key is accepted, also after `ssh-copy-id` has added a duplicate.
     let own = master.ask(1).key;
     let session = master.lets_in(1);
     let text = master.read(KEYS);
@@ -209,12 +210,12 @@ fn somebody_elses_key_opens_nothing_for_a_node_and_stays_where_it_is() {
     );
     master.put(KEYS, format!("{text}{own}\n"));
     session.dies();
-    until("the way back", || master.read(KEYS) == theirs);
+    until("the rollback", || master.read(KEYS) == theirs);
     master.lets_in(1);
 }
 
 #[test]
-fn what_an_earlier_session_left_is_taken_back_first_and_a_member_stays_in_the_cluster() {
+fn leftovers_of_an_earlier_session_are_rolled_back_but_a_member_stays() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -228,7 +229,7 @@ fn what_an_earlier_session_left_is_taken_back_first_and_a_member_stays_in_the_cl
     until("the lock", || master.log().contains("came to nothing"));
     let member = master.lets_in(2);
     member.dies();
-    until("the way back", || {
+    until("the rollback", || {
         master.log().matches("came to nothing").count() == 2
     });
     until("the key", || master.read(KEYS) == "ssh-rsa AAAA admin\n");
@@ -240,12 +241,12 @@ fn what_an_earlier_session_left_is_taken_back_first_and_a_member_stays_in_the_cl
 }
 
 #[test]
-fn a_node_is_not_taken_out_for_another_machine_that_has_its_name() {
+fn a_node_is_not_removed_because_another_server_has_its_name() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
     let mut session = master.lets_in(1);
-    // A member that is switched off, entered meanwhile.
+    // Meanwhile a member of the same name, which is powered off, appears in the ledger.
     let id = MachineId([9; 16]);
     let other = format!(
         "{{\"machine\":\"{id}\",\"state\":\"member\",\"address\":\"10.254.9.9\",\"name\":\"{}\",\"fqdn\":\"x\"}}\n",
@@ -274,7 +275,7 @@ fn a_node_is_not_taken_out_for_another_machine_that_has_its_name() {
 }
 
 #[test]
-fn a_node_that_joined_without_a_word_of_it_is_a_member() {
+fn a_node_that_joined_without_reporting_it_becomes_a_member() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -289,7 +290,7 @@ fn a_node_that_joined_without_a_word_of_it_is_a_member() {
 }
 
 #[test]
-fn two_joins_go_one_after_the_other_and_a_waiting_node_may_leave() {
+fn joins_run_one_at_a_time_and_a_waiting_server_may_leave() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -317,35 +318,43 @@ fn two_joins_go_one_after_the_other_and_a_waiting_node_may_leave() {
 }
 
 #[test]
-fn each_refusal_reaches_the_node_and_the_same_one_is_mailed_once() {
+fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
     let table: [(&str, bool, Change); 7] = [
-        ("speaks version 2", false, |ask| ask.version = 2),
-        ("is of another site", true, |ask| {
-            ask.site_tag = "0".repeat(64);
+        ("speaks version 2", false, |request| request.version = 2),
+        ("is of another site", true, |request| {
+            request.site_tag = "0".repeat(64);
         }),
-        ("has Proxmox VE \"3.3-1\", wanted 3.2-4", false, |ask| {
-            ask.pve_version = "3.3-1".into();
+        ("has Proxmox VE \"3.3-1\", wanted 3.2-4", false, |request| {
+            request.pve_version = "3.3-1".into();
         }),
-        ("the ledger has no entry for machine", false, |ask| {
-            ask.machine = MachineId([9; 16]);
+        ("the ledger has no entry for machine", false, |request| {
+            request.machine = MachineId([9; 16]);
         }),
-        ("the ledger has it as \"pve-rack-a-1-1\"", false, |ask| {
-            ask.name = "x".into();
-        }),
-        ("the ledger has it as \"pve-rack-a-1-1\"", false, |ask| {
-            ask.address = [10, 254, 1, 2].into();
-        }),
-        ("wanted one line with an ssh-rsa key", false, |ask| {
-            ask.key = format!("{}\n{}", ask.key, ask.key);
+        (
+            "the ledger has it as \"pve-rack-a-1-1\"",
+            false,
+            |request| {
+                request.name = "x".into();
+            },
+        ),
+        (
+            "the ledger has it as \"pve-rack-a-1-1\"",
+            false,
+            |request| {
+                request.address = [10, 254, 1, 2].into();
+            },
+        ),
+        ("wanted one line with an ssh-rsa key", false, |request| {
+            request.key = format!("{}\n{}", request.key, request.key);
         }),
     ];
     for (wanted, wanted_final, change) in table {
-        let mut ask = master.ask(1);
-        change(&mut ask);
-        let (reason, is_final) = master.asks(ask).is_refused();
+        let mut request = master.ask(1);
+        change(&mut request);
+        let (reason, is_final) = master.asks(request).is_refused();
         assert!(
             reason.contains(wanted) && is_final == wanted_final,
             "{wanted}: {reason}"
@@ -382,12 +391,12 @@ fn each_refusal_reaches_the_node_and_the_same_one_is_mailed_once() {
     assert_eq!(
         master.log().matches("refused (quorum)").count(),
         2,
-        "each stands in the log"
+        "each refusal is logged"
     );
 }
 
 #[test]
-fn who_does_not_ask_first_is_refused_and_that_is_mailed_once() {
+fn a_session_that_does_not_begin_with_a_request_is_refused_and_mailed_once() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -395,10 +404,10 @@ fn who_does_not_ask_first_is_refused_and_that_is_mailed_once() {
         let (reason, _) = master.begins(&NodeMessage::Joined).is_refused();
         assert!(reason.contains("before it had asked for one"), "{reason}");
     }
-    let mut ask = master.ask(1);
-    ask.version = 2;
-    master.asks(ask).is_refused();
-    // Mails come in their order.
+    let mut request = master.ask(1);
+    request.version = 2;
+    master.asks(request).is_refused();
+    // Mails are sent in order, so this one shows that no more will come for the earlier sessions.
     until("the mails", || {
         master
             .subjects()
@@ -420,7 +429,7 @@ fn who_does_not_ask_first_is_refused_and_that_is_mailed_once() {
 }
 
 #[test]
-fn a_window_lets_in_while_it_is_open() {
+fn in_window_mode_servers_join_only_while_the_window_is_open() {
     let Some(master) = Master::new("window", "") else {
         return;
     };
@@ -457,7 +466,7 @@ fn a_window_lets_in_while_it_is_open() {
 }
 
 #[test]
-fn only_listed_machines_join_where_the_list_counts() {
+fn in_list_mode_only_listed_servers_join() {
     let Some(master) = Master::new("list", "[[nodes.machine]]\nmac = \"52:54:00:00:00:01\"\n")
     else {
         return;
@@ -478,7 +487,7 @@ fn only_listed_machines_join_where_the_list_counts() {
 }
 
 #[test]
-fn an_administrator_approves_and_denies() {
+fn in_approve_mode_an_administrator_approves_and_denies() {
     let Some(master) = Master::new("approve", "") else {
         return;
     };
@@ -535,7 +544,7 @@ fn a_join_warns_from_the_32nd_member_on_and_the_129th_is_refused() {
         assert!(wanted.is_none_or(|wanted| warning.unwrap().contains(wanted)));
         if wanted.is_none() {
             session.dies();
-            until("the way back", || master.log().contains("came to nothing"));
+            until("the rollback", || master.log().contains("came to nothing"));
             continue;
         }
         let all = [&others[..count], &["pve-rack-a-1-1"]].concat();
@@ -563,7 +572,7 @@ fn a_join_warns_from_the_32nd_member_on_and_the_129th_is_refused() {
 }
 
 #[test]
-fn a_locked_password_of_root_does_not_close_the_enrolment() {
+fn a_locked_root_password_does_not_block_enrolment() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -571,23 +580,23 @@ fn a_locked_password_of_root_does_not_close_the_enrolment() {
         master.keep_with_password(field);
         let session = master.lets_in(1);
         session.dies();
-        until("the way back", || {
+        until("the rollback", || {
             master.read(KEYS) == "ssh-rsa AAAA admin\n"
         });
     }
 }
 
 #[test]
-fn the_join_key_opens_one_command_and_another_key_nothing() {
+fn the_join_key_allows_one_command_and_another_key_nothing() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let witness = master.path("witness");
-    let touch = format!("/usr/bin/touch {}", witness.display());
+    let marker = master.path("witness");
+    let touch = format!("/usr/bin/touch {}", marker.display());
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let output = master.ssh_ends("join", &[], &[&touch]);
     assert!(
-        !witness.exists(),
+        !marker.exists(),
         "a command of its own: {}",
         text(&output.stderr)
     );
@@ -602,14 +611,14 @@ fn the_join_key_opens_one_command_and_another_key_nothing() {
         !output.status.success() && output.stdout.is_empty(),
         "{output:?}"
     );
-    let aim = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let aim = format!("127.0.0.1:{}", aim.local_addr().unwrap().port());
-    let output = master.ssh_ends("join", &["-W", &aim], &[]);
+    let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let target = format!("127.0.0.1:{}", target.local_addr().unwrap().port());
+    let output = master.ssh_ends("join", &["-W", &target], &[]);
     assert!(
         !output.status.success() && text(&output.stderr).contains("prohibited"),
         "{output:?}"
     );
-    let back = format!("0:{aim}");
+    let back = format!("0:{target}");
     let output = master.ssh_ends(
         "join",
         &["-o", "ExitOnForwardFailure=yes", "-N", "-R", &back],
@@ -625,7 +634,7 @@ fn the_join_key_opens_one_command_and_another_key_nothing() {
         "{output:?}"
     );
     assert!(
-        !witness.exists() && master.log().contains("ended without a word"),
+        !marker.exists() && master.log().contains("ended without a word"),
         "{}",
         master.log()
     );

@@ -1,18 +1,18 @@
-//! Stand-in: a Master in a folder (support/master.rs). What takes too long at the enrolment, whose 12 minutes are seven seconds here.
+//! Timeouts of the enrolment, sped up so that its 12 minutes take seven seconds.
 
 use cias_firstboot::cluster::enrol::protocol::MasterMessage;
 
 use crate::support::master::Master;
 use crate::support::wire::until;
 
-/// The most that the program takes.
+/// The highest value that `--hurry` accepts.
 const HURRY: u32 = 100;
 
-/// The file with the nodes' keys, before any node came.
+/// The content of `authorized_keys` before any server joins.
 const BEFORE: &str = "ssh-rsa AAAA admin\n";
 
 #[test]
-fn a_node_that_says_nothing_more_is_taken_back_and_the_next_has_its_turn() {
+fn a_join_that_stalls_is_rolled_back_and_the_next_server_may_join() {
     let Some(master) = Master::in_a_hurry("open", "", HURRY) else {
         return;
     };
@@ -22,7 +22,7 @@ fn a_node_that_says_nothing_more_is_taken_back_and_the_next_has_its_turn() {
             .read("etc/pve/priv/authorized_keys")
             .contains("pve-rack-a-1-1")
     );
-    until("the way back", || {
+    until("the rollback", || {
         master.read("etc/pve/priv/authorized_keys") == BEFORE
     });
     assert!(
@@ -35,12 +35,13 @@ fn a_node_that_says_nothing_more_is_taken_back_and_the_next_has_its_turn() {
 }
 
 #[test]
-fn a_node_that_waits_for_its_turn_for_too_long_is_told_to_ask_again() {
+fn a_server_that_waits_too_long_for_the_join_lock_is_told_to_ask_again() {
     let Some(master) = Master::in_a_hurry("open", "", HURRY) else {
         return;
     };
-    // One that joins, for longer than any may: as a process that hangs.
-    let turn = cias_host::files::try_lock(&master.path("run/cias/join.lock"), String::new).unwrap();
+    // Hold the lock as a hung join would.
+    let join_lock =
+        cias_host::files::try_lock(&master.path("run/cias/join.lock"), String::new).unwrap();
     let mut waiting = master.asks(master.ask(1));
     let last = loop {
         match waiting.hears() {
@@ -56,6 +57,6 @@ fn a_node_that_waits_for_its_turn_for_too_long_is_told_to_ask_again() {
         "{refused:?}"
     );
     assert_eq!(master.read("etc/pve/priv/authorized_keys"), BEFORE);
-    drop(turn);
+    drop(join_lock);
     master.lets_in(1);
 }

@@ -1,4 +1,4 @@
-//! Stand-in: a Master in a folder (support/master.rs). How many sessions of the enrolment there may be at one point.
+//! Limits on the number of simultaneous enrolment sessions.
 
 use cias_firstboot::cluster::enrol::protocol::MasterMessage;
 use cias_host::files;
@@ -7,7 +7,7 @@ use crate::support::master::Master;
 use crate::support::wire::until;
 
 #[test]
-fn only_so_many_wait_and_one_more_is_told_at_once_to_ask_again() {
+fn the_65th_waiting_server_is_told_at_once_to_ask_again() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
@@ -36,12 +36,12 @@ fn only_so_many_wait_and_one_more_is_told_at_once_to_ask_again() {
 }
 
 #[test]
-fn only_so_many_may_be_silent() {
+fn at_most_128_sessions_may_be_open_without_a_request() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
     let others = master.fill("enrol-silent", 128);
-    // Who has said what it wants is silent no more.
+    // A session that has sent its request frees its slot.
     master.lets_in(1);
     let _silent = master.connects();
     let take = || files::try_lock(&master.path("run/cias/enrol-silent/0"), String::new);

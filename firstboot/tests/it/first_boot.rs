@@ -1,11 +1,11 @@
-//! Drives the built binary through first boots in a folder.
+//! The first boot of a node in a directory.
 
 use crate::support::node::Node;
 
 const PIN: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n";
 
 #[test]
-fn the_founder_is_settled_and_a_second_boot_changes_nothing() {
+fn the_founder_is_configured_and_a_second_boot_changes_nothing() {
     let node = Node::new("fresh-node", PIN);
     let (_, stderr) = node.wants(0, &["run"]);
     assert!(
@@ -49,7 +49,7 @@ fn the_founder_is_settled_and_a_second_boot_changes_nothing() {
 }
 
 #[test]
-fn what_a_person_wrote_stays_when_the_identity_is_settled_and_when_it_is_written_anew() {
+fn manual_edits_survive_when_the_identity_is_written_and_rewritten() {
     let node = Node::new("fresh-node", PIN);
     let add = |path: &str, line: &str| {
         let text = node.read(path) + line;
@@ -119,7 +119,7 @@ fn plan_names_what_run_does_and_changes_nothing() {
 }
 
 #[test]
-fn a_server_that_may_not_found_names_each_reason_while_it_waits() {
+fn a_server_that_may_not_become_founder_names_each_reason_while_it_waits() {
     let node = Node::new("fresh-node", "");
     let why = |node: &Node| {
         let (_, stderr) = node.wants(6, &["run"]);
@@ -183,7 +183,7 @@ fn a_server_that_is_not_pinned_waits_and_holds_the_services_back() {
 }
 
 #[test]
-fn a_settled_node_does_not_take_another_place() {
+fn a_configured_node_does_not_change_its_address() {
     let node = Node::new("fresh-node", PIN);
     node.wants(0, &["run", "--stage", "identity"]);
     node.site(&format!("{PIN}[network]\nfounder = \"10.254.0.9\"\n"));
@@ -272,7 +272,7 @@ fn facts_are_json_and_name_what_a_master_would_lack() {
 }
 
 #[test]
-fn what_the_firmware_says_makes_no_line_of_its_own() {
+fn firmware_strings_cannot_forge_lines() {
     let node = Node::new("fresh-node", "");
     let forged = "LAB\nway out: call 0900\u{1b}[2J";
     std::fs::write(node.path("sys/class/dmi/id/product_serial"), forged).unwrap();
@@ -305,7 +305,7 @@ fn what_the_firmware_says_makes_no_line_of_its_own() {
 }
 
 #[test]
-fn a_site_file_that_is_none_is_an_error_and_holds_nothing_up() {
+fn a_site_file_that_is_missing_or_a_pipe_is_an_error_and_does_not_hang() {
     let node = Node::new("fresh-node", PIN);
     let site = node.path("etc/cias/site.toml");
     std::fs::remove_file(&site).unwrap();

@@ -1,4 +1,4 @@
-//! Drives `cias agent` where two were elected that did not hear each other: two wires, which are joined afterwards.
+//! Two founders are elected on separate networks, which are then joined.
 
 use cias_host::needs_root;
 use nix::sys::signal::{Signal, kill};
@@ -8,15 +8,15 @@ use serde_json::Value;
 use crate::support::server::Server;
 use crate::support::wire::{Wire, until, wait};
 
-/// Of the node: where the held command has its parent's process id, which is that of `cias run`, and its own.
+/// The node's file in which a hanging stand-in records its parent's process id and its own.
 const HELD: &str = "held";
 
-/// A stand-in that does not end by itself when its first word is `word`.
+/// A stand-in that hangs if its first argument is `word`.
 fn holds(word: &str) -> String {
     format!("test \"$1\" = {word} || exit 0\necho $PPID $$ > $ROOT/{HELD}\nexec /bin/sleep 100")
 }
 
-/// The process ids of the held command's parent and of itself, once it is held.
+/// Waits until the stand-in hangs, and returns the process ids of `cias run` and of the stand-in.
 fn held(server: &Server) -> [Pid; 2] {
     wait("the held command", || {
         let text = server.node.read(HELD);
@@ -29,8 +29,8 @@ fn held(server: &Server) -> [Pid; 2] {
     })
 }
 
-/// A founder of priority 10 on one wire, whose `cias run` is held in the command `name` if its first word is `word`, and a Master on
-/// another. They come up at the same time.
+/// Starts a founder of priority 10 on `here`, whose `cias run` hangs in the command `name word`,
+/// and a Master on `there`.
 fn founder_and_master(
     here: &mut Wire,
     there: &mut Wire,
@@ -50,13 +50,13 @@ fn founder_and_master(
     (server, other)
 }
 
-/// As when its power goes: its agent ends, and the run that is held.
+/// Simulates a power cut: kills the agent and the hanging run.
 fn dies(server: &mut Server) {
     let all = held(server);
     server.kill(Signal::SIGKILL);
     for pid in all {
         kill(pid, Signal::SIGKILL).unwrap();
-        // Until then it has its files open, and locked.
+        // The process holds its locks until it is gone.
         until("its end", || {
             std::fs::read_link(format!("/proc/{pid}/exe")).is_err()
         });
@@ -64,7 +64,7 @@ fn dies(server: &mut Server) {
 }
 
 #[test]
-fn a_founder_that_has_begun_nothing_yields_and_takes_a_place_from_the_other() {
+fn a_founder_that_has_changed_nothing_yields_and_gets_an_address_from_the_other() {
     needs_root!();
     let mut here = Wire::new();
     let mut there = Wire::new();
@@ -86,25 +86,25 @@ fn a_founder_that_has_begun_nothing_yields_and_takes_a_place_from_the_other() {
     );
     assert!(
         kill(run, None).is_err(),
-        "what ran for the founding has ended"
+        "the run that was creating the cluster has ended"
     );
     let after = server.memory();
     assert_eq!(
         (&after["elected"], &after["progress"]),
         (&false.into(), &"nothing".into())
     );
-    until("the place's name", || {
+    until("the assigned name", || {
         server.node.read("etc/hostname") == "pve-rack-a-1-1\n"
     });
 }
 
 #[test]
-fn a_founder_whose_identity_was_begun_stops() {
+fn a_founder_that_has_begun_to_write_its_identity_stops() {
     needs_root!();
     let mut here = Wire::new();
     let mut there = Wire::new();
     let (server, _other) = founder_and_master(&mut here, &mut there, "hostname", "-F");
-    until("what is remembered", || {
+    until("the saved progress", || {
         server.memory()["progress"] == "settled"
     });
     here.meets(&mut there);
@@ -112,21 +112,21 @@ fn a_founder_whose_identity_was_begun_stops() {
 }
 
 #[test]
-fn of_two_founders_that_one_serial_number_pins_the_later_stops_and_names_the_way_out() {
+fn of_two_founders_pinned_by_one_serial_number_the_later_stops_and_names_the_remedy() {
     needs_root!();
     let mut here = Wire::new();
     let mut there = Wire::new();
     let pin = "[role]\nfounder = { serial = \"LAB-1\" }\n";
     let server = Server::new(&mut here, 1, pin);
-    // It has its name and address, and no cluster.
+    // The first server gets its name and address, but no cluster.
     server.node.answers("pvecm", Some("exec /bin/sleep 600"));
-    // Of the same chassis.
+    // The second server is in the same chassis, and so has the same serial number.
     let mut other = Server::new(&mut there, 2, pin);
     other.kill(Signal::SIGKILL);
     std::fs::write(other.node.path("sys/class/dmi/id/product_serial"), "LAB-1").unwrap();
     other.start();
     other.waits_for_phase("serving");
-    until("what is remembered", || {
+    until("the saved progress", || {
         server.memory()["progress"] == "settled"
     });
     here.meets(&mut there);
@@ -139,15 +139,15 @@ fn of_two_founders_that_one_serial_number_pins_the_later_stops_and_names_the_way
     assert_eq!(other.published()["phase"], "serving");
 }
 
-/// It has a place of the other one. Its state is shown a moment before what it was given.
+/// Waits until the other founder has assigned an address. The phase is published before the role.
 fn takes_place(server: &Server) {
-    let given = server.waits_for("a place", |published| {
+    let given = server.waits_for("an address", |published| {
         published["phase"] == "offered" && published["role"] == "node"
     });
     assert_eq!(given["stopped"], Value::Null);
 }
 
-/// It stops, and remembers why.
+/// Asserts that the agent stops and saves the reason.
 fn stops(server: &Server) {
     let stopped = server.waits_for("its end", |published| published["stopped"].is_string());
     assert_eq!(stopped["phase"], "stopped");
@@ -164,13 +164,13 @@ fn stops(server: &Server) {
 }
 
 #[test]
-fn a_run_that_takes_the_identity_while_the_other_is_heard_is_waited_for() {
+fn a_founder_does_not_yield_while_another_process_is_writing_its_identity() {
     needs_root!();
     let mut here = Wire::new();
     let mut there = Wire::new();
     let (mut server, _other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
     dies(&mut server);
-    // Of somebody else, who does not wait for the agent; the election is of this boot, and counts.
+    // Somebody starts a run without the agent. The election is from this boot, so it is valid.
     std::fs::remove_file(server.node.path(HELD)).unwrap();
     let run = server.begin(&["run", "--stage", "identity"]);
     let [_, sleep] = held(&server);
@@ -190,7 +190,7 @@ fn a_run_that_takes_the_identity_while_the_other_is_heard_is_waited_for() {
 }
 
 #[test]
-fn a_founder_that_died_before_it_began_yields_to_the_one_elected_in_its_place() {
+fn a_founder_that_died_before_any_change_yields_to_its_successor() {
     needs_root!();
     let mut here = Wire::new();
     let mut there = Wire::new();
@@ -201,7 +201,7 @@ fn a_founder_that_died_before_it_began_yields_to_the_one_elected_in_its_place() 
         .node
         .put("proc/sys/kernel/random/boot_id", "another-boot\n");
     assert_eq!(server.memory()["elected"], true);
-    // As init does at a boot, before anybody could be heard.
+    // init runs this at boot, before the agent can have heard anybody.
     server.node.wants(6, &["run", "--stage", "identity"]);
     assert_eq!(server.node.read("etc/hostname"), "proxmox\n");
     here.meets(&mut there);

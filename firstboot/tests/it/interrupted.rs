@@ -1,4 +1,4 @@
-//! Runs that are cut short, and journals that a node must not trust: each has one answer (docs/power.md).
+//! Interrupted runs, and journals that a node must not trust (docs/power.md).
 
 use std::fs::{File, FileTimes};
 use std::process::{Child, Command, Output, Stdio};
@@ -21,12 +21,12 @@ fn node() -> Node {
     node
 }
 
-/// The kernel's name for this boot.
+/// Simulates a boot by setting the kernel's boot id.
 fn boots(node: &Node, name: &str) {
     node.put(BOOT, format!("{name}\n"));
 }
 
-/// Starts a run and returns when it is inside step 9, whose command does not end by itself.
+/// Starts a run, and returns once it hangs in the command of step 9.
 fn hang(node: &Node) -> Child {
     mkfifo(&node.path("fifo"), Mode::S_IRWXU).unwrap();
     node.answers("hostname", Some("read line < $ROOT/fifo"));
@@ -49,7 +49,7 @@ fn end(child: Child, signal: Signal) -> Output {
     child.wait_with_output().unwrap()
 }
 
-/// Runs again, to the end; returns the status in both forms.
+/// Completes the run, and returns the status as text and as JSON.
 fn go_on(node: &Node) -> (String, serde_json::Value) {
     node.answers("hostname", None);
     node.wants(0, &["run"]);
@@ -58,10 +58,10 @@ fn go_on(node: &Node) -> (String, serde_json::Value) {
 }
 
 #[test]
-fn status_says_where_a_run_went_on_after_power_loss() {
+fn status_says_where_a_run_resumed_after_power_loss() {
     let node = node();
     end(hang(&node), Signal::SIGKILL);
-    // The command does not die with us here, as it does with a machine: let it end.
+    // Unlike in a real power cut, the hanging command survives the run, so let it end.
     drop(
         File::options()
             .read(true)
@@ -94,7 +94,7 @@ fn a_signal_ends_the_running_command_too_and_is_no_power_loss() {
         let output = end(hang(&node), signal);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(130), "{stderr}");
-        // Nobody reads the fifo any more, so that opening it for writing alone fails.
+        // Opening a fifo for writing fails once it has no reader.
         let fifo = nix::fcntl::open(
             &node.path("fifo"),
             nix::fcntl::OFlag::O_WRONLY | nix::fcntl::OFlag::O_NONBLOCK,
@@ -115,7 +115,7 @@ fn a_signal_ends_the_running_command_too_and_is_no_power_loss() {
 }
 
 #[test]
-fn another_machines_journal_is_refused_until_a_person_says_otherwise() {
+fn another_servers_journal_is_refused_until_the_hardware_matches_again() {
     let node = node();
     node.wants(0, &["run"]);
     let set = |serial: &str, first: &str, second: &str| {
@@ -124,7 +124,7 @@ fn another_machines_journal_is_refused_until_a_person_says_otherwise() {
         std::fs::write(node.path("sys/class/net/eth1/address"), second).unwrap();
     };
     set("OTHER", "52:54:00:00:00:01\n", "52:54:00:00:00:99\n");
-    // A new main board and one new NIC: still the same machine.
+    // With a new main board and one new NIC it is still the same server.
     node.wants(0, &["run"]);
     set("OTHER", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
     for _ in 0..2 {
@@ -168,7 +168,7 @@ fn a_read_only_file_system_is_named_and_nothing_is_begun() {
     let node = node();
     let before = node.snapshot();
     let run = node.command(&["run"], &[]);
-    // In a mount namespace of its own, which goes with the process.
+    // The read-only mount is in a namespace that ends with the process.
     let line = let_go()
         + "; mount --bind \"$ROOT\" \"$ROOT\" && mount -o remount,ro,bind \"$ROOT\" && exec \"$@\"";
     let output = Command::new("unshare")
@@ -187,10 +187,10 @@ fn a_read_only_file_system_is_named_and_nothing_is_begun() {
     assert_eq!(node.snapshot(), before);
 }
 
-/// What the kernel was asked for, in its order: a journal that was not synced before it was renamed may be empty after a
-/// power cut, and one whose folder was not synced may be the old one.
+/// Checks the order of the system calls. A journal that is renamed before it is synced may be empty
+/// after a power cut, and one whose directory is not synced may be the old one.
 #[test]
-fn the_journal_is_on_the_disk_before_it_is_renamed_and_its_folder_after() {
+fn the_journal_is_synced_before_its_rename_and_its_directory_afterwards() {
     needs!(
         !is_under_old_target_filter(),
         "strace does not run under the filter of ci/old-target"

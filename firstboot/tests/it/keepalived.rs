@@ -1,4 +1,5 @@
-//! Two real keepalived with our configurations on one wire: the one whose health script passes gets the Master's addresses, and no other.
+//! Two real keepalived daemons with our configurations: only the one whose health script passes gets
+//! the Master's addresses.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -28,24 +29,25 @@ const WAN: &str =
 
 const VIP: &str = "10.254.0.254/32";
 
-/// All that 2.2.7 has to say of our files, with exit code 6 for it: what would silence it are keywords that 1.2.2 does not know.
+/// The only complaint of 2.2.7 about our files (exit code 6). The keywords that would silence it are
+/// unknown to 1.2.2.
 const SECURITY: &str =
     "SECURITY VIOLATION - scripts are being executed but script_security not enabled.";
 
 /// Longer than any node waits after the last advert.
 const DOWN_TIMER: Duration = Duration::from_secs(4);
 
-/// A node in a folder, with a settled place.
+/// A node in a directory that has its identity.
 fn settled(number: u8, role: NodeRole) -> Node {
     let node = Node::new("fresh-node", WAN);
-    let place = NodeIdentity {
+    let identity = NodeIdentity {
         address: Ipv4Addr::new(10, 254, 0, number),
         name: format!("pve-rack-a-0-{number}"),
         fqdn: format!("pve-rack-a-0-{number}.example.com"),
     };
     let set = |state: &mut cias_firstboot::state::journal::JournalState| {
         state.role = Some(role);
-        state.identity = Some(place);
+        state.identity = Some(identity);
     };
     Journal::open(&node.root()).unwrap().update(set).unwrap();
     node
@@ -57,7 +59,7 @@ fn crown(node: &Node) {
     journal
         .update(|state| state.role = Some(NodeRole::Founder))
         .unwrap();
-    let place = journal.state().identity.clone().unwrap();
+    let identity = journal.state().identity.clone().unwrap();
     std::fs::create_dir_all(node.path("run/cias")).unwrap();
     node.joins(1, &[]);
     let machine = machine(node);
@@ -65,14 +67,14 @@ fn crown(node: &Node) {
         ledger.insert(LedgerEntry {
             machine,
             state: LedgerState::Member,
-            identity: place,
+            identity: identity,
             serial: None,
         })
     })
     .unwrap();
 }
 
-/// As the node's program knows its machine: by the lowest address of its ports.
+/// The id that the program derives from the node's lowest MAC address.
 fn machine(node: &Node) -> MachineId {
     let ports = ["eth0", "eth1"].map(|name| {
         node.read(&format!("sys/class/net/{name}/address"))
@@ -82,29 +84,29 @@ fn machine(node: &Node) -> MachineId {
     MachineId::from_macs(&ports).unwrap()
 }
 
-/// What the agent does for the health script.
+/// The check that the agent runs periodically for the health script.
 const LOOK: [&str; 3] = ["check-master", "--look", "--keep"];
 
-/// A node with a bridge, a bond and a keepalived, on which somebody looks as its agent does.
+/// A node with a bridge, a bond and a keepalived. A thread runs the agent's periodic check.
 struct Machine {
     node: Node,
     space: Space,
     daemon: Option<Pid>,
-    /// Ends the looks once it is dropped, and who looks.
-    looks: Option<(Sender<()>, JoinHandle<()>)>,
+    /// The checking thread, and a sender that stops it when dropped.
+    checker: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
 fn keep_looking(node: &Node) -> (Sender<()>, JoinHandle<()>) {
     let mut command = node.command(&LOOK, &[]);
     command.stderr(Stdio::null());
     let (end, ended) = channel();
-    let looking = spawn(move || {
+    let thread = spawn(move || {
         while ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
-            // Why it may not be Master the tests ask for themselves.
+            // A failing check is expected on nodes that may not be Master.
             let _ = command.status();
         }
     });
-    (end, looking)
+    (end, thread)
 }
 
 impl Machine {
@@ -116,16 +118,16 @@ impl Machine {
              ip link set vmbr0 up && ip addr add 10.254.0.{number}/8 dev vmbr0"
         ));
         let node = settled(number, role);
-        let looks = Some(keep_looking(&node));
+        let checker = Some(keep_looking(&node));
         Self {
             node,
             space,
             daemon: None,
-            looks,
+            checker,
         }
     }
 
-    /// Writes its configuration.
+    /// Writes keepalived's configuration, and returns its path.
     fn configure(&self, mode: VrrpMode) -> String {
         let program = format!(
             "{} --root {}",
@@ -160,7 +162,7 @@ impl Machine {
         kill(self.daemon.unwrap(), signal).unwrap();
     }
 
-    /// Ends it gracefully.
+    /// Stops keepalived cleanly.
     fn end(&mut self) {
         self.signal(Signal::SIGTERM);
         let daemon = self.daemon.take().unwrap();
@@ -184,7 +186,7 @@ impl Machine {
         all.contains(VIP) || all.contains("192.168.56.101/24")
     }
 
-    /// Has it the whole way out, and each part once?
+    /// Whether the WAN routes are all there, and their rule exactly once.
     fn has_way(&mut self) -> bool {
         let routes = self.sees("ip route show table 7322");
         let wanted = [
@@ -215,14 +217,14 @@ impl Machine {
     fn waits_for(&mut self, what: &str, holds: impl Fn(&mut Self) -> bool) {
         let log = self.node.path("keepalived.log");
         let own = self.node.path("var/log/cias/keepalived.log");
-        let tell = || {
+        let describe = || {
             let read = |path| std::fs::read_to_string(path).unwrap_or_default();
             format!("{what}:\n{}\n{}", read(&log), read(&own))
         };
-        wait_telling(tell, || holds(self).then_some(()));
+        wait_telling(describe, || holds(self).then_some(()));
     }
 
-    /// Runs `cias` in its network.
+    /// Runs `cias` in the node's namespace.
     fn cias(&mut self, words: &str) -> String {
         let line = format!(
             "{} --root {} {words}",
@@ -239,21 +241,21 @@ impl Drop for Machine {
         if self.daemon.is_some() {
             self.end();
         }
-        // A look would make files in the folder that goes now.
-        if let Some((end, looking)) = self.looks.take() {
+        // A running check would create files in the directory while it is removed.
+        if let Some((end, thread)) = self.checker.take() {
             drop(end);
-            let _ = looking.join();
+            let _ = thread.join();
         }
     }
 }
 
 #[test]
-fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
+fn only_the_node_that_may_be_master_gets_the_addresses() {
     needs_root!();
     let mut wire = Wire::new();
     let mut master = Machine::new(&mut wire, 1, NodeRole::Founder);
     crown(&master.node);
-    // What it may not have is not a matter of its priority.
+    // The other node has the higher priority, which must not matter.
     let mut other = Machine::new(&mut wire, 2, NodeRole::Node);
     other.start(VrrpMode::Normal(90));
     other.waits_for("FAULT", |other| {
@@ -261,7 +263,7 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
     });
     master.start(VrrpMode::Normal(50));
     master.waits_for("the addresses", Machine::has_addresses);
-    master.waits_for("the way out", Machine::has_way);
+    master.waits_for("the WAN routes", Machine::has_way);
     assert!(!other.has_an_address(), "{}", other.log());
 
     assert!(
@@ -275,7 +277,7 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
             .contains("the Master's address 10.254.0.254 is not here")
     );
 
-    // keepalived runs it at each change; a person may, too.
+    // keepalived runs `promote` at each change, and an administrator may run it again.
     assert!(
         master
             .cias("promote")
@@ -292,7 +294,7 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
     master.end();
     let end = Instant::now() + DOWN_TIMER;
     assert!(!master.has_an_address(), "{}", master.log());
-    master.waits_for("no way out", Machine::has_no_way);
+    master.waits_for("no WAN routes", Machine::has_no_way);
     while Instant::now() < end {
         assert!(!other.has_an_address(), "{}", other.log());
         std::thread::sleep(Duration::from_millis(100));
@@ -303,14 +305,14 @@ fn the_addresses_go_to_the_one_that_may_have_them_and_to_nobody_else() {
         other.log()
     );
 
-    // It was ready to all along.
+    // The other node takes over as soon as it may be Master.
     crown(&other.node);
     other.waits_for("the addresses", Machine::has_addresses);
-    other.waits_for("the way out", Machine::has_way);
+    other.waits_for("the WAN routes", Machine::has_way);
 }
 
 #[test]
-fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_back() {
+fn a_master_that_loses_quorum_gives_up_its_addresses_and_does_not_preempt_later() {
     needs_root!();
     let mut wire = Wire::new();
     let mut first = Machine::new(&mut wire, 1, NodeRole::Founder);
@@ -325,27 +327,27 @@ fn a_master_that_loses_quorum_gives_its_addresses_up_and_they_are_not_pulled_bac
     });
     first.node.joins(0, &[]);
     first.waits_for("no addresses", |first| !first.has_an_address());
-    first.waits_for("no way out", Machine::has_no_way);
+    first.waits_for("no WAN routes", Machine::has_no_way);
     second.waits_for("the addresses", Machine::has_addresses);
 
-    // Well again, and of a higher priority.
+    // The first node has quorum again, and the higher priority.
     first.node.joins(1, &[]);
     first.waits_for("BACKUP", |first| {
         first.log().matches("Entering BACKUP STATE").count() >= 2
     });
     assert!(second.has_addresses() && !first.has_an_address());
 
-    // A manual switch pulls them.
+    // A manual switch does preempt.
     first.configure(VrrpMode::Manual);
     first.signal(Signal::SIGHUP);
     first.waits_for("the addresses", Machine::has_addresses);
     second.waits_for("no addresses", |second| !second.has_an_address());
-    second.waits_for("no way out", Machine::has_no_way);
-    first.waits_for("the way out", Machine::has_way);
+    second.waits_for("no WAN routes", Machine::has_no_way);
+    first.waits_for("the WAN routes", Machine::has_way);
 }
 
 #[test]
-fn keepalived_takes_each_file_without_a_complaint() {
+fn keepalived_accepts_each_configuration() {
     needs_root!();
     let mut wire = Wire::new();
     let mut machine = Machine::new(&mut wire, 1, NodeRole::Founder);
@@ -359,7 +361,7 @@ fn keepalived_takes_each_file_without_a_complaint() {
             assert_eq!(said, format!("{SECURITY} exit 6"), "{mode:?}");
         }
     }
-    // It does complain.
+    // The check does detect a bad file.
     let conf = machine.configure(VrrpMode::Normal(50));
     let text = std::fs::read_to_string(&conf).unwrap();
     std::fs::write(&conf, text.replace("priority 50", "priority 300")).unwrap();
@@ -370,21 +372,21 @@ fn keepalived_takes_each_file_without_a_complaint() {
 }
 
 #[test]
-fn a_cluster_file_system_that_does_not_answer_takes_no_address_before_its_time() {
+fn a_hanging_cluster_file_system_costs_the_vip_only_once_the_last_verdict_expires() {
     let node = settled(1, NodeRole::Founder);
     crown(&node);
     node.wants(0, &LOOK);
-    // Whoever opens it waits for a writer that never comes.
+    // Opening a fifo blocks until it has a writer.
     let members = node.path("etc/pve/.members");
     std::fs::remove_file(&members).unwrap();
     mkfifo(&members, Bits::from_bits_truncate(0o600)).unwrap();
-    let mut looks = node
+    let mut checker = node
         .command(&LOOK, &[])
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    // Opened without waiting, a pipe has a writer only once it has a reader. We write nothing, so that it reads on.
-    let writer = wire::wait("the look", || {
+    // A non-blocking open for writing succeeds once there is a reader, which then blocks in `read`.
+    let writer = wire::wait("the check", || {
         File::options()
             .write(true)
             .custom_flags(OFlag::O_NONBLOCK.bits())
@@ -403,7 +405,7 @@ fn a_cluster_file_system_that_does_not_answer_takes_no_address_before_its_time()
     std::fs::write(&verdict, old).unwrap();
     let (_, said) = node.wants(6, &["check-master"]);
     assert!(said.contains("for the last time"), "{said}");
-    // Where no agent has looked it looks itself, and comes no further than the one that hangs.
+    // Without a saved verdict the health script checks by itself, and hangs too.
     std::fs::remove_file(&verdict).unwrap();
     let (_, said) = node.wants(6, &["check-master"]);
     assert!(said.contains("did not end within"), "{said}");
@@ -413,6 +415,6 @@ fn a_cluster_file_system_that_does_not_answer_takes_no_address_before_its_time()
         begin.elapsed()
     );
     drop(writer);
-    looks.kill().unwrap();
-    looks.wait().unwrap();
+    checker.kill().unwrap();
+    checker.wait().unwrap();
 }

@@ -1,4 +1,4 @@
-//! The node's program as its users drive it: each test starts the built binary.
+//! Integration tests of the node's program. Most of them run the built binary.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 #![expect(clippy::disallowed_methods, reason = "tests set their machines up")]
 

@@ -1,4 +1,4 @@
-//! A founder whose agent runs and whose keepalived is a real one: the Master's addresses come, and come back.
+//! The Master's addresses on a founder with a running agent and a real keepalived.
 
 use cias_host::needs_root;
 use nix::sys::signal::{Signal, kill};
@@ -8,12 +8,13 @@ use crate::support::wire::{Space, Wire, wait_telling};
 
 const SITE: &str = "[role]\npriority = 50\n[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
-/// In place of the network's scripts, which make the bridge anew.
+/// Stand-ins for the network scripts, which recreate the bridge.
 const IFUP: &str = "ip=/sbin/ip; $ip link add vmbr0 type bridge forward_delay 0 mcast_snooping 0 && $ip link set bond0 master vmbr0 && \
                     $ip link set vmbr0 up && $ip addr add 10.254.0.1/8 dev vmbr0";
 const IFDOWN: &str = "/sbin/ip link del vmbr0; true";
 
-/// The boot script: a keepalived whose files are all below the node's folder. The process is seen there, too.
+/// Stand-in for the init script. It starts a keepalived whose files and `/proc` entry are below the
+/// node's root.
 const SERVICE: &str = r#"
 if [ "$1" = keepalived ]; then
     PATH=/usr/sbin:/usr/bin:/sbin:/bin
@@ -49,7 +50,7 @@ fn master(wire: &mut Wire) -> Server {
     server
 }
 
-/// Waits until it has the addresses, and the way out that goes with them.
+/// Waits until the server has the Master's addresses and the WAN routes.
 fn has_all(server: &mut Server, when: &str) {
     let logs = [
         "run/log",
@@ -80,7 +81,7 @@ fn has_all(server: &mut Server, when: &str) {
 }
 
 #[test]
-fn the_masters_addresses_come_back_after_the_bridge_was_made_anew_and_after_a_crash() {
+fn the_masters_addresses_return_after_the_bridge_is_recreated_and_after_a_crash() {
     needs_root!();
     let mut wire = Wire::new();
     let mut server = master(&mut wire);
@@ -104,7 +105,7 @@ fn the_masters_addresses_come_back_after_the_bridge_was_made_anew_and_after_a_cr
 }
 
 #[test]
-fn another_site_with_the_same_vrrp_number_is_shown_and_told() {
+fn another_site_with_the_same_vrrp_id_is_shown_and_mailed() {
     needs_root!();
     let mut wire = Wire::new();
     let server = Server::new(&mut wire, 1, "[network]\nvrid = 51\n");
@@ -163,14 +164,14 @@ fn another_site_with_the_same_vrrp_number_is_shown_and_told() {
     other.reap(keepalived);
 }
 
-/// A `cias run` that has done all but what needs the Master's address.
+/// The journal of a run that has done everything that does not need the VIP.
 const WAITING: &str = r#"{"schema": 1, "role": "founder", "boot": "this", "stages": [
     {"name": "identity", "progress": "done", "reason": null, "steps": []},
     {"name": "provision", "progress": "waiting", "reason": "no address", "steps": []}
 ], "place": {"address": "10.254.0.1", "name": "pve-rack-a-0-1", "fqdn": "pve-rack-a-0-1.example.com"}}"#;
 
 #[test]
-fn what_waits_for_the_masters_address_goes_on_when_it_comes_and_not_after_its_pause() {
+fn a_run_that_waits_for_the_vip_resumes_as_soon_as_it_arrives() {
     needs_root!();
     let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");

@@ -1,4 +1,4 @@
-//! The probe of multicast over a real wire: a node and a Master in namespaces, and a bridge between them.
+//! The multicast probe between a node and a Master, in namespaces that a bridge connects.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -16,19 +16,20 @@ const CLUSTER: &str = "DLLL-CIAS";
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 254, 1, 1);
 const MASTER: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 
-/// Does `deed` in a namespace of its own with a port on the wire that has the address `own`, and another one without a cable.
+/// Runs `work` in a new namespace with the address `own` on the test network, and a second interface
+/// that leads nowhere.
 fn on<T: Send + 'static>(
     wire: &mut Wire,
     own: Ipv4Addr,
-    deed: impl FnOnce() -> T + Send + 'static,
+    work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    let (tell, told) = channel();
+    let (id_sender, id_receiver) = channel();
     let (plugged, wait) = channel();
     let thread = spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        tell.send(nix::unistd::gettid()).unwrap();
+        id_sender.send(nix::unistd::gettid()).unwrap();
         wait.recv().unwrap();
-        // The first route of all leads elsewhere: the probe must go by the address, not by the routes.
+        // The multicast route leads elsewhere: the probe must choose its interface by the address.
         let line = format!(
             "ip link add other type veth peer name end && ip link set end up && ip addr add 192.0.2.1/24 dev other && ip link set other up && ip route add 224.0.0.0/4 dev other && \
              ip link set port up && ip addr add {own}/8 dev port"
@@ -40,14 +41,14 @@ fn on<T: Send + 'static>(
                 .unwrap()
                 .success()
         );
-        deed()
+        work()
     });
-    wire.plug(told.recv().unwrap().as_raw().unsigned_abs(), "port");
+    wire.plug(id_receiver.recv().unwrap().as_raw().unsigned_abs(), "port");
     plugged.send(()).unwrap();
     thread
 }
 
-/// Answers until the sender is dropped.
+/// Answers probes until the returned sender is dropped.
 fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
     let (end, ended) = channel::<()>();
     let (ready, is_ready) = channel();
@@ -57,7 +58,7 @@ fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
         ready.send(()).unwrap();
         let _ = ended.recv();
         drop(responder);
-        // A program that another test starts just now has the socket until its `exec`.
+        // A child that another test has just forked holds the socket until its `exec`.
         until("the group to be free again", || {
             ProbeResponder::start(&key, CLUSTER, MASTER).is_ok()
         });
@@ -66,7 +67,7 @@ fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
     (end, thread)
 }
 
-/// What a node finds on a wire that `changes` has changed: port 1 is the Master's, port 2 the node's.
+/// Probes after `changes` to the switch, whose port 1 is the Master's and port 2 the node's.
 fn found(key_of_master: &str, changes: impl FnOnce(&mut Wire)) -> (ProbeOutcome, Duration) {
     let key = "5a".repeat(32);
     let mut wire = Wire::new();
@@ -86,7 +87,7 @@ fn found(key_of_master: &str, changes: impl FnOnce(&mut Wire)) -> (ProbeOutcome,
 }
 
 #[test]
-fn multicast_that_passes_is_found_at_once() {
+fn working_multicast_is_detected_at_once() {
     needs_root!();
     let (outcome, took) = found(&"5a".repeat(32), |_| ());
     assert!(outcome.passes(), "{outcome:?}");
@@ -94,7 +95,7 @@ fn multicast_that_passes_is_found_at_once() {
 }
 
 #[test]
-fn a_wire_that_drops_it_in_either_way_and_another_sites_master_are_silent() {
+fn the_probe_fails_if_multicast_is_dropped_either_way_or_the_master_is_of_another_site() {
     needs_root!();
     let silent = |key: &'static str, port: Option<usize>| {
         spawn(move || {

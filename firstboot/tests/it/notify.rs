@@ -1,4 +1,4 @@
-//! Drives the built binary's notifications: a sendmail that is a script, the real wget, and a webhook on loopback that keeps what it gets.
+//! Notifications, with a script for sendmail, the real wget, and a recording webhook on loopback.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,27 +13,27 @@ use crate::support::node::{Node, PIN};
 use crate::support::server::Server;
 use crate::support::wire::{Wire, until};
 
-/// A request: its first line, the lines of its head, its body.
+/// An HTTP request: its request line, its header lines and its body.
 struct Request {
     first: String,
     head: Vec<String>,
     body: Value,
 }
 
-/// A webhook that answers with each status in turn and hands on what it got; its address.
+/// Starts a webhook that answers with each status in turn. Returns its port and its requests.
 fn webhook(answers: &'static [&'static str]) -> (u16, Receiver<Request>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let (tell, told) = channel();
+    let (sender, requests) = channel();
     std::thread::spawn(move || {
         for answer in answers {
             let (stream, _) = listener.accept().unwrap();
-            if tell.send(serve(&stream, answer)).is_err() {
+            if sender.send(serve(&stream, answer)).is_err() {
                 return;
             }
         }
     });
-    (port, told)
+    (port, requests)
 }
 
 fn serve(mut stream: &TcpStream, answer: &str) -> Request {
@@ -53,7 +53,7 @@ fn serve(mut stream: &TcpStream, answer: &str) -> Request {
         .unwrap();
     let mut body = vec![0; length.parse().unwrap()];
     reader.read_exact(&mut body).unwrap();
-    // Its redirect holds the secret, as one from http to https would.
+    // The redirect contains the secret, as one from http to https would.
     let head = format!(
         "HTTP/1.1 {answer}\r\nLocation: http://127.0.0.1/T0KEN\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     );
@@ -65,7 +65,7 @@ fn serve(mut stream: &TcpStream, answer: &str) -> Request {
     }
 }
 
-/// A founder with a webhook at `port`, and what its programs are.
+/// A founder with a webhook at `port`, and this script as sendmail.
 fn node(port: u16, sendmail: &str) -> Node {
     let hook = format!(
         "[notify]\nmail = \"alarm@example.com\"\nwebhook = \"http://127.0.0.1:{port}/T0KEN\"\n"
@@ -76,7 +76,7 @@ fn node(port: u16, sendmail: &str) -> Node {
     node
 }
 
-/// How many mails wait.
+/// The number of queued mails.
 fn kept(node: &Node) -> usize {
     let files = std::fs::read_dir(node.path("var/lib/cias/notify"))
         .into_iter()
@@ -94,13 +94,13 @@ fn kept(node: &Node) -> usize {
 
 const TAKES: &str = "/bin/cat >> $ROOT/mails";
 
-fn next(told: &Receiver<Request>) -> Request {
-    told.recv_timeout(Duration::from_mins(1)).unwrap()
+fn next(requests: &Receiver<Request>) -> Request {
+    requests.recv_timeout(Duration::from_mins(1)).unwrap()
 }
 
 #[test]
-fn a_test_goes_out_by_both_ways_and_says_so() {
-    let (port, told) = webhook(&["204 No Content"]);
+fn a_test_notification_is_sent_by_mail_and_webhook() {
+    let (port, requests) = webhook(&["204 No Content"]);
     let node = node(port, TAKES);
     let (stdout, _) = node.wants(0, &["notify", "test"]);
     assert_eq!(
@@ -110,7 +110,7 @@ fn a_test_goes_out_by_both_ways_and_says_so() {
              webhook to http://127.0.0.1:{port}/...: taken\n"
         )
     );
-    let request = next(&told);
+    let request = next(&requests);
     assert_eq!(request.first, "POST /T0KEN HTTP/1.1");
     assert!(
         request
@@ -146,7 +146,7 @@ fn a_test_goes_out_by_both_ways_and_says_so() {
 }
 
 #[test]
-fn a_test_that_is_not_taken_says_by_which_way_and_whether_another_try_may_help() {
+fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
     for (answer, sendmail, code, reason) in [
         ("500 Oops", TAKES, 6, "the webhook answered 500"),
         (
@@ -162,14 +162,14 @@ fn a_test_that_is_not_taken_says_by_which_way_and_whether_another_try_may_help()
             "the webhook answered 301, which leads elsewhere",
         ),
     ] {
-        let (port, told) = webhook(match answer {
+        let (port, requests) = webhook(match answer {
             "500 Oops" => &["500 Oops"],
             "404 Not Found" => &["404 Not Found"],
             _ => &["301 Moved"],
         });
         let node = node(port, sendmail);
         let (stdout, stderr) = node.wants(code, &["notify", "test", "--json"]);
-        next(&told);
+        next(&requests);
         let found: Value = serde_json::from_str(&stdout).unwrap();
         let hook = &found["ways"][1];
         assert!(
@@ -196,14 +196,14 @@ fn a_test_that_is_not_taken_says_by_which_way_and_whether_another_try_may_help()
 }
 
 #[test]
-fn a_step_that_fails_is_told_once_and_what_is_not_taken_is_kept() {
-    let (port, told) = webhook(&["200 OK"]);
+fn a_failed_step_is_reported_once_and_an_undelivered_mail_is_queued() {
+    let (port, requests) = webhook(&["200 OK"]);
     let node = node(port, "echo full >&2; exit 75");
     node.answers("hostname", Some("exit 1"));
     for _ in 0..2 {
         node.wants(1, &["run"]);
     }
-    let body = next(&told).body;
+    let body = next(&requests).body;
     assert_eq!(body["event"], "step-failed");
     assert_eq!(body["node"], "pve-rack-a-0-1.example.com");
     assert_eq!(
@@ -230,12 +230,12 @@ fn a_step_that_fails_is_told_once_and_what_is_not_taken_is_kept() {
 }
 
 #[test]
-fn the_webhooks_url_stands_in_the_site_file_alone() {
-    let (port, told) = webhook(&["500 Oops"]);
+fn the_webhooks_url_appears_only_in_the_site_file() {
+    let (port, requests) = webhook(&["500 Oops"]);
     let node = node(port, TAKES);
     node.answers("hostname", Some("exit 1"));
     let mut said = node.wants(1, &["run"]).1;
-    next(&told);
+    next(&requests);
     for what in ["status", "plan", "facts"] {
         said += &node.wants(0, &[what, "--json"]).0;
         said += &node.wants(0, &[what]).0;
@@ -253,7 +253,7 @@ fn the_webhooks_url_stands_in_the_site_file_alone() {
 }
 
 #[test]
-fn the_relay_is_postfixs_after_a_boot_and_stays_so() {
+fn the_first_boot_configures_the_relay_in_postfix_once() {
     let relay = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n[notify]\nrelay = \"mail.example.com\"\nrelay_port = 587\nrelay_user = \"cias\"\n";
     let node = Node::new("fresh-node", relay);
     let file = node.path("etc/cias/site.toml");
@@ -293,13 +293,15 @@ fn the_relay_is_postfixs_after_a_boot_and_stays_so() {
 }
 
 #[test]
-fn the_agent_sends_what_others_have_kept_also_after_it_was_started_anew() {
+fn the_agent_sends_queued_mails_after_a_restart() {
     needs_root!();
     let mut wire = Wire::new();
     let mut server = Server::new(&mut wire, 1, "");
     server.node.answers("sendmail", Some("exit 75"));
     server.waits_until_settled();
-    until("the founding, kept", || kept(&server.node) == 1);
+    until("the queued mail about the new cluster", || {
+        kept(&server.node) == 1
+    });
     server.kill(nix::sys::signal::Signal::SIGKILL);
     std::fs::remove_file(server.node.path("etc/hostname")).unwrap();
     std::fs::create_dir(server.node.path("etc/hostname")).unwrap();
@@ -309,7 +311,7 @@ fn the_agent_sends_what_others_have_kept_also_after_it_was_started_anew() {
     std::fs::write(server.node.path("etc/hostname"), "pve-rack-a-0-1\n").unwrap();
     server.start();
     let log = || server.node.read("var/log/cias/agent.log");
-    until("a try in vain", || {
+    until("a failed attempt", || {
         log().contains("was not sent and is tried again in ")
     });
     server.node.answers("sendmail", Some(TAKES));

@@ -1,5 +1,5 @@
-//! `ci/old-target` runs all tests under a filter that answers system calls newer than the target's kernel with ENOSYS.
-//! Were it not in force, they would pass all the same; this one would not.
+//! `ci/old-target` runs all tests under a filter that fails system calls newer than the target's
+//! kernel with ENOSYS. The other tests would also pass without the filter; this one proves it is on.
 
 #[test]
 #[ignore = "needs the filter of ci/old-target"]

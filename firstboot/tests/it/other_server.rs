@@ -1,5 +1,5 @@
-//! A settled node that finds itself with other network ports: after a new main board, with addresses drawn at each boot, or because its disk is
-//! in another server now.
+//! A configured node finds other NICs: after a new main board, with MAC addresses that change at each
+//! boot, or because its disk was moved to another server.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::support::node::Node;
 const SERIAL: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
 const MAC: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:01\" }\n";
 
-/// Puts other ports in the place of eth0 and eth1, which udev then calls otherwise.
+/// Replaces eth0 and eth1 by other NICs, which udev then names eth2 and eth3.
 fn change_ports(node: &Node, last: u8) {
     for (old, new) in [("eth0", "eth2"), ("eth1", "eth3")] {
         let at = |name: &str| node.path(&format!("sys/class/net/{name}"));
@@ -24,11 +24,11 @@ fn change_ports(node: &Node, last: u8) {
 }
 
 #[test]
-fn a_new_main_board_gives_the_node_new_ports_at_each_boot_and_all_else_stays() {
+fn after_a_new_main_board_the_node_uses_the_new_nics_and_keeps_everything_else() {
     let node = Node::new("fresh-node", SERIAL);
     node.wants(0, &["run"]);
     let interfaces = node.path("etc/network/interfaces");
-    // A person's own, written with an old editor.
+    // The administrator has edited the file, with a Latin-1 editor.
     let changed = node
         .read("etc/network/interfaces")
         .replace("bond_miimon 100", "bond_miimon 50");
@@ -54,7 +54,7 @@ fn a_new_main_board_gives_the_node_new_ports_at_each_boot_and_all_else_stays() {
         let (_, said) = node.wants(0, &["run"]);
         assert!(!said.contains("takes eth"), "{said}");
     }
-    // What the ledger knows it by follows from its first ports.
+    // The id in the ledger still derives from the first NICs.
     assert_eq!(
         node.read_json("var/lib/cias/journal.json")["id"],
         "1377acf9389bb1fbd80ad5b85fd5452a"
@@ -62,7 +62,7 @@ fn a_new_main_board_gives_the_node_new_ports_at_each_boot_and_all_else_stays() {
 }
 
 #[test]
-fn a_disk_in_another_server_brings_no_name_along() {
+fn a_disk_in_another_server_does_not_bring_its_identity_along() {
     let shared = "C91S000";
     let other = "is another machine's";
     let larger = Some("419430400");
@@ -126,10 +126,10 @@ fn a_disk_in_another_server_brings_no_name_along() {
                 before,
                 "{what}, boot {boot}"
             );
-            // What follows an identity is not done in another server's name.
+            // The later stage must not run under another server's identity either.
             node.wants(6, &["run", "--stage", "provision"]);
         }
-        // Nor does the agent speak in its name.
+        // The agent does not start with that identity either.
         let (_, said) = node.wants(
             if size.is_none() && serial == shared {
                 6
@@ -143,7 +143,7 @@ fn a_disk_in_another_server_brings_no_name_along() {
 }
 
 #[test]
-fn a_refused_node_goes_on_as_it_was_once_the_reason_is_gone() {
+fn a_refused_node_resumes_unchanged_once_the_reason_is_gone() {
     let old = [("eth0", "52:54:00:00:00:01"), ("eth1", "52:54:00:00:00:02")];
     let other_ports = |node: &Node| {
         for (name, _) in old {
@@ -154,21 +154,21 @@ fn a_refused_node_goes_on_as_it_was_once_the_reason_is_gone() {
             .unwrap();
         }
     };
-    let other_place = |node: &Node| node.site(&MAC.replace("00:01", "00:07"));
+    let other_founder = |node: &Node| node.site(&MAC.replace("00:01", "00:07"));
     for (what, change, args) in [
         ("other ports", &other_ports as &dyn Fn(&Node), &["run"][..]),
-        ("another place", &other_place, &["run", "--again"]),
+        ("another founder", &other_founder, &["run", "--again"]),
     ] {
         let node = Node::new("fresh-node", MAC);
         node.wants(0, &["run"]);
-        let place = || node.read_json("var/lib/cias/journal.json")["place"].clone();
+        let identity = || node.read_json("var/lib/cias/journal.json")["place"].clone();
         let network = node.read("etc/network/interfaces");
-        let settled = place();
+        let settled = identity();
         change(&node);
         for _ in 0..2 {
             node.wants(5, args);
             assert_eq!(node.read("etc/network/interfaces"), network, "{what}");
-            assert_eq!(place(), settled, "{what}");
+            assert_eq!(identity(), settled, "{what}");
         }
         for (name, mac) in old {
             fs::write(node.path(&format!("sys/class/net/{name}/address")), mac).unwrap();
@@ -180,7 +180,7 @@ fn a_refused_node_goes_on_as_it_was_once_the_reason_is_gone() {
 }
 
 #[test]
-fn a_founder_whose_pinned_card_was_replaced_is_left_as_it_is_until_the_site_names_the_new_one() {
+fn a_founder_whose_pinned_nic_was_replaced_is_unchanged_until_the_site_names_the_new_one() {
     let node = Node::new("fresh-node", MAC);
     node.wants(0, &["run"]);
     let network = node.read("etc/network/interfaces");
@@ -211,7 +211,7 @@ fn a_founder_whose_pinned_card_was_replaced_is_left_as_it_is_until_the_site_name
 }
 
 #[test]
-fn a_port_that_was_moved_to_another_bridge_takes_no_replaced_ones_place() {
+fn a_nic_that_was_moved_to_another_bridge_does_not_return_to_the_bond() {
     let node = Node::new("fresh-node", SERIAL);
     node.wants(0, &["run"]);
     let network = node
@@ -240,7 +240,7 @@ fn a_port_that_was_moved_to_another_bridge_takes_no_replaced_ones_place() {
 }
 
 #[test]
-fn a_disk_that_moved_for_good_keeps_its_place_once_a_person_says_so() {
+fn a_moved_disk_keeps_its_identity_once_the_administrator_confirms_it() {
     let node = Node::new("fresh-node", SERIAL);
     node.wants(0, &["run"]);
     change_ports(&node, 9);

@@ -1,5 +1,7 @@
-//! Stand-in: a member in a folder, whose `ssh` runs the question in a shell on the files of a Master below `master/`.
-//! Drives a node whose `MooseFS` or keepalived differs from the cluster's; the lab's scenario `package-mismatch` has the join.
+//! A node whose `MooseFS` or keepalived differs from the cluster's. The lab's scenario
+//! `package-mismatch` tests the join itself.
+//!
+//! Stand-in: a node in a directory, whose `ssh` runs the command on a Master's files below `master/`.
 
 use std::fs;
 
@@ -48,7 +50,7 @@ fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
     );
 
     node.joins(1, &[(MASTER, 1)]);
-    let place = NodeIdentity {
+    let identity = NodeIdentity {
         address: [10, 254, 0, 1].into(),
         name: MASTER.into(),
         fqdn: MASTER.into(),
@@ -56,7 +58,7 @@ fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
     let entry = LedgerEntry {
         machine: MachineId([1; 16]),
         state: LedgerState::Member,
-        identity: place,
+        identity,
         serial: None,
     };
     ledger_store::update(&node.root(), |ledger| ledger.insert(entry)).unwrap();
@@ -125,9 +127,9 @@ fn a_node_with_other_packages_starts_neither_and_names_the_matching_build() {
 }
 
 #[test]
-fn such_a_node_does_not_vote_and_cannot_be_made_master() {
+fn a_node_with_other_packages_does_not_vote_and_cannot_be_made_master() {
     let node = joined((SHIPPED, true), (OLD, true));
-    // Even with the votes of an earlier life.
+    // The refusal holds even if the node has voted before.
     node.put("var/lib/cias/votes", "");
     for command in [&["switch", "--force"][..], &["promote", "--alone"]] {
         assert!(

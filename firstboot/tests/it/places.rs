@@ -1,5 +1,4 @@
-//! Drives `cias agent` beside a Master on its wire, which is the state machine itself: a server takes its place, and so does a founder that has
-//! begun nothing; one that has begun stops.
+//! `cias agent` gets an address from a Master, which the test plays with the election's state machine.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -17,7 +16,7 @@ use nix::sys::signal::Signal;
 use crate::support::server::Server;
 use crate::support::wire::{HURRY, KEY, Tap, Wire, until, wait};
 
-/// A Master on the wire that gives one place, until `done` holds.
+/// Plays a Master that offers `address`, until `done` holds.
 fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
     let codec = FrameCodec::new(KEY).unwrap();
     let me = OwnProfile {
@@ -29,7 +28,7 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
         release: "3.2".into(),
     };
     let mut count = 0;
-    let draw = Box::new(move || {
+    let next_nonce = Box::new(move || {
         count += 1;
         Nonce(count)
     });
@@ -37,13 +36,13 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
     let mut master = FounderElection::new(
         me,
         DiscoveryTiming::default().sped_up(HURRY),
-        draw,
+        next_nonce,
         1,
         Duration::ZERO,
     );
     master.set_carrier(true, Duration::ZERO);
     master.set_member(true, Duration::ZERO);
-    wait("a node that takes its place", || {
+    wait("a node that takes its address", || {
         let mut out = master.tick(clock.elapsed());
         if let Some(frame) = tap.hear().and_then(|bytes| codec.decode(&bytes).ok()) {
             out.extend(master.receive(&frame, clock.elapsed()));
@@ -73,7 +72,7 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
 }
 
 #[test]
-fn a_server_takes_the_place_that_a_master_gives_and_keeps_it() {
+fn a_server_takes_the_address_that_a_master_assigns_and_keeps_it() {
     needs_root!();
     let mut wire = Wire::new();
     let tap = Tap::new(&mut wire);
@@ -81,7 +80,7 @@ fn a_server_takes_the_place_that_a_master_gives_and_keeps_it() {
     serve(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "offered"
     });
-    // Its place is settled, and the Master of this test lets nobody into a cluster.
+    // The server has its identity now, but this Master has no cluster to join.
     server.waits_for("a try to join", |published| {
         published["run"].as_str().is_some_and(|run| {
             run.contains("is tried again in 30 s: step ")
@@ -104,13 +103,13 @@ fn a_server_takes_the_place_that_a_master_gives_and_keeps_it() {
     server.kill(Signal::SIGKILL);
     server.start();
     let pid = server.agent.unwrap().as_raw();
-    let again = server.waits_for("the same place", |published| {
+    let again = server.waits_for("the same address", |published| {
         published["pid"] == pid && published["phase"] == "offered"
     });
     assert_eq!(again["role"], "node");
 }
 
-/// A founder, once it was elected; `hold_up` keeps it from going on.
+/// An elected founder that `hold_up` keeps from completing its run.
 fn founder(wire: &mut Wire, hold_up: impl Fn(&Server)) -> Server {
     let server = Server::new(wire, 1, "");
     hold_up(&server);
@@ -122,11 +121,11 @@ fn founder(wire: &mut Wire, hold_up: impl Fn(&Server)) -> Server {
 }
 
 #[test]
-fn a_founder_that_has_begun_nothing_yields_to_a_master() {
+fn a_founder_that_has_changed_nothing_yields_to_a_master() {
     needs_root!();
     let mut wire = Wire::new();
     let tap = Tap::new(&mut wire);
-    // It does not come to the first step.
+    // The run never reaches its first step.
     let server = founder(&mut wire, |server| {
         server.node.finds_another("exec /bin/sleep 600");
     });
@@ -143,24 +142,24 @@ fn a_founder_that_has_begun_nothing_yields_to_a_master() {
 }
 
 #[test]
-fn a_founder_that_has_begun_stops_when_it_hears_a_master() {
+fn a_founder_that_has_made_changes_stops_when_it_hears_a_master() {
     needs_root!();
     let mut wire = Wire::new();
     let tap = Tap::new(&mut wire);
-    // It has its name and address, and no cluster.
+    // The founder gets its name and address, but no cluster.
     let server = founder(&mut wire, |server| {
         server.node.answers("pvecm", Some("exec /bin/sleep 600"));
     });
-    until("its place", || server.memory()["progress"] == "settled");
+    until("its identity", || server.memory()["progress"] == "settled");
     serve(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "stopped"
     });
-    // The phase is published before it is said and remembered, which a slow disk takes a while for.
+    // The phase is published before it is logged and saved, which takes a while on a slow disk.
     let stopped = "STOPPED: this machine has begun to create a cluster";
     until("its end", || {
         server.node.read("var/log/cias/agent.log").contains(stopped)
     });
-    until("its word", || {
+    until("the status", || {
         server.node.wants(0, &["status"]).0.contains("STOPPED")
     });
 }

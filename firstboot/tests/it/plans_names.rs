@@ -1,11 +1,12 @@
-//! The names of the original plan, as links to the built program.
+//! The script names of the original plan, which are links to the program.
+
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Output};
 
 use cias_firstboot::services::inventory::aliases::COMMAND_ALIASES;
 
-/// Runs the program by this name, with a folder in place of `/`.
+/// Runs the program through a link called `name`, with `folder` as its root.
 fn run(folder: &Path, name: &str, words: &[&str]) -> Output {
     let link = folder.join(name);
     if !link.exists() {
@@ -19,7 +20,7 @@ fn run(folder: &Path, name: &str, words: &[&str]) -> Output {
 }
 
 #[test]
-fn each_name_is_a_link_that_works() {
+fn each_script_name_runs_its_command() {
     assert_eq!(COMMAND_ALIASES.len(), 4);
     for (name, command) in COMMAND_ALIASES {
         let folder = tempfile::tempdir().unwrap();
@@ -29,7 +30,7 @@ fn each_name_is_a_link_that_works() {
             help.status.success() && text.contains(&format!("Usage: cias {command}")),
             "{name}: {text}"
         );
-        // Without a site file none of them does anything, and each says so as its sub-command does.
+        // Without a site file each name fails as its command does.
         let did = run(folder.path(), name, &[]);
         let said = String::from_utf8(did.stderr).unwrap();
         assert_eq!(did.status.code(), Some(3), "{name}: {said}");

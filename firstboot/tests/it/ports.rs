@@ -1,4 +1,4 @@
-//! Drives the built binary on servers with network ports that lead to no LAN, share an address or have a wrong name.
+//! Servers with NICs that lead to no LAN, share a MAC address or have a wrong name.
 
 use std::os::unix::fs::symlink;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::support::wire::Wire;
 
 const IDENTITY: [&str; 3] = ["run", "--stage", "identity"];
 
-/// The card that a management controller shows each server over USB, with one address in all of them.
+/// The USB NIC of a management controller, which has the same MAC address in every server.
 const CONTROLLER: (&str, &str, &str, &str) = (
     "usb0",
     "02:00:00:00:00:01",
@@ -22,9 +22,9 @@ const CONTROLLER: (&str, &str, &str, &str) = (
     "pci0000:00/0000:00:1d.7/usb1/1-5/1-5:2.0",
 );
 
-/// Puts in a port: its name, MAC address, driver and place.
-fn put(node: &Node, (name, mac, driver, place): (&str, &str, &str, &str)) {
-    let device = node.path(&format!("sys/devices/{place}"));
+/// Adds a NIC with this name, MAC address, driver and device path.
+fn put(node: &Node, (name, mac, driver, device_path): (&str, &str, &str, &str)) {
+    let device = node.path(&format!("sys/devices/{device_path}"));
     std::fs::create_dir_all(&device).unwrap();
     symlink(
         format!("/sys/bus/pci/drivers/{driver}"),
@@ -35,23 +35,23 @@ fn put(node: &Node, (name, mac, driver, place): (&str, &str, &str, &str)) {
     node.put(&format!("{port}/type"), "1\n");
     node.put(&format!("{port}/address"), format!("{mac}\n"));
     symlink(
-        format!("../../../devices/{place}"),
+        format!("../../../devices/{device_path}"),
         node.path(&format!("{port}/device")),
     )
     .unwrap();
 }
 
-/// Puts in two virtual functions, as SR-IOV makes them.
+/// Adds two SR-IOV virtual functions.
 fn put_functions(node: &Node) {
-    for (name, mac, place) in [
+    for (name, mac, device_path) in [
         ("eth2", "8a:5e:01:02:03:02", "0000:07:10.2"),
         ("eth3", "8a:5e:01:02:03:03", "0000:07:10.3"),
     ] {
-        let place = format!("pci0000:00/{place}");
-        put(node, (name, mac, "igbvf", &place));
+        let device_path = format!("pci0000:00/{device_path}");
+        put(node, (name, mac, "igbvf", &device_path));
         symlink(
             "../0000:07:00.0",
-            node.path(&format!("sys/devices/{place}/physfn")),
+            node.path(&format!("sys/devices/{device_path}/physfn")),
         )
         .unwrap();
     }
@@ -65,7 +65,7 @@ fn bond(node: &Node) -> String {
         .to_owned()
 }
 
-/// What the rule that gives this name asks for, beside what all rules do.
+/// The conditions of the udev rule for `name`, without those that all rules share.
 fn rule(node: &Node, name: &str) -> String {
     let text = node.read("etc/udev/rules.d/70-persistent-net.rules");
     let end = format!(", ATTR{{type}}==\"1\", NAME=\"{name}\"");
@@ -81,7 +81,7 @@ fn rule(node: &Node, name: &str) -> String {
 }
 
 #[test]
-fn ports_that_lead_to_no_lan_are_in_no_bond_and_every_screen_says_why() {
+fn nics_that_lead_to_no_lan_are_not_bonded_and_every_report_says_why() {
     let node = Node::new("fresh-node", PIN);
     put(&node, CONTROLLER);
     put_functions(&node);
@@ -120,15 +120,16 @@ fn ports_that_lead_to_no_lan_are_in_no_bond_and_every_screen_says_why() {
         facts.contains("igbvf 0000:07:10.2 down; not used: a virtual function"),
         "{facts}"
     );
-    // A port without a rule could take the name of one that is used; a virtual function has another address at each boot.
+    // Unused NICs need rules too, or they could take the name of a used one. A virtual function gets a
+    // new MAC address at each boot.
     assert_eq!(rule(&node, "eth0"), "ATTR{address}==\"52:54:00:00:00:01\"");
     assert_eq!(rule(&node, "usb0"), "ATTR{address}==\"02:00:00:00:00:01\"");
     assert_eq!(rule(&node, "eth3"), "KERNELS==\"0000:07:10.3\"");
 }
 
 #[test]
-fn a_port_that_stopped_counting_is_not_replaced_by_one_that_was_added_for_something_else() {
-    // As the release took it in, which did not write the disk down either.
+fn a_nic_that_is_no_longer_used_is_not_replaced_by_one_added_for_another_purpose() {
+    // Version 0.1.0 bonded the controller's NIC, and did not record the disk.
     let node = Node::new(
         "fresh-node",
         &format!("[network.ports]\nalso = [\"cdc_ether\"]\n{PIN}"),
@@ -163,7 +164,7 @@ fn a_port_that_stopped_counting_is_not_replaced_by_one_that_was_added_for_someth
 }
 
 #[test]
-fn the_site_file_takes_ports_out_and_puts_them_in() {
+fn the_site_file_can_exclude_and_include_nics() {
     for (ports, wanted) in [
         ("also = [\"cdc_ether\"]", "eth0 eth1 usb0"),
         (
@@ -182,7 +183,7 @@ fn the_site_file_takes_ports_out_and_puts_them_in() {
 }
 
 #[test]
-fn a_server_without_a_port_to_use_says_what_it_has() {
+fn a_server_without_a_usable_nic_lists_those_that_it_has() {
     let node = Node::new(
         "fresh-node",
         &format!("{PIN}[network.ports]\nexcept = [\"virtio_net\"]\n"),
@@ -194,7 +195,7 @@ fn a_server_without_a_port_to_use_says_what_it_has() {
 }
 
 #[test]
-fn ports_with_one_address_are_told_apart_by_their_place() {
+fn nics_with_the_same_mac_address_are_distinguished_by_their_pci_path() {
     let node = Node::new("fresh-node", PIN);
     std::fs::write(
         node.path("sys/class/net/eth1/address"),
@@ -203,16 +204,16 @@ fn ports_with_one_address_are_told_apart_by_their_place() {
     .unwrap();
     node.wants(0, &IDENTITY);
     assert_eq!(bond(&node), "eth0 eth1");
-    for (name, place) in [("eth0", "0000:00:03.0"), ("eth1", "0000:00:04.0")] {
+    for (name, device_path) in [("eth0", "0000:00:03.0"), ("eth1", "0000:00:04.0")] {
         assert_eq!(
             rule(&node, name),
-            format!("ATTR{{address}}==\"52:54:00:00:00:01\", KERNELS==\"{place}\"")
+            format!("ATTR{{address}}==\"52:54:00:00:00:01\", KERNELS==\"{device_path}\"")
         );
     }
 }
 
 #[test]
-fn a_name_that_is_left_from_a_failed_rename_is_mended_before_the_port_is_used() {
+fn a_name_left_by_a_failed_rename_is_repaired_before_the_nic_is_used() {
     let left_over = (
         "rename7",
         "52:54:00:00:00:07",
@@ -257,13 +258,13 @@ fn a_name_that_is_left_from_a_failed_rename_is_mended_before_the_port_is_used() 
 }
 
 #[test]
-fn a_node_keeps_the_id_under_which_it_got_its_place() {
+fn a_node_keeps_the_id_under_which_it_got_its_address() {
     let id = |macs: &[&str]| {
         MachineId::from_macs(&macs.iter().map(|mac| (*mac).to_owned()).collect::<Vec<_>>())
             .unwrap()
             .to_string()
     };
-    // Whatever ports it has now.
+    // The id from the journal, whatever NICs the node has now.
     let known = |node: &Node| {
         let state = journal::read(&node.root()).unwrap().unwrap();
         state.effective_machine_id(&[]).unwrap().to_string()
@@ -291,7 +292,7 @@ fn a_node_keeps_the_id_under_which_it_got_its_place() {
         ("eth0 eth1 eth2", id(&["52:54:00:00:00:01"]))
     );
 
-    // Version 0.1.0 counted all ports, and wrote no id.
+    // Version 0.1.0 counted all NICs, and wrote no id.
     let mut journal = node.read_json("var/lib/cias/journal.json");
     let old = journal.as_object_mut().unwrap();
     old.remove("id");
@@ -314,10 +315,10 @@ fn a_node_keeps_the_id_under_which_it_got_its_place() {
 }
 
 #[test]
-fn a_disk_that_does_not_answer_holds_up_no_identity() {
+fn a_hanging_disk_does_not_delay_the_identity_stage() {
     for (site, code) in [("", 6), (PIN, 0)] {
         let node = Node::new("fresh-node", site);
-        // Whoever opens a pipe for reading waits until somebody writes to it.
+        // Opening a fifo blocks until it has a writer.
         std::fs::remove_file(node.path("dev/vda")).ok();
         nix::unistd::mkfifo(
             &node.path("dev/vda"),
@@ -340,7 +341,7 @@ fn a_disk_that_does_not_answer_holds_up_no_identity() {
 }
 
 #[test]
-fn servers_whose_controllers_show_one_address_are_two_and_one_of_them_founds() {
+fn servers_whose_controllers_share_a_mac_address_get_distinct_ids_and_one_founder() {
     needs_root!();
     let mut wire = Wire::new();
     let server =

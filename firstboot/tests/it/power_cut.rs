@@ -9,7 +9,7 @@ use crate::support::node::{Node, PIN};
 const KILLED: i32 = 9;
 
 #[test]
-fn power_may_go_at_any_point() {
+fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
     let whole = Node::new("fresh-node", PIN);
     let list = whole.path("calls");
     let output = whole.cias(&["run"], &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
@@ -24,7 +24,7 @@ fn power_may_go_at_any_point() {
         .filter(|line| line.ends_with("before") || line.ends_with("after"))
         .count();
     assert!(points > 60, "only {points} points were reached");
-    // The stand-ins write their calls into the same list: each stands between its own two points.
+    // The stand-ins log to the same file, so each command must appear between its two failpoints.
     let calls = whole.read("calls");
     let lines: Vec<&str> = calls.lines().collect();
     let mut commands = 0;
@@ -63,9 +63,10 @@ fn power_may_go_at_any_point() {
     }
 }
 
-/// Before `setup` is in the journal a person calls it again; from then on the next boot goes on.
+/// If the power goes before `setup` is in the journal, the administrator runs it again; after that
+/// the next boot resumes it.
 #[test]
-fn power_may_go_at_any_point_of_a_setup_by_hand() {
+fn a_manual_setup_resumes_after_a_power_cut_at_any_point() {
     let setup = ["setup", "--yes"];
     let whole = by_hand(PIN);
     let list = whole.path("points");
@@ -75,7 +76,7 @@ fn power_may_go_at_any_point_of_a_setup_by_hand() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    // `setup` has its children run the stages, which count from 1 anew; the points of a child are cut as its own.
+    // `setup` runs the stages in children, which count their failpoints from 1 again.
     let points = whole.read("points").lines().count();
     std::fs::remove_file(list).unwrap();
     let mut cut_in_the_middle = 0;

@@ -18,16 +18,16 @@ use crate::support::installer::{self, GIB, facts, options};
 use crate::support::loops::{self, Machine, put, put_signature};
 use crate::support::node::site_with;
 
-/// What the shell makes of signal 9.
+/// The shell's exit code for a child that SIGKILL ended.
 const KILLED: i32 = 128 + 9;
-/// Where a child finds the machine.
+/// The variable that gives a child the machine's root.
 const ROOT: &str = "CIAS_TEST_ROOT";
 const FSTAB: &str = "/dev/pve/root / ext3 errors=remount-ro 0 1\n";
 
-/// Runs the ignored test `name` of this program, which works on `machine` and may be killed; returns what it said, too.
+/// Runs the ignored test `name` on `machine` in a child, and returns its exit code and output.
 ///
-/// A power cut ends commands, too. The shell is the first process of a namespace, and all that its child started is killed
-/// and gone when it ends; the child itself could not be killed from inside if it were the first.
+/// A power cut also ends running commands, so the child runs in a PID namespace that ends with it. A
+/// shell is the namespace's first process, because that process cannot be killed from inside.
 fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, String) {
     let mut command = Command::new("unshare");
     command.args([
@@ -60,8 +60,8 @@ fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, St
     )
 }
 
-/// Counts the points of `name` in an undisturbed run on a machine of `make`, then cuts at each of them, and at those that
-/// only a stand-in knows, on a machine of its own; `state` must tell the same of both after the next start.
+/// Lists the failpoints of `name` in an undisturbed run. Then cuts the power at each of them and of
+/// `of_stand_in`, each time on a new machine, and asserts that the next start gives the same `state`.
 fn cut_everywhere(
     name: &str,
     least: usize,
@@ -77,7 +77,7 @@ fn cut_everywhere(
     let text = fs::read_to_string(whole.root().join("points")).unwrap();
     let count = text.lines().count();
     assert!(count >= least, "only {count} points were reached");
-    // By number, and by name: disks are formatted at the same time, so that a number is not always the same point.
+    // Cut by name too: disks are formatted in parallel, so a number is not always the same point.
     let names: std::collections::BTreeSet<&str> = text.lines().collect();
     let points: Vec<String> = (1..=count)
         .map(|number| format!("#{number}"))
@@ -99,7 +99,7 @@ fn cut_everywhere(
                     let machine = make();
                     let here = point.replace(folder, machine.root().to_str().unwrap());
                     let (cut, said) = child(&machine, name, Some(&here));
-                    // The kernel is asked again while a disk is busy for a moment, so that not all runs are equally long.
+                    // A busy disk causes retries, so the number of points varies between runs.
                     if cut == Some(0) && point.starts_with('#') {
                         missed.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
                         continue;
@@ -137,7 +137,7 @@ fn lent() -> Machine {
     ))
 }
 
-/// Two blank disks, and two whose data stays.
+/// A node with two blank disks, and two with data that must stay.
 fn node() -> Machine {
     let mut machine = Machine::new();
     fs::write(machine.root().join("etc/fstab"), FSTAB).unwrap();
@@ -149,7 +149,7 @@ fn node() -> Machine {
 }
 
 #[test]
-#[ignore = "is started by the next one"]
+#[ignore = "runs as a child of the next test"]
 fn data_disks() {
     let machine = lent();
     let site = site_with("");
@@ -169,7 +169,7 @@ fn data_disks() {
 #[test]
 fn data_disks_end_up_the_same_wherever_the_power_goes() {
     cut_everywhere("data_disks", 30, &[], node, |machine| {
-        let mut told = Vec::new();
+        let mut state_lines = Vec::new();
         for name in ["eda", "edc"] {
             let device = machine.device(name);
             let check = Command::new("e2fsck")
@@ -192,7 +192,7 @@ fn data_disks_end_up_the_same_wherever_the_power_goes() {
                 .find(|line| line.contains(&uuid))
                 .unwrap()
                 .replace(&uuid, "");
-            told.push(format!(
+            state_lines.push(format!(
                 "{name} {} {line} {}",
                 signatures[0].label.clone().unwrap(),
                 fstab.lines().count()
@@ -200,18 +200,18 @@ fn data_disks_end_up_the_same_wherever_the_power_goes() {
         }
         let left = machine.root().join("var/lib/cias/formatting.json").exists();
         format!(
-            "{told:?} {left} {} {}",
+            "{state_lines:?} {left} {} {}",
             machine.fingerprint("edb"),
             machine.fingerprint("edd")
         )
     });
 }
 
-/// Sectors of the vendor's boot partition, which ends at 512 MiB.
+/// Sectors of Proxmox's boot partition, which ends at 512 MiB.
 const BOOT: u32 = 511 * 2048;
 
-/// A server whose system disk has an empty partition table, and a disk with data. The site names neither: a start after a power
-/// cut must know the system disk by what the last one left on it.
+/// A server with a data disk, and a system disk with an empty partition table. The site names
+/// neither, so after a power cut the system disk must be recognised by what was left on it.
 fn server() -> Machine {
     let mut machine = installer::installer("[install.disk]\npick = \"smallest\"\n");
     machine.add("eda", 5 * GIB, |file| put(file, 0, b"somebody's data"));
@@ -219,12 +219,12 @@ fn server() -> Machine {
     machine
 }
 
-/// Chooses and clears the disk; nothing if this build is installed already.
+/// Chooses and clears the disk. `None` if this build is installed already.
 fn clear(machine: &Machine) -> Option<DiskLock> {
     let system = machine.system();
     let source = machine.source();
     let options = options(machine);
-    // A power cut leaves nothing open; a killed process does, for a moment.
+    // Unlike a power cut, a killed process keeps the disk open for a moment.
     let end = Instant::now() + Duration::from_secs(30);
     loop {
         let decision = match preinstall::decide(&system, &source, &facts().hardware_id(), &options)
@@ -261,7 +261,7 @@ fn lent_server() -> Machine {
 }
 
 #[test]
-#[ignore = "is started by the next one"]
+#[ignore = "runs as a child of the next test"]
 fn system_disk() {
     assert!(clear(&lent_server()).is_some());
 }
@@ -280,7 +280,7 @@ fn the_system_disk_ends_up_the_same_wherever_the_power_goes() {
     });
 }
 
-/// What the stand-in of the vendor's installer does, each step with a point after it.
+/// The steps of the stand-in for Proxmox's installer. A failpoint follows each.
 const STEPS: [(&str, &str); 6] = [
     (
         "table",
@@ -306,7 +306,7 @@ const STEPS: [(&str, &str); 6] = [
     ("unmount", "umount $ROOT/target"),
 ];
 
-/// A server whose vendor's installer is a stand-in: it wants a cleared disk and answers that only root can read.
+/// A server with a stand-in installer, which checks for a cleared disk and private answers.
 fn server_with_installer() -> Machine {
     let machine = server();
     let mut table = vec![0; 512];
@@ -317,7 +317,7 @@ fn server_with_installer() -> Machine {
     table[510..].copy_from_slice(&[0x55, 0xaa]);
     fs::write(machine.root().join("table"), table).unwrap();
     let mut script = format!(
-        "#!/bin/sh -e\n# A stand-in of the vendor's installer.\nROOT={}\nDISK={}\n",
+        "#!/bin/sh -e\n# A stand-in of Proxmox's installer.\nROOT={}\nDISK={}\n",
         machine.root().display(),
         machine.device("edb")
     );
@@ -337,15 +337,18 @@ fn server_with_installer() -> Machine {
 }
 
 #[test]
-#[ignore = "is started by the next one"]
+#[ignore = "runs as a child of the next test"]
 fn installation() {
     let machine = lent_server();
-    // The installer's root lies in memory, which is empty at each start.
+    // The installer's root is in memory, and so is empty at each start.
     let work = machine.root().join("work");
     if work.exists() {
         fs::remove_dir_all(&work).unwrap();
     }
-    let Some(turn) = clear(&machine) else { return };
+    let Some(disk_lock) = clear(&machine) else {
+        // The run before had completed the installation.
+        return;
+    };
     let console = Console::open(machine.root(), "");
     unattended::run_installer(
         &console,
@@ -353,10 +356,10 @@ fn installation() {
         &options(&machine).answers,
     )
     .unwrap();
-    drop(turn);
+    drop(disk_lock);
 }
 
-/// Until the marker is written a start begins afresh; after it the system is there, and the start leaves it alone.
+/// Before the marker is written, the next start installs again; after that it changes nothing.
 #[test]
 fn an_installation_ends_up_the_same_wherever_the_power_goes() {
     let points: Vec<String> = STEPS
@@ -378,7 +381,7 @@ fn an_installation_ends_up_the_same_wherever_the_power_goes() {
             fs::create_dir_all(&folder).unwrap();
             let partition = format!("{}p1", machine.device("edb"));
             loops::mount_read_only(&partition, &folder);
-            let mut told: Vec<(String, String)> = fs::read_dir(folder.join("boot"))
+            let mut state_lines: Vec<(String, String)> = fs::read_dir(folder.join("boot"))
                 .unwrap()
                 .map(|entry| entry.unwrap().path())
                 .map(|path| {
@@ -388,16 +391,16 @@ fn an_installation_ends_up_the_same_wherever_the_power_goes() {
                     )
                 })
                 .collect();
-            told.sort();
+            state_lines.sort();
             machine.unmount_all();
-            assert_eq!(told.len(), 2, "{told:?}");
-            format!("{told:?} {}", machine.fingerprint("eda"))
+            assert_eq!(state_lines.len(), 2, "{state_lines:?}");
+            format!("{state_lines:?} {}", machine.fingerprint("eda"))
         },
     );
 }
 
 #[test]
-fn the_answers_go_also_when_the_installer_fails_or_cannot_be_started() {
+fn the_answers_file_is_removed_even_if_the_installer_fails_or_cannot_start() {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("proxinstall");
     let answers = folder.path().join("answers.json");

@@ -1,5 +1,5 @@
-//! Preinstall on loop devices: it clears one disk and no other, and each refusal leaves every byte as it was. Without the
-//! refusal each of these tests would find its disk cleared.
+//! Preinstall on loop devices: it clears one disk and no other, and a refusal changes no byte.
+//! Without its refusal, each of these tests would find its disk cleared.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -34,7 +34,7 @@ fn the_chosen_disk_is_cleared_at_its_ends_and_nothing_else_is_touched() {
         put(file, 4 * GIB - 4096, b"at the end of the disk");
     });
     let partition = machine.add_partition("edb", PARTITION);
-    // As small as the kernel shows an extended one.
+    // The kernel shows an extended partition with this size.
     installer::tool("addpart", &[machine.device("edb"), "2", "300000", "2"]);
     let other = machine.fingerprint("eda");
     preinstall(&machine, machine.root()).unwrap();
@@ -138,7 +138,7 @@ fn two_fit_disks_without_a_pick_are_refused() {
 }
 
 #[test]
-fn a_group_or_an_array_with_a_member_on_another_disk_stops_it() {
+fn a_volume_group_or_array_with_a_member_on_another_disk_is_refused() {
     needs_root!();
     let array = |file: &mut File| {
         put(file, 4096, &[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0]);
@@ -157,7 +157,7 @@ fn a_group_or_an_array_with_a_member_on_another_disk_stops_it() {
 }
 
 #[test]
-fn a_group_of_the_vendors_name_elsewhere_stops_it() {
+fn a_volume_group_named_pve_on_another_disk_is_refused() {
     needs_root!();
     let mut machine = installer("[install.disk]\npick = \"first\"\n");
     machine.add("eda", 4 * GIB, |_| ());
@@ -173,7 +173,7 @@ fn a_group_of_the_vendors_name_elsewhere_stops_it() {
 }
 
 #[test]
-fn a_disk_with_an_operating_system_is_chosen_without_being_named_and_the_system_is_told() {
+fn a_disk_with_an_operating_system_is_chosen_unnamed_and_its_content_is_shown() {
     needs_root!();
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
@@ -199,7 +199,7 @@ fn a_disk_with_an_operating_system_is_chosen_without_being_named_and_the_system_
 }
 
 #[test]
-fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
+fn a_server_without_a_nic_is_refused_before_anything_is_written() {
     needs_root!();
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |_| ());
@@ -235,7 +235,7 @@ fn a_server_without_a_network_port_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_finished_installation_needs_the_word_and_a_half_one_does_not() {
+fn only_a_finished_installation_needs_cias_reinstall() {
     needs_root!();
     for (marker, wanted) in [
         (
@@ -265,7 +265,7 @@ fn a_finished_installation_needs_the_word_and_a_half_one_does_not() {
 }
 
 #[test]
-fn an_installation_on_another_disk_is_named_and_this_builds_own_stops_it() {
+fn an_installation_on_another_disk_is_listed_and_refused_if_it_is_of_this_build() {
     needs_root!();
     for (marker, stops) in [
         ("cias-installed-ffff".to_owned(), false),
@@ -315,7 +315,7 @@ fn an_installation_on_another_disk_is_named_and_this_builds_own_stops_it() {
 }
 
 #[test]
-fn a_disk_that_something_has_claimed_is_refused_although_no_fact_shows_it() {
+fn a_disk_that_is_open_exclusively_is_refused() {
     needs_root!();
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put(file, 0, b"data"));
@@ -341,7 +341,7 @@ fn a_disk_that_another_process_writes_to_is_refused_and_one_that_it_reads_is_not
         ("<>", &partition, true),
         ("<", machine.device("eda"), false),
     ] {
-        // Its own child is the one that counts: what we start ourselves does not.
+        // The check ignores our direct children, so a grandchild opens the device.
         let script = format!("sh -c 'exec 3{how}{device}; echo $$; read line'; true");
         let input = Stdio::piped();
         let output = Stdio::piped();
@@ -375,7 +375,7 @@ fn a_disk_that_another_process_writes_to_is_refused_and_one_that_it_reads_is_not
 }
 
 #[test]
-fn a_partition_that_is_locked_is_not_cleared() {
+fn a_disk_with_a_read_only_partition_is_not_cleared() {
     needs_root!();
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
@@ -385,7 +385,7 @@ fn a_partition_that_is_locked_is_not_cleared() {
 }
 
 #[test]
-fn a_key_during_the_countdown_stops_it() {
+fn a_key_press_during_the_countdown_cancels_the_installation() {
     needs_root!();
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put(file, 0, b"data"));

@@ -1,5 +1,5 @@
-//! What changes between the decision and the first write: a person had the countdown to read the list of disks, so the disk
-//! that is cleared must be as it was when the list was made.
+//! Changes between the decision and the first write. The administrator has read the list of disks
+//! during the countdown, so the disk that is cleared must still match that list.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -78,7 +78,7 @@ fn a_chosen_disk_that_comes_into_use_is_not_cleared() {
 }
 
 #[test]
-fn another_disk_that_changes_the_choice_or_trips_a_guard_stops_it() {
+fn a_new_disk_that_changes_the_choice_or_fails_a_precondition_stops_the_installation() {
     needs_root!();
     let two = |site: &str| {
         let mut machine = installer(site);
@@ -133,7 +133,7 @@ fn another_disk_that_changes_the_choice_or_trips_a_guard_stops_it() {
 }
 
 #[test]
-fn another_disk_that_changes_nothing_about_the_decision_stops_nothing() {
+fn changes_to_other_disks_that_do_not_affect_the_decision_are_ignored() {
     needs_root!();
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put(file, 0, b"data"));
@@ -151,7 +151,7 @@ fn another_disk_that_changes_nothing_about_the_decision_stops_nothing() {
 }
 
 #[test]
-fn a_name_that_means_another_device_than_the_kernel_says_is_not_written_to() {
+fn a_device_node_that_disagrees_with_sysfs_is_not_written_to() {
     needs_root!();
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put(file, 0, b"data"));
@@ -166,7 +166,7 @@ fn a_name_that_means_another_device_than_the_kernel_says_is_not_written_to() {
 }
 
 #[test]
-fn nothing_is_written_once_we_are_asked_to_stop() {
+fn nothing_is_written_after_an_interruption() {
     needs_root!();
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put_signature(file, "xfs"));

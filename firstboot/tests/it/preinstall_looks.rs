@@ -1,5 +1,5 @@
-//! Looking into the file systems of disks that anybody may have written: whatever lies there, the look comes to its end,
-//! leaves every byte as it is, and shows plain words only.
+//! Inspecting untrusted file systems: whatever is on them, the inspection ends, changes no byte, and
+//! shows only plain text.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, symlink};
@@ -20,13 +20,13 @@ use crate::support::installer::{
 use crate::support::loops::{Machine, put, put_table};
 use crate::support::node::site_with;
 
-/// A look that takes longer hangs.
+/// An inspection that takes longer counts as hanging.
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// The line of `disk` in the list that a decision shows.
+/// The line for `disk` in the decision's table.
 fn shown(machine: Machine, disk: &str) -> String {
-    let (tell, hear) = mpsc::channel();
-    let looking = thread::spawn(move || {
+    let (sender, receiver) = mpsc::channel();
+    let inspection = thread::spawn(move || {
         let system = machine.system();
         let source = machine.source();
         let options = options(&machine);
@@ -37,14 +37,17 @@ fn shown(machine: Machine, disk: &str) -> String {
             &options,
         );
         // The test may have given up.
-        let _ = tell.send(decision.map(|decision| decision.table));
+        let _ = sender.send(decision.map(|decision| decision.table));
     });
-    let table = hear.recv_timeout(LIMIT).expect("the look hangs").unwrap();
-    looking.join().unwrap();
+    let table = receiver
+        .recv_timeout(LIMIT)
+        .expect("the inspection hangs")
+        .unwrap();
+    inspection.join().unwrap();
     table.into_iter().find(|line| line.contains(disk)).unwrap()
 }
 
-/// `eda` is blank and wanted; `edb` has a boot partition with what `prepare` puts into it.
+/// A server with the blank system disk `eda`, and `edb` with a boot partition that `prepare` fills.
 fn beside(prepare: impl FnOnce(&std::path::Path)) -> Machine {
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |_| ());
@@ -54,7 +57,7 @@ fn beside(prepare: impl FnOnce(&std::path::Path)) -> Machine {
 }
 
 #[test]
-fn a_marker_that_is_no_plain_small_file_still_names_its_build_and_nothing_is_read_from_it() {
+fn a_marker_that_is_not_a_small_regular_file_names_its_build_but_is_not_read() {
     needs_root!();
     let named = |machine| {
         let line = shown(machine, "/dev/edb");
@@ -76,7 +79,7 @@ fn a_marker_that_is_no_plain_small_file_still_names_its_build_and_nothing_is_rea
     }));
     named(beside(|folder| {
         let mut file = File::create(folder.join("cias-installed-ffff")).unwrap();
-        // Blanks before JSON are JSON, so that only its size makes it a file that is not read.
+        // The content is valid JSON, so only the size can keep it from being read.
         put(&mut file, 0, &vec![b' '; 1 << 20]);
         put(&mut file, 1 << 20, b"{\"site\": \"large\"}");
     }));
@@ -86,7 +89,7 @@ fn a_marker_that_is_no_plain_small_file_still_names_its_build_and_nothing_is_rea
 }
 
 #[test]
-fn the_folder_boot_of_a_disk_is_not_followed_out_of_it() {
+fn a_boot_symlink_is_not_followed_out_of_the_disk() {
     needs_root!();
     let outside = tempfile::tempdir().unwrap();
     fs::write(outside.path().join("cias-installed-ffff"), "{}").unwrap();
@@ -99,7 +102,7 @@ fn the_folder_boot_of_a_disk_is_not_followed_out_of_it() {
 }
 
 #[test]
-fn only_plain_and_short_words_of_a_marker_are_shown() {
+fn only_short_printable_marker_names_are_shown() {
     needs_root!();
     for name in [
         "cias-installed-\x1b[2J\x1b[31mred",
@@ -128,7 +131,7 @@ fn only_plain_and_short_words_of_a_marker_are_shown() {
 }
 
 #[test]
-fn a_disk_with_a_marker_of_any_name_needs_the_word() {
+fn a_disk_with_a_marker_of_any_name_needs_cias_reinstall() {
     needs_root!();
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
@@ -145,7 +148,7 @@ fn a_disk_with_a_marker_of_any_name_needs_the_word() {
 }
 
 #[test]
-fn many_entries_and_many_markers_make_neither_a_long_look_nor_a_long_line() {
+fn many_entries_and_markers_make_neither_a_slow_inspection_nor_a_long_line() {
     needs_root!();
     let machine = beside(|folder| {
         for number in 0..20_000 {
@@ -161,7 +164,7 @@ fn many_entries_and_many_markers_make_neither_a_long_look_nor_a_long_line() {
         line.contains("carries the finished installation of the build 0") && line.len() < 1000,
         "{line}"
     );
-    // This very build is found among them, too.
+    // The current build is found among many markers too.
     let machine = beside(|folder| {
         for number in 0..2_000 {
             File::create(folder.join(format!("cias-installed-{number:08x}"))).unwrap();
@@ -174,12 +177,12 @@ fn many_entries_and_many_markers_make_neither_a_long_look_nor_a_long_line() {
     );
 }
 
-/// The kernel's drivers write to what they mount: the journal is replayed, and files without a name are deleted.
+/// Mounting would write to the disk: the kernel replays the journal and deletes orphaned files.
 #[test]
-fn a_look_at_what_a_power_cut_left_changes_no_byte_and_asks_no_driver() {
+fn inspecting_an_unclean_file_system_changes_no_byte_and_mounts_nothing() {
     needs_root!();
     let machine = beside(|folder| fs::write(folder.join("cias-installed-ffff"), "{}").unwrap());
-    // The superblock says that the journal must be replayed, and that inode 12 has no name.
+    // Mark the journal as needing replay, and inode 12 as an orphan.
     let partition = File::options()
         .write(true)
         .open(format!("{}p1", machine.device("edb")))
@@ -204,7 +207,7 @@ fn a_look_at_what_a_power_cut_left_changes_no_byte_and_asks_no_driver() {
 }
 
 #[test]
-fn a_file_system_that_cannot_be_looked_into_is_not_taken_for_one_without_an_installation() {
+fn an_unreadable_file_system_is_assumed_to_hold_an_installation() {
     needs_root!();
     let damaged = |site: &str, disk: &str| {
         let mut machine = installer(site);
@@ -231,7 +234,7 @@ fn a_file_system_that_cannot_be_looked_into_is_not_taken_for_one_without_an_inst
         &damaged("[install.disk]\npath = \"/dev/eda\"\n", "eda"),
         doubt,
     );
-    // Whoever names the disk learns that it may carry one, and needs the word to go on.
+    // Naming the disk is not enough: `cias.reinstall` is needed too.
     let mut machine = damaged(&named("eda"), "eda");
     refuses(
         &machine,
@@ -243,7 +246,7 @@ fn a_file_system_that_cannot_be_looked_into_is_not_taken_for_one_without_an_inst
     )
     .unwrap();
     preinstall(&machine, machine.root()).unwrap();
-    // As a data disk it is left alone, too.
+    // Such a disk is not formatted as a data disk either.
     machine = damaged("", "eda");
     fs::write(machine.root().join("etc/fstab"), "").unwrap();
     let disks = DataDisks::new(&site_with("[disks]\nwipe = \"all\"\n"))
@@ -259,7 +262,7 @@ fn a_file_system_that_cannot_be_looked_into_is_not_taken_for_one_without_an_inst
 }
 
 #[test]
-fn a_look_that_is_interrupted_finds_no_disk_free() {
+fn an_interrupted_inspection_treats_no_disk_as_free() {
     needs_root!();
     let mut machine = installer("[disks]\nwipe = \"all\"\n");
     fs::write(machine.root().join("etc/fstab"), "").unwrap();

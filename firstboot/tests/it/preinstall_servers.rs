@@ -1,4 +1,5 @@
-//! Servers as they stand in racks, made of files: whatever fails on them, no customer's disk is the one that is left. Only reads.
+//! Realistic rack servers, simulated by files: whatever fails, a data disk is never chosen just
+//! because it is the last one left. These tests only read.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,7 +25,7 @@ const SATA: &str = "0000:00:1f.2";
 const RAID: &str = "0000:05:00.0";
 const USB: &str = "usb1/1-1";
 
-/// Bytes and where they lie.
+/// An offset on a disk, and the bytes there.
 type Bytes = (u64, Vec<u8>);
 
 struct Server {
@@ -78,11 +79,11 @@ impl Server {
         }
     }
 
-    /// Adds a disk: what it carries, one partition at most, and what udev says.
+    /// Adds a disk with its content, at most one partition, and its udev properties.
     fn disk(
         mut self,
         name: &str,
-        way: &str,
+        bus: &str,
         size: u64,
         carries: &[Bytes],
         part: Option<u64>,
@@ -91,7 +92,7 @@ impl Server {
         let number = 16 * self.udev.len();
         self.udev.insert(name.into(), udev.replace(' ', "\n"));
         let root = self.tree.path();
-        let device = root.join(format!("sys/devices/pci0/{way}/host0/0:0:{number}:0"));
+        let device = root.join(format!("sys/devices/pci0/{bus}/host0/0:0:{number}:0"));
         let folder = device.join("block").join(name);
         let write = |path: &std::path::Path, text: String| {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -137,7 +138,7 @@ impl Server {
         self.disk(name, RAID, 146 * GB, &[], None, &udev)
     }
 
-    /// The customer's disk.
+    /// A disk with the customer's data.
     fn data(self, name: &str) -> Self {
         let boot_sector = [
             (MIB + 3, b"NTFS    ".to_vec()),
@@ -185,7 +186,7 @@ fn table(kind: u8) -> Vec<Bytes> {
     vec![(446, entry), (510, vec![0x55, 0xaa])]
 }
 
-/// Wants each server to be installed on that disk, or to be refused with that text.
+/// Asserts for each server that this disk is chosen (`Ok`), or that it is refused with this text.
 fn judge(cases: Vec<(&str, Server, Result<&str, &str>)>) {
     for (what, server, wanted) in cases {
         match (server.decide(), wanted) {
@@ -205,7 +206,7 @@ fn judge(cases: Vec<(&str, Server, Result<&str, &str>)>) {
     }
 }
 
-/// A disk that spins up, or never does.
+/// Adds a disk that is still spinning up, and so has no block device.
 fn add_late(tree: &Tree) {
     let device = tree.path().join("sys/bus/scsi/devices/0:0:0:0");
     fs::create_dir_all(device.join("driver")).unwrap();
@@ -269,7 +270,7 @@ fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
 }
 
 #[test]
-fn a_datastore_beside_the_card_of_its_hypervisor_is_not_taken() {
+fn an_esxi_datastore_is_not_chosen_when_the_hypervisor_is_on_a_memory_card() {
     let vmfs = [
         table(0xfb).as_slice(),
         &[(2 * MIB, vec![0x0d, 0xd0, 0x01, 0xc0])],
@@ -293,7 +294,7 @@ fn a_datastore_beside_the_card_of_its_hypervisor_is_not_taken() {
 }
 
 #[test]
-fn volumes_of_one_controller_are_told_apart_by_their_own_serial_numbers() {
+fn volumes_of_one_controller_are_distinguished_by_their_own_serial_numbers() {
     let site = |serial: &str| format!("[install.disk]\nserial = \"{serial}\"\n");
     let two = |site: &str| Server::new(site).own("sda", "6005-1").own("sdb", "6005-2");
     judge(vec![
@@ -319,7 +320,7 @@ fn volumes_of_one_controller_are_told_apart_by_their_own_serial_numbers() {
 }
 
 #[test]
-fn a_name_that_means_a_data_disk_at_this_boot_is_not_enough() {
+fn a_device_path_alone_does_not_allow_erasing_a_data_disk() {
     let site = "[install.disk]\npath = \"/dev/sda\"\n";
     judge(vec![
         (
@@ -335,9 +336,9 @@ fn a_name_that_means_a_data_disk_at_this_boot_is_not_enough() {
     ]);
 }
 
-/// What is on the late disk matters all the same if a part of it may be on the one that is named.
+/// The late disk still matters if the named one may share an array or a volume group with it.
 #[test]
-fn a_late_disk_holds_nothing_up_where_the_site_names_one_that_is_there() {
+fn a_late_disk_is_not_waited_for_if_the_named_disk_is_present() {
     let named = "[install.disk]\nserial = \"1\"\n";
     let lvm = [
         (512, b"LABELONE".to_vec()),

@@ -1,4 +1,4 @@
-//! Whatever lies on more disks than the chosen one stops the installer before anything is stopped or written.
+//! Anything that spans the chosen disk and another is refused before anything is stopped or written.
 
 use std::fs::{self, File};
 
@@ -7,7 +7,7 @@ use cias_host::needs_root;
 use crate::support::installer::{GIB, MIB, PARTITION, decide, installer, named, refuses};
 use crate::support::loops::{Machine, put, put_signature, put_table};
 
-/// A btrfs over so many disks.
+/// Writes the superblock of a btrfs that spans this many disks.
 fn btrfs(disks: u8) -> impl FnOnce(&mut File) {
     move |file| {
         put_signature(file, "btrfs");
@@ -22,7 +22,7 @@ fn first(write: impl FnOnce(&mut File)) -> Machine {
 }
 
 #[test]
-fn a_btrfs_over_two_disks_stops_it_also_when_the_other_is_missing() {
+fn a_btrfs_on_two_disks_is_refused_even_if_the_other_is_missing() {
     needs_root!();
     let mut machine = first(btrfs(2));
     refuses(
@@ -52,7 +52,7 @@ fn an_array_that_runs_on_another_disk_too_is_not_stopped() {
     let state = machine.root().join("sys/block/md0/md/array_state");
     assert_eq!(fs::read_to_string(&state).unwrap(), "clean\n");
 
-    // One on this disk alone is stopped; the stand-in of sysfs does not take the holder away, which is then refused.
+    // An array on this disk alone is stopped. The simulated sysfs keeps the holder, hence the refusal.
     let machine = first(|file| put(file, 0, b"data"));
     machine.hold("md0", &array, &["eda"]);
     refuses(&machine, "/dev/eda is still in use by md0");
@@ -63,7 +63,7 @@ fn an_array_that_runs_on_another_disk_too_is_not_stopped() {
 }
 
 #[test]
-fn what_is_mapped_on_the_disk_and_is_no_volume_group_stops_it_before_anything_is_stopped() {
+fn a_mapping_other_than_lvm_is_refused_before_anything_is_stopped() {
     needs_root!();
     for (uuid, wanted) in [
         ("CRYPT-LUKS1-0-x\n", true),

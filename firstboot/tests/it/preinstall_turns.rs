@@ -1,4 +1,4 @@
-//! Two looks at once: each sees the disks as they are, and one that takes too long is told of, not waited for.
+//! Concurrent inspections of the disks, and the lock that serialises them.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn three() -> Machine {
 }
 
 #[test]
-fn looks_at_the_same_time_do_not_take_one_disk_for_another() {
+fn concurrent_inspections_by_the_installer_agree() {
     needs_root!();
     let machine = three();
     let wanted = decide(&machine).unwrap().table;
@@ -44,7 +44,7 @@ fn looks_at_the_same_time_do_not_take_one_disk_for_another() {
 }
 
 #[test]
-fn looks_of_a_node_at_the_same_time_do_not_either() {
+fn concurrent_inspections_of_data_disks_agree() {
     needs_root!();
     let mut machine = three();
     fs::write(
@@ -74,12 +74,12 @@ fn looks_of_a_node_at_the_same_time_do_not_either() {
 }
 
 #[test]
-fn a_second_look_waits_for_the_first_and_gives_up_after_its_time() {
+fn a_second_inspection_waits_for_the_lock_and_times_out() {
     needs_root!();
     let machine = three();
-    let look = options(&machine).lock_path;
-    let turn = DiskLock::acquire(&look, LIMIT).unwrap();
-    let error = DiskLock::acquire(&look, Duration::from_millis(50)).unwrap_err();
+    let lock_path = options(&machine).lock_path;
+    let lock = DiskLock::acquire(&lock_path, LIMIT).unwrap();
+    let error = DiskLock::acquire(&lock_path, Duration::from_millis(50)).unwrap_err();
     assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
     assert!(
         error
@@ -88,11 +88,11 @@ fn a_second_look_waits_for_the_first_and_gives_up_after_its_time() {
         "{error:#}"
     );
     thread::scope(|scope| {
-        let (tell, hear) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let machine = &machine;
-        scope.spawn(move || tell.send(decide(machine).unwrap().table).unwrap());
+        scope.spawn(move || sender.send(decide(machine).unwrap().table).unwrap());
         assert!(
-            hear.recv_timeout(Duration::from_millis(300)).is_err(),
+            receiver.recv_timeout(Duration::from_millis(300)).is_err(),
             "it did not wait"
         );
         assert!(
@@ -103,7 +103,7 @@ fn a_second_look_waits_for_the_first_and_gives_up_after_its_time() {
                 .iter()
                 .any(|line| line.starts_with("udevadm "))
         );
-        drop(turn);
-        assert_eq!(hear.recv_timeout(LIMIT).unwrap().len(), 4);
+        drop(lock);
+        assert_eq!(receiver.recv_timeout(LIMIT).unwrap().len(), 4);
     });
 }

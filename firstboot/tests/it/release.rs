@@ -1,4 +1,4 @@
-//! The binary as it is shipped. `ci/test` builds it and runs these with `-- --ignored`; by hand:
+//! The release binary. `ci/test` builds it and runs these tests with `-- --ignored`. To build it:
 //! `cargo build --release --target x86_64-unknown-linux-musl -p cias-firstboot`.
 
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ fn binary() -> PathBuf {
 
 #[test]
 #[ignore = "needs the release binary"]
-fn it_is_small_and_needs_no_loader() {
+fn the_binary_is_small_and_needs_no_loader() {
     let bytes = std::fs::read(binary()).unwrap();
     assert!(
         bytes.len() <= LIMIT,
@@ -53,14 +53,14 @@ fn it_is_small_and_needs_no_loader() {
 }
 
 #[test]
-#[ignore = "needs the release binary, and root to change the root folder"]
-fn without_proc_null_and_urandom_it_says_what_is_missing() {
+#[ignore = "needs the release binary, and root to change the root directory"]
+fn without_proc_null_and_urandom_the_binary_says_what_is_missing() {
     let folder = tempfile::tempdir().unwrap();
     program::write(
         &folder.path().join("cias"),
         std::fs::read(binary()).unwrap(),
     );
-    // Plain files are enough: the program only looks whether they are there.
+    // Plain files are enough, because the program only checks that they exist.
     for (missing, present) in [
         ("/proc/self", None),
         ("/dev/null", Some("proc/self")),

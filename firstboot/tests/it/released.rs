@@ -1,4 +1,4 @@
-//! What nodes of the release wrote is read by today's program, and what they send is understood. The fixtures have an INDEX.
+//! Today's program reads what nodes of the last release wrote and sent. See the fixtures' INDEX.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -17,7 +17,7 @@ use crate::support::loops::put_table;
 use crate::support::node::Node;
 use crate::support::released;
 
-/// The machines of the fixtures: their ids in the ledger, and the ports that these follow from.
+/// The servers of the fixtures: their ids in the ledger, and the MAC addresses these derive from.
 const FOUNDER: (&str, [&str; 2]) = (
     "06d8330fb58db47ee7bd9a1951848f45",
     ["52:54:00:00:01:01", "52:54:00:00:01:65"],
@@ -27,7 +27,7 @@ const NODE: (&str, [&str; 2]) = (
     ["52:54:00:00:01:02", "52:54:00:00:01:66"],
 );
 
-/// A machine as the release left it.
+/// A node as the release left it.
 pub fn left_by_the_release(name: &str) -> Node {
     let node = Node::new("fresh-node", "");
     let folder = released::folder();
@@ -38,20 +38,20 @@ pub fn left_by_the_release(name: &str) -> Node {
         fs::remove_file(node.path(path)).unwrap();
     }
     lay_over(&folder.join(name), &node.path(""));
-    // Modes that are not kept with the fixtures.
+    // Git does not store these modes.
     for path in ["etc/cias/site.toml", "var/lib/cias/agent.json"] {
         fs::set_permissions(node.path(path), Permissions::from_mode(0o600)).unwrap();
     }
     node.answers("sendmail", Some("/bin/cat > $ROOT/mails"));
-    // What the vendor's programs keep on a member is theirs: today's stand-ins know more of it than those of the release did.
-    let mut vendor = Command::new("/bin/sh");
-    vendor.args(["-ec", "service pve-cluster start; pvecm create DLLL-CIAS"]);
+    // The files of Proxmox's programs come from today's stand-ins, which are more complete.
+    let mut create_cluster = Command::new("/bin/sh");
+    create_cluster.args(["-ec", "service pve-cluster start; pvecm create DLLL-CIAS"]);
     let cias = node.command(&[], &[]);
-    vendor.env_clear().envs(
+    create_cluster.env_clear().envs(
         cias.get_envs()
             .filter_map(|(name, value)| Some((name, value?))),
     );
-    assert!(vendor.status().unwrap().success());
+    assert!(create_cluster.status().unwrap().success());
     node
 }
 
@@ -117,11 +117,11 @@ fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
         ),
     ] {
         let node = left_by_the_release(name);
-        let who = HardwareId {
+        let hardware = HardwareId {
             macs: machine.1.map(str::to_owned).to_vec(),
             serial: None,
         };
-        match agent::read(&node.root(), &who).unwrap() {
+        match agent::read(&node.root(), &hardware).unwrap() {
             AgentStateFile::Valid(memory) => assert_eq!(
                 memory.decision(Some("another boot")),
                 Some(wanted),
@@ -133,12 +133,12 @@ fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
 }
 
 #[test]
-fn the_ledger_of_the_release_gives_each_machine_its_place() {
+fn the_ledger_of_the_release_keeps_each_servers_name_and_address() {
     let founder = left_by_the_release("founder");
     for when in ["before", "after"] {
         let list = founder.json(&["enrol", "list"]);
         let machines = list["machines"].as_array().unwrap();
-        let places: Vec<_> = machines
+        let entries: Vec<_> = machines
             .iter()
             .map(|machine| {
                 ["id", "name", "address", "place", "serial"]
@@ -146,7 +146,7 @@ fn the_ledger_of_the_release_gives_each_machine_its_place() {
             })
             .collect();
         assert_eq!(
-            places,
+            entries,
             [
                 [FOUNDER.0, "pve-rack-a-0-1", "10.254.0.1", "member", "LAB-1"],
                 [NODE.0, "pve-rack-a-1-1", "10.254.1.1", "offered", "LAB-2"],
@@ -261,13 +261,13 @@ fn each_json_field_that_the_release_printed_is_still_there() {
 }
 
 #[test]
-fn every_name_that_the_release_made_in_the_management_folder_is_made() {
+fn every_link_that_the_release_made_in_the_management_directory_is_still_made() {
     let node = Node::new(
         "fresh-node",
         "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n",
     );
     let program = "/usr/sbin/cias-firstboot";
-    let leads = [
+    let links = [
         ("dlll_cias-setup.sh", program),
         ("keepalived_to_master.sh", program),
         ("dlll_cias-switch_to_master.sh", program),
@@ -275,12 +275,12 @@ fn every_name_that_the_release_made_in_the_management_folder_is_made() {
         ("keepalived.conf", "/etc/keepalived/keepalived.conf"),
         ("keepalived-manual.conf", "/etc/cias/keepalived-manual.conf"),
     ];
-    // Names lead to what a node has.
-    for (_, target) in leads {
+    // A link is made only if its target exists.
+    for (_, target) in links {
         node.put(target.trim_start_matches('/'), "x");
     }
     node.wants(0, &["run"]);
-    for (name, target) in leads {
+    for (name, target) in links {
         let found = fs::read_link(node.path("data/cias").join(name)).unwrap_or_default();
         assert_eq!(found, Path::new(target), "/data/cias/{name}");
     }

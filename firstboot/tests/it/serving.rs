@@ -1,4 +1,6 @@
-//! Stand-in: a plain folder in place of the cluster's file system. Drives `cias agent` as a Master that serves and as the node that it serves.
+//! `cias agent` as a Master that assigns addresses, and as the server that asks for one.
+//!
+//! Stand-in: a plain directory replaces the cluster's file system.
 
 use cias_host::needs_root;
 use nix::sys::signal::Signal;
@@ -7,10 +9,10 @@ use serde_json::Value;
 use crate::support::server::Server;
 use crate::support::wire::{self, Wire, until, wait};
 
-/// Another member of the cluster that is off, so that quorum can be lost.
+/// Another node that is offline, so that quorum can be lost.
 const OTHER: &[(&str, u8)] = &[("other", 0)];
 
-/// Stand-in for the mail system of a server; a mail takes it so many seconds.
+/// Installs a sendmail that takes `seconds` for each mail.
 fn takes_mails(server: &Server, seconds: u8) {
     let script = format!("/bin/cat >> $ROOT/mails; /bin/sleep {seconds}; echo x >> $ROOT/sent");
     server.node.answers("sendmail", Some(&script));
@@ -44,7 +46,7 @@ fn serving_founder(wire: &mut Wire) -> Server {
             .read("etc/pve/priv/cias/ledger/0")
             .contains("\"10.254.0.1\"")
     );
-    until("the founding's mail", || {
+    until("the mail about the new cluster", || {
         !founder.node.read("sent").is_empty()
     });
     let mails = founder.node.read("mails");
@@ -171,7 +173,7 @@ fn assert_stays_stopped_after_removal(founder: &Server, node: &mut Server) {
 }
 
 #[test]
-fn a_serving_founder_goes_on_with_what_failed_while_it_booted() {
+fn a_serving_founder_retries_what_failed_during_its_boot() {
     needs_root!();
     let mut wire = Wire::new();
     let mut founder = Server::new(&mut wire, 1, "");
@@ -182,7 +184,7 @@ fn a_serving_founder_goes_on_with_what_failed_while_it_booted() {
     founder.node.joins(1, &[]);
     founder.waits_for_phase("serving");
     founder.kill(Signal::SIGKILL);
-    // As the run of a boot leaves it that was too early.
+    // The journal as a run leaves it that started too early in the boot.
     let journal = founder.node.path("var/lib/cias/journal.json");
     let mut json: Value =
         serde_json::from_str(&std::fs::read_to_string(&journal).unwrap()).unwrap();
@@ -196,7 +198,7 @@ fn a_serving_founder_goes_on_with_what_failed_while_it_booted() {
 }
 
 #[test]
-fn a_lone_master_that_a_removed_node_has_left_without_quorum_serves_again() {
+fn a_lone_master_that_lost_quorum_by_a_removal_serves_again() {
     needs_root!();
     let mut wire = Wire::new();
     let founder = Server::new(&mut wire, 1, "");
@@ -204,7 +206,7 @@ fn a_lone_master_that_a_removed_node_has_left_without_quorum_serves_again() {
     founder.node.joins(1, &[]);
     founder.waits_for_phase("serving");
     founder.node.joins(0, OTHER);
-    // Whoever asks for a place hears that there is no quorum, which takes some looks at the cluster.
+    // By the time a server is refused, the Master has checked the cluster several times.
     let node = Server::new(&mut wire, 2, "");
     node.waits_for("a refusal", |published| {
         published["refused"]
@@ -216,7 +218,7 @@ fn a_lone_master_that_a_removed_node_has_left_without_quorum_serves_again() {
         "with another member a person decides"
     );
     founder.node.joins(0, &[]);
-    node.waits_for("its place", |published| published["refused"].is_null());
+    node.waits_for("its address", |published| published["refused"].is_null());
     assert!(
         founder.node.read("calls").contains("pvecm expected 1"),
         "{}",
@@ -231,7 +233,7 @@ fn a_lone_master_that_a_removed_node_has_left_without_quorum_serves_again() {
 }
 
 #[test]
-fn two_founders_that_meet_say_so_on_the_console_and_by_mail_and_the_lower_one_stops() {
+fn two_founders_that_meet_report_it_on_the_console_and_by_mail_and_the_lower_one_stops() {
     needs_root!();
     let mut wire = Wire::new();
     let mut other = Wire::new();
@@ -239,7 +241,7 @@ fn two_founders_that_meet_say_so_on_the_console_and_by_mail_and_the_lower_one_st
     let lower = Server::new(&mut other, 2, "");
     takes_mails(&master, 0);
     takes_mails(&lower, 0);
-    // It has formatted disks, and comes no further.
+    // The lower one formats its disks, and then fails to create a cluster.
     lower
         .node
         .answers("pvecm", Some("echo 'no cluster today' >&2; exit 1"));
@@ -253,13 +255,13 @@ fn two_founders_that_meet_say_so_on_the_console_and_by_mail_and_the_lower_one_st
     });
     let found = lower.waits_for_phase("founder");
     let lower_id = found["id"].as_str().unwrap().to_owned();
-    for (server, founded) in [(&master, true), (&lower, false)] {
+    for (server, has_cluster) in [(&master, true), (&lower, false)] {
         let mails = server.node.read("mails");
         let early = ["another founder", "has stopped"]
             .iter()
             .any(|word| mails.contains(word));
         assert!(
-            !early && (founded || !mails.contains("was created")),
+            !early && (has_cluster || !mails.contains("was created")),
             "{mails}"
         );
     }
@@ -292,11 +294,11 @@ fn two_founders_that_meet_say_so_on_the_console_and_by_mail_and_the_lower_one_st
             },
             || {
                 let mails = server.node.read("mails");
-                let told = mails.split("From: CIAS ").any(|mail| {
+                let is_mailed = mails.split("From: CIAS ").any(|mail| {
                     mail.contains(&format!("\nSubject: [DLLL-CIAS] {subject}\n"))
                         && mail.contains(&sentence)
                 });
-                (told && server.node.read("stderr").contains(&sentence)).then_some(())
+                (is_mailed && server.node.read("stderr").contains(&sentence)).then_some(())
             },
         );
     }

@@ -11,14 +11,14 @@ use nix::pty::openpty;
 use crate::support::by_hand::{CREATE, by_hand};
 use crate::support::node::{Node, PIN};
 
-/// Moves the site file where nobody looks, and returns where it is.
+/// Moves the site file away from its default path, and returns the new path.
 fn elsewhere(node: &Node) -> String {
     let path = node.path("home-site.toml");
     std::fs::rename(node.path("etc/cias/site.toml"), &path).unwrap();
     path.to_str().unwrap().to_owned()
 }
 
-/// The line of the private key's body; each of the site's two private keys has it.
+/// The number of private keys in `text`: both test keys have this line.
 fn key_lines(text: &str) -> usize {
     text.lines()
         .filter(|line| line.starts_with("BggqhkjOPQMBBw"))
@@ -53,7 +53,7 @@ fn assert_is_a_node(node: &Node) {
 }
 
 #[test]
-fn a_server_becomes_the_founder_in_the_order_that_its_database_needs() {
+fn a_server_becomes_the_founder_with_the_steps_in_the_order_that_pmxcfs_needs() {
     let node = by_hand(PIN);
     let site = elsewhere(&node);
     let (plan, stderr) = node.wants(0, &["setup", "--site", &site, "--yes"]);
@@ -79,7 +79,7 @@ fn a_server_becomes_the_founder_in_the_order_that_its_database_needs() {
     );
     assert_eq!(mode & 0o777, 0o600);
     let calls = node.read("calls");
-    let place = |line: &str| {
+    let position_of = |line: &str| {
         calls
             .lines()
             .position(|call| call.starts_with(line))
@@ -96,14 +96,14 @@ fn a_server_becomes_the_founder_in_the_order_that_its_database_needs() {
         "ifup bond0",
         "invoke-rc.d pve-cluster start",
     ];
-    assert!(order.map(place).is_sorted(), "{calls}");
+    assert!(order.map(position_of).is_sorted(), "{calls}");
     let status: serde_json::Value = node.json(&["status"]);
     assert_eq!(
         (&status["state"], &status["role"]),
         (&"done".into(), &"founder".into()),
         "{stderr}"
     );
-    // It is one now, and a second call says so.
+    // A second call finds that the server is a node already.
     let (_, stderr) = node.wants(5, &["setup", "--yes"]);
     assert!(
         stderr.contains("already pve-rack-a-0-1.example.com"),
@@ -112,7 +112,7 @@ fn a_server_becomes_the_founder_in_the_order_that_its_database_needs() {
 }
 
 #[test]
-fn the_file_of_roots_keys_stays_as_it_was_written() {
+fn roots_authorized_keys_are_kept_unchanged() {
     let theirs = "# Anna\n\nssh-rsa AAAAone anna\n# ---\nssh-rsa AAAAold root@byhand\n# ---\n";
     let own = "root/.ssh/authorized_keys";
     let shared = "etc/pve/priv/authorized_keys";
@@ -133,7 +133,7 @@ fn the_given_file_loses_the_join_key_and_nothing_else_once_the_node_has_joined()
     let node = by_hand(PIN);
     let site = elsewhere(&node);
     let before = std::fs::read_to_string(&site).unwrap();
-    // The name of a link is what a person may give.
+    // The administrator may name a link to the file.
     let link = node.path("link.toml");
     std::os::unix::fs::symlink(&site, &link).unwrap();
     let (plan, stderr) = node.wants(0, &["setup", "--site", link.to_str().unwrap(), "--yes"]);
@@ -162,7 +162,7 @@ fn the_given_file_loses_the_join_key_and_nothing_else_once_the_node_has_joined()
 }
 
 #[test]
-fn keep_file_leaves_it_and_says_so() {
+fn keep_file_leaves_the_join_key_in_the_file_and_says_so() {
     let node = by_hand(PIN);
     let site = elsewhere(&node);
     let before = std::fs::read_to_string(&site).unwrap();
@@ -179,7 +179,7 @@ fn keep_file_leaves_it_and_says_so() {
 }
 
 #[test]
-fn a_second_file_with_the_secrets_loses_the_key_also_when_another_run_ends_the_join() {
+fn a_secrets_file_loses_the_join_key_even_if_a_later_run_completes_the_join() {
     let node = by_hand("");
     let site = elsewhere(&node);
     let text = std::fs::read_to_string(&site).unwrap();
@@ -208,7 +208,7 @@ fn a_second_file_with_the_secrets_loses_the_key_also_when_another_run_ends_the_j
         "{stderr}"
     );
     assert_eq!(key_lines(&node.read("hidden.toml")), 2);
-    // What the agent does once it is decided.
+    // The agent does this once the founder is decided.
     node.site(PIN);
     node.wants(0, &["run"]);
     assert_eq!(key_lines(&node.read("hidden.toml")), 1);
@@ -219,16 +219,16 @@ fn a_file_on_another_file_system_is_left_alone() {
     use std::os::unix::fs::MetadataExt;
     let node = by_hand(PIN);
     let site = elsewhere(&node);
-    let Ok(stick) = tempfile::tempdir_in("/dev/shm") else {
+    let Ok(usb_drive) = tempfile::tempdir_in("/dev/shm") else {
         testing::skip("needs /dev/shm");
         return;
     };
     let device = |path: &std::path::Path| std::fs::metadata(path).unwrap().dev();
     needs!(
-        device(stick.path()) != device(&node.path("")),
+        device(usb_drive.path()) != device(&node.path("")),
         "needs /dev/shm on another file system than the temporary directory"
     );
-    let there = stick.path().join("site.toml");
+    let there = usb_drive.path().join("site.toml");
     std::fs::copy(&site, &there).unwrap();
     let (plan, stderr) = node.wants(0, &["setup", "--site", there.to_str().unwrap(), "--yes"]);
     assert!(
@@ -295,14 +295,14 @@ fn a_server_that_nobody_pinned_waits_without_a_name_and_with_its_services_held_b
         calls.contains("ifup bond0\nifup vmbr0\n") && !calls.contains("start"),
         "{calls}"
     );
-    // What the agent does once it is decided.
+    // The agent does this once the founder is decided.
     node.site(PIN);
     node.wants(0, &["run"]);
     assert_is_a_node(&node);
 }
 
 #[test]
-fn nothing_renames_a_running_proxmox_unasked() {
+fn run_does_not_rename_a_manually_installed_server() {
     let node = by_hand(PIN);
     let (_, stderr) = node.wants(5, &["run"]);
     assert!(
@@ -313,7 +313,7 @@ fn nothing_renames_a_running_proxmox_unasked() {
 }
 
 #[test]
-fn a_gateway_that_is_silent_is_a_warning() {
+fn an_unreachable_gateway_is_a_warning() {
     let node = by_hand(PIN);
     node.answers("ping", Some("exit 1"));
     let (_, stderr) = node.wants(0, &["setup", "--yes"]);
@@ -324,7 +324,7 @@ fn a_gateway_that_is_silent_is_a_warning() {
 }
 
 #[test]
-fn a_failure_in_the_middle_is_gone_on_with_by_the_next_boot_and_by_the_next_call() {
+fn a_failed_setup_is_resumed_by_the_next_boot_or_the_next_call() {
     for next in [&["run"][..], &["setup"]] {
         let node = by_hand(PIN);
         let site = elsewhere(&node);
@@ -355,7 +355,7 @@ impl Session {
         let end = || Stdio::from(pty.slave.try_clone().unwrap());
         let mut command = node.command(args, &[]);
         command.stdin(end()).stdout(end()).stderr(end());
-        // Ctrl-C reaches the foreground processes of the terminal that leads the session.
+        // Ctrl-C reaches only processes that have the terminal as their controlling terminal.
         let script = command.get_program().to_owned();
         let mut setsid = std::process::Command::new("/usr/bin/setsid");
         setsid
@@ -398,7 +398,7 @@ impl Session {
         self.keys.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Reads to the end; the exit code and what was shown.
+    /// Reads to the end, and returns the exit code and the remaining output.
     fn end(mut self) -> (Option<i32>, String) {
         let mut bytes = [0; 4096];
         while let Ok(count @ 1..) = self.keys.read(&mut bytes) {
@@ -411,7 +411,7 @@ impl Session {
 const ENTER: &str = "Press Enter to do all this";
 
 #[test]
-fn at_a_terminal_what_is_missing_is_asked_for_and_enter_begins() {
+fn at_a_terminal_missing_values_are_asked_for_and_enter_starts_the_setup() {
     let node = by_hand(PIN);
     let site = elsewhere(&node);
     let text = std::fs::read_to_string(&site).unwrap();

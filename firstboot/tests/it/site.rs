@@ -1,4 +1,4 @@
-//! Site files of `tests/site`: each gives exactly the findings, or the site, that stand beside it.
+//! The site files in `tests/site`: each gives exactly its expected findings or its expected site.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -12,7 +12,7 @@ use cias_site::{Finding, LoadedSite};
 /// A site file, and how it is read.
 struct Case {
     name: String,
-    /// `tables`, `mode` or `mode2`, as the files that list the cases explain.
+    /// `tables`, `mode` or `mode2`; see INDEX and bad.txt.
     how: String,
     first: Vec<u8>,
     second: Vec<u8>,
@@ -26,14 +26,14 @@ fn read(name: &str) -> String {
     fs::read_to_string(folder().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// The three fields of a case: its name, how it is read, and what it shows.
+/// Parses a case's line into its name and how it is read. The third field, a description, must exist.
 fn fields(line: &str) -> (String, String) {
     let fields: Vec<&str> = line.split('|').map(str::trim).collect();
     assert!(fields.len() == 3 && !fields[2].is_empty(), "{line}");
     (fields[0].to_owned(), fields[1].to_owned())
 }
 
-/// Those that are accepted.
+/// The cases that are accepted.
 fn good() -> Vec<Case> {
     let index = read("INDEX");
     let case = |line: &str| {
@@ -54,7 +54,7 @@ fn good() -> Vec<Case> {
         .collect()
 }
 
-/// Those that are refused, each with the place of its findings in `text`, which is that of `bad.txt`.
+/// The cases of `bad.txt`, each with the range of its expected findings in `text`.
 fn bad(text: &str) -> Vec<(Case, Range<usize>)> {
     let starts: Vec<usize> = text.match_indices("\n=== ").map(|(at, _)| at + 1).collect();
     let head: String = text[..starts[0]]
@@ -97,7 +97,7 @@ fn bad(text: &str) -> Vec<(Case, Range<usize>)> {
     starts.iter().copied().zip(ends).map(case).collect()
 }
 
-/// `\\xNN` is that byte, and a backslash at the end of a line joins it with the next.
+/// Decodes `\xNN` as that byte; a backslash at the end of a line joins it with the next.
 fn bytes(text: &str) -> Vec<u8> {
     let text = text.replace("\\\n", "");
     let mut parts = text.split("\\x");
@@ -109,7 +109,7 @@ fn bytes(text: &str) -> Vec<u8> {
     all
 }
 
-/// Puts the files of a case into a folder of their own, with their modes, and reads them as the programs do.
+/// Writes a case's files to a new directory, with their modes, and loads them as the programs do.
 fn examine(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
     let work = tempfile::tempdir().unwrap();
     let put = |bytes: &[u8], to: &str, open: bool| {
@@ -124,7 +124,7 @@ fn examine(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
     };
     let has = |word: &str| case.how.split(' ').any(|found| found == word);
     put(&case.second, "secrets.toml", has("mode2"));
-    // With its secrets elsewhere, the first file may be read by all.
+    // The first file may be world-readable if its secrets are in the second.
     let first = put(&case.first, "site.toml", has("mode") || has("mode2"));
     let tables = InstallerTables {
         country: fs::read_to_string(folder().join("country.dat")).unwrap(),
@@ -168,7 +168,7 @@ fn compare(file: &Path, found: &str) {
     assert_eq!(found, wanted, "{}", file.display());
 }
 
-/// Are the expected results to be written anew?
+/// Whether the expected results are to be rewritten.
 fn writes() -> bool {
     std::env::var_os("CIAS_WRITE_FIXTURES").is_some()
 }
@@ -176,8 +176,8 @@ fn writes() -> bool {
 #[test]
 fn every_bad_site_gives_exactly_its_findings() {
     let mut text = read("bad.txt");
-    // From the last to the first, so that places stay right while findings are written anew.
-    for (case, place) in bad(&text).into_iter().rev() {
+    // Backwards, so that rewriting one case does not shift the ranges of the remaining ones.
+    for (case, range) in bad(&text).into_iter().rev() {
         let findings = examine(&case)
             .err()
             .unwrap_or_else(|| panic!("{} passes", case.name));
@@ -187,9 +187,9 @@ fn every_bad_site_gives_exactly_its_findings() {
             .collect::<Vec<_>>()
             .join("\n");
         if writes() {
-            text.replace_range(place, &found);
+            text.replace_range(range, &found);
         } else {
-            assert_eq!(found, text[place], "{}", case.name);
+            assert_eq!(found, text[range], "{}", case.name);
         }
     }
     if writes() {
@@ -212,7 +212,7 @@ fn every_good_site_is_read_as_it_is_meant() {
 }
 
 #[test]
-fn merged_sites_need_no_second_file_and_say_the_same() {
+fn a_merged_site_needs_no_second_file_and_has_the_same_values() {
     for case in good() {
         let loaded = examine(&case).unwrap();
         let merged = cias_site::from_text(&loaded.text).unwrap();
@@ -259,7 +259,7 @@ fn no_secret_is_ever_shown() {
     shown.extend(
         bad(&text)
             .into_iter()
-            .map(|(case, place)| (case.name, text[place].to_owned())),
+            .map(|(case, range)| (case.name, text[range].to_owned())),
     );
     for (name, text) in shown {
         for value in values.iter().chain(&["hunter2", "$y$j9T"]) {
@@ -302,11 +302,11 @@ fn every_site_is_listed_once_and_no_file_is_left_over() {
 }
 
 #[test]
-fn each_bad_site_shows_something_of_its_own() {
+fn no_two_bad_sites_give_the_same_findings() {
     let text = read("bad.txt");
     let mut seen = BTreeMap::new();
-    for (case, place) in bad(&text) {
-        if let Some(other) = seen.insert(text[place].to_owned(), case.name.clone()) {
+    for (case, range) in bad(&text) {
+        if let Some(other) = seen.insert(text[range].to_owned(), case.name.clone()) {
             panic!("{} and {other} give the same findings", case.name);
         }
     }
@@ -318,7 +318,7 @@ fn damaged_text_gives_findings_and_never_a_panic() {
     let extra = fs::read_to_string(folder().join("good/everything.toml")).unwrap();
     for text in [text, extra] {
         for (at, character) in text.char_indices().step_by(31) {
-            // Cut off, and with another character in its place.
+            // Truncate the text here, or replace this character.
             let rest = &text[at + character.len_utf8()..];
             let damaged = ["", "\"", "[", "=", "\n", "\u{20ac}", "\0"]
                 .map(|other| format!("{}{other}{rest}", &text[..at]));

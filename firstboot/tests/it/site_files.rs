@@ -1,4 +1,5 @@
-//! Site files that are no text or no files, and names and values that would drive a terminal.
+//! Site files that are not text or not regular files, and names and values with terminal escapes.
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -15,7 +16,7 @@ fn put(path: &Path, text: impl AsRef<[u8]>) {
     fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
 }
 
-/// A folder with a second file, and a first one that names `name` in its place.
+/// A directory with `secrets.toml`, and a site file whose `secrets_file` is `name`.
 fn with_second(name: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     put(
@@ -29,7 +30,7 @@ fn with_second(name: &str) -> tempfile::TempDir {
     folder
 }
 
-/// What is said about the site in `folder`, without the folder's name.
+/// The errors or findings for a site file, with the directory's path removed.
 fn said(folder: &Path, file: &str) -> String {
     let text = match cias_site::validate_site(&folder.join(file)) {
         Err(error) => {
@@ -46,7 +47,7 @@ fn said(folder: &Path, file: &str) -> String {
     text.replace(&format!("{}/", folder.display()), "")
 }
 
-/// Makes what is no site file at `path`.
+/// Creates something other than a valid site file at `path`.
 fn strange(kind: &str, path: &Path) {
     let _ = fs::remove_file(path);
     match kind {
@@ -55,7 +56,7 @@ fn strange(kind: &str, path: &Path) {
         "zeroes" => symlink("/dev/zero", path).unwrap(),
         "socket" => drop(std::os::unix::net::UnixListener::bind(path).unwrap()),
         "endless" => {
-            // Sparse: nothing but its length is large.
+            // A sparse file, which takes no space.
             put(path, "");
             fs::OpenOptions::new()
                 .write(true)
@@ -78,7 +79,7 @@ const STRANGE: [(&str, &str); 6] = [
 ];
 
 #[test]
-fn what_is_no_plain_small_file_is_refused_unread() {
+fn anything_but_a_small_regular_file_is_refused_unread() {
     for (kind, found) in STRANGE {
         let folder = tempfile::tempdir().unwrap();
         strange(kind, &folder.path().join("site.toml"));
@@ -100,7 +101,7 @@ fn what_is_no_plain_small_file_is_refused_unread() {
 }
 
 #[test]
-fn a_second_file_lies_in_the_same_folder() {
+fn the_secrets_file_must_be_in_the_same_directory() {
     let wanted = "wanted the name of another file in this directory, without a directory before it (a link of that name may lead elsewhere)";
     for name in [
         "/dev/zero",
@@ -130,7 +131,7 @@ fn a_second_file_lies_in_the_same_folder() {
 }
 
 #[test]
-fn a_second_file_that_is_no_text_is_named_once() {
+fn a_secrets_file_that_is_not_text_gives_one_finding() {
     let utf8 = "wanted text in UTF-8: save the file again in that encoding";
     for (bytes, line) in [
         (&b"[site]\nroot_password_hash = \"\xff\"\n"[..], format!("secrets.toml:2:23: (file): found the byte 0xFF (\u{ff} in Latin-1), which is no UTF-8, {utf8}")),
@@ -145,7 +146,7 @@ fn a_second_file_that_is_no_text_is_named_once() {
 }
 
 #[test]
-fn marks_of_another_system_do_no_harm_in_a_second_file() {
+fn a_secrets_file_may_have_a_byte_order_mark_and_windows_line_ends() {
     let folder = with_second("\"secrets.toml\"");
     let text = include_str!("../site/secrets.toml").replace('\n', "\r\n");
     put(
@@ -175,7 +176,7 @@ fn the_suggested_commands_can_be_pasted_whatever_the_file_is_called() {
 }
 
 #[test]
-fn nothing_in_a_finding_drives_a_terminal() {
+fn no_finding_contains_a_control_character() {
     // In values, keys, headers, the name of the second file, and the file's own name.
     let evil = "\u{1b}]0;x\u{7}\u{9b}2J\u{202e}\n\u{8}";
     let toml = "\\u001b]0;x\\u0007\\u009b2J\\u202e\\n\\b";
@@ -192,7 +193,7 @@ fn nothing_in_a_finding_drives_a_terminal() {
         format!("schema = {evil}"),
         format!("[{evil}]"),
     ];
-    let driving = |c: &char| c.is_control() || *c == '\u{202e}';
+    let is_control = |c: &char| c.is_control() || *c == '\u{202e}';
     let folder = tempfile::tempdir().unwrap();
     for name in ["site.toml", &format!("{evil}.toml")] {
         let path = folder.path().join(name);
@@ -210,13 +211,15 @@ fn nothing_in_a_finding_drives_a_terminal() {
                 .map(ToString::to_string)
                 .chain([json])
                 .collect();
-            let found = lines.iter().find(|line| line.chars().any(|c| driving(&c)));
+            let found = lines
+                .iter()
+                .find(|line| line.chars().any(|c| is_control(&c)));
             assert_eq!(found, None, "{text:?}");
-            // In the error each finding has a line of its own; in the first text there is something to escape.
+            // Each finding is one line of the error, and the first text has something to escape.
             let error = format!("{:#}", cias_site::load(&path).unwrap_err());
             assert_eq!(error.lines().count(), 1 + findings.len(), "{error}");
             assert_eq!(
-                error.replace('\n', "").chars().find(driving),
+                error.replace('\n', "").chars().find(is_control),
                 None,
                 "{error:?}"
             );
@@ -224,6 +227,6 @@ fn nothing_in_a_finding_drives_a_terminal() {
         }
         fs::remove_file(&path).unwrap();
         let error = format!("{:#}", cias_site::load(&path).unwrap_err());
-        assert_eq!(error.chars().find(driving), None, "{error:?}");
+        assert_eq!(error.chars().find(is_control), None, "{error:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! No secret of a site file is ever shown, whatever is wrong with it: each is put wrongly into each place that may hold one.
+//! No message shows a secret: each kind of secret is written wrongly under each key that may get one.
+
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -46,10 +47,10 @@ const TEXTS: [(&str, &str); 20] = [
     ("notify", "relay"),
 ];
 
-/// What must not be seen: a part of each secret below.
+/// Part of each secret below, which must never be shown.
 const MARK: &str = "hunter2Kq7";
 
-/// How a secret can stand behind a key, in TOML and in what only looks like it. SECRET stands for it.
+/// Valid and invalid TOML that puts a secret after a key. KEY and SECRET are placeholders.
 const WAYS: [&str; 19] = [
     "KEY = \"SECRET\"",
     "KEY = 'SECRET'",
@@ -72,7 +73,7 @@ const WAYS: [&str; 19] = [
     "SECRET",
 ];
 
-/// Secrets by their look: a password, a key in PEM form, a hash, a token in a URL.
+/// A password, a key in PEM form, a hash, and a token in a URL.
 const SECRETS: [&str; 4] = [
     "hunter2Kq7",
     "-----BEGIN EC PRIVATE KEY----- MHcCAQEEID21hunter2Kq7l383pdl1E8HN/ZwUFBOwJ9V2nPXyJbfrIoAoGCCqGSM49==",
@@ -144,7 +145,7 @@ fn put(path: &Path, text: &str) {
     fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
 }
 
-/// All that a program could print about the site file at `path`.
+/// Whether the site file is valid, and everything that a program could print about it.
 fn said(path: &Path) -> (bool, String) {
     match cias_site::validate_site(path) {
         Err(error) => (false, format!("{error:#} {error:?}")),
@@ -175,38 +176,38 @@ fn said(path: &Path) -> (bool, String) {
 fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("site.toml");
-    let beside = folder.path().join("secrets.toml");
+    let secrets_path = folder.path().join("secrets.toml");
     let one = [main_lines(), secrets()].concat();
     let mut two = main_lines();
     two.push(("site".into(), "secrets_file = \"secrets.toml\"".into()));
     let mut shown = Vec::new();
     let mut tried = 0;
-    let mut judge = |what: String, secret: bool| {
+    let mut check = |what: String, secret: bool| {
         let (good, said) = said(&path);
         tried += 1;
-        // A password of eight letters and such may be taken; that is no finding, and still nothing is shown.
+        // Some values are valid, such as a password of eight letters. Those must not be shown either.
         assert!(good || said.contains("found"), "{what}: {said}");
-        // A good value of a key that holds no secret is no secret.
+        // A valid value of a key that holds no secret may be shown.
         if said.contains(MARK) && (secret || !good) {
             shown.push(what);
         }
     };
-    for way in WAYS {
+    for syntax in WAYS {
         for secret in SECRETS {
             for (table, key) in KEYS {
-                let text = way.replace("KEY", key).replace("SECRET", secret);
+                let text = syntax.replace("KEY", key).replace("SECRET", secret);
                 put(&path, &file(&one, table, key, &text));
-                judge(format!("{table}.{key} in one file: {text}"), true);
+                check(format!("{table}.{key} in one file: {text}"), true);
                 put(&path, &file(&two, "site", "-", ""));
-                put(&beside, &file(&secrets(), table, key, &text));
-                judge(format!("{table}.{key} in the second file: {text}"), true);
+                put(&secrets_path, &file(&secrets(), table, key, &text));
+                check(format!("{table}.{key} in the second file: {text}"), true);
             }
-            // What has the look of a secret is not shown under any key; of a password nobody can tell.
-            if secret != MARK && !way.starts_with("KEY.") {
+            // A value that looks like a secret is hidden under any key. A password can't be recognised.
+            if secret != MARK && !syntax.starts_with("KEY.") {
                 for (table, key) in TEXTS {
-                    let text = way.replace("KEY", key).replace("SECRET", secret);
+                    let text = syntax.replace("KEY", key).replace("SECRET", secret);
                     put(&path, &file(&one, table, key, &text));
-                    judge(format!("{table}.{key}: {text}"), false);
+                    check(format!("{table}.{key}: {text}"), false);
                 }
             }
         }

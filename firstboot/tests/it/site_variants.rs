@@ -1,17 +1,18 @@
-//! Site files saved again as Windows, editors and spreadsheets save them: each is the same site, or a finding names the cause.
+//! Site files as other systems and editors save them: each is the same site, or a finding says why not.
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use cias_site::{Finding, LoadedSite};
 
-/// Stands in a comment of each sample: what a code page spells in its own way.
+/// A comment in each sample, whose bytes depend on the encoding.
 const COMMENT: &str = "# K\u{f6}ln\n";
 
-/// So many servers have an entry of their own in the large sample.
+/// The number of server entries in the large sample.
 const SERVERS: usize = 300;
 
-/// What a program makes of a text, and a part of what is found in it then; nothing where it stays the same site.
+/// A name, a way to save a text, and part of the expected finding (empty if the site is the same).
 type Variant = (&'static str, fn(&str) -> Vec<u8>, &'static str);
 
 const VARIANTS: [Variant; 21] = [
@@ -122,7 +123,7 @@ const VARIANTS: [Variant; 21] = [
     ),
 ];
 
-/// The same for the number of the first line, `schema = 1`, which a second file does not have.
+/// Variants of the number in `schema = 1`, which a secrets file does not have.
 const NUMBERS: [(&str, &str, &str); 8] = [
     ("a sign", "+1", ""),
     ("blanks around it", "  1\t", ""),
@@ -138,7 +139,7 @@ fn utf_16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(to_bytes).collect()
 }
 
-/// What comes of the site of these files; the first one is the site file.
+/// Loads these files; the first is the site file.
 fn examine(files: &[(&str, Vec<u8>)]) -> Result<LoadedSite, Vec<Finding>> {
     let folder = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
@@ -149,7 +150,7 @@ fn examine(files: &[(&str, Vec<u8>)]) -> Result<LoadedSite, Vec<Finding>> {
     cias_site::validate_site(&folder.path().join(files[0].0)).unwrap()
 }
 
-/// All that a site says, its secrets too.
+/// All values of a site, including its secrets.
 fn said(loaded: &LoadedSite) -> String {
     let secrets = &loaded.site.secrets;
     let general = &loaded.site.site;
@@ -178,7 +179,7 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
         .replace("\n[role]", &(servers.collect::<String>() + "\n[role]"));
     let one = fixture("good/one-file-rsa.toml");
     let secrets = fixture("secrets.toml");
-    // Each file of a sample is saved in each way, the others stay as they are.
+    // Each file of a sample is saved in each variant, while the others stay unchanged.
     for (sample, files) in [
         ("one file", vec![("site.toml", &one)]),
         (
@@ -200,22 +201,22 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
                 NUMBERS
                     .iter()
                     .filter(|_| *name == "site.toml")
-                    .map(|(way, number, cause)| {
+                    .map(|(variant, number, cause)| {
                         (
-                            *way,
+                            *variant,
                             text.replacen("schema = 1", &format!("schema = {number}"), 1)
                                 .into_bytes(),
                             *cause,
                         )
                     });
-            let ways = VARIANTS
+            let variants = VARIANTS
                 .iter()
-                .map(|(way, save, cause)| (*way, save(text), *cause));
-            for (way, bytes, cause) in ways.chain(numbers) {
+                .map(|(variant, save, cause)| (*variant, save(text), *cause));
+            for (variant, bytes, cause) in variants.chain(numbers) {
                 let mut saved = clean.clone();
                 saved[at].1 = bytes;
-                assert_ne!(saved[at].1, clean[at].1, "{way}");
-                let what = format!("{sample}, {name} with {way}");
+                assert_ne!(saved[at].1, clean[at].1, "{variant}");
+                let what = format!("{sample}, {name} with {variant}");
                 match examine(&saved) {
                     Ok(loaded) => {
                         assert_eq!(

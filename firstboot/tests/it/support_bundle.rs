@@ -46,7 +46,7 @@ fn hex(bytes: &[u8]) -> String {
         .fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
 }
 
-/// What must be in no bundle: the secrets, or telling parts of them, in the forms that they might take in a log.
+/// The secrets, or revealing parts of them, in each form in which they might appear in a log.
 fn secrets(pem: &str) -> Vec<String> {
     let site_key: Vec<u8> = (0..32)
         .map(|at| u8::from_str_radix(&SITE_KEY[at * 2..at * 2 + 2], 16).unwrap())
@@ -123,7 +123,7 @@ fn entries(bundle: &Path) -> BTreeMap<String, Vec<u8>> {
     found
 }
 
-/// A node whose site has secrets of its own, and the site's private key.
+/// A node whose site has distinctive secrets, and the site's private key.
 fn with_secrets() -> (Node, String) {
     let node = Node::new("fresh-node", MORE);
     let site = node.path("etc/cias/site.toml");
@@ -166,7 +166,7 @@ fn no_secret_comes_out_wherever_it_was_planted() {
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(planted(&pem).as_bytes()).unwrap();
     node.put("var/log/cias/firstboot.log.2.gz", packed.finish().unwrap());
-    // The cut lies in a private key.
+    // The size limit cuts the syslog in the middle of a private key.
     let end = format!(
         "\nthe end of the syslog{}\n",
         "\nx".repeat((1 << 20) / 2 - 60)
@@ -223,7 +223,7 @@ fn no_secret_comes_out_wherever_it_was_planted() {
 }
 
 #[test]
-fn where_a_log_has_no_room_its_newest_lines_stay_and_it_says_what_is_left_out() {
+fn without_enough_space_a_log_keeps_its_newest_lines_and_says_what_was_left_out() {
     let (node, pem) = with_secrets();
     let mut log: String = (0..200_000).fold(String::new(), |mut text, at| {
         writeln!(text, "2026-01-01T00:00:00Z line {at}").unwrap();
@@ -237,7 +237,7 @@ fn where_a_log_has_no_room_its_newest_lines_stay_and_it_says_what_is_left_out() 
 
     let bundle = node.path("b.tar.gz");
     let command = node.command(&["support", "--out", bundle.to_str().unwrap()], &[]);
-    // No file gets longer than 2 MiB, as on a disk that is almost full.
+    // Limit files to 2 MiB, as an almost full disk would.
     let limited = Command::new("/bin/sh")
         .args([
             "-c",
@@ -308,7 +308,7 @@ fn a_site_file_that_cannot_be_loaded_still_keeps_its_secrets() {
 }
 
 #[test]
-fn what_is_missing_is_listed_and_no_error() {
+fn missing_files_are_listed_in_the_manifest_and_are_no_error() {
     let node = Node::new("fresh-node", MORE);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     std::fs::create_dir_all(node.path("var/log/cias")).unwrap();
@@ -341,9 +341,9 @@ fn what_is_missing_is_listed_and_no_error() {
     node.wants(5, &out);
 }
 
-/// NTFS as most have it mounted keeps no modes.
+/// NTFS, as it is usually mounted, has no file modes.
 #[test]
-fn a_stick_that_keeps_no_modes_takes_a_bundle_and_a_warning_says_who_reads_it() {
+fn a_bundle_on_a_drive_without_file_modes_is_written_with_a_warning() {
     needs_root!();
     needs_program!("mkntfs");
     needs_program!("ntfs-3g");
@@ -377,7 +377,7 @@ fn a_stick_that_keeps_no_modes_takes_a_bundle_and_a_warning_says_who_reads_it() 
 }
 
 #[test]
-fn a_name_with_a_line_end_passes_for_no_line() {
+fn a_file_name_cannot_forge_a_line() {
     let node = Node::new("fresh-node", MORE);
     node.put("var/log/cias/a\nerror: b\u{1b}[2J.log", "x\n");
     let (_, stderr) = node.wants(
@@ -395,7 +395,7 @@ fn a_name_with_a_line_end_passes_for_no_line() {
 fn a_cluster_file_system_that_hangs_is_left_out_and_listed() {
     let node = Node::new("fresh-node", MORE);
     std::fs::create_dir_all(node.path("etc/pve")).unwrap();
-    // Whoever reads it waits for ever.
+    // Reading a fifo without a writer blocks for ever.
     nix::unistd::mkfifo(
         &node.path("etc/pve/.members"),
         nix::sys::stat::Mode::S_IRWXU,

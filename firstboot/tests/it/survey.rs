@@ -1,5 +1,5 @@
-//! What `cias facts --json` tells of a machine leads elsewhere to the decision that the installer makes there, whether the
-//! disks were in use when it was asked or not.
+//! A forecast from `cias facts --json` matches the installer's decision on that server, even if its
+//! disks were in use when the facts were gathered.
 
 use std::fs;
 
@@ -14,13 +14,13 @@ use crate::support::installer::{
 };
 use crate::support::loops::{Machine, put, put_signature, put_table};
 
-/// Gathers the facts of a machine, as they arrive elsewhere.
+/// Gathers the facts of a server, and passes them through JSON as `cias-builder match` gets them.
 fn survey(machine: &Machine) -> Survey {
     let survey = Survey::gather(&machine.system(), &machine.source()).unwrap();
     serde_json::from_str(&serde_json::to_string(&survey).unwrap()).unwrap()
 }
 
-/// Compares what is foreseen for a machine with what the installer decides there; returns what was chosen, or why not.
+/// Asserts that forecast and decision agree. Returns the chosen disk's line, or the refusal.
 #[track_caller]
 fn compare(machine: &Machine, survey: &Survey, more: &str) -> String {
     let site =
@@ -67,7 +67,7 @@ fn compare(machine: &Machine, survey: &Survey, more: &str) -> String {
 type Prepare = fn(&mut Machine);
 
 #[test]
-fn the_decision_that_is_foreseen_is_the_one_that_is_made() {
+fn the_forecast_matches_the_installers_decision() {
     needs_root!();
     let debian = |machine: &mut Machine| {
         machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
@@ -126,7 +126,7 @@ fn the_decision_that_is_foreseen_is_the_one_that_is_made() {
             "of pve, which has another member on /dev/edb",
         ),
         (
-            "the vendor's group on an array",
+            "Proxmox's volume group on an array",
             String::new(),
             |it| {
                 it.add("eda", 4 * GIB, |_| ());
@@ -160,7 +160,7 @@ fn the_decision_that_is_foreseen_is_the_one_that_is_made() {
 }
 
 #[test]
-fn a_disk_that_was_in_use_is_foreseen_as_it_is_after_a_boot_from_the_medium() {
+fn a_mounted_disk_is_forecast_as_the_installer_will_find_it() {
     needs_root!();
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
@@ -189,7 +189,7 @@ fn a_disk_that_was_in_use_is_foreseen_as_it_is_after_a_boot_from_the_medium() {
 }
 
 #[test]
-fn a_look_at_a_machine_changes_no_byte_of_it() {
+fn gathering_facts_changes_no_byte_on_any_disk() {
     needs_root!();
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));

@@ -1,16 +1,16 @@
-//! A server that was installed by hand, with stand-ins that stop, hold back and lay out as the real ones do.
+//! A server on which Proxmox VE was installed by hand, with stand-ins for its service commands.
 
 use super::node::Node;
 
-/// Stand-in of `create_pmxcfs_db`: the names and first lines of the files that it was given.
+/// Stand-in for `create_pmxcfs_db`: stores the name and first line of each file that it is given.
 pub const CREATE: &str =
     "(cd $1; for file in *; do echo $file; read -r line < $file; echo \"$line\"; done) > $2";
 
-/// A server with the test site, that is not installed yet.
+/// A server with the test site plus `more`, on which `cias setup` has not run yet.
 pub fn by_hand(more: &str) -> Node {
     let node = Node::new("by-hand", more);
     node.finds_itself();
-    // The real one unmounts the file system, which shows a link only while it is mounted.
+    // Stopping pve-cluster unmounts /etc/pve, so its files and the link `local` disappear.
     node.answers(
         "invoke-rc.d",
         Some("test \"$1 $2\" != 'pve-cluster stop' || /bin/rm -rf $ROOT/etc/pve/local $ROOT/etc/pve/*.cfg"),

@@ -1,4 +1,5 @@
-//! A machine as the installer sees it, on loop devices.
+//! A server as the installer sees it, with loop devices for disks.
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -20,7 +21,7 @@ pub const GIB: u64 = 1 << 30;
 pub const PARTITION: u32 = 100 * 2048;
 pub const BUILD: &str = "0123456789abcdef";
 
-/// A machine as the installer sees it; `site` is added to the test site.
+/// A server that has booted the installer; `site` is appended to the test site.
 pub fn installer(site: &str) -> Machine {
     let mut machine = Machine::new();
     let write = |path: &str, text: &[u8]| {
@@ -44,17 +45,17 @@ pub fn installer(site: &str) -> Machine {
         site_toml,
     };
     write("site.bin", &region::encode(&payload).unwrap());
-    // LVM would look at all disks of this machine; what it would say is told in its place.
+    // The real `vgs` would scan the disks of the machine that runs the tests.
     machine.answers.push(("vgs ".into(), 0, String::new()));
     machine
 }
 
-/// The part of a site file that names the system disk by what stays, so that it may carry data.
+/// Site file lines that name the system disk by its WWN, which allows erasing data on it.
 pub fn named(disk: &str) -> String {
     format!("[install.disk]\nwwn = \"{}\"\n", wwn(disk))
 }
 
-/// A server with a network port.
+/// The facts of a server with one NIC.
 pub fn facts() -> ServerFacts {
     ServerFacts {
         nics: vec![Nic {
@@ -96,7 +97,7 @@ pub fn apply(machine: &Machine, terminals: &Path, decision: &InstallDecision) ->
     preinstall::apply(&system, &source, &facts(), &mut console, decision, &options).map(drop)
 }
 
-/// Wants a refusal with that in its text, and every disk as it was.
+/// Asserts that the installer refuses with `wanted` in its message, and changes no disk.
 pub fn refuses(machine: &Machine, wanted: &str) {
     let before = machine.fingerprints();
     refused(
@@ -107,7 +108,7 @@ pub fn refuses(machine: &Machine, wanted: &str) {
     );
 }
 
-/// Wants a decision, then lets `change` happen, and wants a refusal with that in its text and no byte written.
+/// Like [`refuses`], but `change` happens between a successful decision and its execution.
 pub fn refuses_after(machine: &mut Machine, change: impl FnOnce(&mut Machine), wanted: &str) {
     let decision = decide(machine).unwrap();
     change(machine);
@@ -128,14 +129,14 @@ fn refused(machine: &Machine, result: Result<()>, before: &[String], wanted: &st
     assert!(!options(machine).answers.exists());
 }
 
-/// An ext3 partition with that file in it.
+/// Creates an ext3 partition with the file `marker` in it.
 pub fn put_boot_partition(machine: &Machine, disk: &str, marker: &str) -> String {
     prepare_boot_partition(machine, disk, |folder| {
         fs::write(folder.join(marker), "{\"site\": \"elsewhere\"}").unwrap();
     })
 }
 
-/// An ext3 partition with what `prepare` puts into it.
+/// Creates an ext3 partition, and has `prepare` fill it while it is mounted.
 pub fn prepare_boot_partition(
     machine: &Machine,
     disk: &str,

@@ -1,7 +1,8 @@
-//! Loop devices in place of disks, and a root in which only they can be seen.
+//! Loop devices that stand in for disks, below a root directory that shows no others. Needs root.
 //!
-//! They are called `eda`, `edb`, ..., names that the vendor's code takes and no machine of today has; the runner turns
-//! them into the loop devices. Everything goes with the value: mounts, loop devices, files. Needs root.
+//! The disks are called `eda`, `edb` and so on: Proxmox's installer accepts these names, and no
+//! current machine has them. The runner translates them to the loop devices.
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -34,21 +35,20 @@ fn run(program: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-/// Something that happens on the machine.
+/// A change to the machine that a test triggers in the middle of an operation.
 pub type Event = Box<dyn FnOnce() + Send>;
 
-/// The world wide name that udev tells of a disk here.
+/// The world wide name that udev reports for a test disk.
 pub fn wwn(name: &str) -> String {
     name.bytes().fold("0x5000c5".to_owned(), |text, byte| {
         format!("{text}{byte:02x}")
     })
 }
 
-/// One loop device with its file.
 struct Loop {
     device: String,
     image: PathBuf,
-    /// Another process will detach it.
+    /// The device belongs to the parent process, which detaches it.
     lent: bool,
 }
 
@@ -62,23 +62,23 @@ impl Drop for Loop {
     }
 }
 
-/// A machine whose disks are loop devices.
+/// A machine whose disks are loop devices. Dropping it removes its mounts, devices and files.
 pub struct Machine {
-    /// What commands are answered with instead of being run: the beginning of the line, exit code, output.
+    /// Commands that are answered instead of run: command prefix, exit code and output.
     pub answers: Vec<(String, i32, String)>,
-    /// Commands that can't be run to their end: the beginning of the line, and the class of the error.
+    /// Commands that fail to run: command prefix and error class.
     pub errors: Vec<(String, ErrorClass)>,
-    /// Calls whose line begins so wait until that many of them run.
+    /// Commands with this prefix wait for each other at the barrier.
     pub together: Option<(String, Barrier)>,
-    /// What happens once, before the first call whose line begins so.
+    /// An event that happens once, before the first command with this prefix.
     pub meanwhile: Mutex<Option<(String, Event)>>,
-    /// The lines of all calls.
+    /// The command lines of all calls so far.
     pub calls: Mutex<Vec<String>>,
     /// The simulated clock, which only `sleep` advances.
     clock: Mutex<Duration>,
     loops: BTreeMap<String, Loop>,
     root: PathBuf,
-    /// Nothing if another process made the machine.
+    /// `None` if the parent process owns the directory.
     own: Option<tempfile::TempDir>,
 }
 
@@ -96,8 +96,8 @@ impl Machine {
         Self::at(root.to_owned(), BTreeMap::new(), Some(folder))
     }
 
+    /// The machine that the parent process has created at `root`, and will clean up.
     #[cfg(feature = "failpoints")]
-    /// The machine that another process made at `root`, which takes it away, too.
     pub fn lent(root: &Path) -> Self {
         let entries = fs::read_dir(root.join("images")).unwrap();
         let lent = |image: PathBuf| {
@@ -137,17 +137,15 @@ impl Machine {
         }
     }
 
-    /// The machine's root.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Adds a disk of so many bytes; `prepare` writes to its image first.
+    /// Adds a disk of `size` bytes; `prepare` writes to its image first.
     pub fn add(&mut self, name: &str, size: u64, prepare: impl FnOnce(&mut File)) {
         self.attach(name, size, prepare, &["-P"]);
     }
 
-    /// Adds a disk that the kernel does not write to.
     pub fn add_read_only(&mut self, name: &str, size: u64) {
         self.attach(name, size, |_| (), &["-r"]);
     }
@@ -192,8 +190,8 @@ impl Machine {
         );
     }
 
-    /// Makes a disk look, to whoever asks sysfs, as if `device` with the attributes `files` were built on it and on
-    /// `others`. No kernel stands behind it: a stand-in.
+    /// Makes sysfs show `device`, with the attributes `files`, as a holder of `disks`. The kernel
+    /// knows nothing of that device.
     pub fn hold(&self, device: &str, files: &[(&str, &str)], disks: &[&str]) {
         let block = self.root().join("sys/block");
         for (file, text) in files {
@@ -221,12 +219,11 @@ impl Machine {
         }
     }
 
-    /// The real device of a disk.
+    /// The path of a disk's loop device.
     pub fn device(&self, name: &str) -> &str {
         &self.loops[name].device
     }
 
-    /// Where its disks are looked for.
     pub fn source(&self) -> DiskSource<'_> {
         DiskSource {
             extra_devices: self.names(),
@@ -234,17 +231,15 @@ impl Machine {
         }
     }
 
-    /// Names of the disks.
     pub fn names(&self) -> Vec<String> {
         self.loops.keys().cloned().collect()
     }
 
-    /// What a step works on.
     pub fn system(&self) -> System<'_> {
         System::new(Sysroot::new(self.root()), self)
     }
 
-    /// Makes the kernel know the first partition of a disk, sectors from [`put_table`]; some kernels read no tables.
+    /// Tells the kernel of the partition from [`put_table`], as some kernels read no tables.
     pub fn add_partition(&self, name: &str, sectors: u32) -> String {
         let partition = format!("{}p1", self.device(name));
         if !Path::new(&partition).exists() {
@@ -256,7 +251,7 @@ impl Machine {
         partition
     }
 
-    /// A number that changes with any byte of the disk; holes, which are zero, need not be read for it.
+    /// A hash of the disk's content. Holes are skipped, which makes large sparse disks cheap.
     pub fn fingerprint(&self, name: &str) -> String {
         const BLOCK: usize = 1 << 16;
         File::open(self.device(name)).unwrap().sync_all().unwrap();
@@ -264,7 +259,7 @@ impl Machine {
         let size = file.metadata().unwrap().len();
         let mut at = 0;
         let mut hash = Sha256::new();
-        // Blocks of zeroes count as holes, wherever they are kept.
+        // Blocks of zeroes count as holes, so the hash does not depend on the allocation.
         while let Ok(data) = lseek(&file, at, Whence::SeekData) {
             let block = u64::try_from(data).unwrap() / BLOCK as u64 * BLOCK as u64;
             let length = usize::try_from((size - block).min(BLOCK as u64)).unwrap();
@@ -280,7 +275,6 @@ impl Machine {
         format!("{:x}", hash.finalize())
     }
 
-    /// Fingerprints of all disks.
     pub fn fingerprints(&self) -> Vec<String> {
         self.loops
             .keys()
@@ -288,7 +282,7 @@ impl Machine {
             .collect()
     }
 
-    /// Bytes of a disk, as its device shows them.
+    /// Reads through the loop device, not from the image file.
     pub fn bytes(&self, name: &str, at: u64, length: usize) -> Vec<u8> {
         let mut file = File::open(self.device(name)).unwrap();
         file.seek(SeekFrom::Start(at)).unwrap();
@@ -297,7 +291,7 @@ impl Machine {
         bytes
     }
 
-    /// What is mounted below the machine's root, the innermost last: the device, and where it is.
+    /// Device and mount point of each mount below the machine's root, the innermost last.
     fn mounts(&self) -> Vec<(String, String)> {
         let text = fs::read_to_string("/proc/mounts").unwrap();
         let mounts = text.lines().filter_map(|line| line.split_once(' '));
@@ -317,8 +311,9 @@ impl Machine {
         assert!(self.unmounted(), "busy: {:?}", self.mounts());
     }
 
-    /// A program that another test starts at this moment has our open files, too, until it runs. What another test's mount namespace
-    /// has as well is written to until it goes there, and nobody can have it alone.
+    /// Retries, because a child that another test has just forked holds our open files until it
+    /// calls `exec`. Then waits until each device can be opened exclusively, because another test's
+    /// mount namespace may still have it mounted.
     fn unmounted(&self) -> bool {
         let end = Instant::now() + Duration::from_secs(30);
         let until = |holds: &dyn Fn() -> bool| {
@@ -351,8 +346,8 @@ impl Machine {
     }
 }
 
+/// Retries, because a process that has just ended may still hold the device.
 #[cfg(feature = "failpoints")]
-/// Mounts a file system for a look. What ended a moment ago may still hold the device.
 pub fn mount_read_only(device: &str, folder: &Path) {
     let end = Instant::now() + Duration::from_secs(30);
     loop {
@@ -386,7 +381,7 @@ impl Drop for Machine {
 }
 
 impl Machine {
-    /// What happens before a call whose line that is.
+    /// Runs the pending event if `line` is the command that it waits for.
     fn happens(&self, line: &str) {
         let event = self
             .meanwhile
@@ -442,7 +437,7 @@ impl Runner for Machine {
                 stderr: text.clone(),
             });
         }
-        // This machine's udev knows no disk of such a name, and its kernel finds no other while a test runs.
+        // The real udev knows no disk by these names.
         if let Some((_, name)) = line.split_once("udevadm info --query=property --path=/sys/block/")
         {
             return Ok(Output {
@@ -470,13 +465,12 @@ impl Runner for Machine {
     }
 }
 
-/// Writes bytes into an image.
 pub fn put(file: &mut File, at: u64, bytes: &[u8]) {
     file.seek(SeekFrom::Start(at)).unwrap();
     file.write_all(bytes).unwrap();
 }
 
-/// Writes what a real tool wrote: a listing of tests/fixtures/signatures.
+/// Replays what a real tool wrote to a disk, from a listing in tests/fixtures/signatures.
 pub fn put_signature(file: &mut File, name: &str) {
     let path = format!(
         "{}/tests/fixtures/signatures/{name}.txt",
@@ -492,7 +486,7 @@ pub fn put_signature(file: &mut File, name: &str) {
     }
 }
 
-/// A DOS partition table with one partition of `sectors` from sector 2048 on, from which a machine would start.
+/// Writes a DOS partition table with one bootable partition of `sectors`, from sector 2048.
 pub fn put_table(file: &mut File, sectors: u32) {
     let mut entry = [0; 16];
     entry[0] = 0x80;

@@ -1,4 +1,5 @@
-//! Stand-in: a Master in a folder. The sshd, the ssh and the program are real, on loopback.
+//! Stand-in: a Master in a directory. Its sshd, ssh and `cias` are real, and talk over loopback.
+
 use std::fs;
 use std::io::{BufReader, Read};
 use std::net::{Ipv4Addr, TcpListener};
@@ -23,10 +24,10 @@ use super::node::Node;
 use super::wire::{DEADLINE, until};
 
 const LISTEN: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// What the Master's waits are divided by.
+/// The Master's timeouts are divided by this.
 const HURRY: u32 = 10;
 
-/// Its files, but for the site file. The processes are those of this machine.
+/// The Master's files, apart from the site file. `/proc` is the real one.
 const FILES: &str = "/proc -> /proc
 /keys/
 /etc/hostname = pve-rack-a-0-1
@@ -37,14 +38,13 @@ const FILES: &str = "/proc -> /proc
   Version: 3.2-4
 ";
 
-/// A Master whose enrolment listens; both go with the value.
+/// A Master with a running enrolment service, which stops when the value is dropped.
 pub struct Master {
     node: Node,
     port: u16,
     hurry: u32,
 }
 
-/// All that a node has.
 impl std::ops::Deref for Master {
     type Target = Node;
 
@@ -54,20 +54,21 @@ impl std::ops::Deref for Master {
 }
 
 impl Master {
-    /// One with this `enrol.mode`, and this at the end of its site file; `None` where no sshd may run for root.
-    pub fn new(mode: &str, at_its_end: &str) -> Option<Self> {
-        Self::in_a_hurry(mode, at_its_end, HURRY)
+    /// A Master with this `enrol.mode`, and `more_site` appended to its site file. `None` means that
+    /// the test has been reported as skipped, and must return.
+    pub fn new(mode: &str, more_site: &str) -> Option<Self> {
+        Self::in_a_hurry(mode, more_site, HURRY)
     }
 
-    /// The same, all of whose waits are divided by `hurry`.
-    pub fn in_a_hurry(mode: &str, at_its_end: &str, hurry: u32) -> Option<Self> {
+    /// Like [`Master::new`], with all timeouts divided by `hurry`.
+    pub fn in_a_hurry(mode: &str, more_site: &str, hurry: u32) -> Option<Self> {
         cias_host::needs!(
             !super::is_under_old_target_filter(),
             "Debian 12's OpenSSH does not run under the filter of ci/old-target",
             None
         );
         cias_host::needs_root!(None);
-        // sshd takes no keys from below a folder that others may write to, as /tmp is; and it locks itself in /run/sshd.
+        // sshd rejects keys below a world-writable directory such as /tmp, and chroots to /run/sshd.
         fs::create_dir_all("/run/sshd").unwrap();
         let node = Node::with(Tree::within(Path::new("/run"), FILES));
         let port = TcpListener::bind((LISTEN, 0))
@@ -89,7 +90,7 @@ impl Master {
                     .success()
             );
         }
-        master.write_site(mode, at_its_end);
+        master.write_site(mode, more_site);
         master.put(
             "etc/ssh/ssh_host_ecdsa_key.pub",
             master.read("keys/host.pub"),
@@ -109,7 +110,7 @@ impl Master {
     }
 
     /// Replaces the site file.
-    pub fn write_site(&self, mode: &str, at_its_end: &str) {
+    pub fn write_site(&self, mode: &str, more_site: &str) {
         let text = include_str!("site.toml");
         let (before, rest) = text.split_once("join_key = ").unwrap();
         let (_, after) = rest.split_once("vrrp_password").unwrap();
@@ -124,13 +125,13 @@ impl Master {
         };
         let keys = pair("join_key", "join") + &pair("enrol_host_key", "host");
         let enrol = format!(
-            "[enrol]\nmode = \"{mode}\"\nport = {}\n{at_its_end}",
+            "[enrol]\nmode = \"{mode}\"\nport = {}\n{more_site}",
             self.port
         );
         self.put_site(&format!("{before}{keys}vrrp_password{after}{enrol}"));
     }
 
-    /// Has the service run, as the agent does.
+    /// Makes sure that the enrolment service runs, as the agent does.
     pub fn keep(&self) {
         let command = self.line(&["enrol", "serve", "--hurry", &self.hurry.to_string()]);
         self.as_system(|system| {
@@ -138,7 +139,7 @@ impl Master {
         });
     }
 
-    /// Has the service run as on a machine whose root has this password field in `/etc/shadow`: in a mount namespace of its own.
+    /// Restarts the service in a mount namespace where root has this password field in `/etc/shadow`.
     pub fn keep_with_password(&self, field: &str) {
         self.as_system(|system| service::stop(system).unwrap());
         let real = fs::read_to_string("/etc/shadow").unwrap();
@@ -167,7 +168,6 @@ impl Master {
         what(&System::new(self.root(), &host));
     }
 
-    /// The site as the program reads it.
     fn site(&self) -> Site {
         installed::load(&self.root()).unwrap()
     }
@@ -177,12 +177,12 @@ impl Master {
         self.read("run/cias/enrol-sshd.pid")
     }
 
-    /// A private key; with `.pub` its public half.
+    /// The path of a private key; the public key has the extension `.pub`.
     pub fn key(&self, name: &str) -> PathBuf {
         self.path("keys").join(name)
     }
 
-    /// What the cluster is: whether it has quorum, which nodes besides the Master it counts, and which of them are online.
+    /// Sets whether the cluster has quorum, its other nodes, and which of those are online.
     pub fn cluster(&self, quorate: bool, counted: &[&str], online: &[&str]) {
         let others = counted
             .iter()
@@ -190,7 +190,7 @@ impl Master {
         self.joins(u8::from(quorate), &others.collect::<Vec<_>>());
     }
 
-    /// What became of the place of that machine.
+    /// The state of server `number` in the ledger.
     pub fn state(&self, number: u8) -> LedgerState {
         ledger_store::read(&self.root())
             .unwrap()
@@ -199,7 +199,7 @@ impl Master {
             .state
     }
 
-    /// The mails' subjects so far.
+    /// The subjects of the mails sent so far.
     pub fn subjects(&self) -> Vec<String> {
         let mails = self.read("mails");
         let subjects = mails
@@ -208,12 +208,11 @@ impl Master {
         subjects.map(ToOwned::to_owned).collect()
     }
 
-    /// The enrolment's log.
     pub fn log(&self) -> String {
         self.read("var/log/cias/enrol.log")
     }
 
-    /// Takes all these slots but the first, as other sessions would.
+    /// Takes all connection slots of this kind except the first, as other sessions would.
     pub fn fill(&self, kind: &str, count: usize) -> Vec<Flock<fs::File>> {
         let folder = self.path("run/cias").join(kind);
         fs::create_dir_all(&folder).unwrap();
@@ -222,13 +221,13 @@ impl Master {
             .collect()
     }
 
-    /// Runs `cias` there and wants `code`; returns both streams.
+    /// Runs `cias`, asserts its exit code, and returns standard output and error together.
     pub fn cias(&self, code: i32, args: &[&str]) -> String {
         let (stdout, stderr) = self.wants(code, args);
         stdout + &stderr
     }
 
-    /// An ssh with that key and these options and words.
+    /// An ssh command that logs in with `key` and runs `words`.
     pub fn ssh(&self, key: &str, options: &[&str], words: &[&str]) -> Command {
         let known = self.key("known_hosts");
         fs::write(
@@ -263,12 +262,11 @@ impl Master {
         command
     }
 
-    /// Runs it to its end.
     pub fn ssh_ends(&self, key: &str, options: &[&str], words: &[&str]) -> Output {
         self.ssh(key, options, words).output().unwrap()
     }
 
-    /// What machine `number` asks when all is well.
+    /// A valid join request of server `number`.
     pub fn ask(&self, number: u8) -> JoinRequest {
         JoinRequest {
             version: PROTOCOL_VERSION,
@@ -282,26 +280,26 @@ impl Master {
         }
     }
 
-    /// A session in which machine `number` was let in.
+    /// Opens a session in which server `number` has been admitted.
     pub fn lets_in(&self, number: u8) -> Session {
         let mut session = self.asks(self.ask(number));
         session.is_welcome();
         session
     }
 
-    /// A session in which this is asked.
-    pub fn asks(&self, ask: JoinRequest) -> Session {
-        self.begins(&NodeMessage::Request(ask))
+    /// Opens a session and sends the request.
+    pub fn asks(&self, request: JoinRequest) -> Session {
+        self.begins(&NodeMessage::Request(request))
     }
 
-    /// A session that begins with this word.
-    pub fn begins(&self, word: &NodeMessage) -> Session {
+    /// Opens a session and sends any first message.
+    pub fn begins(&self, message: &NodeMessage) -> Session {
         let mut session = self.connects();
-        session.says(word);
+        session.says(message);
         session
     }
 
-    /// A session in which nothing was said yet.
+    /// Opens a session and sends nothing.
     pub fn connects(&self) -> Session {
         let mut child = self
             .ssh("join", &[], &[])
@@ -321,7 +319,7 @@ impl Master {
 impl Drop for Master {
     fn drop(&mut self) {
         self.as_system(|system| service::stop(system).unwrap());
-        // What still takes a join back writes below the folder, which is to go.
+        // A process that is still rolling back a join would write into the directory as it is removed.
         let own = self.path("").display().to_string();
         let end = Instant::now() + DEADLINE;
         while is_named_by_a_process(own.trim_end_matches('/')) && Instant::now() < end {
@@ -330,7 +328,6 @@ impl Drop for Master {
     }
 }
 
-/// Does the command line of any process name this folder?
 fn is_named_by_a_process(folder: &str) -> bool {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     processes
@@ -338,7 +335,7 @@ fn is_named_by_a_process(folder: &str) -> bool {
         .any(|line| String::from_utf8_lossy(&line).contains(folder))
 }
 
-/// The host name of machine `number`.
+/// The host name of server `number`.
 pub fn name(number: u8) -> String {
     format!("pve-rack-a-1-{number}")
 }
@@ -350,12 +347,11 @@ fn who(number: u8) -> HardwareId {
     }
 }
 
-/// The id of machine `number`.
 pub fn machine(number: u8) -> MachineId {
     MachineId::from_macs(&who(number).macs).unwrap()
 }
 
-/// One session of ssh, the node's side.
+/// The joining server's side of an enrolment session.
 pub struct Session {
     child: Child,
     input: Option<ChildStdin>,
@@ -363,12 +359,10 @@ pub struct Session {
 }
 
 impl Session {
-    /// Says it.
     pub fn says(&mut self, what: &NodeMessage) {
         write_message(self.input.as_mut().unwrap(), what).unwrap();
     }
 
-    /// The next line.
     pub fn hears(&mut self) -> MasterMessage {
         if let Some(line) = read_message(&mut self.output).unwrap() {
             return line;
@@ -383,7 +377,7 @@ impl Session {
         panic!("the session ended: {said}");
     }
 
-    /// The next line, which must be the welcome.
+    /// Skips `Wait` messages, and returns the welcome that must follow.
     pub fn is_welcome(&mut self) -> cias_firstboot::cluster::enrol::protocol::JoinWelcome {
         loop {
             match self.hears() {
@@ -394,7 +388,7 @@ impl Session {
         }
     }
 
-    /// The next line, which must be a refusal; and whether it is for good.
+    /// Returns the reason of the refusal that must come next, and whether the refusal is final.
     pub fn is_refused(&mut self) -> (String, bool) {
         match self.hears() {
             MasterMessage::Refused(refused) => (refused.reason, refused.is_final),
@@ -402,7 +396,7 @@ impl Session {
         }
     }
 
-    /// As when the node's power goes: nothing is said any more, and nothing closed in order.
+    /// Simulates a power cut on the joining server: the session ends without a message.
     pub fn dies(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -411,7 +405,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The child may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,4 +1,5 @@
-//! A node in a folder: a machine's files, and small scripts in place of the commands that would change this machine.
+//! A node in a directory, with small scripts in place of the commands that would change the host.
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,30 +10,29 @@ use cias_host::testing::{Tree, cluster};
 use cias_site::Site;
 use serde_json::Value;
 
-/// The part of a site file by which the machines of the fixtures are founders.
+/// Site file lines that pin the server of the fixtures as founder.
 pub const PIN: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
 
-/// The test site with `more` at its end.
+/// The test site with `more` appended.
 pub fn site_with(more: &str) -> Site {
     let text = format!("{}{more}", include_str!("site.toml"));
     cias_site::from_text(&text).unwrap_or_else(|findings| panic!("{findings:?}"))
 }
 
-/// A node with the files of a machine and a site file.
 pub struct Node {
     tree: Tree,
     commands: tempfile::TempDir,
 }
 
 impl Node {
-    /// A node with the test site and `more` at its end.
+    /// A node from the fixture `machine`, with `more` appended to the test site.
     pub fn new(machine: &str, more: &str) -> Self {
         let node = Self::with(Tree::from_fixture(machine));
         node.site(more);
         node
     }
 
-    /// A node with these files.
+    /// A node with these files and no site file.
     pub fn with(tree: Tree) -> Self {
         let node = Self {
             tree,
@@ -47,47 +47,44 @@ impl Node {
         self.put_site(&format!("{}{more}", include_str!("site.toml")));
     }
 
-    /// Replaces the site file by this one.
     pub fn put_site(&self, text: &str) {
         let path = self.put("etc/cias/site.toml", text);
         std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)).unwrap();
     }
 
-    /// Where a file of the node is.
     pub fn path(&self, relative: &str) -> PathBuf {
         self.tree.path().join(relative)
     }
 
-    /// Its files as the functions of the program take them.
     pub fn root(&self) -> Sysroot {
         Sysroot::new(self.tree.path())
     }
 
-    /// A file of the node, empty if it is not there.
+    /// Reads a file of the node; a missing file is empty.
     pub fn read(&self, relative: &str) -> String {
         std::fs::read_to_string(self.path(relative)).unwrap_or_default()
     }
 
-    /// A file of the node with JSON, which is null while it is not there.
+    /// Reads a JSON file of the node; a missing or incomplete file is null.
     pub fn read_json(&self, relative: &str) -> Value {
         serde_json::from_str(&self.read(relative)).unwrap_or_default()
     }
 
-    /// Writes a file, and returns where it is.
+    /// Writes a file, and returns its path.
     pub fn put(&self, relative: &str, text: impl AsRef<[u8]>) -> PathBuf {
         let path = self.path(relative);
         cluster::put(&path, text);
         path
     }
 
-    /// Makes it a member of the cluster, or shows it what has become of that: whether there is quorum, and which others are online.
+    /// Makes the node a cluster member that sees this quorum and these other nodes (1 is online).
     pub fn joins(&self, quorate: u8, others: &[(&str, u8)]) {
         let name = self.read("etc/hostname");
         let nodes = [&[(name.trim(), 1)], others].concat();
         cluster::join(self.tree.path(), name.trim(), quorate, &nodes);
     }
 
-    /// Replaces a stand-in; without a script it is the usual one.
+    /// Replaces a command's stand-in by `script`. `None` restores all default stand-ins.
     pub fn answers(&self, name: &str, script: Option<&str>) {
         match script {
             Some(script) => {
@@ -98,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Has a stand-in do `script`, and then what it usually does.
+    /// Makes a stand-in run `script` before its default behaviour.
     pub fn does_first(&self, name: &str, script: &str) {
         self.answers(
             name,
@@ -106,25 +103,25 @@ impl Node {
         );
     }
 
-    /// Has the node's program found by its name, as on a machine.
+    /// Puts the real `cias-firstboot` on the node's `PATH`.
     pub fn finds_itself(&self) {
         std::os::unix::fs::symlink(program(), self.commands.path().join("cias-firstboot")).unwrap();
     }
 
-    /// Has this script found by the name of the node's program.
+    /// Replaces `cias-firstboot` on the node's `PATH` by `script`.
     pub fn finds_another(&self, script: &str) {
-        // Not written through the link to the program itself.
+        // Remove the link first, or the script would overwrite the real program.
         std::fs::remove_file(self.commands.path().join("cias-firstboot")).unwrap();
         self.answers("cias-firstboot", Some(script));
     }
 
-    /// Runs `cias` on the node; it finds no command but the stand-ins. `CIAS_SHIPPED` names the released binary where
-    /// that is to be tested (ci/old-target).
+    /// Runs `cias` with only the stand-ins on its `PATH`. ci/old-target sets `CIAS_SHIPPED` to test
+    /// the release binary instead.
     pub fn cias(&self, args: &[&str], env: &[(&str, &str)]) -> Output {
         self.command(args, env).output().unwrap()
     }
 
-    /// As [`Node::cias`], to be started.
+    /// The command that [`Node::cias`] runs.
     pub fn command(&self, args: &[&str], env: &[(&str, &str)]) -> Command {
         let mut command = Command::new(program());
         command
@@ -138,7 +135,7 @@ impl Node {
         command
     }
 
-    /// The same as a line for a shell.
+    /// [`Node::command`] as a shell command line.
     pub fn line(&self, args: &[&str]) -> String {
         let command = self.command(args, &[]);
         let variables = command
@@ -157,7 +154,7 @@ impl Node {
         serde_json::from_str(&self.wants(0, &[args, &["--json"]].concat()).0).unwrap()
     }
 
-    /// Runs `cias` and wants `code`; returns standard output and standard error.
+    /// Runs `cias`, asserts its exit code, and returns standard output and standard error.
     pub fn wants(&self, code: i32, args: &[&str]) -> (String, String) {
         let output = self.cias(args, &[]);
         let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -171,7 +168,7 @@ impl Node {
         (stdout, stderr)
     }
 
-    /// Every file and link below the node with its content or target, but what differs from run to run.
+    /// Every file and link of the node with its content or target, except what varies between runs.
     pub fn snapshot(&self) -> BTreeMap<PathBuf, String> {
         let mut found = BTreeMap::new();
         collect(self.tree.path(), self.tree.path(), &mut found);
@@ -196,7 +193,7 @@ fn program() -> std::ffi::OsString {
     std::env::var_os("CIAS_SHIPPED").unwrap_or(env!("CARGO_BIN_EXE_cias-firstboot").into())
 }
 
-/// Takes out of a journal what it tells of runs that were cut short.
+/// Removes from a journal what it records about interrupted runs.
 fn forget_cuts(state: &mut serde_json::Value) {
     for stage in state["stages"].as_array_mut().into_iter().flatten() {
         stage.as_object_mut().unwrap().remove("resumed");

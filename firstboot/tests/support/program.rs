@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Writes one that may be run.
+/// Writes an executable file.
 #[allow(
     clippy::unwrap_used,
     reason = "a test that cannot set its machine up must stop"
@@ -16,10 +16,10 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>) {
     );
 }
 
-/// Writes several into `folder`, by a process of its own.
+/// Writes executable files into `folder`, using a child process.
 ///
-/// If this process wrote them, a child that another test starts in the same moment would hold a file open for writing until it has
-/// become its program, and the kernel starts no program that is open for writing ("Text file busy").
+/// If this process wrote them, a child that another test forks at that moment would hold them open
+/// for writing until its `exec`, and running them would fail with "Text file busy".
 #[allow(
     clippy::unwrap_used,
     reason = "a test that cannot set its machine up must stop"

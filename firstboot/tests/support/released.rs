@@ -1,4 +1,4 @@
-//! What the release wrote and said, in `tests/fixtures/released`; its INDEX tells what each file is.
+//! Files and output of the last release, in `tests/fixtures/released`. Its INDEX describes them.
 #![allow(clippy::unwrap_used, reason = "a test without its fixture must stop")]
 #![allow(dead_code, reason = "each test program uses its part")]
 
@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-/// The folder with all of it.
 pub fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../firstboot/tests/fixtures/released")
 }
@@ -20,7 +19,7 @@ pub fn said(name: &str) -> Value {
     serde_json::from_str(&text).unwrap()
 }
 
-/// Wants each field that the release printed in what is printed today, with the same type; there may be more.
+/// Asserts that today's JSON has each field of the release's, with the same type. It may have more.
 #[track_caller]
 pub fn has_all_fields(name: &str, today: &str) {
     let mut lost = Vec::new();
@@ -35,7 +34,7 @@ pub fn has_all_fields(name: &str, today: &str) {
 
 fn compare(released: &Value, today: &Value, at: &str, lost: &mut Vec<String>) {
     match (released, today) {
-        // Whatever the field may hold, this was nothing.
+        // A null says nothing about the field's type.
         (Value::Null, _) => {}
         (Value::Object(old), Value::Object(new)) => {
             for (key, old) in old {
@@ -46,7 +45,7 @@ fn compare(released: &Value, today: &Value, at: &str, lost: &mut Vec<String>) {
                 }
             }
         }
-        // There may be other entries, or none today; those that there are look the same.
+        // The number of entries may differ; only their shape is compared.
         (Value::Array(old), Value::Array(new)) => {
             if let (Some(old), Some(new)) = (merged(old), merged(new)) {
                 compare(&old, &new, &format!("{at}/*"), lost);
@@ -57,7 +56,7 @@ fn compare(released: &Value, today: &Value, at: &str, lost: &mut Vec<String>) {
     }
 }
 
-/// One entry that has all that the entries of a list have.
+/// Merges the entries of a list into one that has all their fields.
 fn merged(entries: &[Value]) -> Option<Value> {
     entries
         .iter()

@@ -1,4 +1,5 @@
-//! A server of the test's wire: a node in a folder, whose agent runs in a network namespace.
+//! A server on the test network: a node in a directory, whose agent runs in a network namespace.
+
 use std::os::unix::fs::symlink;
 
 use nix::sys::signal::{Signal, kill};
@@ -8,23 +9,20 @@ use serde_json::Value;
 use super::node::Node;
 use super::wire::{HURRY, Space, Wire, wait_telling};
 
-/// A machine on the wire.
 pub struct Server {
-    /// Its files.
     pub node: Node,
-    /// Its network.
     pub space: Space,
-    /// Its agent, while it runs.
+    /// The agent's process, while it runs.
     pub agent: Option<Pid>,
 }
 
 impl Server {
-    /// The machine with this number, with `more` at the end of its site file.
+    /// Starts server `number`, with `more` appended to its site file.
     pub fn new(wire: &mut Wire, number: u8, more: &str) -> Self {
         Self::prepared(wire, number, more, |_| ())
     }
 
-    /// The same; `prepare` changes its files before its agent starts.
+    /// Like [`Server::new`]; `prepare` changes the node's files before its agent starts.
     pub fn prepared(wire: &mut Wire, number: u8, more: &str, prepare: impl FnOnce(&Node)) -> Self {
         let node = Node::new("fresh-node", more);
         std::fs::write(node.path("sys/class/net/eth0/address"), mac(number)).unwrap();
@@ -35,7 +33,7 @@ impl Server {
         )
         .unwrap();
         for name in ["bond0", "vmbr0"] {
-            // Of the namespace that the agent is in.
+            // The link resolves in the agent's own namespace.
             symlink(
                 format!("/sys/class/net/{name}"),
                 node.path(&format!("sys/class/net/{name}")),
@@ -54,24 +52,22 @@ impl Server {
         server
     }
 
-    /// Plugs its port into the wire.
     pub fn plug(&mut self, wire: &mut Wire) {
         wire.plug(self.space.id(), "bond0");
         self.space.run("ip link set bond0 up");
     }
 
-    /// Starts its agent.
     pub fn start(&mut self) {
         self.agent = Some(self.begin(&["agent", "--hurry", &HURRY.to_string()]));
     }
 
-    /// Runs `cias` in its network and returns the exit code.
+    /// Runs `cias` in the server's namespace, and returns its exit code.
     pub fn cias(&mut self, args: &[&str]) -> i32 {
         let pid = self.begin(args);
         self.space.reap(pid)
     }
 
-    /// Starts `cias` in its network.
+    /// Starts `cias` in the server's namespace, without waiting for it.
     pub fn begin(&mut self, args: &[&str]) -> Pid {
         let errors = self.node.path("stderr");
         let line = format!(
@@ -82,24 +78,24 @@ impl Server {
         self.space.start(&line)
     }
 
-    /// Ends its agent by a signal, and returns its exit code.
+    /// Sends the agent a signal, and returns its exit code.
     pub fn kill(&mut self, signal: Signal) -> i32 {
         let pid = self.agent.take().unwrap();
         kill(pid, signal).unwrap();
         self.space.reap(pid)
     }
 
-    /// What the agent published last.
+    /// The status that the agent published last.
     pub fn published(&self) -> Value {
         self.node.read_json("run/cias/agent.json")
     }
 
-    /// What the agent remembers.
+    /// The agent's persistent state.
     pub fn memory(&self) -> Value {
         self.node.read_json("var/lib/cias/agent.json")
     }
 
-    /// Waits until what is published holds, and returns it.
+    /// Waits until the published status satisfies `holds`, and returns that status.
     pub fn waits_for(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let tell = || {
             let logs = ["stderr", "var/log/cias/firstboot.log"]
@@ -110,12 +106,11 @@ impl Server {
         wait_telling(tell, || Some(self.published()).filter(&holds))
     }
 
-    /// Waits for a phase.
     pub fn waits_for_phase(&self, phase: &str) -> Value {
         self.waits_for(phase, |published| published["phase"] == phase)
     }
 
-    /// Waits until all that follows from a decision is done.
+    /// Waits until the agent's `cias run` has completed.
     pub fn waits_until_settled(&self) -> Value {
         self.waits_for("cias run", |published| {
             published["run"]
@@ -130,7 +125,7 @@ impl Drop for Server {
         if self.agent.is_some() {
             self.kill(Signal::SIGKILL);
         }
-        // What the agent had begun outlives it, such as a stand-in that never answers.
+        // The agent's children outlive it, such as a stand-in that hangs.
         let own = format!("ROOT={}", self.node.path("").display());
         for pid in processes_with(own.trim_end_matches('/')) {
             let _ = kill(pid, Signal::SIGKILL);

@@ -1,4 +1,5 @@
-//! Stand-ins of the commands that would change this machine: they do to the folder `$ROOT` what the real ones do to a node.
+//! Stand-ins for the commands that would change the host. They do to the directory `$ROOT` what the
+//! real ones do to a node.
 
 use std::path::Path;
 
@@ -19,7 +20,7 @@ const COMMANDS: [(&str, &str); 10] = [
     ("invoke-rc.d", "true"),
     (
         "service",
-        // The cluster's file system: mounted once it is started. Cut off, it is not there.
+        // Starting pve-cluster mounts /etc/pve.
         "test \"$1\" = pve-cluster || exit 0\n\
          /bin/mkdir -p $ROOT/etc/pve/nodes $ROOT/var/lib/pve-cluster\n\
          test -e $ROOT/var/lib/pve-cluster/config.db || : > $ROOT/var/lib/pve-cluster/config.db\n\
@@ -68,7 +69,7 @@ fn pvecm() -> String {
     )
 }
 
-/// What a command does unless a test says otherwise.
+/// The default script of a command's stand-in.
 pub fn usual(name: &str) -> String {
     let known = COMMANDS
         .iter()
@@ -77,7 +78,7 @@ pub fn usual(name: &str) -> String {
     known.unwrap_or_else(pvecm)
 }
 
-/// Writes them into `folder`.
+/// Writes all default stand-ins into `folder`.
 pub fn write(folder: &Path) {
     let names = COMMANDS.iter().map(|(name, _)| *name).chain(["pvecm"]);
     super::program::write_all(
@@ -86,7 +87,7 @@ pub fn write(folder: &Path) {
     );
 }
 
-/// The text of one that does `script`. Each call is a line of `$ROOT/calls`.
+/// A stand-in that appends its call to `$ROOT/calls`, and then runs `script`.
 pub fn recorded(name: &str, script: &str) -> String {
     format!("#!/bin/sh\necho \"{name} $*\" >> $ROOT/calls\n{script}\n")
 }

@@ -1,7 +1,8 @@
-//! A wire in network namespaces: a bridge in one, agents in others, and a port of it in a thread of the test. Needs root.
+//! A test network of namespaces: a bridge in one, agents in others, and a tap in a thread of the
+//! test. Needs root.
 //!
-//! Nobody enters a namespace that is there already, which the target's kernel cannot do either: a shell is born in each and runs what it
-//! is told.
+//! The target's kernel has no `setns`, so each namespace starts with a shell that runs the commands.
+
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,23 +14,23 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// All waits of the agents are divided by this.
+/// The agents' timeouts are divided by this.
 pub const HURRY: u32 = 10;
 
-/// The longest that anything may take.
+/// How long a test waits for anything before it fails.
 pub const DEADLINE: Duration = Duration::from_secs(90);
 
-/// Waits until `what` gives something.
+/// Polls `what` until it returns a value.
 pub fn wait<T>(why: &str, what: impl FnMut() -> Option<T>) -> T {
     wait_telling(|| why.to_owned(), what)
 }
 
-/// Waits until that holds.
+/// Polls until the condition holds.
 pub fn until(why: &str, mut holds: impl FnMut() -> bool) {
     wait(why, || holds().then_some(()));
 }
 
-/// As [`wait`], with more to tell if it takes too long.
+/// Like [`wait`]; `tell` is called for the message only on a timeout.
 pub fn wait_telling<T>(tell: impl Fn() -> String, mut what: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + DEADLINE;
     loop {
@@ -41,7 +42,7 @@ pub fn wait_telling<T>(tell: impl Fn() -> String, mut what: impl FnMut() -> Opti
     }
 }
 
-/// A network namespace with a shell in it; it goes with the value.
+/// A network namespace with a shell in it. Dropping the value removes it.
 pub struct Space {
     shell: Child,
     input: ChildStdin,
@@ -49,7 +50,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// A new one, with its own `/sys`.
+    /// A new namespace, with its own `/sys`.
     pub fn new() -> Self {
         let mut shell = Command::new("unshare")
             .args(["-n", "-m", "sh"])
@@ -69,12 +70,12 @@ impl Space {
         space
     }
 
-    /// Its name for `ip link set ... netns`.
+    /// The process id that names the namespace in `ip link set ... netns`.
     pub fn id(&self) -> u32 {
         self.shell.id()
     }
 
-    /// Runs a line, which must succeed, and returns its last word.
+    /// Runs a shell command that must succeed and print at most one line, and returns that line.
     pub fn run(&mut self, line: &str) -> String {
         writeln!(
             self.input,
@@ -117,10 +118,10 @@ impl Drop for Space {
     }
 }
 
-/// The site's key, as in the test's site file.
+/// The site key of the test site.
 pub const KEY: &str = "5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a";
 
-/// The wire itself.
+/// A simulated Ethernet switch.
 pub struct Wire {
     hub: Space,
     ports: usize,
@@ -137,19 +138,19 @@ impl Wire {
         Self { hub, ports: 0 }
     }
 
-    /// Has the port that was plugged in as the `number`-th (from 1) get no multicast, as a switch that snoops without a querier.
+    /// Stops multicast to switch port `number` (from 1), as IGMP snooping without a querier does.
     pub fn drops_multicast(&mut self, number: usize) {
         self.hub
             .run(&format!("bridge link set dev p{number} mcast_flood off"));
     }
 
-    /// Has the port that was plugged in as the `number`-th (from 1) pass nothing, as a switch does after its link came up, or all again.
+    /// Blocks or unblocks switch port `number` (from 1), as spanning tree does.
     pub fn closes(&mut self, number: usize, is_closed: bool) {
         let master = if is_closed { "nomaster" } else { "master wire" };
         self.hub.run(&format!("ip link set p{number} {master}"));
     }
 
-    /// Makes one wire of this and another one, as when an uplink comes back.
+    /// Joins two networks, as when an uplink comes back.
     pub fn meets(&mut self, other: &mut Self) {
         self.plug(other.hub.id(), "uplink");
         other
@@ -157,7 +158,7 @@ impl Wire {
             .run("ip link set uplink master wire && ip link set uplink up");
     }
 
-    /// Gives the namespace of the task `id` a port `name` on the wire, which is down there.
+    /// Gives the namespace of task `id` an interface `name` on this network, in the state down.
     pub fn plug(&mut self, id: u32, name: &str) {
         self.ports += 1;
         let port = format!("p{}", self.ports);
@@ -167,7 +168,7 @@ impl Wire {
     }
 }
 
-/// A port of the wire in the hands of the test.
+/// A switch port on which the test itself sends and receives frames.
 pub struct Tap {
     to_send: Option<Sender<Vec<u8>>>,
     heard: Receiver<Vec<u8>>,
@@ -175,7 +176,6 @@ pub struct Tap {
 }
 
 impl Tap {
-    /// On this wire.
     pub fn new(wire: &mut Wire) -> Self {
         let (to_send, sending) = channel::<Vec<u8>>();
         let (hear, heard) = channel();
@@ -192,7 +192,7 @@ impl Tap {
                     .unwrap()
                     .success()
             );
-            // What came of its being down.
+            // Discard the error from the time when the interface was down.
             let _ = link.receive();
             loop {
                 match sending.try_recv() {
@@ -214,12 +214,11 @@ impl Tap {
         }
     }
 
-    /// Sends a frame's bytes.
     pub fn send(&self, bytes: &[u8]) {
         self.to_send.as_ref().unwrap().send(bytes.to_vec()).unwrap();
     }
 
-    /// The next frame's bytes, if one comes soon.
+    /// The next frame, if one arrives within 20 ms.
     pub fn hear(&self) -> Option<Vec<u8>> {
         self.heard.recv_timeout(Duration::from_millis(20)).ok()
     }

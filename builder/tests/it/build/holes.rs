@@ -1,4 +1,4 @@
-//! A part of an image that never arrived is found, wherever it is missing.
+//! A hole in an ISO, as an incomplete download leaves it, is found wherever it is.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -12,7 +12,7 @@ use md5::{Digest, Md5};
 use crate::bench::{Bench, refused};
 use crate::common;
 
-/// Hexadecimal digits in no order, the same each time: they pack to half their length.
+/// Reproducible pseudo-random hexadecimal digits, which compress to half their length.
 fn noise(length: usize) -> Vec<u8> {
     let mut state = 1_u32;
     let next = || {
@@ -22,12 +22,12 @@ fn noise(length: usize) -> Vec<u8> {
     std::iter::repeat_with(next).take(length).collect()
 }
 
-/// The line that dpkg has of a file.
+/// A file's line in dpkg's md5sums.
 fn sum(path: &str, bytes: &[u8]) -> String {
     format!("{:x}  {path}\n", Md5::digest(bytes))
 }
 
-/// The base system at `path` with large files behind the small ones.
+/// Appends large files to the base system at `path`.
 fn enlarge(path: &Path) {
     let old = fs::read(path).unwrap();
     let mut archive = tar::Builder::new(Vec::new());
@@ -53,11 +53,11 @@ fn enlarge(path: &Path) {
     fs::write(path, archive.into_inner().unwrap()).unwrap();
 }
 
-/// A kernel that ends with its sum, as the vendor's does.
+/// A kernel that ends with its CRC, as Proxmox's does.
 fn kernel() -> Vec<u8> {
     let mut bytes = common::kernel(common::KERNEL);
     bytes.extend(noise(200_000));
-    // The header counts in 16 bytes, from behind the first 5 sectors to the end.
+    // The header gives the size after the first 5 sectors, in units of 16 bytes.
     bytes.resize((bytes.len() + 4).next_multiple_of(16) - 4, 0);
     let paragraphs = u32::try_from((bytes.len() + 4 - 5 * 512) / 16).unwrap();
     bytes[0x1f4..0x1f8].copy_from_slice(&paragraphs.to_le_bytes());
@@ -66,7 +66,7 @@ fn kernel() -> Vec<u8> {
     bytes
 }
 
-/// An image whose files are large enough for a hole, some with zeros that belong there.
+/// An ISO whose files are large enough for a hole. Some of them rightly contain zeros.
 fn bench() -> Bench {
     let bench = Bench::new();
     let tree = bench.path().join("tree");
@@ -112,7 +112,7 @@ fn bench() -> Bench {
 }
 
 #[test]
-fn a_hole_is_found_in_every_kind_of_file_and_zeros_that_belong_there_are_none() {
+fn a_hole_is_found_in_every_kind_of_file_but_legitimate_zeros_pass() {
     let bench = bench();
     bench.built();
     fs::remove_file(bench.path().join("out.iso")).unwrap();
@@ -127,7 +127,7 @@ fn a_hole_is_found_in_every_kind_of_file_and_zeros_that_belong_there_are_none() 
         // Inside a file of the base system, and over the header of the next one.
         ("/proxmox/pve-base.tar", 64 << 10, 32 << 10),
         ("/proxmox/pve-base.tar", 180 << 10, 64 << 10),
-        // Small files, one after the other.
+        // Across several small files.
         ("/opt/b", 0, 32 << 10),
     ] {
         let at = u64::from(image.get(path).unwrap().extents[0].block) * BLOCK_BYTES + from;

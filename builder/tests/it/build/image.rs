@@ -1,4 +1,4 @@
-//! What is on the new image.
+//! The content of a built ISO.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +11,7 @@ use crate::bench::{ARGS, Bench, HASH, read};
 use crate::common;
 
 #[test]
-fn the_new_image_carries_ours_and_keeps_the_vendors() {
+fn the_built_iso_has_our_files_and_keeps_the_stock_ones() {
     let bench = Bench::new();
     let source = bench.bytes("in.iso");
     let before = IsoImage::open(&bench.path().join("in.iso")).unwrap();
@@ -40,7 +40,7 @@ fn the_new_image_carries_ours_and_keeps_the_vendors() {
         let moved = image.get(&format!("{path}.vendor")).unwrap();
         assert_eq!(
             old.extents, moved.extents,
-            "{path}: the vendor's blocks were copied instead of kept"
+            "{path}: the stock blocks were copied instead of kept"
         );
         assert_eq!(read(&before, path), read(&image, &format!("{path}.vendor")));
     }
@@ -64,17 +64,17 @@ fn the_new_image_carries_ours_and_keeps_the_vendors() {
 }
 
 #[test]
-fn the_menu_starts_the_installation_and_keeps_the_vendors_labels() {
+fn the_menu_starts_the_installation_and_keeps_the_stock_labels() {
     let image = Bench::new().built();
     let menu = String::from_utf8(read(&image, "/boot/isolinux/isolinux.cfg")).unwrap();
     assert!(menu.contains("default cias\n"), "{menu}");
     assert!(menu.contains("cias.auto"), "{menu}");
     let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
-    let guard = read(&image, "/boot/isolinux/cias.lnx");
+    let boot_check = read(&image, "/boot/isolinux/cias.lnx");
     assert_eq!(
-        guard[0x202..0x206],
+        boot_check[0x202..0x206],
         *b"HdrS",
-        "isolinux takes the guard for a kernel"
+        "isolinux takes the boot check for a kernel"
     );
     assert_eq!(
         read(&image, "/cias/build.cfg"),
@@ -85,15 +85,15 @@ fn the_menu_starts_the_installation_and_keeps_the_vendors_labels() {
             .children("/cias")
             .any(|entry| entry.name().starts_with("medium-"))
     );
-    let vendor = common::ISOLINUX_CFG.split_once("label linux").unwrap().1;
+    let stock_labels = common::ISOLINUX_CFG.split_once("label linux").unwrap().1;
     assert!(
-        menu.contains(vendor),
-        "the vendor's labels were changed: {menu}"
+        menu.contains(stock_labels),
+        "the stock labels were changed: {menu}"
     );
 }
 
 #[test]
-fn all_bytes_but_the_kept_sectors_stay_where_they_were() {
+fn only_the_saved_sectors_of_the_stock_iso_are_overwritten() {
     let bench = Bench::new();
     let source = bench.bytes("in.iso");
     let image = bench.built();
@@ -142,7 +142,7 @@ fn the_hybrid_boot_record_covers_the_whole_new_volume() {
             |at: usize| u64::from(u32::from_le_bytes(image[at..at + 4].try_into().unwrap()));
         (number(446 + 8) + number(446 + 12)) * 512
     };
-    // Behind the volume there is only padding.
+    // Only padding follows the volume.
     assert!(
         end(&made) >= volume,
         "the partition ends at {}, the volume at {volume}",
@@ -178,7 +178,7 @@ fn inspect_prints_every_probe_and_its_json() {
 }
 
 #[test]
-fn an_image_without_a_hybrid_boot_record_gets_one_and_keeps_the_vendors_sectors() {
+fn an_iso_without_a_hybrid_boot_record_gets_one_and_saves_the_stock_sectors() {
     let bench = Bench::new();
     let mut source = bench.bytes("in.iso");
     source[..512].fill(0);
@@ -199,7 +199,7 @@ fn an_image_without_a_hybrid_boot_record_gets_one_and_keeps_the_vendors_sectors(
         loader
     );
     assert_eq!(read(&image, "/cias/vendor-sectors.bin")[..512], [0; 512]);
-    // What is built from the result is the same again, and each part of it is looked at.
+    // Building from the result gives the same bytes, and `--verify` covers the new boot record.
     let again = bench.run(
         &[
             &["build", "--iso", "out.iso"],
@@ -235,7 +235,7 @@ fn an_image_without_a_hybrid_boot_record_gets_one_and_keeps_the_vendors_sectors(
 }
 
 #[test]
-fn an_isolinux_that_no_stick_can_start_is_told() {
+fn an_isolinux_that_cannot_boot_from_usb_is_reported() {
     let bench = Bench::new();
     let mut source = bench.bytes("in.iso");
     let loader = IsoImage::open(&bench.path().join("in.iso")).unwrap();
@@ -244,9 +244,9 @@ fn an_isolinux_that_no_stick_can_start_is_told() {
     )
     .unwrap();
     source[..512].fill(0);
-    // The mark of an isolinux that can be started so. The sum of the loader's words must stay the same.
-    let (mark, next) = source[at + 64..at + 72].split_at_mut(4);
-    mark.swap_with_slice(next);
+    // Destroy the hybrid signature by swapping two words, which keeps the loader's checksum.
+    let (signature, next) = source[at + 64..at + 72].split_at_mut(4);
+    signature.swap_with_slice(next);
     fs::write(bench.path().join("in.iso"), &source).unwrap();
     let output = bench.build("out.iso", &[]);
     let said = String::from_utf8_lossy(&output.stderr);
@@ -256,7 +256,7 @@ fn an_isolinux_that_no_stick_can_start_is_told() {
 }
 
 #[test]
-fn secrets_of_a_second_file_are_on_the_image_in_one_file() {
+fn a_secrets_file_is_merged_into_the_site_on_the_iso() {
     let bench = Bench::new();
     let args = [
         "init",

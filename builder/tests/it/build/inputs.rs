@@ -1,4 +1,4 @@
-//! What people give as image and as its sum, and how they are answered.
+//! The forms in which users give an ISO and its checksum.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -14,13 +14,13 @@ use super::leftovers::in_namespace;
 use crate::bench::{ARGS, Bench, refused};
 
 #[test]
-fn a_sum_is_taken_as_sha256sum_prints_it_and_anything_else_is_refused_at_once() {
+fn a_checksum_is_accepted_as_sha256sum_prints_it_and_anything_else_is_refused() {
     let bench = Bench::new();
-    let sum = cias_builder::io::copy::hash_bytes(&bench.bytes("in.iso"));
+    let checksum = cias_builder::io::copy::hash_bytes(&bench.bytes("in.iso"));
     for given in [
-        format!("{sum}  in.iso"),
-        sum.to_uppercase(),
-        format!("SHA256 (in.iso) = {sum}\n"),
+        format!("{checksum}  in.iso"),
+        checksum.to_uppercase(),
+        format!("SHA256 (in.iso) = {checksum}\n"),
     ] {
         let output = bench.build("out.iso", &["--force", "--sha256", &given]);
         assert!(
@@ -41,7 +41,7 @@ fn a_sum_is_taken_as_sha256sum_prints_it_and_anything_else_is_refused_at_once() 
     let before = bench.names();
     for (given, wanted) in [
         ("", "found nothing, as of a variable that is not set"),
-        (&sum[..32], "as of an MD5"),
+        (&checksum[..32], "as of an MD5"),
     ] {
         refused(
             &bench,
@@ -61,7 +61,7 @@ fn a_sum_is_taken_as_sha256sum_prints_it_and_anything_else_is_refused_at_once() 
 }
 
 #[test]
-fn a_pipe_or_a_folder_as_input_ends_with_a_sentence() {
+fn a_pipe_or_a_directory_as_input_is_refused_with_a_message() {
     let bench = Bench::new();
     for name in ["in.iso", "cias-firstboot"] {
         let bytes = bench.bytes(name);
@@ -101,12 +101,12 @@ fn a_pipe_or_a_folder_as_input_ends_with_a_sentence() {
 }
 
 #[test]
-fn an_image_in_a_drive_is_as_good_as_in_a_file() {
+fn an_iso_can_be_read_from_a_drive() {
     needs_root!();
     let bench = Bench::new();
     bench.built();
     let builder = env!("CARGO_BIN_EXE_cias-builder");
-    // A stick is larger than what was written to it.
+    // A USB drive is larger than the ISO on it.
     let text = in_namespace(
         &bench,
         &format!(
@@ -123,7 +123,7 @@ fn an_image_in_a_drive_is_as_good_as_in_a_file() {
 }
 
 #[test]
-fn names_on_an_image_neither_end_a_line_nor_command_a_terminal() {
+fn file_names_on_an_iso_cannot_forge_lines_or_control_a_terminal() {
     let bench = Bench::new();
     let tree = bench.path().join("tree");
     let menu = crate::common::ISOLINUX_CFG.replace("label debug", "label \u{1b}[2Jdebug");
@@ -154,15 +154,15 @@ fn names_on_an_image_neither_end_a_line_nor_command_a_terminal() {
         text
     };
     assert!(named("tree").contains("\\u{1b}[2Jdebug"));
-    // It is none of the vendor's, so that what lies at its root is named.
+    // For an ISO that is not Proxmox's, the message lists the names at its root.
     assert!(named("other").contains("error: b"));
 }
 
 #[test]
-fn names_that_are_no_utf_8_are_told_apart() {
+fn file_names_that_are_not_utf_8_are_distinguished() {
     let bench = Bench::new();
     let tree = bench.path().join("tree");
-    // "Köln" and "Kæln" in Latin-1, and the sign that is shown for either.
+    // "Köln" and "Kæln" in Latin-1, and the lossy form of both.
     let names = [&b"K\xf6ln"[..], b"K\xe6ln", "K\u{fffd}ln".as_bytes()];
     for name in names {
         fs::write(tree.join(OsStr::from_bytes(name)), name.repeat(1000)).unwrap();
@@ -196,9 +196,9 @@ fn names_that_are_no_utf_8_are_told_apart() {
     }
 }
 
-/// NTFS as most have it mounted keeps no modes, and an open file that is removed stays in its folder under another name.
+/// NTFS, as it is usually mounted, has no file modes, and renames an open file instead of removing it.
 #[test]
-fn a_stick_that_keeps_no_modes_takes_an_image_and_nothing_else() {
+fn a_drive_without_file_modes_gets_the_iso_and_no_leftovers() {
     needs_root!();
     needs_program!("mkntfs");
     needs_program!("ntfs-3g");
@@ -218,7 +218,7 @@ fn a_stick_that_keeps_no_modes_takes_an_image_and_nothing_else() {
 }
 
 #[test]
-fn errors_are_json_where_json_was_asked_for() {
+fn errors_are_json_with_the_json_option() {
     let bench = Bench::new();
     for (args, class, code) in [
         (
@@ -258,7 +258,7 @@ fn errors_are_json_where_json_was_asked_for() {
             "{message}"
         );
     }
-    // A control code is shown in words on a terminal; JSON has escapes of its own.
+    // A control character is escaped for the terminal, but JSON has its own escapes.
     let output = bench.run(&["inspect", "--json", "no\u{7}ne.iso"]);
     let told: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(
@@ -269,7 +269,7 @@ fn errors_are_json_where_json_was_asked_for() {
         "{told}"
     );
     assert!(String::from_utf8_lossy(&output.stderr).contains("no\\u{7}ne.iso"));
-    // A report says all by itself, also when it is followed by an error.
+    // A report stays the only JSON document, even if an error follows it.
     fs::write(bench.path().join("tree/usr/bin/proxinstall"), "").unwrap();
     fs::remove_file(bench.path().join("in.iso")).unwrap();
     crate::common::master(bench.path(), &bench.path().join("tree"));
@@ -282,7 +282,7 @@ fn errors_are_json_where_json_was_asked_for() {
 }
 
 #[test]
-fn an_intact_image_names_the_number_of_the_vendors_files() {
+fn verify_reports_the_number_of_stock_files() {
     let bench = Bench::new();
     bench.built();
     let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();

@@ -1,4 +1,4 @@
-//! The installer's first step takes the medium that was built, and refuses one on which a file differs.
+//! The installer's media check accepts a built ISO, and refuses one on which a file differs.
 
 use std::fs;
 use std::io::copy;
@@ -29,11 +29,11 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
         .unwrap();
     }
     let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
-    let mut told = Vec::new();
-    let count = verify(&root, &payload, |percent| told.push(percent)).unwrap();
+    let mut percentages = Vec::new();
+    let count = verify(&root, &payload, |percent| percentages.push(percent)).unwrap();
     assert!(
-        count > 20 && told.last() == Some(&100),
-        "{count} files, {told:?}"
+        count > 20 && percentages.last() == Some(&100),
+        "{count} files, {percentages:?}"
     );
     for path in [
         "/cias/cias-firstboot",
@@ -42,7 +42,7 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
         "/etc/network/interfaces",
         "/proxmox/pve-base.tar",
         "/proxmox/packages/pve-manager_3.2-1_amd64.deb",
-        // Stored otherwise than the installer sees it.
+        // Stored compressed, so the installer sees other bytes than the ISO has.
         "/usr/bin/proxinstall",
         "/sbin/unconfigured.sh",
     ] {

@@ -7,13 +7,13 @@ use crate::bench::{Bench, read, refused};
 use crate::common::ISOLINUX_CFG;
 use crate::shop::succeeded;
 
-/// The arguments of the label `cias-direct`, and what the manifest says.
+/// The arguments of the label `cias-direct`, and the manifest's `kernel_args`.
 fn arguments(bench: &Bench, name: &str) -> (String, Value) {
     let image = IsoImage::open(&bench.path().join(name)).unwrap();
     let menu = String::from_utf8(read(&image, "/boot/isolinux/isolinux.cfg")).unwrap();
     assert!(
         menu.ends_with(ISOLINUX_CFG.split_once("label linux").unwrap().1),
-        "the vendor's labels: {menu}"
+        "the stock labels: {menu}"
     );
     let (_, label) = menu.split_once("label cias-direct\n").unwrap();
     let line = label
@@ -26,7 +26,7 @@ fn arguments(bench: &Bench, name: &str) -> (String, Value) {
 }
 
 #[test]
-fn they_are_in_our_labels_and_stay_there_when_the_image_is_built_again() {
+fn kernel_arguments_are_added_to_our_labels_and_survive_a_rebuild() {
     let bench = Bench::new();
     succeeded(&bench.build(
         "out.iso",
@@ -63,7 +63,7 @@ fn they_are_in_our_labels_and_stay_there_when_the_image_is_built_again() {
 }
 
 #[test]
-fn those_that_would_stop_the_installation_are_refused() {
+fn kernel_arguments_that_would_break_the_installation_are_refused() {
     let bench = Bench::new();
     let before = bench.names();
     for (arg, code, wanted) in [

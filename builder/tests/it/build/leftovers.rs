@@ -13,15 +13,15 @@ use cias_host::needs_root;
 use crate::bench::{ARGS, Bench, refused};
 use crate::common;
 
-/// Programs in front of the real ones: `xorriso` stops at one point of its work, tells its process id, and waits for a word.
+/// A wrapper around `xorriso` that can pause, report its process id, and wait for the test.
 struct Tools {
     folder: tempfile::TempDir,
-    /// Open for writing too: it has no end, so nothing that two programs tell is lost between them.
+    /// Also open for writing, so the fifo has no end of file and no report between two writers is lost.
     ready: RefCell<BufReader<fs::File>>,
 }
 
 impl Tools {
-    /// `xorriso` runs `before`, the real one, then `after`; both are lines of shell in which `meet` waits for the test.
+    /// The wrapper runs the shell code `before`, the real `xorriso`, and `after`. There, `meet` pauses.
     fn new(before: &str, after: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let script = format!(
@@ -58,7 +58,7 @@ impl Tools {
             self.folder.path().display(),
             std::env::var("PATH").unwrap()
         );
-        // Whoever started the tests may have had a lost terminal ignored, as nohup does; children inherit that.
+        // The tests may have inherited an ignored SIGHUP, as under nohup.
         Command::new("env")
             .args(["--default-signal=HUP", env!("CARGO_BIN_EXE_cias-builder")])
             .args(ARGS)
@@ -71,20 +71,20 @@ impl Tools {
             .unwrap()
     }
 
-    /// Waits until a `xorriso` is there, and gives its process id.
+    /// Waits until a wrapper pauses, and returns its process id.
     fn met(&self) -> u32 {
         let mut line = String::new();
         self.ready.borrow_mut().read_line(&mut line).unwrap();
         line.trim().parse().unwrap()
     }
 
-    /// Lets that `xorriso` go on.
+    /// Resumes a paused wrapper.
     fn go(&self, xorriso: u32) {
         fs::write(self.path(&format!("go.{xorriso}")), "go\n").unwrap();
     }
 }
 
-/// Sends signals at one moment: the process sees them together. The shell's own kill: a small Debian has no other.
+/// Delivers all signals at once. Uses the shell's `kill`, as a minimal Debian has no other.
 fn signal(process: u32, signals: &[&str]) {
     let lines: Vec<String> = ["STOP"]
         .iter()
@@ -101,13 +101,13 @@ fn signal(process: u32, signals: &[&str]) {
     );
 }
 
-/// Gone, or dead and not yet taken note of by its parent.
+/// Whether the process is gone or a zombie.
 fn is_dead(process: u32) -> bool {
     fs::read_to_string(format!("/proc/{process}/stat")).map_or(true, |stat| stat.contains(") Z "))
 }
 
 #[test]
-fn a_signal_while_xorriso_runs_kills_it_and_leaves_nothing_also_when_a_second_one_follows() {
+fn one_or_more_signals_while_xorriso_runs_kill_it_and_leave_nothing() {
     for signals in [
         &["INT"][..],
         &["TERM"],
@@ -122,7 +122,7 @@ fn a_signal_while_xorriso_runs_kills_it_and_leaves_nothing_also_when_a_second_on
             let child = tools.start(&bench, "out.iso");
             let xorriso = tools.met();
             signal(child.id(), signals);
-            // Nobody lets xorriso go on.
+            // The wrapper is never resumed.
             refused(
                 &bench,
                 &child.wait_with_output().unwrap(),
@@ -136,7 +136,7 @@ fn a_signal_while_xorriso_runs_kills_it_and_leaves_nothing_also_when_a_second_on
 }
 
 #[test]
-fn a_lost_terminal_is_no_reason_to_stop_under_nohup() {
+fn a_build_under_nohup_survives_a_hangup() {
     let bench = Bench::new();
     let tools = Tools::new("meet", "");
     let path = format!(
@@ -169,7 +169,7 @@ fn a_killed_or_failing_xorriso_is_an_error_and_leaves_nothing() {
         ("", "kill -9 $$", "137"),
         (half, "", "137"),
         ("echo no such luck >&2; exit 5", "", "no such luck"),
-        // It says that all is well, and has done nothing, or has done it and spoiled it.
+        // xorriso reports success, but has done nothing, or has damaged the ISO.
         ("exit 0", "", "not what was wanted"),
         (
             "",
@@ -187,14 +187,14 @@ fn a_killed_or_failing_xorriso_is_an_error_and_leaves_nothing() {
 }
 
 #[test]
-fn builds_into_one_folder_do_not_clash() {
+fn concurrent_builds_in_one_directory_do_not_clash() {
     let bench = Bench::new();
     let tools = Tools::new("meet", "");
     let mut children = [
         tools.start(&bench, "one.iso"),
         tools.start(&bench, "two.iso"),
     ];
-    // Both wait here.
+    // Both builds are paused now.
     let met = [tools.met(), tools.met()];
     assert_ne!(met[0], met[1]);
     tools.go(met[0]);
@@ -251,7 +251,7 @@ fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
 }
 
 #[test]
-fn what_is_read_is_never_the_output() {
+fn an_input_is_never_overwritten_as_the_output() {
     let bench = Bench::new();
     std::os::unix::fs::symlink("in.iso", bench.path().join("link.iso")).unwrap();
     fs::hard_link(bench.path().join("in.iso"), bench.path().join("hard.iso")).unwrap();
@@ -272,7 +272,7 @@ fn what_is_read_is_never_the_output() {
 }
 
 #[test]
-fn what_is_staged_is_for_us_alone() {
+fn temporary_files_are_readable_only_by_their_owner() {
     let list = "for each; do case $each in stdio:*/shadow.iso) at=${each#stdio:}; at=${at%/*}; for file in \"$at\"/stage/*; do \
                 stat -c %a \"$file\" \"$at/stage\" \"$at\" \"$at/image.iso\" \"$at/shadow.iso\"; done;; esac; done >\"$TOOLS/modes\"";
     let bench = Bench::new();
@@ -294,7 +294,7 @@ fn what_is_staged_is_for_us_alone() {
     );
 }
 
-/// Runs lines of shell in a mount namespace of their own, so that no mount outlives them, with `builder` as a function.
+/// Runs a script in a mount namespace that ends with it. The script can call `builder`.
 pub fn in_namespace(bench: &Bench, lines: &str) -> String {
     let builder = env!("CARGO_BIN_EXE_cias-builder");
     let script = format!(
@@ -321,7 +321,7 @@ pub fn in_namespace(bench: &Bench, lines: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// One build on a disk that holds all but `missing` KiB of what is needed at most; then what is there, and the code.
+/// Builds on a disk of `kib` KiB. Returns the exit code, and the files left and the last error.
 fn on_small_disk(bench: &Bench, mount: &str, kib: u64) -> (i32, String) {
     let text = in_namespace(
         bench,
@@ -345,7 +345,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
     let tmpfs = "mount -t tmpfs -o size=KIBk,mode=0755 none disk";
     let ext4 = "truncate -s $((KIB + 200))K disk.img\nmke2fs -q -t ext4 -m 0 -O ^has_journal disk.img\nmount -o loop disk.img disk";
     for (name, mount) in [("tmpfs", tmpfs), ("ext4", ext4)] {
-        // From no room for the copy to room for all: the copy, the staged files and the growth fail in turn.
+        // As the disk grows, the copy, the staged files and the final additions fail in turn.
         let mut codes = Vec::new();
         let mut phases = BTreeSet::new();
         for kib in (need / 4..need * 3).step_by(usize::try_from(need / 8).unwrap()) {
@@ -392,7 +392,7 @@ fn the_source_is_never_opened_for_writing() {
     let source = bench.path().join("in.iso");
     let bytes = bench.bytes("in.iso");
     let before = fs::metadata(&source).unwrap();
-    // The read-only mount refuses what the mode bits would not refuse root.
+    // Root ignores mode bits, but not a read-only mount.
     let text = in_namespace(
         &bench,
         "mkdir read\nmount --bind . read\nmount -o remount,bind,ro read\n\

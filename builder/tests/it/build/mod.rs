@@ -1,4 +1,4 @@
-//! `cias-builder build` and `inspect`, from the outside, on small images in the vendor's shape.
+//! `cias-builder build` and `inspect`, on small ISOs with the layout of Proxmox's.
 
 mod holes;
 mod image;

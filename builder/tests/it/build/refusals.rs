@@ -1,4 +1,4 @@
-//! What is refused, and with which sentence.
+//! Inputs that `build` refuses, and its messages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use crate::bench::{Bench, refused};
 use crate::common;
 
 #[test]
-fn an_existing_image_and_a_wrong_sum_are_refused_and_nothing_is_left() {
+fn an_existing_output_and_a_wrong_checksum_are_refused_and_nothing_is_left() {
     let bench = Bench::new();
     let before = bench.names();
     let output = bench.build("out.iso", &["--sha256", &"0".repeat(64)]);
@@ -19,7 +19,7 @@ fn an_existing_image_and_a_wrong_sum_are_refused_and_nothing_is_left() {
 }
 
 #[test]
-fn a_package_that_could_not_be_configured_is_refused_with_what_it_lacks() {
+fn a_package_with_a_missing_dependency_is_refused() {
     let bench = Bench::new();
     let fields = [
         ("Package", "needy"),
@@ -40,7 +40,7 @@ fn a_package_that_could_not_be_configured_is_refused_with_what_it_lacks() {
     refused(&bench, &output, 3, "broken_1_all.deb", &before);
 }
 
-/// An image of a few files, in the shape of another family or of none.
+/// Replaces `in.iso` by one with only these files.
 fn other(bench: &Bench, files: &[&str]) -> PathBuf {
     let tree = bench.path().join("other");
     let _ = fs::remove_dir_all(&tree);
@@ -72,7 +72,7 @@ fn other_families_are_named_and_refused() {
 }
 
 #[test]
-fn an_image_that_is_cut_off_or_none_at_all_gets_a_sentence() {
+fn a_truncated_or_empty_iso_is_refused_with_a_message() {
     for length in [0, 2048, 40_000, 200_000] {
         let bench = Bench::new();
         let bytes = bench.bytes("in.iso");
@@ -103,7 +103,7 @@ fn a_site_that_the_installer_could_not_carry_out_is_refused_by_check_and_build()
     assert_eq!(bench.run(&["check", "site.toml"]).status.code(), Some(0));
 }
 
-/// The same as [`Bench::new`], with something in the image's tree changed.
+/// Like [`Bench::new`], with `change` applied to the ISO's files.
 fn changed(change: impl Fn(&Path)) -> Bench {
     let bench = Bench::new();
     let tree = bench.path().join("tree");

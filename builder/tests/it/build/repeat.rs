@@ -15,19 +15,19 @@ use crate::common;
 
 /// The day on which Proxmox VE 3.2 came out, in seconds since 1970.
 const RELEASE: u64 = 1_394_409_600;
-/// Whom nothing belongs to.
+/// The user and group id of `nobody`.
 const NOBODY: u32 = 65534;
 
-/// What surrounds a build and must not show.
+/// Circumstances of a build that must not affect its result.
 struct Around {
     name: &'static str,
     umask: &'static str,
     variables: &'static [(&'static str, &'static str)],
-    /// In which order the packages are made, and which folder is named first.
+    /// Reverses the order in which the packages are created and their directories are named.
     backwards: bool,
-    /// Seconds since 1970 at which all inputs were written.
+    /// The modification time of all inputs, in seconds since 1970.
     written: u64,
-    /// Built by another user; only root can try.
+    /// Builds as another user, which needs root.
     nobody: bool,
 }
 
@@ -75,15 +75,15 @@ fn set_date(path: &Path, seconds: u64) {
     File::open(path).unwrap().set_times(times).unwrap();
 }
 
-/// Copies the bench's inputs into a folder of their own, with packages, and builds there.
-fn build(bench: &Bench, around: &Around) -> Vec<u8> {
-    let folder = bench.path().join(around.name);
+/// Copies the inputs to a new directory, adds packages, and builds there.
+fn build(bench: &Bench, environment: &Around) -> Vec<u8> {
+    let folder = bench.path().join(environment.name);
     let mut packages: Vec<(&str, String)> = ["b", "c", "a"]
         .iter()
         .zip(["x", "y", "x"])
         .map(|(name, dir)| (dir, (*name).to_owned()))
         .collect();
-    if around.backwards {
+    if environment.backwards {
         packages.reverse();
     }
     for (dir, name) in &packages {
@@ -101,8 +101,8 @@ fn build(bench: &Bench, around: &Around) -> Vec<u8> {
     ] {
         common::put(&folder, name, mode, &bench.bytes(name));
     }
-    // A target folder may lie where nobody else gets to.
-    // Another test's new process would inherit a file that this one writes, and the kernel would not start it.
+    // Copy the program, because other users may be unable to reach the target directory. `cp` does it,
+    // since a child forked by another test would inherit our open file and cause "Text file busy".
     let copied = Command::new("cp")
         .arg(env!("CARGO_BIN_EXE_cias-builder"))
         .arg(folder.join("builder"))
@@ -110,12 +110,12 @@ fn build(bench: &Bench, around: &Around) -> Vec<u8> {
     assert!(copied.unwrap().success());
     for entry in walkdir::WalkDir::new(&folder).contents_first(true) {
         let path = entry.unwrap().into_path();
-        if around.nobody {
+        if environment.nobody {
             chown(&path, Some(NOBODY), Some(NOBODY)).unwrap();
         }
-        set_date(&path, around.written);
+        set_date(&path, environment.written);
     }
-    let folders = if around.backwards {
+    let folders = if environment.backwards {
         ["y", "x"]
     } else {
         ["x", "y"]
@@ -123,21 +123,21 @@ fn build(bench: &Bench, around: &Around) -> Vec<u8> {
     let line = format!(
         "umask {}; exec ./builder build --iso in.iso --site site.toml --firstboot cias-firstboot \
          --packages {} --packages {} --without keepalived --out out.iso",
-        around.umask, folders[0], folders[1]
+        environment.umask, folders[0], folders[1]
     );
     let mut command = Command::new("sh");
     command
         .args(["-c", &line])
         .current_dir(&folder)
-        .envs(around.variables.iter().copied());
-    if around.nobody {
+        .envs(environment.variables.iter().copied());
+    if environment.nobody {
         command.uid(NOBODY).gid(NOBODY);
     }
     let output = command.output().unwrap();
     assert!(
         output.status.success(),
         "{}: {}",
-        around.name,
+        environment.name,
         String::from_utf8_lossy(&output.stderr)
     );
     let made = folder.join("out.iso");
@@ -145,22 +145,22 @@ fn build(bench: &Bench, around: &Around) -> Vec<u8> {
         fs::metadata(&made).unwrap().mode() & 0o777,
         0o600,
         "{}",
-        around.name
+        environment.name
     );
     fs::read(made).unwrap()
 }
 
 #[test]
-fn builds_on_other_days_by_other_users_in_other_folders_give_the_same_bytes() {
+fn builds_at_other_times_by_other_users_in_other_directories_give_the_same_bytes() {
     let bench = Bench::new();
     fs::set_permissions(bench.path(), Permissions::from_mode(0o755)).unwrap();
     let mut first: Option<Vec<u8>> = None;
-    for around in &AROUND {
-        if around.nobody && !testing::is_root() {
+    for environment in &AROUND {
+        if environment.nobody && !testing::is_root() {
             testing::skip("building as another user needs root");
             continue;
         }
-        // In another second, so that a date of the clock would show.
+        // Wait for the next second, so that a timestamp from the clock would show.
         let start = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap()
@@ -173,10 +173,10 @@ fn builds_on_other_days_by_other_users_in_other_folders_give_the_same_bytes() {
         {
             std::thread::yield_now();
         }
-        let made = build(&bench, around);
+        let made = build(&bench, environment);
         match &first {
             None => first = Some(made),
-            Some(first) => assert!(*first == made, "{} differs", around.name),
+            Some(first) => assert!(*first == made, "{} differs", environment.name),
         }
     }
 }
@@ -195,7 +195,7 @@ fn today() -> (String, [u8; 3]) {
 }
 
 #[test]
-fn no_date_on_the_image_is_of_the_day_of_the_build() {
+fn no_date_on_the_iso_is_the_day_of_the_build() {
     let bench = Bench::new();
     let tree = bench.path().join("tree");
     fs::remove_file(bench.path().join("in.iso")).unwrap();
@@ -203,7 +203,7 @@ fn no_date_on_the_image_is_of_the_day_of_the_build() {
     let day = today();
     let image = bench.built();
     let mut bytes = bench.bytes("out.iso");
-    // Files are ruled out: what they hold is the same on all days, or the other test fails.
+    // Blank the files' content, which the test above shows to be independent of the time.
     for entry in image
         .entries()
         .filter(|entry| entry.kind == EntryKind::File)

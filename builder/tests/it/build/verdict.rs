@@ -1,4 +1,4 @@
-//! `inspect`, `check --iso` and `build` say the same of an image.
+//! `inspect`, `check --iso` and `build` agree on whether an ISO is usable.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};
@@ -10,7 +10,7 @@ use cias_builder::formats::iso9660::{BLOCK_BYTES, IsoImage};
 use crate::bench::{Bench, refused};
 use crate::common;
 
-/// The place of a file's first stored byte.
+/// The offset of a file's first stored byte.
 fn place(bench: &Bench, path: &str) -> u64 {
     let image = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     u64::from(
@@ -30,7 +30,7 @@ fn image(bench: &Bench) -> File {
         .unwrap()
 }
 
-/// The image once more, with something in its tree changed.
+/// Rebuilds `in.iso` after `change` to its files.
 fn remastered(bench: &Bench, change: impl Fn(&Path)) {
     let tree = bench.path().join("tree");
     change(&tree);
@@ -38,21 +38,21 @@ fn remastered(bench: &Bench, change: impl Fn(&Path)) {
     common::master(bench.path(), &tree);
 }
 
-/// Makes the image one that can't be used.
+/// Makes the ISO unusable.
 type Spoil = fn(&Bench);
 
-/// The image once more, with another file at `path`.
+/// Rebuilds `in.iso` with these bytes at `path`.
 fn replaced(bench: &Bench, path: &str, bytes: &[u8]) {
     remastered(bench, |tree| common::put(tree, path, 0o755, bytes));
 }
 
-/// The image once more, without the file at `path`.
+/// Rebuilds `in.iso` without the file at `path`.
 fn without(bench: &Bench, path: &str) {
     remastered(bench, |tree| fs::remove_file(tree.join(path)).unwrap());
 }
 
 #[test]
-fn an_image_that_would_end_in_a_failure_is_refused_by_every_command_for_the_same_reason() {
+fn an_unusable_iso_is_refused_by_every_command_for_the_same_reason() {
     let cases: [(&str, Spoil); 9] = [
         ("cias-firstboot needs pve-manager", |bench| {
             without(bench, "proxmox/packages/pve-manager_3.2-1_amd64.deb");
@@ -83,7 +83,7 @@ fn an_image_that_would_end_in_a_failure_is_refused_by_every_command_for_the_same
         (
             "a copy of a whole USB drive or disk; cut the image out with `dd if=in.iso ",
             |bench| {
-                // What the stick held before follows the image.
+                // The drive's earlier content follows the ISO.
                 let mut file = image(bench);
                 file.seek(SeekFrom::End(70 << 20)).unwrap();
                 file.write_all(b"x").unwrap();
@@ -121,7 +121,7 @@ fn an_image_that_would_end_in_a_failure_is_refused_by_every_command_for_the_same
 }
 
 #[test]
-fn what_cuts_an_image_out_of_a_copy_of_a_stick_can_be_pasted() {
+fn the_suggested_command_extracts_the_iso_from_a_copy_of_a_usb_drive() {
     let bench = Bench::new();
     let source = bench.bytes("in.iso");
     fs::write(
@@ -145,7 +145,7 @@ fn what_cuts_an_image_out_of_a_copy_of_a_stick_can_be_pasted() {
         "{command}: {}",
         String::from_utf8_lossy(&cut.stderr)
     );
-    // But for padding that no table has.
+    // Only trailing padding, which no table records, may be missing.
     assert!(source.starts_with(&bench.bytes("proxmox.iso")), "{command}");
     assert_eq!(
         bench.run(&["inspect", "proxmox.iso"]).status.code(),
@@ -154,7 +154,7 @@ fn what_cuts_an_image_out_of_a_copy_of_a_stick_can_be_pasted() {
 }
 
 #[test]
-fn an_image_of_our_own_is_as_good_as_the_vendors_in_it() {
+fn a_built_iso_can_replace_the_stock_iso_as_input_unless_it_was_changed() {
     let bench = Bench::new();
     bench.built();
     let made = bench.bytes("out.iso");
@@ -170,9 +170,9 @@ fn an_image_of_our_own_is_as_good_as_the_vendors_in_it() {
     bench.built();
     assert!(
         bench.bytes("out.iso") == made,
-        "another image than from the vendor's"
+        "the result differs from a build from the stock ISO"
     );
-    // One byte of the vendor's changed: the result would not be the vendor's any more.
+    // With one stock byte changed, the stock ISO can no longer be recovered.
     let at = place(&bench, "/usr/share/large") + 200;
     let byte = made[usize::try_from(at).unwrap()];
     image(&bench).write_all_at(&[byte ^ 1], at).unwrap();

@@ -14,7 +14,6 @@ use cias_site::region;
 
 use crate::bench::{Bench, HASH};
 
-/// The bytes of the built image, and the image.
 fn built() -> (Bench, Vec<u8>, IsoImage) {
     let bench = Bench::new();
     let image = bench.built();
@@ -26,11 +25,11 @@ fn audit_bytes(bytes: Vec<u8>) -> Result<verify::VerifyReport, anyhow::Error> {
     verify::verify_source(Rc::new(bytes), None, Progress::new(), &Interrupt::default())
 }
 
-/// The image with one bit of a file flipped, at `at` of its stored bytes.
+/// The ISO with one bit flipped at offset `at` of a file's stored bytes.
 fn flipped(bytes: &[u8], entry: &IsoEntry, at: u64) -> Vec<u8> {
     let mut changed = bytes.to_vec();
-    let place = u64::from(entry.extents[0].block) * BLOCK_BYTES + at;
-    changed[usize::try_from(place).unwrap()] ^= 1;
+    let offset = u64::from(entry.extents[0].block) * BLOCK_BYTES + at;
+    changed[usize::try_from(offset).unwrap()] ^= 1;
     changed
 }
 
@@ -61,7 +60,7 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
         .map(|file| file["path"].as_str().unwrap().to_owned())
         .collect();
     paths.push("/cias/manifest.json".into());
-    // The list of what was added is not taken from the builder alone.
+    // Check independently that the manifest lists every added file.
     let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let moved = |path: &str| path.ends_with(".vendor");
     for entry in image
@@ -81,7 +80,7 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
     }
     for path in &paths {
         let entry = image.get(path).unwrap();
-        // A file without bytes can't change: it is missing or it is there.
+        // An empty file has no bit to flip.
         for at in [0, entry.size() / 2, entry.size().saturating_sub(1)]
             .iter()
             .filter(|at| **at < entry.size())
@@ -92,7 +91,7 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
 }
 
 #[test]
-fn one_flipped_bit_in_any_of_the_vendors_files_is_found_and_the_file_is_named() {
+fn one_flipped_bit_in_any_stock_file_is_found_and_the_file_is_named() {
     let (bench, bytes, image) = built();
     let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let mut count = 0;
@@ -100,16 +99,19 @@ fn one_flipped_bit_in_any_of_the_vendors_files_is_found_and_the_file_is_named() 
         .entries()
         .filter(|entry| entry.kind == EntryKind::File && entry.size() > 0)
     {
-        // The loader and its catalog are rewritten, with places in them, so that the source's hash does not help.
-        let vendor = format!("{}.vendor", old.path);
-        let new = image.get(&vendor).or_else(|| image.get(&old.path)).unwrap();
+        // The loader and its catalog are rewritten with new offsets, so the stock hash can't cover them.
+        let moved_path = format!("{}.vendor", old.path);
+        let new = image
+            .get(&moved_path)
+            .or_else(|| image.get(&old.path))
+            .unwrap();
         let step = if old.path.contains("/isolinux.bin") || old.path.contains("/boot.cat") {
             1
         } else {
             4096
         };
         for at in (0..64).step_by(step).chain([new.stored_size() - 1]) {
-            // A catalog that is none is found by the reader already, which does not know its name.
+            // The ISO reader already rejects an invalid catalog, and does not know its file name.
             let wanted = if old.path.ends_with("/boot.cat") && at < 33 {
                 "boot"
             } else {
@@ -149,7 +151,7 @@ fn a_changed_boot_record_mode_or_name_is_found() {
     assert_eq!(changed[catalog + 40..catalog + 44], loader.to_le_bytes());
     changed[catalog + 40] ^= 1;
     found(changed, "");
-    // Its name and its mode in the directory: Rock Ridge's NM and PX entries.
+    // Change a file's name and mode, which are in Rock Ridge's NM and PX entries.
     let name = b"NM\x14\x01\0unconfigured.sh";
     let end = bytes
         .windows(name.len())
@@ -222,7 +224,7 @@ fn an_intact_image_passes_with_its_site_and_no_other() {
     );
 }
 
-/// A bit in the middle of the vendor's largest file.
+/// Flips a bit in the middle of the largest stock file.
 fn flipped_middle(bytes: &[u8]) -> Vec<u8> {
     let image = IsoImage::from_source(Box::new(bytes.to_vec())).unwrap();
     let entry = image.get("/usr/share/large").unwrap();
@@ -255,7 +257,7 @@ fn the_image_is_read_once() {
         read: Rc::clone(&read),
     });
     verify::verify_source(source, None, Progress::new(), &Interrupt::default()).unwrap();
-    // Read twice: both directory trees, the boot loader, and what is kept of the vendor's head and tail.
+    // Read twice: both directory trees, the boot loader, and the saved stock sectors.
     let kept = image.get("/cias/vendor-sectors.bin").unwrap().size() + (512 << 10);
     let most = size + usize::try_from(kept).unwrap();
     assert!(
@@ -265,9 +267,9 @@ fn the_image_is_read_once() {
     );
 }
 
-/// The seal, made and found by other programs: xorriso says where the region lies, openssl what its seal is.
+/// Checked with other programs: xorriso locates the region, and openssl computes its HMAC.
 #[test]
-fn the_region_is_sealed_where_its_readers_look() {
+fn the_site_region_is_signed_and_stored_where_its_readers_expect_it() {
     let (bench, bytes, image) = built();
     let xorriso = Command::new("xorriso")
         .args(["-report_about", "SORRY", "-indev"])

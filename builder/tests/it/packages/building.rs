@@ -1,4 +1,4 @@
-//! What `build --packages` makes of the packages that people have, and what it refuses before anything is written.
+//! What `build --packages` does with users' packages, and which it refuses before writing anything.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use cias_builder::formats::iso9660::{IsoEntry, IsoImage};
 use crate::bench::{self, Bench};
 use crate::shop::{succeeded, text};
 
-/// A folder `debs` beside an image, for packages that are made by the tools of this machine.
+/// A build directory with `debs/`, for packages that the host's own tools make.
 struct Stall {
     bench: Bench,
 }
@@ -21,7 +21,7 @@ impl Stall {
         Self { bench }
     }
 
-    /// Runs `script` in the bench's folder with `$1` and so on.
+    /// Runs `script` in the build directory, with `words` as its arguments.
     fn sh(&self, script: &str, words: &[&str]) -> String {
         let mut sh = Command::new("sh");
         let output = sh
@@ -38,7 +38,7 @@ impl Stall {
         text(&output.stdout)
     }
 
-    /// Lays out a package with these files in the folder `made`; `more` are further lines of its control file.
+    /// Lays out a package's files in `made/`; `more` is added to its control file.
     fn lay_out(&self, name: &str, version: &str, files: &[&str], more: &str) {
         let made = self.bench.path().join("made");
         let _ = fs::remove_dir_all(&made);
@@ -52,7 +52,7 @@ impl Stall {
         }
     }
 
-    /// Makes the package `NAME_VERSION_all.deb` with one file, as somebody does on Debian 12.
+    /// Makes the package `NAME_VERSION_all.deb` with one file, using the host's dpkg-deb.
     fn deb(&self, name: &str, version: &str, file: &str, more: &str, options: &str) {
         self.lay_out(name, version, &[file], more);
         let script =
@@ -83,7 +83,7 @@ impl Stall {
         IsoImage::open(&self.bench.path().join("out.iso")).unwrap()
     }
 
-    /// It is refused as bad input with all of `wanted`, and nothing is left behind.
+    /// Asserts that the build fails as bad input with all of `wanted`, and leaves nothing behind.
     fn refuses(&self, wanted: &[&str]) {
         let before = self.bench.names();
         let output = self.build();
@@ -128,7 +128,7 @@ const LISTING: &str =
     "tar --numeric-owner --full-time -tvf $1 | sed -E 's/(:[0-9]{2}:[0-9]{2})(\\.[0-9]+)? +/\\1 /'";
 
 #[test]
-fn packages_that_the_installer_cannot_read_are_packed_anew_with_the_same_files() {
+fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
     let stall = Stall::new();
     for (kind, options) in [
         ("xz", ""),
@@ -197,7 +197,7 @@ fn packages_that_the_installer_cannot_read_are_packed_anew_with_the_same_files()
 fn damaged_packages_are_refused_by_their_path() {
     let stall = Stall::new();
     stall.deb("demo", "1.0", "usr/share/demo/file", "", "-Zgzip");
-    // The name that it would get on the image is of no help to whoever looks for it.
+    // The message must have the file's own name, not the one that it would get on the ISO.
     let path = stall.bench.path().join("debs/DEMO (1).DEB");
     fs::rename(stall.bench.path().join("debs/demo_1.0_all.deb"), &path).unwrap();
     let good = fs::read(&path).unwrap();
@@ -244,7 +244,7 @@ fn triggers_that_the_installers_dpkg_does_not_know_are_refused() {
 }
 
 #[test]
-fn what_is_no_file_is_refused_at_once() {
+fn a_deb_that_is_not_a_regular_file_is_refused() {
     let stall = Stall::new();
     for script in [
         "mkfifo debs/a.deb",
@@ -273,7 +273,7 @@ fn two_files_that_would_have_one_name_are_both_named() {
 }
 
 #[test]
-fn two_packages_with_one_file_are_refused_unless_one_says_what_becomes_of_it() {
+fn two_packages_with_the_same_file_are_refused_unless_one_replaces_the_other() {
     let stall = Stall::new();
     stall.deb("tool-a", "1", "usr/bin/tool", "", "-Zgzip");
     stall.deb("tool-b", "1", "usr/bin/tool", "", "-Zgzip");
@@ -295,17 +295,17 @@ fn two_packages_with_one_file_are_refused_unless_one_says_what_becomes_of_it() {
     );
     succeeded(&stall.build());
     fs::remove_file(stall.bench.path().join("out.iso")).unwrap();
-    // The program is ours, and every server needs it.
+    // No package may overwrite our own program.
     stall.deb("tool-b", "1", "usr/sbin/cias", "", "-Zgzip");
     stall.refuses(&["cias-firstboot and tool-b both bring /usr/sbin/cias; "]);
 }
 
 #[test]
-fn a_newer_package_takes_the_place_of_the_images_own() {
+fn only_a_newer_package_replaces_the_isos_own() {
     let stall = Stall::new();
     stall.deb("pve-manager", "3.2-2", "usr/share/pve", "", "-Zgzip");
     stall.deb("vzctl", "4.0-1pve3", "usr/share/vzctl", "", "-Zgzip");
-    // This one is in the base system.
+    // bridge-utils is in the base system.
     stall.deb("bridge-utils", "1.5-5", "usr/share/bridge", "", "-Zgzip");
     let output = stall.build();
     assert!(
@@ -341,7 +341,7 @@ fn a_newer_package_takes_the_place_of_the_images_own() {
 }
 
 #[test]
-fn what_an_image_lacks_may_come_from_a_folder_in_every_command_and_stays_on_what_is_built() {
+fn every_command_accepts_a_missing_package_from_a_directory_and_the_built_iso_keeps_it() {
     let stall = Stall::new();
     let folder = stall.bench.path();
     let tree = stall.bench.path().join("tree");
@@ -378,7 +378,7 @@ fn what_an_image_lacks_may_come_from_a_folder_in_every_command_and_stays_on_what
 }
 
 #[test]
-fn packages_count_whatever_wrote_their_names() {
+fn package_file_names_are_normalised() {
     let stall = Stall::new();
     for name in ["demo", "epoch", "plain"] {
         stall.deb(name, "1.0", &format!("usr/share/{name}"), "", "-Zgzip");

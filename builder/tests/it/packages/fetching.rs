@@ -1,4 +1,4 @@
-//! What `fetch` leaves, also when it goes wrong.
+//! `packages fetch`, and what it leaves behind when it fails.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -45,7 +45,7 @@ fn what_was_fetched_is_built_in_and_a_second_run_needs_no_network() {
 }
 
 #[test]
-fn a_damaged_copy_is_not_taken_for_the_package() {
+fn a_damaged_copy_is_downloaded_again() {
     let shop = resolved();
     succeeded(&shop.fetch(&[]));
     let path = shop.bench.path().join("packages").join(FILES[1]);
@@ -63,7 +63,7 @@ fn a_damaged_copy_is_not_taken_for_the_package() {
 }
 
 #[test]
-fn a_file_that_vanished_or_changed_is_refused_and_nothing_lies_under_its_name() {
+fn a_file_that_vanished_or_changed_on_the_mirror_is_refused_and_not_saved() {
     let shop = resolved();
     let path = shop.mirror.root.join("pool/libnl1_1.1-7_amd64.deb");
     let mut bytes = fs::read(&path).unwrap();
@@ -88,7 +88,7 @@ fn a_file_that_vanished_or_changed_is_refused_and_nothing_lies_under_its_name() 
             "run `cias-builder packages resolve` again",
         ],
     );
-    // What came before it in the lock, and nothing of it.
+    // Only the package before it in the lock file was saved.
     assert_eq!(shop.names("packages"), FILES[1..2]);
     assert_eq!(shop.names("cache").len(), 2, "{:?}", shop.names("cache"));
 }
@@ -106,7 +106,7 @@ fn an_interruption_leaves_nothing_half_made() {
         .spawn()
         .unwrap();
     server.halves.recv().unwrap();
-    // The shell's own kill: a small Debian has no other.
+    // Use the shell's `kill`, as a minimal Debian has no other.
     assert!(
         Command::new("sh")
             .args(["-c", &format!("kill -INT {}", fetch.id())])
@@ -121,7 +121,7 @@ fn an_interruption_leaves_nothing_half_made() {
 }
 
 #[test]
-fn a_lock_of_another_file_is_refused() {
+fn a_lock_file_that_does_not_match_packages_toml_is_refused() {
     let shop = Shop::new();
     refused(
         &shop.fetch(&[]),
@@ -158,7 +158,7 @@ fn a_lock_of_another_file_is_refused() {
 }
 
 #[test]
-fn other_packages_in_the_folder_are_named_and_only_removed_if_that_is_wanted() {
+fn other_packages_in_the_directory_are_named_and_removed_only_with_force() {
     let shop = resolved();
     fs::create_dir(shop.bench.path().join("debs")).unwrap();
     for name in ["mine_1_all.deb", "notes.txt"] {

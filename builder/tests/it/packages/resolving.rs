@@ -42,7 +42,7 @@ fn what_an_earlier_build_added_is_still_needed() {
     let lock = shop.lock();
     succeeded(&shop.fetch(&[]));
     succeeded(&shop.bench.build("made.iso", &["--packages", "packages"]));
-    // A build takes the vendor's image out of one of ours, without what was added to it.
+    // A rebuild starts from the stock ISO inside ours, without the packages that were added.
     std::fs::rename(
         shop.bench.path().join("made.iso"),
         shop.bench.path().join("in.iso"),
@@ -120,7 +120,7 @@ fn a_profile_whose_version_no_source_has_is_refused() {
 }
 
 #[test]
-fn what_cannot_be_installed_is_refused_with_what_lacks() {
+fn an_uninstallable_package_is_refused_with_the_reason() {
     let shop = Shop::new();
     for (wanted, parts) in [
         (
@@ -154,13 +154,13 @@ fn what_cannot_be_installed_is_refused_with_what_lacks() {
 }
 
 #[test]
-fn what_replaces_a_package_of_the_image_is_told_and_built() {
+fn a_package_that_replaces_one_of_the_iso_is_reported_and_built_in() {
     let shop = Shop::new();
     shop.ask(r#"packages = ["needs-bridge", "needs-manager"]"#, "");
     let output = shop.resolve();
     succeeded(&output);
     let told = text(&output.stderr);
-    // One is in the base system, one among the image's own packages.
+    // One is in the base system, and the other among the ISO's packages.
     for wanted in [
         "bridge-utils 1.6-1 replaces 1.5-6 of the image",
         "pve-manager 9.9-1 replaces 3.2-1 of the image",
@@ -173,7 +173,7 @@ fn what_replaces_a_package_of_the_image_is_told_and_built() {
 }
 
 #[test]
-fn what_has_the_same_source_as_a_package_of_the_base_brings_no_other_build_of_that() {
+fn a_package_from_the_same_source_does_not_pull_in_another_build_of_a_base_package() {
     let shop = Shop::new();
     for (wanted, other) in [("same-source", "e2fsprogs"), ("newer-source", "dpkg")] {
         shop.ask(&format!("packages = [\"{wanted}\"]"), "");
@@ -193,7 +193,7 @@ fn what_has_the_same_source_as_a_package_of_the_base_brings_no_other_build_of_th
 }
 
 #[test]
-fn every_finding_in_the_file_comes_with_its_place() {
+fn every_finding_in_the_file_has_its_line_and_column() {
     let shop = Shop::new();
     shop.ask(
         "packages = [\"Bad Name\"]\nprofil = \"lab\"",
@@ -221,7 +221,7 @@ fn every_finding_in_the_file_comes_with_its_place() {
 }
 
 #[test]
-fn a_file_is_made_for_each_profile_and_never_replaced() {
+fn init_writes_a_file_for_a_profile_and_replaces_one_only_with_force() {
     let shop = Shop::new();
     let init = |more: &[&str]| {
         shop.command(&[&["init", "--out", "new.toml"], more].concat())

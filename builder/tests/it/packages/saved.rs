@@ -1,4 +1,5 @@
-//! `packages.toml` and its lock, saved again as Windows, editors and git save them: they ask for the same, or the cause is named.
+//! `packages.toml` and its lock file as Windows, editors and git save them: each means the same, or
+//! the error says why not.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +20,7 @@ keys = [\"mirror.asc\"]
 allow_expired = true
 ";
 
-/// What a program makes of a text, and a part of what is found in it then; nothing where it asks for the same.
+/// A name, a way to save a text, and part of the expected error (empty if the request is the same).
 type Variant = (&'static str, fn(&str) -> Vec<u8>, &'static str);
 
 const VARIANTS: [Variant; 14] = [
@@ -99,7 +100,7 @@ fn utf_16(text: &str) -> Vec<u8> {
     text.encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
-/// The name of what is asked for in `folder`, or what is wrong.
+/// Loads `text` as `packages.toml`, and returns the request's id or the error.
 fn asked(folder: &Path, text: &[u8]) -> Result<String, String> {
     let path = folder.join("packages.toml");
     fs::write(&path, text).unwrap();
@@ -109,7 +110,7 @@ fn asked(folder: &Path, text: &[u8]) -> Result<String, String> {
 }
 
 #[test]
-fn the_same_is_asked_for_however_the_file_was_saved_or_the_cause_is_named() {
+fn the_request_is_the_same_however_the_file_was_saved_or_the_cause_is_named() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(
         folder.path().join("mirror.asc"),

@@ -1,4 +1,4 @@
-//! Whose signatures are taken.
+//! Which signatures of an archive are accepted.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::shop::{Shop, refused, succeeded};
 const UNSIGNED: &str = "source mirror: found an archive that apt refuses (";
 
 #[test]
-fn only_the_keys_of_the_file_count() {
+fn only_the_keys_that_the_file_names_are_trusted() {
     let shop = Shop::new();
     fs::write(
         shop.bench.path().join("mirror.asc"),
@@ -52,7 +52,7 @@ fn an_unsigned_or_changed_archive_is_refused() {
 }
 
 #[test]
-fn a_signature_beside_the_release_file_is_as_good() {
+fn a_detached_signature_is_accepted() {
     let shop = Shop::new();
     fs::remove_file(shop.mirror.dist().join("InRelease")).unwrap();
     shop.mirror.sign_apart(&shop.signer);
@@ -67,7 +67,7 @@ fn a_signature_beside_the_release_file_is_as_good() {
 }
 
 #[test]
-fn an_archive_in_one_folder_is_taken() {
+fn a_flat_repository_is_accepted() {
     let shop = Shop::new();
     let root = &shop.mirror.root;
     let list = fs::read_to_string(shop.mirror.dist().join("main/binary-amd64/Packages")).unwrap();
@@ -76,9 +76,10 @@ fn an_archive_in_one_folder_is_taken() {
     fs::remove_dir_all(shop.mirror.dist()).unwrap();
     fs::create_dir_all(shop.mirror.dist()).unwrap();
     fs::write(root.join("Packages"), &list).unwrap();
-    let sum = cias_builder::io::copy::hash_bytes(list.as_bytes());
+    let checksum = cias_builder::io::copy::hash_bytes(list.as_bytes());
     let size = list.len();
-    let text = format!("Date: Mon, 10 Mar 2014 12:00:00 UTC\nSHA256:\n {sum} {size} Packages\n");
+    let text =
+        format!("Date: Mon, 10 Mar 2014 12:00:00 UTC\nSHA256:\n {checksum} {size} Packages\n");
     fs::write(shop.mirror.dist().join("Release"), text).unwrap();
     shop.mirror.sign(&shop.signer, "SHA256");
     fs::rename(shop.mirror.dist().join("InRelease"), root.join("InRelease")).unwrap();
@@ -112,14 +113,14 @@ fn a_component_that_the_archive_lacks_is_refused() {
     let lists = shop.mirror.dist().join("mian/binary-amd64");
     fs::create_dir_all(&lists).unwrap();
     fs::write(lists.join("Packages"), "").unwrap();
-    let sum = cias_builder::io::copy::hash_bytes(b"");
+    let checksum = cias_builder::io::copy::hash_bytes(b"");
     let release = shop.mirror.dist().join("Release");
     let text = fs::read_to_string(&release)
         .unwrap()
         .replace("Components: main", "Components: main mian");
     fs::write(
         &release,
-        format!("{text} {sum} 0 mian/binary-amd64/Packages\n"),
+        format!("{text} {checksum} 0 mian/binary-amd64/Packages\n"),
     )
     .unwrap();
     shop.mirror.sign(&shop.signer, "SHA256");
@@ -127,7 +128,7 @@ fn a_component_that_the_archive_lacks_is_refused() {
 }
 
 #[test]
-fn an_archive_that_is_out_of_date_is_taken_only_if_its_source_says_so() {
+fn an_outdated_archive_is_accepted_only_with_allow_expired() {
     let old = "Valid-Until: Mon, 17 Mar 2014 12:00:00 UTC\n";
     let shop = Shop::signed_by(Signer::new(), "SHA256", old);
     refused(
@@ -140,7 +141,7 @@ fn an_archive_that_is_out_of_date_is_taken_only_if_its_source_says_so() {
 }
 
 #[test]
-fn a_key_that_has_expired_since_is_taken_only_if_its_source_says_so() {
+fn an_expired_key_is_accepted_only_with_allow_expired() {
     let shop = Shop::signed_by(Signer::expired(), "SHA256", "");
     refused(
         &shop.resolve(),
@@ -163,7 +164,7 @@ fn a_key_that_has_expired_since_is_taken_only_if_its_source_says_so() {
 }
 
 #[test]
-fn a_signature_over_sha_1_is_taken_only_if_its_source_says_so() {
+fn a_sha_1_signature_is_accepted_only_with_allow_sha1() {
     let shop = Shop::signed_by(Signer::rsa(), "SHA1", "");
     refused(
         &shop.resolve(),
@@ -177,7 +178,7 @@ fn a_signature_over_sha_1_is_taken_only_if_its_source_says_so() {
 }
 
 #[test]
-fn a_mirror_that_is_not_there_is_no_question_of_trust() {
+fn a_missing_mirror_is_a_failure_and_not_bad_input() {
     let shop = Shop::new();
     fs::rename(&shop.mirror.root, shop.bench.path().join("elsewhere")).unwrap();
     refused(

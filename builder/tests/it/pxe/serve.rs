@@ -1,4 +1,4 @@
-//! `cias-builder pxe serve`, with a client in a network of their own.
+//! `cias-builder pxe serve` and a client, in network namespaces.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStderr, Command, Output, Stdio};
@@ -12,7 +12,7 @@ const MAC: &str = "52:54:00:ca:00:0a";
 /// The server's address.
 const SERVER: &str = "10.9.0.1";
 
-/// Two network namespaces with a cable in between; they are gone when this is dropped.
+/// Two connected network namespaces, which are deleted on drop.
 struct Wire(String);
 
 impl Wire {
@@ -52,7 +52,7 @@ impl Wire {
         command
     }
 
-    /// `pxe serve` of a folder of the bench, and what it says.
+    /// Starts `pxe serve` on `folder`, and returns the process and its standard error.
     fn serve(&self, bench: &Bench, folder: &str, more: &[&str]) -> (Child, BufReader<ChildStderr>) {
         let mut child = self
             .inside("s")
@@ -70,11 +70,11 @@ impl Wire {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let said = BufReader::new(child.stderr.take().unwrap());
-        (child, said)
+        let stderr = BufReader::new(child.stderr.take().unwrap());
+        (child, stderr)
     }
 
-    /// What the client gets; fails as wget does.
+    /// Fetches `path` with wget in the client's namespace.
     fn get(&self, path: &str) -> Output {
         let url = format!("http://{SERVER}/{path}");
         self.inside("c")
@@ -103,19 +103,19 @@ impl Drop for Wire {
     }
 }
 
-fn line(said: &mut impl BufRead) -> String {
+fn line(stderr: &mut impl BufRead) -> String {
     let mut line = String::new();
-    said.read_line(&mut line).unwrap();
+    stderr.read_line(&mut line).unwrap();
     line
 }
 
 #[test]
-fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
+fn a_listed_server_gets_menu_iso_and_site_and_serve_exits_cleanly() {
     needs_root!();
     let bench = super::made();
     let wire = Wire::new("get");
-    let (mut child, mut said) = wire.serve(&bench, "net", &["--allow", MAC]);
-    assert!(line(&mut said).contains("on the list: 1,"));
+    let (mut child, mut stderr) = wire.serve(&bench, "net", &["--allow", MAC]);
+    assert!(line(&mut stderr).contains("on the list: 1,"));
     let menu = String::from_utf8(wire.get("boot.ipxe?memory=").stdout).unwrap();
     assert!(
         menu.contains(&format!("initrd http://{SERVER}/image.cpio")),
@@ -126,7 +126,7 @@ fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
     let private = bench.bytes("net/private/site.bin");
     assert!(site.windows(private.len()).any(|part| part == private));
     assert!(!wire.get("private/site.bin").status.success());
-    // The guard tells so by a file that it fetches.
+    // The boot check reports an installed system by fetching this file.
     let fetched = wire
         .inside("c")
         .args([
@@ -157,30 +157,30 @@ fn a_listed_server_gets_menu_image_and_site_and_the_end_is_clean() {
     assert!(status.success(), "{status}");
     assert!(wire.processes().is_empty(), "dnsmasq runs on");
     let is_step = |what: &&str| what.starts_with("has ") && !what.contains("100%");
-    let told = events
+    let messages = events
         .lines()
         .filter_map(|line| line.split_once(" 10.9.0.2 "))
         .map(|(_, what)| what);
-    let told: Vec<&str> = told.filter(|what| !is_step(what)).collect();
+    let messages: Vec<&str> = messages.filter(|what| !is_step(what)).collect();
     let wanted = [
         "installs",
         "has 100% of the image",
         "was given the site's data, and may get them 0 times more",
         "starts its installed system",
     ];
-    assert_eq!(told, wanted, "{events}");
+    assert_eq!(messages, wanted, "{events}");
 }
 
 #[test]
-fn dnsmasq_does_not_outlive_a_program_that_was_killed() {
+fn dnsmasq_does_not_outlive_a_killed_builder() {
     needs_root!();
     let bench = super::made();
     let wire = Wire::new("kill");
-    let (mut child, mut said) = wire.serve(&bench, "net", &[]);
-    assert!(line(&mut said).contains("on the list: 0,"));
+    let (mut child, mut stderr) = wire.serve(&bench, "net", &[]);
+    assert!(line(&mut stderr).contains("on the list: 0,"));
     child.kill().unwrap();
     child.wait().unwrap();
-    // The kernel ends it at once, but a process takes a moment to go.
+    // The kernel signals dnsmasq at once, but it takes a moment to exit.
     let end = std::time::Instant::now() + std::time::Duration::from_secs(20);
     while !wire.processes().is_empty() {
         assert!(std::time::Instant::now() < end, "dnsmasq runs on");
@@ -189,7 +189,7 @@ fn dnsmasq_does_not_outlive_a_program_that_was_killed() {
 }
 
 #[test]
-fn a_second_one_and_a_port_that_is_taken_are_told() {
+fn a_second_serve_and_a_port_in_use_are_reported() {
     needs_root!();
     let bench = super::made();
     let wire = Wire::new("port");
@@ -199,17 +199,17 @@ fn a_second_one_and_a_port_that_is_taken_are_told() {
         .status()
         .unwrap();
     assert!(copied.success());
-    let (mut first, mut said) = wire.serve(&bench, "net", &[]);
-    assert!(line(&mut said).contains("serving build"));
+    let (mut first, mut stderr) = wire.serve(&bench, "net", &[]);
+    assert!(line(&mut stderr).contains("serving build"));
     for (folder, code, wanted) in [
         ("net", 6, "another `pxe serve` works with net"),
         ("other", 1, "can't have port 80 of 10.9.0.1"),
     ] {
-        let (mut second, said) = wire.serve(&bench, folder, &[]);
-        let said: String = said.lines().map(|line| line.unwrap() + "\n").collect();
+        let (mut second, stderr) = wire.serve(&bench, folder, &[]);
+        let stderr: String = stderr.lines().map(|line| line.unwrap() + "\n").collect();
         assert!(
-            second.wait().unwrap().code() == Some(code) && said.contains(wanted),
-            "{said}"
+            second.wait().unwrap().code() == Some(code) && stderr.contains(wanted),
+            "{stderr}"
         );
     }
     first.kill().unwrap();
@@ -217,18 +217,18 @@ fn a_second_one_and_a_port_that_is_taken_are_told() {
 }
 
 #[test]
-fn addresses_are_given_only_where_that_was_asked_for() {
+fn addresses_are_assigned_only_with_the_dhcp_option() {
     needs_root!();
     let bench = super::made();
     let wire = Wire::new("dhcp");
-    // dnsmasq asks for three seconds whether an address is taken.
+    // dnsmasq spends three seconds checking whether an address is in use.
     for (more, tries, given) in [
         (&[][..], "2", false),
         (&["--dhcp", "10.9.0.10-10.9.0.20"], "10", true),
     ] {
-        let (mut child, mut said) = wire.serve(&bench, "net", more);
-        assert!(line(&mut said).contains("serving build"));
-        // Two seconds for each question, and no change of the address.
+        let (mut child, mut stderr) = wire.serve(&bench, "net", more);
+        assert!(line(&mut stderr).contains("serving build"));
+        // Wait two seconds for each request, and do not configure the address.
         let words = [
             "udhcpc",
             "-i",

@@ -1,4 +1,4 @@
-//! Every command, option, allowed value, example and exit code of the released docs/cli.md, asked of today's definitions.
+//! Every command, option, value, example and exit code of the released docs/cli.md still exists.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -10,7 +10,7 @@ use clap::{Arg, Command, CommandFactory, Parser};
 
 use crate::release;
 
-/// The program that a command line begins with, with what each of its commands has from it.
+/// A program's clap definition, with its global options propagated to its commands.
 fn program(name: &str) -> Command {
     let mut program = match name {
         "cias-builder" => cias_builder::cli::Cli::command(),
@@ -21,7 +21,7 @@ fn program(name: &str) -> Command {
     program
 }
 
-/// The definition of `cias enrol open` and its like, also under another name of theirs.
+/// The definition of a command such as `cias enrol open`, by its name or an alias.
 fn find(words: &str) -> Option<Command> {
     let mut words = words.split(' ');
     let program = program(words.next()?);
@@ -30,7 +30,7 @@ fn find(words: &str) -> Option<Command> {
     })
 }
 
-/// The option of that name, also where it is an older one that is not shown.
+/// An option by its name or an alias, including hidden ones.
 fn option<'c>(command: &'c Command, name: &str) -> Option<&'c Arg> {
     command.get_arguments().find(|argument| {
         let others = argument.get_all_aliases().unwrap_or_default();
@@ -38,7 +38,7 @@ fn option<'c>(command: &'c Command, name: &str) -> Option<&'c Arg> {
     })
 }
 
-/// What became of `--option VALUE` or `<ARGUMENT>`; nothing if it is taken as it was.
+/// How `--option VALUE` or `<ARGUMENT>` has changed incompatibly, if it has.
 fn lost(command: &Command, usage: &str, allowed: &str) -> Option<String> {
     let Some(long) = usage.strip_prefix("--") else {
         return command
@@ -77,7 +77,7 @@ fn exit_codes(command: &Command) -> BTreeSet<u8> {
         .collect()
 }
 
-/// Is this command line, typed in full, one that is understood?
+/// Checks that the command line parses.
 fn is_taken(line: &str) -> Result<(), String> {
     let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
     let result = if line.starts_with("cias-builder ") {
@@ -145,7 +145,7 @@ fn exit_codes_mean_what_they_meant() {
 }
 
 #[test]
-fn the_program_is_called_by_each_name_that_it_had() {
+fn each_earlier_name_of_the_program_still_works() {
     for (typed, wanted) in [
         ("/data/cias/dlll_cias-setup.sh", "Setup(Setup { site: None,"),
         (

@@ -1,4 +1,4 @@
-//! Site files, packages and an image of the release, through today's program.
+//! Today's builder reads the site files, packages and ISO of the last release.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -22,7 +22,7 @@ fn builder(folder: &Path, args: &[&str]) -> Output {
         .unwrap()
 }
 
-/// The site files of the release in a folder of their own, for their owner only.
+/// Copies the release's site files to a new directory, with mode 0600.
 fn sites() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     for file in fs::read_dir(release::folder().join("site"))
@@ -36,7 +36,7 @@ fn sites() -> tempfile::TempDir {
     folder
 }
 
-/// Each value of `released` that `today` has otherwise; new keys may have come.
+/// Describes each value of `released` that differs in `today`. New keys are allowed.
 fn changed(released: &Value, today: &Value, at: &str) -> Vec<String> {
     match (released, today) {
         (Value::Object(old), Value::Object(new)) => old
@@ -67,12 +67,13 @@ fn site_files_of_the_release_mean_what_they_meant() {
             folder.path(),
             &["check", "--json", &format!("{name}.toml")],
         ));
-        let said = release::said(&format!("check-{name}"));
+        let released = release::said(&format!("check-{name}"));
         let today = serde_json::from_str(&json).unwrap();
         assert!(
-            said["site"]["network"]["vip"].is_string() && said["plan"]["pool"]["nodes"].is_u64()
+            released["site"]["network"]["vip"].is_string()
+                && released["plan"]["pool"]["nodes"].is_u64()
         );
-        assert_eq!(changed(&said, &today, ""), [""; 0], "{name}");
+        assert_eq!(changed(&released, &today, ""), [""; 0], "{name}");
     }
 }
 
@@ -91,7 +92,7 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
         )
         .unwrap();
     }
-    // All of it lies in the cache, so that its mirror, which is gone, is not asked.
+    // Everything is in the cache, so the mirror, which no longer exists, is not contacted.
     let args = [
         "packages",
         "fetch",
@@ -128,7 +129,7 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
 }
 
 #[test]
-fn an_image_of_the_release_is_found_whole_and_its_site_is_read() {
+fn an_iso_of_the_release_verifies_and_its_site_is_read() {
     let folder = sites();
     let path = folder.path().join("cluster.iso");
     let packed = File::open(release::folder().join("cluster.iso.gz")).unwrap();
@@ -151,14 +152,14 @@ fn an_image_of_the_release_is_found_whole_and_its_site_is_read() {
         [""; 0]
     );
     let output = builder(folder.path(), &["inspect", "--json", "cluster.iso"]);
-    let (said, told): (_, Value) = (
+    let (released, told): (_, Value) = (
         release::said("inspect"),
         serde_json::from_slice(&output.stdout).unwrap(),
     );
     for key in ["family", "sha256"] {
-        assert_eq!(told[key], said[key], "{key}");
+        assert_eq!(told[key], released[key], "{key}");
     }
-    // The release did not look for missing packages, and the stand-in that it was given has too few.
+    // The release did not check for missing packages, and its stand-in ISO lacks one.
     let probes = told["probes"].as_array().unwrap().iter();
     let fatal: Vec<_> = probes.filter(|probe| probe["level"] == "fatal").collect();
     assert!(
@@ -185,7 +186,7 @@ fn an_image_of_the_release_is_found_whole_and_its_site_is_read() {
         ("example.com", "a@example.com")
     );
 
-    // With a bit of it turned it is not: the look is a real one.
+    // A flipped bit is detected, which shows that the check is real.
     let mut bytes = fs::read(&path).unwrap();
     let at = image.get("/cias/cias-firstboot").unwrap().extents[0].block as usize * 2048 + 100;
     bytes[at] ^= 1;

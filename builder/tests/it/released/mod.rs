@@ -1,4 +1,4 @@
-//! What the released builder wrote and took is read and taken by today's. The fixtures have an INDEX.
+//! Compatibility with the last release's files and command lines. See the fixtures' INDEX.
 
 mod commands;
 mod files;

@@ -8,7 +8,7 @@ use cias_host::needs_root;
 use super::world::{ADMIN, INTERNET, MASTER, NODE, VM101, World};
 use super::{EXAMPLE, example_with};
 
-/// The example in which guest 101 also has the name `new` and the port 10107.
+/// The example, with the additional name `new` and port 10107 for guest 101.
 pub fn newer() -> String {
     example_with(
         "aliases = [\"www.example.com\"]",
@@ -16,10 +16,10 @@ pub fn newer() -> String {
     )
 }
 
-/// Is [`newer`] in force? DNS, proxy, firewall and the file must say the same.
+/// Whether [`newer`] is in force. Asserts that DNS, proxy, firewall and the file agree.
 #[track_caller]
 pub fn is_newer(world: &World) -> bool {
-    let said = [
+    let answers = [
         !world.lookup("new.example.com").is_empty(),
         world
             .page(INTERNET, "new.example.com")
@@ -32,16 +32,16 @@ pub fn is_newer(world: &World) -> bool {
             .read("/etc/cias-router/router.toml")
             .contains("new.example.com"),
     ];
-    assert!(said.iter().all(|one| *one == said[0]), "{said:?}");
+    assert!(answers.iter().all(|one| *one == answers[0]), "{answers:?}");
     assert!(
         world
             .page(INTERNET, "www.example.com")
             .starts_with("vm101 ")
     );
-    said[0]
+    answers[0]
 }
 
-/// Puts a stand-in in front of `program` that runs `first`, and then the real one.
+/// Shadows `program` by a script that runs `first` and then the real program.
 pub fn wrap(world: &World, program: &str, first: &str) {
     let file = format!("/usr/local/sbin/{program}");
     world.write(
@@ -55,7 +55,7 @@ pub fn wrap(world: &World, program: &str, first: &str) {
 fn open_sessions_survive_a_change_but_not_the_blacklist() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    // The web server answers once its request is whole, so the proxy holds this one across the change.
+    // This web server answers only once /run/go exists, so the request spans the change.
     world.start("vm101", "socat TCP4-LISTEN:81,fork 'SYSTEM:touch /run/asked; while [ ! -e /run/go ]; do sleep 0.1; done; /run/web late'");
     world.await_listeners("vm101", "81");
     let slow = "[[vm]]\nvmid = 102\ndomain = 'slow.example.com'\nport = 81\n";
@@ -124,7 +124,7 @@ fn a_file_with_findings_or_one_that_a_program_refuses_changes_nothing() {
 }
 
 #[test]
-fn a_version_that_fails_after_the_switch_is_taken_back_with_its_addresses() {
+fn a_version_that_fails_after_the_switch_is_rolled_back_with_its_addresses() {
     needs_root!();
     let world = World::with(EXAMPLE);
     let other = world.start("gate", "socat TCP4-LISTEN:8080,fork /dev/null");
@@ -160,7 +160,7 @@ fn a_version_that_fails_after_the_switch_is_taken_back_with_its_addresses() {
 
 #[cfg(feature = "failpoints")]
 #[test]
-fn killed_anywhere_the_old_or_the_new_version_is_whole() {
+fn after_a_kill_at_any_point_the_old_or_the_new_version_is_complete() {
     needs_root!();
     let world = World::with(EXAMPLE);
     world.write("/run/true.toml", &newer());
@@ -169,7 +169,7 @@ fn killed_anywhere_the_old_or_the_new_version_is_whole() {
         .gate("CIAS_FAILPOINT_LIST=/run/points cias gateway apply /run/true.toml")
         .ok();
     let points = world.read("/run/points");
-    // Each of the others leaves the same state as the point before it.
+    // Each skipped point leaves the same state as the point before it.
     let matters = |name: &str| {
         let is_one_of_many = name.contains("/rendered/") && !name.contains("haproxy.cfg");
         name.ends_with(" after") && !name.starts_with("mkdir") && !is_one_of_many
@@ -193,7 +193,7 @@ fn killed_anywhere_the_old_or_the_new_version_is_whole() {
 }
 
 #[test]
-fn the_service_is_closed_without_a_file_and_brings_the_last_one_back_after_a_boot_or_a_death() {
+fn the_service_is_closed_without_a_file_and_restores_the_last_one_after_a_boot_or_crash() {
     needs_root!();
     let world = World::new();
     world.gate("ip link set lan0 up").ok();
@@ -247,7 +247,7 @@ fn the_service_is_closed_without_a_file_and_brings_the_last_one_back_after_a_boo
 }
 
 #[test]
-fn ten_versions_are_kept_and_each_rollback_goes_one_further() {
+fn ten_versions_are_kept_and_each_rollback_goes_back_one_more() {
     needs_root!();
     let world = World::with(EXAMPLE);
     world

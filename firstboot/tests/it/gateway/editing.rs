@@ -94,7 +94,7 @@ fn a_change_touches_only_its_own_lines() {
 }
 
 #[test]
-fn a_row_takes_its_own_comment_along_and_leaves_the_heading() {
+fn removing_a_row_removes_its_comment_but_not_the_heading() {
     let desk = Desk::with(COMMENTED);
     edit(&desk, "vm remove 101").ok();
     assert!(
@@ -113,7 +113,7 @@ fn a_row_takes_its_own_comment_along_and_leaves_the_heading() {
 }
 
 #[test]
-fn adding_and_removing_gives_the_file_back() {
+fn adding_and_removing_a_row_restores_the_file() {
     for text in [EXAMPLE, COMMENTED] {
         let desk = Desk::with(text);
         for (table, row, keys) in [
@@ -148,9 +148,9 @@ fn rows_that_are_written_as_a_list_can_be_changed_too() {
 }
 
 #[test]
-fn a_wrong_change_leaves_the_file_as_it_is() {
+fn an_invalid_change_leaves_the_file_unchanged() {
     let desk = Desk::with(COMMENTED);
-    for (words, code, said) in [
+    for (words, code, message) in [
         ("vm add 101", 3, "already"),
         (
             "vm set 103 --set port=1",
@@ -172,7 +172,7 @@ fn a_wrong_change_leaves_the_file_as_it_is() {
         ),
         ("nas add store", 3, "nas.ip: found nothing"),
     ] {
-        edit(&desk, words).fails(code, said);
+        edit(&desk, words).fails(code, message);
         assert_eq!(desk.text(), COMMENTED);
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{EXAMPLE, Ran, example_with};
 
-/// A folder with a `router.toml`.
+/// A temporary directory with a `router.toml`.
 pub struct Desk(tempfile::TempDir);
 
 impl Desk {
@@ -18,7 +18,7 @@ impl Desk {
         desk
     }
 
-    /// `cias gateway ...`; the words are parted by blanks.
+    /// Runs `cias gateway` with these space-separated arguments.
     pub fn cias(&self, words: &str) -> Ran {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-firstboot"));
         Ran::of(
@@ -90,7 +90,7 @@ fn the_example_has_the_ports_and_names_of_the_plan() {
     );
 }
 
-/// What is replaced, by what, the key of the one finding, and words of it.
+/// The text to replace, its replacement, the key of the one finding, and part of its message.
 const MISTAKES: &[(&str, &str, &str, &str)] = &[
     ("schema = 1", "schema = 2", "schema", "from 1 to 1"),
     ("schema = 1", "", "schema", "first line"),
@@ -357,14 +357,14 @@ fn each_mistake_is_one_finding_that_says_what_is_wanted() {
 }
 
 #[test]
-fn one_run_has_all_findings_with_their_places_and_renders_nothing() {
+fn one_run_reports_all_findings_with_their_positions_and_renders_nothing() {
     let text = example_with("vmid = 205", "vmid = 200")
         .replace("int = 514", "int = 0")
         .replace("tls =", "tsl =");
     let desk = Desk::with(text);
-    let place = |finding: &Value| format!("{}:{}", finding["line"], finding["column"]);
+    let position = |finding: &Value| format!("{}:{}", finding["line"], finding["column"]);
     assert_eq!(
-        desk.findings().iter().map(place).collect::<Vec<_>>(),
+        desk.findings().iter().map(position).collect::<Vec<_>>(),
         ["25:1", "57:8", "64:38"]
     );
     desk.cias("render router.toml --out out")
@@ -373,7 +373,7 @@ fn one_run_has_all_findings_with_their_places_and_renders_nothing() {
 }
 
 #[test]
-fn the_order_of_rows_and_the_editor_mean_nothing() {
+fn row_order_encoding_and_line_ends_do_not_change_the_result() {
     let wanted = Desk::with(EXAMPLE).rendered();
     let (head, rows) = EXAMPLE.split_once("\n[[").unwrap();
     let mut rows: Vec<&str> = rows.split("\n[[").collect();
@@ -404,7 +404,7 @@ fn the_order_of_rows_and_the_editor_mean_nothing() {
 }
 
 #[test]
-fn what_is_no_router_file_is_named() {
+fn empty_oversized_missing_and_non_text_files_are_refused() {
     Desk::with("")
         .cias("check router.toml")
         .fails(3, "found an empty file");
@@ -421,7 +421,7 @@ fn what_is_no_router_file_is_named() {
 }
 
 #[test]
-fn the_example_of_the_manual_is_a_good_file() {
+fn the_example_in_the_manual_is_valid() {
     let manual = include_str!("../../../../docs/gateway.md");
     let block = |fence: &str, start: &str| {
         let mut blocks = manual

@@ -1,4 +1,4 @@
-//! The firewall: ports that are forwarded, the way out, and the gateway's own SSH.
+//! The firewall: forwarded ports, outgoing traffic, and the gateway's own SSH.
 
 use super::world::{
     ADMIN, BLACKLISTED, FOUNDER, INTERNET, MASTER, NAS, NODE, VM101, VM205, VM10501, WORKPLACE,
@@ -8,7 +8,7 @@ use super::{EXAMPLE, example_with};
 use cias_host::{needs, needs_root};
 
 #[test]
-fn a_public_port_leads_to_its_guest_which_sees_the_client_but_not_on_another_index() {
+fn a_public_port_reaches_its_guest_with_the_clients_address_on_its_own_index_only() {
     needs_root!();
     let world = World::shared();
     assert_eq!(
@@ -22,23 +22,23 @@ fn a_public_port_leads_to_its_guest_which_sees_the_client_but_not_on_another_ind
 fn each_machines_ssh_is_for_administrators_only() {
     needs_root!();
     let world = World::shared();
-    for (place, machine) in [
+    for (endpoint, machine) in [
         ("104:10122", "vm101"),
         ("105:50122", "vm10501"),
         ("102:10222", "node"),
         ("103:10122", "nas"),
     ] {
-        let place = format!("192.168.56.{place}");
+        let endpoint = format!("192.168.56.{endpoint}");
         assert_eq!(
-            world.greeting(ADMIN, &place),
+            world.greeting(ADMIN, &endpoint),
             format!("{machine} 22 from 192.168.56.50")
         );
-        assert!(world.is_shut(INTERNET, &place), "{place}");
+        assert!(world.is_shut(INTERNET, &endpoint), "{endpoint}");
     }
 }
 
 #[test]
-fn a_further_port_is_open_and_a_service_that_is_off_is_shut() {
+fn an_additional_port_is_open_and_a_disabled_service_is_closed() {
     needs_root!();
     let world = World::shared();
     assert_eq!(
@@ -49,7 +49,7 @@ fn a_further_port_is_open_and_a_service_that_is_off_is_shut() {
 }
 
 #[test]
-fn the_masters_ports_follow_its_address_and_the_founders_stay() {
+fn the_masters_ports_follow_the_vip_and_the_founders_stay() {
     needs_root!();
     let world = World::with(EXAMPLE);
     assert!(
@@ -84,7 +84,7 @@ fn the_masters_ports_follow_its_address_and_the_founders_stay() {
 }
 
 #[test]
-fn udp_passes_where_a_row_says_so_and_not_beside_a_tcp_port() {
+fn udp_is_forwarded_only_for_rows_that_ask_for_it() {
     needs_root!();
     let world = World::shared();
     for port in [514, 7007] {
@@ -124,7 +124,7 @@ fn the_workplace_reaches_its_ports_and_not_those_of_administrators() {
 }
 
 #[test]
-fn a_guest_reaches_public_ports_by_the_outside_address_and_no_others() {
+fn a_guest_reaches_only_public_ports_through_the_wan_address() {
     needs_root!();
     let world = World::shared();
     assert_eq!(
@@ -147,7 +147,7 @@ fn the_blacklist_reaches_no_public_port() {
 }
 
 #[test]
-fn each_machine_leaves_with_the_address_of_its_kind_or_index() {
+fn outgoing_traffic_has_the_wan_address_of_its_kind_or_index() {
     needs_root!();
     for (client, last) in [(VM101, 104), (VM10501, 105), (NODE, 102), (NAS, 103)] {
         assert_eq!(
@@ -158,7 +158,7 @@ fn each_machine_leaves_with_the_address_of_its_kind_or_index() {
 }
 
 #[test]
-fn nothing_from_outside_is_routed_inside_whatever_its_address() {
+fn nothing_from_the_wan_is_routed_into_the_lan_whatever_its_source() {
     needs_root!();
     let world = World::with(EXAMPLE);
     world
@@ -184,7 +184,7 @@ fn nothing_from_outside_is_routed_inside_whatever_its_address() {
 }
 
 #[test]
-fn ssh_of_the_gateway_is_for_the_masters_address_alone() {
+fn the_gateways_ssh_is_open_only_to_the_vip() {
     needs_root!();
     let world = World::shared();
     let ssh = world.sshd();
@@ -203,7 +203,7 @@ fn ssh_of_the_gateway_is_for_the_masters_address_alone() {
 }
 
 #[test]
-fn ssh_can_be_tied_to_cards_and_has_no_ipv6() {
+fn ssh_can_be_restricted_to_mac_addresses_and_is_closed_for_ipv6() {
     needs_root!();
     let world = World::with(&example_with(
         "[wan]",
@@ -231,10 +231,10 @@ fn ssh_can_be_tied_to_cards_and_has_no_ipv6() {
 }
 
 #[test]
-fn each_address_is_answered_by_its_own_card_alone() {
+fn each_address_answers_arp_only_on_its_own_nic() {
     needs_root!();
     let world = World::shared();
-    let card = |name: &str| {
+    let mac_of = |name: &str| {
         world
             .gate(&format!("ip -br link show {name}"))
             .ok()
@@ -251,7 +251,7 @@ fn each_address_is_answered_by_its_own_card_alone() {
     ] {
         let answers = world.on(host, line).out;
         assert!(
-            answers.contains(&card(own)) && !answers.contains(&card(other)),
+            answers.contains(&mac_of(own)) && !answers.contains(&mac_of(other)),
             "{answers}"
         );
     }
@@ -290,7 +290,7 @@ fn a_direct_guest_has_all_ports_of_its_own_address_until_it_loses_it() {
 }
 
 #[test]
-fn a_guest_that_is_not_published_has_no_port_and_no_name_outside() {
+fn an_unpublished_guest_has_no_port_and_no_public_name() {
     needs_root!();
     let world = World::with(&example_with("vmid = 101", "vmid = 101\npublish = false"));
     assert!(world.is_shut(ADMIN, "192.168.56.104:10122"));

@@ -1,7 +1,7 @@
 //! How versions get from the Master to the nodes and to the gateway.
 //!
-//! Stand-ins: each node is a folder, their `/etc/pve` is one plain folder, and the Master's listener is a thread
-//! of the test, as it is one of the agent.
+//! Stand-ins: each node is a directory, they share a plain directory as `/etc/pve`, and the Master's
+//! listener is a thread of the test instead of the agent.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -60,7 +60,7 @@ impl Site {
         );
     }
 
-    /// Does `work` while the agents of these nodes run.
+    /// Runs `work` while the listeners of these nodes run.
     fn with_agents(&self, nodes: &[&str], work: impl FnOnce()) {
         struct Stop(CancelToken);
         impl Drop for Stop {
@@ -195,7 +195,7 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
 }
 
 #[test]
-fn a_gateway_that_was_away_gets_the_newer_version_and_keeps_it_while_the_master_is_silent() {
+fn a_gateway_that_was_down_keeps_its_version_until_the_master_answers() {
     needs_root!();
     let site = Site::new(EXAMPLE);
     let world = &site.world;
@@ -219,7 +219,7 @@ fn a_gateway_that_was_away_gets_the_newer_version_and_keeps_it_while_the_master_
         .gate("/opt/cias/setup_ip_nas.sh 192.168.56.113")
         .fails(1, "ERROR the Master does not answer");
     site.with_agents(&["founder"], || site.await_version(2));
-    // A hand-over that is repeated, as at each boot, brings nothing old back.
+    // Each boot repeats the hand-over, which must not restore an old version.
     assert_eq!(
         world.gate("cias gateway adopt </run/handover").ok(),
         "version 2 is in force"
@@ -228,7 +228,7 @@ fn a_gateway_that_was_away_gets_the_newer_version_and_keeps_it_while_the_master_
 }
 
 #[test]
-fn a_proxy_that_does_not_come_back_is_reported_and_tried_again() {
+fn a_proxy_that_fails_to_restart_is_reported_and_retried() {
     needs_root!();
     let site = Site::new(EXAMPLE);
     let world = &site.world;
@@ -245,7 +245,7 @@ fn a_proxy_that_does_not_come_back_is_reported_and_tried_again() {
 }
 
 #[test]
-fn the_new_master_serves_as_soon_as_it_has_the_address() {
+fn the_new_master_serves_as_soon_as_it_has_the_vip() {
     needs_root!();
     let site = Site::new(EXAMPLE);
     site.with_agents(&["node"], || {
@@ -302,7 +302,7 @@ fn a_script_in_the_gateway_changes_the_masters_file_first() {
 }
 
 #[test]
-fn what_fails_in_the_gateway_or_cuts_it_off_is_taken_back_on_the_master() {
+fn a_version_that_fails_in_the_gateway_or_cuts_it_off_is_rolled_back_on_the_master() {
     needs_root!();
     let site = Site::new(EXAMPLE);
     let world = &site.world;
@@ -319,7 +319,7 @@ fn what_fails_in_the_gateway_or_cuts_it_off_is_taken_back_on_the_master() {
             EXAMPLE
         );
         site.cias("founder", "vm add 103").ok();
-        // This card leads nowhere.
+        // This NIC is not connected to anything.
         world
             .gate("ip link add name lan1 type veth peer name loose; ip link set loose up")
             .ok();
@@ -364,7 +364,7 @@ fn an_edited_copy_is_never_overwritten_and_undoes_no_newer_change() {
 }
 
 #[test]
-fn a_cluster_that_has_lost_its_versions_gets_them_from_a_node_or_goes_on_with_higher_numbers() {
+fn a_cluster_that_lost_its_versions_restores_them_from_a_node_or_continues_the_numbering() {
     needs_root!();
     let site = Site::new(EXAMPLE);
     let world = &site.world;
@@ -395,7 +395,7 @@ fn a_cluster_that_has_lost_its_versions_gets_them_from_a_node_or_goes_on_with_hi
 }
 
 #[test]
-fn a_gateway_that_stood_alone_takes_the_masters_file_and_moves_its_own_aside() {
+fn a_standalone_gateway_adopts_the_masters_file_and_keeps_a_backup_of_its_own() {
     needs_root!();
     let world = World::with(EXAMPLE);
     world

@@ -1,4 +1,4 @@
-//! The gateway: its file on any machine, and in namespaces with the real daemons and clients.
+//! The gateway: its configuration file, and the real daemons and clients in namespaces.
 
 mod apply;
 mod editing;
@@ -13,13 +13,12 @@ mod world;
 /// Two nodes, a NAS, three guests and two redirects.
 const EXAMPLE: &str = include_str!("../../fixtures/gateway/router.toml");
 
-/// The example with `new` in the place of `old`.
+/// The example with the first `old` replaced by `new`.
 fn example_with(old: &str, new: &str) -> String {
     assert!(EXAMPLE.contains(old), "{old}");
     EXAMPLE.replacen(old, new, 1)
 }
 
-/// How a command has ended.
 #[derive(Debug)]
 struct Ran {
     code: i32,
@@ -38,14 +37,14 @@ impl Ran {
         }
     }
 
-    /// What a command that must succeed has printed.
+    /// Asserts success, and returns standard output.
     #[track_caller]
     fn ok(self) -> String {
         assert_eq!(self.code, 0, "{self:?}");
         self.out
     }
 
-    /// It must have ended with `code`, and have said `words`.
+    /// Asserts the exit code, and that either stream contains `words`.
     #[track_caller]
     fn fails(self, code: i32, words: &str) {
         assert!(

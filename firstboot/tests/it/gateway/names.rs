@@ -6,7 +6,7 @@ use super::world::{ADMIN, INTERNET, VM101, World};
 use super::{EXAMPLE, example_with};
 
 #[test]
-fn the_lan_gets_all_names_and_no_invented_one() {
+fn the_lan_resolves_all_configured_names_and_no_others() {
     needs_root!();
     let world = World::shared();
     for (name, answer) in [
@@ -38,7 +38,7 @@ fn upstream(world: &World) {
 }
 
 #[test]
-fn foreign_names_are_resolved_for_the_lan_and_refused_outside() {
+fn foreign_names_are_resolved_for_the_lan_and_refused_on_the_wan() {
     needs_root!();
     let world = World::shared();
     upstream(world);
@@ -53,7 +53,7 @@ fn foreign_names_are_resolved_for_the_lan_and_refused_outside() {
 }
 
 #[test]
-fn the_world_gets_the_zone_with_authority_and_no_address_of_the_lan() {
+fn the_wan_gets_authoritative_answers_and_no_lan_address() {
     needs_root!();
     let world = World::shared();
     for (name, address) in [
@@ -86,7 +86,7 @@ fn the_world_gets_the_zone_with_authority_and_no_address_of_the_lan() {
 }
 
 #[test]
-fn without_authority_the_dns_is_shut_outside_and_asks_upstream_for_its_own_domain() {
+fn without_authority_dns_is_closed_on_the_wan_and_forwards_its_own_domain() {
     needs_root!();
     let world = World::with(&example_with(
         "[proxy]",
@@ -98,7 +98,7 @@ fn without_authority_the_dns_is_shut_outside_and_asks_upstream_for_its_own_domai
     assert!(world.is_shut(ADMIN, "192.168.56.102:53"));
 }
 
-/// The lease that a card with this MAC gets within so many seconds, as address, prefix, router and resolver.
+/// The lease that this MAC address gets within `seconds`: address, prefix, router and resolver.
 fn lease(world: &World, mac: &str, seconds: u8) -> String {
     world.write(
         "/run/lease",
@@ -117,13 +117,13 @@ fn lease(world: &World, mac: &str, seconds: u8) -> String {
 const KNOWN: &str = "52:54:00:00:03:01";
 const UNKNOWN: &str = "52:54:00:99:99:99";
 
-/// The example with these keys of `[dhcp]`, and a guest whose card is [`KNOWN`].
+/// The example with these `[dhcp]` keys, and a guest with the MAC address [`KNOWN`].
 fn with_dhcp(keys: &str) -> String {
     example_with("unknown = \"pool\"", keys) + &format!("[[vm]]\nvmid = 301\nmac = '{KNOWN}'\n")
 }
 
 #[test]
-fn on_an_isolated_lan_an_unknown_card_gets_a_lease_that_works_and_no_name() {
+fn on_an_isolated_lan_an_unknown_mac_gets_a_working_lease_but_no_name() {
     needs_root!();
     let world = World::with(&with_dhcp("").replace("[wan]", "isolated = true\n[wan]"));
     let lease = lease(&world, UNKNOWN, 60);
@@ -134,11 +134,11 @@ fn on_an_isolated_lan_an_unknown_card_gets_a_lease_that_works_and_no_name() {
         address.starts_with("10.251.") && address.ends_with("/8"),
         "{lease}"
     );
-    let way_out = "ip route add default via 10.0.0.254; socat -t 60 - TCP4:203.0.113.1:7";
+    let connect = "ip route add default via 10.0.0.254; socat -t 60 - TCP4:203.0.113.1:7";
     let seen = world
         .on(
             "stranger",
-            &format!("ip address add {address} dev eth0; {way_out}"),
+            &format!("ip address add {address} dev eth0; {connect}"),
         )
         .ok();
     assert_eq!(seen, "outside 7 from 192.168.56.102");
@@ -146,7 +146,7 @@ fn on_an_isolated_lan_an_unknown_card_gets_a_lease_that_works_and_no_name() {
 }
 
 #[test]
-fn by_default_a_known_card_gets_its_address_and_a_stranger_none() {
+fn by_default_only_a_known_mac_gets_a_lease() {
     needs_root!();
     let world = World::with(&with_dhcp(""));
     assert_eq!(lease(&world, KNOWN, 60), "10.0.3.1/8 10.0.0.254 10.0.0.254");
@@ -156,8 +156,8 @@ fn by_default_a_known_card_gets_its_address_and_a_stranger_none() {
     assert_eq!(lease(&world, KNOWN, 1), "");
 }
 
-/// The options of the answer that a host gets in so many seconds if it asks to keep its lease of 192.168.56.77.
-/// That is a DHCPREQUEST in the state INIT-REBOOT (RFC 2131, 4.3.2), with the flag for a broadcast answer.
+/// Asks to keep a lease of 192.168.56.77, and returns the options of the answer if one comes in time.
+/// The request is a DHCPREQUEST in the state INIT-REBOOT (RFC 2131, 4.3.2) with the broadcast flag.
 fn answer_to_a_foreign_lease(world: &World, seconds: u64) -> Option<Vec<u8>> {
     let mut request = vec![0; 236];
     request[..12].copy_from_slice(&[1, 1, 6, 0, 1, 2, 3, 4, 0, 0, 128, 0]);
@@ -190,7 +190,7 @@ fn answer_to_a_foreign_lease(world: &World, seconds: u64) -> Option<Vec<u8>> {
 fn the_lease_of_another_network_is_left_alone_unless_dhcp_is_authoritative() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    // Else the kernel may drop the answer for its sender's address.
+    // Without this route the kernel may drop the answer because of its source address.
     world
         .on("stranger", "ip route add 10.0.0.0/8 dev eth0")
         .ok();

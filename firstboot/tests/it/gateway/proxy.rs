@@ -23,7 +23,7 @@ fn is_error_page(page: &str) -> bool {
 }
 
 #[test]
-fn a_name_leads_to_its_guest_and_another_to_the_error_page() {
+fn a_known_name_reaches_its_guest_and_an_unknown_one_the_error_page() {
     needs_root!();
     let world = World::shared();
     let asked = "-H 'Host: exp-rdp-2014.example.com' -H 'X-Forwarded-For: 10.1.1.1' 'http://192.168.56.104/x?y'";
@@ -39,7 +39,7 @@ fn a_name_leads_to_its_guest_and_another_to_the_error_page() {
 }
 
 #[test]
-fn case_port_and_final_dot_of_a_name_mean_nothing_but_a_longer_name_is_another() {
+fn names_match_regardless_of_case_port_and_final_dot_but_not_by_prefix() {
     needs_root!();
     let world = World::shared();
     for name in ["WWW.Example.COM", "www.example.com:80", "www.example.com."] {
@@ -70,7 +70,7 @@ fn requests_on_one_connection_each_reach_their_own_guest() {
 }
 
 #[test]
-fn guests_share_a_name_each_client_stays_with_one_and_a_dead_one_gets_none() {
+fn clients_of_a_shared_name_stick_to_one_guest_and_avoid_a_dead_one() {
     needs_root!();
     let world = World::with(EXAMPLE);
     let guests = || {
@@ -119,7 +119,7 @@ fn a_nodes_page_is_fetched_by_tls_for_administrators_only() {
 }
 
 #[test]
-fn the_narrowest_level_of_those_who_share_a_name_counts() {
+fn a_shared_name_gets_the_strictest_access_level_of_its_guests() {
     needs_root!();
     let world = World::with(&example_with(
         "vmid = 10501",
@@ -137,7 +137,7 @@ fn the_narrowest_level_of_those_who_share_a_name_counts() {
 }
 
 #[test]
-fn https_has_the_certificate_of_the_folder_or_one_of_its_own_or_is_shut() {
+fn https_uses_the_given_certificate_or_a_self_signed_one_or_is_closed() {
     needs_root!();
     let world = World::with(EXAMPLE);
     let trusting = "--cacert /etc/cias-router/certs/site.pem --connect-to ::192.168.56.104:443 https://www.example.com/";
@@ -172,7 +172,7 @@ fn https_has_the_certificate_of_the_folder_or_one_of_its_own_or_is_shut() {
 }
 
 #[test]
-fn a_guest_reaches_a_public_name_from_inside_and_the_blacklist_reaches_none() {
+fn a_guest_reaches_a_public_name_from_the_lan_and_the_blacklist_reaches_none() {
     needs_root!();
     let world = World::shared();
     assert!(
@@ -191,7 +191,7 @@ fn redirect(world: &World, name: &str) -> String {
 }
 
 #[test]
-fn a_redirect_takes_the_path_along_unless_its_url_has_one() {
+fn a_redirect_keeps_the_path_unless_its_url_has_one() {
     needs_root!();
     let world = World::shared();
     assert_eq!(
@@ -205,7 +205,7 @@ fn a_redirect_takes_the_path_along_unless_its_url_has_one() {
 }
 
 #[test]
-fn odd_urls_and_the_longest_error_page_stay_text() {
+fn special_characters_in_urls_and_the_longest_error_page_are_served_literally() {
     needs_root!();
     let url = "https://www.example.org/%5Bsrc%5D/%[src]/$HOME?a=b|c#top";
     let page = format!(

@@ -1,7 +1,7 @@
-//! A site in namespaces, with the inside and the outside on one wire, as the plan has it. Needs root.
+//! A whole site in namespaces, with LAN and WAN on one switch, as in the original plan. Needs root.
 //!
-//! Its processes see an overlay of this machine's root whose changes lie in memory: so the gateway has its real
-//! paths and may make accounts. All ends when the first process loses its standard input.
+//! The processes see an in-memory overlay of the host's root, so the gateway can use its real paths
+//! and create accounts. Everything ends when the first process loses its standard input.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -14,7 +14,7 @@ use cias_gateway::{appliance, script};
 use super::{EXAMPLE, Ran};
 use crate::support::wire::wait_telling;
 
-/// Where a client is, and from which address it comes.
+/// A client's host and source address.
 pub type Client = (&'static str, &'static str);
 
 pub const INTERNET: Client = ("outside", "203.0.113.1");
@@ -29,7 +29,7 @@ pub const VM101: Client = ("vm101", "10.0.1.1");
 pub const VM205: Client = ("vm205", "10.0.2.5");
 pub const VM10501: Client = ("vm10501", "10.10.5.1");
 
-/// The machines inside, with the ports on which they greet.
+/// The hosts on the LAN, and the ports on which they send a greeting.
 const INSIDE: [(Client, &str); 6] = [
     (FOUNDER, "22 8006"),
     (NODE, "22"),
@@ -72,7 +72,7 @@ echo ready
 read -r _ || :
 "#;
 
-/// A web server's answer: its machine, the path, the proxy's headers and the peer.
+/// A web server that answers with its host, the path, the proxy's headers and the peer's address.
 const WEB: &str = r#"#!/bin/sh
 read -r _ path _ || exit 0
 while read -r name value && [ -n "$value" ]; do
@@ -93,7 +93,7 @@ impl Drop for World {
 }
 
 impl World {
-    /// The machines with their servers, and an appliance that has no file yet.
+    /// Starts the hosts and their servers, and an appliance that has no configuration yet.
     pub fn new() -> Self {
         let mut first = Command::new("unshare")
             .args([
@@ -112,11 +112,11 @@ impl World {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = String::new();
+        let mut first_line = String::new();
         BufReader::new(first.stdout.take().unwrap())
-            .read_line(&mut said)
+            .read_line(&mut first_line)
             .unwrap();
-        assert_eq!(said, "ready\n", "the namespaces could not be made");
+        assert_eq!(first_line, "ready\n", "the namespaces could not be made");
         let world = Self { first };
         world.write(appliance::APPLIANCE_MARKER, "");
         world.write("/run/web", WEB);
@@ -137,7 +137,7 @@ impl World {
         world
     }
 
-    /// The same with `text` in force.
+    /// Like [`World::new`], with `text` applied as configuration.
     pub fn with(text: &str) -> Self {
         let world = Self::new();
         world.certificate("/etc/cias-router/certs/site.pem", "www.example.com");
@@ -145,7 +145,7 @@ impl World {
         world
     }
 
-    /// One with the example in force, for all tests that change nothing.
+    /// A site with the example applied, shared by all tests that change nothing.
     pub fn shared() -> &'static Self {
         static SHARED: OnceLock<World> = OnceLock::new();
         SHARED.get_or_init(|| Self::with(EXAMPLE))
@@ -159,7 +159,7 @@ impl World {
             )
         };
         for ((host, address), ports) in INSIDE {
-            let card =
+            let nic_setup =
                 format!("ip address add {address}/8 dev eth0; ip route add default via 10.0.0.254");
             let web = format!(
                 "socat TCP4-LISTEN:80,fork,reuseaddr 'EXEC:/run/web {host}' >/dev/null 2>&1 &"
@@ -167,7 +167,7 @@ impl World {
             self.on(
                 host,
                 &format!(
-                    "{card}; {}; {web} echo $! >/run/web-{host}.pid",
+                    "{nic_setup}; {}; {web} echo $! >/run/web-{host}.pid",
                     greet(host, ports)
                 ),
             )
@@ -175,13 +175,13 @@ impl World {
         }
         self.on("founder", "ip address add 10.254.0.254/32 dev eth0")
             .ok();
-        // The upstream router also is the world behind it.
-        let card =
+        // The upstream router also plays the Internet behind it.
+        let nic_setup =
             "ip address add 192.168.56.1/24 dev eth0; ip address add 192.168.56.50/24 dev eth0";
         let far = "for far in 192.168.7.7 198.51.100.66 $(seq -f 203.0.113.%g 8); do ip address add $far dev lo; done";
         self.on(
             "outside",
-            &format!("{card}; {far}; {}", greet("outside", "7")),
+            &format!("{nic_setup}; {far}; {}", greet("outside", "7")),
         )
         .ok();
         for (host, ports) in INSIDE.map(|((host, _), ports)| (host, format!("80 {ports}"))) {
@@ -204,7 +204,7 @@ impl World {
         );
     }
 
-    /// A file of this world, as the test reaches it.
+    /// The path by which the test process reaches a file of this site.
     pub fn path(&self, path: &str) -> PathBuf {
         format!("/proc/{}/root{path}", self.first.id()).into()
     }
@@ -214,7 +214,7 @@ impl World {
         std::fs::write(self.path(path), text).unwrap();
     }
 
-    /// The text of a file; none if it is missing.
+    /// Reads a file; a missing file is empty.
     pub fn read(&self, path: &str) -> String {
         std::fs::read_to_string(self.path(path)).unwrap_or_default()
     }
@@ -225,7 +225,7 @@ impl World {
         nix::sched::setns(network, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     }
 
-    /// Runs a line of the shell on `host`.
+    /// Runs a shell command on `host`.
     pub fn on(&self, host: &str, line: &str) -> Ran {
         let space =
             |kind: &str, name: &str| format!("--{kind}=/proc/{}/ns/{name}", self.first.id());
@@ -239,32 +239,31 @@ impl World {
             "--net={}",
             self.path(&format!("/run/netns/{host}")).display()
         ));
-        // No proxy of this machine's user must count for curl.
+        // Keep the user's proxy settings away from curl.
         command
             .env_clear()
             .env("PATH", "/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin");
         Ran::of(command.args(["sh", "-ec", line]))
     }
 
-    /// Runs a line in the gateway.
+    /// Runs a shell command in the gateway.
     pub fn gate(&self, line: &str) -> Ran {
         self.on("gate", line)
     }
 
-    /// Starts a program that stays, and returns its process id. What it says goes to `/run/HOST.log`.
+    /// Starts a daemon, and returns its process id. Its output goes to `/run/HOST.log`.
     pub fn start(&self, host: &str, line: &str) -> String {
         self.on(host, &format!("{line} >>/run/{host}.log 2>&1 & echo $!"))
             .ok()
     }
 
-    /// Ends a process of this world, and waits for that.
+    /// Kills a process of this site, and waits until it is gone.
     pub fn end(&self, pid: &str) {
         self.gate(&format!("kill -9 {pid}")).ok();
         let is_gone = || self.read(&format!("/proc/{pid}/cmdline")).is_empty();
         self.until("the end of a process", is_gone);
     }
 
-    /// Waits until that holds.
     pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
         wait_telling(
             || format!("{what}: {}", self.read("/run/gate.log")),
@@ -302,20 +301,20 @@ impl World {
         self.curl(client, &format!("-H 'Host: {name}' http://192.168.56.104/"))
     }
 
-    /// The greeting of the server behind `place`: its machine, its port, and whom it sees.
-    pub fn greeting(&self, (host, from): Client, place: &str) -> String {
+    /// The greeting of the server behind `endpoint`: its host, its port, and the client's address.
+    pub fn greeting(&self, (host, from): Client, endpoint: &str) -> String {
         self.on(
             host,
-            &format!("socat -t 60 - TCP4:{place},bind={from},connect-timeout=60"),
+            &format!("socat -t 60 - TCP4:{endpoint},bind={from},connect-timeout=60"),
         )
         .out
     }
 
-    /// Does no connection to `place` come about? A firewall's silence can only be waited for.
-    pub fn is_shut(&self, (host, from): Client, place: &str) -> bool {
+    /// Whether connecting fails. A dropped packet can only be detected by a timeout.
+    pub fn is_shut(&self, (host, from): Client, endpoint: &str) -> bool {
         let ran = self.on(
             host,
-            &format!("socat -t 0 - TCP4:{place},bind={from},connect-timeout=0.7"),
+            &format!("socat -t 0 - TCP4:{endpoint},bind={from},connect-timeout=0.7"),
         );
         ran.code != 0
             && ["timed out", "refused"]
@@ -323,7 +322,6 @@ impl World {
                 .any(|why| ran.err.contains(why))
     }
 
-    /// What dig prints.
     pub fn dig(&self, (host, from): Client, arguments: &str) -> String {
         self.on(host, &format!("dig -b {from} +time=20 {arguments}"))
             .out
@@ -334,7 +332,7 @@ impl World {
         self.dig(VM101, &format!("+short @10.0.0.254 {name}"))
     }
 
-    /// Starts the gateway's sshd with a key for root, and returns the command that reaches it from `from`.
+    /// Starts the gateway's sshd. Returns a function from a source address to an ssh command line.
     pub fn sshd(&self) -> impl Fn(&str) -> String {
         let keys =
             "ssh-keygen -q -t ecdsa -N '' -f /run/id; cp /run/id.pub /run/keys; mkdir -p /run/sshd";

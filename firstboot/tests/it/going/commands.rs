@@ -12,7 +12,7 @@ use super::{master, says, shared};
 const SHARED: &str = "memory: 512\nvirtio0: a_mfs:101/disk.raw\n";
 
 #[test]
-fn a_node_that_cannot_give_all_away_does_not_begin_to_leave() {
+fn a_node_that_cannot_hand_everything_over_does_not_begin_to_leave() {
     for (others, guest, wanted) in [
         (&[][..], SHARED, "the only node"),
         (
@@ -53,7 +53,7 @@ fn a_node_that_cannot_give_all_away_does_not_begin_to_leave() {
 }
 
 #[test]
-fn all_that_qm_migrate_would_refuse_is_listed_before_any_guest_moves() {
+fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
     let node = master(&[Lives], "");
     for (id, more) in [
         (101, ""),
@@ -94,10 +94,10 @@ fn all_that_qm_migrate_would_refuse_is_listed_before_any_guest_moves() {
 }
 
 #[test]
-fn a_vm_that_qm_list_hides_keeps_its_node_from_going() {
+fn a_vm_that_qm_list_hides_prevents_maintenance() {
     let node = master(&[Lives], "");
     node.put("etc/pve/nodes/b/qemu-server/101.conf", SHARED);
-    // This process plays the guest's, which holds a lock on its pid file.
+    // This process plays the VM's process, which holds a lock on its pid file.
     let pid_file = File::create(node.put("var/run/qemu-server/101.pid", "")).unwrap();
     fcntl_lock(&pid_file, FlockOperation::LockExclusive).unwrap();
     says(
@@ -109,7 +109,7 @@ fn a_vm_that_qm_list_hides_keeps_its_node_from_going() {
 }
 
 #[test]
-fn a_site_maintenance_begins_on_no_node_if_one_has_the_last_release() {
+fn site_maintenance_begins_on_no_node_if_one_runs_an_older_release() {
     let node = master(&[Lives], "");
     node.answers("ssh", Some("exit 2"));
     says(
@@ -138,7 +138,7 @@ fn a_node_does_not_leave_with_chunks_that_wait_for_a_decision() {
 }
 
 #[test]
-fn guests_go_only_to_nodes_that_know_what_to_do_with_them() {
+fn guests_do_not_move_to_a_node_that_has_just_joined_or_is_outdated() {
     let node = master(&[Lives], "");
     for file in ["etc/pve/nodes/b/cias-keys.json", "var/lib/cias/peers.json"] {
         std::fs::remove_file(node.path(file)).unwrap();
@@ -154,7 +154,7 @@ fn guests_go_only_to_nodes_that_know_what_to_do_with_them() {
 }
 
 #[test]
-fn a_master_without_an_heir_keeps_its_guests() {
+fn a_master_without_a_successor_keeps_its_guests() {
     says(
         &master(&[Died], ""),
         "maintenance on",
@@ -173,7 +173,7 @@ fn without_quorum_nothing_begins() {
 }
 
 #[test]
-fn a_removal_tells_the_fate_of_each_guest_and_waits_for_the_name() {
+fn remove_lists_what_happens_to_each_guest_and_asks_for_the_nodes_name() {
     let node = master(&[Lives, Died], "");
     node.put("etc/pve/nodes/c/qemu-server/101.conf", SHARED);
     for id in [102, 103] {
@@ -214,7 +214,7 @@ fn a_removal_tells_the_fate_of_each_guest_and_waits_for_the_name() {
 }
 
 #[test]
-fn a_silent_node_in_maintenance_raises_no_alarm_until_that_ends() {
+fn an_unreachable_node_raises_no_alarm_until_its_maintenance_ends() {
     let node = master(&[Lives, Died], "");
     says(&node, "maintenance on c", 0, &["c is in maintenance"]);
     for words in ["watch nodes", "watch nodes --later 999"] {

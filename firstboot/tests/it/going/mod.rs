@@ -1,5 +1,7 @@
-//! Stand-in: plain files in place of a running cluster and of what its guard hears. Drives the refusals and dry runs of
-//! `cias leave`, `remove`, `maintenance` and `watch`; the lab's scenarios do the rest.
+//! Refusals and dry runs of `cias leave`, `remove`, `maintenance` and `watch`. The lab's scenarios
+//! test the rest.
+//!
+//! Stand-in: plain files replace the running cluster and the election daemon's view.
 
 mod commands;
 mod watchers;
@@ -25,28 +27,28 @@ use serde_json::json;
 
 use crate::support::node::Node;
 
-/// What has become of another node.
+/// The state of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Lives,
     Died,
-    /// It died, and had no watchdog.
+    /// The node died, and had no watchdog.
     Unguarded,
     ShutDown,
 }
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-fn id(at: u8) -> MachineId {
-    MachineId([at; 16])
+fn id(index: u8) -> MachineId {
+    MachineId([index; 16])
 }
 
-fn place(at: u8) -> NodeIdentity {
-    let name = NAMES[usize::from(at)];
-    let address = if at == 0 {
+fn place(index: u8) -> NodeIdentity {
+    let name = NAMES[usize::from(index)];
+    let address = if index == 0 {
         [10, 254, 0, 1]
     } else {
-        [10, 254, 1, at]
+        [10, 254, 1, index]
     };
     NodeIdentity {
         address: address.into(),
@@ -55,7 +57,7 @@ fn place(at: u8) -> NodeIdentity {
     }
 }
 
-/// The Master `a` of a cluster with these other nodes, and `more` in its site file. It has no `MooseFS`.
+/// The Master `a` of a cluster with these other nodes, `more` in its site file, and no `MooseFS`.
 fn master(others: &[Fate], more: &str) -> Node {
     let node = Node::with(Tree::from_text(
         "/etc/hostname = a\n/var/lib/cias/votes = \n",
@@ -68,14 +70,14 @@ fn master(others: &[Fate], more: &str) -> Node {
         "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n",
     );
     hears(&node, others);
-    for at in (0..).take(others.len() + 1) {
+    for index in (0..).take(others.len() + 1) {
         let entry = LedgerEntry {
-            machine: id(at),
+            machine: id(index),
             state: LedgerState::Member,
-            identity: place(at),
+            identity: place(index),
             serial: None,
         };
-        let keys = json!({"root": format!("ssh-rsa KEY{at}"), "host": []});
+        let keys = json!({"root": format!("ssh-rsa KEY{index}"), "host": []});
         node.put(
             &format!("etc/pve/nodes/{}/cias-keys.json", entry.identity.name),
             keys.to_string(),
@@ -90,42 +92,43 @@ fn master(others: &[Fate], more: &str) -> Node {
     node
 }
 
-/// Has guard, steward and Proxmox VE say this of the other nodes. All have 8 GiB of memory.
+/// Writes what the election daemon, the failover manager and Proxmox VE report about the other
+/// nodes. Each node has 8 GiB of memory.
 fn hears(node: &Node, others: &[Fate]) {
     let all: Vec<(u8, Fate)> = (1..).zip(others.iter().copied()).collect();
     let online =
-        |(at, fate): &(u8, Fate)| (NAMES[usize::from(*at)], u8::from(*fate == Fate::Lives));
+        |(index, fate): &(u8, Fate)| (NAMES[usize::from(*index)], u8::from(*fate == Fate::Lives));
     node.joins(1, &all.iter().map(online).collect::<Vec<_>>());
-    // A view stays fresh until its time has come.
+    // A timestamp in the future keeps the view fresh for the whole test.
     let now = clock::monotonic() + Duration::from_hours(1);
-    let pulse = Heartbeat {
+    let heartbeat = Heartbeat {
         has_lease: true,
         is_fenced: true,
         memory_mib: 8192,
         ..Heartbeat::default()
     };
-    let card = |at| PeerStatus {
-        name: place(at).name,
-        address: Some(place(at).address),
+    let status_of = |index| PeerStatus {
+        name: place(index).name,
+        address: Some(place(index).address),
         priority: 50,
         ..PeerStatus::default()
     };
-    let peer = |&(at, fate): &(u8, Fate)| {
+    let peer = |&(index, fate): &(u8, Fate)| {
         let heard = if fate == Fate::Lives {
             now
         } else {
             Duration::ZERO
         };
-        let card = PeerStatus {
+        let status = PeerStatus {
             is_leaving: fate == Fate::ShutDown,
-            ..card(at)
+            ..status_of(index)
         };
         (
-            id(at),
+            id(index),
             ElectionPeer {
-                status: card,
+                status,
                 last_heard: heard,
-                heartbeat: Some((heard, pulse.clone())),
+                heartbeat: Some((heard, heartbeat.clone())),
             },
         )
     };
@@ -136,7 +139,7 @@ fn hears(node: &Node, others: &[Fate]) {
         me: id(0),
         status: PeerStatus {
             phase: ElectorPhase::Master,
-            ..card(0)
+            ..status_of(0)
         },
         is_master: true,
         serving_term: None,
@@ -153,7 +156,7 @@ fn hears(node: &Node, others: &[Fate]) {
         peers,
         leading_since: None,
         fencing: FencingState {
-            heartbeat: pulse,
+            heartbeat,
             ..FencingState::default()
         },
     };
@@ -161,9 +164,9 @@ fn hears(node: &Node, others: &[Fate]) {
     let gone = all
         .iter()
         .filter(|(_, fate)| *fate != Fate::Lives)
-        .map(|(at, fate)| {
+        .map(|(index, fate)| {
             (
-                place(*at).name,
+                place(*index).name,
                 if *fate == Fate::Unguarded {
                     FencingCertainty::Unsure
                 } else {
@@ -181,7 +184,7 @@ fn hears(node: &Node, others: &[Fate]) {
     );
 }
 
-/// Runs `cias` with these words, and wants this exit code and each of `parts` in what it prints.
+/// Runs `cias`, and asserts its exit code and that its output contains each of `parts`.
 fn says(node: &Node, words: &str, code: i32, parts: &[&str]) {
     let (stdout, stderr) = node.wants(code, &words.split(' ').collect::<Vec<_>>());
     let said = stdout + &stderr;
@@ -191,7 +194,7 @@ fn says(node: &Node, words: &str, code: i32, parts: &[&str]) {
     );
 }
 
-/// All files of `/etc/pve`.
+/// A snapshot of `/etc/pve`.
 fn shared(node: &Node) -> Vec<(std::path::PathBuf, String)> {
     node.snapshot()
         .into_iter()

@@ -1,4 +1,4 @@
-//! `cias watch`: when a node is not removed, and when a server is switched off.
+//! `cias watch`: when a node is not removed, and when a server is powered off.
 
 use cias_firstboot::master::guests::site_maintenance;
 
@@ -7,7 +7,7 @@ use super::{hears, master, says, shared};
 use crate::support::node::Node;
 
 #[test]
-fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
+fn if_the_administrator_must_decide_the_node_stays_and_one_mail_names_the_command() {
     let machine = |storage| {
         Some((
             "qemu-server/101.conf",
@@ -36,7 +36,7 @@ fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
             machine("a_mfs"),
             "guests.takeover",
         ),
-        // Nothing speaks against it, but nobody can tell whether it has the only copy of a chunk.
+        // Nothing rules the removal out, but without MooseFS the copies of chunks can't be checked.
         (
             &[Died, Lives],
             "",
@@ -81,7 +81,7 @@ fn where_a_person_must_decide_the_node_stays_and_one_mail_has_the_command() {
 }
 
 #[test]
-fn a_node_that_was_heard_has_its_time_anew_and_company_is_not_forgotten() {
+fn a_node_that_returns_restarts_its_timer_and_a_joint_failure_is_remembered() {
     let node = master(&[Died, Lives, Died], "[watch]\nminutes = 60\n");
     says(
         &node,
@@ -112,7 +112,7 @@ fn a_node_that_was_heard_has_its_time_anew_and_company_is_not_forgotten() {
     );
 }
 
-/// A Master alone that has seen these `targets` answer, with the Ethernet address that guest 101 has for 10.0.9.9.
+/// A lone Master that has seen these `targets` answer. 10.0.9.9 belongs to guest 101.
 fn with_power(targets: &str) -> Node {
     let node = master(&[], &format!("[power]\ntargets = [{targets}]\n"));
     node.put(
@@ -123,24 +123,24 @@ fn with_power(targets: &str) -> Node {
         "etc/pve/nodes/a/qemu-server/101.conf",
         "net0: virtio=52:54:00:AA:00:01,bridge=vmbr0\n",
     );
-    line(&node, true);
+    set_ping_answers(&node, true);
     says(&node, "watch power", 0, &["the power is on"]);
     node
 }
 
-fn line(node: &Node, answers: bool) {
+fn set_ping_answers(node: &Node, answers: bool) {
     node.answers("ping", Some(if answers { "true" } else { "false" }));
 }
 
 #[test]
-fn neither_the_internet_nor_an_address_of_the_site_switches_anything_off_by_its_silence() {
+fn losing_the_internet_or_an_address_of_the_site_itself_is_no_power_cut() {
     for targets in [
         "\"192.0.2.1\"",
         "\"10.0.0.254\", \"10.254.0.254\", \"10.254.0.1\"",
         "\"10.0.9.9\"",
     ] {
         let node = with_power(targets);
-        line(&node, false);
+        set_ping_answers(&node, false);
         for words in ["watch power", "watch power --later 99"] {
             says(&node, words, 0, &["the power is on"]);
         }
@@ -148,13 +148,13 @@ fn neither_the_internet_nor_an_address_of_the_site_switches_anything_off_by_its_
 }
 
 #[test]
-fn guests_end_before_their_node_unless_the_line_returns_in_time() {
+fn guests_shut_down_before_their_node_unless_the_power_returns_in_time() {
     let node = with_power("\"10.0.9.1\"");
     node.answers(
         "qm",
         Some("test $1 != list || echo '101 name running 512 1.00 7'"),
     );
-    line(&node, false);
+    set_ping_answers(&node, false);
     says(&node, "watch power", 0, &["shuts down in 15 minutes"]);
     says(
         &node,
@@ -162,14 +162,14 @@ fn guests_end_before_their_node_unless_the_line_returns_in_time() {
         0,
         &["shuts down now"],
     );
-    line(&node, true);
+    set_ping_answers(&node, true);
     says(
         &node,
         "watch power --later 12",
         0,
         &["the shutdown is called off"],
     );
-    line(&node, false);
+    set_ping_answers(&node, false);
     says(
         &node,
         "watch power --later 15",
@@ -186,11 +186,11 @@ fn guests_end_before_their_node_unless_the_line_returns_in_time() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_stays_on_for_its_own_guests_unless_its_ups_objects() {
+fn an_isolated_node_with_running_guests_stays_on_unless_its_ups_is_on_battery() {
     let node = master(&[Died, Died], "[power]\ntargets = [\"10.0.9.1\"]\n");
-    line(&node, true);
+    set_ping_answers(&node, true);
     says(&node, "watch power", 0, &["the power is on"]);
-    line(&node, false);
+    set_ping_answers(&node, false);
     says(
         &node,
         "watch power --dry-run",
@@ -235,9 +235,9 @@ fn one_reading_of_a_low_battery_shuts_nothing_down() {
 }
 
 #[test]
-fn while_the_site_is_in_maintenance_no_watcher_acts_and_the_time_begins_again_afterwards() {
+fn no_watcher_acts_during_site_maintenance_and_timers_restart_afterwards() {
     let node = master(&[Died, Lives], "[power]\ntargets = [\"10.0.9.1\"]\n");
-    line(&node, true);
+    set_ping_answers(&node, true);
     says(&node, "watch power", 0, &["the power is on"]);
     says(
         &node,
@@ -247,7 +247,7 @@ fn while_the_site_is_in_maintenance_no_watcher_acts_and_the_time_begins_again_af
     );
 
     site_maintenance::begin(&node.root()).unwrap();
-    line(&node, false);
+    set_ping_answers(&node, false);
     says(
         &node,
         "watch power --later 99 --dry-run",
@@ -279,7 +279,7 @@ fn in_maintenance_only_a_ups_counts() {
     let node = with_power("\"10.0.9.1\"");
     node.put("etc/pve/priv/cias/maintenance/a", "[]");
     cias_firstboot::cluster::peers::refresh(&node.root(), "a").unwrap();
-    line(&node, false);
+    set_ping_answers(&node, false);
     says(
         &node,
         "watch power --later 99 --dry-run",
