@@ -1,15 +1,19 @@
-//! docs/site.md: every key that the reader of site files knows, with what it wants, asked of the reader itself; the defaults
-//! come from the file that `cias-builder init` writes. `CIAS_WRITE_DOCS=1` writes it anew.
+//! Generates docs/site.md and checks that it is up to date. `CIAS_WRITE_DOCS=1` rewrites it.
+//!
+//! The keys and their allowed values come from the site file's parser, by provoking its findings.
+//! The defaults come from the template of `cias-builder init`, and the meanings from
+//! tests/support/meanings.txt.
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
 const HEAD: &str = "# site.toml
 
-Everything that the servers of one cluster share. `cias-builder init` writes the file. `cias-builder check` names everything that is wrong with it, with
+The site file holds the settings that all servers of one cluster share. `cias-builder init` writes it, and `cias-builder check` lists every mistake in it, with
 line and column. Unknown keys are errors.
 
-A short file, in which all other keys have their defaults:
+A minimal file, in which all other keys have their defaults:
 
 ```toml
 schema = 1
@@ -25,30 +29,56 @@ accept_eula = true
 
 ## Rules
 
-**Secrets.** A file with secrets must have the mode 0600. To let others read `site.toml`, name a second file by `site.secrets_file` (`init --secrets NAME`
-does). It holds `site.root_password_hash`, `[site.secrets]` and, if there is one, `notify.webhook`. It must be in the same folder, so that no site file makes
-its reader open something elsewhere; a link of that name may lead to where secrets are kept.
+**Secrets.** A file with secrets must have mode 0600. To let others read `site.toml`, move the secrets to a second file and name it in `site.secrets_file`, as
+`init --secrets NAME` does. That file holds `site.root_password_hash`, `[site.secrets]` and, if it is set, `notify.webhook`. It must be in the same directory,
+so that a site file cannot make its reader open other files; it may be a symbolic link to wherever you keep secrets.
 
-**Format.** Both are plain files of at most 256 KiB, in UTF-8 or UTF-16, with the line ends of any system. `check` names characters that an editor puts in the
-place of plain ones, such as curly quotes and no-break spaces, and says what to type. What it says shows no secrets, and no character that controls a terminal.
+**Format.** Both are regular files of at most 256 KiB, in UTF-8 or UTF-16, with the line ends of any system. `check` names characters that editors substitute
+for plain ones, such as curly quotes and no-break spaces, and says what to type instead. Its messages contain no secrets and no control characters.
 
-**Network.** For a LAN other than 10.0.0.0/8 set `network.lan` first. `check` then names every key that has to change with it, with values that fit together.
+**Network.** For a LAN other than 10.0.0.0/8, set `network.lan` first. `check` then names every key that must change with it, and suggests matching values.
 
-**Spelling.** MAC addresses may have colons, dashes, dots or nothing between their digits; domain and country may have capital letters. The time zone is any of
-the image's `zone.tab`, whatever the country, or `Etc/UTC`.
+**Spelling.** MAC addresses may have colons, dashes, dots or nothing between their digits. Domain and country may have capital letters. The time zone is
+`Etc/UTC` or any zone in the ISO's `zone.tab`, whatever the country.
 
-**Releases.** A node of 0.1.0 refuses the keys marked \"since 0.2.0\". Set them only after every node is upgraded; until then `cias site apply` stops before it
-changes anything.
+**Releases.** A node with version 0.1.0 refuses the keys marked \"since 0.2.0\". Set them only after every node is upgraded; until then `cias site apply` stops
+before it changes anything.
 
-**Warnings.** Some things are allowed and may still not be meant: a bond mode that is not known to carry cluster traffic, `enrol.mode = \"list\"` without a
-server that could join, an `install.disk` that cannot choose between two disks, and more than 128 entries in `nodes.machine`.
-
-## Keys
-
-`CIAS_WRITE_DOCS=1 cargo test -p cias-firstboot` writes this page from the program that reads the file.
+**Warnings.** `check` warns of settings that are allowed but probably unintended: a bond mode that is not known to carry cluster traffic,
+`enrol.mode = \"list\"` without a server that could join, an `install.disk` that cannot choose between two disks, and more than 128 entries in `nodes.machine`.
 ";
 
-/// The defaults that stand in the comments of the file that `init` writes.
+const FOOT: &str = "
+---
+
+This page is generated from the site file's parser, by `CIAS_WRITE_DOCS=1 cargo test -p cias-firstboot --test it reference::`.
+";
+
+/// The parser has one example for all addresses and one for all URLs. These suit their keys better.
+const EXAMPLES: [(&str, &str); 13] = [
+    ("network.vip", "10.254.0.254"),
+    ("network.founder", "10.254.0.1"),
+    ("network.wan_gateway", "192.168.56.1"),
+    ("network.witness", "192.168.56.7"),
+    ("nodes.machine.address", "10.254.2.7"),
+    ("power.targets", "8.8.8.8"),
+    ("nas.address", "10.253.1.1"),
+    ("gateway.proxmox_address", "192.168.56.102"),
+    ("gateway.nas_address", "192.168.56.103"),
+    ("gateway.vm_addresses", "192.168.56.104"),
+    ("gateway.gateway", "192.168.56.1"),
+    ("gateway.url", "http://192.168.56.7/zentyal.vma.lzo"),
+    ("site.secrets_file", "secrets.toml"),
+];
+
+/// A table of the site file.
+struct Section {
+    path: String,
+    /// Each key's name, and a description of its allowed values.
+    keys: Vec<(String, String)>,
+}
+
+/// The defaults, from the comments in the template of `init`.
 fn defaults() -> BTreeMap<String, String> {
     let mut defaults = BTreeMap::new();
     let mut table = String::new();
@@ -73,7 +103,7 @@ fn meanings() -> BTreeMap<&'static str, &'static str> {
         .collect()
 }
 
-/// What the reader wants at `path`, when `value` stands there; `tables` are the headers in front of it.
+/// What the parser says it wants at `path`, when `key = value` follows the table headers `tables`.
 fn wanted(tables: &str, key: &str, path: &str, value: &str) -> Option<String> {
     let text = format!("schema = 1\n{tables}{key} = {value}\n");
     let findings = cias_site::from_text(&text).unwrap_err();
@@ -83,20 +113,56 @@ fn wanted(tables: &str, key: &str, path: &str, value: &str) -> Option<String> {
         .map(|finding| finding.wanted)
 }
 
-fn walk(headers: &str, path: &str, rows: &mut Vec<(String, Vec<(String, String)>)>) {
-    let inner = |key: &str| {
+/// Describes the values of the key at `path`, whose type the parser describes as `kind`.
+fn allowed_values(headers: &str, key: &str, path: &str, kind: String) -> String {
+    // A value of the right type with invalid content gets a more exact description.
+    let is_list = kind.contains("list");
+    let invalid = if is_list {
+        "[\"\\u0001\"]"
+    } else {
+        "\"\\u0001\""
+    };
+    let exact = wanted(headers, key, path, invalid)
+        .filter(|text| !text.contains("merged into") && text.len() > 3);
+    let mut text = match exact {
+        Some(item) if is_list => format!("a list, each item {item}"),
+        Some(exact) => exact,
+        None => kind,
+    };
+
+    // The parser never sees this key, because the two files are merged before it runs.
+    if path == "site.secrets_file" {
+        "a file name without a directory".clone_into(&mut text);
+    }
+    if let Some((_, example)) = EXAMPLES.iter().find(|(known, _)| *known == path) {
+        let general = text.split(" such as ").next().unwrap();
+        text = format!("{general} such as {example}");
+    }
+    text
+}
+
+/// Appends the table at `path` and all tables below it to `sections`.
+fn collect_sections(headers: &str, path: &str, sections: &mut Vec<Section>) {
+    let path_of = |key: &str| {
         if path.is_empty() {
             key.to_owned()
         } else {
             format!("{path}.{key}")
         }
     };
-    let all = wanted(headers, "qqqqqqqq", &inner("qqqqqqqq"), "1").unwrap();
+
+    // The finding for an unknown key lists all known ones.
+    let all = wanted(headers, "qqqqqqqq", &path_of("qqqqqqqq"), "1").unwrap();
     let keys: Vec<&str> = all.strip_prefix("one of: ").unwrap().split(", ").collect();
-    let at = rows.len();
-    rows.push((path.to_owned(), Vec::new()));
+    let index = sections.len();
+    sections.push(Section {
+        path: path.to_owned(),
+        keys: Vec::new(),
+    });
+
     for key in keys.into_iter().filter(|key| *key != "schema") {
-        let path = inner(key);
+        // No key takes a date, so the finding for one names the key's type.
+        let path = path_of(key);
         let kind = wanted(headers, key, &path, "2026-11-23")
             .unwrap_or_else(|| panic!("{path} takes a date"));
         let table = kind
@@ -105,33 +171,29 @@ fn walk(headers: &str, path: &str, rows: &mut Vec<(String, Vec<(String, String)>
         let tables = kind
             .strip_prefix("tables: [[")
             .map(|rest| format!("[[{rest}"));
+
         if let Some(header) = table.or(tables) {
             // Below an array of tables a header belongs to its last table.
-            walk(&format!("{headers}{header}\n"), &path, rows);
-            continue;
-        }
-        let bad = if kind.contains("list") {
-            "[\"\\u0001\"]"
+            collect_sections(&format!("{headers}{header}\n"), &path, sections);
         } else {
-            "\"\\u0001\""
-        };
-        let narrow = wanted(headers, key, &path, bad).filter(|text| !text.contains("merged into"));
-        let text = narrow.filter(|text| text.len() > 3).unwrap_or(kind);
-        rows[at].1.push((key.to_owned(), text));
+            let values = allowed_values(headers, key, &path, kind);
+            sections[index].keys.push((key.to_owned(), values));
+        }
     }
 }
 
 #[test]
-fn the_reference_names_every_key_that_the_reader_knows() {
-    let mut tables = Vec::new();
-    walk("", "", &mut tables);
+fn the_reference_documents_every_key_that_the_parser_knows() {
+    let mut sections = Vec::new();
+    collect_sections("", "", &mut sections);
     let defaults = defaults();
     let mut meanings = meanings();
+
     let mut text = HEAD.to_owned();
-    for (path, rows) in tables
-        .iter()
-        .filter(|(path, rows)| !path.is_empty() && !rows.is_empty())
-    {
+    for Section { path, keys } in &sections {
+        if path.is_empty() || keys.is_empty() {
+            continue;
+        }
         let header = if path == "nas" || path == "nodes.machine" {
             format!("[[{path}]]")
         } else {
@@ -139,41 +201,36 @@ fn the_reference_names_every_key_that_the_reader_knows() {
         };
         write!(
             text,
-            "\n## `{header}`\n\n| key | meaning | wanted | default |\n|---|---|---|---|\n"
+            "\n## `{header}`\n\n| key | meaning | value | default |\n|---|---|---|---|\n"
         )
         .unwrap();
-        for (key, wanted) in rows {
+
+        for (key, values) in keys {
             let path = format!("{path}.{key}");
             let meaning = meanings
                 .remove(path.as_str())
                 .unwrap_or_else(|| panic!("{path} has no line in tests/support/meanings.txt"));
-            let wanted = if key == "secrets_file" {
-                "the name of a file in the same folder, without a folder before it"
-            } else {
-                wanted
-            };
+            let values = values.replace('*', "\\*");
             let default = defaults
                 .get(&path)
                 .map_or(String::new(), |value| format!("`{value}`"));
-            writeln!(
-                text,
-                "| `{key}` | {meaning} | {} | {default} |",
-                wanted.replace('*', "\\*")
-            )
-            .unwrap();
+            writeln!(text, "| `{key}` | {meaning} | {values} | {default} |").unwrap();
         }
     }
+    text.push_str(FOOT);
     assert!(
         meanings.is_empty(),
-        "the reader does not know {:?}",
+        "the parser does not know {:?}",
         meanings.keys()
     );
+
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/site.md");
     if std::env::var_os("CIAS_WRITE_DOCS").is_some() {
         std::fs::write(&file, &text).unwrap();
     }
     let found = std::fs::read_to_string(&file).unwrap_or_default();
-    let way_out =
-        "docs/site.md is not what the reader says: CIAS_WRITE_DOCS=1 cargo test -p cias-firstboot";
-    assert!(found == text, "{way_out}");
+    assert!(
+        found == text,
+        "docs/site.md is out of date: run CIAS_WRITE_DOCS=1 cargo test -p cias-firstboot"
+    );
 }
