@@ -110,22 +110,22 @@ pub fn with_lines(
         .map(<[u8]>::to_vec)
         .collect();
     for (wanted_index, line) in wanted.iter().enumerate() {
-        let likeness =
+        let line_match =
             |found: &Vec<u8>| match compare(wanted_index, &String::from_utf8_lossy(found)) {
                 // Cron ignores a last line without a newline, and takes a carriage return as part of the command.
                 LineMatch::Identical if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => {
                     LineMatch::Changed
                 }
-                likeness => likeness,
+                line_match => line_match,
             };
 
         let wanted_line = format!("{line}\n").into_bytes();
 
-        let position_of = |wanted| lines.iter().position(|found| likeness(found) == wanted);
+        let position_of = |wanted| lines.iter().position(|found| line_match(found) == wanted);
         if let Some(position) = position_of(LineMatch::Identical) {
             let is_duplicate = |found: &Vec<u8>| {
                 matches!(
-                    likeness(found),
+                    line_match(found),
                     LineMatch::Identical | LineMatch::EarlierVersion
                 )
             };

@@ -142,7 +142,7 @@ pub fn is_left_out(precaution: Precaution) -> bool {
         LazyLock::new(|| std::env::var("CIAS_WITHOUT").unwrap_or_default());
 
     #[cfg(any(test, feature = "testing"))]
-    if LEFT_OUT.with_borrow(|left_out| left_out.iter().any(|name| name == precaution.as_ref())) {
+    if LEFT_OUT.with_borrow(|left_out| left_out.contains(&precaution)) {
         return true;
     }
     cfg!(feature = "failpoints") && NAMES.split(',').any(|name| name == precaution.as_ref())
@@ -150,18 +150,13 @@ pub fn is_left_out(precaution: Precaution) -> bool {
 
 #[cfg(any(test, feature = "testing"))]
 thread_local! {
-    static LEFT_OUT: std::cell::RefCell<Vec<String>> = const { std::cell::RefCell::new(Vec::new()) };
+    static LEFT_OUT: std::cell::RefCell<Vec<Precaution>> = const { std::cell::RefCell::new(Vec::new()) };
 }
 
 /// Runs `work` without these precautions. Tests on other threads keep them.
 #[cfg(any(test, feature = "testing"))]
-pub fn leaving_out<T>(precautions: &[impl AsRef<str>], work: impl FnOnce() -> T) -> T {
-    let before = LEFT_OUT.replace(
-        precautions
-            .iter()
-            .map(|name| name.as_ref().to_owned())
-            .collect(),
-    );
+pub fn leaving_out<T>(precautions: &[Precaution], work: impl FnOnce() -> T) -> T {
+    let before = LEFT_OUT.replace(precautions.to_vec());
     let result = work();
     LEFT_OUT.set(before);
     result

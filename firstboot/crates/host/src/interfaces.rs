@@ -38,14 +38,14 @@ pub struct LocalAddress {
 /// All IPv4 addresses of this machine.
 pub fn local_addresses() -> Vec<LocalAddress> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let to_local = |port: nix::ifaddrs::InterfaceAddress| {
-        let netmask = port
+    let to_local = |entry: nix::ifaddrs::InterfaceAddress| {
+        let netmask = entry
             .netmask
             .and_then(|netmask| Some(netmask.as_sockaddr_in()?.ip()));
         Some(LocalAddress {
-            address: port.address?.as_sockaddr_in()?.ip(),
+            address: entry.address?.as_sockaddr_in()?.ip(),
             prefix: netmask.map_or(Ipv4Addr::BITS, |netmask| netmask.to_bits().count_ones()),
-            interface: port.interface_name,
+            interface: entry.interface_name,
         })
     };
     entries.filter_map(to_local).collect()
@@ -84,15 +84,18 @@ mod tests {
         let bridge = |flags: &str| {
             format!("/sys/class/net/vmbr0/flags = {flags}\n/sys/class/net/vmbr0/carrier = 1\n")
         };
-        let port = "/sys/class/net/vmbr0/brif/bond0/\n";
+        let bond_in_bridge = "/sys/class/net/vmbr0/brif/bond0/\n";
         for (text, wanted) in [
             (String::new(), Err("there is no bond0")),
             (bond("0x1002"), Err("bond0 is down")),
             (bond("0x1403"), Ok("bond0")),
             (bond("0x1403") + &bridge("0x1003"), Ok("bond0")),
-            (bond("0x1403") + &bridge("0x1003") + port, Ok("vmbr0")),
             (
-                bond("0x1403") + &bridge("0x1002") + port,
+                bond("0x1403") + &bridge("0x1003") + bond_in_bridge,
+                Ok("vmbr0"),
+            ),
+            (
+                bond("0x1403") + &bridge("0x1002") + bond_in_bridge,
                 Err("vmbr0 is down"),
             ),
         ] {

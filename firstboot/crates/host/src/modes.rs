@@ -47,11 +47,11 @@ pub fn privacy_advice(path: &Path) -> String {
     )
 }
 
-fn advice_for(path: &Path, kind: Option<&str>) -> String {
-    match kind {
+fn advice_for(path: &Path, file_system: Option<&str>) -> String {
+    match file_system {
         None => format!("run `chmod 600 {}`", quote::path(path)),
-        Some(kind) => format!(
-            "it lies on {kind}, where `chmod` may change nothing; copy it to a file system of Linux, such as your home \
+        Some(file_system) => format!(
+            "it lies on {file_system}, where `chmod` may change nothing; copy it to a file system of Linux, such as your home \
              directory, and run `chmod 600` there"
         ),
     }
@@ -74,15 +74,17 @@ pub fn set_mode(file: &File, mode: u32) -> Result<()> {
 }
 
 /// `found` is the mode that a file has after `wanted` was set.
-fn check_privacy(wanted: u32, found: u32, kind: Option<&str>) -> Result<()> {
-    let Some(kind) = kind else { return Ok(()) };
+fn check_privacy(wanted: u32, found: u32, file_system: Option<&str>) -> Result<()> {
+    let Some(file_system) = file_system else {
+        return Ok(());
+    };
     let is_shared = |mode: u32| mode & 0o077 != 0;
     if is_shared(wanted) || !is_shared(found) {
         return Ok(());
     }
 
     Err(ErrorClass::Refused.error(format!(
-        "it holds secrets, and others could read it: {kind} keeps no modes (found {found:04o}, wanted {wanted:04o}); choose a \
+        "it holds secrets, and others could read it: {file_system} keeps no modes (found {found:04o}, wanted {wanted:04o}); choose a \
          place on a file system of Linux, or mount this one for yourself alone (umask=077)"
     )))
 }

@@ -24,7 +24,7 @@ pub fn all(root: &Sysroot) -> Vec<Mount> {
         let mut fields = line.split(' ').map(str::to_owned);
         let source = fields.next()?;
         let point = fields.next()?;
-        let kind = fields.next()?;
+        let fs_type = fields.next()?;
         let options: Vec<String> = fields
             .next()
             .unwrap_or_default()
@@ -35,7 +35,7 @@ pub fn all(root: &Sysroot) -> Vec<Mount> {
         Some(Mount {
             source,
             point,
-            fs_type: kind,
+            fs_type,
             is_read_only,
             options,
         })

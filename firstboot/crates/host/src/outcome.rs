@@ -1,6 +1,6 @@
 //! How a command ends: classes of errors and the exit codes that go with them.
 //!
-//! Errors travel as [`anyhow::Error`]. A [`ErrorClass`] in the chain decides the exit code; an error
+//! Errors travel as [`anyhow::Error`]. An [`ErrorClass`] in the chain decides the exit code; an error
 //! without one is [`ErrorClass::Failed`].
 
 use std::ffi::OsString;

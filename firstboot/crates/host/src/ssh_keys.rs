@@ -36,10 +36,10 @@ impl<'t> PublicKeyLine<'t> {
         while !rest.is_empty() && !line.starts_with('#') {
             let (word, after) = first_word(rest);
             if KEY_TYPES.contains(&word) {
-                let before = line[..line.len() - rest.len()].trim_end();
+                let prefix = line[..line.len() - rest.len()].trim_end();
                 let (material, comment) = first_word(after);
                 return (!material.is_empty()).then_some(Self {
-                    prefix: before,
+                    prefix,
                     kind: word,
                     material,
                     comment,

@@ -136,7 +136,7 @@ impl<T: ProgramTable> FakeRunner<T> {
         self
     }
 
-    /// A command that begins with `line` hangs until [`Command::cancellation`] ends it.
+    /// A command that begins with `line` hangs until [`Command::cancelled_by`] ends it.
     pub fn hangs(mut self, line: &str) -> Self {
         self.hangs = Some(line.into());
         self
@@ -215,12 +215,12 @@ impl<T: ProgramTable> Runner for FakeRunner<T> {
             .as_ref()
             .is_some_and(|hangs| line.starts_with(hangs))
         {
-            let (exited, why) = command.cancellation.clone().unwrap_or_default();
+            let (token, reason) = command.cancellation.clone().unwrap_or_default();
             assert!(
-                exited.sleep(Duration::from_secs(30)),
+                token.sleep(Duration::from_secs(30)),
                 "`{line}` hangs for ever"
             );
-            return Err(cancelled_because(why));
+            return Err(cancelled_because(reason));
         }
         Ok(self.answer(&line))
     }
@@ -232,8 +232,9 @@ impl<T: ProgramTable> Runner for FakeRunner<T> {
         let exited = CancelToken::default();
         let on_exit = exited.clone();
         let speaking = std::thread::spawn(move || {
-            if let Some(speak) = speaker {
-                speak(theirs);
+            match speaker {
+                Some(speak) => speak(theirs),
+                None => drop(theirs),
             }
             on_exit.cancel();
         });

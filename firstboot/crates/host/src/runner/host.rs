@@ -74,22 +74,22 @@ impl<'a> HostRunner<'a> {
     }
 
     /// Checks and logs a command before it starts, and returns its number.
-    fn begin(&self, call: &Command) -> Result<usize> {
+    fn begin(&self, command: &Command) -> Result<usize> {
         if let Some(rows) = self.table {
-            table::check_command(rows, call)?;
+            table::check_command(rows, command)?;
         }
         let op = self.command_count.fetch_add(1, Ordering::SeqCst) + 1;
-        (self.log)(&format!("op({op}) started: {}", call.line()));
-        failpoint::hit(&format!("command {} before", call.program()));
+        (self.log)(&format!("op({op}) started: {}", command.line()));
+        failpoint::hit(&format!("command {} before", command.program()));
         Ok(op)
     }
 }
 
 impl Runner for HostRunner<'_> {
-    fn output(&self, call: &Command) -> Result<Output> {
-        let op = self.begin(call)?;
-        let result = execute(call, self.table, &self.stop);
-        failpoint::hit(&format!("command {} after", call.program()));
+    fn output(&self, command: &Command) -> Result<Output> {
+        let op = self.begin(command)?;
+        let result = execute(command, self.table, &self.stop);
+        failpoint::hit(&format!("command {} after", command.program()));
 
         match &result {
             Ok(output) if output.code == 0 => (self.log)(&format!("op({op}) finished")),
@@ -97,7 +97,7 @@ impl Runner for HostRunner<'_> {
                 (self.log)(&format!(
                     "op({op}) exit code {}: {}",
                     output.code,
-                    call.error_summary(output)
+                    command.error_summary(output)
                 ));
             }
             Err(error) => (self.log)(&format!("op({op}) failed: {error:#}")),
@@ -105,12 +105,12 @@ impl Runner for HostRunner<'_> {
         result
     }
 
-    fn converse(&self, call: &Command) -> Result<RunningCommand> {
-        let op = self.begin(call)?;
-        let child = spawn(call, self.table, Stdio::piped());
-        failpoint::hit(&format!("command {} after", call.program()));
+    fn converse(&self, command: &Command) -> Result<RunningCommand> {
+        let op = self.begin(command)?;
+        let child = spawn(command, self.table, Stdio::piped());
+        failpoint::hit(&format!("command {} after", command.program()));
         let conversation =
-            child.and_then(|child| conversation::supervise_child(child, call, &self.stop));
+            child.and_then(|child| conversation::supervise_child(child, command, &self.stop));
 
         if let Err(error) = &conversation {
             (self.log)(&format!("op({op}) failed: {error:#}"));
@@ -132,58 +132,58 @@ fn interrupted() -> anyhow::Error {
     ErrorClass::Interrupted.error("it was interrupted")
 }
 
-/// The error of a command that was killed by [`Command::until`].
+/// The error of a command that was killed by [`Command::cancelled_by`].
 pub(super) fn cancelled_because(reason: &str) -> anyhow::Error {
     anyhow::anyhow!("it was killed, because {reason}")
 }
 
-fn execute(call: &Command, rows: Option<&[ProgramSpec]>, stop: &CancelToken) -> Result<Output> {
-    let stdin = if call.stdin.is_some() {
+fn execute(command: &Command, rows: Option<&[ProgramSpec]>, stop: &CancelToken) -> Result<Output> {
+    let stdin = if command.stdin.is_some() {
         Stdio::piped()
     } else {
         Stdio::null()
     };
-    let child = spawn(call, rows, stdin)?;
-    collect_output(child, call, stop).with_context(|| format!("running `{}`", call.line()))
+    let child = spawn(command, rows, stdin)?;
+    collect_output(child, command, stop).with_context(|| format!("running `{}`", command.line()))
 }
 
-fn spawn(call: &Command, rows: Option<&[ProgramSpec]>, stdin: Stdio) -> Result<Child> {
-    let mut command = std::process::Command::new(&call.program);
-    command
-        .args(&call.args)
-        .envs(call.env.iter().map(|(name, value)| (name, value)))
+fn spawn(command: &Command, rows: Option<&[ProgramSpec]>, stdin: Stdio) -> Result<Child> {
+    let mut process = std::process::Command::new(&command.program);
+    process
+        .args(&command.args)
+        .envs(command.env.iter().map(|(name, value)| (name, value)))
         .env("LC_ALL", "C")
         // A process group of its own lets the command be killed with all its children.
         .process_group(0)
         .stdin(stdin)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    if let Some(directory) = call.working_dir {
-        command.current_dir(directory);
+    if let Some(directory) = command.working_dir {
+        process.current_dir(directory);
     }
 
-    command
+    process
         .spawn()
-        .map_err(|error| spawn_error(call, rows, &error))
+        .map_err(|error| spawn_error(command, rows, &error))
 }
 
 fn spawn_error(
-    call: &Command,
+    command: &Command,
     rows: Option<&[ProgramSpec]>,
     error: &std::io::Error,
 ) -> anyhow::Error {
     if error.kind() == std::io::ErrorKind::NotFound {
         let package = rows
-            .and_then(|rows| rows.iter().find(|row| row.program == call.program()))
+            .and_then(|rows| rows.iter().find(|row| row.program == command.program()))
             .map_or(String::new(), |row| {
                 format!("; install the package {}", row.package)
             });
         return ErrorClass::MissingTool.error(format!(
             "the program {} is not installed{package}",
-            call.program
+            command.program
         ));
     }
-    anyhow::anyhow!("starting `{}`: {error}", call.line())
+    anyhow::anyhow!("starting `{}`: {error}", command.line())
 }
 
 /// What the threads that serve a command report.
@@ -207,11 +207,11 @@ pub(super) fn report_exit(mut child: Child, sender: mpsc::Sender<CommandEvent>) 
 
 /// Feeds the command and collects its streams until it exits. The threads are not joined, because a
 /// daemon that the command left behind may hold the streams open forever.
-fn collect_output(mut child: Child, call: &Command, stop: &CancelToken) -> Result<Output> {
+fn collect_output(mut child: Child, command: &Command, stop: &CancelToken) -> Result<Output> {
     let group = Pid::from_raw(i32::try_from(child.id()).context("reading its process id")?);
     let (sender, events) = mpsc::channel();
 
-    if let (Some(mut pipe), Some(bytes)) = (child.stdin.take(), call.stdin.clone()) {
+    if let (Some(mut pipe), Some(bytes)) = (child.stdin.take(), command.stdin.clone()) {
         thread::spawn(move || {
             // A command need not read all its input; its exit code decides.
             let _ = pipe.write_all(&bytes);
@@ -220,25 +220,25 @@ fn collect_output(mut child: Child, call: &Command, stop: &CancelToken) -> Resul
 
     let stdout = capture(child.stdout.take(), sender.clone());
     let stderr = capture(child.stderr.take(), sender.clone());
-    forward_cancellation(call, stop, &sender);
+    forward_cancellation(command, stop, &sender);
     report_exit(child, sender);
 
-    let deadline = Instant::now() + call.timeout;
+    let deadline = Instant::now() + command.timeout;
     let mut open_streams = 2;
     let status = loop {
         match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(CommandEvent::Exited(status)) => break status?,
             Ok(CommandEvent::StreamClosed) => open_streams -= 1,
             Ok(CommandEvent::Cancel(reason)) => {
-                kill_group(group, &events, call.grace);
+                kill_group(group, &events, command.grace);
                 return Err(reason);
             }
             Ok(CommandEvent::InputClosed) => {}
             Err(_) => {
-                kill_group(group, &events, call.grace);
+                kill_group(group, &events, command.grace);
                 anyhow::bail!(
                     "it did not end within {} s and was killed",
-                    call.timeout.as_secs()
+                    command.timeout.as_secs()
                 );
             }
         }
@@ -254,9 +254,9 @@ fn collect_output(mut child: Child, call: &Command, stop: &CancelToken) -> Resul
     })
 }
 
-/// Sends [`CommandEvent::CancelToken`] when `stop` or the token of [`Command::until`] is cancelled.
+/// Sends [`CommandEvent::Cancel`] when `stop` or the token of [`Command::cancelled_by`] is cancelled.
 pub(super) fn forward_cancellation(
-    call: &Command,
+    command: &Command,
     stop: &CancelToken,
     sender: &mpsc::Sender<CommandEvent>,
 ) {
@@ -266,7 +266,7 @@ pub(super) fn forward_cancellation(
     };
 
     forward(stop, interrupted());
-    if let Some((token, reason)) = &call.cancellation {
+    if let Some((token, reason)) = &command.cancellation {
         forward(token, cancelled_because(reason));
     }
 }

@@ -89,10 +89,10 @@ impl Command {
         self
     }
 
-    /// Kills the command and its children after `limit`.
+    /// Kills the command and its children after `timeout`.
     #[must_use]
-    pub fn timeout(mut self, limit: Duration) -> Self {
-        self.timeout = limit;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -160,7 +160,7 @@ impl Command {
     }
 
     /// Why the command failed, on one line: the reasons that [`Command::explained_by`] finds on standard
-    /// output, followed by [`Output::complaint`].
+    /// output, followed by [`Output::stderr_summary`].
     fn error_summary(&self, output: &Output) -> String {
         let mut parts = (self.find_reasons)(&output.stdout);
         parts.push(output.stderr_summary());
@@ -184,9 +184,9 @@ impl Command {
 pub struct Output {
     /// The exit code, or 128 + N after signal N.
     pub code: i32,
-    /// Standard output, at most [`host::STREAM_LIMIT`] bytes, with invalid UTF-8 replaced.
+    /// Standard output, at most 4 MiB, with invalid UTF-8 replaced.
     pub stdout: String,
-    /// Standard error, at most [`host::STREAM_LIMIT`] bytes, with invalid UTF-8 replaced.
+    /// Standard error, at most 4 MiB, with invalid UTF-8 replaced.
     pub stderr: String,
 }
 
@@ -203,8 +203,8 @@ impl Output {
         text[start..].replace('\n', "; ")
     }
 
-    /// Describes a failure: [`Output::complaint`], or the exit code if standard error is empty. Empty after
-    /// exit code 0.
+    /// Describes a failure: [`Output::stderr_summary`], or the exit code if standard error is empty.
+    /// Empty after exit code 0.
     pub fn failure(&self) -> String {
         match (self.code, self.stderr_summary()) {
             (0, _) => String::new(),

@@ -25,16 +25,16 @@ pub struct ProgramSpec {
     pub source: &'static str,
 }
 
-/// Fails unless `rows` allow `call`. Such an error is a bug in CIAS, not a fault of the machine.
-pub fn check_command(rows: &[ProgramSpec], call: &Command) -> Result<()> {
-    let Some(row) = rows.iter().find(|row| row.program == call.program()) else {
+/// Fails unless `rows` allow `command`. Such an error is a bug in CIAS, not a fault of the machine.
+pub fn check_command(rows: &[ProgramSpec], command: &Command) -> Result<()> {
+    let Some(row) = rows.iter().find(|row| row.program == command.program()) else {
         anyhow::bail!(
             "the program {} is not in the table of what the target has (programs/table.rs)",
-            call.program()
+            command.program()
         );
     };
 
-    for arg in call.arguments().iter().take_while(|arg| *arg != "--") {
+    for arg in command.arguments().iter().take_while(|arg| *arg != "--") {
         let name = arg.split('=').next().unwrap_or(arg);
         if name.starts_with('-') && name.len() > 1 && !row.options.contains(&name) {
             anyhow::bail!(
@@ -46,7 +46,7 @@ pub fn check_command(rows: &[ProgramSpec], call: &Command) -> Result<()> {
         }
     }
 
-    check_values(row, call)?;
+    check_values(row, command)?;
 
     let mut subcommands = row
         .options
@@ -54,19 +54,19 @@ pub fn check_command(rows: &[ProgramSpec], call: &Command) -> Result<()> {
         .filter(|option| !option.starts_with('-'))
         .peekable();
     if subcommands.peek().is_some()
-        && !subcommands.any(|subcommand| call.arguments().iter().any(|arg| arg == subcommand))
+        && !subcommands.any(|subcommand| command.arguments().iter().any(|arg| arg == subcommand))
     {
         anyhow::bail!(
             "`{}` has no sub-command that is in the table (programs/table.rs)",
-            call.line()
+            command.line()
         );
     }
     Ok(())
 }
 
 /// Checks the values of each option that has a list of them.
-fn check_values(row: &ProgramSpec, call: &Command) -> Result<()> {
-    let arguments = call.arguments();
+fn check_values(row: &ProgramSpec, command: &Command) -> Result<()> {
+    let arguments = command.arguments();
     for (index, arg) in arguments.iter().enumerate() {
         let next = arguments.get(index + 1).map_or("", String::as_str);
         let (name, value) = arg.split_once('=').unwrap_or((arg, next));
