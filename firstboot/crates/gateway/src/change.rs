@@ -55,10 +55,10 @@ fn find_master(root: &Sysroot) -> Result<Option<MasterClient>> {
         return Ok(appliance::adopting_master(root));
     }
 
-    let shelf = VersionStore::preferred(root);
-    let (key, newest) = shelf
+    let versions = VersionStore::preferred(root);
+    let (key, newest) = versions
         .key()
-        .zip(shelf.newest()?)
+        .zip(versions.newest()?)
         .ok_or_else(store::no_version_error)?;
     Ok(Some(MasterClient {
         address: load::load(ROUTER_TOML, &newest.text)?.router.lan.master_vip,
@@ -106,11 +106,11 @@ pub fn apply(system: &System, path: &Path) -> Result<ChangeOutcome> {
 
     let (made_from, text) = working_copy::split_header(&contents);
     let outcome = commit_change(system, |base| {
-        let shelf = VersionStore::preferred(&system.root);
+        let versions = VersionStore::preferred(&system.root);
         if let Some((old, base)) = made_from.zip(base)
             && old != base.number
             && text != base.text
-            && !shelf.get(old).is_ok_and(|old| old.text == base.text)
+            && !versions.get(old).is_ok_and(|old| old.text == base.text)
         {
             return Err(ErrorClass::Refused.error(format!(
                 "{file}: found a copy of version {old}, wanted one of version {}, whose changes it would undo: \

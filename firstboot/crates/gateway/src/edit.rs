@@ -42,14 +42,13 @@ pub struct RowSelector {
 impl RowSelector {
     /// The guest with this number or address.
     pub fn guest(input: &str) -> Result<Self> {
-        let by_number = || {
-            input
-                .parse()
-                .ok()
-                .filter(|_| !input.starts_with(['0', '+']))
-                .and_then(Vmid::new)
+        let has_sign_or_leading_zero = input.starts_with(['0', '+']);
+        let by_number = if has_sign_or_leading_zero {
+            None
+        } else {
+            input.parse().ok().and_then(Vmid::new)
         };
-        let vmid = by_number().or_else(|| Vmid::from_address(input.parse().ok()?));
+        let vmid = by_number.or_else(|| Vmid::from_address(input.parse().ok()?));
         Self::from_validated(
             "vm",
             "vmid",
@@ -191,12 +190,9 @@ pub fn set_keys(text: &str, settings: &[Setting]) -> Result<String> {
 /// The text with a row for each of the site's nodes and NAS. Hand-written rows are left alone.
 pub(super) fn sync_site_hosts(text: &str, nodes: &[SiteHost], nas: &[SiteHost]) -> Result<String> {
     let mut document = parse(text)?;
-    for (table, members) in [("pve", nodes), ("nas", nas)] {
+    for (table, hosts) in [("pve", nodes), ("nas", nas)] {
         let is_stale = |row: &Table| {
-            is_auto(row)
-                && !members
-                    .iter()
-                    .any(|member| has_value(row, "node", &member.name))
+            is_auto(row) && !hosts.iter().any(|host| has_value(row, "node", &host.name))
         };
         while let Some(index) = find_row(&mut document, table, is_stale)? {
             // A site always has a node, so an empty list means that it could not be read.
@@ -206,27 +202,27 @@ pub(super) fn sync_site_hosts(text: &str, nodes: &[SiteHost], nas: &[SiteHost]) 
             remove_row(&mut document, table, index)?;
         }
 
-        for member in members {
-            add_or_update(rows_mut(&mut document, table)?, member)?;
+        for host in hosts {
+            add_or_update(rows_mut(&mut document, table)?, host)?;
         }
     }
     Ok(document.to_string())
 }
 
-fn add_or_update(rows: &mut ArrayOfTables, member: &SiteHost) -> Result<()> {
-    let address = member.address.to_string();
+fn add_or_update(rows: &mut ArrayOfTables, host: &SiteHost) -> Result<()> {
+    let address = host.address.to_string();
     if rows.iter().any(|row| has_value(row, "ip", &address)) {
         return Ok(());
     }
 
     let existing = rows
         .iter_mut()
-        .find(|row| has_value(row, "node", &member.name));
+        .find(|row| has_value(row, "node", &host.name));
     match existing {
         Some(row) if is_auto(row) => set_key(row, "ip", Some(&address.into()))?,
         Some(_) => {}
         None => rows.push(Table::from_iter([
-            ("node", Value::from(&member.name)),
+            ("node", Value::from(&host.name)),
             ("ip", address.into()),
             ("auto", true.into()),
         ])),

@@ -72,7 +72,8 @@ enum ScriptAction<'a> {
 
 /// Runs the script `name`. Returns its exit code and its last line.
 pub fn run(system: &System, name: &str, args: &[String], input: impl BufRead) -> (u8, String) {
-    let Err(error) = parse_action(name, args).and_then(|job| perform(system, name, &job, input))
+    let Err(error) =
+        parse_action(name, args).and_then(|action| perform(system, name, &action, input))
     else {
         return (0, "OK".into());
     };
@@ -154,7 +155,7 @@ fn usage_error(name: &str) -> anyhow::Error {
     ErrorClass::Usage.error(format!("usage: {name} {arguments}"))
 }
 
-fn perform(system: &System, name: &str, job: &ScriptAction, input: impl BufRead) -> Result<()> {
+fn perform(system: &System, name: &str, action: &ScriptAction, input: impl BufRead) -> Result<()> {
     let root = &system.root;
     let is_zentyal = !appliance::is_appliance(root);
     if is_zentyal && !zentyal::is_zentyal(root) {
@@ -166,7 +167,7 @@ fn perform(system: &System, name: &str, job: &ScriptAction, input: impl BufRead)
     }
 
     root.require_root(name)?;
-    match job {
+    match action {
         ScriptAction::CreateUser(user) => create_user(system, user, is_zentyal, input),
         ScriptAction::SetAddress(change) if is_zentyal => zentyal::set_wan_address(system, *change),
         ScriptAction::SetAddress(change) => {
@@ -299,7 +300,7 @@ fn clean_for_cloning(root: &Sysroot) -> Result<()> {
         .into_iter()
         .map(|name| format!("/home/{name}"))
         .chain(["/root".into()]);
-    let mut doomed: Vec<String> = homes.map(|home| format!("{home}/.bash_history")).collect();
+    let mut to_remove: Vec<String> = homes.map(|home| format!("{home}/.bash_history")).collect();
     for (directory, matches) in [
         (
             "/etc/ssh",
@@ -310,7 +311,7 @@ fn clean_for_cloning(root: &Sysroot) -> Result<()> {
             name.rsplit('.').next() == Some("deb")
         }),
     ] {
-        doomed.extend(
+        to_remove.extend(
             root.list_dir(directory)
                 .into_iter()
                 .filter(|name| matches(name))
@@ -318,7 +319,7 @@ fn clean_for_cloning(root: &Sysroot) -> Result<()> {
         );
     }
 
-    for path in doomed {
+    for path in to_remove {
         files::remove(&root.path(&path))?;
     }
 

@@ -30,7 +30,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
 #[derive(Serialize, Deserialize)]
 pub enum GatewayRequest {
     /// The gateway VM reports its active version, and one that has `failed`. The reply is an
-    /// `Option<Version>` to activate.
+    /// `Option<ConfigVersion>` to activate.
     Poll {
         has: VersionId,
         failed: Option<(u64, String)>,
@@ -39,7 +39,7 @@ pub enum GatewayRequest {
     Newest,
     /// Stores the successor of the version `base`. The reply is `()`.
     Store { base: u64, version: ConfigVersion },
-    /// The reply is a [`super::serve::Progress`].
+    /// The reply is a [`super::serve::GatewayProgress`].
     Progress,
 }
 

@@ -15,10 +15,10 @@ pub struct DecodedText {
 }
 
 pub fn decode(bytes: &[u8]) -> DecodedText {
-    let (mut text, mut broken) = decode_utf16(bytes).unwrap_or_else(|| decode_utf8(bytes));
+    let (mut text, mut undecodable) = decode_utf16(bytes).unwrap_or_else(|| decode_utf8(bytes));
     if let Some(at) = text.find('\0') {
         text.truncate(at);
-        broken = Some("a NUL byte".into());
+        undecodable = Some("a NUL byte".into());
     }
 
     let text = text
@@ -28,7 +28,7 @@ pub fn decode(bytes: &[u8]) -> DecodedText {
         .replace('\r', "\n");
     DecodedText {
         text,
-        undecodable: broken,
+        undecodable: undecodable,
     }
 }
 
@@ -69,14 +69,14 @@ fn decode_utf8(bytes: &[u8]) -> (String, Option<String>) {
     let Some(first) = bytes.utf8_chunks().next() else {
         return (String::new(), None);
     };
-    let broken = first.invalid().first();
-    let broken = broken.map(|byte| {
+    let undecodable = first.invalid().first();
+    let undecodable = undecodable.map(|byte| {
         format!(
             "the byte 0x{byte:02X}{}, which is no UTF-8",
             code_page_hint(*byte)
         )
     });
-    (first.valid().to_owned(), broken)
+    (first.valid().to_owned(), undecodable)
 }
 
 /// What the byte probably means in a Western code page, so that the user can search for it.

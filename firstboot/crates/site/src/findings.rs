@@ -360,15 +360,15 @@ mod tests {
         for (path, offset) in [("b", 6), ("b.c", 14), ("d[0]", 16)] {
             findings.record_location(path, offset);
         }
-        let places = findings.finish().locations;
-        for (path, place) in [
+        let locations = findings.finish().locations;
+        for (path, location) in [
             ("b.c", (3, 5)),
             ("b.x", (2, 1)),
             ("d[0].mac", (4, 1)),
             ("x.y", (1, 1)),
             ("", (1, 1)),
         ] {
-            assert_eq!(places.of(path), place, "{path}");
+            assert_eq!(locations.of(path), location, "{path}");
         }
     }
 

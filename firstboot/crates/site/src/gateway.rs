@@ -72,7 +72,7 @@ pub fn archive_extension(head: &[u8]) -> Option<&'static str> {
     signatures
         .iter()
         .zip(ARCHIVE_EXTENSIONS)
-        .find_map(|(signature, ending)| head.starts_with(signature).then_some(ending))
+        .find_map(|(signature, extension)| head.starts_with(signature).then_some(extension))
 }
 
 impl GatewayConfig {

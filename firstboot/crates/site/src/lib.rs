@@ -135,7 +135,7 @@ impl SiteSecrets {
 
 impl std::fmt::Debug for SiteSecrets {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("Secrets")
+        out.write_str("SiteSecrets")
     }
 }
 

@@ -34,7 +34,7 @@ impl fmt::Debug for LoadedSite {
     /// Leaves out the text, which holds the secrets.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { site, file, .. } = self;
-        out.debug_struct("Loaded")
+        out.debug_struct("LoadedSite")
             .field("file", file)
             .field("site", site)
             .finish_non_exhaustive()
@@ -150,7 +150,7 @@ fn load_and_validate(
     let ValidationReport {
         findings: mut all_findings,
         warnings,
-        locations: places,
+        locations,
     } = findings.finish();
     all_findings.extend(secrets_file.iter().flat_map(|file| file.findings.clone()));
     if !all_findings.is_empty() {
@@ -165,7 +165,7 @@ fn load_and_validate(
         site,
         text,
         file,
-        locations: places,
+        locations,
         warnings,
     }))
 }
@@ -246,11 +246,11 @@ pub(super) fn plain_file_requirement() -> String {
 
 /// Reports a file that is empty or not text, and returns whether there is something to parse.
 pub(super) fn check_is_text(source: &TextFile, findings: &Findings, content: &str) -> bool {
-    if let Some(broken) = &source.undecodable {
+    if let Some(undecodable) = &source.undecodable {
         findings.report_at(
             source.text.len(),
             "(file)",
-            broken,
+            undecodable,
             decode::ENCODING_ADVICE.to_owned(),
         );
     } else if source.is_empty() {

@@ -196,28 +196,28 @@ impl<'d, 'f> TableReader<'d, 'f> {
         self.text_showing(key, Disclosure::Value, accept)
     }
 
-    /// As [`TableReader::describe_text`]; `show` says how much of a wrong string a finding may show.
+    /// As [`TableReader::text`], with a limit on how much of a wrong string a finding may show.
     pub fn text_showing<T>(
         &self,
         key: &'static str,
-        show: Disclosure,
+        disclosure: Disclosure,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
         let value = self.value(key)?;
         let Some(text) = value.as_str() else {
-            return self.report_wrong_value(key, show, value, "a string in quotes");
+            return self.report_wrong_value(key, disclosure, value, "a string in quotes");
         };
 
         match accept(text) {
             Ok(accepted) => Some(accepted),
             Err(wanted) => {
-                self.report(key, show.describe_text(text), wanted);
+                self.report(key, disclosure.describe_text(text), wanted);
                 None
             }
         }
     }
 
-    /// As [`TableReader::describe_text`], for a required key.
+    /// As [`TableReader::text`], for a required key.
     pub fn required<T>(
         &self,
         key: &'static str,
@@ -227,18 +227,18 @@ impl<'d, 'f> TableReader<'d, 'f> {
         self.required_showing(key, Disclosure::Value, wanted, accept)
     }
 
-    /// As [`TableReader::required`]; `show` says how much of a wrong string a finding may show.
+    /// As [`TableReader::required`], with a limit on how much of a wrong string a finding may show.
     pub fn required_showing<T>(
         &self,
         key: &'static str,
-        show: Disclosure,
+        disclosure: Disclosure,
         wanted: &str,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
         if !self.has(key) {
             self.report_missing(key, wanted);
         }
-        self.text_showing(key, show, accept)
+        self.text_showing(key, disclosure, accept)
     }
 
     /// As [`TableReader::required`], but a finding never shows the value.
@@ -272,16 +272,16 @@ impl<'d, 'f> TableReader<'d, 'f> {
         }
     }
 
-    /// A list of strings, each validated by itself; `show` says how much of a wrong one a finding shows.
+    /// A list of strings, each validated by itself.
     pub fn text_list<T>(
         &self,
         key: &'static str,
-        show: Disclosure,
+        disclosure: Disclosure,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<Vec<T>> {
         let value = self.value(key)?;
         let Some(array) = value.as_array() else {
-            return self.report_wrong_value(key, show, value, "a list of strings in [ ]");
+            return self.report_wrong_value(key, disclosure, value, "a list of strings in [ ]");
         };
 
         let mut values = Vec::new();
@@ -297,7 +297,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
                     self.findings.report_at(
                         offset,
                         &self.path_of(key),
-                        &show.describe_value(item),
+                        &disclosure.describe_value(item),
                         wanted,
                     );
                 }
@@ -455,11 +455,11 @@ impl<'d, 'f> TableReader<'d, 'f> {
     fn report_wrong_value<T>(
         &self,
         key: &str,
-        show: Disclosure,
+        disclosure: Disclosure,
         value: &Value,
         wanted: &str,
     ) -> Option<T> {
-        self.report(key, show.describe_value(value), wanted);
+        self.report(key, disclosure.describe_value(value), wanted);
         None
     }
 }

@@ -47,7 +47,7 @@ impl fmt::Debug for RegionPayload {
             manifest_sha256,
             ..
         } = self;
-        let mut shown = out.debug_struct("Payload");
+        let mut shown = out.debug_struct("RegionPayload");
         shown
             .field("build_id", build_id)
             .field("manifest_sha256", manifest_sha256)

@@ -1,6 +1,7 @@
 //! Decides what a finding may quote from a file: never a secret or a terminal control character.
 
 use cias_host::ssh_keys::KEY_TYPES;
+pub use cias_host::text::escape_invisible;
 use toml_edit::Value;
 
 use super::lookalikes;
@@ -82,8 +83,6 @@ pub(super) fn describe_key(key: &str) -> String {
         _ => format!("{key:?}"),
     }
 }
-
-pub use cias_host::text::escape_invisible;
 
 /// Whether the text looks like a key, a hash or a URL with a password.
 fn looks_like_a_secret(text: &str) -> bool {

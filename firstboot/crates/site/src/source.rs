@@ -65,13 +65,10 @@ pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<TextFile, String
     }
 
     let mode = metadata.permissions().mode() & 0o777;
-    let DecodedText {
-        text,
-        undecodable: broken,
-    } = decode(&bytes);
+    let DecodedText { text, undecodable } = decode(&bytes);
     Ok(TextFile {
         text,
-        undecodable: broken,
+        undecodable,
         mode,
     })
 }

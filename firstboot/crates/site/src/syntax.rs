@@ -67,7 +67,7 @@ pub(super) struct SyntaxProblem {
 pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProblem {
     let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
     let line = text[start..].lines().next().unwrap_or_default();
-    let cause = |offset, found: &str, wanted: &str| SyntaxProblem {
+    let problem = |offset, found: &str, wanted: &str| SyntaxProblem {
         offset,
         found: found.into(),
         wanted: wanted.into(),
@@ -77,28 +77,28 @@ pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProble
         .iter()
         .any(|fence| line.trim_start().starts_with(fence))
     {
-        return cause(start, "a fence of Markdown", "no such line: delete it");
+        return problem(start, "a fence of Markdown", "no such line: delete it");
     }
     if FOREIGN_COMMENT_MARKERS
         .iter()
         .any(|mark| line.trim_start().starts_with(mark))
     {
-        return cause(start, "a comment that does not begin with #", "# before it");
+        return problem(start, "a comment that does not begin with #", "# before it");
     }
 
     let (statement, open) = mask_strings(line);
     // An unclosed string may end with a lookalike of a quote.
-    let inside = open.and_then(|at| {
+    let in_open_string = open.and_then(|at| {
         lookalikes::find_first(&line[at..])
-            .map(|(behind, name, instead)| (at + behind, name, instead))
+            .map(|(distance, name, instead)| (at + distance, name, instead))
     });
-    if let Some((at, name, instead)) = lookalikes::find_first(&statement).or(inside) {
-        return cause(start + at, name, &instead);
+    if let Some((at, name, instead)) = lookalikes::find_first(&statement).or(in_open_string) {
+        return problem(start + at, name, &instead);
     }
 
     if message.contains("duplicate key") {
         return diagnose_duplicate(text, start, line).unwrap_or_else(|| {
-            cause(
+            problem(
                 offset,
                 "a key or table that stands there already",
                 "it once",
@@ -108,7 +108,7 @@ pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProble
     if let Some(at) = unclosed_triple_quote(text)
         && text[offset..].trim().is_empty()
     {
-        return cause(
+        return problem(
             at,
             "three quotes that nothing closes",
             "three more at the end of the text",
@@ -126,7 +126,7 @@ pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProble
         }
         None if line.trim_start().starts_with('[') => {
             let wanted = "the name of a table in brackets, alone in its line: [network], or [[nas]] for one of several";
-            return cause(start, "the header of a table that is not whole", wanted);
+            return problem(start, "the header of a table that is not whole", wanted);
         }
         None => return translate_parser_message(offset, message),
     };
@@ -136,13 +136,13 @@ pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProble
     let value = statement[value_offset..].trim_end();
 
     if from_value.is_empty() {
-        cause(at, "no value", WANTED_TOML_LINE)
+        problem(at, "no value", WANTED_TOML_LINE)
     } else if BOOLEAN_WORDS.contains(&value.to_lowercase().as_str()) {
-        cause(at, value, "true or false, in lower-case letters")
+        problem(at, value, "true or false, in lower-case letters")
     } else if value.starts_with(|c: char| c.is_alphanumeric() || "./~$+-".contains(c))
         && !value.chars().all(|c| c.is_ascii_digit())
     {
-        cause(
+        problem(
             at,
             "a value without quotes that is no number",
             &quoting_advice(&statement),
@@ -150,7 +150,7 @@ pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProble
     } else if let Some(at) = open
         && !line.contains("\"\"\"")
     {
-        cause(
+        problem(
             start + at,
             "a quote that nothing closes",
             "the same one at the end of the text",
@@ -164,7 +164,7 @@ pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProble
 fn translate_parser_message(offset: usize, message: &str) -> SyntaxProblem {
     let known = PARSER_MESSAGES
         .iter()
-        .find(|(said, ..)| message.starts_with(said));
+        .find(|(prefix, ..)| message.starts_with(prefix));
     let (found, wanted) = known.map_or((message, WANTED_TOML_LINE), |(_, found, wanted)| {
         (*found, *wanted)
     });
@@ -189,8 +189,12 @@ fn quoting_advice(statement: &str) -> String {
 
 /// The offset of an unclosed triple quote.
 fn unclosed_triple_quote(text: &str) -> Option<usize> {
-    let marks: Vec<usize> = text.match_indices("\"\"\"").map(|(at, _)| at).collect();
-    marks.last().copied().filter(|_| marks.len() % 2 == 1)
+    let offsets: Vec<usize> = text.match_indices("\"\"\"").map(|(at, _)| at).collect();
+    if offsets.len() % 2 == 1 {
+        offsets.last().copied()
+    } else {
+        None
+    }
 }
 
 /// Replaces strings and comments with spaces, which keeps all offsets. Also returns the offset of an

@@ -17,12 +17,12 @@ fn two_entries_for_one_server_are_refused() {
     let text = example()
         + "[[nodes.machine]]\nserial = \"A\"\n[[nodes.machine]]\nmac = \"52:54:00:00:00:01\"\n";
     let site = from_text(&text).unwrap();
-    let who = HardwareId {
+    let hardware = HardwareId {
         macs: vec!["52:54:00:00:00:01".into()],
         serial: Some("A".into()),
     };
     assert!(
-        site.matching_entry(&who)
+        site.matching_entry(&hardware)
             .unwrap_err()
             .to_string()
             .contains("two entries")
@@ -30,7 +30,7 @@ fn two_entries_for_one_server_are_refused() {
     assert_eq!(
         site.matching_entry(&HardwareId {
             serial: None,
-            ..who
+            ..hardware
         })
         .unwrap()
         .unwrap()

@@ -145,18 +145,17 @@ pub fn redacted_url(url: &str) -> String {
 
 /// A time as `vzdump.cron` writes it: PVE 3.2 knows jobs of this form only (docs/facts.md 12).
 pub fn schedule(text: &str) -> Validated<String> {
-    let is_number = |field: &str, last: u8| {
-        parse_digits::<u8>(field).is_some_and(|is_number| is_number <= last)
-    };
-    let day = |field: &str| {
+    let is_number_up_to =
+        |field: &str, max: u8| parse_digits::<u8>(field).is_some_and(|number| number <= max);
+    let is_day = |field: &str| {
         field.len() == 1 && parse_digits::<u8>(field).is_some_and(|day| (1..=7).contains(&day))
     };
 
     let is_valid = match text.split(' ').collect::<Vec<_>>()[..] {
         [minute, hour, "*", "*", days] => {
-            is_number(minute, 59)
-                && is_number(hour, 23)
-                && (days == "*" || days.split(',').all(day))
+            is_number_up_to(minute, 59)
+                && is_number_up_to(hour, 23)
+                && (days == "*" || days.split(',').all(is_day))
         }
         _ => false,
     };

@@ -112,11 +112,11 @@ pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
         })?;
 
     let _lock = lock(&system.root, "apply")?;
-    let shelf = VersionStore::local(&system.root);
+    let versions = VersionStore::local(&system.root);
     let active = active_version_id(&system.root);
-    if shelf.key().as_ref() != Some(&key) || active.number < version.number {
+    if versions.key().as_ref() != Some(&key) || active.number < version.number {
         switch_to(system, &version, None)?;
-        shelf.set_key(&key)?;
+        versions.set_key(&key)?;
         record_active(&system.root)?;
     } else if !system.root.exists(IN_SYNC_MARKER) {
         restore_current(system)?;
@@ -318,9 +318,9 @@ fn restore_current(system: &System) -> Result<()> {
 fn record_active(root: &Sysroot) -> Result<()> {
     let version =
         active_version(root).with_context(|| format!("reading {CURRENT_LINK}/version.json"))?;
-    let shelf = VersionStore::local(root);
-    if shelf.get(version.number).ok().as_ref() != Some(&version) {
-        shelf.put(&version)?;
+    let versions = VersionStore::local(root);
+    if versions.get(version.number).ok().as_ref() != Some(&version) {
+        versions.put(&version)?;
     }
 
     working_copy::refresh(root)?;

@@ -47,7 +47,7 @@ impl VersionFailure {
 pub fn run(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> Result<()> {
     require_appliance(&system.root)?;
     files::create_dir(&system.root.path(RUNTIME_DIR), 0o755)?;
-    let _only = files::try_lock(
+    let _instance_lock = files::try_lock(
         &system.root.path(&format!("{RUNTIME_DIR}/run.lock")),
         || "it runs already".into(),
     )?;
@@ -133,31 +133,31 @@ fn ensure_running(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> R
 }
 
 /// Polls the Master and activates the version that it sends, if any. Returns whether it sent one. The
-/// poll reports a newer version that has `failed`, or else that the current one is `broken`.
+/// poll reports the failure of a newer version, or else that of the current one.
 fn poll_master(
     system: &System,
-    failed: &mut Option<VersionFailure>,
-    broken: Option<&VersionFailure>,
+    failed_update: &mut Option<VersionFailure>,
+    failed_current: Option<&VersionFailure>,
 ) -> Result<bool> {
     let Some(master) = adopting_master(&system.root) else {
         return Ok(false);
     };
 
-    let has = active_version_id(&system.root);
-    let active_number = has.number;
-    if failed.as_ref().is_some_and(|failure| {
+    let active = active_version_id(&system.root);
+    let active_number = active.number;
+    if failed_update.as_ref().is_some_and(|failure| {
         failure.at.elapsed() > UPDATE_RETRY_INTERVAL || failure.number <= active_number
     }) {
-        *failed = None;
+        *failed_update = None;
     }
 
-    let report = failed
+    let failed = failed_update
         .as_ref()
-        .or(broken)
+        .or(failed_current)
         .map(|failure| (failure.number, failure.reason.clone()));
     let received = master.request::<Option<ConfigVersion>>(&GatewayRequest::Poll {
-        has,
-        failed: report,
+        has: active,
+        failed,
     })?;
 
     let Some(version) = received.filter(|version| version.number > active_number) else {
@@ -168,7 +168,7 @@ fn poll_master(
         Ok(()) => log::info!("gateway: version {} is in force", version.number),
         Err(error) => {
             log::error!("gateway: {error:#}");
-            *failed = Some(VersionFailure::new(version.number, &error));
+            *failed_update = Some(VersionFailure::new(version.number, &error));
         }
     }
     Ok(true)

@@ -30,7 +30,7 @@ const DEFAULT_DHCP_RANGE: (Ipv4Addr, Ipv4Addr) = (
     Ipv4Addr::new(10, 251, 254, 254),
 );
 
-const WANTED_WAN_ADDRESS: &str = "an address outside, such as 192.168.56.102";
+const WANTED_WAN_ADDRESS: &str = "a WAN address, such as 192.168.56.102";
 
 /// Reads the whole file. The rows keep the file's order.
 pub fn router(root: &TableReader) -> RouterConfig {

@@ -288,17 +288,17 @@ fn extra_port(
         }
     }
 
-    let mut outside = wan_port(section);
+    let mut external = wan_port(section);
     if let Some(service) = services
         .iter()
-        .find(|service| Some(service.wan_digits) == outside)
+        .find(|service| Some(service.wan_digits) == external)
     {
         let wanted = format!("other digits: these belong to services.{}", service.name);
         section.report("ext", service.wan_digits.to_string(), wanted);
-        outside = None;
+        external = None;
     }
 
-    let inside = number(section, "int", 1, u16::MAX);
+    let internal = number(section, "int", 1, u16::MAX);
     let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
     let level = section
         .text("secure", values::level)
@@ -307,8 +307,8 @@ fn extra_port(
     Some(ForwardedPort {
         row: Some(index),
         name: name?,
-        external: outside?,
-        internal: inside?,
+        external: external?,
+        internal: internal?,
         protocols,
         level,
         log,

@@ -335,7 +335,11 @@ fn nic_rules(section: &TableReader) -> NicRules {
         also: list("also"),
         except: list("except"),
     };
-    if let Some(both) = rules.also.iter().find(|mark| rules.except.contains(mark)) {
+    if let Some(both) = rules
+        .also
+        .iter()
+        .find(|selector| rules.except.contains(selector))
+    {
         section.report(
             "except",
             format!("{both}, which network.ports.also has too"),

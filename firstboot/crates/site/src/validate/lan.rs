@@ -21,7 +21,7 @@ pub(super) struct DeferredFinding {
 /// Moves the gateway, the founder, the VIP and the pool into the LAN if they lie outside it. Returns
 /// the adjusted site, on which the other checks run, and a finding for each key that was moved.
 pub(super) fn fit_into_lan(site: &Site, findings: &Findings) -> (Site, Vec<DeferredFinding>) {
-    let mut lan = LanFitter {
+    let mut fitter = LanFitter {
         site: site.clone(),
         findings,
         reserved: Vec::new(),
@@ -29,12 +29,12 @@ pub(super) fn fit_into_lan(site: &Site, findings: &Findings) -> (Site, Vec<Defer
         changes: Vec::new(),
     };
     if findings.has_error("network.lan") {
-        return (lan.site, lan.changes);
+        return (fitter.site, fitter.changes);
     }
 
-    let has_room = lan.move_addresses().is_some() && lan.move_pool().is_some();
+    let has_room = fitter.move_addresses().is_some() && fitter.move_pool().is_some();
     if has_room {
-        return (lan.site, lan.changes);
+        return (fitter.site, fitter.changes);
     }
 
     let found = format!("{}, in which too few addresses are left", site.network.lan);
