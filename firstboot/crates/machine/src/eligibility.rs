@@ -34,7 +34,7 @@ pub fn eligibility(
 
     let configured = site
         .matching_entry(hardware)?
-        .and_then(|machine| machine.priority)
+        .and_then(|entry| entry.priority)
         .or(site.role.priority);
     let priority = configured.unwrap_or(if shortfalls.is_empty() {
         minimum::DEFAULT_PRIORITY
@@ -50,7 +50,7 @@ pub fn eligibility(
         .or(site.role.founder_serial.as_ref())
     {
         obstacles.push(format!(
-            "role.founder in /etc/cias/site.toml pins the machine with {pin}: switch that one on"
+            "role.founder in /etc/cias/site.toml pins the server with {pin}: power that one on"
         ));
     }
     match (priority, configured) {
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn pin_then_machine_then_role_then_hardware_decide() {
-        let who = HardwareId {
+        let hardware = HardwareId {
             macs: vec!["52:54:00:00:00:01".into()],
             serial: Some("S".into()),
         };
@@ -85,7 +85,7 @@ mod tests {
             "the memory is 4.2 GB, wanted 8 GB".to_owned(),
             "the disk".to_owned(),
         ];
-        for (more, misses, wanted) in [
+        for (more, shortfalls, wanted) in [
             ("", &weak[..0], (true, 50, "")),
             (
                 "",
@@ -114,11 +114,11 @@ mod tests {
                 (
                     false,
                     50,
-                    "role.founder in /etc/cias/site.toml pins the machine with T: switch that one on",
+                    "role.founder in /etc/cias/site.toml pins the server with T: power that one on",
                 ),
             ),
         ] {
-            let found = eligibility(&example_with(more), &who, misses).unwrap();
+            let found = eligibility(&example_with(more), &hardware, shortfalls).unwrap();
             assert_eq!(
                 (
                     found.may_create_cluster,

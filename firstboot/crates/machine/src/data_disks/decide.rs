@@ -50,8 +50,8 @@ impl DataDiskPolicy {
     pub fn new(
         disks: &site::DisksConfig,
         key: &str,
-        known: Vec<String>,
-        listed: Vec<String>,
+        known_uuids: Vec<String>,
+        other_fstab_devices: Vec<String>,
     ) -> Self {
         let wipe = match disks.wipe.as_str() {
             "all" => WipePolicy::All,
@@ -62,8 +62,8 @@ impl DataDiskPolicy {
             wipe,
             models: disks.models.clone(),
             key: key.to_owned(),
-            known_uuids: known,
-            other_fstab_devices: listed,
+            known_uuids,
+            other_fstab_devices,
         }
     }
 
@@ -170,7 +170,7 @@ fn unusable_reason(disk: &Disk, all: &[Disk]) -> Option<String> {
     };
 
     if disk.boot_medium {
-        Some("it is the medium that the installation came from, or carries an ISO image".into())
+        Some("it holds the install media, or carries an ISO image".into())
     } else if disk.removable {
         Some("it is removable or on USB".into())
     } else if disk.networked {
@@ -196,12 +196,12 @@ fn unusable_reason(disk: &Disk, all: &[Disk]) -> Option<String> {
         ))
     } else if let Some(why) = &disk.udev_error {
         Some(format!(
-            "udev says nothing about it ({why}), so it may be a second way to another disk"
+            "udev says nothing about it ({why}), so it may be a second path to another disk"
         ))
     } else if let Some(other) = others().find(is_same_disk) {
         let other = other.path.display();
         Some(format!(
-            "{other} has the same serial number or world wide name: they may be two ways to one disk"
+            "{other} has the same serial number or world wide name: they may be two paths to one disk"
         ))
     } else if let Some(other) = others().find(is_copy) {
         Some(format!(

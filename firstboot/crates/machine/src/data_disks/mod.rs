@@ -56,10 +56,10 @@ pub fn plan_data_disks(
     fstab_names: &BTreeMap<String, String>,
     interrupted: &[FormatRecord],
 ) -> Vec<PlannedDisk> {
-    let mut items = Vec::new();
+    let mut planned = Vec::new();
     for disk in disks {
         let was_interrupted = interrupted.iter().any(|record| record.matches(disk));
-        items.push(PlannedDisk {
+        planned.push(PlannedDisk {
             disk: disk.clone(),
             verdict: decide_disk(disk, disks, policy, was_interrupted),
             name: None,
@@ -68,25 +68,25 @@ pub fn plan_data_disks(
 
     // Existing file systems are named first, so that no new one takes their name.
     let mut taken: Vec<String> = fstab_names.values().cloned().collect();
-    for item in &mut items {
-        if let DiskVerdict::Reuse { uuid, label } = &item.verdict {
+    for entry in &mut planned {
+        if let DiskVerdict::Reuse { uuid, label } = &entry.verdict {
             let name = fstab_names
                 .get(uuid)
                 .cloned()
                 .unwrap_or_else(|| name_from_label(label, &taken));
             taken.push(name.clone());
-            item.name = Some(name);
+            entry.name = Some(name);
         }
     }
 
-    for item in &mut items {
-        if item.verdict == DiskVerdict::Format {
+    for entry in &mut planned {
+        if entry.verdict == DiskVerdict::Format {
             let name = next_free_name(&taken);
             taken.push(name.clone());
-            item.name = Some(name);
+            entry.name = Some(name);
         }
     }
-    items
+    planned
 }
 
 /// The name in the label, or the next free one if that is taken or not alphanumeric.

@@ -24,15 +24,15 @@ pub fn check_server(root: &Sysroot, hardware: &Hardware) -> Result<Vec<String>> 
     Ok(shortfalls(hardware, disks::system_disk_size(root)?))
 }
 
-/// As [`check_server`], but if the disks cannot be listed, the system disk counts as missing and `say` gets
-/// the reason.
+/// As [`check_server`], but if the disks cannot be listed, the system disk counts as missing and
+/// `warn` gets the reason.
 pub fn check_server_or_warn(
     root: &Sysroot,
     hardware: &Hardware,
-    say: impl Fn(&str),
+    warn: impl Fn(&str),
 ) -> Vec<String> {
     let disk = disks::system_disk_size(root).unwrap_or_else(|error| {
-        say(&format!(
+        warn(&format!(
             "warning: the disks cannot be listed, so the system disk counts as missing: {error:#}"
         ));
         None

@@ -67,7 +67,7 @@ impl ServerFacts {
         if self.nics.is_empty() {
             let kernel = self.hardware.kernel.as_deref().unwrap_or("unknown");
             return Err(ErrorClass::Failed.error(format!(
-                "found no physical Ethernet port in /sys/class/net, wanted at least one: look whether kernel {kernel} has a driver for it"
+                "found no physical Ethernet port in /sys/class/net, wanted at least one: check whether kernel {kernel} has a driver for it"
             )));
         }
         Err(ErrorClass::Failed.error(format!(

@@ -147,14 +147,14 @@ mod tests {
     }
 
     fn rules(also: &[&str], except: &[&str]) -> NicRules {
-        let marks = |list: &[&str]| {
+        let selectors = |list: &[&str]| {
             list.iter()
                 .map(|text| cias_site::ports::nic_selector(text).unwrap())
                 .collect()
         };
         NicRules {
-            also: marks(also),
-            except: marks(except),
+            also: selectors(also),
+            except: selectors(except),
         }
     }
 

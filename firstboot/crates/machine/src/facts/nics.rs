@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(
             kinds,
             [("wlan0", NicKind::Wireless)],
-            "a port without any address is nobody's"
+            "a NIC without any address is left out"
         );
         assert_eq!(nics[0].driver.as_deref(), Some("bnx2"));
         assert_eq!(nics[0].path.as_deref(), Some("0000:03:00.0"));

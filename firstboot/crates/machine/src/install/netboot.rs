@@ -75,9 +75,9 @@ pub fn start() -> ! {
 
 /// Writes the site's region into the image, if both are complete and `memory` (in MiB) is enough.
 pub fn embed_site_region(root: &Sysroot, memory: u64) -> Result<()> {
-    let about = std::fs::read(root.path(IMAGE_INFO_FILE))
+    let info = std::fs::read(root.path(IMAGE_INFO_FILE))
         .with_context(|| format!("reading {IMAGE_INFO_FILE}"))?;
-    let about: ImageInfo = serde_json::from_slice(&about).map_err(|_| {
+    let info: ImageInfo = serde_json::from_slice(&info).map_err(|_| {
         ErrorClass::BadInput.error(format!(
             "{IMAGE_INFO_FILE} is damaged; start this server again"
         ))
@@ -87,10 +87,10 @@ pub fn embed_site_region(root: &Sysroot, memory: u64) -> Result<()> {
         ErrorClass::Refused.error(format!(
             "{what}: this server has {memory} MiB of memory, and an installation over the network needs {} MiB; \
              install it from a CD or a USB drive, or add memory",
-            about.required_memory_mib
+            info.required_memory_mib
         ))
     };
-    if memory < about.required_memory_mib - about.required_memory_mib / RESERVED_MEMORY_DIVISOR {
+    if memory < info.required_memory_mib - info.required_memory_mib / RESERVED_MEMORY_DIVISOR {
         return Err(too_little_memory("the memory is too small"));
     }
 
@@ -108,7 +108,7 @@ pub fn embed_site_region(root: &Sysroot, memory: u64) -> Result<()> {
         .write(true)
         .open(root.path(IMAGE_FILE))
         .context("opening the image")?;
-    write_region(&image, about.region_offset, &site)
+    write_region(&image, info.region_offset, &site)
         .context("putting the site's data into the image")?;
 
     // A running program may remove its own file.
@@ -124,7 +124,7 @@ fn write_region(image: &File, offset: u64, site: &[u8]) -> Result<()> {
     image.read_exact_at(&mut existing, offset)?;
     if existing.iter().any(|byte| *byte != 0) {
         return Err(ErrorClass::BadInput.error(
-            "its place is taken; make the directory again with `cias-builder pxe` on your workstation",
+            "the image already has data there; make the directory again with `cias-builder pxe` on your workstation",
         ));
     }
     image.write_all_at(site, offset)?;
@@ -193,13 +193,13 @@ mod tests {
     fn unpacked_files(site: usize) -> (tempfile::TempDir, Sysroot) {
         let directory = tempfile::tempdir().unwrap();
         let root = Sysroot::new(directory.path());
-        let about = ImageInfo {
+        let info = ImageInfo {
             region_offset: REGION_OFFSET,
             required_memory_mib: 1600,
         };
         std::fs::write(
             root.path(IMAGE_INFO_FILE),
-            serde_json::to_vec(&about).unwrap(),
+            serde_json::to_vec(&info).unwrap(),
         )
         .unwrap();
         File::create(root.path(IMAGE_FILE))

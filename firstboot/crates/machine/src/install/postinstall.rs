@@ -128,8 +128,13 @@ fn copy_gateway_archive(region: &Path, to: &Path) -> Result<()> {
         .file_name()
         .unwrap_or_default()
         .to_string_lossy();
-    let candidate = |ending| (ending, region.with_file_name(format!("{name}{ending}")));
-    let Some((ending, from)) = ARCHIVE_EXTENSIONS
+    let candidate = |extension| {
+        (
+            extension,
+            region.with_file_name(format!("{name}{extension}")),
+        )
+    };
+    let Some((extension, from)) = ARCHIVE_EXTENSIONS
         .map(candidate)
         .into_iter()
         .find(|(_, from)| from.exists())
@@ -138,7 +143,7 @@ fn copy_gateway_archive(region: &Path, to: &Path) -> Result<()> {
     };
 
     files::create_dir(&to.with_file_name(""), 0o755)?;
-    files::write_with(&to.with_extension(&ending[1..]), 0o600, |file| {
+    files::write_with(&to.with_extension(&extension[1..]), 0o600, |file| {
         std::fs::File::open(&from)
             .and_then(|mut archive| std::io::copy(&mut archive, file))
             .with_context(|| format!("copying {}", from.display()))?;
@@ -191,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gateways_archive_is_kept_with_its_ending_if_the_medium_has_one() {
+    fn the_gateways_archive_is_kept_with_its_extension_if_the_install_media_have_one() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
         copy_gateway_archive(&at("site.bin"), &at("dump/cias-gateway")).unwrap();

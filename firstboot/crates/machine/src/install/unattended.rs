@@ -34,12 +34,12 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
     let root = Sysroot::default();
     files::create_dir(Path::new(WORK_DIR), 0o700)?;
     let _log = logging::to_file(&Path::new(WORK_DIR).join("preinstall.log"))?;
-    let host = programs::runner();
-    let system = System::new(root.clone(), &host);
-    let source = DiskSource::of_this_server(&host).with_root(&root);
+    let runner = programs::runner();
+    let system = System::new(root.clone(), &runner);
+    let source = DiskSource::of_this_server(&runner).with_root(&root);
 
     let (payload, site) = preinstall::read_site_region(&options.region)?;
-    let facts = ServerFacts::gather_with_rules(&root, &host, &site.network.ports);
+    let facts = ServerFacts::gather_with_rules(&root, &runner, &site.network.ports);
     log::info!("network ports: {}", nic_rules::describe_nics(&facts.nics));
 
     let decision = preinstall::decide(&system, &source, &facts.hardware_id(), options)?;
@@ -55,10 +55,14 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
     let mut console = open_console(&root);
     // A region from another path says nothing about these media.
     if options.region == Path::new(region::REGION_PATH) {
-        let show_progress =
-            |percent| console.progress("cias: comparing the medium with what was built", percent);
+        let show_progress = |percent| {
+            console.progress(
+                "cias: comparing the install media with what was built",
+                percent,
+            )
+        };
         let count = media_check::verify(&root, &payload, show_progress)?;
-        log::info!("medium: {count} files are as they were built");
+        log::info!("install media: {count} files are as they were built");
     }
 
     preinstall::apply(&system, &source, &facts, &mut console, &decision, options).map(Some)
@@ -72,10 +76,10 @@ pub fn install() -> Result<()> {
     let options = PreinstallOptions::default();
     let result = preinstall(&options).and_then(|disk_lock| {
         let (_, site) = preinstall::read_site_region(&options.region)?;
-        let host = programs::quiet_runner();
-        kernel_cmdline::override_cmdline(&host, &site.install)?;
+        let runner = programs::quiet_runner();
+        kernel_cmdline::override_cmdline(&runner, &site.install)?;
         let result = run_installer(&console, Path::new(PROXMOX_INSTALLER), &options.answers);
-        if let Err(error) = kernel_cmdline::restore_cmdline(&host) {
+        if let Err(error) = kernel_cmdline::restore_cmdline(&runner) {
             console.print(&format!("cias: {error:#}"));
         }
         drop(disk_lock);
@@ -93,8 +97,8 @@ pub fn install() -> Result<()> {
 fn failure_message(error: &anyhow::Error) -> String {
     let advice = match ErrorClass::of(error) {
         ErrorClass::Refused => "Fix what it says.",
-        ErrorClass::Interrupted => "Restart the server to begin anew.",
-        _ => "Read the logs, then restart the server to begin anew.",
+        ErrorClass::Interrupted => "Restart the server to start again.",
+        _ => "Read the logs, then restart the server to start again.",
     };
     format!(
         "\n*** The installation stopped: {error:#}\n*** {advice}\n*** Logs: {WORK_DIR}/preinstall.log, /tmp/install.log. This server does not reboot by itself."

@@ -66,10 +66,10 @@ impl DeviceStack {
         };
         let index = DeviceIndex::new(&stack.devices, source);
 
-        let mut used = BTreeMap::new();
-        stack.add_mounts(source, &index, &mut used)?;
-        stack.add_swap(source, &index, &mut used)?;
-        stack.usage_by_disk = used;
+        let mut usage_by_disk = BTreeMap::new();
+        stack.add_mounts(source, &index, &mut usage_by_disk)?;
+        stack.add_swap(source, &index, &mut usage_by_disk)?;
+        stack.usage_by_disk = usage_by_disk;
         Ok(stack)
     }
 
@@ -77,7 +77,7 @@ impl DeviceStack {
         &self,
         source: &DiskSource,
         index: &DeviceIndex,
-        used: &mut BTreeMap<String, DiskUsage>,
+        usage_by_disk: &mut BTreeMap<String, DiskUsage>,
     ) -> Result<()> {
         let path = source.resolve("/proc/self/mountinfo");
         let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
@@ -97,7 +97,7 @@ impl DeviceStack {
             };
 
             for disk in self.disks_below([name.as_str()]) {
-                let usage = used.entry(disk.to_owned()).or_default();
+                let usage = usage_by_disk.entry(disk.to_owned()).or_default();
                 let iso = mount.fs_type == "iso9660";
                 usage.iso |= iso;
                 usage.system |= !iso && SYSTEM_MOUNT_POINTS.contains(&point.as_str());
@@ -111,7 +111,7 @@ impl DeviceStack {
         &self,
         source: &DiskSource,
         index: &DeviceIndex,
-        used: &mut BTreeMap<String, DiskUsage>,
+        usage_by_disk: &mut BTreeMap<String, DiskUsage>,
     ) -> Result<()> {
         let path = source.resolve("/proc/swaps");
         let text = match std::fs::read_to_string(&path) {
@@ -126,7 +126,7 @@ impl DeviceStack {
             .filter_map(|line| line.split_whitespace().next());
         for name in swaps.filter_map(|path| index.find_by_path(&unescape(path))) {
             for disk in self.disks_below([name.as_str()]) {
-                used.entry(disk.to_owned()).or_default().swap = true;
+                usage_by_disk.entry(disk.to_owned()).or_default().swap = true;
             }
         }
         Ok(())
@@ -231,30 +231,32 @@ struct DeviceIndex<'a> {
 impl<'a> DeviceIndex<'a> {
     fn new(devices: &'a BTreeMap<String, BlockDevice>, source: &'a DiskSource) -> Self {
         let mut by_number = BTreeMap::new();
-        let mut by_mapped = BTreeMap::new();
+        let mut by_mapper_name = BTreeMap::new();
         // If two devices have the same number, the first one wins.
         for (name, device) in devices {
             by_number
                 .entry(device.number.as_str())
                 .or_insert(name.as_str());
-            if let Some(mapped) = &device.mapper_name {
-                by_mapped.entry(mapped.as_str()).or_insert(name.as_str());
+            if let Some(mapper_name) = &device.mapper_name {
+                by_mapper_name
+                    .entry(mapper_name.as_str())
+                    .or_insert(name.as_str());
             }
         }
         Self {
             devices,
             source,
             by_number,
-            by_mapper_name: by_mapped,
+            by_mapper_name,
         }
     }
 
     /// The device that a path such as `/dev/sda1`, `/dev/mapper/pve-root` or a link to one refers to.
     fn find_by_path(&self, path: &str) -> Option<String> {
-        let mapped = path
+        let by_mapper_name = path
             .strip_prefix("/dev/mapper/")
-            .and_then(|mapped| self.by_mapper_name.get(mapped));
-        if let Some(name) = mapped {
+            .and_then(|mapper_name| self.by_mapper_name.get(mapper_name));
+        if let Some(name) = by_mapper_name {
             return Some((*name).to_owned());
         }
 

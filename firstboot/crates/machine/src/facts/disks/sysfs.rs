@@ -25,7 +25,7 @@ pub(super) fn read_disks(source: &DiskSource) -> Result<Vec<Disk>> {
     let names: Vec<String> = stack
         .block_names()
         .filter(|name| {
-            source.extra_devices.iter().any(|also| also == name) || is_disk(source, name)
+            source.extra_devices.iter().any(|extra| extra == name) || is_disk(source, name)
         })
         .map(ToOwned::to_owned)
         .collect();

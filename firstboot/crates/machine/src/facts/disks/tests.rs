@@ -34,7 +34,7 @@ fn write_to_device(root: &Path, node: &str, at: u64, bytes: &[u8]) {
 }
 
 #[test]
-fn only_disks_with_a_medium_are_listed() {
+fn empty_drives_are_not_listed() {
     let tree = Tree::from_fixture("node");
     let names: Vec<String> = read_disks(tree.path()).into_keys().collect();
     assert_eq!(names, ["sda", "sdaa", "sdb", "sdc", "sdd", "sde", "vda"]);
@@ -233,7 +233,7 @@ fn a_disk_that_udev_says_nothing_about_is_listed_with_the_reason() {
 }
 
 #[test]
-fn a_disk_that_hides_its_size_is_listed_and_a_drive_without_a_medium_is_not() {
+fn a_disk_that_hides_its_size_is_listed_and_an_empty_drive_is_not() {
     let tree = Tree::from_fixture("node");
     fs::write(tree.path().join("sys/block/sdb/size"), "0\n").unwrap();
     let disks = read_disks(tree.path());
@@ -362,10 +362,10 @@ fn the_boot_medium_is_what_the_root_came_from_or_what_carries_an_iso_image() {
     assert!(!disks["vda"].boot_medium && !disks["vda"].in_use());
 
     let mounts = tree.path().join("proc/self/mountinfo");
-    let from_stick = fs::read_to_string(&mounts)
+    let from_usb_drive = fs::read_to_string(&mounts)
         .unwrap()
         .replace("11:0", "254:16");
-    fs::write(&mounts, from_stick).unwrap();
+    fs::write(&mounts, from_usb_drive).unwrap();
     let disks = read_disks(tree.path());
     assert!(disks["vdb"].boot_medium && !disks["vdb"].system && disks["vdb"].in_use());
 }

@@ -244,14 +244,14 @@ impl DiskEnds {
 /// Finds every signature on a disk or partition of `size` bytes; nothing found means that both ends are zero.
 pub fn scan(disk: &mut (impl Read + Seek), size: u64) -> io::Result<Vec<Signature>> {
     let head = read_range(disk, 0, size.min(SCANNED_END_SIZE))?;
-    let tail_at = size
+    let tail_offset = size
         .saturating_sub(SCANNED_END_SIZE)
         .max(size.min(SCANNED_END_SIZE));
-    let tail = read_range(disk, tail_at, size - tail_at)?;
+    let tail = read_range(disk, tail_offset, size - tail_offset)?;
     let ends = DiskEnds {
         size,
         head,
-        tail_offset: tail_at,
+        tail_offset,
         tail,
     };
 

@@ -85,11 +85,11 @@ fn dos(ends: &DiskEnds) -> Option<Signature> {
         .iter()
         .filter(|entry| !is_empty(entry) && entry[4] != 0xee)
         .count();
-    let boots = entries.iter().any(|entry| entry[0] == 0x80) || has_linux_boot_loader(ends);
+    let is_bootable = entries.iter().any(|entry| entry[0] == 0x80) || has_linux_boot_loader(ends);
     Some(Signature {
         table: Some(PartitionTable {
             partitions,
-            is_bootable: boots,
+            is_bootable,
         }),
         ..Signature::new(SignatureKind::DosTable, 510)
     })

@@ -48,8 +48,8 @@ impl DiskInventory<'_> {
     fn inspection(&self, disk: &Disk) -> Option<&DiskInspection> {
         self.inspections
             .iter()
-            .find(|(looked_at, _)| looked_at.name == disk.name)
-            .map(|(_, look)| look)
+            .find(|(inspected, _)| inspected.name == disk.name)
+            .map(|(_, inspection)| inspection)
     }
 
     fn content(&self, disk: &Disk) -> DiskContent {
@@ -180,12 +180,12 @@ impl<'a> DiskChoice<'a> {
     /// The disk, or a refusal with the table.
     pub fn disk_or_refusal(&self) -> Result<&'a Disk> {
         self.disk.ok_or_else(|| {
-            let seen = if self.table.is_empty() {
+            let lines = if self.table.is_empty() {
                 vec!["  no disk at all".into()]
             } else {
                 self.table.clone()
             };
-            ErrorClass::Refused.error(format!("{}. Seen:\n{}", self.problem, seen.join("\n")))
+            ErrorClass::Refused.error(format!("{}. Seen:\n{}", self.problem, lines.join("\n")))
         })
     }
 }
@@ -195,11 +195,14 @@ impl<'a> DiskChoice<'a> {
 /// Only its own serial number or world wide name identifies a disk at every boot. Unless the filter
 /// has one, no disk with data is taken, and none at all while another disk is in doubt, since that
 /// may be the one that was meant.
-pub fn choose_system_disk<'a>(seen: &DiskInventory<'a>, filter: &DiskFilter) -> DiskChoice<'a> {
-    let refusals: Vec<(&Disk, Option<String>)> = seen
+pub fn choose_system_disk<'a>(
+    inventory: &DiskInventory<'a>,
+    filter: &DiskFilter,
+) -> DiskChoice<'a> {
+    let refusals: Vec<(&Disk, Option<String>)> = inventory
         .disks
         .iter()
-        .map(|disk| (disk, seen.refusal(disk, filter)))
+        .map(|disk| (disk, inventory.refusal(disk, filter)))
         .collect();
     let mut candidates: Vec<&Disk> = refusals
         .iter()
@@ -223,7 +226,7 @@ pub fn choose_system_disk<'a>(seen: &DiskInventory<'a>, filter: &DiskFilter) -> 
     let doubt = if is_certain {
         None
     } else {
-        seen.first_doubtful_disk()
+        inventory.first_doubtful_disk()
     };
 
     let is_unambiguous = filter.pick.is_some() || candidates.len() == 1;
@@ -232,7 +235,7 @@ pub fn choose_system_disk<'a>(seen: &DiskInventory<'a>, filter: &DiskFilter) -> 
     } else {
         None
     };
-    let content = chosen.map_or(DiskContent::Nothing, |disk| seen.content(disk));
+    let content = chosen.map_or(DiskContent::Nothing, |disk| inventory.content(disk));
 
     let mut table = Vec::new();
     for (disk, reason) in &refusals {
@@ -247,20 +250,22 @@ pub fn choose_system_disk<'a>(seen: &DiskInventory<'a>, filter: &DiskFilter) -> 
             None if doubt.is_some() || filter.pick.is_none() => "would do".into(),
             None => "not picked".into(),
         };
-        let installations = seen.inspection(disk).and_then(DiskInspection::describe);
+        let installations = inventory
+            .inspection(disk)
+            .and_then(DiskInspection::describe);
         let carries = installations.map_or(String::new(), |found| format!("; carries {found}"));
         table.push(text::line(&format!(
             "  {}: {verdict}{carries}",
             disk.describe()
         )));
     }
-    for disk in seen.late_disks {
+    for disk in inventory.late_disks {
         table.push(format!(
             "  SCSI disk {disk}: refused, it has no block device"
         ));
     }
 
-    let problem = seen.explain_no_choice(doubt, candidates.len());
+    let problem = inventory.explain_no_choice(doubt, candidates.len());
     DiskChoice {
         disk: chosen,
         content,

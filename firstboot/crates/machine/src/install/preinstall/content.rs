@@ -30,7 +30,7 @@ impl DiskContent {
     ///
     /// Files of an operating system do not make a system disk, since a backup has them, too: it must also be
     /// bootable.
-    pub fn classify(disk: &Disk, look: &DiskInspection) -> Self {
+    pub fn classify(disk: &Disk, inspection: &DiskInspection) -> Self {
         let is_bootable = is_bootable(disk);
         let has_proxmox_group = disk
             .signatures()
@@ -38,9 +38,9 @@ impl DiskContent {
             .any(|group| group.name == "pve");
         let data = describe_data(disk);
 
-        if !look.installations.is_empty() {
+        if !inspection.installations.is_empty() {
             Self::System("Proxmox VE".to_owned())
-        } else if is_bootable && let Some(system) = &look.operating_system {
+        } else if is_bootable && let Some(system) = &inspection.operating_system {
             Self::System(system.clone())
         } else if is_bootable && has_proxmox_group {
             Self::System("Proxmox VE".to_owned())
@@ -206,20 +206,20 @@ mod tests {
     use crate::facts::disks::testing::{disk, member, partition, signature};
     use crate::facts::signatures::PartitionTable;
 
-    fn table(partitions: usize, boots: bool) -> Signature {
+    fn table(partitions: usize, is_bootable: bool) -> Signature {
         Signature {
             table: Some(PartitionTable {
                 partitions,
-                is_bootable: boots,
+                is_bootable,
             }),
             ..signature(SignatureKind::DosTable)
         }
     }
 
-    fn gpt(partitions: usize, boots: bool) -> Signature {
+    fn gpt(partitions: usize, is_bootable: bool) -> Signature {
         Signature {
             kind: SignatureKind::Gpt,
-            ..table(partitions, boots)
+            ..table(partitions, is_bootable)
         }
     }
 
@@ -244,7 +244,7 @@ mod tests {
             ]
         };
         let store = || at(15_472_640, SignatureKind::Vmfs);
-        for (what, boots, partitions, known) in [
+        for (what, is_bootable, partitions, known) in [
             (
                 "with its datastore",
                 true,
@@ -266,7 +266,7 @@ mod tests {
             ),
         ] {
             let disk = Disk {
-                contents: DiskSignatures::Read(vec![gpt(3, boots)]),
+                contents: DiskSignatures::Read(vec![gpt(3, is_bootable)]),
                 partitions,
                 ..disk("sda", 10)
             };
@@ -385,7 +385,7 @@ mod tests {
             size: 1_490_000_000_000,
             ..partition("sda1", vec![signature(SignatureKind::Ntfs)])
         };
-        for (what, contents, partitions, look, wanted) in [
+        for (what, contents, partitions, inspection, wanted) in [
             ("blank", vec![], vec![], &none, None),
             (
                 "a table without partitions",
@@ -498,18 +498,18 @@ mod tests {
                 Some(Ok(system)) => DiskContent::System(system.into()),
                 Some(Err(data)) => DiskContent::Data(data.into()),
             };
-            assert_eq!(DiskContent::classify(&disk, look), wanted, "{what}");
+            assert_eq!(DiskContent::classify(&disk, inspection), wanted, "{what}");
         }
         let installed = crate::install::preinstall::marker::Installation {
             build: None,
             site: None,
         };
-        let look = DiskInspection {
+        let inspection = DiskInspection {
             installations: vec![installed],
             ..DiskInspection::default()
         };
         assert_eq!(
-            DiskContent::classify(&disk("sda", 10), &look),
+            DiskContent::classify(&disk("sda", 10), &inspection),
             DiskContent::System("Proxmox VE".into())
         );
     }

@@ -21,9 +21,9 @@ pub const DISK_LOCK_TIMEOUT: Duration = Duration::from_mins(1);
 pub struct DiskLock(#[expect(dead_code, reason = "held only to be dropped")] Flock<File>);
 
 impl DiskLock {
-    /// Waits at most `limit` for the lock. It is taken on the parent directory of `path`, so that no
+    /// Waits at most `timeout` for the lock. It is taken on the parent directory of `path`, so that no
     /// lock file is left behind.
-    pub fn acquire(path: &Path, limit: Duration) -> Result<Self> {
+    pub fn acquire(path: &Path, timeout: Duration) -> Result<Self> {
         let directory = path.parent().unwrap_or(path);
         if !directory.is_dir() {
             files::create_dir(directory, 0o700)?;
@@ -32,7 +32,7 @@ impl DiskLock {
             File::open(directory).with_context(|| format!("opening {}", directory.display()))?;
 
         // flock has no timeout. A lock that comes too late is dropped at once.
-        let lock = within(limit, || lock_blocking(file)).ok_or_else(|| {
+        let lock = within(timeout, || lock_blocking(file)).ok_or_else(|| {
             ErrorClass::TryLater.error(format!(
                 "another cias is at work on the disks (it has locked {}): wait until it is done, then try again",
                 directory.display()

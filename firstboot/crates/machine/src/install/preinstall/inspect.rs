@@ -153,27 +153,29 @@ fn inspect_ext(device: File) -> io::Result<DiskInspection> {
 
 /// CIAS is never installed on NTFS, so an unreadable one raises no doubt: it counts as data.
 fn inspect_ntfs(mut device: File) -> DiskInspection {
-    let top = ntfs::list_root_directory(&mut device).unwrap_or_default();
+    let top_level = ntfs::list_root_directory(&mut device).unwrap_or_default();
     DiskInspection {
-        operating_system: operating_system::detect_windows(&top),
+        operating_system: operating_system::detect_windows(&top_level),
         ..DiskInspection::default()
     }
 }
 
-/// Runs `work` on a thread, and returns `None` if it takes longer than `limit`. A read from a dying
+/// Runs `work` on a thread, and returns `None` if it takes longer than `timeout`. A read from a dying
 /// disk cannot be cancelled, so the thread is left behind; it writes nothing.
 fn run_with_timeout<T: Send + 'static>(
     runner: &dyn Runner,
-    limit: Duration,
+    timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<Option<T>> {
     let (sender, receiver) = mpsc::channel();
     // A sleep of no length fails if this program is asked to stop.
     runner.sleep(Duration::ZERO)?;
-    // Sending fails only if the caller has given up.
-    thread::spawn(move || drop(sender.send(work())));
+    thread::spawn(move || {
+        // Sending fails only if the caller has given up.
+        let _ = sender.send(work());
+    });
 
-    let deadline = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     loop {
         match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
             Ok(result) => return Ok(Some(result)),

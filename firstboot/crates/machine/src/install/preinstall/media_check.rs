@@ -152,8 +152,8 @@ fn ensure_checksum(path: &str, wanted: &str, found: &str) -> Result<()> {
 
 fn refusal(path: &str, what: &str) -> anyhow::Error {
     ErrorClass::Refused.error(format!(
-        "{path} on the medium {what}: no disk was touched; write the medium again, and if that does not help build the ISO \
-         again"
+        "{path} on the medium {what}: no disk was touched; write the install media again, and if that does not help \
+         build the ISO again"
     ))
 }
 
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     /// Install media with one added file and one stock package, and the payload of their region.
-    fn medium() -> (tempfile::TempDir, Sysroot, RegionPayload) {
+    fn install_media() -> (tempfile::TempDir, Sysroot, RegionPayload) {
         let directory = tempfile::tempdir().unwrap();
         let root = Sysroot::new(directory.path());
         for (path, bytes) in [
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn intact_media_pass_and_report_progress() {
-        let (_directory, root, payload) = medium();
+        let (_directory, root, payload) = install_media();
         let mut progress = Vec::new();
         assert_eq!(
             verify(&root, &payload, |percent| progress.push(percent)).unwrap(),
@@ -221,7 +221,7 @@ mod tests {
             "/cias/cias-firstboot",
             "/proxmox/packages/a.deb",
         ] {
-            let (_directory, root, payload) = medium();
+            let (_directory, root, payload) = install_media();
             let mut bytes = fs::read(root.path(path)).unwrap();
             bytes[1] ^= 1;
             fs::write(root.path(path), bytes).unwrap();
@@ -238,14 +238,14 @@ mod tests {
                     text.starts_with(&format!("{path} on the medium {what}")),
                     "{text}"
                 );
-                assert!(text.contains("write the medium again"), "{text}");
+                assert!(text.contains("write the install media again"), "{text}");
             }
         }
     }
 
     #[test]
     fn a_package_that_gave_way_to_a_newer_one_is_not_looked_for() {
-        let (_directory, root, _) = medium();
+        let (_directory, root, _) = install_media();
         let old = json!({"path": "/proxmox/packages/old.deb", "bytes": 9, "crc32": "cbf43926"});
         let mut manifest = manifest();
         manifest["installed"].as_array_mut().unwrap().push(old);
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_manifest_need_not_list_stock_files() {
-        let (_directory, root, _) = medium();
+        let (_directory, root, _) = install_media();
         let mut manifest = manifest();
         manifest.as_object_mut().unwrap().remove("installed");
         let payload = with_manifest(&root, &manifest);

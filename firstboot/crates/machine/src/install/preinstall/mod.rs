@@ -114,11 +114,11 @@ pub fn read_site_region(path: &Path) -> Result<(RegionPayload, Site)> {
 pub fn decide(
     system: &System,
     source: &DiskSource,
-    who: &HardwareId,
+    hardware: &HardwareId,
     options: &PreinstallOptions,
 ) -> Result<InstallDecision> {
     let lock = DiskLock::acquire(&options.lock_path, disk_lock::DISK_LOCK_TIMEOUT)?;
-    decide_locked(&lock, system, source, who, options, &[])
+    decide_locked(&lock, system, source, hardware, options, &[])
 }
 
 /// As [`decide`], for a caller that holds the lock. The disks in `known_late` are not waited for again.
@@ -126,33 +126,33 @@ fn decide_locked(
     _lock: &DiskLock,
     system: &System,
     source: &DiskSource,
-    who: &HardwareId,
+    hardware: &HardwareId,
     options: &PreinstallOptions,
     known_late: &[String],
 ) -> Result<InstallDecision> {
     let (payload, site) = read_site_region(&options.region)?;
     let kernel_args = KernelArgs::parse(&system.root.read_text("/proc/cmdline")?);
-    let machine = site.matching_entry(who)?;
+    let machine = site.matching_entry(hardware)?;
     let tables = InstallerTables {
         country: system.root.read_text(tables::COUNTRY_TABLE_PATH)?,
         zones: system.root.read_text(tables::ZONE_TABLE_PATH)?,
     };
-    let mut answers = build_answers(&site, machine, who, &tables)?;
+    let mut answers = build_answers(&site, machine, hardware, &tables)?;
 
     let filter = system_disk_filter(&site, machine);
     let is_named = filter.serial.is_some() || filter.wwn.is_some();
     let is_enough = || Ok(is_named && choose::has_named_standalone_disk(&source.disks()?, filter));
-    let late = scan::wait_for_disks(system, source, known_late, is_enough)?;
+    let late_disks = scan::wait_for_disks(system, source, known_late, is_enough)?;
     let disks = source.disks()?;
     let inspections = inspect_unused_disks(system, &disks)?;
 
-    let seen = DiskInventory {
+    let inventory = DiskInventory {
         disks: &disks,
         inspections: &inspections,
-        late_disks: &late,
+        late_disks: &late_disks,
         may_reinstall: kernel_args.reinstall,
     };
-    let choice = choose::choose_system_disk(&seen, filter);
+    let choice = choose::choose_system_disk(&inventory, filter);
     for line in &choice.table {
         log::debug!("{line}");
     }
@@ -162,23 +162,24 @@ fn decide_locked(
 
     let mapper_uuid = |name: &str| device_mapper_uuid(&system.root, name);
     let run_vgs = || Ok(system.runner.run(&list_volume_groups())?.stdout);
-    let groups = preconditions::check_all(&disk, &seen, &payload.build_id, mapper_uuid, run_vgs)
-        .map_err(|error| with_disk_table(error, &table))?;
+    let volume_groups =
+        preconditions::check_all(&disk, &inventory, &payload.build_id, mapper_uuid, run_vgs)
+            .map_err(|error| with_disk_table(error, &table))?;
 
     answers.disk = disk.path.to_string_lossy().into_owned();
     let countdown = kernel_args.countdown.unwrap_or(site.install.countdown);
-    let carries = inspections
+    let old_installations = inspections
         .iter()
         .find(|(inspected, _)| inspected.path == disk.path)
         .and_then(|(_, inspection)| inspection.describe());
     Ok(InstallDecision {
         disk,
-        volume_groups: groups,
-        old_installations: carries,
+        volume_groups,
+        old_installations,
         content,
         table,
         answers,
-        late_disks: late,
+        late_disks,
         countdown,
     })
 }
@@ -195,7 +196,8 @@ pub fn device_mapper_uuid(root: &Sysroot, name: &str) -> Option<String> {
     root.read_trimmed(&format!("/sys/block/{name}/dm/uuid"))
 }
 
-/// The command that lists the volume groups and what they lie on, for [`preconditions::guard_groups`].
+/// The command that lists the volume groups and what they lie on, for
+/// [`preconditions::check_volume_groups`].
 pub fn list_volume_groups() -> Command {
     Command::new("vgs").args(["--noheadings", "--separator", ",", "-o", "vg_name,pv_name"])
 }
@@ -257,7 +259,7 @@ pub fn apply(
         options,
         &decision.late_disks,
     )
-    .context("looking again after the countdown")?;
+    .context("checking again after the countdown")?;
     recheck::ensure_unchanged(decision, &now)?;
 
     clear::deactivate(system, disk, &decision.volume_groups)?;

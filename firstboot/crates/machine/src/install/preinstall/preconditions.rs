@@ -20,15 +20,20 @@ const PROXMOX_VOLUME_GROUP: &str = "pve";
 /// [`check_volume_groups`] reads.
 pub fn check_all(
     disk: &Disk,
-    seen: &DiskInventory,
+    inventory: &DiskInventory,
     build_id: &str,
     mapper_uuid: impl Fn(&str) -> Option<String>,
     run_vgs: impl FnOnce() -> Result<String>,
 ) -> Result<Vec<String>> {
-    check_other_disks(disk, seen.disks)?;
+    check_other_disks(disk, inventory.disks)?;
     check_holders(disk, mapper_uuid)?;
     let groups = check_volume_groups(disk, &run_vgs()?)?;
-    check_not_installed(disk, seen.inspections, build_id, seen.may_reinstall)?;
+    check_not_installed(
+        disk,
+        inventory.inspections,
+        build_id,
+        inventory.may_reinstall,
+    )?;
     Ok(groups)
 }
 
@@ -288,8 +293,8 @@ pub fn check_not_installed(
     };
 
     Err(ErrorClass::Refused.error(format!(
-        "{} carries {what}: nothing was written; take the medium out to start it, or type cias-reinstall at the prompt \
-         \"boot:\" (the kernel word cias.reinstall) to install {} all the same",
+        "{} carries {what}: nothing was written; remove the install media to start it, or type cias-reinstall at the prompt \
+         \"boot:\" (the kernel argument cias.reinstall) to install {} all the same",
         carrier.path.display(),
         disk.path.display()
     )))

@@ -40,37 +40,37 @@ pub struct ChosenDisk {
 /// allows a finished installation to be overwritten.
 pub fn forecast_install(survey: &Survey, filter: &DiskFilter, reinstall: bool) -> InstallForecast {
     let disks = disks_at_boot(survey);
-    let mut looks: Vec<(Disk, DiskInspection)> = Vec::new();
+    let mut inspections: Vec<(Disk, DiskInspection)> = Vec::new();
     for disk in disks.iter().filter(|disk| !disk.boot_medium) {
         let inspection = survey.installer.looks.get(&disk.name).cloned();
-        looks.push((disk.clone(), inspection.unwrap_or_default()));
+        inspections.push((disk.clone(), inspection.unwrap_or_default()));
     }
 
-    let seen = DiskInventory {
+    let inventory = DiskInventory {
         disks: &disks,
-        inspections: &looks,
+        inspections: &inspections,
         late_disks: &survey.installer.late,
         may_reinstall: reinstall,
     };
-    let choice = choose::choose_system_disk(&seen, filter);
+    let choice = choose::choose_system_disk(&inventory, filter);
 
-    let system = match choice.disk {
+    let system_disk = match choice.disk {
         None => Err(ErrorClass::Refused.error(choice.problem)),
         Some(disk) => {
             let mapper_uuid = |name: &str| survey.installer.mapped.get(name).cloned();
             let run_vgs = || Ok(predict_vgs_output(survey, &disks));
-            preconditions::check_all(disk, &seen, NO_BUILD_ID, mapper_uuid, run_vgs).map(|groups| {
-                ChosenDisk {
+            preconditions::check_all(disk, &inventory, NO_BUILD_ID, mapper_uuid, run_vgs).map(
+                |volume_groups| ChosenDisk {
                     disk: disk.clone(),
                     content: choice.content,
-                    volume_groups: groups,
-                }
-            })
+                    volume_groups,
+                },
+            )
         }
     };
     InstallForecast {
         table: choice.table,
-        system_disk: system,
+        system_disk,
     }
 }
 
@@ -88,12 +88,12 @@ pub fn disks_at_boot(survey: &Survey) -> Vec<Disk> {
     let as_at_boot = |disk: &Disk| {
         let mut holders = disk.holders.clone();
         holders.retain(|name| preconditions::can_be_stopped(name, mapper_uuid));
-        let together = if holders.is_empty() {
+        let sibling_disks = if holders.is_empty() {
             Vec::new()
         } else {
             disk.sibling_disks.clone()
         };
-        let unasked = if has_udev {
+        let udev_error = if has_udev {
             disk.udev_error.clone()
         } else {
             None
@@ -103,8 +103,8 @@ pub fn disks_at_boot(survey: &Survey) -> Vec<Disk> {
             swap: false,
             mounts: Vec::new(),
             holders,
-            sibling_disks: together,
-            udev_error: unasked,
+            sibling_disks,
+            udev_error,
             ..disk.clone()
         }
     };
@@ -231,8 +231,8 @@ mod tests {
                 serial: Some("S".into()),
                 ..disk
             };
-            let foreseen = forecast_install(&survey(vec![disk], groups, mapped), &named, false);
-            let chosen = foreseen
+            let forecast = forecast_install(&survey(vec![disk], groups, mapped), &named, false);
+            let chosen = forecast
                 .system_disk
                 .unwrap_or_else(|error| panic!("{what}: {error:#}"));
             assert_eq!(chosen.volume_groups, stopped, "{what}");
@@ -253,8 +253,8 @@ mod tests {
             (vec![silent("sda"), silent("sdb")], true),
             (vec![silent("sda"), disk("sdb", 10)], false),
         ] {
-            let foreseen = forecast_install(&survey(disks, &[], &[]), &largest, false);
-            assert_eq!(foreseen.system_disk.is_ok(), is_chosen, "{foreseen:?}");
+            let forecast = forecast_install(&survey(disks, &[], &[]), &largest, false);
+            assert_eq!(forecast.system_disk.is_ok(), is_chosen, "{forecast:?}");
         }
     }
 

@@ -61,14 +61,14 @@ impl Survey {
 }
 
 fn inspect_disks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, DiskInspection>> {
-    let mut looks = BTreeMap::new();
+    let mut inspections = BTreeMap::new();
     for disk in disks.iter().filter(|disk| !disk.boot_medium) {
-        let look = inspect::inspect_disk(system, disk)?;
-        if look != DiskInspection::default() {
-            looks.insert(disk.name.clone(), look);
+        let inspection = inspect::inspect_disk(system, disk)?;
+        if inspection != DiskInspection::default() {
+            inspections.insert(disk.name.clone(), inspection);
         }
     }
-    Ok(looks)
+    Ok(inspections)
 }
 
 /// A server without LVM is not an error, since it may run any Linux.

@@ -127,14 +127,14 @@ fn damaged_file_systems_are_read_to_an_end() {
     for kind in ["ext3", "ext4"] {
         let mut whole = make_image(kind, &["-b", "1024", "-N", "512"], content.path());
         let failed = count_failures_when_damaged(&mut whole, 300, |image| {
-            let look = || -> io::Result<()> {
+            let read = || -> io::Result<()> {
                 if let Some(mut found) = ExtReader::open(Cursor::new(image))? {
                     found.list_directory("many")?;
                     found.read_file("usr/lib/os-release", 4096)?;
                 }
                 Ok(())
             };
-            look().is_err()
+            read().is_err()
         });
         assert!(failed > 0, "{kind}: nothing was damaged");
     }

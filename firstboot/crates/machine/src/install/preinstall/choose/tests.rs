@@ -324,11 +324,11 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
 }
 
 /// A disk with XFS in its partition.
-fn partitioned_disk(name: &str, boots: bool) -> Disk {
+fn partitioned_disk(name: &str, is_bootable: bool) -> Disk {
     let table = Signature {
         table: Some(PartitionTable {
             partitions: 1,
-            is_bootable: boots,
+            is_bootable,
         }),
         ..signature(SignatureKind::DosTable)
     };
@@ -347,11 +347,11 @@ fn an_old_system_is_not_taken_because_the_servers_own_is_not_known() {
         operating_system: Some("Debian 7 on ext3".into()),
         ..DiskInspection::default()
     };
-    let looks = [(disks[1].clone(), debian)];
+    let inspections = [(disks[1].clone(), debian)];
     for pick in ["", "smallest", "largest"] {
         let choice = choose_system_disk(
             &DiskInventory {
-                inspections: &looks,
+                inspections: &inspections,
                 ..inventory(&disks)
             },
             &picking(pick),
@@ -443,16 +443,16 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
 #[test]
 fn a_failed_inspection_or_a_late_disk_also_raises_doubt() {
     let disks = [disk("sda", 10), disk("sdb", 20)];
-    let look = DiskInspection {
+    let inspection = DiskInspection {
         doubt: Some("/dev/sda1 can't be looked into: EIO".into()),
         ..DiskInspection::default()
     };
-    let looks = [(disks[0].clone(), look)];
+    let inspections = [(disks[0].clone(), inspection)];
     let late = ["0:0:0:0 (\"LOGICAL VOLUME\")".to_owned()];
-    for (seen, wanted) in [
+    for (with_doubt, wanted) in [
         (
             DiskInventory {
-                inspections: &looks,
+                inspections: &inspections,
                 ..inventory(&disks)
             },
             "/dev/sda (it may carry a finished installation: /dev/sda1 can't be",
@@ -465,19 +465,19 @@ fn a_failed_inspection_or_a_late_disk_also_raises_doubt() {
             "the SCSI disk 0:0:0:0 (\"LOGICAL VOLUME\") (it has no block device)",
         ),
     ] {
-        let text = choose_system_disk(&seen, &picking("largest"))
+        let text = choose_system_disk(&with_doubt, &picking("largest"))
             .disk_or_refusal()
             .unwrap_err()
             .to_string();
         assert!(text.starts_with(wanted), "{text}");
     }
-    let told = DiskInventory {
-        inspections: &looks,
+    let with_reinstall = DiskInventory {
+        inspections: &inspections,
         may_reinstall: true,
         ..inventory(&disks)
     };
     assert!(
-        choose_system_disk(&told, &picking("largest"))
+        choose_system_disk(&with_reinstall, &picking("largest"))
             .disk
             .is_some(),
         "a person said that it may be overwritten"

@@ -249,7 +249,7 @@ fn a_group_that_lvm_fails_to_list_is_refused() {
 fn a_finished_installation_needs_cias_reinstall() {
     let sda = disk("sda", 10);
     let sdb = disk("sdb", 10);
-    let look = |builds: &[&str], doubt: Option<&str>| {
+    let inspection = |builds: &[&str], doubt: Option<&str>| {
         let installed = |build: &&str| Installation {
             build: Some((*build).into()),
             site: Some("X".into()),
@@ -261,8 +261,8 @@ fn a_finished_installation_needs_cias_reinstall() {
             ..DiskInspection::default()
         }
     };
-    let on = |disk: &Disk, builds: &[&str]| (disk.clone(), look(builds, None));
-    let doubt = |disk: &Disk| (disk.clone(), look(&[], Some("EIO")));
+    let on = |disk: &Disk, builds: &[&str]| (disk.clone(), inspection(builds, None));
+    let doubt = |disk: &Disk| (disk.clone(), inspection(&[], Some("EIO")));
     for (what, found, wanted) in [
         ("nothing anywhere", vec![], None),
         ("nothing found", vec![on(&sda, &[]), on(&sdb, &[])], None),
