@@ -10,7 +10,7 @@ use crate::common;
 
 pub const HASH: &str = "$6$saltsalt$qFmFH.bQmmtXzyBY0s9v7Oicd2z4XSIecDzlB5KiA2/jctKu9YterLp8wwnSq.qc.eoxqOmSuNp2xS0ktL3nh/";
 
-/// The arguments that build from the files of [`Bench::new`], without `--out`.
+/// The arguments that build from the files of [`TestBench::new`], without `--out`.
 pub const ARGS_WITH_STORAGE: [&str; 7] = [
     "build",
     "--iso",
@@ -33,15 +33,15 @@ pub const ARGS: [&str; 8] = [
     "--without=keepalived",
 ];
 
-pub struct Bench {
-    pub folder: tempfile::TempDir,
+pub struct TestBench {
+    pub dir: tempfile::TempDir,
 }
 
-impl Bench {
+impl TestBench {
     /// Creates a stand-in ISO, a site file, and a node program that is only an ELF header.
     pub fn new() -> Self {
         let bench = Self {
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
         };
         common::live_root(bench.path());
         let mut program = b"\x7fELF\x02\x01\x01".to_vec();
@@ -61,7 +61,7 @@ impl Bench {
     }
 
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     pub fn run(&self, args: &[&str]) -> Output {
@@ -115,7 +115,13 @@ pub fn read(image: &IsoImage, path: &str) -> Vec<u8> {
 }
 
 /// Asserts the exit code and the message, and that the directory still has only the files `before`.
-pub fn refused(bench: &Bench, output: &Output, code: i32, wanted: &str, before: &[String]) {
+pub fn assert_refused(
+    bench: &TestBench,
+    output: &Output,
+    code: i32,
+    wanted: &str,
+    before: &[String],
+) {
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{error}");
     assert!(error.contains(wanted), "wanted {wanted:?} in {error}");

@@ -84,7 +84,10 @@ fn an_unknown_shell_is_refused_and_the_known_ones_are_listed() {
         .args(["completions", "tcsh"])
         .output()
         .unwrap();
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{told}");
-    assert!(SHELLS.iter().all(|shell| told.contains(shell)), "{told}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{printed}");
+    assert!(
+        SHELLS.iter().all(|shell| printed.contains(shell)),
+        "{printed}"
+    );
 }

@@ -13,13 +13,13 @@ use cias_site::region;
 use flate2::read::GzDecoder;
 use rustix::fs::{FlockOperation, flock};
 
-use crate::bench::{Bench, HASH, read, refused};
+use crate::bench::{HASH, TestBench, assert_refused, read};
 use crate::build::leftovers::in_namespace;
-use crate::shop::succeeded;
+use crate::mirror_bench::assert_success;
 use crate::{common, release};
 
 /// Writes `new.toml`, a site with secrets of its own and another name.
-pub fn another_site(bench: &Bench) {
+pub fn another_site(bench: &TestBench) {
     let args = [
         "init",
         "--out",
@@ -30,7 +30,7 @@ pub fn another_site(bench: &Bench) {
         "--password-hash",
         HASH,
     ];
-    succeeded(&bench.run(&args));
+    assert_success(&bench.run(&args));
     change(
         bench,
         "new.toml",
@@ -40,7 +40,7 @@ pub fn another_site(bench: &Bench) {
 }
 
 /// Replaces a line of a site file.
-pub fn change(bench: &Bench, name: &str, line: &str, by: &str) {
+pub fn change(bench: &TestBench, name: &str, line: &str, by: &str) {
     let text = fs::read_to_string(bench.path().join(name)).unwrap();
     assert!(text.contains(line), "{line} in {text}");
     fs::write(bench.path().join(name), text.replace(line, by)).unwrap();
@@ -48,7 +48,7 @@ pub fn change(bench: &Bench, name: &str, line: &str, by: &str) {
 
 #[test]
 fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     another_site(&bench);
     common::put(
         bench.path(),
@@ -77,28 +77,29 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
         ];
         bench.run(&[&args[..], &more].concat())
     };
-    succeeded(&build("site.toml", "old.iso"));
-    succeeded(&build("new.toml", "new.iso"));
+    assert_success(&build("site.toml", "old.iso"));
+    assert_success(&build("new.toml", "new.iso"));
     let streamed = build("new.toml", "-");
-    let told = String::from_utf8(streamed.stderr).unwrap();
+    let printed = String::from_utf8(streamed.stderr).unwrap();
     assert!(
-        streamed.status.success() && told.contains("bytes, packages added: 1, build "),
-        "{told}"
+        streamed.status.success() && printed.contains("bytes, packages added: 1, build "),
+        "{printed}"
     );
     let old = bench.bytes("old.iso");
     let new = bench.bytes("new.iso");
     assert!(streamed.stdout == new, "the stream differs from the file");
     assert!(old != new && old.len() == new.len());
     for (site, wanted) in [("new.toml", &new), ("new.toml", &new), ("site.toml", &old)] {
-        let told = succeeded(&bench.run(&["customize", "old.iso", "--site", site, "--json"]));
-        let told: serde_json::Value = serde_json::from_str(&told).unwrap();
-        assert!(bench.bytes("old.iso") == *wanted, "{site}: {told}");
+        let printed =
+            assert_success(&bench.run(&["customize", "old.iso", "--site", site, "--json"]));
+        let printed: serde_json::Value = serde_json::from_str(&printed).unwrap();
+        assert!(bench.bytes("old.iso") == *wanted, "{site}: {printed}");
         let payload = region::decode(&read(
             &IsoImage::open(&bench.path().join("old.iso")).unwrap(),
             region::REGION_PATH,
         ));
-        assert_eq!(told["build_id"], payload.unwrap().build_id);
-        succeeded(&bench.run(&["inspect", "--verify", "--site", site, "old.iso"]));
+        assert_eq!(printed["build_id"], payload.unwrap().build_id);
+        assert_success(&bench.run(&["inspect", "--verify", "--site", site, "old.iso"]));
     }
 }
 
@@ -119,7 +120,7 @@ fn cut_off(image: &[u8], writes: &[PendingWrite], whole: usize, torn: usize) -> 
 
 #[test]
 fn after_a_power_cut_the_old_or_the_new_site_is_valid_and_a_second_run_completes() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     another_site(&bench);
     let image = bench.built();
     let old = bench.bytes("out.iso");
@@ -170,13 +171,13 @@ fn after_a_power_cut_the_old_or_the_new_site_is_valid_and_a_second_run_completes
         "from the old site to the new one, and not back: {names:?}"
     );
     fs::write(bench.path().join("out.iso"), cut_off(&old, &steps, 0, 8192)).unwrap();
-    succeeded(&bench.run(&["customize", "out.iso", "--site", "new.toml"]));
+    assert_success(&bench.run(&["customize", "out.iso", "--site", "new.toml"]));
     assert!(bench.bytes("out.iso") == new);
 }
 
 #[test]
 fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     fs::copy(
         bench.path().join("site.toml"),
@@ -189,7 +190,7 @@ fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
         "# keyboard = \"en-us\"",
         "keyboard = \"fr\"",
     );
-    let packed = File::open(release::folder().join("cluster.iso.gz")).unwrap();
+    let packed = File::open(release::fixtures_dir().join("cluster.iso.gz")).unwrap();
     std::io::copy(
         &mut GzDecoder::new(packed),
         &mut File::create(bench.path().join("released.iso")).unwrap(),
@@ -237,7 +238,7 @@ fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
         ),
     ] {
         let bytes = bench.bytes(iso);
-        refused(
+        assert_refused(
             &bench,
             &bench.run(&["customize", iso, "--site", site]),
             code,
@@ -249,7 +250,7 @@ fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
     let file = File::open(bench.path().join("out.iso")).unwrap();
     flock(&file, FlockOperation::LockExclusive).unwrap();
     let output = bench.run(&["customize", "out.iso", "--site", "site.toml"]);
-    refused(
+    assert_refused(
         &bench,
         &output,
         6,
@@ -260,7 +261,7 @@ fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
 
 #[test]
 fn a_new_site_key_and_a_world_readable_iso_are_reported() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     another_site(&bench);
     bench.built();
     let notes = |site: &str| {
@@ -283,7 +284,7 @@ fn a_new_site_key_and_a_world_readable_iso_are_reported() {
 #[test]
 fn a_usb_drive_is_customized_like_a_file_unless_it_is_in_use() {
     needs_root!();
-    let bench = Bench::new();
+    let bench = TestBench::new();
     another_site(&bench);
     bench.built();
     let builder = env!("CARGO_BIN_EXE_cias-builder");
@@ -309,7 +310,7 @@ fn a_usb_drive_is_customized_like_a_file_unless_it_is_in_use() {
 
 #[test]
 fn a_stream_whose_reader_ends_or_stops_leaves_nothing_behind() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let temporary = bench.path().join("temporary");
     fs::create_dir(&temporary).unwrap();
     let start = || {
@@ -352,7 +353,7 @@ fn a_stream_whose_reader_ends_or_stops_leaves_nothing_behind() {
     );
     assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
     let before = bench.names();
-    refused(
+    assert_refused(
         &bench,
         &bench.build("-", &["--json"]),
         2,

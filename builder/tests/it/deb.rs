@@ -45,8 +45,8 @@ fn output(program: &str, args: &[&str]) -> String {
 
 #[test]
 fn dpkg_reads_the_package_and_everything_belongs_to_root() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("demo.deb");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("demo.deb");
     std::fs::write(&path, package().to_bytes().unwrap()).unwrap();
     let deb = path.to_str().unwrap();
     // Check the numeric owners too: dpkg uses them where it does not know the names.
@@ -90,14 +90,14 @@ fn dpkg_reads_the_package_and_everything_belongs_to_root() {
     );
     output(
         "dpkg-deb",
-        &["-x", deb, folder.path().join("out").to_str().unwrap()],
+        &["-x", deb, dir.path().join("out").to_str().unwrap()],
     );
-    assert!(Path::new(&folder.path().join("out/usr/share/demo/file")).exists());
+    assert!(Path::new(&dir.path().join("out/usr/share/demo/file")).exists());
     output(
         "dpkg-deb",
-        &["-e", deb, folder.path().join("control").to_str().unwrap()],
+        &["-e", deb, dir.path().join("control").to_str().unwrap()],
     );
-    assert!(folder.path().join("control/postinst").exists());
+    assert!(dir.path().join("control/postinst").exists());
 }
 
 #[test]

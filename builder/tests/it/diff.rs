@@ -5,13 +5,13 @@ use std::os::unix::fs::symlink;
 
 use serde_json::{Value, json};
 
-use crate::bench::{Bench, refused};
+use crate::bench::{TestBench, assert_refused};
 use crate::common;
 use crate::customize::{another_site, change};
-use crate::shop::succeeded;
+use crate::mirror_bench::assert_success;
 
-fn lines(bench: &Bench, before: &str, after: &str) -> Vec<String> {
-    succeeded(&bench.run(&["diff", before, after]))
+fn lines(bench: &TestBench, before: &str, after: &str) -> Vec<String> {
+    assert_success(&bench.run(&["diff", before, after]))
         .lines()
         .map(str::to_owned)
         .collect()
@@ -19,7 +19,7 @@ fn lines(bench: &Bench, before: &str, after: &str) -> Vec<String> {
 
 #[test]
 fn equal_isos_are_the_same_and_only_exit_code_makes_a_difference_fail() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     fs::copy(bench.path().join("out.iso"), bench.path().join("copy.iso")).unwrap();
     assert_eq!(lines(&bench, "out.iso", "copy.iso"), ["same"]);
@@ -28,7 +28,7 @@ fn equal_isos_are_the_same_and_only_exit_code_makes_a_difference_fail() {
         assert_eq!(output.status.code(), Some(wanted), "{after}");
     }
     let before = bench.names();
-    refused(
+    assert_refused(
         &bench,
         &bench.run(&["diff", "out.iso", "site.toml"]),
         3,
@@ -39,7 +39,7 @@ fn equal_isos_are_the_same_and_only_exit_code_makes_a_difference_fail() {
 
 #[test]
 fn what_a_build_adds_moves_and_replaces_is_listed() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     let lines = lines(&bench, "in.iso", "out.iso");
     for wanted in [
@@ -72,7 +72,7 @@ fn what_a_build_adds_moves_and_replaces_is_listed() {
 
 #[test]
 fn each_kind_of_difference_is_named_also_in_compressed_files() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let tree = bench.path().join("tree");
     fs::rename(bench.path().join("in.iso"), bench.path().join("old.iso")).unwrap();
     common::put(
@@ -87,7 +87,7 @@ fn each_kind_of_difference_is_named_also_in_compressed_files() {
     fs::remove_file(tree.join(".cd-info")).unwrap();
     common::put(&tree, "new", 0o644, b"new");
     common::master(bench.path(), &tree);
-    let told: Value = serde_json::from_str(&succeeded(
+    let printed: Value = serde_json::from_str(&assert_success(
         &bench.run(&["diff", "--json", "old.iso", "in.iso"]),
     ))
     .unwrap();
@@ -95,21 +95,21 @@ fn each_kind_of_difference_is_named_also_in_compressed_files() {
         {"path": "/sbin/perl", "what": ["a link to ../usr/bin/perl, now a link to /usr/bin/perl"]},
         {"path": "/usr/share/large", "what": ["mode 0644, now 0600", "another content of the same length"]},
     ]);
-    assert_eq!(told["changed"], changed);
+    assert_eq!(printed["changed"], changed);
     assert_eq!(
-        told["moved"],
+        printed["moved"],
         json!([{"from": "/proxmox/country.dat", "to": "/country.dat"}])
     );
     assert_eq!(
-        told["added"],
+        printed["added"],
         json!([{"path": "/new", "what": "a file of 3 bytes"}])
     );
-    assert_eq!(told["removed"][0]["path"], "/.cd-info");
+    assert_eq!(printed["removed"][0]["path"], "/.cd-info");
 }
 
 #[test]
 fn a_file_that_is_only_compressed_on_one_image_is_the_same() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     fs::rename(bench.path().join("in.iso"), bench.path().join("packed.iso")).unwrap();
     let plain = bench.path().join("plain.iso");
     let output = std::process::Command::new("xorriso")
@@ -138,7 +138,7 @@ fn a_file_that_is_only_compressed_on_one_image_is_the_same() {
 
 #[test]
 fn differing_site_keys_are_listed_without_their_secrets() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     another_site(&bench);
     change(
         &bench,
@@ -148,8 +148,8 @@ fn differing_site_keys_are_listed_without_their_secrets() {
     );
     bench.built();
     fs::copy(bench.path().join("out.iso"), bench.path().join("old.iso")).unwrap();
-    succeeded(&bench.run(&["customize", "out.iso", "--site", "new.toml"]));
-    let text = succeeded(&bench.run(&["diff", "old.iso", "out.iso"]));
+    assert_success(&bench.run(&["customize", "out.iso", "--site", "new.toml"]));
+    let text = assert_success(&bench.run(&["diff", "old.iso", "out.iso"]));
     for wanted in [
         "changed  /cias/site.bin: another content of the same length\n",
         "site     site.cluster_name: was nothing, is \"rack-b\"\n",

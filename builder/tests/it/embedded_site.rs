@@ -5,13 +5,13 @@ use std::fs::File;
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
-use crate::bench::{Bench, HASH, refused};
+use crate::bench::{HASH, TestBench, assert_refused};
+use crate::mirror_bench::assert_success;
 use crate::release;
-use crate::shop::succeeded;
 
 #[test]
 fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     // Secrets in comments must be hidden too.
     crate::customize::change(
         &bench,
@@ -20,18 +20,21 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
         "schema = 1\n# vrrp_password = \"oldPW123\"\n",
     );
     bench.built();
-    let text = succeeded(&bench.run(&["inspect", "--site", "out.iso"]));
+    let text = assert_success(&bench.run(&["inspect", "--site", "out.iso"]));
     assert_eq!(
         text,
-        succeeded(&bench.run(&["inspect", "out.iso", "--site"]))
+        assert_success(&bench.run(&["inspect", "out.iso", "--site"]))
     );
-    let json = succeeded(&bench.run(&["inspect", "--site", "out.iso", "--json"]));
-    let told: Value = serde_json::from_str(&json).unwrap();
+    let json = assert_success(&bench.run(&["inspect", "--site", "out.iso", "--json"]));
+    let printed: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(
-        (&told["site_toml"], &told["site"]["site"]["cluster_name"]),
+        (
+            &printed["site_toml"],
+            &printed["site"]["site"]["cluster_name"]
+        ),
         (&text.as_str().into(), &"DLLL-CIAS".into())
     );
-    assert_eq!(told["build_id"].as_str().unwrap().len(), 16);
+    assert_eq!(printed["build_id"].as_str().unwrap().len(), 16);
     let loaded = cias_site::load(&bench.path().join("site.toml")).unwrap();
     let secrets = &loaded.site.secrets;
     let keys = [&secrets.join_key, &secrets.enrol_host_key];
@@ -58,7 +61,7 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
 
 #[test]
 fn the_site_option_takes_a_file_only_with_verify() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     let before = bench.names();
     for (args, wanted) in [
@@ -74,7 +77,7 @@ fn the_site_option_takes_a_file_only_with_verify() {
         (&["--site"], "found no ISO"),
         (&[], "required arguments were not provided"),
     ] {
-        refused(
+        assert_refused(
             &bench,
             &bench.run(&[&["inspect"], args].concat()),
             2,
@@ -82,7 +85,7 @@ fn the_site_option_takes_a_file_only_with_verify() {
             &before,
         );
     }
-    refused(
+    assert_refused(
         &bench,
         &bench.run(&["inspect", "--site", "in.iso"]),
         3,
@@ -93,17 +96,17 @@ fn the_site_option_takes_a_file_only_with_verify() {
         ["--verify", "--site", "site.toml", "out.iso"],
         ["--verify", "out.iso", "--site", "site.toml"],
     ] {
-        succeeded(&bench.run(&[&["inspect"][..], &args].concat()));
+        assert_success(&bench.run(&[&["inspect"][..], &args].concat()));
     }
 }
 
 #[test]
 fn the_site_on_an_image_of_the_release_is_read() {
-    let bench = Bench::new();
-    let packed = File::open(release::folder().join("cluster.iso.gz")).unwrap();
+    let bench = TestBench::new();
+    let packed = File::open(release::fixtures_dir().join("cluster.iso.gz")).unwrap();
     let mut image = File::create(bench.path().join("released.iso")).unwrap();
     std::io::copy(&mut GzDecoder::new(packed), &mut image).unwrap();
-    let text = succeeded(&bench.run(&["inspect", "--site", "released.iso"]));
+    let text = assert_success(&bench.run(&["inspect", "--site", "released.iso"]));
     assert!(
         text.contains("schema = 1\n") && text.contains("[redacted]"),
         "{text}"

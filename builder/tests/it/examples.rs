@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::bench::Bench;
+use crate::bench::TestBench;
 
 #[test]
 fn each_example_site_passes_check_without_a_warning() {
@@ -15,7 +15,7 @@ fn each_example_site_passes_check_without_a_warning() {
     assert!(examples.len() >= 2, "{examples:?}");
 
     for example in examples {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         let hash = format!("$6$salt${}", "a".repeat(86));
         let init = bench.run(&[
             "init",

@@ -7,9 +7,9 @@ use std::process::{Command, Output};
 use cias_builder::formats::iso9660::IsoImage;
 use flate2::read::GzDecoder;
 
-use crate::bench::{Bench, HASH, read, refused};
+use crate::bench::{HASH, TestBench, assert_refused, read};
 use crate::common::put;
-use crate::shop::succeeded;
+use crate::mirror_bench::assert_success;
 
 /// A stand-in for mmdebstrap, which writes an installation's files next to the tar and logs each run.
 const MMDEBSTRAP: &str = r#"#!/bin/sh
@@ -27,8 +27,8 @@ const TAR2SQFS: &str =
 /// The beginning of a user's own VM archive.
 const ZENTYAL: &[u8] = b"VMA\0\0\0\0\x01 net0: virtio=52:54:00:00:00:01,bridge=vmbr0\n";
 
-fn bench(kind: &str) -> Bench {
-    let bench = Bench::new();
+fn bench(kind: &str) -> TestBench {
+    let bench = TestBench::new();
     put(bench.path(), "bin/mmdebstrap", 0o755, MMDEBSTRAP.as_bytes());
     put(bench.path(), "bin/tar2sqfs", 0o755, TAR2SQFS.as_bytes());
     let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
@@ -43,7 +43,7 @@ fn bench(kind: &str) -> Bench {
     bench
 }
 
-fn image(bench: &Bench, more: &[&str], no_mirror: &str) -> Output {
+fn image(bench: &TestBench, more: &[&str], no_mirror: &str) -> Output {
     let path = format!(
         "{}/bin:{}",
         bench.path().display(),
@@ -65,7 +65,7 @@ fn image(bench: &Bench, more: &[&str], no_mirror: &str) -> Output {
 fn the_same_system_gives_the_same_image_and_is_installed_once() {
     let bench = bench("none");
     for out in ["a.vma.gz", "b.vma.gz"] {
-        succeeded(&image(&bench, &["--system", "debian", "--out", out], ""));
+        assert_success(&image(&bench, &["--system", "debian", "--out", out], ""));
     }
     assert!(bench.bytes("a.vma.gz") == bench.bytes("b.vma.gz"));
     assert_eq!(bench.bytes("bin/runs"), b"run\n");
@@ -102,7 +102,7 @@ fn gateway_image_overwrites_nothing_and_fails_without_a_mirror() {
             "E: apt-get update failed; mmdebstrap needs a mirror",
         ),
     ] {
-        refused(
+        assert_refused(
             &bench,
             &image(&bench, &args, no_mirror),
             code,
@@ -115,17 +115,21 @@ fn gateway_image_overwrites_nothing_and_fails_without_a_mirror() {
 #[test]
 fn the_gateway_image_is_added_to_the_iso_and_survives_a_rebuild() {
     let bench = bench("appliance");
-    succeeded(&image(&bench, &[], ""));
+    assert_success(&image(&bench, &[], ""));
     assert!(
-        succeeded(&bench.run(&["check", "site.toml"]))
+        assert_success(&bench.run(&["check", "site.toml"]))
             .contains("\ngateway   the appliance, behind 192.168.56.1")
     );
-    let said = succeeded(&bench.build_with_storage("out.iso", &["--gateway", "gateway.vma.gz"]));
-    assert!(said.contains("with the gateway VM, fits on a CD"), "{said}");
+    let printed =
+        assert_success(&bench.build_with_storage("out.iso", &["--gateway", "gateway.vma.gz"]));
+    assert!(
+        printed.contains("with the gateway VM, fits on a CD"),
+        "{printed}"
+    );
     let iso = IsoImage::open(&bench.path().join("out.iso")).unwrap();
     assert!(read(&iso, "/cias/gateway.vma.gz") == bench.bytes("gateway.vma.gz"));
-    succeeded(&bench.run(&["inspect", "--verify", "out.iso"]));
-    succeeded(&bench.run(&["customize", "out.iso", "--site", "site.toml"]));
+    assert_success(&bench.run(&["inspect", "--verify", "out.iso"]));
+    assert_success(&bench.run(&["customize", "out.iso", "--site", "site.toml"]));
     let again = [
         "build",
         "--iso",
@@ -135,9 +139,9 @@ fn the_gateway_image_is_added_to_the_iso_and_survives_a_rebuild() {
         "--firstboot",
         "cias-firstboot",
     ];
-    succeeded(&bench.run(&[&again[..], &["--out", "again.iso"]].concat()));
+    assert_success(&bench.run(&[&again[..], &["--out", "again.iso"]].concat()));
     assert!(bench.bytes("again.iso") == bench.bytes("out.iso"));
-    succeeded(&bench.run(&["reset", "out.iso", "--out", "vendor.iso"]));
+    assert_success(&bench.run(&["reset", "out.iso", "--out", "vendor.iso"]));
     assert!(bench.bytes("vendor.iso") == bench.bytes("in.iso"));
 }
 
@@ -149,7 +153,7 @@ fn an_archive_gets_the_extension_of_its_content_whatever_its_name() {
         (b"\x89LZO\0\r\n\x1a\n", "/cias/gateway.vma.lzo"),
     ] {
         put(bench.path(), "zentyal.tar.gz", 0o644, content);
-        succeeded(
+        assert_success(
             &bench.build_with_storage("out.iso", &["--gateway", "zentyal.tar.gz", "--force"]),
         );
         assert_eq!(
@@ -166,7 +170,7 @@ fn an_archive_gets_the_extension_of_its_content_whatever_its_name() {
 fn a_build_needs_the_kind_of_gateway_vm_that_the_site_names() {
     let appliance = bench("appliance");
     let zentyal = bench("zentyal3");
-    succeeded(&image(&appliance, &[], ""));
+    assert_success(&image(&appliance, &[], ""));
     let ours = appliance.bytes("gateway.vma.gz");
     for (bench, content, wanted) in [
         (
@@ -181,7 +185,7 @@ fn a_build_needs_the_kind_of_gateway_vm_that_the_site_names() {
     ] {
         put(bench.path(), "given", 0o644, content);
         let before = bench.names();
-        refused(
+        assert_refused(
             bench,
             &bench.build_with_storage("out.iso", &["--gateway", "given"]),
             3,
@@ -190,7 +194,7 @@ fn a_build_needs_the_kind_of_gateway_vm_that_the_site_names() {
         );
     }
     let before = appliance.names();
-    refused(
+    assert_refused(
         &appliance,
         &appliance.build_with_storage("out.iso", &[]),
         3,
@@ -209,7 +213,7 @@ fn a_gateway_without_keepalived_is_refused() {
         "out.iso",
         &["--gateway", "given", "--without", "keepalived"],
     );
-    refused(
+    assert_refused(
         &bench,
         &output,
         3,

@@ -115,10 +115,10 @@ fn a_truncated_image_is_refused_as_bad_input() {
 }
 
 /// A small seeded random number generator, so that a failure can be repeated.
-struct Dice(u64);
+struct XorShift(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
+impl XorShift {
+    fn below(&mut self, sides: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -143,13 +143,13 @@ fn no_broken_image_makes_the_reader_panic() {
     let mut opened = 0;
     let mut refused = 0;
     for seed in 1..=800 {
-        let mut random = Dice(0x9E37_79B9_7F4A_7C15 ^ (seed << 20));
+        let mut random = XorShift(0x9E37_79B9_7F4A_7C15 ^ (seed << 20));
         let mut broken = bytes.clone();
-        for _ in 0..=random.roll(12) {
-            let block = usize::try_from(blocks[random.roll(blocks.len())] * BLOCK_BYTES).unwrap();
-            let at = block + random.roll(400);
+        for _ in 0..=random.below(12) {
+            let block = usize::try_from(blocks[random.below(blocks.len())] * BLOCK_BYTES).unwrap();
+            let at = block + random.below(400);
             broken[at] =
-                [0, 1, 0x7F, 0xFF, u8::try_from(random.roll(256)).unwrap()][random.roll(5)];
+                [0, 1, 0x7F, 0xFF, u8::try_from(random.below(256)).unwrap()][random.below(5)];
         }
         match open(&broken) {
             Ok(image) => {

@@ -16,6 +16,7 @@ mod iso9660;
 mod maintainer_scripts;
 mod match_facts;
 mod mirror;
+mod mirror_bench;
 mod packages;
 mod pxe;
 #[path = "../../../firstboot/tests/support/released.rs"]
@@ -23,7 +24,6 @@ mod release;
 mod released;
 mod reset;
 mod server;
-mod shop;
 mod site_commands;
 mod site_other_versions;
 mod site_questions;

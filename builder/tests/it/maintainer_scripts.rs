@@ -63,19 +63,19 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
 
 /// The kernel command lines of our boot label and of Proxmox's.
 const OUR_LABEL: &str = "initrd=/cias/initrd.img cias.auto console=ttyS0\n";
-const VENDORS_LABEL: &str = "initrd=/boot/initrd.img splash=verbose console=ttyS0\n";
+const STOCK_LABEL: &str = "initrd=/boot/initrd.img splash=verbose console=ttyS0\n";
 
 /// A root directory. With `install`, it is one that the installer with this command line is filling.
 fn root(install: Option<&str>) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
-    for folder in [
+    for dir in [
         "etc/init.d",
         "etc/cias",
         "var/lib/cias",
         "var/log/cias",
         "proc",
     ] {
-        fs::create_dir_all(root.path().join(folder)).unwrap();
+        fs::create_dir_all(root.path().join(dir)).unwrap();
     }
     for service in HELD.split(' ') {
         let path = root.path().join("etc/init.d").join(service);
@@ -118,7 +118,7 @@ fn an_upgrade_or_an_installation_by_hand_holds_nothing_back() {
     assert_eq!(run(root(None).path(), "postinst", &["configure", ""]), OURS);
     assert_eq!(
         run(
-            root(Some(VENDORS_LABEL)).path(),
+            root(Some(STOCK_LABEL)).path(),
             "postinst",
             &["configure", ""]
         ),

@@ -60,9 +60,9 @@ fn with(mut facts: Value, pointer: &str, value: Value) -> Value {
 }
 
 /// A directory with the test site plus `more`.
-fn folder(more: &str) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let site = folder.path().join("site.toml");
+fn site_dir(more: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let site = dir.path().join("site.toml");
     fs::write(
         &site,
         format!(
@@ -72,16 +72,16 @@ fn folder(more: &str) -> tempfile::TempDir {
     )
     .unwrap();
     fs::set_permissions(&site, PermissionsExt::from_mode(0o600)).unwrap();
-    folder
+    dir
 }
 
 /// Runs `match` with `input`, asserts its exit code, and returns standard output and standard error.
 #[track_caller]
-fn wants(code: i32, folder: &Path, args: &[&str], input: &str) -> (String, String) {
+fn run_match(code: i32, dir: &Path, args: &[&str], input: &str) -> (String, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
         .args(["match", "site.toml"])
         .args(args)
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -103,10 +103,10 @@ fn wants(code: i32, folder: &Path, args: &[&str], input: &str) -> (String, Strin
 
 /// Runs `match` for one server, and returns standard output.
 #[track_caller]
-fn one(code: i32, site: &str, facts: &Value, args: &[&str]) -> String {
-    wants(
+fn match_one(code: i32, site: &str, facts: &Value, args: &[&str]) -> String {
+    run_match(
         code,
-        folder(site).path(),
+        site_dir(site).path(),
         &[&["-"], args].concat(),
         &facts.to_string(),
     )
@@ -138,12 +138,12 @@ port      wlan0, 00:26:c7:00:00:09, iwlagn: not used, wireless
 node      pve-rack-a-1-7.example.com at 10.254.1.7
 Master    if the servers elect it, with priority 50; then it is pve-rack-a-1-7.example.com at 10.254.0.1
 ";
-    assert_eq!(one(0, site, &facts(&disks), &[]), wanted);
+    assert_eq!(match_one(0, site, &facts(&disks), &[]), wanted);
 }
 
 /// A directory with the site file that `init` writes without a terminal and without `--system-disk`.
 fn fresh_site() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
         .args([
             "init",
@@ -153,11 +153,11 @@ fn fresh_site() -> tempfile::TempDir {
             "--password-hash",
             crate::bench::HASH,
         ])
-        .current_dir(folder.path())
+        .current_dir(dir.path())
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
-    folder
+    dir
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_server_with_an_ssd_and_a_blank_disk_of_4_tb_installs_from_a_fresh_site() {
         ];
         disks.sort_by_key(|disk| disk["name"].to_string());
 
-        let (text, _) = wants(0, site.path(), &["-"], &facts(&disks).to_string());
+        let (text, _) = run_match(0, site.path(), &["-"], &facts(&disks).to_string());
         assert!(
             text.contains(&format!("system    ALL DATA ON /dev/{ssd}, 240.0 GB")),
             "{text}"
@@ -191,12 +191,12 @@ fn a_fresh_site_erases_no_disk_that_holds_data() {
     let small = holding("sda", 240 * GB, &ext4);
 
     let one_blank = facts(&[small.clone(), disk("sdb", 4000 * GB)]);
-    let (text, _) = wants(0, site.path(), &["-"], &one_blank.to_string());
+    let (text, _) = run_match(0, site.path(), &["-"], &one_blank.to_string());
     assert!(text.contains("system    ALL DATA ON /dev/sdb,"), "{text}");
     assert!(text.contains("\"SERIAL-sda\": left alone"), "{text}");
 
     let none_blank = facts(&[small, holding("sdb", 4000 * GB, &ext4)]);
-    let (text, _) = wants(5, site.path(), &["-"], &none_blank.to_string());
+    let (text, _) = run_match(5, site.path(), &["-"], &none_blank.to_string());
     assert!(!text.contains("WOULD BE LOST"), "{text}");
 }
 
@@ -204,14 +204,14 @@ fn a_fresh_site_erases_no_disk_that_holds_data() {
 type Case<'a> = (&'a str, i32, &'a str, Value, &'a [&'a str], &'a str);
 
 #[track_caller]
-fn all<const N: usize>(cases: [Case; N]) {
+fn assert_cases<const N: usize>(cases: [Case; N]) {
     for (what, code, site, facts, args, wanted) in cases {
-        let text = one(code, site, &facts, args);
+        let text = match_one(code, site, &facts, args);
         assert!(text.contains(wanted), "{what}: {text}");
     }
 }
 
-fn only() -> Value {
+fn one_disk() -> Value {
     facts(&[disk("sda", 146 * GB)])
 }
 
@@ -221,7 +221,7 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
     let running = || {
         let look =
             json!({"installed": [{"build": "ffff", "site": "old"}], "system": null, "doubt": null});
-        let busy = with(only(), "/disks/0/mounts", json!(["/", "/boot"]));
+        let busy = with(one_disk(), "/disks/0/mounts", json!(["/", "/boot"]));
         with(busy, "/installer/looks", json!({"sda": look}))
     };
     let group = json!({"kind": "lvm_pv", "offset": 512, "group": {"name": "old", "id": "id"}});
@@ -230,10 +230,10 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
     let own = format!("[[nodes.machine]]\nmac = \"e4:11:5b:aa:00:02\"\n{serial}");
     let wipe = "[install.disk]\npick = \"smallest\"\n[disks]\nwipe = \"all\"\n";
     let by_path = "[install.disk]\npath = \"/dev/sda\"\n";
-    let newer = with(only(), "/kernel", json!("6.1.0-40-amd64"));
-    let uefi = with(only(), "/installer/by_uefi", json!(true));
+    let newer = with(one_disk(), "/kernel", json!("6.1.0-40-amd64"));
+    let uefi = with(one_disk(), "/installer/by_uefi", json!(true));
     let yes = &["--reinstall"][..];
-    all([
+    assert_cases([
         (
             "two disks",
             5,
@@ -319,17 +319,17 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
 
 #[test]
 fn the_site_file_and_the_facts_decide_about_nics_and_role() {
-    let weak = || with(only(), "/memory", json!(2_u64 << 30));
-    let forged = with(only(), "/product", json!("a\nsystem    none\u{1b}[2J"));
+    let weak = || with(one_disk(), "/memory", json!(2_u64 << 30));
+    let forged = with(one_disk(), "/product", json!("a\nsystem    none\u{1b}[2J"));
     let except = |mark: &str| format!("[network]\nports.except = [\"{mark}\"]\n");
     let founder = |serial: &str| format!("[role]\nfounder = {{ serial = \"{serial}\" }}\n");
     let out = "\nport      eth1, e4:11:5b:aa:00:02, bnx2: not used, network.ports.except has e4:11:5b:aa:00:02\n";
-    all([
+    assert_cases([
         (
             "a port is left out",
             0,
             &except("e4:11:5b:aa:00:02"),
-            only(),
+            one_disk(),
             &[],
             out,
         ),
@@ -337,7 +337,7 @@ fn the_site_file_and_the_facts_decide_about_nics_and_role() {
             "no port is left",
             5,
             &except("bnx2"),
-            only(),
+            one_disk(),
             &[],
             "\nREFUSED   found no network port to use",
         ),
@@ -345,7 +345,7 @@ fn the_site_file_and_the_facts_decide_about_nics_and_role() {
             "no position of its own",
             0,
             "",
-            only(),
+            one_disk(),
             &[],
             "\nnode      the next free address and name",
         ),
@@ -361,7 +361,7 @@ fn the_site_file_and_the_facts_decide_about_nics_and_role() {
             "another is",
             0,
             &founder("X1"),
-            only(),
+            one_disk(),
             &[],
             "\nMaster    no: role.founder in site.toml pins the",
         ),
@@ -386,13 +386,13 @@ fn the_site_file_and_the_facts_decide_about_nics_and_role() {
 
 #[test]
 fn several_servers_get_a_line_each_and_one_refusal_sets_the_exit_code() {
-    let folder = folder("");
+    let dir = site_dir("");
     let write =
-        |name: &str, facts: &Value| fs::write(folder.path().join(name), facts.to_string()).unwrap();
+        |name: &str, facts: &Value| fs::write(dir.path().join(name), facts.to_string()).unwrap();
     write("a.json", &facts(&[disk("sda", 146 * GB)]));
     write("b.json", &facts(&[disk("sda", 146 * GB), disk("sdb", GB)]));
     write("c.json", &facts(&[]));
-    let (text, _) = wants(0, folder.path(), &["a.json", "b.json"], "");
+    let (text, _) = run_match(0, dir.path(), &["a.json", "b.json"], "");
     let wanted = "\
 a.json: /dev/sda, 146.0 GB, model \"ST1000\", serial \"SERIAL-sda\"; 0 data disks; bond0 of eth0, eth1; the next free address and name, which the \
 Master gives
@@ -400,7 +400,7 @@ b.json: /dev/sda, 146.0 GB, model \"ST1000\", serial \"SERIAL-sda\"; 0 data disk
 Master gives
 ";
     assert_eq!(text, wanted);
-    let (text, error) = wants(5, folder.path(), &["a.json", "c.json"], "");
+    let (text, error) = run_match(5, dir.path(), &["a.json", "c.json"], "");
     assert!(
         text.contains("\nc.json: REFUSED: no disk is fit for the system")
             && text.lines().count() == 2,
@@ -414,15 +414,20 @@ Master gives
 
 #[test]
 fn the_forecast_is_available_as_json() {
-    let found: Value =
-        serde_json::from_str(&one(0, "", &facts(&[disk("sda", 146 * GB)]), &["--json"])).unwrap();
+    let found: Value = serde_json::from_str(&match_one(
+        0,
+        "",
+        &facts(&[disk("sda", 146 * GB)]),
+        &["--json"],
+    ))
+    .unwrap();
     let machine = &found["machines"][0];
     assert_eq!(
         (&machine["refusal"], &machine["system"]["path"]),
         (&Value::Null, &json!("/dev/sda"))
     );
     assert_eq!(machine["ports"][0]["mac"], "e4:11:5b:aa:00:01");
-    let found: Value = serde_json::from_str(&one(5, "", &facts(&[]), &["--json"])).unwrap();
+    let found: Value = serde_json::from_str(&match_one(5, "", &facts(&[]), &["--json"])).unwrap();
     assert_eq!(found["machines"][0]["system"], Value::Null);
     assert!(
         found["machines"][0]["refusal"]
@@ -434,7 +439,7 @@ fn the_forecast_is_available_as_json() {
 
 #[test]
 fn unusable_facts_are_refused_with_a_remedy() {
-    let older = release::said("facts").to_string();
+    let older = release::printed_json("facts").to_string();
     let good = || facts(&[disk("sda", 146 * GB)]);
     for (what, input, wanted) in [
         (
@@ -444,7 +449,7 @@ fn unusable_facts_are_refused_with_a_remedy() {
         ),
         (
             "an older release",
-            release::said("facts").to_string(),
+            release::printed_json("facts").to_string(),
             "copy the program cias-firstboot of this release to the machine",
         ),
         ("nothing", String::new(), "found nothing in it"),
@@ -466,7 +471,7 @@ fn unusable_facts_are_refused_with_a_remedy() {
             "found a disk of a size that none has",
         ),
     ] {
-        let (text, error) = wants(3, folder("").path(), &["-"], &input);
+        let (text, error) = run_match(3, site_dir("").path(), &["-"], &input);
         assert!(
             text.is_empty() && error.starts_with("error: standard input: found "),
             "{what}: {error}"
@@ -476,9 +481,9 @@ fn unusable_facts_are_refused_with_a_remedy() {
             "{what}: {error}"
         );
     }
-    let (text, error) = wants(
+    let (text, error) = run_match(
         3,
-        folder("").path(),
+        site_dir("").path(),
         &["a.json", "-", "b.json"],
         &good().to_string(),
     );
@@ -489,7 +494,7 @@ fn unusable_facts_are_refused_with_a_remedy() {
         "{error}"
     );
     let twice = "[[nodes.machine]]\nserial = \"CZ3104ABCD\"\n[[nodes.machine]]\nmac = \"e4:11:5b:aa:00:01\"\n";
-    let (_, error) = wants(3, folder(twice).path(), &["-"], &good().to_string());
+    let (_, error) = run_match(3, site_dir(twice).path(), &["-"], &good().to_string());
     assert!(
         error.contains("found two entries for this server"),
         "{error}"

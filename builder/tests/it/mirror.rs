@@ -172,7 +172,7 @@ impl Mirror {
     }
 
     /// Like [`Mirror::sign`], with a detached signature.
-    pub fn sign_apart(&self, signer: &Signer) {
+    pub fn sign_detached(&self, signer: &Signer) {
         let file = |name: &str| self.dist().join(name).display().to_string();
         signer.gpg(&[
             "--armor",

@@ -9,16 +9,16 @@ use std::process::{Command, Output, Stdio};
 use cias_host::system::Sysroot;
 use cias_machine::install::netboot;
 
-use crate::bench::Bench;
+use crate::bench::TestBench;
 
 /// Runs `pxe` with the stand-in node program.
-fn pxe(bench: &Bench, args: &[&str]) -> Output {
+fn pxe(bench: &TestBench, args: &[&str]) -> Output {
     bench.run(&[&["pxe", "--firstboot", "cias-firstboot"], args].concat())
 }
 
 /// A build directory with a built ISO, and the netboot directory `net`.
-fn made() -> Bench {
-    let bench = Bench::new();
+fn made() -> TestBench {
+    let bench = TestBench::new();
     bench.built();
     let output = pxe(&bench, &["out.iso", "--out", "net"]);
     assert!(
@@ -26,10 +26,10 @@ fn made() -> Bench {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
-        said.contains("512 MiB of memory") && said.contains("pxe serve net"),
-        "{said}"
+        printed.contains("512 MiB of memory") && printed.contains("pxe serve net"),
+        "{printed}"
     );
     bench
 }
@@ -80,14 +80,11 @@ fn nothing_that_is_served_holds_a_secret() {
         key(&site.secrets.join_key),
         key(&site.secrets.enrol_host_key),
     ];
-    let folder = bench.path().join("net");
+    let dir = bench.path().join("net");
     let mut files_checked = 0;
-    for entry in walkdir::WalkDir::new(&folder)
-        .into_iter()
-        .map(Result::unwrap)
-    {
+    for entry in walkdir::WalkDir::new(&dir).into_iter().map(Result::unwrap) {
         let mode = entry.metadata().unwrap().permissions().mode() & 0o777;
-        if entry.path().starts_with(folder.join("private")) {
+        if entry.path().starts_with(dir.join("private")) {
             assert_eq!(
                 mode & 0o077,
                 0,
@@ -106,7 +103,7 @@ fn nothing_that_is_served_holds_a_secret() {
         }
     }
     assert!(files_checked >= 7, "{files_checked} files");
-    let private = fs::read(folder.join("private/site.bin")).unwrap();
+    let private = fs::read(dir.join("private/site.bin")).unwrap();
     assert!(
         private
             .windows(64)
@@ -167,9 +164,9 @@ fn bad_arguments_are_refused_with_a_reason_and_change_nothing() {
         (&["pxe", "allow", "net"], 2, "<MAC>"),
     ] {
         let output = bench.run(args);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {said}");
-        assert!(said.contains(wanted), "{args:?}: {said}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{args:?}: {printed}");
+        assert!(printed.contains(wanted), "{args:?}: {printed}");
     }
     assert_eq!(bench.names(), before);
     assert!(

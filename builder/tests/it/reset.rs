@@ -4,41 +4,42 @@ use std::fs;
 
 use cias_builder::io::copy::hash_bytes;
 
-use crate::bench::{Bench, refused};
-use crate::shop::succeeded;
+use crate::bench::{TestBench, assert_refused};
+use crate::mirror_bench::assert_success;
 
 #[test]
 fn the_stock_iso_is_restored_to_a_file_to_a_stream_and_in_place() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     let stock = bench.bytes("in.iso");
-    let told = succeeded(&bench.run(&["reset", "out.iso", "--out", "vendor.iso", "--json"]));
-    let told: serde_json::Value = serde_json::from_str(&told).unwrap();
+    let printed =
+        assert_success(&bench.run(&["reset", "out.iso", "--out", "vendor.iso", "--json"]));
+    let printed: serde_json::Value = serde_json::from_str(&printed).unwrap();
     assert_eq!(
-        (&told["sha256"], &told["bytes"]),
+        (&printed["sha256"], &printed["bytes"]),
         (&hash_bytes(&stock).into(), &stock.len().into())
     );
     assert!(bench.bytes("vendor.iso") == stock);
     let output = bench.run(&["reset", "out.iso", "--out", "-"]);
     assert!(output.status.success() && output.stdout == stock);
     let before = bench.names();
-    refused(
+    assert_refused(
         &bench,
         &bench.run(&["reset", "out.iso", "--out", "vendor.iso"]),
         5,
         "exists already",
         &before,
     );
-    refused(
+    assert_refused(
         &bench,
         &bench.run(&["reset", "out.iso", "--out", "out.iso", "--force"]),
         5,
         "the same file",
         &before,
     );
-    succeeded(&bench.run(&["reset", "out.iso"]));
+    assert_success(&bench.run(&["reset", "out.iso"]));
     assert!(bench.bytes("out.iso") == stock && bench.names() == before);
-    refused(
+    assert_refused(
         &bench,
         &bench.run(&["reset", "out.iso"]),
         3,
@@ -49,7 +50,7 @@ fn the_stock_iso_is_restored_to_a_file_to_a_stream_and_in_place() {
 
 #[test]
 fn a_modified_iso_is_refused_and_left_unchanged() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let image = bench.built();
     let mut bytes = bench.bytes("out.iso");
     let entry = image.get("/usr/bin/proxinstall").unwrap();
@@ -58,7 +59,7 @@ fn a_modified_iso_is_refused_and_left_unchanged() {
     let before = bench.names();
     for more in [&[][..], &["--out", "vendor.iso"]] {
         let output = bench.run(&[&["reset", "out.iso"], more].concat());
-        refused(
+        assert_refused(
             &bench,
             &output,
             3,

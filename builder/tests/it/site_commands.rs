@@ -5,10 +5,10 @@ use std::process::{Command, Output, Stdio};
 
 const HASH: &str = "$6$saltsalt$qFmFH.bQmmtXzyBY0s9v7Oicd2z4XSIecDzlB5KiA2/jctKu9YterLp8wwnSq.qc.eoxqOmSuNp2xS0ktL3nh/";
 
-fn builder(folder: &Path, args: &[&str]) -> Output {
+fn builder(dir: &Path, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_cias-builder"))
         .args(args)
-        .current_dir(folder)
+        .current_dir(dir)
         .output()
         .unwrap()
 }
@@ -17,9 +17,9 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-fn init(folder: &Path) -> Output {
+fn init(dir: &Path) -> Output {
     builder(
-        folder,
+        dir,
         &[
             "init",
             "--mail",
@@ -33,26 +33,26 @@ fn init(folder: &Path) -> Output {
 
 #[test]
 fn a_fresh_site_is_for_its_owner_only_and_passes_the_check() {
-    let folder = tempfile::tempdir().unwrap();
-    let output = init(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let output = init(dir.path());
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-    let mode = std::fs::metadata(folder.path().join("site.toml"))
+    let mode = std::fs::metadata(dir.path().join("site.toml"))
         .unwrap()
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o600);
-    let output = builder(folder.path(), &["check", "site.toml"]);
+    let output = builder(dir.path(), &["check", "site.toml"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     assert!(text(&output.stdout).contains("founder   pve-rack-a-0-1.example.com at 10.254.0.1"));
 }
 
 #[test]
 fn the_examples_of_ports_are_read_and_shown_in_the_plan() {
-    let folder = tempfile::tempdir().unwrap();
-    init(folder.path());
-    let file = folder.path().join("site.toml");
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
+    let file = dir.path().join("site.toml");
     let site = std::fs::read_to_string(&file).unwrap();
-    let plan = || text(&builder(folder.path(), &["check", "site.toml"]).stdout);
+    let plan = || text(&builder(dir.path(), &["check", "site.toml"]).stdout);
     assert!(
         !plan().contains("ports  "),
         "nothing is said of what is as usual"
@@ -64,10 +64,10 @@ fn the_examples_of_ports_are_read_and_shown_in_the_plan() {
 
 #[test]
 fn the_plan_as_json_carries_no_secret() {
-    let folder = tempfile::tempdir().unwrap();
-    init(folder.path());
-    let json = text(&builder(folder.path(), &["check", "--json", "site.toml"]).stdout);
-    let site = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
+    let json = text(&builder(dir.path(), &["check", "--json", "site.toml"]).stdout);
+    let site = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
     let key = site
         .lines()
         .find_map(|line| line.strip_prefix("key = "))
@@ -87,15 +87,15 @@ fn the_plan_as_json_carries_no_secret() {
 
 #[test]
 fn ssh_reads_the_private_keys_and_gives_the_same_public_ones() {
-    let folder = tempfile::tempdir().unwrap();
-    init(folder.path());
-    let site: toml_edit::DocumentMut = std::fs::read_to_string(folder.path().join("site.toml"))
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
+    let site: toml_edit::DocumentMut = std::fs::read_to_string(dir.path().join("site.toml"))
         .unwrap()
         .parse()
         .unwrap();
     for name in ["join_key", "enrol_host_key"] {
         let secrets = &site["site"]["secrets"];
-        let private = folder.path().join(name);
+        let private = dir.path().join(name);
         std::fs::write(&private, secrets[name].as_str().unwrap()).unwrap();
         std::fs::set_permissions(&private, std::fs::Permissions::from_mode(0o600)).unwrap();
         let output = Command::new("ssh-keygen")
@@ -112,27 +112,24 @@ fn ssh_reads_the_private_keys_and_gives_the_same_public_ones() {
 
 #[test]
 fn an_existing_site_is_not_replaced_without_force() {
-    let folder = tempfile::tempdir().unwrap();
-    init(folder.path());
-    let before = std::fs::read(folder.path().join("site.toml")).unwrap();
-    let output = init(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
+    let before = std::fs::read(dir.path().join("site.toml")).unwrap();
+    let output = init(dir.path());
     assert_eq!(output.status.code(), Some(5));
     assert!(
         text(&output.stderr).contains("--force"),
         "{}",
         text(&output.stderr)
     );
-    assert_eq!(
-        std::fs::read(folder.path().join("site.toml")).unwrap(),
-        before
-    );
+    assert_eq!(std::fs::read(dir.path().join("site.toml")).unwrap(), before);
 }
 
 #[test]
 fn findings_are_listed_and_end_with_bad_input() {
-    let folder = tempfile::tempdir().unwrap();
-    init(folder.path());
-    let path = folder.path().join("site.toml");
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
+    let path = dir.path().join("site.toml");
     let site = std::fs::read_to_string(&path).unwrap();
     std::fs::write(
         &path,
@@ -140,7 +137,7 @@ fn findings_are_listed_and_end_with_bad_input() {
     )
     .unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-    let output = builder(folder.path(), &["check", "site.toml"]);
+    let output = builder(dir.path(), &["check", "site.toml"]);
     assert_eq!(output.status.code(), Some(3));
     let errors = text(&output.stderr);
     for wanted in [
@@ -155,9 +152,9 @@ fn findings_are_listed_and_end_with_bad_input() {
 
 #[test]
 fn a_bad_hash_names_the_command_that_makes_a_good_one() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let output = builder(
-        folder.path(),
+        dir.path(),
         &[
             "init",
             "--mail",
@@ -172,12 +169,12 @@ fn a_bad_hash_names_the_command_that_makes_a_good_one() {
         "{}",
         text(&output.stderr)
     );
-    assert!(!folder.path().join("site.toml").exists());
+    assert!(!dir.path().join("site.toml").exists());
 }
 
 #[test]
 fn secrets_in_a_second_file_leave_none_in_the_first() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let args = [
         "init",
         "--secrets",
@@ -187,7 +184,7 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
         "--password-hash",
         HASH,
     ];
-    let output = builder(folder.path(), &[&args[..], &["--accept-eula"]].concat());
+    let output = builder(dir.path(), &[&args[..], &["--accept-eula"]].concat());
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     assert!(
         !text(&output.stderr).contains("still to do"),
@@ -195,34 +192,32 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
         text(&output.stderr)
     );
     let mode = |name: &str| {
-        std::fs::metadata(folder.path().join(name))
+        std::fs::metadata(dir.path().join(name))
             .unwrap()
             .permissions()
             .mode()
             & 0o777
     };
     assert_eq!((mode("site.toml"), mode("keys.toml")), (0o644, 0o600));
-    let first = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
+    let first = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
     assert!(
         !first.contains("PRIVATE KEY") && !first.contains(HASH),
         "{first}"
     );
     assert_eq!(
-        builder(folder.path(), &["check", "site.toml"])
-            .status
-            .code(),
+        builder(dir.path(), &["check", "site.toml"]).status.code(),
         Some(0)
     );
     // The second file alone is enough to stop a second init.
-    std::fs::remove_file(folder.path().join("site.toml")).unwrap();
-    let output = builder(folder.path(), &[&args[..], &["--accept-eula"]].concat());
+    std::fs::remove_file(dir.path().join("site.toml")).unwrap();
+    let output = builder(dir.path(), &[&args[..], &["--accept-eula"]].concat());
     assert_eq!(output.status.code(), Some(5), "{}", text(&output.stderr));
 }
 
 #[test]
 fn without_a_terminal_nothing_is_asked_and_missing_values_are_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let output = builder(folder.path(), &["init", "--out", "new.toml"]);
+    let dir = tempfile::tempdir().unwrap();
+    let output = builder(dir.path(), &["init", "--out", "new.toml"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     let missing = [
         "site.mail",
@@ -235,7 +230,7 @@ fn without_a_terminal_nothing_is_asked_and_missing_values_are_named() {
             "{key}"
         );
     }
-    let output = builder(folder.path(), &["check", "--json", "new.toml"]);
+    let output = builder(dir.path(), &["check", "--json", "new.toml"]);
     assert_eq!(output.status.code(), Some(3));
     let found: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let keys: Vec<&str> = found["findings"]
@@ -250,16 +245,16 @@ fn without_a_terminal_nothing_is_asked_and_missing_values_are_named() {
 
 #[test]
 fn the_plan_names_every_server_that_the_site_names() {
-    let folder = tempfile::tempdir().unwrap();
-    init(folder.path());
-    let path = folder.path().join("site.toml");
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
+    let path = dir.path().join("site.toml");
     let site = std::fs::read_to_string(&path).unwrap();
     let more = "\n[[nodes.machine]]\nserial = \"F\"\nposition = \"1-1\"\npriority = 90\n\
                 [[nodes.machine]]\nmac = \"52:54:00:00:00:07\"\nposition = \"2-7\"\ninstall.disk.model = \"INTEL*\"\n\
                 [[nodes.machine]]\nserial = \"X\"\n";
     let site = site.replace("[role]", "[role]\nfounder.serial = \"F\"\npriority = 40") + more;
     std::fs::write(&path, site).unwrap();
-    let output = builder(folder.path(), &["check", "site.toml"]);
+    let output = builder(dir.path(), &["check", "site.toml"]);
     let plan = text(&output.stdout);
     for line in [
         "founder   pve-rack-a-1-1.example.com at 10.254.0.1, pinned by serial F",
@@ -279,8 +274,8 @@ fn the_plan_names_every_server_that_the_site_names() {
 
 #[test]
 fn a_site_that_is_not_there_is_bad_input() {
-    let folder = tempfile::tempdir().unwrap();
-    let output = builder(folder.path(), &["check", "nowhere.toml"]);
+    let dir = tempfile::tempdir().unwrap();
+    let output = builder(dir.path(), &["check", "nowhere.toml"]);
     assert_eq!(output.status.code(), Some(3));
     assert!(
         text(&output.stderr).contains("cias-builder init"),
@@ -291,9 +286,9 @@ fn a_site_that_is_not_there_is_bad_input() {
 
 #[test]
 fn a_password_where_a_hash_is_wanted_is_not_shown() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let output = builder(
-        folder.path(),
+        dir.path(),
         &[
             "init",
             "--mail",
@@ -303,10 +298,10 @@ fn a_password_where_a_hash_is_wanted_is_not_shown() {
         ],
     );
     assert_eq!(output.status.code(), Some(3));
-    let said = text(&output.stderr) + &text(&output.stdout);
+    let printed = text(&output.stderr) + &text(&output.stdout);
     assert!(
-        said.contains("--password-hash") && !said.contains("hunter2"),
-        "{said}"
+        printed.contains("--password-hash") && !printed.contains("hunter2"),
+        "{printed}"
     );
 }
 
@@ -322,9 +317,9 @@ fn a_secrets_file_name_that_check_would_refuse_is_never_written() {
         "site.toml",
         "a\u{1b}b",
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("sub")).unwrap();
-        let output = builder(folder.path(), &["init", "--secrets", name, "--force"]);
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("sub")).unwrap();
+        let output = builder(dir.path(), &["init", "--secrets", name, "--force"]);
         assert_eq!(output.status.code(), Some(3), "{name:?}");
         let errors = text(&output.stderr);
         assert!(
@@ -333,7 +328,7 @@ fn a_secrets_file_name_that_check_would_refuse_is_never_written() {
         );
         assert!(!errors.contains('\u{1b}'), "{errors:?}");
         assert_eq!(
-            std::fs::read_dir(folder.path()).unwrap().count(),
+            std::fs::read_dir(dir.path()).unwrap().count(),
             1,
             "{name:?}"
         );
@@ -342,8 +337,8 @@ fn a_secrets_file_name_that_check_would_refuse_is_never_written() {
 
 #[test]
 fn only_a_regular_file_is_replaced_even_with_force() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name);
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
     std::fs::create_dir(at("folder")).unwrap();
     std::fs::write(at("kept.toml"), "kept").unwrap();
     std::os::unix::fs::symlink("kept.toml", at("link")).unwrap();
@@ -353,7 +348,7 @@ fn only_a_regular_file_is_replaced_even_with_force() {
     for name in ["folder", "link", "dangling", "socket"] {
         let before = kind(name);
         for args in [["--out", name, "--force"], ["--secrets", name, "--force"]] {
-            let output = builder(folder.path(), &[&["init"], &args[..]].concat());
+            let output = builder(dir.path(), &[&["init"], &args[..]].concat());
             let errors = text(&output.stderr);
             assert_eq!(output.status.code(), Some(5), "{args:?}: {errors}");
             assert!(
@@ -369,10 +364,10 @@ fn only_a_regular_file_is_replaced_even_with_force() {
 
 #[test]
 fn a_missing_directory_is_named_before_anything_is_asked_or_written() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("plain"), "").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("plain"), "").unwrap();
     for out in ["no/such/site.toml", "plain/site.toml"] {
-        let output = builder(folder.path(), &["init", "--out", out]);
+        let output = builder(dir.path(), &["init", "--out", out]);
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{errors}");
         assert!(
@@ -381,14 +376,14 @@ fn a_missing_directory_is_named_before_anything_is_asked_or_written() {
         );
         assert!(!errors.contains(".cias-new"), "{errors}");
     }
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
 #[test]
 fn no_umask_opens_secrets_to_others() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mode = |name: &str| {
-        std::fs::metadata(folder.path().join(name))
+        std::fs::metadata(dir.path().join(name))
             .unwrap()
             .permissions()
             .mode()
@@ -403,7 +398,7 @@ fn no_umask_opens_secrets_to_others() {
             let line = format!("umask {umask}; exec \"$0\" init --force {args}");
             let status = Command::new("sh")
                 .args(["-c", &line, env!("CARGO_BIN_EXE_cias-builder")])
-                .current_dir(folder.path())
+                .current_dir(dir.path())
                 .output()
                 .unwrap()
                 .status;
@@ -418,13 +413,13 @@ fn no_umask_opens_secrets_to_others() {
 
 #[test]
 fn a_closed_pipe_is_no_failure_but_a_full_disk_is() {
-    let folder = tempfile::tempdir().unwrap();
-    init(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
     let run = |args: &[&str], stdout: Stdio| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
         command
             .args(args)
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .stdout(stdout)
             .output()
             .unwrap()
@@ -456,11 +451,11 @@ fn a_closed_pipe_is_no_failure_but_a_full_disk_is() {
 }
 
 /// Runs `check` with these options on a fresh site after `change` to its text.
-fn check_changed(folder: &Path, change: impl FnOnce(String) -> String, options: &[&str]) -> Output {
-    init(folder);
-    let path = folder.join("site.toml");
+fn check_changed(dir: &Path, change: impl FnOnce(String) -> String, options: &[&str]) -> Output {
+    init(dir);
+    let path = dir.join("site.toml");
     std::fs::write(&path, change(std::fs::read_to_string(&path).unwrap())).unwrap();
-    builder(folder, &[&["check", "site.toml"], options].concat())
+    builder(dir, &[&["check", "site.toml"], options].concat())
 }
 
 #[test]
@@ -504,16 +499,16 @@ fn the_plan_says_how_the_founder_is_chosen() {
             false,
         ),
     ] {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let change = |site: String| site.replace("[role]", &format!("[role]\n{role}")) + &more;
-        let output = check_changed(folder.path(), change, &[]);
+        let output = check_changed(dir.path(), change, &[]);
         let plan = text(&output.stdout);
         assert!(
             plan.contains(wanted),
             "{role}: {plan}{}",
             text(&output.stderr)
         );
-        let json = text(&builder(folder.path(), &["check", "--json", "site.toml"]).stdout);
+        let json = text(&builder(dir.path(), &["check", "--json", "site.toml"]).stdout);
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!(json["plan"]["founder"]["elected"], elected, "{role}");
     }
@@ -521,9 +516,9 @@ fn the_plan_says_how_the_founder_is_chosen() {
 
 #[test]
 fn the_plan_has_the_gateway_vm_and_each_nas() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let nas = "\n[[nas]]\nrack = \"rack-c\"\nposition = \"1-1\"\ncontent = [\"backup\", \"iso\"]\n";
-    let output = check_changed(folder.path(), |site| site + nas, &[]);
+    let output = check_changed(dir.path(), |site| site + nas, &[]);
     let plan = text(&output.stdout);
     assert!(
         plan.contains("\nguests    backed up at 0 2 * * 7\n") && !plan.contains("gateway VM"),
@@ -536,7 +531,7 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
             site.replace(&format!("#~ {key} = "), &format!("{key} = "))
         })
     };
-    let output = check_changed(folder.path(), gateway, &[]);
+    let output = check_changed(dir.path(), gateway, &[]);
     let plan = text(&output.stdout);
     for line in [
         "guests    backed up at 0 2 * * 7; number 100 is the gateway VM, backed up at 0 2 * * 1",
@@ -552,17 +547,17 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
 
 #[test]
 fn warnings_go_to_standard_error_and_into_the_json() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let change =
         |site: String| site.replace("# bond_mode = \"active-backup\"", "bond_mode = \"802.3ad\"");
-    let output = check_changed(folder.path(), change, &[]);
+    let output = check_changed(dir.path(), change, &[]);
     assert_eq!(output.status.code(), Some(0));
     assert!(
         text(&output.stderr).starts_with("warning: site.toml:"),
         "{}",
         text(&output.stderr)
     );
-    let json = text(&builder(folder.path(), &["check", "--json", "site.toml"]).stdout);
+    let json = text(&builder(dir.path(), &["check", "--json", "site.toml"]).stdout);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["warnings"].as_array().unwrap().len(), 1);
 }
@@ -587,10 +582,10 @@ fn without_an_iso_time_zones_keyboards_and_countries_are_those_of_proxmox_ve_3_2
         ),
         ("country", "br", None),
     ] {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let change =
             |site: String| site.replace("[site]\n", &format!("[site]\n{key} = \"{value}\"\n"));
-        let output = check_changed(folder.path(), change, &[]);
+        let output = check_changed(dir.path(), change, &[]);
         let errors = text(&output.stderr);
         assert_eq!(
             output.status.code(),
@@ -603,9 +598,9 @@ fn without_an_iso_time_zones_keyboards_and_countries_are_those_of_proxmox_ve_3_2
 
 #[test]
 fn check_refuses_a_site_that_is_too_large_for_the_iso() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // The file is small enough, but on the ISO each line end takes two bytes.
-    let output = check_changed(folder.path(), |site| site + &"#\n".repeat(100_000), &[]);
+    let output = check_changed(dir.path(), |site| site + &"#\n".repeat(100_000), &[]);
     let errors = text(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{errors}");
     assert!(
@@ -623,9 +618,9 @@ fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
         "$(id).toml",
         "a\u{1b}b.toml",
     ] {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let out = format!("--out={name}");
-        let output = builder(folder.path(), &["init", &out]);
+        let output = builder(dir.path(), &["init", &out]);
         let errors = text(&output.stderr);
         let next = errors
             .lines()
@@ -633,7 +628,7 @@ fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
             .unwrap();
         let pasted = Command::new("bash")
             .args(["-c", next])
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .output()
             .unwrap();
         let errors = text(&pasted.stderr);
@@ -648,14 +643,14 @@ fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
 
 #[test]
 fn files_with_secrets_are_created_with_mode_0600() {
-    let folder = tempfile::tempdir().unwrap();
-    let trace = folder.path().join("trace");
+    let dir = tempfile::tempdir().unwrap();
+    let trace = dir.path().join("trace");
     let status = Command::new("strace")
         .args(["-f", "-e", "trace=open,openat,creat", "-o"])
         .arg(&trace)
         .arg(env!("CARGO_BIN_EXE_cias-builder"))
         .args(["init", "--out", "new.toml", "--secrets", "keys.toml"])
-        .current_dir(folder.path())
+        .current_dir(dir.path())
         .output()
         .unwrap()
         .status;
@@ -678,14 +673,14 @@ fn files_with_secrets_are_created_with_mode_0600() {
 
 #[test]
 fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = |text: &str| std::fs::write(folder.path().join("hash"), text).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let file = |text: &str| std::fs::write(dir.path().join("hash"), text).unwrap();
     let run = |option: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
         command
             .args(["init", "--force", "--password-hash-file", option])
-            .current_dir(folder.path());
-        let hash = std::fs::File::open(folder.path().join("hash")).unwrap();
+            .current_dir(dir.path());
+        let hash = std::fs::File::open(dir.path().join("hash")).unwrap();
         command.stdin(hash).output().unwrap()
     };
     file(&format!("{HASH}\n"));
@@ -693,7 +688,7 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
         let output = run(option);
         assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
         assert!(
-            std::fs::read_to_string(folder.path().join("site.toml"))
+            std::fs::read_to_string(dir.path().join("site.toml"))
                 .unwrap()
                 .contains(HASH)
         );
@@ -711,7 +706,7 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
 }
 
 /// Runs `init` without a terminal, with the values that have no default and with `options`.
-fn init_with(folder: &Path, options: &str) -> Output {
+fn init_with(dir: &Path, options: &str) -> Output {
     let mut args = vec![
         "init",
         "--mail",
@@ -721,24 +716,22 @@ fn init_with(folder: &Path, options: &str) -> Output {
         "--accept-eula",
     ];
     args.extend(options.split_whitespace());
-    builder(folder, &args)
+    builder(dir, &args)
 }
 
 #[test]
 fn every_question_has_an_option() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("admin.hash"), HASH).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("admin.hash"), HASH).unwrap();
     let output = init_with(
-        folder.path(),
+        dir.path(),
         "--system-disk model=INTEL* --timezone UTC --keyboard fr-ch --gateway-vm zentyal3 \
          --gateway-vm-address 192.0.2.10/25 --gateway-vm-router 192.0.2.1 --gateway-vm-guest-address 192.0.2.11 \
          --gateway-vm-password-hash-file admin.hash",
     );
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
 
-    let site = cias_site::load(&folder.path().join("site.toml"))
-        .unwrap()
-        .site;
+    let site = cias_site::load(&dir.path().join("site.toml")).unwrap().site;
     assert_eq!(
         (site.install.disk.model.as_deref(), site.install.disk.pick),
         (Some("INTEL*"), None)
@@ -787,19 +780,19 @@ fn a_wrong_option_is_named_and_nothing_is_written() {
             "--gateway-vm-router: found \"192.0.2.200\", wanted another address inside 192.0.2.0/25",
         ),
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        let output = init_with(folder.path(), options);
+        let dir = tempfile::tempdir().unwrap();
+        let output = init_with(dir.path(), options);
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(3), "{options}: {errors}");
         assert!(errors.contains(wanted), "{options}: {errors}");
-        assert!(!folder.path().join("site.toml").exists(), "{options}");
+        assert!(!dir.path().join("site.toml").exists(), "{options}");
     }
 }
 
 /// The warnings of `check` for a fresh site after `change`. They must be the same with `--json`.
 fn warnings_after(change: impl FnOnce(String) -> String) -> Vec<String> {
-    let folder = tempfile::tempdir().unwrap();
-    let output = check_changed(folder.path(), change, &[]);
+    let dir = tempfile::tempdir().unwrap();
+    let output = check_changed(dir.path(), change, &[]);
     let errors = text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{errors}");
     let warnings: Vec<String> = errors
@@ -807,7 +800,7 @@ fn warnings_after(change: impl FnOnce(String) -> String) -> Vec<String> {
         .map(|line| line.strip_prefix("warning: ").unwrap().to_owned())
         .collect();
 
-    let json = builder(folder.path(), &["check", "--json", "site.toml"]).stdout;
+    let json = builder(dir.path(), &["check", "--json", "site.toml"]).stdout;
     assert_eq!(
         serde_json::from_slice::<serde_json::Value>(&json).unwrap()["warnings"],
         serde_json::json!(warnings)

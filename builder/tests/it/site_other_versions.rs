@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use crate::bench::Bench;
+use crate::bench::TestBench;
 use crate::common;
 
 /// A build directory whose `in.iso` has these files, plus those of Proxmox VE 3.2 if `live_root`.
-fn bench_with(live_root: bool, files: &[(&str, &str)]) -> Bench {
-    let bench = Bench::new();
+fn bench_with(live_root: bool, files: &[(&str, &str)]) -> TestBench {
+    let bench = TestBench::new();
     let tree = bench.path().join(if live_root { "tree" } else { "other" });
     for (path, text) in files {
         common::put(&tree, path, 0o644, text.as_bytes());
@@ -18,7 +18,7 @@ fn bench_with(live_root: bool, files: &[(&str, &str)]) -> Bench {
 }
 
 /// The exit code, standard output and standard error of a command line.
-fn run(bench: &Bench, line: &str) -> (i32, String, String) {
+fn run(bench: &TestBench, line: &str) -> (i32, String, String) {
     let output = bench.run(&line.split(' ').collect::<Vec<_>>());
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (
@@ -138,6 +138,6 @@ fn another_release_of_version_3_that_passes_the_probes_is_named_and_still_usable
         "{errors}"
     );
 
-    let (code, _, errors) = run(&Bench::new(), "inspect in.iso");
+    let (code, _, errors) = run(&TestBench::new(), "inspect in.iso");
     assert!(code == 0 && !errors.contains("in.iso is"), "{errors}");
 }

@@ -11,18 +11,18 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// Runs `init` in `folder`; then prints its exit code, and whether the terminal's settings changed.
-    fn new(folder: &Path) -> Self {
-        Self::with(folder, "")
+    /// Runs `init` in `dir`; then prints its exit code, and whether the terminal's settings changed.
+    fn new(dir: &Path) -> Self {
+        Self::with(dir, "")
     }
 
     /// Like [`Terminal::new`], with options for `init`.
-    fn with(folder: &Path, options: &str) -> Self {
-        Self::of(folder, &format!("init {options}"))
+    fn with(dir: &Path, options: &str) -> Self {
+        Self::of(dir, &format!("init {options}"))
     }
 
     /// Like [`Terminal::new`], for any command.
-    pub fn of(folder: &Path, command: &str) -> Self {
+    pub fn of(dir: &Path, command: &str) -> Self {
         let line = format!(
             "trap : INT; before=$(stty -g); \"$BUILDER\" {command}; echo code $?; \
              [ \"$before\" = \"$(stty -g)\" ] && echo 'as it was' || echo changed"
@@ -30,7 +30,7 @@ impl Terminal {
         let mut command = Command::new("script");
         command
             .args(["-q", "-e", "-c", &line, "typescript"])
-            .current_dir(folder);
+            .current_dir(dir);
         command
             .env("SHELL", "/bin/sh")
             .env("NO_COLOR", "1")
@@ -76,9 +76,9 @@ impl Terminal {
     }
 }
 
-/// Files that `init` left in `folder`.
-fn files(folder: &Path) -> Vec<String> {
-    let names = std::fs::read_dir(folder)
+/// Files that `init` left in `dir`.
+fn files(dir: &Path) -> Vec<String> {
+    let names = std::fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name != "typescript").collect()
@@ -86,8 +86,8 @@ fn files(folder: &Path) -> Vec<String> {
 
 #[test]
 fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut terminal = Terminal::new(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::new(dir.path());
     for (prompt, answer) in [
         ("for all nodes: ", "short\r"),
         ("for all nodes: ", "hunter2Kq7\u{1b}[D\r"),
@@ -135,8 +135,8 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         !seen.contains("hunter2") && !seen.contains("still to do"),
         "{seen}"
     );
-    assert_eq!(files(folder.path()), ["site.toml"]);
-    let site = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
+    assert_eq!(files(dir.path()), ["site.toml"]);
+    let site = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
     for line in [
         "domain = \"cluster.example.com\"",
         "lan = \"192.168.1.0/24\"",
@@ -152,8 +152,8 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
 
 #[test]
 fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut terminal = Terminal::new(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::new(dir.path());
     for (prompt, answer) in [
         ("for all nodes: ", "hunter2Kq7 long\r"),
         ("Once more: ", "hunter2Kq7 long\r"),
@@ -174,7 +174,7 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
         seen.contains("code 0\n") && seen.contains("still to do: site.toml:"),
         "{seen}"
     );
-    let site = std::fs::read_to_string(folder.path().join("site.toml")).unwrap();
+    let site = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
     for line in [
         "domain = \"example.com\"",
         "# gateway = \"10.0.0.254\"",
@@ -187,12 +187,12 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
 
 #[test]
 fn the_answers_about_the_gateway_vm_make_a_whole_site() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let options = format!(
         "--accept-eula --domain example.com --password-hash '$6$salt${}'",
         "a".repeat(86)
     );
-    let mut terminal = Terminal::with(folder.path(), &options);
+    let mut terminal = Terminal::with(dir.path(), &options);
     for (prompt, answer) in [
         ("mail address: ", "a@example.com\r"),
         ("[10.0.0.254/8]: ", "\r"),
@@ -216,9 +216,7 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         seen.contains("code 0\n") && !seen.contains("hunter2") && !seen.contains("still to do"),
         "{seen}"
     );
-    let site = cias_site::load(&folder.path().join("site.toml"))
-        .unwrap()
-        .site;
+    let site = cias_site::load(&dir.path().join("site.toml")).unwrap().site;
     assert!(
         site.secrets
             .gateway_password_hash
@@ -239,17 +237,17 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
 
 #[test]
 fn nothing_is_asked_if_all_required_values_are_given() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let hash = format!("'$6$salt${}'", "a".repeat(86));
     let options = format!("--mail a@example.com --accept-eula --password-hash {hash}");
-    let seen = Terminal::with(folder.path(), &options).end();
+    let seen = Terminal::with(dir.path(), &options).end();
     assert!(seen.contains("code 0\n") && !seen.contains("]: "), "{seen}");
 }
 
 #[test]
 fn end_of_input_leaves_no_file_and_names_the_remedy() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut terminal = Terminal::new(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::new(dir.path());
     terminal.answer("for all nodes: ", "\u{4}");
     let seen = terminal.end();
     assert!(
@@ -261,18 +259,14 @@ fn end_of_input_leaves_no_file_and_names_the_remedy() {
         seen.contains("code 1\n") && seen.contains("as it was\n"),
         "{seen}"
     );
-    assert!(
-        files(folder.path()).is_empty(),
-        "{:?}",
-        files(folder.path())
-    );
+    assert!(files(dir.path()).is_empty(), "{:?}", files(dir.path()));
 }
 
 #[test]
 fn an_interrupted_question_leaves_the_terminal_as_it_was_and_no_file() {
     for (password, key) in [(false, "\u{3}"), (false, "half\u{3}"), (true, "\u{3}")] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut terminal = Terminal::new(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let mut terminal = Terminal::new(dir.path());
         if password {
             terminal.answer("for all nodes: ", "hunter2Kq7 long\r");
             terminal.answer("Once more: ", "hunter2Kq7 long\r");
@@ -291,18 +285,14 @@ fn an_interrupted_question_leaves_the_terminal_as_it_was_and_no_file() {
             1,
             "{seen}"
         );
-        assert!(
-            files(folder.path()).is_empty(),
-            "{:?}",
-            files(folder.path())
-        );
+        assert!(files(dir.path()).is_empty(), "{:?}", files(dir.path()));
     }
 }
 
 #[test]
 fn sigterm_during_a_question_restores_the_terminal() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut terminal = Terminal::new(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::new(dir.path());
     terminal.answer("for all nodes: ", "half");
     let init = init_below(terminal.process()).unwrap();
     assert!(

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::bench::Bench;
+use crate::bench::TestBench;
 use crate::common;
 
 /// The commands that forecast a build.
@@ -14,7 +14,7 @@ const COMMANDS: [&str; 3] = [
 
 /// Runs a command line, asserts its exit code, and returns standard output and error together.
 #[track_caller]
-fn said(bench: &Bench, line: &str, code: i32) -> String {
+fn output_of(bench: &TestBench, line: &str, code: i32) -> String {
     let output = bench.run(&line.split(' ').collect::<Vec<_>>());
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{line}: {text}");
@@ -23,16 +23,16 @@ fn said(bench: &Bench, line: &str, code: i32) -> String {
 
 #[test]
 fn added_packages_and_missing_features_are_reported() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     for command in COMMANDS {
-        let text = said(&bench, command, 0);
+        let text = output_of(&bench, command, 0);
         assert!(
             text.contains("cias-keepalived, cias-moosefs") && !text.contains("no shared storage"),
             "{text}"
         );
 
         for program in ["moosefs", "keepalived"] {
-            let text = said(&bench, &format!("{command} --without {program}"), 0);
+            let text = output_of(&bench, &format!("{command} --without {program}"), 0);
             assert!(
                 text.contains("no shared storage") && text.contains("no failover"),
                 "{command}: {text}"
@@ -44,7 +44,7 @@ fn added_packages_and_missing_features_are_reported() {
         }
     }
 
-    let json = said(&bench, "check site.toml --json --without moosefs", 0);
+    let json = output_of(&bench, "check site.toml --json --without moosefs", 0);
     let report: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(report["shipped"], serde_json::json!(["cias-keepalived"]));
     assert!(
@@ -58,20 +58,20 @@ fn added_packages_and_missing_features_are_reported() {
 
 #[test]
 fn an_iso_that_was_built_without_storage_says_so() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
 
-    let text = said(&bench, "inspect out.iso", 0);
+    let text = output_of(&bench, "inspect out.iso", 0);
     assert!(
         text.contains("this ISO as it was built: without keepalived and MooseFS"),
         "{text}"
     );
-    assert!(!said(&bench, "inspect in.iso", 0).contains("as it was built"));
+    assert!(!output_of(&bench, "inspect in.iso", 0).contains("as it was built"));
 }
 
 #[test]
 fn a_part_of_moosefs_is_refused() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     common::put(
         bench.path(),
         "debs/mfs-master_1.6.27_amd64.deb",
@@ -80,7 +80,7 @@ fn a_part_of_moosefs_is_refused() {
     );
 
     for command in COMMANDS {
-        let text = said(&bench, &format!("{command} --packages debs"), 3);
+        let text = output_of(&bench, &format!("{command} --packages debs"), 3);
         assert!(
             text.contains("found a part of MooseFS (mfs-master)"),
             "{command}: {text}"
@@ -90,15 +90,15 @@ fn a_part_of_moosefs_is_refused() {
 
 #[test]
 fn a_gateway_vm_without_keepalived_is_refused() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
     for key in ["kind", "proxmox_address", "netmask", "gateway"] {
         site = site.replace(&format!("#~ {key} = "), &format!("{key} = "));
     }
     fs::write(bench.path().join("site.toml"), site).unwrap();
 
-    said(&bench, "check site.toml --without moosefs", 0);
-    let text = said(&bench, "check site.toml --without keepalived", 3);
+    output_of(&bench, "check site.toml --without moosefs", 0);
+    let text = output_of(&bench, "check site.toml --without keepalived", 3);
     assert!(
         text.contains("found a gateway VM and no keepalived"),
         "{text}"

@@ -8,7 +8,7 @@ use cias_builder::formats::deb::read::{DpkgIncompatibility, read_contents};
 use cias_builder::formats::iso9660::IsoImage;
 use cias_builder::payload::shipped::ShippedPackage;
 
-use crate::bench::{ARGS_WITH_STORAGE, Bench, refused};
+use crate::bench::{ARGS_WITH_STORAGE, TestBench, assert_refused};
 use crate::common;
 
 const OLD_MOOSEFS: [&str; 7] = [
@@ -22,7 +22,7 @@ const OLD_MOOSEFS: [&str; 7] = [
 ];
 
 /// The names of the packages that a successful build has added to `out.iso`, besides `cias-firstboot`.
-fn added_packages(bench: &Bench, output: &Output) -> Vec<String> {
+fn added_packages(bench: &TestBench, output: &Output) -> Vec<String> {
     assert!(
         output.status.success(),
         "{}",
@@ -43,7 +43,7 @@ fn added_packages(bench: &Bench, output: &Output) -> Vec<String> {
         .collect()
 }
 
-fn give_packages(bench: &Bench, names: &[&str], version: &str) {
+fn give_packages(bench: &TestBench, names: &[&str], version: &str) {
     for name in names {
         common::put(
             bench.path(),
@@ -56,7 +56,7 @@ fn give_packages(bench: &Bench, names: &[&str], version: &str) {
 
 #[test]
 fn a_plain_build_has_the_storage_and_gives_the_same_bytes_again() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let output = bench.build_with_storage("out.iso", &[]);
 
     assert_eq!(
@@ -79,7 +79,7 @@ fn a_plain_build_has_the_storage_and_gives_the_same_bytes_again() {
 
 #[test]
 fn omitted_packages_are_not_on_the_iso_and_a_warning_says_what_that_means() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     for (without, wanted, warning) in [
         (
             "moosefs",
@@ -103,7 +103,7 @@ fn omitted_packages_are_not_on_the_iso_and_a_warning_says_what_that_means() {
 
 #[test]
 fn the_users_packages_replace_ours_even_on_an_iso_that_had_ours() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     assert!(bench.build_with_storage("first.iso", &[]).status.success());
     give_packages(&bench, &OLD_MOOSEFS, "1.6.27-5");
     give_packages(&bench, &["keepalived", "iptables"], "1.2.2-3");
@@ -128,7 +128,7 @@ fn the_users_packages_replace_ours_even_on_an_iso_that_had_ours() {
 
 #[test]
 fn a_part_of_moosefs_is_refused() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     give_packages(
         &bench,
         &["mfs-common", "mfs-master", "mfs-client"],
@@ -137,7 +137,7 @@ fn a_part_of_moosefs_is_refused() {
 
     let before = bench.names();
     let output = bench.build_with_storage("out.iso", &["--packages", "debs"]);
-    refused(
+    assert_refused(
         &bench,
         &output,
         3,
@@ -148,7 +148,7 @@ fn a_part_of_moosefs_is_refused() {
 
 #[test]
 fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     assert!(
         bench
             .run(&["packages", "storage", "--out", "storage"])
@@ -227,7 +227,7 @@ fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
 
 #[test]
 fn a_source_that_is_missing_or_changed_on_the_mirror_is_never_compiled() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let mirror = format!("copy://{}/mirror", bench.path().display());
     let build_with_empty_cache = || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
@@ -244,7 +244,7 @@ fn a_source_that_is_missing_or_changed_on_the_mirror_is_never_compiled() {
     fs::create_dir(bench.path().join("mirror")).unwrap();
     let before = bench.names();
 
-    refused(
+    assert_refused(
         &bench,
         &build_with_empty_cache(),
         1,
@@ -258,7 +258,7 @@ fn a_source_that_is_missing_or_changed_on_the_mirror_is_never_compiled() {
         0o644,
         b"changed",
     );
-    refused(
+    assert_refused(
         &bench,
         &build_with_empty_cache(),
         3,

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
-use crate::bench::{ARGS, Bench};
-use crate::shop::{succeeded, text};
+use crate::bench::{ARGS, TestBench};
+use crate::mirror_bench::{assert_success, text};
 
 const GREEN_VERDICT: &str = "\u{1b}[32musable\u{1b}[0m";
 const RED_ERROR: &str = "\u{1b}[31merror:\u{1b}[0m";
 
 /// Runs a command line through `script`, which gives it a terminal, and returns what that shows.
-fn on_terminal(bench: &Bench, line: &str, variables: &[(&str, &str)]) -> String {
+fn on_terminal(bench: &TestBench, line: &str, variables: &[(&str, &str)]) -> String {
     let output = Command::new("script")
         .args(["-q", "-c", &format!("\"$BUILDER\" {line}"), "/dev/null"])
         .current_dir(bench.path())
@@ -25,12 +25,15 @@ fn on_terminal(bench: &Bench, line: &str, variables: &[(&str, &str)]) -> String 
 
 #[test]
 fn quiet_hides_progress_but_not_the_result_or_warnings() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let normal = text(&bench.build("normal.iso", &[]).stderr);
     assert!(normal.contains("copy: "), "{normal}");
 
     let quiet = bench.build("quiet.iso", &["--quiet"]);
-    assert!(succeeded(&quiet).starts_with("quiet.iso: "), "{quiet:?}");
+    assert!(
+        assert_success(&quiet).starts_with("quiet.iso: "),
+        "{quiet:?}"
+    );
     let stderr = text(&quiet.stderr);
     assert!(stderr.contains("warning: without keepalived"), "{stderr}");
     assert!(
@@ -43,20 +46,20 @@ fn quiet_hides_progress_but_not_the_result_or_warnings() {
 
 #[test]
 fn quiet_does_not_hide_an_error() {
-    let output = Bench::new().run(&["--quiet", "inspect", "none.iso"]);
+    let output = TestBench::new().run(&["--quiet", "inspect", "none.iso"]);
     assert_eq!(output.status.code(), Some(3));
     assert!(text(&output.stderr).starts_with("error: "), "{output:?}");
 }
 
 #[test]
 fn verbose_adds_details_and_builds_the_same_iso() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let normal = bench.build("normal.iso", &[]);
-    succeeded(&normal);
+    assert_success(&normal);
     assert!(!text(&normal.stderr).contains("debug: "), "{normal:?}");
 
     let verbose = bench.build("verbose.iso", &["--verbose"]);
-    succeeded(&verbose);
+    assert_success(&verbose);
     assert!(text(&verbose.stderr).contains("debug: "), "{verbose:?}");
     assert!(bench.bytes("verbose.iso") == bench.bytes("normal.iso"));
 }
@@ -64,12 +67,12 @@ fn verbose_adds_details_and_builds_the_same_iso() {
 #[test]
 fn quiet_and_verbose_exclude_each_other() {
     let args = [&ARGS[..], &["--out", "out.iso", "--quiet", "--verbose"]].concat();
-    assert_eq!(Bench::new().run(&args).status.code(), Some(2));
+    assert_eq!(TestBench::new().run(&args).status.code(), Some(2));
 }
 
 #[test]
 fn a_terminal_gets_colour_but_a_pipe_and_no_color_do_not() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     for (line, coloured, plain) in [
         ("inspect in.iso", GREEN_VERDICT, "usable"),
         ("inspect none.iso", RED_ERROR, "error:"),

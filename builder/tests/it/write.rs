@@ -7,11 +7,11 @@ use std::process::{Command, Output};
 
 use cias_host::needs_root;
 
-use crate::bench::Bench;
+use crate::bench::TestBench;
 use crate::site_questions::Terminal;
 
 /// A disk size in bytes that is enough for the test ISO.
-const ROOM: u64 = 16 << 20;
+const DISK_BYTES: u64 = 16 << 20;
 
 /// A file that the kernel shows as a disk.
 struct Loop {
@@ -21,7 +21,7 @@ struct Loop {
 
 impl Loop {
     /// A disk of `size` bytes that are all 7.
-    fn new(bench: &Bench, name: &str, size: u64) -> Self {
+    fn new(bench: &TestBench, name: &str, size: u64) -> Self {
         let image = bench.path().join(name);
         fs::write(&image, vec![7; usize::try_from(size).unwrap()]).unwrap();
         Self::of(image, &[])
@@ -59,7 +59,7 @@ fn run(program: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn said(output: &Output) -> (Option<i32>, String, String) {
+fn decode(output: &Output) -> (Option<i32>, String, String) {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     (
         output.status.code(),
@@ -71,9 +71,9 @@ fn said(output: &Output) -> (Option<i32>, String, String) {
 #[test]
 fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() {
     needs_root!();
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
-    let disk = Loop::new(&bench, "disk", ROOM);
+    let disk = Loop::new(&bench, "disk", DISK_BYTES);
     let output = bench.run(&[
         "write",
         "out.iso",
@@ -82,7 +82,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
         &disk.device,
         "--yes",
     ]);
-    let (code, out, errors) = said(&output);
+    let (code, out, errors) = decode(&output);
     assert_eq!(code, Some(0), "{errors}");
     assert!(
         errors.contains("ALL DATA ON IT IS LOST") && errors.contains("unknown data"),
@@ -115,7 +115,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
         &disk.device,
         "--yes",
     ];
-    let (code, out, errors) = said(&bench.run(&again));
+    let (code, out, errors) = decode(&bench.run(&again));
     assert!(
         code == Some(0) && errors.contains("iso9660 \"PVE\""),
         "{errors}"
@@ -127,7 +127,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
     );
     assert_eq!(report["warnings"], serde_json::json!([]));
     // The stock ISO can be written too, with a warning.
-    let (code, _, errors) = said(&bench.run(&[
+    let (code, _, errors) = decode(&bench.run(&[
         "write",
         "in.iso",
         &disk.device,
@@ -144,15 +144,15 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
 #[test]
 fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
     needs_root!();
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
-    let disk = Loop::new(&bench, "disk", ROOM);
+    let disk = Loop::new(&bench, "disk", DISK_BYTES);
     let small = Loop::new(&bench, "small", 1 << 20);
     fs::copy(&disk.image, bench.path().join("locked")).unwrap();
     let locked = Loop::of(bench.path().join("locked"), &["--read-only"]);
-    let below = Loop::new(&bench, "below", ROOM);
+    let below = Loop::new(&bench, "below", DISK_BYTES);
     let _above = Loop::of(PathBuf::from(&below.device), &[]);
-    let pool = Loop::new(&bench, "pool", ROOM);
+    let pool = Loop::new(&bench, "pool", DISK_BYTES);
     let label = File::options().write(true).open(&pool.device).unwrap();
     // The magic number and version of an md RAID superblock 1.2.
     label
@@ -160,10 +160,10 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
         .unwrap();
     label.sync_all().unwrap();
     drop(label);
-    let mounted = Loop::new(&bench, "mounted", ROOM);
+    let mounted = Loop::new(&bench, "mounted", DISK_BYTES);
     run("mkfs.ext4", &["-q", "-F", &mounted.device]);
     fs::create_dir(bench.path().join("point")).unwrap();
-    let written = Loop::new(&bench, "written", ROOM);
+    let written = Loop::new(&bench, "written", DISK_BYTES);
     let writer = File::options().append(true).open(&written.device).unwrap();
     let mut sleeper = Command::new("sleep")
         .arg("infinity")
@@ -191,27 +191,27 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
         &disk, &small, &locked, &below, &pool, &mounted, &written, &itself,
     ]
     .map(Loop::bytes);
-    let refused = |device: &str, more: &[&str], code: i32, wanted: &str| {
+    let assert_refused = |device: &str, more: &[&str], code: i32, wanted: &str| {
         let args = [&["write", "out.iso", device], more].concat();
-        let (found, _, errors) = said(&bench.run(&args));
+        let (found, _, errors) = decode(&bench.run(&args));
         assert!(
             found == Some(code) && errors.contains(wanted),
             "{args:?}: {found:?}, {errors}"
         );
     };
-    refused(
+    assert_refused(
         &disk.device,
         &["--yes"],
         5,
         &format!("`--fixed-disk {}` takes it", disk.device),
     );
-    refused(
+    assert_refused(
         &disk.device,
         &["--fixed-disk", &disk.device],
         5,
         "--yes was not given: nothing was written",
     );
-    refused(
+    assert_refused(
         &disk.device,
         &["--fixed-disk", &small.device, "--yes"],
         2,
@@ -227,10 +227,10 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
         (&written.device, "sleep (process"),
         (&itself.device, "out.iso is on it"),
     ] {
-        refused(device, &["--fixed-disk", device, "--yes"], 5, wanted);
+        assert_refused(device, &["--fixed-disk", device, "--yes"], 5, wanted);
     }
-    refused("no-such-disk", &["--yes"], 3, "can't be looked at");
-    refused("out.iso", &["--yes"], 3, "is no disk");
+    assert_refused("no-such-disk", &["--yes"], 3, "can't be looked at");
+    assert_refused("out.iso", &["--yes"], 3, "is no disk");
     sleeper.kill().unwrap();
     sleeper.wait().unwrap();
     drop(elsewhere.stdin.take());
@@ -248,8 +248,8 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
 #[test]
 fn an_image_that_cannot_boot_is_refused() {
     needs_root!();
-    let bench = Bench::new();
-    let disk = Loop::new(&bench, "disk", ROOM);
+    let bench = TestBench::new();
+    let disk = Loop::new(&bench, "disk", DISK_BYTES);
     let mut plain = bench.bytes("in.iso");
     plain[..512].fill(0);
     fs::write(bench.path().join("plain.iso"), plain).unwrap();
@@ -258,7 +258,7 @@ fn an_image_that_cannot_boot_is_refused() {
         ("site.toml", "site.toml"),
         ("none.iso", "none.iso"),
     ] {
-        let (code, _, errors) = said(&bench.run(&[
+        let (code, _, errors) = decode(&bench.run(&[
             "write",
             iso,
             &disk.device,
@@ -276,10 +276,10 @@ fn an_image_that_cannot_boot_is_refused() {
 
 #[test]
 fn the_disks_are_listed_and_the_system_disk_is_refused() {
-    let bench = Bench::new();
-    let (code, text, errors) = said(&bench.run(&["write", "in.iso"]));
+    let bench = TestBench::new();
+    let (code, text, errors) = decode(&bench.run(&["write", "in.iso"]));
     assert_eq!(code, Some(0), "{errors}");
-    let (_, json, _) = said(&bench.run(&["write", "--json", "in.iso"]));
+    let (_, json, _) = decode(&bench.run(&["write", "--json", "in.iso"]));
     let list: serde_json::Value = serde_json::from_str(&json).unwrap();
     let root = run("findmnt", &["--noheadings", "--output", "SOURCE", "/"]);
     for disk in list["disks"].as_array().unwrap() {
@@ -294,9 +294,9 @@ fn the_disks_are_listed_and_the_system_disk_is_refused() {
 #[test]
 fn at_a_terminal_only_a_yes_overwrites_the_disk() {
     needs_root!();
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
-    let disk = Loop::new(&bench, "disk", ROOM);
+    let disk = Loop::new(&bench, "disk", DISK_BYTES);
     let line = format!("write out.iso {0} --fixed-disk {0}", disk.device);
     for (answer, wanted) in [
         ("no\r", "code 5"),

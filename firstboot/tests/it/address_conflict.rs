@@ -3,46 +3,46 @@
 use cias_host::needs_root;
 use nix::sys::signal::Signal;
 
+use crate::support::network::{self, Namespace, TestNetwork};
 use crate::support::server::Server;
-use crate::support::wire::{self, Space, Wire};
 
-const PIN: &str = "[role]\nfounder = { serial = \"LAB-1\" }\n";
+const PINNED_FOUNDER: &str = "[role]\nfounder = { serial = \"LAB-1\" }\n";
 
 /// A machine with the founder's address.
-fn holder(wire: &mut Wire) -> Space {
-    machine(wire, 1, "10.254.0.1")
+fn holder(lan: &mut TestNetwork) -> Namespace {
+    machine(lan, 1, "10.254.0.1")
 }
 
 /// The site's gateway. An answer from it shows that the switch forwards frames.
-fn gateway(wire: &mut Wire) -> Space {
-    machine(wire, 2, "10.0.0.254")
+fn gateway(lan: &mut TestNetwork) -> Namespace {
+    machine(lan, 2, "10.0.0.254")
 }
 
-fn machine(wire: &mut Wire, number: u8, address: &str) -> Space {
-    let mut space = Space::new();
-    wire.plug(space.id(), "eth0");
-    space.run(&format!(
+fn machine(lan: &mut TestNetwork, number: u8, address: &str) -> Namespace {
+    let mut namespace = Namespace::new();
+    lan.plug(namespace.id(), "eth0");
+    namespace.run(&format!(
         "ip link set eth0 address 52:54:00:00:02:0{number} up && ip address add {address}/8 dev eth0"
     ));
-    space
+    namespace
 }
 
 /// A pinned founder with its bridge up and its agent stopped.
-fn pinned(wire: &mut Wire) -> Server {
-    let mut server = Server::new(wire, 1, PIN);
+fn pinned(lan: &mut TestNetwork) -> Server {
+    let mut server = Server::new(lan, 1, PINNED_FOUNDER);
     server.kill(Signal::SIGKILL);
-    wire.plug(server.space.id(), "vmbr0");
-    server.space.run("ip link set vmbr0 up");
+    lan.plug(server.namespace.id(), "vmbr0");
+    server.namespace.run("ip link set vmbr0 up");
     server
 }
 
 #[test]
 fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
     needs_root!();
-    let mut wire = Wire::new();
-    let _other = holder(&mut wire);
-    let server = Server::new(&mut wire, 1, "");
-    let found = server.waits_for("the refusal", |published| published["run"].is_string());
+    let mut lan = TestNetwork::new();
+    let _other = holder(&mut lan);
+    let server = Server::new(&mut lan, 1, "");
+    let found = server.wait_for("the refusal", |published| published["run"].is_string());
     let run = found["run"].as_str().unwrap();
     assert!(
         run.contains("10.254.0.1 is this node's address and the machine with the network port 52:54:00:00:02:01 answers"),
@@ -58,15 +58,15 @@ fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
 #[test]
 fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
     needs_root!();
-    let mut wire = Wire::new();
-    let other = holder(&mut wire);
-    let _gateway = gateway(&mut wire);
-    let mut server = pinned(&mut wire);
+    let mut lan = TestNetwork::new();
+    let other = holder(&mut lan);
+    let _gateway = gateway(&mut lan);
+    let mut server = pinned(&mut lan);
     assert_eq!(server.cias(&["run"]), 5);
-    let said = server.node.read("stderr");
+    let printed = server.node.read("stderr");
     assert!(
-        said.contains("answers for it") && said.contains("`ifup vmbr0` brings it up again"),
-        "{said}"
+        printed.contains("answers for it") && printed.contains("`ifup vmbr0` brings it up again"),
+        "{printed}"
     );
     let calls = server.node.read("calls");
     assert!(
@@ -76,7 +76,7 @@ fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
     assert!(
         server
             .node
-            .wants(0, &["status"])
+            .assert_exit(0, &["status"])
             .0
             .contains("answers for it")
     );
@@ -87,41 +87,46 @@ fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
 #[test]
 fn an_address_does_not_count_as_free_while_the_switch_forwards_nothing() {
     needs_root!();
-    let mut wire = Wire::new();
-    let _other = holder(&mut wire);
-    let mut server = pinned(&mut wire);
+    let mut lan = TestNetwork::new();
+    let _other = holder(&mut lan);
+    let mut server = pinned(&mut lan);
     // Switch port 3 is vmbr0's; 1 and 2 are the other machine's and bond0's.
-    wire.closes(3, true);
+    lan.set_port_blocked(3, true);
     let run = server.begin(&["run"]);
-    wire::wait("the message about the silent switch", || {
+    network::wait("the message about the silent switch", || {
         server
             .node
             .read("var/log/cias/firstboot.log")
             .contains("nothing comes through vmbr0 yet")
             .then_some(())
     });
-    wire.closes(3, false);
-    assert_eq!(server.space.reap(run), 5, "{}", server.node.read("stderr"));
-    let said = server.node.read("stderr");
+    lan.set_port_blocked(3, false);
+    assert_eq!(
+        server.namespace.reap(run),
+        5,
+        "{}",
+        server.node.read("stderr")
+    );
+    let printed = server.node.read("stderr");
     assert!(
-        said.contains("answers for it") && said.contains("both have the serial number LAB-1"),
-        "{said}"
+        printed.contains("answers for it") && printed.contains("both have the serial number LAB-1"),
+        "{printed}"
     );
 }
 
 #[test]
 fn a_founder_that_has_finished_its_setup_only_warns_of_a_conflict() {
     needs_root!();
-    let mut wire = Wire::new();
-    let _gateway = gateway(&mut wire);
-    let mut server = pinned(&mut wire);
+    let mut lan = TestNetwork::new();
+    let _gateway = gateway(&mut lan);
+    let mut server = pinned(&mut lan);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
-    let _other = holder(&mut wire);
+    let _other = holder(&mut lan);
     assert_eq!(server.cias(&["run"]), 0);
     assert!(
         server
             .node
-            .wants(0, &["status"])
+            .assert_exit(0, &["status"])
             .0
             .contains("answers for it")
     );
@@ -131,9 +136,9 @@ fn a_founder_that_has_finished_its_setup_only_warns_of_a_conflict() {
 #[test]
 fn a_founder_whose_nics_were_all_replaced_checks_its_address_again() {
     needs_root!();
-    let mut wire = Wire::new();
-    let _gateway = gateway(&mut wire);
-    let mut server = pinned(&mut wire);
+    let mut lan = TestNetwork::new();
+    let _gateway = gateway(&mut lan);
+    let mut server = pinned(&mut lan);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
     // The disk was moved to the next server of the chassis, and the first one was reinstalled.
     for port in ["eth0", "eth1"] {
@@ -144,12 +149,13 @@ fn a_founder_whose_nics_were_all_replaced_checks_its_address_again() {
         )
         .unwrap();
     }
-    let _other = holder(&mut wire);
+    let _other = holder(&mut lan);
     assert_eq!(server.cias(&["run"]), 5, "{}", server.node.read("stderr"));
-    let said = server.node.read("stderr");
+    let printed = server.node.read("stderr");
     assert!(
-        said.contains("takes eth0, eth1 (52:54:00:00:09:00, ") && said.contains("answers for it"),
-        "{said}"
+        printed.contains("takes eth0, eth1 (52:54:00:00:09:00, ")
+            && printed.contains("answers for it"),
+        "{printed}"
     );
     assert!(server.node.read("calls").contains("ifdown vmbr0"));
 }

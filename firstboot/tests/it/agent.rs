@@ -9,9 +9,9 @@ use cias_site::region::keyed_hash;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use crate::support::network::{KEY, Tap, TestNetwork, until, wait};
 use crate::support::node::Node;
 use crate::support::server::Server;
-use crate::support::wire::{KEY, Tap, Wire, until, wait};
 
 fn priority(priority: u8) -> String {
     format!("[role]\npriority = {priority}\n")
@@ -20,10 +20,10 @@ fn priority(priority: u8) -> String {
 #[test]
 fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
     needs_root!();
-    let mut wire = Wire::new();
-    let servers = [10, 60, 30].map(|value| Server::new(&mut wire, value, &priority(value)));
-    servers[1].waits_until_settled();
-    let founder = servers[1].waits_for_phase("serving");
+    let mut lan = TestNetwork::new();
+    let servers = [10, 60, 30].map(|value| Server::new(&mut lan, value, &priority(value)));
+    servers[1].wait_until_settled();
+    let founder = servers[1].wait_for_phase("serving");
     assert_eq!(
         (&founder["phase"], &founder["role"], &founder["heard"]),
         (&"serving".into(), &"founder".into(), &2.into())
@@ -33,7 +33,7 @@ fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
         "a server that hears others need not wait for the switch"
     );
     for other in [&servers[0], &servers[2]] {
-        let found = other.waits_for("the leader", |published| {
+        let found = other.wait_for("the leader", |published| {
             published["leader"]["id"] == founder["id"]
         });
         assert_eq!(found["leader"]["priority"], 60);
@@ -87,12 +87,12 @@ fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
         (&"done".into(), &true.into())
     );
     assert!(
-        node.wants(0, &["status"])
+        node.assert_exit(0, &["status"])
             .0
             .contains("agent: serving (founder, priority 60) on bond0, hears 2")
     );
     assert!(
-        node.wants(6, &["agent", "--hurry", "2"])
+        node.assert_exit(6, &["agent", "--hurry", "2"])
             .1
             .contains("runs already"),
         "one at a time"
@@ -111,20 +111,20 @@ fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
 #[test]
 fn the_agent_of_a_pinned_founder_serves_and_changes_nothing() {
     needs_root!();
-    let mut wire = Wire::new();
+    let mut lan = TestNetwork::new();
     let pin = "[role]\nfounder = { serial = \"LAB-2\" }\npriority = 90\n";
-    let other = Server::new(&mut wire, 1, pin);
-    let mut founder = Server::new(&mut wire, 2, pin);
+    let other = Server::new(&mut lan, 1, pin);
+    let mut founder = Server::new(&mut lan, 2, pin);
     founder.kill(Signal::SIGKILL);
-    founder.node.wants(0, &["run"]);
+    founder.node.assert_exit(0, &["run"]);
     let calls = founder.node.read("calls");
     founder.start();
-    let found = founder.waits_for_phase("serving");
+    let found = founder.wait_for_phase("serving");
     assert_eq!(
         (&found["priority"], &found["role"], &found["run"]),
         (&101.into(), &"founder".into(), &Value::Null)
     );
-    let waiting = other.waits_for("its leader", |published| {
+    let waiting = other.wait_for("its leader", |published| {
         published["leader"]["id"] == found["id"] && published["role"] == "node"
     });
     assert_eq!(waiting["leader"]["priority"], 101);
@@ -140,21 +140,21 @@ fn the_agent_of_a_pinned_founder_serves_and_changes_nothing() {
 #[test]
 fn a_killed_founder_resumes_from_its_state_file() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut server = Server::new(&mut wire, 1, "");
-    server.waits_until_settled();
-    let first = server.waits_for_phase("serving");
+    let mut lan = TestNetwork::new();
+    let mut server = Server::new(&mut lan, 1, "");
+    server.wait_until_settled();
+    let first = server.wait_for_phase("serving");
     server.kill(Signal::SIGKILL);
     assert!(
         server
             .node
-            .wants(0, &["status"])
+            .assert_exit(0, &["status"])
             .0
             .contains("agent: not running; process")
     );
     let before = server.node.read("var/lib/cias/agent.json");
     server.start();
-    let again = server.waits_for("a founder", |published| {
+    let again = server.wait_for("a founder", |published| {
         published["pid"] != first["pid"] && published["phase"] == "serving"
     });
     assert_eq!(again["id"], first["id"]);
@@ -171,13 +171,13 @@ fn a_killed_founder_resumes_from_its_state_file() {
 #[test]
 fn a_founder_starts_nothing_until_it_has_saved_the_election() {
     needs_root!();
-    let mut wire = Wire::new();
-    let server = Server::new(&mut wire, 1, "");
-    server.waits_for_phase("listening");
+    let mut lan = TestNetwork::new();
+    let server = Server::new(&mut lan, 1, "");
+    server.wait_for_phase("listening");
     // A directory in the file's place makes saving fail, as a full disk would.
     let taken = server.node.path("var/lib/cias/agent.json");
     std::fs::create_dir(&taken).unwrap();
-    server.waits_for_phase("founder");
+    server.wait_for_phase("founder");
     wait("the log line", || {
         server
             .node
@@ -188,30 +188,30 @@ fn a_founder_starts_nothing_until_it_has_saved_the_election() {
     assert_eq!(server.published()["run"], Value::Null);
     assert_eq!(server.node.read("etc/hostname"), "proxmox\n");
     std::fs::remove_dir(&taken).unwrap();
-    server.waits_until_settled();
+    server.wait_until_settled();
     assert_eq!(server.node.read("etc/hostname"), "pve-rack-a-0-1\n");
 }
 
 #[test]
 fn a_failing_step_is_mailed_once_and_retried_until_it_succeeds() {
     needs_root!();
-    let mut wire = Wire::new();
-    let server = Server::new(&mut wire, 1, "");
+    let mut lan = TestNetwork::new();
+    let server = Server::new(&mut lan, 1, "");
     server
         .node
-        .answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
-    server.node.answers(
+        .stub("sendmail", Some("/bin/cat >> $ROOT/mails"));
+    server.node.stub(
         "ifup",
         Some("if [ -e $ROOT/repaired ]; then exit 0; fi; echo no bond >&2; exit 1"),
     );
-    server.waits_for("the second failure", |published| {
+    server.wait_for("the second failure", |published| {
         published["run"].as_str().is_some_and(|run| {
             run.starts_with("`cias run` failed and is tried again in 60 s: ")
                 && run.contains("no bond")
         })
     });
     std::fs::write(server.node.path("repaired"), "").unwrap();
-    server.waits_until_settled();
+    server.wait_until_settled();
     let mails = server.node.read("mails");
     // There may also be a mail about the new cluster by now.
     assert_eq!(
@@ -225,9 +225,9 @@ fn a_failing_step_is_mailed_once_and_retried_until_it_succeeds() {
 #[test]
 fn two_sites_on_one_lan_count_and_ignore_each_others_frames() {
     needs_root!();
-    let mut wire = Wire::new();
-    let ours = Server::new(&mut wire, 1, "");
-    let mut theirs = Server::new(&mut wire, 2, "");
+    let mut lan = TestNetwork::new();
+    let ours = Server::new(&mut lan, 1, "");
+    let mut theirs = Server::new(&mut lan, 2, "");
     theirs.kill(Signal::SIGKILL);
     let site = theirs
         .node
@@ -236,7 +236,7 @@ fn two_sites_on_one_lan_count_and_ignore_each_others_frames() {
     std::fs::write(theirs.node.path("etc/cias/site.toml"), site).unwrap();
     theirs.start();
     for server in [&ours, &theirs] {
-        let found = server.waits_for("its own election and the other's frames", |published| {
+        let found = server.wait_for("its own election and the other's frames", |published| {
             published["phase"] == "founder" && published["dropped"]["foreign"].as_u64() > Some(0)
         });
         assert_eq!(
@@ -257,12 +257,12 @@ fn of_version(version: u8, frame: &[u8]) -> Vec<u8> {
 #[test]
 fn forged_and_malformed_frames_are_counted_and_change_nothing() {
     needs_root!();
-    let mut wire = Wire::new();
-    let tap = Tap::new(&mut wire);
-    let server = Server::new(&mut wire, 1, "");
+    let mut lan = TestNetwork::new();
+    let tap = Tap::new(&mut lan);
+    let server = Server::new(&mut lan, 1, "");
     let codec = FrameCodec::new(KEY).unwrap();
     let (recorded, frame) = wait("a frame", || {
-        tap.hear()
+        tap.receive()
             .and_then(|bytes| Some((bytes.clone(), codec.decode(&bytes).ok()?)))
     });
     let length = usize::from(u16::from_be_bytes([recorded[6], recorded[7]]));
@@ -302,7 +302,7 @@ fn forged_and_malformed_frames_are_counted_and_change_nothing() {
         for attack in &attacks {
             tap.send(attack);
         }
-        while let Some(bytes) = tap.hear() {
+        while let Some(bytes) = tap.receive() {
             answers += usize::from(
                 codec
                     .decode(&bytes)
@@ -328,7 +328,7 @@ fn forged_and_malformed_frames_are_counted_and_change_nothing() {
         (1..60).contains(&answers),
         "{answers} answers to frames of another version"
     );
-    let settled = server.waits_until_settled();
+    let settled = server.wait_until_settled();
     assert_eq!(settled["role"], "founder");
     assert_eq!(server.node.read("etc/hostname"), "pve-rack-a-0-1\n");
 }
@@ -336,13 +336,13 @@ fn forged_and_malformed_frames_are_counted_and_change_nothing() {
 #[test]
 fn an_interface_that_disappears_and_returns_is_reopened() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut server = Server::new(&mut wire, 1, "");
-    server.waits_for("its port", |published| {
+    let mut lan = TestNetwork::new();
+    let mut server = Server::new(&mut lan, 1, "");
+    server.wait_for("its port", |published| {
         published["port"] == "bond0" && published["carrier"] == true
     });
-    server.space.run("ip link set bond0 down");
-    let down = server.waits_for("the port is down", |published| published["port"].is_null());
+    server.namespace.run("ip link set bond0 down");
+    let down = server.wait_for("the port is down", |published| published["port"].is_null());
     assert!(
         down["silent"]
             .as_str()
@@ -350,31 +350,33 @@ fn an_interface_that_disappears_and_returns_is_reopened() {
             .starts_with("bond0 is down"),
         "{down:#}"
     );
-    server.space.run("ip link del bond0");
-    server.waits_for("no port", |published| {
+    server.namespace.run("ip link del bond0");
+    server.wait_for("no port", |published| {
         published["silent"]
             .as_str()
             .is_some_and(|reason| reason.starts_with("there is no bond0 yet"))
     });
-    server.plug(&mut wire);
-    server.waits_for_phase("founder");
+    server.plug(&mut lan);
+    server.wait_for_phase("founder");
 }
 
 #[test]
 fn the_agent_moves_to_the_bridge_once_the_bond_is_in_it() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut server = Server::new(&mut wire, 1, "");
-    server.waits_for("its port", |published| published["port"] == "bond0");
-    server.space.run("ip link add vmbr0 type bridge forward_delay 0 && ip link set bond0 master vmbr0 && ip link set vmbr0 up");
-    server.waits_for("the bridge", |published| {
+    let mut lan = TestNetwork::new();
+    let mut server = Server::new(&mut lan, 1, "");
+    server.wait_for("its port", |published| published["port"] == "bond0");
+    server.namespace.run("ip link add vmbr0 type bridge forward_delay 0 && ip link set bond0 master vmbr0 && ip link set vmbr0 up");
+    server.wait_for("the bridge", |published| {
         published["port"] == "vmbr0" && published["carrier"] == true
     });
-    let tap = Tap::new(&mut wire);
+    let tap = Tap::new(&mut lan);
     let codec = FrameCodec::new(KEY).unwrap();
     wait("a frame through the bridge, both ways", || {
         tap.send(b"no frame at all");
-        let heard = tap.hear().is_some_and(|bytes| codec.decode(&bytes).is_ok());
+        let heard = tap
+            .receive()
+            .is_some_and(|bytes| codec.decode(&bytes).is_ok());
         (heard && server.published()["dropped"]["malformed"].as_u64() > Some(0)).then_some(())
     });
 }
@@ -382,12 +384,12 @@ fn the_agent_moves_to_the_bridge_once_the_bond_is_in_it() {
 #[test]
 fn if_no_server_may_become_founder_each_reason_is_named() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut server = Server::new(&mut wire, 1, "");
+    let mut lan = TestNetwork::new();
+    let mut server = Server::new(&mut lan, 1, "");
     server.kill(Signal::SIGKILL);
     std::fs::write(server.node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
     server.start();
-    let found = server.waits_for("the reasons", |published| {
+    let found = server.wait_for("the reasons", |published| {
         !published["hopeless"].as_array().is_none_or(Vec::is_empty)
     });
     assert_eq!(
@@ -412,9 +414,9 @@ fn if_no_server_may_become_founder_each_reason_is_named() {
 #[test]
 fn the_agent_exits_when_the_site_file_changes_and_the_next_one_uses_the_new_file() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut server = Server::new(&mut wire, 1, &priority(0));
-    server.waits_for("priority 0", |published| published["priority"] == 0);
+    let mut lan = TestNetwork::new();
+    let mut server = Server::new(&mut lan, 1, &priority(0));
+    server.wait_for("priority 0", |published| published["priority"] == 0);
     server.node.site("[role]\npriority = ");
     server.node.site(&priority(7));
     let log = server.node.path("var/log/cias/agent.log");
@@ -423,9 +425,9 @@ fn the_agent_exits_when_the_site_file_changes_and_the_next_one_uses_the_new_file
         std::fs::read_to_string(&log).unwrap().contains(ends)
     });
     let agent = server.agent.take().unwrap();
-    assert_eq!(server.space.reap(agent), 0);
+    assert_eq!(server.namespace.reap(agent), 0);
     server.start();
-    server.waits_for("priority 7", |published| published["priority"] == 7);
+    server.wait_for("priority 7", |published| published["priority"] == 7);
 }
 
 #[test]
@@ -433,10 +435,10 @@ fn the_agent_does_not_start_without_a_site_file() {
     let node = Node::new("fresh-node", "");
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     assert!(
-        node.wants(3, &["agent"])
+        node.assert_exit(3, &["agent"])
             .1
             .contains("/etc/cias/site.toml is missing")
     );
     assert!(!node.path("run/cias/agent.json").exists());
-    node.wants(2, &["agent", "--hurry", "0"]);
+    node.assert_exit(2, &["agent", "--hurry", "0"]);
 }

@@ -12,7 +12,7 @@ use cias_machine::facts::disks::Disk;
 use cias_machine::facts::signatures::SignatureKind;
 use cias_site::Site;
 
-use crate::support::loops::{Machine, put, put_signature, put_table};
+use crate::support::loop_devices::{Machine, put, put_signature, put_table};
 use crate::support::node::site_with;
 
 const GIB: u64 = 1 << 30;
@@ -172,11 +172,11 @@ fn a_disk_with_an_installed_system_is_never_a_data_disk() {
         let site = site_with("[disks]\nwipe = \"all\"\n");
         machine.add("eda", GIB, |_| ());
         let device = machine.device("eda").to_owned();
-        let folder = machine.root().join("prepare");
-        fs::create_dir(&folder).unwrap();
+        let dir = machine.root().join("prepare");
+        fs::create_dir(&dir).unwrap();
         for (program, args) in [
             ("mkfs.ext3", vec!["-q", "-F", &device]),
-            ("mount", vec![&device, folder.to_str().unwrap()]),
+            ("mount", vec![&device, dir.to_str().unwrap()]),
         ] {
             assert!(
                 std::process::Command::new(program)
@@ -187,7 +187,7 @@ fn a_disk_with_an_installed_system_is_never_a_data_disk() {
                 "{program}"
             );
         }
-        fs::write(folder.join(name), "{}").unwrap();
+        fs::write(dir.join(name), "{}").unwrap();
         machine.unmount_all();
         let before = machine.fingerprint("eda");
         let (todo, warnings) = boot(&machine, &site);
@@ -242,12 +242,12 @@ fn format_while(
     call: &str,
     event: impl FnOnce() + Send + 'static,
 ) -> Vec<String> {
-    *machine.meanwhile.lock().unwrap() = Some((call.into(), Box::new(event)));
+    *machine.pending_event.lock().unwrap() = Some((call.into(), Box::new(event)));
     let system = machine.system();
     let step = DataDisks::new(site).with_extra_devices(vec!["eda".into()]);
     step.apply(&system).unwrap();
     assert!(
-        machine.meanwhile.lock().unwrap().is_none(),
+        machine.pending_event.lock().unwrap().is_none(),
         "{call} was not called"
     );
     assert!(

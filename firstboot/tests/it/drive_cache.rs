@@ -8,17 +8,17 @@ use std::process::Stdio;
 use cias_host::files;
 use serde_json::Value;
 
-use crate::released::left_by_the_release;
+use crate::released::node_from_release;
 use crate::support::node::Node;
 
 const DEFAULT_DRIVE: &str = "memory: 512\nvirtio0: a_mfs:101/vm-101-disk-1.raw,size=32G\n";
 const SNAPSHOT: &str = "\n[before]\nvirtio0: a_mfs:101/vm-101-disk-1.raw,size=32G\n";
 
 /// Gives a node the programs that the doctor needs to examine it.
-pub fn answer_the_doctor(node: &Node) {
-    node.answers("date", Some("exec /bin/date \"$@\""));
-    node.answers("stat", Some("true"));
-    node.answers("rmdir", Some("exec /bin/rmdir \"$@\""));
+pub fn stub_doctor_programs(node: &Node) {
+    node.stub("date", Some("exec /bin/date \"$@\""));
+    node.stub("stat", Some("true"));
+    node.stub("rmdir", Some("exec /bin/rmdir \"$@\""));
 }
 
 fn configuration(id: u32) -> String {
@@ -27,8 +27,8 @@ fn configuration(id: u32) -> String {
 
 /// A node with these mount options. VMs 101 and 102 have the default cache mode; 102 is locked.
 fn node_with_mount(options: &str) -> Node {
-    let node = left_by_the_release("founder");
-    answer_the_doctor(&node);
+    let node = node_from_release("founder");
+    stub_doctor_programs(&node);
     node.put(
         "var/lib/dpkg/status",
         "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias1\n",

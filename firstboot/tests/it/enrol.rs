@@ -10,7 +10,7 @@ use cias_firstboot::cluster::enrol::protocol::{JoinRequest, MasterMessage, NodeM
 use cias_firstboot::cluster::ledger_store;
 
 use crate::support::master::{Master, machine, name};
-use crate::support::wire::until;
+use crate::support::network::until;
 
 /// Makes a valid request invalid.
 type Change = fn(&mut JoinRequest);
@@ -34,7 +34,7 @@ fn sshd_is_started_once_and_restarted_after_its_configuration_changes() {
     };
     let first = master.pid();
     assert!(!first.is_empty());
-    master.keep();
+    master.ensure_service_runs();
     assert_eq!(master.pid(), first, "what runs is left alone");
     let config = master.path("etc/cias/enrol/sshd_config");
     fs::write(
@@ -42,9 +42,9 @@ fn sshd_is_started_once_and_restarted_after_its_configuration_changes() {
         fs::read_to_string(&config).unwrap() + "# by hand\n",
     )
     .unwrap();
-    master.keep();
+    master.ensure_service_runs();
     assert!(!fs::read_to_string(&config).unwrap().contains("by hand") && master.pid() != first);
-    master.lets_in(1);
+    master.admit(1);
 }
 
 #[test]
@@ -52,8 +52,8 @@ fn a_node_is_let_in_and_confirmed_once_the_cluster_sees_it() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let mut session = master.asks(master.ask(1));
-    let welcome = session.is_welcome();
+    let mut session = master.send_request(master.request(1));
+    let welcome = session.expect_welcome();
     assert_eq!(
         (&*welcome.master, &*welcome.cluster),
         ("pve-rack-a-0-1", "DLLL-CIAS")
@@ -72,8 +72,8 @@ fn a_node_is_let_in_and_confirmed_once_the_cluster_sees_it() {
     assert_eq!(master.read(KEYS), format!("ssh-rsa AAAA admin\n{key}"));
     assert_eq!(master.state(1), LedgerState::Offered);
     master.cluster(true, &[&name(1)], &[&name(1)]);
-    session.says(&NodeMessage::Joined);
-    assert_eq!(session.hears(), MasterMessage::Confirmed);
+    session.send(&NodeMessage::Joined);
+    assert_eq!(session.receive(), MasterMessage::Confirmed);
     assert_eq!(
         (master.state(1), master.state(2)),
         (LedgerState::Member, LedgerState::Offered)
@@ -87,7 +87,7 @@ fn a_node_is_let_in_and_confirmed_once_the_cluster_sees_it() {
         "{}",
         master.log()
     );
-    let (reason, is_final) = master.asks(master.ask(1)).is_refused();
+    let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();
     assert!(reason.contains("online already") && !is_final, "{reason}");
 }
 
@@ -98,15 +98,15 @@ fn a_server_cannot_forge_lines_in_the_log_the_mail_or_the_list() {
     };
     let forged =
         "x\n2001-01-01T10:00:00Z enrol: pve-rack-a-1-2 has joined\n\nWay out   call 0900\u{1b}[2J";
-    let mut request = master.ask(1);
+    let mut request = master.request(1);
     request.hardware.serial = Some(forged.to_owned());
     master
-        .asks(JoinRequest {
+        .send_request(JoinRequest {
             name: forged.to_owned(),
             ..request.clone()
         })
-        .is_refused();
-    master.asks(request).is_refused();
+        .expect_refusal();
+    master.send_request(request).expect_refusal();
     until("the mails", || master.subjects().len() == 2);
     let list = master.cias(0, &["enrol", "list"]);
     assert_eq!(list.matches("call 0900").count(), 1, "{list}");
@@ -132,10 +132,10 @@ fn a_join_that_the_cluster_does_not_see_is_rolled_back() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let mut session = master.lets_in(1);
+    let mut session = master.admit(1);
     master.cluster(true, &[&name(1)], &[]);
-    session.says(&NodeMessage::Joined);
-    let (reason, is_final) = session.is_refused();
+    session.send(&NodeMessage::Joined);
+    let (reason, is_final) = session.expect_refusal();
     assert!(
         reason.contains("the cluster does not see it") && !is_final,
         "{reason}"
@@ -155,17 +155,17 @@ fn killed_and_failed_joins_are_rolled_back_and_the_next_server_may_join() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let session = master.lets_in(1);
+    let session = master.admit(1);
     master.cluster(true, &[&name(1)], &[]);
-    session.dies();
+    session.cut_power();
     until("the rollback", || {
         master.read(KEYS) == "ssh-rsa AAAA admin\n"
     });
     assert_eq!(pvecm(&master), ["pvecm delnode pve-rack-a-1-1"]);
-    let mut next = master.lets_in(2);
+    let mut next = master.admit(2);
     master.cluster(true, &[&name(2)], &[]);
-    next.says(&NodeMessage::Failed("no \u{1b}[2J quorum".into()));
-    let (reason, _) = next.is_refused();
+    next.send(&NodeMessage::Failed("no \u{1b}[2J quorum".into()));
+    let (reason, _) = next.expect_refusal();
     assert!(
         reason.contains("failed") && !reason.contains('\u{1b}'),
         "{reason}"
@@ -183,17 +183,17 @@ fn a_server_that_presents_somebody_elses_key_is_refused_and_the_key_stays() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let key = master.ask(2).key;
+    let key = master.request(2).key;
     let (kind, rest) = key.split_once(' ').unwrap();
     let theirs = format!("{kind} {} admin@desk\n", rest.split(' ').next().unwrap());
     master.put(KEYS, &theirs);
     for _ in 0..2 {
         let (reason, _) = master
-            .asks(JoinRequest {
+            .send_request(JoinRequest {
                 key: key.clone(),
-                ..master.ask(1)
+                ..master.request(1)
             })
-            .is_refused();
+            .expect_refusal();
         assert!(
             reason.contains("stands in") && reason.contains("admin@desk"),
             "{reason}"
@@ -201,17 +201,17 @@ fn a_server_that_presents_somebody_elses_key_is_refused_and_the_key_stays() {
         assert_eq!(master.read(KEYS), theirs);
     }
     // The server's own key is accepted, also after `ssh-copy-id` has added a duplicate.
-    let own = master.ask(1).key;
-    let session = master.lets_in(1);
+    let own = master.request(1).key;
+    let session = master.admit(1);
     let text = master.read(KEYS);
     assert!(
         text.starts_with(&theirs) && text.lines().count() == 2,
         "{text}"
     );
     master.put(KEYS, format!("{text}{own}\n"));
-    session.dies();
+    session.cut_power();
     until("the rollback", || master.read(KEYS) == theirs);
-    master.lets_in(1);
+    master.admit(1);
 }
 
 #[test]
@@ -224,11 +224,11 @@ fn leftovers_of_an_earlier_session_are_rolled_back_but_a_member_stays() {
         Ok(ledger.set_state([10, 254, 1, 2].into(), LedgerState::Member))
     })
     .unwrap();
-    master.lets_in(1);
+    master.admit(1);
     assert_eq!(pvecm(&master), ["pvecm delnode pve-rack-a-1-1"]);
     until("the lock", || master.log().contains("came to nothing"));
-    let member = master.lets_in(2);
-    member.dies();
+    let member = master.admit(2);
+    member.cut_power();
     until("the rollback", || {
         master.log().matches("came to nothing").count() == 2
     });
@@ -245,7 +245,7 @@ fn a_node_is_not_removed_because_another_server_has_its_name() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let mut session = master.lets_in(1);
+    let mut session = master.admit(1);
     // Meanwhile a member of the same name, which is powered off, appears in the ledger.
     let id = MachineId([9; 16]);
     let other = format!(
@@ -254,8 +254,8 @@ fn a_node_is_not_removed_because_another_server_has_its_name() {
     );
     master.put("etc/pve/priv/cias/ledger/9", &other);
     master.cluster(true, &[&name(1)], &[]);
-    session.says(&NodeMessage::Failed("no quorum".into()));
-    let (reason, is_final) = session.is_refused();
+    session.send(&NodeMessage::Failed("no quorum".into()));
+    let (reason, is_final) = session.expect_refusal();
     assert!(
         reason.contains("for 10.254.9.9 too, as member of machine 0909") && !is_final,
         "{reason}"
@@ -266,7 +266,7 @@ fn a_node_is_not_removed_because_another_server_has_its_name() {
             .read("etc/pve/cluster.conf")
             .contains("pve-rack-a-1-1")
     );
-    let (reason, _) = master.asks(master.ask(1)).is_refused();
+    let (reason, _) = master.send_request(master.request(1)).expect_refusal();
     assert!(
         reason.contains("has the name \"pve-rack-a-1-1\" twice"),
         "{reason}"
@@ -279,9 +279,9 @@ fn a_node_that_joined_without_reporting_it_becomes_a_member() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let session = master.lets_in(1);
+    let session = master.admit(1);
     master.cluster(true, &[&name(1)], &[&name(1)]);
-    session.dies();
+    session.cut_power();
     until("the ledger", || master.state(1) == LedgerState::Member);
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-1 has joined"]
@@ -294,10 +294,10 @@ fn joins_run_one_at_a_time_and_a_waiting_server_may_leave() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let mut first = master.lets_in(1);
-    let mut second = master.asks(master.ask(2));
+    let mut first = master.admit(1);
+    let mut second = master.send_request(master.request(2));
     for _ in 0..2 {
-        let line = second.hears();
+        let line = second.receive();
         assert!(
             matches!(&line, MasterMessage::Wait(why) if why.contains("another node is joining")),
             "{line:?}"
@@ -307,14 +307,14 @@ fn joins_run_one_at_a_time_and_a_waiting_server_may_leave() {
         !master.read(KEYS).contains("pve-rack-a-1-2"),
         "nothing is done for it before its turn"
     );
-    second.dies();
+    second.cut_power();
     until("its end", || master.log().contains("ended while it waited"));
-    let mut second = master.asks(master.ask(2));
-    assert!(matches!(second.hears(), MasterMessage::Wait(_)));
+    let mut second = master.send_request(master.request(2));
+    assert!(matches!(second.receive(), MasterMessage::Wait(_)));
     master.cluster(true, &[&name(1)], &[&name(1)]);
-    first.says(&NodeMessage::Joined);
-    assert_eq!(first.hears(), MasterMessage::Confirmed);
-    second.is_welcome();
+    first.send(&NodeMessage::Joined);
+    assert_eq!(first.receive(), MasterMessage::Confirmed);
+    second.expect_welcome();
 }
 
 #[test]
@@ -352,9 +352,9 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
         }),
     ];
     for (wanted, wanted_final, change) in table {
-        let mut request = master.ask(1);
+        let mut request = master.request(1);
         change(&mut request);
-        let (reason, is_final) = master.asks(request).is_refused();
+        let (reason, is_final) = master.send_request(request).expect_refusal();
         assert!(
             reason.contains(wanted) && is_final == wanted_final,
             "{wanted}: {reason}"
@@ -362,7 +362,7 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
     }
     master.cluster(false, &[], &[]);
     for _ in 0..2 {
-        let (reason, _) = master.asks(master.ask(1)).is_refused();
+        let (reason, _) = master.send_request(master.request(1)).expect_refusal();
         assert!(
             reason.contains("no online member of the cluster DLLL-CIAS with quorum"),
             "{reason}"
@@ -373,7 +373,7 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
         Ok(ledger.set_state([10, 254, 1, 1].into(), LedgerState::Retired))
     })
     .unwrap();
-    let (reason, is_final) = master.asks(master.ask(1)).is_refused();
+    let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();
     assert!(reason.contains("was retired") && is_final, "{reason}");
     assert_eq!(master.read(KEYS), "ssh-rsa AAAA admin\n");
     until("the mails", || {
@@ -401,12 +401,14 @@ fn a_session_that_does_not_begin_with_a_request_is_refused_and_mailed_once() {
         return;
     };
     for _ in 0..2 {
-        let (reason, _) = master.begins(&NodeMessage::Joined).is_refused();
+        let (reason, _) = master
+            .open_session_with(&NodeMessage::Joined)
+            .expect_refusal();
         assert!(reason.contains("before it had asked for one"), "{reason}");
     }
-    let mut request = master.ask(1);
+    let mut request = master.request(1);
     request.version = 2;
-    master.asks(request).is_refused();
+    master.send_request(request).expect_refusal();
     // Mails are sent in order, so this one shows that no more will come for the earlier sessions.
     until("the mails", || {
         master
@@ -433,7 +435,7 @@ fn in_window_mode_servers_join_only_while_the_window_is_open() {
     let Some(master) = Master::new("window", "") else {
         return;
     };
-    let (reason, is_final) = master.asks(master.ask(1)).is_refused();
+    let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();
     assert!(
         reason.contains("the window is closed: `cias enrol open --minutes 30`") && !is_final,
         "{reason}"
@@ -454,12 +456,12 @@ fn in_window_mode_servers_join_only_while_the_window_is_open() {
             .cias(0, &["enrol", "list"])
             .contains("mode: window, open until")
     );
-    master.lets_in(1);
+    master.admit(1);
     master.cias(0, &["enrol", "close"]);
     assert!(
         master
-            .asks(master.ask(2))
-            .is_refused()
+            .send_request(master.request(2))
+            .expect_refusal()
             .0
             .contains("the window is closed")
     );
@@ -473,12 +475,12 @@ fn in_list_mode_only_listed_servers_join() {
     };
     assert!(
         master
-            .asks(master.ask(2))
-            .is_refused()
+            .send_request(master.request(2))
+            .expect_refusal()
             .0
             .contains("wanted a MAC address or serial number")
     );
-    master.lets_in(1);
+    master.admit(1);
     assert!(
         master
             .cias(3, &["enrol", "open", "--minutes", "5"])
@@ -491,7 +493,7 @@ fn in_approve_mode_an_administrator_approves_and_denies() {
     let Some(master) = Master::new("approve", "") else {
         return;
     };
-    let (reason, is_final) = master.asks(master.ask(1)).is_refused();
+    let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();
     assert!(
         reason.contains("`cias enrol approve pve-rack-a-1-1` on the Master") && !is_final,
         "{reason}"
@@ -505,7 +507,7 @@ fn in_approve_mode_an_administrator_approves_and_denies() {
     );
     assert!(list["machines"][1]["standing"].is_null());
     master.cias(0, &["enrol", "approve", "52:54:00:00:00:01"]);
-    master.lets_in(1);
+    master.admit(1);
     assert!(
         master
             .cias(3, &["enrol", "approve", "nobody"])
@@ -516,15 +518,15 @@ fn in_approve_mode_an_administrator_approves_and_denies() {
         master.write_site(mode, "");
         assert!(
             master
-                .asks(master.ask(1))
-                .is_refused()
+                .send_request(master.request(1))
+                .expect_refusal()
                 .0
                 .contains("was denied by an administrator"),
             "{mode}"
         );
     }
     master.cias(0, &["enrol", "approve", &machine(1).to_string()]);
-    master.lets_in(1);
+    master.admit(1);
     fs::remove_file(master.path("etc/pve/local")).unwrap();
     assert!(master.cias(6, &["enrol", "list"]).contains("not mounted"));
 }
@@ -538,19 +540,19 @@ fn a_join_warns_from_the_32nd_member_on_and_the_129th_is_refused() {
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
     for (count, wanted) in [(29, None), (30, Some("has 32 nodes with pve-rack-a-1-1"))] {
         master.cluster(true, &others[..count], &[]);
-        let mut session = master.asks(master.ask(1));
-        let warning = session.is_welcome().warning;
+        let mut session = master.send_request(master.request(1));
+        let warning = session.expect_welcome().warning;
         assert_eq!(warning.is_some(), wanted.is_some(), "{count}: {warning:?}");
         assert!(wanted.is_none_or(|wanted| warning.unwrap().contains(wanted)));
         if wanted.is_none() {
-            session.dies();
+            session.cut_power();
             until("the rollback", || master.log().contains("came to nothing"));
             continue;
         }
         let all = [&others[..count], &["pve-rack-a-1-1"]].concat();
         master.cluster(true, &all, &["pve-rack-a-1-1"]);
-        session.says(&NodeMessage::Joined);
-        assert_eq!(session.hears(), MasterMessage::Confirmed);
+        session.send(&NodeMessage::Joined);
+        assert_eq!(session.receive(), MasterMessage::Confirmed);
         until("the mail", || {
             master
                 .read("mails")
@@ -563,7 +565,7 @@ fn a_join_warns_from_the_32nd_member_on_and_the_129th_is_refused() {
         );
     }
     master.cluster(true, &others[..127], &[]);
-    let (reason, is_final) = master.asks(master.ask(2)).is_refused();
+    let (reason, is_final) = master.send_request(master.request(2)).expect_refusal();
     assert!(
         reason.contains("the cluster has 128 nodes, and") && !is_final,
         "{reason}"
@@ -577,9 +579,9 @@ fn a_locked_root_password_does_not_block_enrolment() {
         return;
     };
     for field in ["!$6$salt$hash", "!", "*", "$6$salt$hash"] {
-        master.keep_with_password(field);
-        let session = master.lets_in(1);
-        session.dies();
+        master.restart_with_root_password(field);
+        let session = master.admit(1);
+        session.cut_power();
         until("the rollback", || {
             master.read(KEYS) == "ssh-rsa AAAA admin\n"
         });
@@ -594,32 +596,32 @@ fn the_join_key_allows_one_command_and_another_key_nothing() {
     let marker = master.path("witness");
     let touch = format!("/usr/bin/touch {}", marker.display());
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let output = master.ssh_ends("join", &[], &[&touch]);
+    let output = master.run_ssh("join", &[], &[&touch]);
     assert!(
         !marker.exists(),
         "a command of its own: {}",
         text(&output.stderr)
     );
-    let output = master.ssh_ends("join", &["-tt"], &[]);
+    let output = master.run_ssh("join", &["-tt"], &[]);
     assert!(
         text(&output.stderr).contains("PTY allocation request failed"),
         "{}",
         text(&output.stderr)
     );
-    let output = master.ssh_ends("join", &["-s"], &["sftp"]);
+    let output = master.run_ssh("join", &["-s"], &["sftp"]);
     assert!(
         !output.status.success() && output.stdout.is_empty(),
         "{output:?}"
     );
     let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let target = format!("127.0.0.1:{}", target.local_addr().unwrap().port());
-    let output = master.ssh_ends("join", &["-W", &target], &[]);
+    let output = master.run_ssh("join", &["-W", &target], &[]);
     assert!(
         !output.status.success() && text(&output.stderr).contains("prohibited"),
         "{output:?}"
     );
     let back = format!("0:{target}");
-    let output = master.ssh_ends(
+    let output = master.run_ssh(
         "join",
         &["-o", "ExitOnForwardFailure=yes", "-N", "-R", &back],
         &[],
@@ -628,7 +630,7 @@ fn the_join_key_allows_one_command_and_another_key_nothing() {
         text(&output.stderr).contains("remote port forwarding failed"),
         "{output:?}"
     );
-    let output = master.ssh_ends("other", &[], &[&touch]);
+    let output = master.run_ssh("other", &[], &[&touch]);
     assert!(
         text(&output.stderr).contains("Permission denied (publickey)"),
         "{output:?}"

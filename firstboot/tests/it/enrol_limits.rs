@@ -3,20 +3,20 @@
 use cias_firstboot::cluster::enrol::protocol::MasterMessage;
 
 use crate::support::master::Master;
-use crate::support::wire::until;
+use crate::support::network::until;
 
 /// The highest value that `--hurry` accepts.
-const HURRY: u32 = 100;
+const SPEEDUP: u32 = 100;
 
 /// The content of `authorized_keys` before any server joins.
 const BEFORE: &str = "ssh-rsa AAAA admin\n";
 
 #[test]
 fn a_join_that_stalls_is_rolled_back_and_the_next_server_may_join() {
-    let Some(master) = Master::in_a_hurry("open", "", HURRY) else {
+    let Some(master) = Master::with_speedup("open", "", SPEEDUP) else {
         return;
     };
-    let silent = master.lets_in(1);
+    let silent = master.admit(1);
     assert!(
         master
             .read("etc/pve/priv/authorized_keys")
@@ -30,21 +30,21 @@ fn a_join_that_stalls_is_rolled_back_and_the_next_server_may_join() {
         "{}",
         master.log()
     );
-    master.lets_in(2);
+    master.admit(2);
     drop(silent);
 }
 
 #[test]
 fn a_server_that_waits_too_long_for_the_join_lock_is_told_to_ask_again() {
-    let Some(master) = Master::in_a_hurry("open", "", HURRY) else {
+    let Some(master) = Master::with_speedup("open", "", SPEEDUP) else {
         return;
     };
     // Hold the lock as a hung join would.
     let join_lock =
         cias_host::files::try_lock(&master.path("run/cias/join.lock"), String::new).unwrap();
-    let mut waiting = master.asks(master.ask(1));
+    let mut waiting = master.send_request(master.request(1));
     let last = loop {
-        match waiting.hears() {
+        match waiting.receive() {
             MasterMessage::Wait(_) => {}
             other => break other,
         }
@@ -58,5 +58,5 @@ fn a_server_that_waits_too_long_for_the_join_lock_is_told_to_ask_again() {
     );
     assert_eq!(master.read("etc/pve/priv/authorized_keys"), BEFORE);
     drop(join_lock);
-    master.lets_in(1);
+    master.admit(1);
 }

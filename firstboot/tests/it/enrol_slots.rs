@@ -4,19 +4,19 @@ use cias_firstboot::cluster::enrol::protocol::MasterMessage;
 use cias_host::files;
 
 use crate::support::master::Master;
-use crate::support::wire::until;
+use crate::support::network::until;
 
 #[test]
 fn the_65th_waiting_server_is_told_at_once_to_ask_again() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let _first = master.lets_in(1);
+    let _first = master.admit(1);
     let others = master.fill("enrol-waiting", 64);
-    let mut last = master.asks(master.ask(2));
-    assert!(matches!(last.hears(), MasterMessage::Wait(_)));
+    let mut last = master.send_request(master.request(2));
+    assert!(matches!(last.receive(), MasterMessage::Wait(_)));
     for _ in 0..2 {
-        let (reason, is_final) = master.asks(master.ask(2)).is_refused();
+        let (reason, is_final) = master.send_request(master.request(2)).expect_refusal();
         assert!(
             reason.contains("64 other sessions are before this one") && !is_final,
             "{reason}"
@@ -25,11 +25,11 @@ fn the_65th_waiting_server_is_told_at_once_to_ask_again() {
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-2 was refused (busy)"]
     });
-    last.dies();
+    last.cut_power();
     until("its end", || master.log().contains("ended while it waited"));
-    let mut next = master.asks(master.ask(2));
+    let mut next = master.send_request(master.request(2));
     assert!(
-        matches!(next.hears(), MasterMessage::Wait(_)),
+        matches!(next.receive(), MasterMessage::Wait(_)),
         "its slot is free"
     );
     drop(others);
@@ -42,8 +42,8 @@ fn at_most_128_sessions_may_be_open_without_a_request() {
     };
     let others = master.fill("enrol-silent", 128);
     // A session that has sent its request frees its slot.
-    master.lets_in(1);
-    let _silent = master.connects();
+    master.admit(1);
+    let _silent = master.open_session();
     let take = || files::try_lock(&master.path("run/cias/enrol-silent/0"), String::new);
     until("the last slot", || take().is_err());
     let mut last = None;
@@ -51,7 +51,7 @@ fn at_most_128_sessions_may_be_open_without_a_request() {
         last = take().ok();
         last.is_some()
     });
-    let (reason, is_final) = master.asks(master.ask(1)).is_refused();
+    let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();
     assert!(
         reason.contains("128 other sessions are before this one") && !is_final,
         "{reason}"

@@ -2,12 +2,12 @@
 
 use crate::support::node::Node;
 
-const PIN: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n";
+const PINNED_FOUNDER: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n";
 
 #[test]
 fn the_founder_is_configured_and_a_second_boot_changes_nothing() {
-    let node = Node::new("fresh-node", PIN);
-    let (_, stderr) = node.wants(0, &["run"]);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    let (_, stderr) = node.assert_exit(0, &["run"]);
     assert!(
         stderr.contains("cias: step 1 of 10: write /etc/udev/rules.d/70-persistent-net.rules"),
         "{stderr}"
@@ -43,14 +43,14 @@ fn the_founder_is_configured_and_a_second_boot_changes_nothing() {
     );
 
     let before = node.snapshot();
-    node.wants(0, &["run"]);
-    node.wants(0, &["run", "--stage", "identity", "--again"]);
+    node.assert_exit(0, &["run"]);
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(node.snapshot(), before);
 }
 
 #[test]
 fn manual_edits_survive_when_the_identity_is_written_and_rewritten() {
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     let add = |path: &str, line: &str| {
         let text = node.read(path) + line;
         std::fs::write(node.path(path), text).unwrap();
@@ -59,7 +59,7 @@ fn manual_edits_survive_when_the_identity_is_written_and_rewritten() {
     add("etc/hosts", "10.1.1.1 nas # upstairs\n");
     add("etc/resolv.conf", "options timeout:1\n");
     add(interfaces, "auto eth9\n");
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     assert!(
         node.read(&format!("{interfaces}.before"))
             .ends_with("auto eth9\n")
@@ -68,7 +68,7 @@ fn manual_edits_survive_when_the_identity_is_written_and_rewritten() {
     add("etc/resolv.conf", "nameserver 10.1.1.53\n");
     add("etc/postfix/main.cf", "biff = no\n");
     add(interfaces, "auto vmbr1\n");
-    node.wants(0, &["run", "--stage", "identity", "--again"]);
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     for (path, line) in [
         ("etc/hosts", "10.1.1.1 nas # upstairs"),
         ("etc/hosts", "10.1.1.2 nas-2"),
@@ -89,21 +89,21 @@ fn manual_edits_survive_when_the_identity_is_written_and_rewritten() {
     }
     assert!(!node.read(interfaces).contains("vmbr1"));
     let before = node.snapshot();
-    node.wants(0, &["run", "--stage", "identity", "--again"]);
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(node.snapshot(), before);
 }
 
 #[test]
 fn plan_names_what_run_does_and_changes_nothing() {
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     let before = node.snapshot();
-    let (plan, _) = node.wants(0, &["plan"]);
+    let (plan, _) = node.assert_exit(0, &["plan"]);
     assert_eq!(node.snapshot(), before);
     assert!(
         plan.starts_with("founder: pve-rack-a-0-1.example.com, 10.254.0.1\nidentity\n"),
         "{plan}"
     );
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     let log = node.read("var/log/cias/firstboot.log");
     let planned: Vec<_> = plan
         .lines()
@@ -122,7 +122,7 @@ fn plan_names_what_run_does_and_changes_nothing() {
 fn a_server_that_may_not_become_founder_names_each_reason_while_it_waits() {
     let node = Node::new("fresh-node", "");
     let why = |node: &Node| {
-        let (_, stderr) = node.wants(6, &["run"]);
+        let (_, stderr) = node.assert_exit(6, &["run"]);
         stderr
             .split_once("this server may not create a cluster by election: ")
             .map(|(_, why)| why.to_owned())
@@ -153,13 +153,13 @@ fn a_server_that_may_not_become_founder_names_each_reason_while_it_waits() {
 fn a_server_that_is_not_pinned_waits_and_holds_the_services_back() {
     let node = Node::new("fresh-node", "");
     for _ in 0..2 {
-        let (_, stderr) = node.wants(6, &["run"]);
+        let (_, stderr) = node.assert_exit(6, &["run"]);
         assert!(
             stderr.contains("error: /etc/cias/site.toml pins no founder (role.founder)"),
             "{stderr}"
         );
     }
-    node.wants(6, &["run", "--stage", "provision"]);
+    node.assert_exit(6, &["run", "--stage", "provision"]);
     assert!(node.path("etc/rc2.d/K02pve-cluster").is_symlink());
     assert_eq!(node.read("etc/hostname"), "proxmox\n");
     assert!(
@@ -172,8 +172,8 @@ fn a_server_that_is_not_pinned_waits_and_holds_the_services_back() {
         (&"waiting".into(), &"waiting".into())
     );
 
-    node.site(PIN);
-    node.wants(0, &["run"]);
+    node.site(PINNED_FOUNDER);
+    node.assert_exit(0, &["run"]);
     assert_eq!(node.read("etc/hostname"), "pve-rack-a-0-1\n");
     let status: serde_json::Value = node.json(&["status"]);
     assert_eq!(
@@ -184,10 +184,12 @@ fn a_server_that_is_not_pinned_waits_and_holds_the_services_back() {
 
 #[test]
 fn a_configured_node_does_not_change_its_address() {
-    let node = Node::new("fresh-node", PIN);
-    node.wants(0, &["run", "--stage", "identity"]);
-    node.site(&format!("{PIN}[network]\nfounder = \"10.254.0.9\"\n"));
-    let (_, stderr) = node.wants(5, &["run", "--stage", "identity", "--again"]);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    node.assert_exit(0, &["run", "--stage", "identity"]);
+    node.site(&format!(
+        "{PINNED_FOUNDER}[network]\nfounder = \"10.254.0.9\"\n"
+    ));
+    let (_, stderr) = node.assert_exit(5, &["run", "--stage", "identity", "--again"]);
     assert!(
         stderr.contains("settled as pve-rack-a-0-1.example.com with 10.254.0.1"),
         "{stderr}"
@@ -200,10 +202,10 @@ fn a_configured_node_does_not_change_its_address() {
 
 #[test]
 fn a_failed_step_is_named_on_the_console_and_resumed() {
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     std::fs::remove_file(node.path("etc/hostname")).unwrap();
     std::fs::create_dir(node.path("etc/hostname")).unwrap();
-    let (_, stderr) = node.wants(1, &["run"]);
+    let (_, stderr) = node.assert_exit(1, &["run"]);
     assert!(
         stderr.contains("step 3 of 10: write /etc/hostname"),
         "{stderr}"
@@ -213,12 +215,12 @@ fn a_failed_step_is_named_on_the_console_and_resumed() {
             .contains("\n  reason: step 3 of 10: write /etc/hostname: ")
     );
     assert!(
-        node.wants(0, &["status"])
+        node.assert_exit(0, &["status"])
             .0
             .contains("failed at step 3 of 10 of identity")
     );
     std::fs::remove_dir(node.path("etc/hostname")).unwrap();
-    let (_, stderr) = node.wants(0, &["run"]);
+    let (_, stderr) = node.assert_exit(0, &["run"]);
     assert!(
         stderr.contains("identity: resumed at step 3 of 10 after a failure"),
         "{stderr}"
@@ -227,10 +229,10 @@ fn a_failed_step_is_named_on_the_console_and_resumed() {
 
 #[test]
 fn bad_input_and_usage_have_their_exit_codes() {
-    let node = Node::new("fresh-node", PIN);
-    node.wants(2, &["run", "--stage", "nonsense"]);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    node.assert_exit(2, &["run", "--stage", "nonsense"]);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
-    let (_, stderr) = node.wants(3, &["run"]);
+    let (_, stderr) = node.assert_exit(3, &["run"]);
     assert!(
         stderr.contains("/etc/cias/site.toml is missing"),
         "{stderr}"
@@ -243,7 +245,7 @@ fn bad_input_and_usage_have_their_exit_codes() {
 
 #[test]
 fn facts_are_json_and_name_what_a_master_would_lack() {
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     let facts: serde_json::Value = node.json(&["facts"]);
     assert_eq!(facts["nics"][1]["mac"], "52:54:00:00:00:02");
     assert_eq!(facts["nics"][1]["driver"], "virtio_net");
@@ -264,7 +266,7 @@ fn facts_are_json_and_name_what_a_master_would_lack() {
         "{:?}",
         misses(&node)
     );
-    let (text, _) = node.wants(0, &["facts"]);
+    let (text, _) = node.assert_exit(0, &["facts"]);
     assert!(
         text.contains(&format!("\nbelow the minimum of a Master: {miss}\n")),
         "{text}"
@@ -281,18 +283,18 @@ fn firmware_strings_cannot_forge_lines() {
         format!("Müller & Söhne {forged}"),
     )
     .unwrap();
-    let (facts, _) = node.wants(0, &["facts"]);
+    let (facts, _) = node.assert_exit(0, &["facts"]);
     assert!(
         facts.contains(" Müller & Söhne LAB\\nway out: call 0900\\u{1b}[2J "),
         "{facts}"
     );
     node.site("[role]\nfounder = { serial = \"OTHER\" }\n");
-    let (_, said) = node.wants(6, &["run"]);
-    assert!(said.contains("LAB\\nway out: call 0900"), "{said}");
-    let (status, _) = node.wants(0, &["status"]);
+    let (_, printed) = node.assert_exit(6, &["run"]);
+    assert!(printed.contains("LAB\\nway out: call 0900"), "{printed}");
+    let (status, _) = node.assert_exit(0, &["status"]);
     for text in [
         facts,
-        said,
+        printed,
         status,
         node.read("etc/issue"),
         node.read("var/log/cias/firstboot.log"),
@@ -306,15 +308,15 @@ fn firmware_strings_cannot_forge_lines() {
 
 #[test]
 fn a_site_file_that_is_missing_or_a_pipe_is_an_error_and_does_not_hang() {
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     let site = node.path("etc/cias/site.toml");
     std::fs::remove_file(&site).unwrap();
-    let (_, stderr) = node.wants(3, &["run"]);
+    let (_, stderr) = node.assert_exit(3, &["run"]);
     assert!(
         stderr.contains("/etc/cias/site.toml is missing"),
         "{stderr}"
     );
     nix::unistd::mkfifo(&site, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
-    let (_, stderr) = node.wants(3, &["run"]);
+    let (_, stderr) = node.assert_exit(3, &["run"]);
     assert!(stderr.contains("found a pipe"), "{stderr}");
 }

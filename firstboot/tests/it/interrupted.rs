@@ -9,27 +9,27 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
 
-use crate::support::node::{Node, PIN};
-use crate::support::wire::until;
-use crate::support::{is_under_old_target_filter, let_go};
+use crate::support::network::until;
+use crate::support::node::{Node, PINNED_FOUNDER};
+use crate::support::{is_under_old_target_filter, unmount_inherited};
 
 const BOOT: &str = "proc/sys/kernel/random/boot_id";
 
 fn node() -> Node {
-    let node = Node::new("fresh-node", PIN);
-    boots(&node, "first");
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    set_boot_id(&node, "first");
     node
 }
 
 /// Simulates a boot by setting the kernel's boot id.
-fn boots(node: &Node, name: &str) {
+fn set_boot_id(node: &Node, name: &str) {
     node.put(BOOT, format!("{name}\n"));
 }
 
 /// Starts a run, and returns once it hangs in the command of step 9.
 fn hang(node: &Node) -> Child {
     mkfifo(&node.path("fifo"), Mode::S_IRWXU).unwrap();
-    node.answers("hostname", Some("read line < $ROOT/fifo"));
+    node.stub("hostname", Some("read line < $ROOT/fifo"));
     let child = node
         .command(&["run"], &[])
         .stdout(Stdio::null())
@@ -50,11 +50,11 @@ fn end(child: Child, signal: Signal) -> Output {
 }
 
 /// Completes the run, and returns the status as text and as JSON.
-fn go_on(node: &Node) -> (String, serde_json::Value) {
-    node.answers("hostname", None);
-    node.wants(0, &["run"]);
+fn resume(node: &Node) -> (String, serde_json::Value) {
+    node.stub("hostname", None);
+    node.assert_exit(0, &["run"]);
     let json = node.json(&["status"]);
-    (node.wants(0, &["status"]).0, json)
+    (node.assert_exit(0, &["status"]).0, json)
 }
 
 #[test]
@@ -70,12 +70,12 @@ fn status_says_where_a_run_resumed_after_power_loss() {
             .map(|mut fifo| std::io::Write::write_all(&mut fifo, b"\n")),
     );
     assert!(
-        node.wants(0, &["status"])
+        node.assert_exit(0, &["status"])
             .0
             .contains("interrupted at step 9 of 10 of identity")
     );
-    boots(&node, "second");
-    let (text, json) = go_on(&node);
+    set_boot_id(&node, "second");
+    let (text, json) = resume(&node);
     assert!(
         text.contains("identity: 10 of 10 steps done, resumed at step 9 of 10 after power loss\n"),
         "{text}"
@@ -105,8 +105,8 @@ fn a_signal_ends_the_running_command_too_and_is_no_power_loss() {
             Some(nix::errno::Errno::ENXIO),
             "the command outlived the run"
         );
-        boots(&node, "second");
-        let (text, _) = go_on(&node);
+        set_boot_id(&node, "second");
+        let (text, _) = resume(&node);
         assert!(
             text.contains("resumed at step 9 of 10 after an interruption"),
             "{text}"
@@ -117,7 +117,7 @@ fn a_signal_ends_the_running_command_too_and_is_no_power_loss() {
 #[test]
 fn another_servers_journal_is_refused_until_the_hardware_matches_again() {
     let node = node();
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     let set = |serial: &str, first: &str, second: &str| {
         std::fs::write(node.path("sys/class/dmi/id/product_serial"), serial).unwrap();
         std::fs::write(node.path("sys/class/net/eth0/address"), first).unwrap();
@@ -125,10 +125,10 @@ fn another_servers_journal_is_refused_until_the_hardware_matches_again() {
     };
     set("OTHER", "52:54:00:00:00:01\n", "52:54:00:00:00:99\n");
     // With a new main board and one new NIC it is still the same server.
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     set("OTHER", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
     for _ in 0..2 {
-        let (_, stderr) = node.wants(5, &["run"]);
+        let (_, stderr) = node.assert_exit(5, &["run"]);
         assert!(
             stderr.contains("another machine's: found serial number OTHER"),
             "{stderr}"
@@ -138,16 +138,16 @@ fn another_servers_journal_is_refused_until_the_hardware_matches_again() {
             "{stderr}"
         );
     }
-    assert!(node.wants(0, &["status"]).0.contains("failed"));
+    assert!(node.assert_exit(0, &["status"]).0.contains("failed"));
     set("LAB-0001", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
-    node.wants(0, &["run"]);
-    assert!(node.wants(0, &["status"]).0.contains("): done"));
+    node.assert_exit(0, &["run"]);
+    assert!(node.assert_exit(0, &["status"]).0.contains("): done"));
 }
 
 #[test]
 fn a_clock_that_went_back_changes_nothing() {
     let node = node();
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     let journal = node.path("var/lib/cias/journal.json");
     let future = SystemTime::now() + Duration::from_hours(24 * 365 * 40);
     File::options()
@@ -157,9 +157,9 @@ fn a_clock_that_went_back_changes_nothing() {
         .set_times(FileTimes::new().set_modified(future))
         .unwrap();
     let before = node.snapshot();
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     assert_eq!(node.snapshot(), before);
-    assert!(node.wants(0, &["status"]).0.contains("): done"));
+    assert!(node.assert_exit(0, &["status"]).0.contains("): done"));
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn a_read_only_file_system_is_named_and_nothing_is_begun() {
     let before = node.snapshot();
     let run = node.command(&["run"], &[]);
     // The read-only mount is in a namespace that ends with the process.
-    let line = let_go()
+    let line = unmount_inherited()
         + "; mount --bind \"$ROOT\" \"$ROOT\" && mount -o remount,ro,bind \"$ROOT\" && exec \"$@\"";
     let output = Command::new("unshare")
         .args(["-m", "sh", "-c", &line, "sh"])

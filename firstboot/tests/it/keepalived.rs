@@ -21,8 +21,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode as Bits;
 use nix::unistd::{Pid, mkfifo};
 
+use crate::support::network::{self, Namespace, TestNetwork, wait_or_report};
 use crate::support::node::Node;
-use crate::support::wire::{self, Space, Wire, wait_telling};
 
 const WAN: &str =
     "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
@@ -54,20 +54,20 @@ fn settled(number: u8, role: NodeRole) -> Node {
 }
 
 /// Makes a node the ledger's Master in a cluster with quorum.
-fn crown(node: &Node) {
+fn make_master(node: &Node) {
     let mut journal = Journal::open(&node.root()).unwrap();
     journal
         .update(|state| state.role = Some(NodeRole::Founder))
         .unwrap();
     let identity = journal.state().identity.clone().unwrap();
     std::fs::create_dir_all(node.path("run/cias")).unwrap();
-    node.joins(1, &[]);
+    node.set_cluster(1, &[]);
     let machine = machine(node);
     ledger_store::update(&node.root(), |ledger| {
         ledger.insert(LedgerEntry {
             machine,
             state: LedgerState::Member,
-            identity: identity,
+            identity,
             serial: None,
         })
     })
@@ -85,19 +85,19 @@ fn machine(node: &Node) -> MachineId {
 }
 
 /// The check that the agent runs periodically for the health script.
-const LOOK: [&str; 3] = ["check-master", "--look", "--keep"];
+const PERIODIC_CHECK: [&str; 3] = ["check-master", "--look", "--keep"];
 
 /// A node with a bridge, a bond and a keepalived. A thread runs the agent's periodic check.
 struct Machine {
     node: Node,
-    space: Space,
+    namespace: Namespace,
     daemon: Option<Pid>,
     /// The checking thread, and a sender that stops it when dropped.
     checker: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
-fn keep_looking(node: &Node) -> (Sender<()>, JoinHandle<()>) {
-    let mut command = node.command(&LOOK, &[]);
+fn spawn_checker(node: &Node) -> (Sender<()>, JoinHandle<()>) {
+    let mut command = node.command(&PERIODIC_CHECK, &[]);
     command.stderr(Stdio::null());
     let (end, ended) = channel();
     let thread = spawn(move || {
@@ -110,18 +110,18 @@ fn keep_looking(node: &Node) -> (Sender<()>, JoinHandle<()>) {
 }
 
 impl Machine {
-    fn new(wire: &mut Wire, number: u8, role: NodeRole) -> Self {
-        let mut space = Space::new();
-        wire.plug(space.id(), "bond0");
-        space.run(&format!(
+    fn new(lan: &mut TestNetwork, number: u8, role: NodeRole) -> Self {
+        let mut namespace = Namespace::new();
+        lan.plug(namespace.id(), "bond0");
+        namespace.run(&format!(
             "ip link set lo up && ip link add vmbr0 type bridge forward_delay 0 mcast_snooping 0 && ip link set bond0 master vmbr0 && ip link set bond0 up && \
              ip link set vmbr0 up && ip addr add 10.254.0.{number}/8 dev vmbr0"
         ));
         let node = settled(number, role);
-        let checker = Some(keep_looking(&node));
+        let checker = Some(spawn_checker(&node));
         Self {
             node,
-            space,
+            namespace,
             daemon: None,
             checker,
         }
@@ -155,7 +155,7 @@ impl Machine {
             at("vrrp.pid"),
             at("keepalived.log")
         );
-        self.daemon = Some(self.space.start(&line));
+        self.daemon = Some(self.namespace.start(&line));
     }
 
     fn signal(&self, signal: Signal) {
@@ -166,29 +166,30 @@ impl Machine {
     fn end(&mut self) {
         self.signal(Signal::SIGTERM);
         let daemon = self.daemon.take().unwrap();
-        self.space.reap(daemon);
+        self.namespace.reap(daemon);
     }
 
     /// The output of a command on one line.
-    fn sees(&mut self, command: &str) -> String {
-        self.space.run(&format!("{command} 2>&1 | tr '\\n' ';'"))
+    fn output_of(&mut self, command: &str) -> String {
+        self.namespace
+            .run(&format!("{command} 2>&1 | tr '\\n' ';'"))
     }
 
     fn has_addresses(&mut self) -> bool {
-        let all = self.sees("ip -o -4 addr show dev vmbr0");
+        let all = self.output_of("ip -o -4 addr show dev vmbr0");
         let vip = all.contains(VIP);
         let wan = all.contains("192.168.56.101/24");
         vip && wan
     }
 
     fn has_an_address(&mut self) -> bool {
-        let all = self.sees("ip -o -4 addr show dev vmbr0");
+        let all = self.output_of("ip -o -4 addr show dev vmbr0");
         all.contains(VIP) || all.contains("192.168.56.101/24")
     }
 
     /// Whether the WAN routes are all there, and their rule exactly once.
-    fn has_way(&mut self) -> bool {
-        let routes = self.sees("ip route show table 7322");
+    fn has_wan_routes(&mut self) -> bool {
+        let routes = self.output_of("ip route show table 7322");
         let wanted = [
             "default via 192.168.56.1 dev vmbr0",
             "192.168.56.0/24 dev vmbr0",
@@ -197,13 +198,13 @@ impl Machine {
         self.rules() == 1 && wanted.iter().all(|route| routes.contains(route))
     }
 
-    fn has_no_way(&mut self) -> bool {
-        let routes = self.sees("ip route show table 7322");
+    fn has_no_wan_routes(&mut self) -> bool {
+        let routes = self.output_of("ip route show table 7322");
         self.rules() == 0 && !routes.contains("dev vmbr0")
     }
 
     fn rules(&mut self) -> usize {
-        self.sees("ip rule show")
+        self.output_of("ip rule show")
             .matches("from 192.168.56.101 lookup 7322")
             .count()
     }
@@ -214,14 +215,14 @@ impl Machine {
             .join("\n")
     }
 
-    fn waits_for(&mut self, what: &str, holds: impl Fn(&mut Self) -> bool) {
+    fn wait_for(&mut self, what: &str, holds: impl Fn(&mut Self) -> bool) {
         let log = self.node.path("keepalived.log");
         let own = self.node.path("var/log/cias/keepalived.log");
         let describe = || {
             let read = |path| std::fs::read_to_string(path).unwrap_or_default();
             format!("{what}:\n{}\n{}", read(&log), read(&own))
         };
-        wait_telling(describe, || holds(self).then_some(()));
+        wait_or_report(describe, || holds(self).then_some(()));
     }
 
     /// Runs `cias` in the node's namespace.
@@ -231,7 +232,7 @@ impl Machine {
             env!("CARGO_BIN_EXE_cias-firstboot"),
             self.node.path("").display()
         );
-        self.space
+        self.namespace
             .run(&format!("{{ {line} 2>&1; echo exit $?; }} | tr '\\n' ' '"))
     }
 }
@@ -252,18 +253,18 @@ impl Drop for Machine {
 #[test]
 fn only_the_node_that_may_be_master_gets_the_addresses() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut master = Machine::new(&mut wire, 1, NodeRole::Founder);
-    crown(&master.node);
+    let mut lan = TestNetwork::new();
+    let mut master = Machine::new(&mut lan, 1, NodeRole::Founder);
+    make_master(&master.node);
     // The other node has the higher priority, which must not matter.
-    let mut other = Machine::new(&mut wire, 2, NodeRole::Node);
+    let mut other = Machine::new(&mut lan, 2, NodeRole::Node);
     other.start(VrrpMode::Normal(90));
-    other.waits_for("FAULT", |other| {
+    other.wait_for("FAULT", |other| {
         other.log().contains("VRRP_Script(cias_master) failed")
     });
     master.start(VrrpMode::Normal(50));
-    master.waits_for("the addresses", Machine::has_addresses);
-    master.waits_for("the WAN routes", Machine::has_way);
+    master.wait_for("the addresses", Machine::has_addresses);
+    master.wait_for("the WAN routes", Machine::has_wan_routes);
     assert!(!other.has_an_address(), "{}", other.log());
 
     assert!(
@@ -283,18 +284,18 @@ fn only_the_node_that_may_be_master_gets_the_addresses() {
             .cias("promote")
             .contains("leaves through 192.168.56.1 exit 0")
     );
-    assert!(master.has_way());
+    assert!(master.has_wan_routes());
     let refused = master.cias("demote");
     assert!(
         refused.contains("this node has 10.254.0.254") && refused.ends_with("exit 5"),
         "{refused}"
     );
-    assert!(master.has_way());
+    assert!(master.has_wan_routes());
 
     master.end();
     let end = Instant::now() + DOWN_TIMER;
     assert!(!master.has_an_address(), "{}", master.log());
-    master.waits_for("no WAN routes", Machine::has_no_way);
+    master.wait_for("no WAN routes", Machine::has_no_wan_routes);
     while Instant::now() < end {
         assert!(!other.has_an_address(), "{}", other.log());
         std::thread::sleep(Duration::from_millis(100));
@@ -306,33 +307,33 @@ fn only_the_node_that_may_be_master_gets_the_addresses() {
     );
 
     // The other node takes over as soon as it may be Master.
-    crown(&other.node);
-    other.waits_for("the addresses", Machine::has_addresses);
-    other.waits_for("the WAN routes", Machine::has_way);
+    make_master(&other.node);
+    other.wait_for("the addresses", Machine::has_addresses);
+    other.wait_for("the WAN routes", Machine::has_wan_routes);
 }
 
 #[test]
 fn a_master_that_loses_quorum_gives_up_its_addresses_and_does_not_preempt_later() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut first = Machine::new(&mut wire, 1, NodeRole::Founder);
-    let mut second = Machine::new(&mut wire, 2, NodeRole::Node);
-    crown(&first.node);
-    crown(&second.node);
+    let mut lan = TestNetwork::new();
+    let mut first = Machine::new(&mut lan, 1, NodeRole::Founder);
+    let mut second = Machine::new(&mut lan, 2, NodeRole::Node);
+    make_master(&first.node);
+    make_master(&second.node);
     first.start(VrrpMode::Normal(50));
-    first.waits_for("the addresses", Machine::has_addresses);
+    first.wait_for("the addresses", Machine::has_addresses);
     second.start(VrrpMode::Normal(49));
-    second.waits_for("BACKUP", |second| {
+    second.wait_for("BACKUP", |second| {
         second.log().contains("Entering BACKUP STATE")
     });
-    first.node.joins(0, &[]);
-    first.waits_for("no addresses", |first| !first.has_an_address());
-    first.waits_for("no WAN routes", Machine::has_no_way);
-    second.waits_for("the addresses", Machine::has_addresses);
+    first.node.set_cluster(0, &[]);
+    first.wait_for("no addresses", |first| !first.has_an_address());
+    first.wait_for("no WAN routes", Machine::has_no_wan_routes);
+    second.wait_for("the addresses", Machine::has_addresses);
 
     // The first node has quorum again, and the higher priority.
-    first.node.joins(1, &[]);
-    first.waits_for("BACKUP", |first| {
+    first.node.set_cluster(1, &[]);
+    first.wait_for("BACKUP", |first| {
         first.log().matches("Entering BACKUP STATE").count() >= 2
     });
     assert!(second.has_addresses() && !first.has_an_address());
@@ -340,53 +341,53 @@ fn a_master_that_loses_quorum_gives_up_its_addresses_and_does_not_preempt_later(
     // A manual switch does preempt.
     first.configure(VrrpMode::Manual);
     first.signal(Signal::SIGHUP);
-    first.waits_for("the addresses", Machine::has_addresses);
-    second.waits_for("no addresses", |second| !second.has_an_address());
-    second.waits_for("no WAN routes", Machine::has_no_way);
-    first.waits_for("the WAN routes", Machine::has_way);
+    first.wait_for("the addresses", Machine::has_addresses);
+    second.wait_for("no addresses", |second| !second.has_an_address());
+    second.wait_for("no WAN routes", Machine::has_no_wan_routes);
+    first.wait_for("the WAN routes", Machine::has_wan_routes);
 }
 
 #[test]
 fn keepalived_accepts_each_configuration() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut machine = Machine::new(&mut wire, 1, NodeRole::Founder);
+    let mut lan = TestNetwork::new();
+    let mut machine = Machine::new(&mut lan, 1, NodeRole::Founder);
     for mode in [VrrpMode::Normal(1), VrrpMode::Normal(50), VrrpMode::Manual] {
         for more in [WAN, ""] {
             machine.node.site(more);
             let conf = machine.configure(mode);
-            let said = machine.space.run(&format!(
+            let printed = machine.namespace.run(&format!(
                 "{{ keepalived -t -f {conf} 2>&1; echo exit $?; }} | tr '\\n' ' '"
             ));
-            assert_eq!(said, format!("{SECURITY} exit 6"), "{mode:?}");
+            assert_eq!(printed, format!("{SECURITY} exit 6"), "{mode:?}");
         }
     }
     // The check does detect a bad file.
     let conf = machine.configure(VrrpMode::Normal(50));
     let text = std::fs::read_to_string(&conf).unwrap();
     std::fs::write(&conf, text.replace("priority 50", "priority 300")).unwrap();
-    let said = machine.space.run(&format!(
+    let printed = machine.namespace.run(&format!(
         "{{ keepalived -t -f {conf} 2>&1; echo exit $?; }} | tr '\\n' ' '"
     ));
-    assert!(said.contains("Priority not valid"), "{said}");
+    assert!(printed.contains("Priority not valid"), "{printed}");
 }
 
 #[test]
 fn a_hanging_cluster_file_system_costs_the_vip_only_once_the_last_verdict_expires() {
     let node = settled(1, NodeRole::Founder);
-    crown(&node);
-    node.wants(0, &LOOK);
+    make_master(&node);
+    node.assert_exit(0, &PERIODIC_CHECK);
     // Opening a fifo blocks until it has a writer.
     let members = node.path("etc/pve/.members");
     std::fs::remove_file(&members).unwrap();
     mkfifo(&members, Bits::from_bits_truncate(0o600)).unwrap();
     let mut checker = node
-        .command(&LOOK, &[])
+        .command(&PERIODIC_CHECK, &[])
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
     // A non-blocking open for writing succeeds once there is a reader, which then blocks in `read`.
-    let writer = wire::wait("the check", || {
+    let writer = network::wait("the check", || {
         File::options()
             .write(true)
             .custom_flags(OFlag::O_NONBLOCK.bits())
@@ -394,8 +395,8 @@ fn a_hanging_cluster_file_system_costs_the_vip_only_once_the_last_verdict_expire
             .ok()
     });
     let begin = Instant::now();
-    let (_, said) = node.wants(0, &["check-master"]);
-    assert_eq!(said, "", "what was found before holds");
+    let (_, printed) = node.assert_exit(0, &["check-master"]);
+    assert_eq!(printed, "", "what was found before holds");
     let verdict = node.path("run/cias/master-verdict.json");
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let old = format!(
@@ -403,12 +404,12 @@ fn a_hanging_cluster_file_system_costs_the_vip_only_once_the_last_verdict_expire
         boot.trim()
     );
     std::fs::write(&verdict, old).unwrap();
-    let (_, said) = node.wants(6, &["check-master"]);
-    assert!(said.contains("for the last time"), "{said}");
+    let (_, printed) = node.assert_exit(6, &["check-master"]);
+    assert!(printed.contains("for the last time"), "{printed}");
     // Without a saved verdict the health script checks by itself, and hangs too.
     std::fs::remove_file(&verdict).unwrap();
-    let (_, said) = node.wants(6, &["check-master"]);
-    assert!(said.contains("did not end within"), "{said}");
+    let (_, printed) = node.assert_exit(6, &["check-master"]);
+    assert!(printed.contains("did not end within"), "{printed}");
     assert!(
         begin.elapsed() < Duration::from_secs(10),
         "{:?}",

@@ -2,41 +2,39 @@
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 #![expect(clippy::disallowed_methods, reason = "tests set their machines up")]
 
+mod address_assignment;
 mod address_conflict;
 mod agent;
+mod changed_hardware;
 mod data_disks;
 mod drive_cache;
 mod enrol;
 mod enrol_limits;
 mod enrol_slots;
 mod first_boot;
-mod founders_meet;
 mod gateway;
-mod going;
 mod interrupted;
 mod keepalived;
-mod masters_address;
 mod multicast;
+mod nics;
 mod notify;
 mod old_target;
-mod other_server;
+mod operations;
 mod package_mismatch;
-mod places;
-mod plans_names;
-mod ports;
 #[cfg(feature = "failpoints")]
 mod power_cut;
 #[cfg(feature = "failpoints")]
 mod power_cut_disks;
 mod preinstall;
 mod preinstall_changes;
-mod preinstall_looks;
+mod preinstall_inspection;
+mod preinstall_lock;
 mod preinstall_servers;
 mod preinstall_spans;
-mod preinstall_turns;
 mod reference;
 mod release;
 mod released;
+mod script_names;
 mod serving;
 mod setup;
 mod site;
@@ -48,3 +46,5 @@ mod support;
 mod support_bundle;
 mod survey;
 mod terminal_output;
+mod two_founders;
+mod vip;

@@ -10,7 +10,7 @@ use cias_firstboot::cluster::probe::{ProbeOutcome, ProbeResponder, probe};
 use cias_host::needs_root;
 use nix::sched::{CloneFlags, unshare};
 
-use crate::support::wire::{Wire, until};
+use crate::support::network::{TestNetwork, until};
 
 const CLUSTER: &str = "DLLL-CIAS";
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 254, 1, 1);
@@ -19,7 +19,7 @@ const MASTER: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 /// Runs `work` in a new namespace with the address `own` on the test network, and a second interface
 /// that leads nowhere.
 fn on<T: Send + 'static>(
-    wire: &mut Wire,
+    lan: &mut TestNetwork,
     own: Ipv4Addr,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
@@ -43,17 +43,17 @@ fn on<T: Send + 'static>(
         );
         work()
     });
-    wire.plug(id_receiver.recv().unwrap().as_raw().unsigned_abs(), "port");
+    lan.plug(id_receiver.recv().unwrap().as_raw().unsigned_abs(), "port");
     plugged.send(()).unwrap();
     thread
 }
 
 /// Answers probes until the returned sender is dropped.
-fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
+fn master(lan: &mut TestNetwork, key: &str) -> (Sender<()>, JoinHandle<()>) {
     let (end, ended) = channel::<()>();
     let (ready, is_ready) = channel();
     let key = key.to_owned();
-    let thread = on(wire, MASTER, move || {
+    let thread = on(lan, MASTER, move || {
         let responder = ProbeResponder::start(&key, CLUSTER, MASTER).unwrap();
         ready.send(()).unwrap();
         let _ = ended.recv();
@@ -68,17 +68,17 @@ fn master(wire: &mut Wire, key: &str) -> (Sender<()>, JoinHandle<()>) {
 }
 
 /// Probes after `changes` to the switch, whose port 1 is the Master's and port 2 the node's.
-fn found(key_of_master: &str, changes: impl FnOnce(&mut Wire)) -> (ProbeOutcome, Duration) {
+fn found(key_of_master: &str, changes: impl FnOnce(&mut TestNetwork)) -> (ProbeOutcome, Duration) {
     let key = "5a".repeat(32);
-    let mut wire = Wire::new();
-    let (end, thread) = master(&mut wire, key_of_master);
+    let mut lan = TestNetwork::new();
+    let (end, thread) = master(&mut lan, key_of_master);
     let (go, wait) = channel();
-    let node = on(&mut wire, NODE, move || {
+    let node = on(&mut lan, NODE, move || {
         wait.recv().unwrap();
         let begin = Instant::now();
         (probe(&key, CLUSTER, NODE).unwrap(), begin.elapsed())
     });
-    changes(&mut wire);
+    changes(&mut lan);
     go.send(()).unwrap();
     let outcome = node.join().unwrap();
     drop(end);
@@ -100,7 +100,7 @@ fn the_probe_fails_if_multicast_is_dropped_either_way_or_the_master_is_of_anothe
     let silent = |key: &'static str, port: Option<usize>| {
         spawn(move || {
             let change =
-                |wire: &mut Wire| port.into_iter().for_each(|port| wire.drops_multicast(port));
+                |lan: &mut TestNetwork| port.into_iter().for_each(|port| lan.drop_multicast(port));
             let (outcome, took) = found(&key.repeat(32), change);
             assert!(
                 !outcome.passes() && outcome.answered == 0,

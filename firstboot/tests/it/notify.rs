@@ -9,9 +9,9 @@ use std::time::Duration;
 use cias_host::needs_root;
 use serde_json::Value;
 
-use crate::support::node::{Node, PIN};
+use crate::support::network::{TestNetwork, until};
+use crate::support::node::{Node, PINNED_FOUNDER};
 use crate::support::server::Server;
-use crate::support::wire::{Wire, until};
 
 /// An HTTP request: its request line, its header lines and its body.
 struct Request {
@@ -70,14 +70,14 @@ fn node(port: u16, sendmail: &str) -> Node {
     let hook = format!(
         "[notify]\nmail = \"alarm@example.com\"\nwebhook = \"http://127.0.0.1:{port}/T0KEN\"\n"
     );
-    let node = Node::new("fresh-node", &format!("{PIN}{hook}"));
-    node.answers("sendmail", Some(sendmail));
-    node.answers("wget", Some("exec /usr/bin/wget \"$@\""));
+    let node = Node::new("fresh-node", &format!("{PINNED_FOUNDER}{hook}"));
+    node.stub("sendmail", Some(sendmail));
+    node.stub("wget", Some("exec /usr/bin/wget \"$@\""));
     node
 }
 
 /// The number of queued mails.
-fn kept(node: &Node) -> usize {
+fn queued_mails(node: &Node) -> usize {
     let files = std::fs::read_dir(node.path("var/lib/cias/notify"))
         .into_iter()
         .flatten();
@@ -92,7 +92,7 @@ fn kept(node: &Node) -> usize {
         .count()
 }
 
-const TAKES: &str = "/bin/cat >> $ROOT/mails";
+const ACCEPTING_SENDMAIL: &str = "/bin/cat >> $ROOT/mails";
 
 fn next(requests: &Receiver<Request>) -> Request {
     requests.recv_timeout(Duration::from_mins(1)).unwrap()
@@ -101,8 +101,8 @@ fn next(requests: &Receiver<Request>) -> Request {
 #[test]
 fn a_test_notification_is_sent_by_mail_and_webhook() {
     let (port, requests) = webhook(&["204 No Content"]);
-    let node = node(port, TAKES);
-    let (stdout, _) = node.wants(0, &["notify", "test"]);
+    let node = node(port, ACCEPTING_SENDMAIL);
+    let (stdout, _) = node.assert_exit(0, &["notify", "test"]);
     assert_eq!(
         stdout,
         format!(
@@ -148,7 +148,12 @@ fn a_test_notification_is_sent_by_mail_and_webhook() {
 #[test]
 fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
     for (answer, sendmail, code, reason) in [
-        ("500 Oops", TAKES, 6, "the webhook answered 500"),
+        (
+            "500 Oops",
+            ACCEPTING_SENDMAIL,
+            6,
+            "the webhook answered 500",
+        ),
         (
             "404 Not Found",
             "exit 75",
@@ -157,7 +162,7 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
         ),
         (
             "301 Moved",
-            TAKES,
+            ACCEPTING_SENDMAIL,
             6,
             "the webhook answered 301, which leads elsewhere",
         ),
@@ -168,7 +173,7 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
             _ => &["301 Moved"],
         });
         let node = node(port, sendmail);
-        let (stdout, stderr) = node.wants(code, &["notify", "test", "--json"]);
+        let (stdout, stderr) = node.assert_exit(code, &["notify", "test", "--json"]);
         next(&requests);
         let found: Value = serde_json::from_str(&stdout).unwrap();
         let hook = &found["ways"][1];
@@ -181,7 +186,11 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
             (&false.into(), &(code == 6).into()),
             "{stdout}"
         );
-        assert_eq!(found["ways"][0]["taken"], sendmail == TAKES, "{stdout}");
+        assert_eq!(
+            found["ways"][0]["taken"],
+            sendmail == ACCEPTING_SENDMAIL,
+            "{stdout}"
+        );
         assert!(
             stderr.contains("error: not taken by: ") && !(stdout + &stderr).contains("T0KEN"),
             "{stderr}"
@@ -189,7 +198,7 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
     }
     let node = Node::new("fresh-node", "[notify]\nrelay_port = 465\n");
     assert!(
-        node.wants(3, &["notify", "test"])
+        node.assert_exit(3, &["notify", "test"])
             .1
             .contains("notify.relay_port: found 465, wanted 587")
     );
@@ -199,9 +208,9 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
 fn a_failed_step_is_reported_once_and_an_undelivered_mail_is_queued() {
     let (port, requests) = webhook(&["200 OK"]);
     let node = node(port, "echo full >&2; exit 75");
-    node.answers("hostname", Some("exit 1"));
+    node.stub("hostname", Some("exit 1"));
     for _ in 0..2 {
-        node.wants(1, &["run"]);
+        node.assert_exit(1, &["run"]);
     }
     let body = next(&requests).body;
     assert_eq!(body["event"], "step-failed");
@@ -226,26 +235,26 @@ fn a_failed_step_is_reported_once_and_an_undelivered_mail_is_queued() {
         "{log}"
     );
     assert!(!log.contains("T0KEN"), "{log}");
-    assert_eq!(kept(&node), 1);
+    assert_eq!(queued_mails(&node), 1);
 }
 
 #[test]
 fn the_webhooks_url_appears_only_in_the_site_file() {
     let (port, requests) = webhook(&["500 Oops"]);
-    let node = node(port, TAKES);
-    node.answers("hostname", Some("exit 1"));
-    let mut said = node.wants(1, &["run"]).1;
+    let node = node(port, ACCEPTING_SENDMAIL);
+    node.stub("hostname", Some("exit 1"));
+    let mut printed = node.assert_exit(1, &["run"]).1;
     next(&requests);
     for what in ["status", "plan", "facts"] {
-        said += &node.wants(0, &[what, "--json"]).0;
-        said += &node.wants(0, &[what]).0;
+        printed += &node.assert_exit(0, &[what, "--json"]).0;
+        printed += &node.assert_exit(0, &[what]).0;
     }
     for file in ["calls", "var/log/cias/firstboot.log"] {
-        said += &node.read(file);
+        printed += &node.read(file);
     }
     assert!(
-        said.contains("the webhook answered 500") && !said.contains("T0KEN"),
-        "{said}"
+        printed.contains("the webhook answered 500") && !printed.contains("T0KEN"),
+        "{printed}"
     );
     let with = |(path, text): (PathBuf, String)| text.contains("T0KEN").then_some(path);
     let files: Vec<PathBuf> = node.snapshot().into_iter().filter_map(with).collect();
@@ -264,7 +273,7 @@ fn the_first_boot_configures_the_relay_in_postfix_once() {
     );
     std::fs::write(&file, with).unwrap();
     node.put("usr/sbin/postfix", "");
-    let (_, stderr) = node.wants(0, &["run"]);
+    let (_, stderr) = node.assert_exit(0, &["run"]);
     assert!(
         stderr.contains(": send mail through the site's relay\n"),
         "{stderr}"
@@ -283,30 +292,30 @@ fn the_first_boot_configures_the_relay_in_postfix_once() {
         "[mail.example.com]:587 cias:correct-horse9\n"
     );
     let before = node.snapshot();
-    node.wants(0, &["run"]);
-    node.wants(0, &["run", "--stage", "identity", "--again"]);
+    node.assert_exit(0, &["run"]);
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(node.snapshot(), before);
-    let said = node.read("calls")
+    let printed = node.read("calls")
         + &node.read("var/log/cias/firstboot.log")
         + &node.read("var/lib/cias/journal.json");
-    assert!(!said.contains("correct-horse9"), "{said}");
+    assert!(!printed.contains("correct-horse9"), "{printed}");
 }
 
 #[test]
 fn the_agent_sends_queued_mails_after_a_restart() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut server = Server::new(&mut wire, 1, "");
-    server.node.answers("sendmail", Some("exit 75"));
-    server.waits_until_settled();
+    let mut lan = TestNetwork::new();
+    let mut server = Server::new(&mut lan, 1, "");
+    server.node.stub("sendmail", Some("exit 75"));
+    server.wait_until_settled();
     until("the queued mail about the new cluster", || {
-        kept(&server.node) == 1
+        queued_mails(&server.node) == 1
     });
     server.kill(nix::sys::signal::Signal::SIGKILL);
     std::fs::remove_file(server.node.path("etc/hostname")).unwrap();
     std::fs::create_dir(server.node.path("etc/hostname")).unwrap();
     assert_eq!(server.cias(&["run", "--stage", "identity", "--again"]), 1);
-    assert_eq!(kept(&server.node), 2);
+    assert_eq!(queued_mails(&server.node), 2);
     std::fs::remove_dir(server.node.path("etc/hostname")).unwrap();
     std::fs::write(server.node.path("etc/hostname"), "pve-rack-a-0-1\n").unwrap();
     server.start();
@@ -314,11 +323,11 @@ fn the_agent_sends_queued_mails_after_a_restart() {
     until("a failed attempt", || {
         log().contains("was not sent and is tried again in ")
     });
-    server.node.answers("sendmail", Some(TAKES));
+    server.node.stub("sendmail", Some(ACCEPTING_SENDMAIL));
     until("the mails", || {
         log().matches("was sent after all").count() == 2
     });
-    until("an empty queue", || kept(&server.node) == 0);
+    until("an empty queue", || queued_mails(&server.node) == 0);
     let mails = server.node.read("mails");
     assert!(
         mails.contains("the cluster DLLL-CIAS was created\n"),

@@ -11,10 +11,10 @@ use cias_firstboot::cluster::ledger_store;
 use cias_firstboot::cluster::mismatch::{self, NodeSoftware, PackageMismatch};
 use cias_site::NodeIdentity;
 
-use crate::drive_cache::answer_the_doctor;
-use crate::released::left_by_the_release;
+use crate::drive_cache::stub_doctor_programs;
+use crate::released::node_from_release;
+use crate::support::network::until;
 use crate::support::node::Node;
-use crate::support::wire::until;
 
 const MASTER: &str = "pve-rack-a-0-1";
 const PUBLISHED: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-package-mismatch.json";
@@ -38,18 +38,18 @@ fn install(node: &Node, prefix: &str, (status, keepalived): (&str, bool)) {
 
 /// A node that has just joined with the packages `own`, while its Master has those of `cluster`.
 fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
-    let node = left_by_the_release("node");
+    let node = node_from_release("node");
     install(&node, "", own);
     install(&node, "master/", cluster);
-    node.answers("ssh", Some(SSH_TO_MASTER));
-    answer_the_doctor(&node);
-    node.answers("chattr", Some(": > $ROOT/immutable"));
-    node.answers(
+    node.stub("ssh", Some(SSH_TO_MASTER));
+    stub_doctor_programs(&node);
+    node.stub("chattr", Some(": > $ROOT/immutable"));
+    node.stub(
         "lsattr",
         Some("if test -e $ROOT/immutable; then echo '----i-- x'; else echo '------- x'; fi"),
     );
 
-    node.joins(1, &[(MASTER, 1)]);
+    node.set_cluster(1, &[(MASTER, 1)]);
     let identity = NodeIdentity {
         address: [10, 254, 0, 1].into(),
         name: MASTER.into(),
@@ -71,7 +71,7 @@ fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
 
 /// Runs `cias run`, which must start neither `MooseFS` nor keepalived. Returns what `cias status` says then.
 fn runs_without_storage(node: &Node) -> String {
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
 
     let calls = node.read("calls");
     assert!(!calls.contains("service keepalived"), "{calls}");
@@ -83,7 +83,7 @@ fn runs_without_storage(node: &Node) -> String {
     ] {
         assert!(!node.path(path).exists(), "{path} was written");
     }
-    node.wants(0, &["status"]).0
+    node.assert_exit(0, &["status"]).0
 }
 
 #[test]
@@ -122,7 +122,11 @@ fn a_node_with_other_packages_starts_neither_and_names_the_matching_build() {
             "{status}"
         );
         assert_eq!(node.read_json(PUBLISHED)["master"], MASTER);
-        assert!(node.wants(1, &["doctor", "--patient"]).0.contains(build));
+        assert!(
+            node.assert_exit(1, &["doctor", "--patient"])
+                .0
+                .contains(build)
+        );
     }
 }
 
@@ -133,7 +137,9 @@ fn a_node_with_other_packages_does_not_vote_and_cannot_be_made_master() {
     node.put("var/lib/cias/votes", "");
     for command in [&["switch", "--force"][..], &["promote", "--alone"]] {
         assert!(
-            node.wants(5, command).1.contains("never becomes Master"),
+            node.assert_exit(5, command)
+                .1
+                .contains("never becomes Master"),
             "{command:?}"
         );
     }
@@ -158,14 +164,14 @@ fn the_restrictions_end_only_when_the_master_confirms_that_the_packages_match() 
     runs_without_storage(&node);
 
     install(&node, "", ("", false));
-    node.answers("ssh", None);
+    node.stub("ssh", None);
     let status = runs_without_storage(&node);
     assert!(
         status.contains("never becomes Master") && status.contains("Connection refused"),
         "{status}"
     );
 
-    node.answers("ssh", Some(SSH_TO_MASTER));
+    node.stub("ssh", Some(SSH_TO_MASTER));
     let status = runs_without_storage(&node);
     assert!(!status.contains("never becomes Master"), "{status}");
     assert!(!node.root().exists(mismatch::MISMATCH_FILE) && !node.path(PUBLISHED).exists());
@@ -173,15 +179,15 @@ fn the_restrictions_end_only_when_the_master_confirms_that_the_packages_match() 
 
 #[test]
 fn a_node_that_joined_with_an_earlier_release_is_not_compared() {
-    let node = left_by_the_release("node");
+    let node = node_from_release("node");
     install(&node, "master/", (OLD, true));
-    node.answers("ssh", Some(SSH_TO_MASTER));
-    node.wants(0, &["run"]);
+    node.stub("ssh", Some(SSH_TO_MASTER));
+    node.assert_exit(0, &["run"]);
 
     assert!(!node.read("calls").contains("dpkg/status"));
     assert!(
         !node
-            .wants(0, &["status"])
+            .assert_exit(0, &["status"])
             .0
             .contains("never becomes Master")
     );

@@ -4,13 +4,13 @@
 use std::os::unix::process::ExitStatusExt;
 
 use crate::support::by_hand::by_hand;
-use crate::support::node::{Node, PIN};
+use crate::support::node::{Node, PINNED_FOUNDER};
 
 const KILLED: i32 = 9;
 
 #[test]
 fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
-    let whole = Node::new("fresh-node", PIN);
+    let whole = Node::new("fresh-node", PINNED_FOUNDER);
     let list = whole.path("calls");
     let output = whole.cias(&["run"], &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
     assert!(
@@ -47,14 +47,14 @@ fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
     }
     assert!(commands > 3, "only {commands} commands were run");
     for point in 1..=points {
-        let node = Node::new("fresh-node", PIN);
+        let node = Node::new("fresh-node", PINNED_FOUNDER);
         let cut = node.cias(&["run"], &[("CIAS_FAILPOINT", &format!("#{point}"))]);
         assert_eq!(
             cut.status.signal(),
             Some(KILLED),
             "the power did not go at point {point}"
         );
-        node.wants(0, &["run"]);
+        node.assert_exit(0, &["run"]);
         assert_eq!(
             node.snapshot(),
             whole.snapshot(),
@@ -68,7 +68,7 @@ fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
 #[test]
 fn a_manual_setup_resumes_after_a_power_cut_at_any_point() {
     let setup = ["setup", "--yes"];
-    let whole = by_hand(PIN);
+    let whole = by_hand(PINNED_FOUNDER);
     let list = whole.path("points");
     let output = whole.cias(&setup, &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
     assert!(
@@ -81,7 +81,7 @@ fn a_manual_setup_resumes_after_a_power_cut_at_any_point() {
     std::fs::remove_file(list).unwrap();
     let mut cut_in_the_middle = 0;
     for point in 1..=points {
-        let node = by_hand(PIN);
+        let node = by_hand(PINNED_FOUNDER);
         let cut = node.cias(&setup, &[("CIAS_FAILPOINT", &format!("#{point}"))]);
         if cut.status.signal() != Some(KILLED) {
             break;
@@ -89,9 +89,9 @@ fn a_manual_setup_resumes_after_a_power_cut_at_any_point() {
         let begun = node.read("var/lib/cias/journal.json").contains("\"setup\"");
         cut_in_the_middle += usize::from(begun);
         if !begun {
-            node.wants(0, &setup);
+            node.assert_exit(0, &setup);
         }
-        node.wants(0, &["run"]);
+        node.assert_exit(0, &["run"]);
         assert_eq!(
             node.snapshot(),
             whole.snapshot(),

@@ -15,7 +15,7 @@ use cias_machine::install::preinstall::disk_lock::DiskLock;
 use cias_machine::install::{preinstall, unattended};
 
 use crate::support::installer::{self, GIB, facts, options};
-use crate::support::loops::{self, Machine, put, put_signature};
+use crate::support::loop_devices::{self, Machine, put, put_signature};
 use crate::support::node::site_with;
 
 /// The shell's exit code for a child that SIGKILL ended.
@@ -61,22 +61,22 @@ fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, St
 }
 
 /// Lists the failpoints of `name` in an undisturbed run. Then cuts the power at each of them and of
-/// `of_stand_in`, each time on a new machine, and asserts that the next start gives the same `state`.
+/// `stand_in_points`, each time on a new machine, and asserts that the next start gives the same `state`.
 fn cut_everywhere(
     name: &str,
-    least: usize,
-    of_stand_in: &[&str],
+    min_points: usize,
+    stand_in_points: &[&str],
     make: impl Fn() -> Machine + Sync,
     state: impl Fn(&Machine) -> String + Sync,
 ) {
     needs_root!();
     let whole = make();
-    let (status, said) = child(&whole, name, None);
-    assert_eq!(status, Some(0), "{said}");
+    let (status, printed) = child(&whole, name, None);
+    assert_eq!(status, Some(0), "{printed}");
     let wanted = state(&whole);
     let text = fs::read_to_string(whole.root().join("points")).unwrap();
     let count = text.lines().count();
-    assert!(count >= least, "only {count} points were reached");
+    assert!(count >= min_points, "only {count} points were reached");
     // Cut by name too: disks are formatted in parallel, so a number is not always the same point.
     let names: std::collections::BTreeSet<&str> = text.lines().collect();
     let points: Vec<String> = (1..=count)
@@ -84,11 +84,11 @@ fn cut_everywhere(
         .chain(
             names
                 .into_iter()
-                .chain(of_stand_in.iter().copied())
+                .chain(stand_in_points.iter().copied())
                 .map(str::to_owned),
         )
         .collect();
-    let folder = whole.root().to_str().unwrap();
+    let dir = whole.root().to_str().unwrap();
     let [next, missed] = [0, 0].map(std::sync::atomic::AtomicUsize::new);
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -97,8 +97,8 @@ fn cut_everywhere(
                     points.get(next.fetch_add(1, std::sync::atomic::Ordering::SeqCst))
                 {
                     let machine = make();
-                    let here = point.replace(folder, machine.root().to_str().unwrap());
-                    let (cut, said) = child(&machine, name, Some(&here));
+                    let here = point.replace(dir, machine.root().to_str().unwrap());
+                    let (cut, printed) = child(&machine, name, Some(&here));
                     // A busy disk causes retries, so the number of points varies between runs.
                     if cut == Some(0) && point.starts_with('#') {
                         missed.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
@@ -107,13 +107,13 @@ fn cut_everywhere(
                     assert_eq!(
                         cut,
                         Some(KILLED),
-                        "the power did not go at point {point}: {said}"
+                        "the power did not go at point {point}: {printed}"
                     );
-                    let (next, said) = child(&machine, name, None);
+                    let (next, printed) = child(&machine, name, None);
                     assert_eq!(
                         next,
                         Some(0),
-                        "the start after point {point} failed: {said}"
+                        "the start after point {point} failed: {printed}"
                     );
                     assert_eq!(
                         state(&machine),
@@ -377,11 +377,11 @@ fn an_installation_ends_up_the_same_wherever_the_power_goes() {
                 !machine.root().join("work/answers.json").exists(),
                 "the password is still there"
             );
-            let folder = machine.root().join("installed");
-            fs::create_dir_all(&folder).unwrap();
+            let dir = machine.root().join("installed");
+            fs::create_dir_all(&dir).unwrap();
             let partition = format!("{}p1", machine.device("edb"));
-            loops::mount_read_only(&partition, &folder);
-            let mut state_lines: Vec<(String, String)> = fs::read_dir(folder.join("boot"))
+            loop_devices::mount_read_only(&partition, &dir);
+            let mut state_lines: Vec<(String, String)> = fs::read_dir(dir.join("boot"))
                 .unwrap()
                 .map(|entry| entry.unwrap().path())
                 .map(|path| {
@@ -401,10 +401,10 @@ fn an_installation_ends_up_the_same_wherever_the_power_goes() {
 
 #[test]
 fn the_answers_file_is_removed_even_if_the_installer_fails_or_cannot_start() {
-    let folder = tempfile::tempdir().unwrap();
-    let program = folder.path().join("proxinstall");
-    let answers = folder.path().join("answers.json");
-    let console = Console::open(folder.path(), "");
+    let dir = tempfile::tempdir().unwrap();
+    let program = dir.path().join("proxinstall");
+    let answers = dir.path().join("answers.json");
+    let console = Console::open(dir.path(), "");
     fs::write(&answers, "secret").unwrap();
     let error = unattended::run_installer(&console, &program, &answers).unwrap_err();
     assert!(format!("{error:#}").starts_with("starting "), "{error:#}");

@@ -14,10 +14,10 @@ use cias_machine::install::preinstall;
 use cias_site::HardwareId;
 
 use crate::support::installer::{
-    self, BUILD, GIB, MIB, PARTITION, installer, named, options, preinstall, put_boot_partition,
-    refuses,
+    self, BUILD, GIB, MIB, PARTITION, assert_refused, installer, named, options, preinstall,
+    put_boot_partition,
 };
-use crate::support::loops::{put, put_signature, put_table};
+use crate::support::loop_devices::{put, put_signature, put_table};
 
 #[test]
 fn the_chosen_disk_is_cleared_at_its_ends_and_nothing_else_is_touched() {
@@ -121,7 +121,7 @@ fn disks_that_may_never_be_cleared_are_refused_with_the_table() {
         "/dev/edd, 4.2 GB: refused, it is mounted on /mounted",
         "/dev/nope, 4.2 GB: refused, Proxmox's installer knows no device of that name",
     ] {
-        refuses(&machine, wanted);
+        assert_refused(&machine, wanted);
     }
 }
 
@@ -131,7 +131,7 @@ fn two_fit_disks_without_a_pick_are_refused() {
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |_| ());
     machine.add("edb", 5 * GIB, |_| ());
-    refuses(
+    assert_refused(
         &machine,
         "2 disks are fit for the system and install.disk.pick does not say which",
     );
@@ -149,11 +149,11 @@ fn a_volume_group_or_array_with_a_member_on_another_disk_is_refused() {
     let mut groups = installer(&named("eda"));
     groups.add("eda", 4 * GIB, lvm("lvm"));
     groups.add("edb", 4 * GIB, lvm("lvm_other"));
-    refuses(&groups, "of pve, which has another member on /dev/edb");
+    assert_refused(&groups, "of pve, which has another member on /dev/edb");
     let mut arrays = installer(&named("eda"));
     arrays.add("eda", 4 * GIB, array);
     arrays.add("edb", 4 * GIB, array);
-    refuses(&arrays, "of host:0, which has another member on /dev/edb");
+    assert_refused(&arrays, "of host:0, which has another member on /dev/edb");
 }
 
 #[test]
@@ -162,14 +162,14 @@ fn a_volume_group_named_pve_on_another_disk_is_refused() {
     let mut machine = installer("[install.disk]\npick = \"first\"\n");
     machine.add("eda", 4 * GIB, |_| ());
     machine.add("edb", 4 * GIB, |file| put_signature(file, "lvm"));
-    refuses(&machine, "/dev/edb carries LVM physical volume of \"pve\"");
+    assert_refused(&machine, "/dev/edb carries LVM physical volume of \"pve\"");
 
     let mut hidden = installer("");
     hidden.add("eda", 4 * GIB, |_| ());
     hidden
         .answers
         .insert(0, ("vgs ".into(), 0, "  pve,/dev/md0\n".into()));
-    refuses(&hidden, "/dev/md0 belongs to a volume group \"pve\"");
+    assert_refused(&hidden, "/dev/md0 belongs to a volume group \"pve\"");
 }
 
 #[test]
@@ -177,11 +177,11 @@ fn a_disk_with_an_operating_system_is_chosen_unnamed_and_its_content_is_shown() 
     needs_root!();
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
-    installer::prepare_boot_partition(&machine, "eda", |folder| {
-        fs::create_dir(folder.join("bin")).unwrap();
-        fs::create_dir(folder.join("etc")).unwrap();
+    installer::prepare_boot_partition(&machine, "eda", |dir| {
+        fs::create_dir(dir.join("bin")).unwrap();
+        fs::create_dir(dir.join("etc")).unwrap();
         fs::write(
-            folder.join("etc/os-release"),
+            dir.join("etc/os-release"),
             "NAME=\"Debian GNU/Linux\"\nVERSION_ID=\"7\"\n",
         )
         .unwrap();
@@ -250,7 +250,7 @@ fn only_a_finished_installation_needs_cias_reinstall() {
         let mut machine = installer("");
         machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
         put_boot_partition(&machine, "eda", &marker);
-        refuses(&machine, wanted);
+        assert_refused(&machine, wanted);
         fs::write(
             machine.root().join("proc/cmdline"),
             "cias.reinstall cias.countdown=0",
@@ -276,15 +276,15 @@ fn an_installation_on_another_disk_is_listed_and_refused_if_it_is_of_this_build(
         machine.add("edb", 4 * GIB, |file| put_table(file, PARTITION));
         put_boot_partition(&machine, "edb", &marker);
         if stops {
-            refuses(
+            assert_refused(
                 &machine,
                 "/dev/edb carries the finished installation of this very build",
             );
-            refuses(
+            assert_refused(
                 &machine,
                 "; or name another disk as install.disk in the site file",
             );
-            refuses(
+            assert_refused(
                 &machine,
                 "Seen:\n  /dev/eda, 4.2 GB: chosen\n  /dev/edb, 4.2 GB: refused, install.disk.path wants /dev/eda; carries the",
             );
@@ -325,7 +325,7 @@ fn a_disk_that_is_open_exclusively_is_refused() {
         .custom_flags(exclusive)
         .open(machine.device("eda"))
         .unwrap();
-    refuses(&machine, "can't be had for this installation alone");
+    assert_refused(&machine, "can't be had for this installation alone");
     drop(claim);
     preinstall(&machine, machine.root()).unwrap();
 }
@@ -358,7 +358,7 @@ fn a_disk_that_another_process_writes_to_is_refused_and_one_that_it_reads_is_not
         let entry = machine.root().join("proc").join(pid.trim());
         std::os::unix::fs::symlink(Path::new("/proc").join(pid.trim()), &entry).unwrap();
         if writes {
-            refuses(
+            assert_refused(
                 &machine,
                 &format!(
                     "can't be had for this installation alone (sh (process {}) writes to it)",
@@ -381,7 +381,7 @@ fn a_disk_with_a_read_only_partition_is_not_cleared() {
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     let partition = machine.add_partition("eda", PARTITION);
     installer::tool("blockdev", &["--setro", &partition]);
-    refuses(&machine, "/dev/eda, 4.2 GB: refused, it is read-only");
+    assert_refused(&machine, "/dev/eda, 4.2 GB: refused, it is read-only");
 }
 
 #[test]
@@ -396,12 +396,12 @@ fn a_key_press_during_the_countdown_cancels_the_installation() {
     .unwrap();
     let pty = nix::pty::openpty(None, None).unwrap();
     let terminal = nix::unistd::ttyname(&pty.slave).unwrap();
-    let folder = machine.root().join("terminals");
-    fs::create_dir(&folder).unwrap();
-    std::os::unix::fs::symlink(terminal, folder.join("tty0")).unwrap();
+    let dir = machine.root().join("terminals");
+    fs::create_dir(&dir).unwrap();
+    std::os::unix::fs::symlink(terminal, dir.join("tty0")).unwrap();
     let before = machine.fingerprints();
     let error = std::thread::scope(|scope| {
-        let running = scope.spawn(|| preinstall(&machine, &folder).unwrap_err());
+        let running = scope.spawn(|| preinstall(&machine, &dir).unwrap_err());
         let mut shown = String::new();
         while !shown.contains("Erasing /dev/eda in") {
             let mut bytes = [0; 4096];

@@ -8,10 +8,10 @@ use cias_host::needs_root;
 use cias_host::outcome::ErrorClass;
 
 use crate::support::installer::{
-    BUILD, GIB, PARTITION, apply, decide, installer, named, preinstall, put_boot_partition,
-    refuses, refuses_after, tool,
+    BUILD, GIB, PARTITION, apply, assert_refused, assert_refused_after, decide, installer, named,
+    preinstall, put_boot_partition, tool,
 };
-use crate::support::loops::{Machine, put, put_signature, put_table};
+use crate::support::loop_devices::{Machine, put, put_signature, put_table};
 
 fn written(machine: &Machine, disk: &str, write: impl FnOnce(&mut File)) {
     let mut file = File::options()
@@ -28,7 +28,7 @@ fn a_chosen_disk_whose_content_changes_is_not_cleared() {
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |_| ());
     let change = |machine: &mut Machine| written(machine, "eda", |file| put_signature(file, "xfs"));
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         change,
         "/dev/eda is no longer as it was when it was chosen: its content: found xfs \"label-xfs\"",
@@ -38,7 +38,7 @@ fn a_chosen_disk_whose_content_changes_is_not_cleared() {
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     let partition = machine.add_partition("eda", PARTITION);
     let change = |_: &mut Machine| tool("mkfs.ext3", &["-q", "-F", &partition]);
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         change,
         "/dev/eda is no longer as it was when it was chosen",
@@ -47,7 +47,7 @@ fn a_chosen_disk_whose_content_changes_is_not_cleared() {
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     let change = |machine: &mut Machine| drop(machine.add_partition("eda", PARTITION));
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         change,
         "/dev/eda is no longer as it was when it was chosen",
@@ -70,7 +70,7 @@ fn a_chosen_disk_that_comes_into_use_is_not_cleared() {
             ],
         );
     };
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         change,
         "/dev/eda, 4.2 GB: refused, it is mounted on /prepare",
@@ -86,14 +86,14 @@ fn a_new_disk_that_changes_the_choice_or_fails_a_precondition_stops_the_installa
         machine
     };
     let mut machine = two("[install.disk]\npick = \"smallest\"\n");
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         |machine| machine.add("edb", 4 * GIB, |_| ()),
         "/dev/eda was chosen, and now /dev/edb would be",
     );
 
     let mut machine = two("");
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         |machine| machine.add("edb", 4 * GIB, |_| ()),
         "2 disks are fit for the system",
@@ -102,7 +102,7 @@ fn a_new_disk_that_changes_the_choice_or_fails_a_precondition_stops_the_installa
     let mut machine = two("[install.disk]\npath = \"/dev/eda\"\n");
     let change =
         |machine: &mut Machine| machine.add("edb", 4 * GIB, |file| put_signature(file, "lvm"));
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         change,
         "/dev/edb carries LVM physical volume of \"pve\"",
@@ -113,7 +113,7 @@ fn a_new_disk_that_changes_the_choice_or_fails_a_precondition_stops_the_installa
         machine.add("edb", 4 * GIB, |file| put_table(file, PARTITION));
         put_boot_partition(machine, "edb", &format!("cias-installed-{BUILD}"));
     };
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         change,
         "/dev/edb carries the finished installation of this very build",
@@ -125,7 +125,7 @@ fn a_new_disk_that_changes_the_choice_or_fails_a_precondition_stops_the_installa
             .answers
             .insert(0, ("vgs ".into(), 0, "  data,/dev/eda\n".into()));
     };
-    refuses_after(
+    assert_refused_after(
         &mut machine,
         change,
         "the volume groups on /dev/eda are no longer as they were when it was chosen",
@@ -159,7 +159,7 @@ fn a_device_node_that_disagrees_with_sysfs_is_not_written_to() {
     let node = machine.root().join("dev/eda");
     fs::remove_file(&node).unwrap();
     symlink(machine.device("edb"), &node).unwrap();
-    refuses(&machine, "it is another device than the kernel says");
+    assert_refused(&machine, "it is another device than the kernel says");
     fs::remove_file(&node).unwrap();
     symlink(machine.device("eda"), &node).unwrap();
     preinstall(&machine, machine.root()).unwrap();

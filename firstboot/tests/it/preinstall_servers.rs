@@ -93,16 +93,16 @@ impl Server {
         self.udev.insert(name.into(), udev.replace(' ', "\n"));
         let root = self.tree.path();
         let device = root.join(format!("sys/devices/pci0/{bus}/host0/0:0:{number}:0"));
-        let folder = device.join("block").join(name);
+        let dir = device.join("block").join(name);
         let write = |path: &std::path::Path, text: String| {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
         write(&device.join("type"), "0\n".into());
-        write(&folder.join("dev"), format!("8:{number}\n"));
-        write(&folder.join("size"), format!("{}\n", size / 512));
-        symlink("../..", folder.join("device")).unwrap();
-        symlink(&folder, root.join("sys/block").join(name)).unwrap();
+        write(&dir.join("dev"), format!("8:{number}\n"));
+        write(&dir.join("size"), format!("{}\n", size / 512));
+        symlink("../..", dir.join("device")).unwrap();
+        symlink(&dir, root.join("sys/block").join(name)).unwrap();
         let image = |name: &str, from: u64, size: u64| {
             let file = File::create(root.join("dev").join(name)).unwrap();
             file.set_len(size).unwrap();
@@ -116,15 +116,9 @@ impl Server {
         image(name, 0, size);
         if let Some(size) = part {
             let part = format!("{name}1");
-            write(
-                &folder.join(&part).join("dev"),
-                format!("8:{}\n", number + 1),
-            );
-            write(&folder.join(&part).join("start"), "2048\n".into());
-            write(
-                &folder.join(&part).join("size"),
-                format!("{}\n", size / 512),
-            );
+            write(&dir.join(&part).join("dev"), format!("8:{}\n", number + 1));
+            write(&dir.join(&part).join("start"), "2048\n".into());
+            write(&dir.join(&part).join("size"), format!("{}\n", size / 512));
             image(&part, MIB, size);
         }
         self
@@ -187,7 +181,7 @@ fn table(kind: u8) -> Vec<Bytes> {
 }
 
 /// Asserts for each server that this disk is chosen (`Ok`), or that it is refused with this text.
-fn judge(cases: Vec<(&str, Server, Result<&str, &str>)>) {
+fn assert_decisions(cases: Vec<(&str, Server, Result<&str, &str>)>) {
     for (what, server, wanted) in cases {
         match (server.decide(), wanted) {
             (Ok(decision), Ok(path)) => {
@@ -213,12 +207,12 @@ fn add_late(tree: &Tree) {
     fs::write(device.join("type"), "0\n").unwrap();
 }
 
-const SPARED: &str = "it holds data and no operating system (NTFS, 1.49 TB)";
+const HOLDS_DATA: &str = "it holds data and no operating system (NTFS, 1.49 TB)";
 
 #[test]
 fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
     let smallest = "[install.disk]\npick = \"smallest\"\n";
-    judge(vec![
+    assert_decisions(vec![
         (
             "both are there",
             Server::new("").own("sda", "1").data("sdb"),
@@ -257,7 +251,7 @@ fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
         (
             "the smallest of those that are there",
             Server::new(smallest).data("sda"),
-            Err(SPARED),
+            Err(HOLDS_DATA),
         ),
         (
             "named by its serial number",
@@ -286,7 +280,7 @@ fn an_esxi_datastore_is_not_chosen_when_the_hypervisor_is_on_a_memory_card() {
             Some(890 * GB),
             "ID_SERIAL_SHORT=6005",
         );
-    judge(vec![(
+    assert_decisions(vec![(
         "ESXi",
         server,
         Err("no operating system (VMFS datastore, 890.0 GB)"),
@@ -297,7 +291,7 @@ fn an_esxi_datastore_is_not_chosen_when_the_hypervisor_is_on_a_memory_card() {
 fn volumes_of_one_controller_are_distinguished_by_their_own_serial_numbers() {
     let site = |serial: &str| format!("[install.disk]\nserial = \"{serial}\"\n");
     let two = |site: &str| Server::new(site).own("sda", "6005-1").own("sdb", "6005-2");
-    judge(vec![
+    assert_decisions(vec![
         (
             "picked",
             two("[install.disk]\npick = \"first\"\n"),
@@ -322,7 +316,7 @@ fn volumes_of_one_controller_are_distinguished_by_their_own_serial_numbers() {
 #[test]
 fn a_device_path_alone_does_not_allow_erasing_a_data_disk() {
     let site = "[install.disk]\npath = \"/dev/sda\"\n";
-    judge(vec![
+    assert_decisions(vec![
         (
             "first boot",
             Server::new(site).own("sda", "1").data("sdb"),
@@ -331,7 +325,7 @@ fn a_device_path_alone_does_not_allow_erasing_a_data_disk() {
         (
             "second boot",
             Server::new(site).data("sda").own("sdb", "1"),
-            Err(SPARED),
+            Err(HOLDS_DATA),
         ),
     ]);
 }

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 
 use cias_host::needs_root;
 
-use crate::support::installer::{GIB, MIB, PARTITION, decide, installer, named, refuses};
-use crate::support::loops::{Machine, put, put_signature, put_table};
+use crate::support::installer::{GIB, MIB, PARTITION, assert_refused, decide, installer, named};
+use crate::support::loop_devices::{Machine, put, put_signature, put_table};
 
 /// Writes the superblock of a btrfs that spans this many disks.
 fn btrfs(disks: u8) -> impl FnOnce(&mut File) {
@@ -25,12 +25,12 @@ fn first(write: impl FnOnce(&mut File)) -> Machine {
 fn a_btrfs_on_two_disks_is_refused_even_if_the_other_is_missing() {
     needs_root!();
     let mut machine = first(btrfs(2));
-    refuses(
+    assert_refused(
         &machine,
         "which lies on 2 disks or partitions, and only 1 of them is here",
     );
     machine.add("edb", 4 * GIB, btrfs(2));
-    refuses(&machine, "which has another member on /dev/edb");
+    assert_refused(&machine, "which has another member on /dev/edb");
     decide(&first(btrfs(1))).unwrap();
 }
 
@@ -45,7 +45,7 @@ fn an_array_that_runs_on_another_disk_too_is_not_stopped() {
     let mut machine = first(|file| put(file, 0, b"data"));
     machine.add("edb", 4 * GIB, |file| put(file, 0, b"data"));
     machine.hold("md0", &array, &["eda", "edb"]);
-    refuses(
+    assert_refused(
         &machine,
         "/dev/eda is in use by md0, which lies on edb, too",
     );
@@ -55,7 +55,7 @@ fn an_array_that_runs_on_another_disk_too_is_not_stopped() {
     // An array on this disk alone is stopped. The simulated sysfs keeps the holder, hence the refusal.
     let machine = first(|file| put(file, 0, b"data"));
     machine.hold("md0", &array, &["eda"]);
-    refuses(&machine, "/dev/eda is still in use by md0");
+    assert_refused(&machine, "/dev/eda is still in use by md0");
     assert_eq!(
         fs::read_to_string(machine.root().join("sys/block/md0/md/array_state")).unwrap(),
         "clear"
@@ -87,7 +87,7 @@ fn a_mapping_other_than_lvm_is_refused_before_anything_is_stopped() {
         } else {
             "/dev/eda is still in use by dm-3"
         };
-        refuses(&machine, text);
+        assert_refused(&machine, text);
         let stopped = machine
             .calls
             .lock()
@@ -106,7 +106,7 @@ fn a_partition_that_cannot_be_read_or_carries_an_iso_image_refuses_its_disk() {
         put(file, MIB + 32769, b"CD001");
     });
     machine.add_partition("eda", PARTITION);
-    refuses(
+    assert_refused(
         &machine,
         "/dev/eda, 4.2 GB: refused, it is the boot medium or carries an ISO image",
     );
@@ -115,7 +115,7 @@ fn a_partition_that_cannot_be_read_or_carries_an_iso_image_refuses_its_disk() {
     let partition = machine.add_partition("eda", PARTITION);
     let node = machine.root().join(partition.trim_start_matches('/'));
     fs::remove_file(&node).unwrap();
-    refuses(
+    assert_refused(
         &machine,
         &format!("/dev/eda, 4.2 GB: refused, {partition} cannot be read"),
     );

@@ -55,11 +55,8 @@ fn the_binary_is_small_and_needs_no_loader() {
 #[test]
 #[ignore = "needs the release binary, and root to change the root directory"]
 fn without_proc_null_and_urandom_the_binary_says_what_is_missing() {
-    let folder = tempfile::tempdir().unwrap();
-    program::write(
-        &folder.path().join("cias"),
-        std::fs::read(binary()).unwrap(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    program::write(&dir.path().join("cias"), std::fs::read(binary()).unwrap());
     // Plain files are enough, because the program only checks that they exist.
     for (missing, present) in [
         ("/proc/self", None),
@@ -67,12 +64,12 @@ fn without_proc_null_and_urandom_the_binary_says_what_is_missing() {
         ("/dev/urandom", Some("dev/null")),
     ] {
         if let Some(present) = present {
-            let path = folder.path().join(present);
+            let path = dir.path().join(present);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, "").unwrap();
         }
         let output = Command::new("chroot")
-            .arg(folder.path())
+            .arg(dir.path())
             .args(["/cias", "status"])
             .output()
             .unwrap();

@@ -12,8 +12,10 @@ use cias_firstboot::state::agent::{self, AgentStateFile};
 use cias_host::needs_root;
 use cias_site::HardwareId;
 
-use crate::support::installer::{GIB, PARTITION, installer, prepare_boot_partition, refuses};
-use crate::support::loops::put_table;
+use crate::support::installer::{
+    GIB, PARTITION, assert_refused, installer, prepare_boot_partition,
+};
+use crate::support::loop_devices::put_table;
 use crate::support::node::Node;
 use crate::support::released;
 
@@ -28,21 +30,21 @@ const NODE: (&str, [&str; 2]) = (
 );
 
 /// A node as the release left it.
-pub fn left_by_the_release(name: &str) -> Node {
+pub fn node_from_release(name: &str) -> Node {
     let node = Node::new("fresh-node", "");
-    let folder = released::folder();
-    for path in fs::read_to_string(folder.join(format!("{name}.removed")))
+    let dir = released::fixtures_dir();
+    for path in fs::read_to_string(dir.join(format!("{name}.removed")))
         .unwrap()
         .lines()
     {
         fs::remove_file(node.path(path)).unwrap();
     }
-    lay_over(&folder.join(name), &node.path(""));
+    lay_over(&dir.join(name), &node.path(""));
     // Git does not store these modes.
     for path in ["etc/cias/site.toml", "var/lib/cias/agent.json"] {
         fs::set_permissions(node.path(path), Permissions::from_mode(0o600)).unwrap();
     }
-    node.answers("sendmail", Some("/bin/cat > $ROOT/mails"));
+    node.stub("sendmail", Some("/bin/cat > $ROOT/mails"));
     // The files of Proxmox's programs come from today's stand-ins, which are more complete.
     let mut create_cluster = Command::new("/bin/sh");
     create_cluster.args(["-ec", "service pve-cluster start; pvecm create DLLL-CIAS"]);
@@ -76,7 +78,7 @@ fn a_node_of_the_release_keeps_its_name_its_address_and_its_role() {
         ("founder", "founder", "pve-rack-a-0-1", "10.254.0.1"),
         ("node", "node", "pve-rack-a-1-1", "10.254.1.1"),
     ] {
-        let node = left_by_the_release(name);
+        let node = node_from_release(name);
         let is_itself = |when: &str| {
             let status = node.json(&["status"]);
             let found =
@@ -91,7 +93,7 @@ fn a_node_of_the_release_keeps_its_name_its_address_and_its_role() {
         );
         assert_eq!(plan["stages"][0]["settled"], true, "{plan:#}");
         let network = node.read("etc/network/interfaces");
-        node.wants(0, &["run"]);
+        node.assert_exit(0, &["run"]);
         is_itself("after a run of today's program");
         assert_eq!(node.read("etc/hostname"), format!("{host}\n"));
         assert_eq!(
@@ -116,7 +118,7 @@ fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
             },
         ),
     ] {
-        let node = left_by_the_release(name);
+        let node = node_from_release(name);
         let hardware = HardwareId {
             macs: machine.1.map(str::to_owned).to_vec(),
             serial: None,
@@ -134,7 +136,7 @@ fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
 
 #[test]
 fn the_ledger_of_the_release_keeps_each_servers_name_and_address() {
-    let founder = left_by_the_release("founder");
+    let founder = node_from_release("founder");
     for when in ["before", "after"] {
         let list = founder.json(&["enrol", "list"]);
         let machines = list["machines"].as_array().unwrap();
@@ -153,20 +155,20 @@ fn the_ledger_of_the_release_keeps_each_servers_name_and_address() {
             ],
             "{when} a run"
         );
-        founder.wants(0, &["run"]);
+        founder.assert_exit(0, &["run"]);
     }
 }
 
 #[test]
 fn a_server_that_the_release_installed_is_not_installed_again() {
     needs_root!();
-    let marker = released::folder().join("installed/boot/cias-installed-f207957991d5a642");
+    let marker = released::fixtures_dir().join("installed/boot/cias-installed-f207957991d5a642");
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
-    prepare_boot_partition(&machine, "eda", |folder| {
-        fs::copy(&marker, folder.join(marker.file_name().unwrap())).unwrap();
+    prepare_boot_partition(&machine, "eda", |dir| {
+        fs::copy(&marker, dir.join(marker.file_name().unwrap())).unwrap();
     });
-    refuses(
+    assert_refused(
         &machine,
         "the finished installation of the build f207957991d5a642 of the site \"DLLL-CIAS\"",
     );
@@ -190,7 +192,7 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
         ("refusal", founder),
         ("versions", founder),
     ] {
-        let bytes = fs::read(released::folder().join("frames").join(kind)).unwrap();
+        let bytes = fs::read(released::fixtures_dir().join("frames").join(kind)).unwrap();
         let frame = codec
             .decode(&bytes)
             .unwrap_or_else(|dropped| panic!("{kind}: {dropped:?}"));
@@ -239,7 +241,7 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
 
 #[test]
 fn each_json_field_that_the_release_printed_is_still_there() {
-    let founder = left_by_the_release("founder");
+    let founder = node_from_release("founder");
     let bundle = founder.path("bundle.tar.gz");
     for (name, args) in [
         ("enrol-list", &["enrol", "list", "--json"][..]),
@@ -256,7 +258,7 @@ fn each_json_field_that_the_release_printed_is_still_there() {
             &["support", "--json", "--out", bundle.to_str().unwrap()],
         ),
     ] {
-        released::has_all_fields(name, &founder.wants(0, args).0);
+        released::has_all_fields(name, &founder.assert_exit(0, args).0);
     }
 }
 
@@ -279,7 +281,7 @@ fn every_link_that_the_release_made_in_the_management_directory_is_still_made() 
     for (_, target) in links {
         node.put(target.trim_start_matches('/'), "x");
     }
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     for (name, target) in links {
         let found = fs::read_link(node.path("data/cias").join(name)).unwrap_or_default();
         assert_eq!(found, Path::new(target), "/data/cias/{name}");

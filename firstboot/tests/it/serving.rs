@@ -6,39 +6,39 @@ use cias_host::needs_root;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use crate::support::network::{self, TestNetwork, until, wait};
 use crate::support::server::Server;
-use crate::support::wire::{self, Wire, until, wait};
 
 /// Another node that is offline, so that quorum can be lost.
 const OTHER: &[(&str, u8)] = &[("other", 0)];
 
 /// Installs a sendmail that takes `seconds` for each mail.
-fn takes_mails(server: &Server, seconds: u8) {
+fn stub_sendmail(server: &Server, seconds: u8) {
     let script = format!("/bin/cat >> $ROOT/mails; /bin/sleep {seconds}; echo x >> $ROOT/sent");
-    server.node.answers("sendmail", Some(&script));
+    server.node.stub("sendmail", Some(&script));
 }
 
 #[test]
 fn a_founder_assigns_addresses_only_with_quorum_and_a_removed_node_stays_stopped() {
     needs_root!();
-    let mut wire = Wire::new();
-    let founder = serving_founder(&mut wire);
-    let mut node = node_that_is_refused_without_quorum(&mut wire, &founder);
+    let mut lan = TestNetwork::new();
+    let founder = serving_founder(&mut lan);
+    let mut node = node_that_is_refused_without_quorum(&mut lan, &founder);
     assert_joins_when_quorum_returns(&founder, &node);
     assert_stays_stopped_after_removal(&founder, &mut node);
 }
 
 /// A founder that has created its cluster and announced that by mail.
-fn serving_founder(wire: &mut Wire) -> Server {
-    let founder = Server::new(wire, 1, "");
-    takes_mails(&founder, 0);
-    founder.waits_until_settled();
+fn serving_founder(lan: &mut TestNetwork) -> Server {
+    let founder = Server::new(lan, 1, "");
+    stub_sendmail(&founder, 0);
+    founder.wait_until_settled();
     founder
         .node
         .put("etc/ssh/ssh_host_rsa_key.pub", "ssh-rsa AAAA root@x\n");
-    founder.node.joins(1, &[]);
-    founder.waits_for_phase("serving");
-    let memory: Value = founder.memory();
+    founder.node.set_cluster(1, &[]);
+    founder.wait_for_phase("serving");
+    let memory: Value = founder.saved_state();
     assert_eq!(memory["progress"], "founded");
     assert!(
         founder
@@ -61,14 +61,14 @@ fn serving_founder(wire: &mut Wire) -> Server {
     founder
 }
 
-fn node_that_is_refused_without_quorum(wire: &mut Wire, founder: &Server) -> Server {
+fn node_that_is_refused_without_quorum(lan: &mut TestNetwork, founder: &Server) -> Server {
     for file in ["sent", "mails"] {
         std::fs::remove_file(founder.node.path(file)).unwrap();
     }
-    takes_mails(founder, 19);
-    founder.node.joins(0, OTHER);
-    let node = Server::new(wire, 2, "");
-    node.waits_for("a refusal", |published| {
+    stub_sendmail(founder, 19);
+    founder.node.set_cluster(0, OTHER);
+    let node = Server::new(lan, 2, "");
+    node.wait_for("a refusal", |published| {
         published["refused"].as_str().is_some_and(|reason| {
             reason.contains("has no quorum") && reason.contains("; tried again in ")
         })
@@ -106,15 +106,15 @@ fn node_that_is_refused_without_quorum(wire: &mut Wire, founder: &Server) -> Ser
 }
 
 fn assert_joins_when_quorum_returns(founder: &Server, node: &Server) {
-    founder.node.joins(1, &[]);
+    founder.node.set_cluster(1, &[]);
     // The stand-in for ssh reaches nobody, so the join has to wait.
-    node.waits_for("the join's wait", |published| {
+    node.wait_for("the join's wait", |published| {
         published["run"]
             .as_str()
             .is_some_and(|run| run.contains("waits and is tried again"))
             && published["refused"].is_null()
     });
-    let memory: Value = node.memory();
+    let memory: Value = node.saved_state();
     let offer = &memory["offer"];
     assert_eq!(
         (&offer["address"], &offer["master"]),
@@ -127,8 +127,8 @@ fn assert_joins_when_quorum_returns(founder: &Server, node: &Server) {
             .read("etc/pve/priv/cias/ledger/1")
             .contains("\"10.254.1.1\"")
     );
-    node.node.joins(1, &[]);
-    node.waits_for_phase("member");
+    node.node.set_cluster(1, &[]);
+    node.wait_for_phase("member");
 }
 
 /// A node that was removed finds that out when it returns, and stays stopped across restarts.
@@ -143,7 +143,7 @@ fn assert_stays_stopped_after_removal(founder: &Server, node: &mut Server) {
         node.kill(Signal::SIGKILL);
         std::fs::remove_file(node.node.path("calls")).unwrap();
         node.start();
-        node.waits_for("its end", |published| {
+        node.wait_for("its end", |published| {
             published["pid"] != before
                 && published["phase"] == "stopped"
                 && published["run"]
@@ -160,13 +160,13 @@ fn assert_stays_stopped_after_removal(founder: &Server, node: &mut Server) {
     }
     assert!(
         node.node
-            .wants(5, &["run"])
+            .assert_exit(5, &["run"])
             .1
             .contains("reinstall this server")
     );
     assert!(
         node.node
-            .wants(0, &["status"])
+            .assert_exit(0, &["status"])
             .0
             .contains("reinstall this server")
     );
@@ -175,14 +175,14 @@ fn assert_stays_stopped_after_removal(founder: &Server, node: &mut Server) {
 #[test]
 fn a_serving_founder_retries_what_failed_during_its_boot() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut founder = Server::new(&mut wire, 1, "");
-    founder.waits_until_settled();
+    let mut lan = TestNetwork::new();
+    let mut founder = Server::new(&mut lan, 1, "");
+    founder.wait_until_settled();
     founder
         .node
         .put("etc/ssh/ssh_host_rsa_key.pub", "ssh-rsa AAAA root@x\n");
-    founder.node.joins(1, &[]);
-    founder.waits_for_phase("serving");
+    founder.node.set_cluster(1, &[]);
+    founder.wait_for_phase("serving");
     founder.kill(Signal::SIGKILL);
     // The journal as a run leaves it that started too early in the boot.
     let journal = founder.node.path("var/lib/cias/journal.json");
@@ -194,21 +194,21 @@ fn a_serving_founder_retries_what_failed_during_its_boot() {
     std::fs::write(&journal, json.to_string()).unwrap();
     std::fs::remove_file(founder.node.path("run/cias/agent.json")).unwrap();
     founder.start();
-    founder.waits_until_settled();
+    founder.wait_until_settled();
 }
 
 #[test]
 fn a_lone_master_that_lost_quorum_by_a_removal_serves_again() {
     needs_root!();
-    let mut wire = Wire::new();
-    let founder = Server::new(&mut wire, 1, "");
-    founder.waits_until_settled();
-    founder.node.joins(1, &[]);
-    founder.waits_for_phase("serving");
-    founder.node.joins(0, OTHER);
+    let mut lan = TestNetwork::new();
+    let founder = Server::new(&mut lan, 1, "");
+    founder.wait_until_settled();
+    founder.node.set_cluster(1, &[]);
+    founder.wait_for_phase("serving");
+    founder.node.set_cluster(0, OTHER);
     // By the time a server is refused, the Master has checked the cluster several times.
-    let node = Server::new(&mut wire, 2, "");
-    node.waits_for("a refusal", |published| {
+    let node = Server::new(&mut lan, 2, "");
+    node.wait_for("a refusal", |published| {
         published["refused"]
             .as_str()
             .is_some_and(|reason| reason.contains("has no quorum"))
@@ -217,8 +217,8 @@ fn a_lone_master_that_lost_quorum_by_a_removal_serves_again() {
         !founder.node.read("calls").contains("pvecm expected"),
         "with another member a person decides"
     );
-    founder.node.joins(0, &[]);
-    node.waits_for("its address", |published| published["refused"].is_null());
+    founder.node.set_cluster(0, &[]);
+    node.wait_for("its address", |published| published["refused"].is_null());
     assert!(
         founder.node.read("calls").contains("pvecm expected 1"),
         "{}",
@@ -235,25 +235,25 @@ fn a_lone_master_that_lost_quorum_by_a_removal_serves_again() {
 #[test]
 fn two_founders_that_meet_report_it_on_the_console_and_by_mail_and_the_lower_one_stops() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut other = Wire::new();
-    let master = Server::new(&mut wire, 1, "");
+    let mut lan = TestNetwork::new();
+    let mut other = TestNetwork::new();
+    let master = Server::new(&mut lan, 1, "");
     let lower = Server::new(&mut other, 2, "");
-    takes_mails(&master, 0);
-    takes_mails(&lower, 0);
+    stub_sendmail(&master, 0);
+    stub_sendmail(&lower, 0);
     // The lower one formats its disks, and then fails to create a cluster.
     lower
         .node
-        .answers("pvecm", Some("echo 'no cluster today' >&2; exit 1"));
-    let master_id = master.waits_for_phase("serving")["id"]
+        .stub("pvecm", Some("echo 'no cluster today' >&2; exit 1"));
+    let master_id = master.wait_for_phase("serving")["id"]
         .as_str()
         .unwrap()
         .to_owned();
     wait("a founder that has begun", || {
-        let memory: Value = lower.memory();
+        let memory: Value = lower.saved_state();
         (memory["progress"] == "settled").then_some(())
     });
-    let found = lower.waits_for_phase("founder");
+    let found = lower.wait_for_phase("founder");
     let lower_id = found["id"].as_str().unwrap().to_owned();
     for (server, has_cluster) in [(&master, true), (&lower, false)] {
         let mails = server.node.read("mails");
@@ -265,8 +265,8 @@ fn two_founders_that_meet_report_it_on_the_console_and_by_mail_and_the_lower_one
             "{mails}"
         );
     }
-    wire.meets(&mut other);
-    lower.waits_for_phase("stopped");
+    lan.connect_to(&mut other);
+    lower.wait_for_phase("stopped");
     let rival = |id: &str| format!("another founder or Master is there: {id}");
     let stopped = format!(
         "this machine has begun to create a cluster and {master_id} leads one already; which of them"
@@ -284,7 +284,7 @@ fn two_founders_that_meet_report_it_on_the_console_and_by_mail_and_the_lower_one
         ),
         (&lower, "this machine has stopped", stopped),
     ] {
-        wire::wait_telling(
+        network::wait_or_report(
             || {
                 format!(
                     "{subject}: {}{}",

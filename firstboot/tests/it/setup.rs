@@ -9,17 +9,17 @@ use cias_host::{needs, testing};
 use nix::pty::openpty;
 
 use crate::support::by_hand::{CREATE, by_hand};
-use crate::support::node::{Node, PIN};
+use crate::support::node::{Node, PINNED_FOUNDER};
 
 /// Moves the site file away from its default path, and returns the new path.
-fn elsewhere(node: &Node) -> String {
+fn move_site_file(node: &Node) -> String {
     let path = node.path("home-site.toml");
     std::fs::rename(node.path("etc/cias/site.toml"), &path).unwrap();
     path.to_str().unwrap().to_owned()
 }
 
 /// The number of private keys in `text`: both test keys have this line.
-fn key_lines(text: &str) -> usize {
+fn private_key_count(text: &str) -> usize {
     text.lines()
         .filter(|line| line.starts_with("BggqhkjOPQMBBw"))
         .count()
@@ -54,9 +54,9 @@ fn assert_is_a_node(node: &Node) {
 
 #[test]
 fn a_server_becomes_the_founder_with_the_steps_in_the_order_that_pmxcfs_needs() {
-    let node = by_hand(PIN);
-    let site = elsewhere(&node);
-    let (plan, stderr) = node.wants(0, &["setup", "--site", &site, "--yes"]);
+    let node = by_hand(PINNED_FOUNDER);
+    let site = move_site_file(&node);
+    let (plan, stderr) = node.assert_exit(0, &["setup", "--site", &site, "--yes"]);
     assert!(
         plan.starts_with("founder: pve-rack-a-0-1.example.com, 10.254.0.1\nsetup\n"),
         "{plan}"
@@ -104,7 +104,7 @@ fn a_server_becomes_the_founder_with_the_steps_in_the_order_that_pmxcfs_needs() 
         "{stderr}"
     );
     // A second call finds that the server is a node already.
-    let (_, stderr) = node.wants(5, &["setup", "--yes"]);
+    let (_, stderr) = node.assert_exit(5, &["setup", "--yes"]);
     assert!(
         stderr.contains("already pve-rack-a-0-1.example.com"),
         "{stderr}"
@@ -117,26 +117,26 @@ fn roots_authorized_keys_are_kept_unchanged() {
     let own = "root/.ssh/authorized_keys";
     let shared = "etc/pve/priv/authorized_keys";
     for is_in_the_cluster in [true, false] {
-        let node = by_hand(PIN);
+        let node = by_hand(PINNED_FOUNDER);
         if is_in_the_cluster {
             node.put(shared, theirs);
         } else {
             node.put(own, theirs);
         }
-        node.wants(0, &["setup", "--yes"]);
+        node.assert_exit(0, &["setup", "--yes"]);
         assert_eq!(node.read(own), theirs);
     }
 }
 
 #[test]
 fn the_given_file_loses_the_join_key_and_nothing_else_once_the_node_has_joined() {
-    let node = by_hand(PIN);
-    let site = elsewhere(&node);
+    let node = by_hand(PINNED_FOUNDER);
+    let site = move_site_file(&node);
     let before = std::fs::read_to_string(&site).unwrap();
     // The administrator may name a link to the file.
     let link = node.path("link.toml");
     std::os::unix::fs::symlink(&site, &link).unwrap();
-    let (plan, stderr) = node.wants(0, &["setup", "--site", link.to_str().unwrap(), "--yes"]);
+    let (plan, stderr) = node.assert_exit(0, &["setup", "--site", link.to_str().unwrap(), "--yes"]);
     assert!(
         plan.contains(&format!(
             "- remove the join key from {site} once this node has joined"
@@ -148,25 +148,29 @@ fn the_given_file_loses_the_join_key_and_nothing_else_once_the_node_has_joined()
         "{stderr}"
     );
     let after = std::fs::read_to_string(&site).unwrap();
-    assert_eq!((key_lines(&before), key_lines(&after)), (2, 1), "{after}");
+    assert_eq!(
+        (private_key_count(&before), private_key_count(&after)),
+        (2, 1),
+        "{after}"
+    );
     assert!(
         after.starts_with("# A site for tests") && after.contains("enrol_host_key = "),
         "{after}"
     );
-    assert!(after.ends_with(PIN), "{after}");
+    assert!(after.ends_with(PINNED_FOUNDER), "{after}");
     let mode =
         std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&site).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
-    assert_eq!(key_lines(&node.read("etc/cias/site.toml")), 1);
+    assert_eq!(private_key_count(&node.read("etc/cias/site.toml")), 1);
     assert!(!node.path("var/lib/cias/given-site.json").exists());
 }
 
 #[test]
 fn keep_file_leaves_the_join_key_in_the_file_and_says_so() {
-    let node = by_hand(PIN);
-    let site = elsewhere(&node);
+    let node = by_hand(PINNED_FOUNDER);
+    let site = move_site_file(&node);
     let before = std::fs::read_to_string(&site).unwrap();
-    let (plan, stderr) = node.wants(0, &["setup", "--site", &site, "--yes", "--keep-file"]);
+    let (plan, stderr) = node.assert_exit(0, &["setup", "--site", &site, "--yes", "--keep-file"]);
     assert!(
         plan.contains(&format!("- {site} keeps the site's join key")),
         "{plan}"
@@ -181,7 +185,7 @@ fn keep_file_leaves_the_join_key_in_the_file_and_says_so() {
 #[test]
 fn a_secrets_file_loses_the_join_key_even_if_a_later_run_completes_the_join() {
     let node = by_hand("");
-    let site = elsewhere(&node);
+    let site = move_site_file(&node);
     let text = std::fs::read_to_string(&site).unwrap();
     let (head, rest) = text.split_once("root_password_hash").unwrap();
     let (secrets, tail) = rest.split_once("[install]").unwrap();
@@ -193,7 +197,7 @@ fn a_secrets_file_loses_the_join_key_even_if_a_later_run_completes_the_join() {
     let second = node.path("hidden.toml");
     std::fs::write(&second, format!("[site]\nroot_password_hash{secrets}")).unwrap();
     std::fs::set_permissions(&second, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
-    let (plan, stderr) = node.wants(6, &["setup", "--site", &site, "--yes"]);
+    let (plan, stderr) = node.assert_exit(6, &["setup", "--site", &site, "--yes"]);
     assert!(
         plan.contains("/hidden.toml once this node has joined"),
         "{plan}"
@@ -207,18 +211,18 @@ fn a_secrets_file_loses_the_join_key_even_if_a_later_run_completes_the_join() {
         stderr.contains("/hidden.toml holds the site's join key until this node has joined"),
         "{stderr}"
     );
-    assert_eq!(key_lines(&node.read("hidden.toml")), 2);
+    assert_eq!(private_key_count(&node.read("hidden.toml")), 2);
     // The agent does this once the founder is decided.
-    node.site(PIN);
-    node.wants(0, &["run"]);
-    assert_eq!(key_lines(&node.read("hidden.toml")), 1);
+    node.site(PINNED_FOUNDER);
+    node.assert_exit(0, &["run"]);
+    assert_eq!(private_key_count(&node.read("hidden.toml")), 1);
 }
 
 #[test]
 fn a_file_on_another_file_system_is_left_alone() {
     use std::os::unix::fs::MetadataExt;
-    let node = by_hand(PIN);
-    let site = elsewhere(&node);
+    let node = by_hand(PINNED_FOUNDER);
+    let site = move_site_file(&node);
     let Ok(usb_drive) = tempfile::tempdir_in("/dev/shm") else {
         testing::skip("needs /dev/shm");
         return;
@@ -230,18 +234,22 @@ fn a_file_on_another_file_system_is_left_alone() {
     );
     let there = usb_drive.path().join("site.toml");
     std::fs::copy(&site, &there).unwrap();
-    let (plan, stderr) = node.wants(0, &["setup", "--site", there.to_str().unwrap(), "--yes"]);
+    let (plan, stderr) =
+        node.assert_exit(0, &["setup", "--site", there.to_str().unwrap(), "--yes"]);
     assert!(
         plan.contains("is on another file system and keeps the site's join key"),
         "{plan}"
     );
     assert!(stderr.contains("so remove it from this node"), "{stderr}");
-    assert_eq!(key_lines(&std::fs::read_to_string(there).unwrap()), 2);
+    assert_eq!(
+        private_key_count(&std::fs::read_to_string(there).unwrap()),
+        2
+    );
 }
 
 #[test]
 fn every_obstacle_is_listed_and_nothing_is_changed() {
-    let node = by_hand(PIN);
+    let node = by_hand(PINNED_FOUNDER);
     std::fs::write(
         node.path("etc/pve/.vmlist"),
         "{\"ids\": {\"100\": {\"node\": \"n\", \"type\": \"qemu\", \"version\": 1}}}",
@@ -251,7 +259,7 @@ fn every_obstacle_is_listed_and_nothing_is_changed() {
     std::fs::write(node.path("sys/class/net/eth0/carrier"), "0").unwrap();
     std::fs::remove_file(node.path("var/lib/dpkg/status")).unwrap();
     let before = node.snapshot();
-    let (stdout, stderr) = node.wants(5, &["setup", "--yes"]);
+    let (stdout, stderr) = node.assert_exit(5, &["setup", "--yes"]);
     for part in [
         "for 4 reason(s)",
         "no installed pve-manager",
@@ -266,23 +274,23 @@ fn every_obstacle_is_listed_and_nothing_is_changed() {
 
 #[test]
 fn without_a_terminal_or_a_site_file_nothing_begins() {
-    let node = by_hand(PIN);
+    let node = by_hand(PINNED_FOUNDER);
     let before = node.snapshot();
-    let (plan, stderr) = node.wants(5, &["setup"]);
+    let (plan, stderr) = node.assert_exit(5, &["setup"]);
     assert!(
         plan.contains("step 1 of 5") && stderr.contains("give --yes"),
         "{plan}{stderr}"
     );
     assert_eq!(node.snapshot(), before);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
-    let (_, stderr) = node.wants(3, &["setup", "--yes"]);
+    let (_, stderr) = node.assert_exit(3, &["setup", "--yes"]);
     assert!(stderr.contains("cias-builder init"), "{stderr}");
 }
 
 #[test]
 fn a_server_that_nobody_pinned_waits_without_a_name_and_with_its_services_held_back() {
     let node = by_hand("");
-    let (_, stderr) = node.wants(6, &["setup", "--yes"]);
+    let (_, stderr) = node.assert_exit(6, &["setup", "--yes"]);
     assert!(stderr.contains("pins no founder"), "{stderr}");
     assert_eq!(node.read("etc/hostname"), "byhand\n");
     assert!(
@@ -296,15 +304,15 @@ fn a_server_that_nobody_pinned_waits_without_a_name_and_with_its_services_held_b
         "{calls}"
     );
     // The agent does this once the founder is decided.
-    node.site(PIN);
-    node.wants(0, &["run"]);
+    node.site(PINNED_FOUNDER);
+    node.assert_exit(0, &["run"]);
     assert_is_a_node(&node);
 }
 
 #[test]
 fn run_does_not_rename_a_manually_installed_server() {
-    let node = by_hand(PIN);
-    let (_, stderr) = node.wants(5, &["run"]);
+    let node = by_hand(PINNED_FOUNDER);
+    let (_, stderr) = node.assert_exit(5, &["run"]);
     assert!(
         stderr.contains("installed here by hand") && stderr.contains("`cias setup`"),
         "{stderr}"
@@ -314,9 +322,9 @@ fn run_does_not_rename_a_manually_installed_server() {
 
 #[test]
 fn an_unreachable_gateway_is_a_warning() {
-    let node = by_hand(PIN);
-    node.answers("ping", Some("exit 1"));
-    let (_, stderr) = node.wants(0, &["setup", "--yes"]);
+    let node = by_hand(PINNED_FOUNDER);
+    node.stub("ping", Some("exit 1"));
+    let (_, stderr) = node.assert_exit(0, &["setup", "--yes"]);
     assert!(
         stderr.contains("warning: the gateway 10.0.0.254 does not answer"),
         "{stderr}"
@@ -326,14 +334,14 @@ fn an_unreachable_gateway_is_a_warning() {
 #[test]
 fn a_failed_setup_is_resumed_by_the_next_boot_or_the_next_call() {
     for next in [&["run"][..], &["setup"]] {
-        let node = by_hand(PIN);
-        let site = elsewhere(&node);
-        node.answers("create_pmxcfs_db", Some("echo broken >&2; exit 1"));
-        let (_, stderr) = node.wants(1, &["setup", "--site", &site, "--yes"]);
+        let node = by_hand(PINNED_FOUNDER);
+        let site = move_site_file(&node);
+        node.stub("create_pmxcfs_db", Some("echo broken >&2; exit 1"));
+        let (_, stderr) = node.assert_exit(1, &["setup", "--site", &site, "--yes"]);
         assert!(stderr.contains("make a fresh database"), "{stderr}");
         assert_eq!(node.read("etc/hostname"), "byhand\n");
-        node.answers("create_pmxcfs_db", Some(CREATE));
-        let (_, stderr) = node.wants(0, next);
+        node.stub("create_pmxcfs_db", Some(CREATE));
+        let (_, stderr) = node.assert_exit(0, next);
         assert!(
             stderr.contains("setup: resumed at step 5 of 5 after a failure"),
             "{stderr}"
@@ -412,8 +420,8 @@ const ENTER: &str = "Press Enter to do all this";
 
 #[test]
 fn at_a_terminal_missing_values_are_asked_for_and_enter_starts_the_setup() {
-    let node = by_hand(PIN);
-    let site = elsewhere(&node);
+    let node = by_hand(PINNED_FOUNDER);
+    let site = move_site_file(&node);
     let text = std::fs::read_to_string(&site).unwrap();
     std::fs::write(
         &site,
@@ -438,7 +446,7 @@ fn at_a_terminal_missing_values_are_asked_for_and_enter_starts_the_setup() {
 #[test]
 fn another_answer_or_ctrl_c_leaves_everything_as_it_is() {
     for (keys, code) in [("no\n", 1), ("\u{4}", 1), ("\u{3}", 130)] {
-        let node = by_hand(PIN);
+        let node = by_hand(PINNED_FOUNDER);
         let before = node.snapshot();
         let mut session = Session::begin(&node, &["setup"]);
         session.answer(ENTER, keys);

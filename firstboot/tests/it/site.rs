@@ -18,12 +18,12 @@ struct Case {
     second: Vec<u8>,
 }
 
-fn folder() -> PathBuf {
+fn cases_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/site")
 }
 
 fn read(name: &str) -> String {
-    fs::read_to_string(folder().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    fs::read_to_string(cases_dir().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 /// Parses a case's line into its name and how it is read. The third field, a description, must exist.
@@ -38,10 +38,10 @@ fn good() -> Vec<Case> {
     let index = read("INDEX");
     let case = |line: &str| {
         let (name, how) = fields(line);
-        let own = fs::read(folder().join(format!("{name}.secrets.toml")));
+        let own = fs::read(cases_dir().join(format!("{name}.secrets.toml")));
         let second = own.unwrap_or_else(|_| read("secrets.toml").into_bytes());
         Case {
-            first: fs::read(folder().join(format!("{name}.toml"))).unwrap(),
+            first: fs::read(cases_dir().join(format!("{name}.toml"))).unwrap(),
             second,
             name,
             how,
@@ -127,8 +127,8 @@ fn examine(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
     // The first file may be world-readable if its secrets are in the second.
     let first = put(&case.first, "site.toml", has("mode") || has("mode2"));
     let tables = InstallerTables {
-        country: fs::read_to_string(folder().join("country.dat")).unwrap(),
-        zones: fs::read_to_string(folder().join("zone.tab")).unwrap(),
+        country: fs::read_to_string(cases_dir().join("country.dat")).unwrap(),
+        zones: fs::read_to_string(cases_dir().join("zone.tab")).unwrap(),
     };
     let result = cias_site::validate_site(&first)
         .unwrap()
@@ -161,7 +161,7 @@ fn examine(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
 }
 
 fn compare(file: &Path, found: &str) {
-    if writes() {
+    if rewrites_fixtures() {
         fs::write(file, found).unwrap();
     }
     let wanted = fs::read_to_string(file).unwrap_or_default();
@@ -169,7 +169,7 @@ fn compare(file: &Path, found: &str) {
 }
 
 /// Whether the expected results are to be rewritten.
-fn writes() -> bool {
+fn rewrites_fixtures() -> bool {
     std::env::var_os("CIAS_WRITE_FIXTURES").is_some()
 }
 
@@ -186,14 +186,14 @@ fn every_bad_site_gives_exactly_its_findings() {
             .map(ToString::to_string)
             .collect::<Vec<_>>()
             .join("\n");
-        if writes() {
+        if rewrites_fixtures() {
             text.replace_range(range, &found);
         } else {
             assert_eq!(found, text[range], "{}", case.name);
         }
     }
-    if writes() {
-        fs::write(folder().join("bad.txt"), text).unwrap();
+    if rewrites_fixtures() {
+        fs::write(cases_dir().join("bad.txt"), text).unwrap();
     }
 }
 
@@ -203,8 +203,8 @@ fn every_good_site_is_read_as_it_is_meant() {
         let loaded =
             examine(&case).unwrap_or_else(|findings| panic!("{}: {findings:#?}", case.name));
         let json = serde_json::to_string_pretty(&loaded.site).unwrap() + "\n";
-        compare(&folder().join(format!("{}.json", case.name)), &json);
-        let warnings = folder().join(format!("{}.warnings", case.name));
+        compare(&cases_dir().join(format!("{}.json", case.name)), &json);
+        let warnings = cases_dir().join(format!("{}.warnings", case.name));
         if warnings.exists() || !loaded.warnings.is_empty() {
             compare(&warnings, &(loaded.warnings.join("\n") + "\n"));
         }
@@ -246,7 +246,7 @@ fn no_secret_is_ever_shown() {
         .collect();
     assert!(values.len() > 6, "{values:?}");
     let mut shown: Vec<(String, String)> = Vec::new();
-    for file in fs::read_dir(folder().join("good")).unwrap() {
+    for file in fs::read_dir(cases_dir().join("good")).unwrap() {
         let path = file.unwrap().path();
         if path.extension().is_none_or(|ending| ending != "toml") {
             shown.push((
@@ -279,7 +279,7 @@ fn every_site_is_listed_once_and_no_file_is_left_over() {
             "in order, and each name once: {listed:?}"
         );
     }
-    let there: BTreeSet<String> = fs::read_dir(folder().join("good"))
+    let there: BTreeSet<String> = fs::read_dir(cases_dir().join("good"))
         .unwrap()
         .map(|file| format!("good/{}", file.unwrap().file_name().into_string().unwrap()))
         .collect();
@@ -314,8 +314,8 @@ fn no_two_bad_sites_give_the_same_findings() {
 
 #[test]
 fn damaged_text_gives_findings_and_never_a_panic() {
-    let text = fs::read_to_string(folder().join("good/one-file-rsa.toml")).unwrap();
-    let extra = fs::read_to_string(folder().join("good/everything.toml")).unwrap();
+    let text = fs::read_to_string(cases_dir().join("good/one-file-rsa.toml")).unwrap();
+    let extra = fs::read_to_string(cases_dir().join("good/everything.toml")).unwrap();
     for text in [text, extra] {
         for (at, character) in text.char_indices().step_by(31) {
             // Truncate the text here, or replace this character.

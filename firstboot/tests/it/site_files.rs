@@ -17,22 +17,22 @@ fn put(path: &Path, text: impl AsRef<[u8]>) {
 }
 
 /// A directory with `secrets.toml`, and a site file whose `secrets_file` is `name`.
-fn with_second(name: &str) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+fn with_secrets_file(name: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
     put(
-        &folder.path().join("secrets.toml"),
+        &dir.path().join("secrets.toml"),
         include_str!("../site/secrets.toml"),
     );
     put(
-        &folder.path().join("site.toml"),
+        &dir.path().join("site.toml"),
         format!("{HEAD}secrets_file = {name}\n{TAIL}"),
     );
-    folder
+    dir
 }
 
 /// The errors or findings for a site file, with the directory's path removed.
-fn said(folder: &Path, file: &str) -> String {
-    let text = match cias_site::validate_site(&folder.join(file)) {
+fn report(dir: &Path, file: &str) -> String {
+    let text = match cias_site::validate_site(&dir.join(file)) {
         Err(error) => {
             assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput, "{error:#}");
             format!("error: {error:#}")
@@ -44,11 +44,11 @@ fn said(folder: &Path, file: &str) -> String {
             .join("\n"),
         Ok(Ok(_)) => "good".to_owned(),
     };
-    text.replace(&format!("{}/", folder.display()), "")
+    text.replace(&format!("{}/", dir.display()), "")
 }
 
 /// Creates something other than a valid site file at `path`.
-fn strange(kind: &str, path: &Path) {
+fn create_unusable(kind: &str, path: &Path) {
     let _ = fs::remove_file(path);
     match kind {
         "folder" => fs::create_dir(path).unwrap(),
@@ -69,7 +69,7 @@ fn strange(kind: &str, path: &Path) {
     }
 }
 
-const STRANGE: [(&str, &str); 6] = [
+const UNUSABLE_FILES: [(&str, &str); 6] = [
     ("folder", "a directory"),
     ("fifo", "a pipe"),
     ("zeroes", "a device"),
@@ -80,23 +80,23 @@ const STRANGE: [(&str, &str); 6] = [
 
 #[test]
 fn anything_but_a_small_regular_file_is_refused_unread() {
-    for (kind, found) in STRANGE {
-        let folder = tempfile::tempdir().unwrap();
-        strange(kind, &folder.path().join("site.toml"));
+    for (kind, found) in UNUSABLE_FILES {
+        let dir = tempfile::tempdir().unwrap();
+        create_unusable(kind, &dir.path().join("site.toml"));
         let wanted = "wanted a plain file of at most 262144 bytes: name a site file, or make one with `cias-builder init` on your workstation";
         assert_eq!(
-            said(folder.path(), "site.toml"),
+            report(dir.path(), "site.toml"),
             format!("error: site.toml: found {found}, {wanted}"),
             "{kind}"
         );
 
-        let folder = with_second("\"secrets.toml\"");
-        strange(kind, &folder.path().join("secrets.toml"));
+        let dir = with_secrets_file("\"secrets.toml\"");
+        create_unusable(kind, &dir.path().join("secrets.toml"));
         let wanted = "wanted the file with the secrets, beside this one: a plain file of at most 262144 bytes";
         let line = format!(
             "site.toml:5:16: site.secrets_file: found \"secrets.toml\", which is {found}, {wanted}"
         );
-        assert_eq!(said(folder.path(), "site.toml"), line, "{kind}");
+        assert_eq!(report(dir.path(), "site.toml"), line, "{kind}");
     }
 }
 
@@ -114,20 +114,20 @@ fn the_secrets_file_must_be_in_the_same_directory() {
         "site.toml",
         "a\\u0000b",
     ] {
-        let folder = with_second(&format!("\"{name}\""));
+        let dir = with_secrets_file(&format!("\"{name}\""));
         let shown = name.replace("\\u0000", "\\0");
         let line = format!("site.toml:5:16: site.secrets_file: found \"{shown}\", {wanted}");
-        assert_eq!(said(folder.path(), "site.toml"), line);
+        assert_eq!(report(dir.path(), "site.toml"), line);
     }
-    let folder = with_second("\"link.toml\"");
-    fs::create_dir(folder.path().join("vault")).unwrap();
+    let dir = with_secrets_file("\"link.toml\"");
+    fs::create_dir(dir.path().join("vault")).unwrap();
     fs::rename(
-        folder.path().join("secrets.toml"),
-        folder.path().join("vault/secrets.toml"),
+        dir.path().join("secrets.toml"),
+        dir.path().join("vault/secrets.toml"),
     )
     .unwrap();
-    symlink("vault/secrets.toml", folder.path().join("link.toml")).unwrap();
-    assert_eq!(said(folder.path(), "site.toml"), "good");
+    symlink("vault/secrets.toml", dir.path().join("link.toml")).unwrap();
+    assert_eq!(report(dir.path(), "site.toml"), "good");
 }
 
 #[test]
@@ -139,37 +139,34 @@ fn a_secrets_file_that_is_not_text_gives_one_finding() {
         (b"\xff\xfe[\0s\0i", format!("secrets.toml:1:3: (file): found half a character of UTF-16, {utf8}")),
         (b" \n", "secrets.toml:1:1: (file): found an empty file, wanted site.root_password_hash and [site.secrets]".into()),
     ] {
-        let folder = with_second("\"secrets.toml\"");
-        put(&folder.path().join("secrets.toml"), bytes);
-        assert_eq!(said(folder.path(), "site.toml"), line);
+        let dir = with_secrets_file("\"secrets.toml\"");
+        put(&dir.path().join("secrets.toml"), bytes);
+        assert_eq!(report(dir.path(), "site.toml"), line);
     }
 }
 
 #[test]
 fn a_secrets_file_may_have_a_byte_order_mark_and_windows_line_ends() {
-    let folder = with_second("\"secrets.toml\"");
+    let dir = with_secrets_file("\"secrets.toml\"");
     let text = include_str!("../site/secrets.toml").replace('\n', "\r\n");
-    put(
-        &folder.path().join("secrets.toml"),
-        format!("\u{feff}{text}"),
-    );
-    assert_eq!(said(folder.path(), "site.toml"), "good");
+    put(&dir.path().join("secrets.toml"), format!("\u{feff}{text}"));
+    assert_eq!(report(dir.path(), "site.toml"), "good");
 }
 
 #[test]
 fn the_suggested_commands_can_be_pasted_whatever_the_file_is_called() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (name, quote, shown) in [
         ("rack a.toml", "'", "rack a.toml'"),
         ("it's $HOME.toml", "'", r"it'\''s $HOME.toml'"),
         ("site.toml", "", "site.toml"),
     ] {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         put(&path, "schema = 1");
         fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         let error = format!("{:#}", cias_site::load(&path).unwrap_err());
         for command in ["cias-builder check", "chmod 600"] {
-            let wanted = format!("`{command} {quote}{}/{shown}`", folder.path().display());
+            let wanted = format!("`{command} {quote}{}/{shown}`", dir.path().display());
             assert!(error.contains(&wanted), "{wanted} in {error}");
         }
     }
@@ -194,9 +191,9 @@ fn no_finding_contains_a_control_character() {
         format!("[{evil}]"),
     ];
     let is_control = |c: &char| c.is_control() || *c == '\u{202e}';
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for name in ["site.toml", &format!("{evil}.toml")] {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         for (at, text) in texts.iter().enumerate() {
             put(&path, text);
             fs::set_permissions(

@@ -48,10 +48,10 @@ const TEXTS: [(&str, &str); 20] = [
 ];
 
 /// Part of each secret below, which must never be shown.
-const MARK: &str = "hunter2Kq7";
+const SECRET_PART: &str = "hunter2Kq7";
 
 /// Valid and invalid TOML that puts a secret after a key. KEY and SECRET are placeholders.
-const WAYS: [&str; 19] = [
+const SYNTAXES: [&str; 19] = [
     "KEY = \"SECRET\"",
     "KEY = 'SECRET'",
     "KEY = \"\"\"\nSECRET\n\"\"\"",
@@ -146,7 +146,7 @@ fn put(path: &Path, text: &str) {
 }
 
 /// Whether the site file is valid, and everything that a program could print about it.
-fn said(path: &Path) -> (bool, String) {
+fn all_output(path: &Path) -> (bool, String) {
     match cias_site::validate_site(path) {
         Err(error) => (false, format!("{error:#} {error:?}")),
         Ok(Err(findings)) => {
@@ -174,25 +174,25 @@ fn said(path: &Path) -> (bool, String) {
 
 #[test]
 fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("site.toml");
-    let secrets_path = folder.path().join("secrets.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("site.toml");
+    let secrets_path = dir.path().join("secrets.toml");
     let one = [main_lines(), secrets()].concat();
     let mut two = main_lines();
     two.push(("site".into(), "secrets_file = \"secrets.toml\"".into()));
     let mut shown = Vec::new();
     let mut tried = 0;
     let mut check = |what: String, secret: bool| {
-        let (good, said) = said(&path);
+        let (good, printed) = all_output(&path);
         tried += 1;
         // Some values are valid, such as a password of eight letters. Those must not be shown either.
-        assert!(good || said.contains("found"), "{what}: {said}");
+        assert!(good || printed.contains("found"), "{what}: {printed}");
         // A valid value of a key that holds no secret may be shown.
-        if said.contains(MARK) && (secret || !good) {
+        if printed.contains(SECRET_PART) && (secret || !good) {
             shown.push(what);
         }
     };
-    for syntax in WAYS {
+    for syntax in SYNTAXES {
         for secret in SECRETS {
             for (table, key) in KEYS {
                 let text = syntax.replace("KEY", key).replace("SECRET", secret);
@@ -203,7 +203,7 @@ fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
                 check(format!("{table}.{key} in the second file: {text}"), true);
             }
             // A value that looks like a secret is hidden under any key. A password can't be recognised.
-            if secret != MARK && !syntax.starts_with("KEY.") {
+            if secret != SECRET_PART && !syntax.starts_with("KEY.") {
                 for (table, key) in TEXTS {
                     let text = syntax.replace("KEY", key).replace("SECRET", secret);
                     put(&path, &file(&one, table, key, &text));
@@ -223,8 +223,8 @@ fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
 
 #[test]
 fn a_good_site_shows_none_of_its_secrets() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("site.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("site.toml");
     put(
         &path,
         &file(
@@ -234,8 +234,8 @@ fn a_good_site_shows_none_of_its_secrets() {
             "webhook = \"https://h.example.com/hunter2Kq7\"",
         ),
     );
-    let (good, said) = said(&path);
-    assert!(good, "{said}");
+    let (good, printed) = all_output(&path);
+    assert!(good, "{printed}");
     for secret in [
         "hunter2",
         "qFmFH.bQmmtX",
@@ -243,7 +243,7 @@ fn a_good_site_shows_none_of_its_secrets() {
         "MHcCAQEE",
         "abcd1234",
     ] {
-        assert!(!said.contains(secret), "{secret} in {said}");
+        assert!(!printed.contains(secret), "{secret} in {printed}");
     }
-    assert!(said.contains("https://h.example.com/..."), "{said}");
+    assert!(printed.contains("https://h.example.com/..."), "{printed}");
 }

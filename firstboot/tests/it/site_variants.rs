@@ -141,17 +141,17 @@ fn utf_16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 
 /// Loads these files; the first is the site file.
 fn examine(files: &[(&str, Vec<u8>)]) -> Result<LoadedSite, Vec<Finding>> {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         fs::write(&path, bytes).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     }
-    cias_site::validate_site(&folder.path().join(files[0].0)).unwrap()
+    cias_site::validate_site(&dir.path().join(files[0].0)).unwrap()
 }
 
 /// All values of a site, including its secrets.
-fn said(loaded: &LoadedSite) -> String {
+fn all_values(loaded: &LoadedSite) -> String {
     let secrets = &loaded.site.secrets;
     let general = &loaded.site.site;
     let keys = [
@@ -195,7 +195,7 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
             .iter()
             .map(|(name, text)| (*name, text.as_bytes().to_vec()))
             .collect();
-        let wanted = said(&examine(&clean).unwrap());
+        let wanted = all_values(&examine(&clean).unwrap());
         for (at, (name, text)) in files.iter().enumerate() {
             let numbers =
                 NUMBERS
@@ -220,7 +220,7 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
                 match examine(&saved) {
                     Ok(loaded) => {
                         assert_eq!(
-                            (said(&loaded).as_str(), cause),
+                            (all_values(&loaded).as_str(), cause),
                             (wanted.as_str(), ""),
                             "{what}"
                         );

@@ -11,15 +11,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cias_host::{needs, needs_program, needs_root};
 
-use crate::support::let_go;
 use crate::support::node::Node;
+use crate::support::unmount_inherited;
 
 const MORE: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n[notify]\nwebhook = \"https://hooks.example.com/services/T0KEN0/B1/xYzZy\"\n";
 const SITE_KEY: &str = "0f1e2d3c4b5a69788796a5b4c3d2e1f00f1e2d3c4b5a69788796a5b4c3d2e1f0";
 const HASH: &str = "$6$Na1.y$Qb7kTz0WcV4e1RfUuXh3sD9mLpG6yJ2nA8oBvE5iKxHtZwCqYrSjMlP0dFgNhIaO7u3T6R9W2Q5E8Y1U4I7O0/";
-const CORO: &[u8] =
+const COROSYNC_KEY: &[u8] =
     b"\x00\x01binary\xffcorosync-authkey-of-the-cluster\xfe\n\x07tail-of-the-authkey";
-const TAKEN: [&str; 18] = [
+const BUNDLED_FILES: [&str; 18] = [
     "var/lib/cias/journal.json",
     "run/cias/agent.json",
     "etc/network/interfaces",
@@ -70,15 +70,15 @@ fn secrets(pem: &str) -> Vec<String> {
         all.extend([STANDARD.encode(plain), hex(plain.as_bytes())]);
     }
     all.extend([
-        STANDARD.encode(CORO),
-        hex(CORO),
+        STANDARD.encode(COROSYNC_KEY),
+        hex(COROSYNC_KEY),
         "corosync-authkey-of-the-cluster".to_owned(),
     ]);
     all
 }
 
 /// A private key that the site does not know.
-const FOREIGN: &str = "-----BEGIN RSA PRIVATE KEY-----\nMIIEpAIBAAKCAQEAforeignforeignforeign\nshort==\n-----END RSA PRIVATE KEY-----";
+const FOREIGN_KEY: &str = "-----BEGIN RSA PRIVATE KEY-----\nMIIEpAIBAAKCAQEAforeignforeignforeign\nshort==\n-----END RSA PRIVATE KEY-----";
 
 fn planted(pem: &str) -> String {
     let mut text = "the first line\n".to_owned();
@@ -89,11 +89,11 @@ fn planted(pem: &str) -> String {
         )
         .unwrap();
     }
-    let prefixed = FOREIGN.replace('\n', "\n12:00 node: ");
+    let prefixed = FOREIGN_KEY.replace('\n', "\n12:00 node: ");
     writeln!(
         text,
-        "{FOREIGN}\n{prefixed}\nPEM in JSON: {:?}",
-        FOREIGN.to_owned() + "\n"
+        "{FOREIGN_KEY}\n{prefixed}\nPEM in JSON: {:?}",
+        FOREIGN_KEY.to_owned() + "\n"
     )
     .unwrap();
     text + "auth_pass pw4VRRPx\n<fencedevice passwd=\"fenceme\"/>\nthe last line\n"
@@ -139,7 +139,7 @@ fn with_secrets() -> (Node, String) {
         .to_owned();
     std::fs::write(&site, text.replace(&hash, &format!("{HASH:?}"))).unwrap();
     std::fs::create_dir_all(node.path("root")).unwrap();
-    node.put("var/lib/pve-cluster/corosync.authkey", CORO);
+    node.put("var/lib/pve-cluster/corosync.authkey", COROSYNC_KEY);
     (node, pem)
 }
 
@@ -160,7 +160,7 @@ fn assert_clean(bundle: &Path, pem: &str) {
 #[test]
 fn no_secret_comes_out_wherever_it_was_planted() {
     let (node, pem) = with_secrets();
-    for path in TAKEN {
+    for path in BUNDLED_FILES {
         node.put(path, planted(&pem));
     }
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -173,10 +173,10 @@ fn no_secret_comes_out_wherever_it_was_planted() {
     );
     node.put(
         "var/log/syslog",
-        format!("{}{FOREIGN}{end}", planted(&pem).repeat(20)),
+        format!("{}{FOREIGN_KEY}{end}", planted(&pem).repeat(20)),
     );
 
-    let (stdout, stderr) = node.wants(0, &["support", "--json"]);
+    let (stdout, stderr) = node.assert_exit(0, &["support", "--json"]);
     let written: serde_json::Value = serde_json::from_str(&stdout).unwrap();
     assert_eq!(
         written["manifest"][0]["reason"],
@@ -188,7 +188,7 @@ fn no_secret_comes_out_wherever_it_was_planted() {
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     assert_eq!(written["size"], metadata.len());
     let found = entries(bundle);
-    for path in TAKEN.iter().take(16) {
+    for path in BUNDLED_FILES.iter().take(16) {
         let text = found
             .get(&format!("files/{path}"))
             .unwrap_or_else(|| panic!("{path}: {stdout}"));
@@ -203,10 +203,10 @@ fn no_secret_comes_out_wherever_it_was_planted() {
     );
     assert!(String::from_utf8_lossy(&found["site.json"]).contains("hooks.example.com"));
     let syslog = String::from_utf8(found["files/var/log/syslog"].clone()).unwrap();
-    let (said, end) = syslog.split_once('\n').unwrap();
+    let (printed, end) = syslog.split_once('\n').unwrap();
     assert!(
-        said.starts_with("[cias support: only its end: ") && end.len() <= 1 << 20,
-        "{said}"
+        printed.starts_with("[cias support: only its end: ") && end.len() <= 1 << 20,
+        "{printed}"
     );
     assert_clean(bundle, &pem);
     for secret in secrets(&pem) {
@@ -269,11 +269,14 @@ fn without_enough_space_a_log_keeps_its_newest_lines_and_says_what_was_left_out(
         "files/var/log/cias/firstboot.log.2",
     ] {
         let text = String::from_utf8(found[name].clone()).unwrap();
-        let said = text.lines().next().unwrap();
-        assert!(said.starts_with("[cias support: only its end: "), "{said}");
+        let printed = text.lines().next().unwrap();
         assert!(
-            said.ends_with(&format!(" of {} bytes were left out]", log.len())),
-            "{said}"
+            printed.starts_with("[cias support: only its end: "),
+            "{printed}"
+        );
+        assert!(
+            printed.ends_with(&format!(" of {} bytes were left out]", log.len())),
+            "{printed}"
         );
         assert!(
             text.ends_with("the last line\n") && text.len() > 500_000,
@@ -286,7 +289,7 @@ fn without_enough_space_a_log_keeps_its_newest_lines_and_says_what_was_left_out(
             .iter()
             .find(|item| item["name"] == name)
             .unwrap();
-        assert!(said.contains(item["reason"].as_str().unwrap()), "{item}");
+        assert!(printed.contains(item["reason"].as_str().unwrap()), "{item}");
     }
     assert_clean(&bundle, &pem);
 }
@@ -297,11 +300,11 @@ fn a_site_file_that_cannot_be_loaded_still_keeps_its_secrets() {
     let site = node.path("etc/cias/site.toml");
     let text = std::fs::read_to_string(&site).unwrap();
     std::fs::write(&site, text.replace("[install]", "[install")).unwrap();
-    for path in TAKEN {
+    for path in BUNDLED_FILES {
         node.put(path, planted(&pem));
     }
     let bundle = node.path("b.tar.gz");
-    let (stdout, _) = node.wants(0, &["support", "--out", bundle.to_str().unwrap()]);
+    let (stdout, _) = node.assert_exit(0, &["support", "--out", bundle.to_str().unwrap()]);
     assert_eq!(stdout, format!("{}\n", bundle.display()));
     assert_clean(&bundle, &pem);
     assert!(!entries(&bundle).contains_key("site.json"));
@@ -319,7 +322,7 @@ fn missing_files_are_listed_in_the_manifest_and_are_no_error() {
     .unwrap();
     let bundle = node.path("b.tar.gz");
     let out = ["support", "--out", bundle.to_str().unwrap()];
-    let (_, stderr) = node.wants(0, &out);
+    let (_, stderr) = node.assert_exit(0, &out);
     assert!(stderr.contains("cias: support: /etc/hosts\n"), "{stderr}");
     let found = entries(&bundle);
     let manifest: serde_json::Value = serde_json::from_slice(&found["manifest.json"]).unwrap();
@@ -338,7 +341,7 @@ fn missing_files_are_listed_in_the_manifest_and_are_no_error() {
     assert!(reason("/etc/pve/.members").contains("No such file"));
     assert_eq!(reason("/var/log/cias/pipe"), "no plain file");
     assert_eq!(reason("files/etc/hosts"), "");
-    node.wants(5, &out);
+    node.assert_exit(5, &out);
 }
 
 /// NTFS, as it is usually mounted, has no file modes.
@@ -356,7 +359,7 @@ fn a_bundle_on_a_drive_without_file_modes_is_written_with_a_warning() {
             value?.to_str().unwrap()
         ))
     });
-    let script = let_go()
+    let script = unmount_inherited()
         + "\nmkdir stick; truncate -s 20M stick.img; mkntfs -F -Q stick.img >report 2>&1; ntfs-3g stick.img stick
                   trap 'umount stick' EXIT; env -i \"$@\"; cp stick/b.tar.gz .; ls -A stick >left";
     let output = Command::new("unshare")
@@ -367,10 +370,10 @@ fn a_bundle_on_a_drive_without_file_modes_is_written_with_a_warning() {
         .current_dir(node.path(""))
         .output()
         .unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
     assert!(
-        output.status.success() && said.contains("stick/b.tar.gz: others can read it there"),
-        "{said}"
+        output.status.success() && printed.contains("stick/b.tar.gz: others can read it there"),
+        "{printed}"
     );
     assert_eq!(node.read("left"), "b.tar.gz\n");
     assert!(entries(&node.path("b.tar.gz")).contains_key("site.json"));
@@ -380,7 +383,7 @@ fn a_bundle_on_a_drive_without_file_modes_is_written_with_a_warning() {
 fn a_file_name_cannot_forge_a_line() {
     let node = Node::new("fresh-node", MORE);
     node.put("var/log/cias/a\nerror: b\u{1b}[2J.log", "x\n");
-    let (_, stderr) = node.wants(
+    let (_, stderr) = node.assert_exit(
         0,
         &["support", "--out", node.path("b.tar.gz").to_str().unwrap()],
     );
@@ -402,7 +405,7 @@ fn a_cluster_file_system_that_hangs_is_left_out_and_listed() {
     )
     .unwrap();
     let bundle = node.path("b.tar.gz");
-    node.wants(0, &["support", "--out", bundle.to_str().unwrap()]);
+    node.assert_exit(0, &["support", "--out", bundle.to_str().unwrap()]);
     let manifest = String::from_utf8(entries(&bundle)["manifest.json"].clone()).unwrap();
     assert!(
         manifest.contains("/etc/pve does not answer and is left out"),

@@ -12,7 +12,7 @@ use crate::support::installer::{
     self, GIB, PARTITION, decide, installer, named, prepare_boot_partition, put_boot_partition,
     tool,
 };
-use crate::support::loops::{Machine, put, put_signature, put_table};
+use crate::support::loop_devices::{Machine, put, put_signature, put_table};
 
 /// Gathers the facts of a server, and passes them through JSON as `cias-builder match` gets them.
 fn survey(machine: &Machine) -> Survey {
@@ -71,8 +71,8 @@ fn the_forecast_matches_the_installers_decision() {
     needs_root!();
     let debian = |machine: &mut Machine| {
         machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
-        prepare_boot_partition(machine, "eda", |folder| {
-            fs::write(folder.join("vmlinuz"), "").unwrap();
+        prepare_boot_partition(machine, "eda", |dir| {
+            fs::write(dir.join("vmlinuz"), "").unwrap();
         });
         machine.add("edb", 5 * GIB, |file| put_signature(file, "ntfs"));
     };

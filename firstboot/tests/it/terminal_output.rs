@@ -5,15 +5,15 @@ use std::process::Command;
 use cias_host::needs;
 
 use crate::support::is_under_old_target_filter;
-use crate::support::node::{Node, PIN};
+use crate::support::node::{Node, PINNED_FOUNDER};
 
 const LOG: &str = "var/log/cias/firstboot.log";
 const FIRST_STEP: &str = "step 1 of 10: ";
 
 /// Runs the first boot of a new founder, and returns its standard error and its log.
 fn first_boot(options: &[&str]) -> (String, String) {
-    let node = Node::new("fresh-node", PIN);
-    let (_, stderr) = node.wants(0, &[&["run"], options].concat());
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    let (_, stderr) = node.assert_exit(0, &[&["run"], options].concat());
     (stderr, node.read(LOG))
 }
 
@@ -59,12 +59,12 @@ fn quiet_hides_progress_but_still_logs_it() {
 
 #[test]
 fn quiet_hides_neither_results_nor_errors() {
-    let node = Node::new("fresh-node", PIN);
-    let (plan, _) = node.wants(0, &["--quiet", "plan"]);
-    assert_eq!(plan, node.wants(0, &["plan"]).0);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    let (plan, _) = node.assert_exit(0, &["--quiet", "plan"]);
+    assert_eq!(plan, node.assert_exit(0, &["plan"]).0);
 
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
-    let (_, stderr) = node.wants(3, &["--quiet", "run"]);
+    let (_, stderr) = node.assert_exit(3, &["--quiet", "run"]);
     assert!(
         stderr.contains("error: /etc/cias/site.toml is missing"),
         "{stderr}"
@@ -89,7 +89,7 @@ fn a_terminal_gets_colour_but_a_pipe_and_no_color_do_not() {
         !is_under_old_target_filter(),
         "`script` needs system calls that the filter of ci/old-target denies"
     );
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     let failing_run = node.line(&["run"]);
 

@@ -9,22 +9,22 @@ pub const CREATE: &str =
 /// A server with the test site plus `more`, on which `cias setup` has not run yet.
 pub fn by_hand(more: &str) -> Node {
     let node = Node::new("by-hand", more);
-    node.finds_itself();
+    node.install_program();
     // Stopping pve-cluster unmounts /etc/pve, so its files and the link `local` disappear.
-    node.answers(
+    node.stub(
         "invoke-rc.d",
         Some("test \"$1 $2\" != 'pve-cluster stop' || /bin/rm -rf $ROOT/etc/pve/local $ROOT/etc/pve/*.cfg"),
     );
-    node.answers(
+    node.stub(
         "update-rc.d",
         Some(
             "test $2 = disable && from=S to=K20 || { from=K to=S20; }\n\
              for link in $ROOT/etc/rc2.d/$from??$1; do test ! -L $link || /bin/mv $link $ROOT/etc/rc2.d/$to$1; done",
         ),
     );
-    node.answers("create_pmxcfs_db", Some(CREATE));
-    node.answers("ping", Some("true"));
-    node.answers(
+    node.stub("create_pmxcfs_db", Some(CREATE));
+    node.stub("ping", Some("true"));
+    node.stub(
         "ifup",
         Some("test $1 != bond0 || /bin/mkdir -p $ROOT/sys/class/net/bond0"),
     );

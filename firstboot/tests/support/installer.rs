@@ -13,7 +13,7 @@ use cias_machine::install::preinstall::{InstallDecision, PreinstallOptions};
 use cias_site::region;
 use cias_site::region::RegionPayload;
 
-use super::loops::{Machine, wwn};
+use super::loop_devices::{Machine, wwn};
 
 pub const MIB: u64 = 1 << 20;
 pub const GIB: u64 = 1 << 30;
@@ -98,9 +98,9 @@ pub fn apply(machine: &Machine, terminals: &Path, decision: &InstallDecision) ->
 }
 
 /// Asserts that the installer refuses with `wanted` in its message, and changes no disk.
-pub fn refuses(machine: &Machine, wanted: &str) {
+pub fn assert_refused(machine: &Machine, wanted: &str) {
     let before = machine.fingerprints();
-    refused(
+    assert_is_refusal(
         machine,
         preinstall(machine, machine.root()),
         &before,
@@ -108,12 +108,16 @@ pub fn refuses(machine: &Machine, wanted: &str) {
     );
 }
 
-/// Like [`refuses`], but `change` happens between a successful decision and its execution.
-pub fn refuses_after(machine: &mut Machine, change: impl FnOnce(&mut Machine), wanted: &str) {
+/// Like [`assert_refused`], but `change` happens between a successful decision and its execution.
+pub fn assert_refused_after(
+    machine: &mut Machine,
+    change: impl FnOnce(&mut Machine),
+    wanted: &str,
+) {
     let decision = decide(machine).unwrap();
     change(machine);
     let before = machine.fingerprints();
-    refused(
+    assert_is_refusal(
         machine,
         apply(machine, machine.root(), &decision),
         &before,
@@ -121,7 +125,7 @@ pub fn refuses_after(machine: &mut Machine, change: impl FnOnce(&mut Machine), w
     );
 }
 
-fn refused(machine: &Machine, result: Result<()>, before: &[String], wanted: &str) {
+fn assert_is_refusal(machine: &Machine, result: Result<()>, before: &[String], wanted: &str) {
     let error = result.expect_err(wanted);
     assert_eq!(ErrorClass::of(&error), ErrorClass::Refused, "{error:#}");
     assert!(format!("{error:#}").contains(wanted), "{error:#}");
@@ -131,8 +135,8 @@ fn refused(machine: &Machine, result: Result<()>, before: &[String], wanted: &st
 
 /// Creates an ext3 partition with the file `marker` in it.
 pub fn put_boot_partition(machine: &Machine, disk: &str, marker: &str) -> String {
-    prepare_boot_partition(machine, disk, |folder| {
-        fs::write(folder.join(marker), "{\"site\": \"elsewhere\"}").unwrap();
+    prepare_boot_partition(machine, disk, |dir| {
+        fs::write(dir.join(marker), "{\"site\": \"elsewhere\"}").unwrap();
     })
 }
 
@@ -143,11 +147,11 @@ pub fn prepare_boot_partition(
     prepare: impl FnOnce(&Path),
 ) -> String {
     let partition = machine.add_partition(disk, PARTITION);
-    let folder = machine.root().join("prepare");
-    fs::create_dir_all(&folder).unwrap();
+    let dir = machine.root().join("prepare");
+    fs::create_dir_all(&dir).unwrap();
     tool("mkfs.ext3", &["-q", "-F", &partition]);
-    tool("mount", &[&partition, folder.to_str().unwrap()]);
-    prepare(&folder);
+    tool("mount", &[&partition, dir.to_str().unwrap()]);
+    prepare(&dir);
     machine.unmount_all();
     partition
 }

@@ -20,12 +20,12 @@ use cias_host::testing::Tree;
 use cias_site::{HardwareId, Site, installed};
 use nix::fcntl::Flock;
 
+use super::network::{DEADLINE, until};
 use super::node::Node;
-use super::wire::{DEADLINE, until};
 
 const LISTEN: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// The Master's timeouts are divided by this.
-const HURRY: u32 = 10;
+const SPEEDUP: u32 = 10;
 
 /// The Master's files, apart from the site file. `/proc` is the real one.
 const FILES: &str = "/proc -> /proc
@@ -57,11 +57,11 @@ impl Master {
     /// A Master with this `enrol.mode`, and `more_site` appended to its site file. `None` means that
     /// the test has been reported as skipped, and must return.
     pub fn new(mode: &str, more_site: &str) -> Option<Self> {
-        Self::in_a_hurry(mode, more_site, HURRY)
+        Self::with_speedup(mode, more_site, SPEEDUP)
     }
 
     /// Like [`Master::new`], with all timeouts divided by `hurry`.
-    pub fn in_a_hurry(mode: &str, more_site: &str, hurry: u32) -> Option<Self> {
+    pub fn with_speedup(mode: &str, more_site: &str, hurry: u32) -> Option<Self> {
         cias_host::needs!(
             !super::is_under_old_target_filter(),
             "Debian 12's OpenSSH does not run under the filter of ci/old-target",
@@ -95,17 +95,17 @@ impl Master {
             "etc/ssh/ssh_host_ecdsa_key.pub",
             master.read("keys/host.pub"),
         );
-        master.answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
-        master.joins(1, &[]);
+        master.stub("sendmail", Some("/bin/cat >> $ROOT/mails"));
+        master.set_cluster(1, &[]);
         let site = master.site();
         ledger_store::update(&master.root(), |ledger| {
             for number in 1..=2 {
-                ledger.assign(machine(number), &who(number), &site)?;
+                ledger.assign(machine(number), &hardware_id(number), &site)?;
             }
             Ok(())
         })
         .unwrap();
-        master.keep();
+        master.ensure_service_runs();
         Some(master)
     }
 
@@ -128,11 +128,11 @@ impl Master {
             "[enrol]\nmode = \"{mode}\"\nport = {}\n{more_site}",
             self.port
         );
-        self.put_site(&format!("{before}{keys}vrrp_password{after}{enrol}"));
+        self.write_site_text(&format!("{before}{keys}vrrp_password{after}{enrol}"));
     }
 
     /// Makes sure that the enrolment service runs, as the agent does.
-    pub fn keep(&self) {
+    pub fn ensure_service_runs(&self) {
         let command = self.line(&["enrol", "serve", "--hurry", &self.hurry.to_string()]);
         self.as_system(|system| {
             service::ensure_running_with_command(system, &self.site(), LISTEN, &command).unwrap();
@@ -140,7 +140,7 @@ impl Master {
     }
 
     /// Restarts the service in a mount namespace where root has this password field in `/etc/shadow`.
-    pub fn keep_with_password(&self, field: &str) {
+    pub fn restart_with_root_password(&self, field: &str) {
         self.as_system(|system| service::stop(system).unwrap());
         let real = fs::read_to_string("/etc/shadow").unwrap();
         let line = |line: &str| match line
@@ -151,8 +151,8 @@ impl Master {
             None => format!("{line}\n"),
         };
         self.put("shadow", real.lines().map(line).collect::<String>());
-        let script =
-            super::let_go() + "; mount --bind \"$0\" /etc/shadow && exec /usr/sbin/sshd -f \"$1\"";
+        let script = super::unmount_inherited()
+            + "; mount --bind \"$0\" /etc/shadow && exec /usr/sbin/sshd -f \"$1\"";
         let [shadow, config] =
             ["/shadow", service::ENROL_SSHD_CONFIG].map(|path| self.root().path(path));
         let status = Command::new("unshare")
@@ -187,7 +187,7 @@ impl Master {
         let others = counted
             .iter()
             .map(|name| (*name, u8::from(online.contains(name))));
-        self.joins(u8::from(quorate), &others.collect::<Vec<_>>());
+        self.set_cluster(u8::from(quorate), &others.collect::<Vec<_>>());
     }
 
     /// The state of server `number` in the ledger.
@@ -214,16 +214,16 @@ impl Master {
 
     /// Takes all connection slots of this kind except the first, as other sessions would.
     pub fn fill(&self, kind: &str, count: usize) -> Vec<Flock<fs::File>> {
-        let folder = self.path("run/cias").join(kind);
-        fs::create_dir_all(&folder).unwrap();
+        let dir = self.path("run/cias").join(kind);
+        fs::create_dir_all(&dir).unwrap();
         (1..count)
-            .map(|number| files::try_lock(&folder.join(number.to_string()), String::new).unwrap())
+            .map(|number| files::try_lock(&dir.join(number.to_string()), String::new).unwrap())
             .collect()
     }
 
     /// Runs `cias`, asserts its exit code, and returns standard output and error together.
     pub fn cias(&self, code: i32, args: &[&str]) -> String {
-        let (stdout, stderr) = self.wants(code, args);
+        let (stdout, stderr) = self.assert_exit(code, args);
         stdout + &stderr
     }
 
@@ -262,17 +262,17 @@ impl Master {
         command
     }
 
-    pub fn ssh_ends(&self, key: &str, options: &[&str], words: &[&str]) -> Output {
+    pub fn run_ssh(&self, key: &str, options: &[&str], words: &[&str]) -> Output {
         self.ssh(key, options, words).output().unwrap()
     }
 
     /// A valid join request of server `number`.
-    pub fn ask(&self, number: u8) -> JoinRequest {
+    pub fn request(&self, number: u8) -> JoinRequest {
         JoinRequest {
             version: PROTOCOL_VERSION,
             site_tag: site_tag(&self.site().secrets.key).unwrap(),
             machine: machine(number),
-            hardware: who(number),
+            hardware: hardware_id(number),
             pve_version: "3.2-4".into(),
             address: [10, 254, 1, number].into(),
             name: name(number),
@@ -281,26 +281,26 @@ impl Master {
     }
 
     /// Opens a session in which server `number` has been admitted.
-    pub fn lets_in(&self, number: u8) -> Session {
-        let mut session = self.asks(self.ask(number));
-        session.is_welcome();
+    pub fn admit(&self, number: u8) -> Session {
+        let mut session = self.send_request(self.request(number));
+        session.expect_welcome();
         session
     }
 
     /// Opens a session and sends the request.
-    pub fn asks(&self, request: JoinRequest) -> Session {
-        self.begins(&NodeMessage::Request(request))
+    pub fn send_request(&self, request: JoinRequest) -> Session {
+        self.open_session_with(&NodeMessage::Request(request))
     }
 
     /// Opens a session and sends any first message.
-    pub fn begins(&self, message: &NodeMessage) -> Session {
-        let mut session = self.connects();
-        session.says(message);
+    pub fn open_session_with(&self, message: &NodeMessage) -> Session {
+        let mut session = self.open_session();
+        session.send(message);
         session
     }
 
     /// Opens a session and sends nothing.
-    pub fn connects(&self) -> Session {
+    pub fn open_session(&self) -> Session {
         let mut child = self
             .ssh("join", &[], &[])
             .stdin(Stdio::piped())
@@ -328,11 +328,11 @@ impl Drop for Master {
     }
 }
 
-fn is_named_by_a_process(folder: &str) -> bool {
+fn is_named_by_a_process(dir: &str) -> bool {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     processes
         .filter_map(|process| fs::read(process.path().join("cmdline")).ok())
-        .any(|line| String::from_utf8_lossy(&line).contains(folder))
+        .any(|line| String::from_utf8_lossy(&line).contains(dir))
 }
 
 /// The host name of server `number`.
@@ -340,7 +340,7 @@ pub fn name(number: u8) -> String {
     format!("pve-rack-a-1-{number}")
 }
 
-fn who(number: u8) -> HardwareId {
+fn hardware_id(number: u8) -> HardwareId {
     HardwareId {
         macs: vec![format!("52:54:00:00:00:{number:02x}")],
         serial: None,
@@ -348,7 +348,7 @@ fn who(number: u8) -> HardwareId {
 }
 
 pub fn machine(number: u8) -> MachineId {
-    MachineId::from_macs(&who(number).macs).unwrap()
+    MachineId::from_macs(&hardware_id(number).macs).unwrap()
 }
 
 /// The joining server's side of an enrolment session.
@@ -359,28 +359,28 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn says(&mut self, what: &NodeMessage) {
+    pub fn send(&mut self, what: &NodeMessage) {
         write_message(self.input.as_mut().unwrap(), what).unwrap();
     }
 
-    pub fn hears(&mut self) -> MasterMessage {
+    pub fn receive(&mut self) -> MasterMessage {
         if let Some(line) = read_message(&mut self.output).unwrap() {
             return line;
         }
-        let mut said = String::new();
+        let mut printed = String::new();
         self.child
             .stderr
             .take()
             .unwrap()
-            .read_to_string(&mut said)
+            .read_to_string(&mut printed)
             .unwrap();
-        panic!("the session ended: {said}");
+        panic!("the session ended: {printed}");
     }
 
     /// Skips `Wait` messages, and returns the welcome that must follow.
-    pub fn is_welcome(&mut self) -> cias_firstboot::cluster::enrol::protocol::JoinWelcome {
+    pub fn expect_welcome(&mut self) -> cias_firstboot::cluster::enrol::protocol::JoinWelcome {
         loop {
-            match self.hears() {
+            match self.receive() {
                 MasterMessage::Welcome(welcome) => return welcome,
                 MasterMessage::Wait(_) => {}
                 other => panic!("{other:?}"),
@@ -389,15 +389,15 @@ impl Session {
     }
 
     /// Returns the reason of the refusal that must come next, and whether the refusal is final.
-    pub fn is_refused(&mut self) -> (String, bool) {
-        match self.hears() {
+    pub fn expect_refusal(&mut self) -> (String, bool) {
+        match self.receive() {
             MasterMessage::Refused(refused) => (refused.reason, refused.is_final),
             other => panic!("{other:?}"),
         }
     }
 
     /// Simulates a power cut on the joining server: the session ends without a message.
-    pub fn dies(mut self) {
+    pub fn cut_power(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }

@@ -2,15 +2,15 @@
 
 pub mod by_hand;
 pub mod installer;
-pub mod loops;
+pub mod loop_devices;
 pub mod master;
+pub mod network;
 pub mod node;
 pub mod program;
 pub mod released;
 pub mod server;
 #[allow(dead_code, reason = "the tests of the documents use the rest")]
 pub mod standins;
-pub mod wire;
 
 /// Whether the tests run under the system-call filter of `ci/old-target` (docs/target.md).
 pub fn is_under_old_target_filter() -> bool {
@@ -19,10 +19,10 @@ pub fn is_under_old_target_filter() -> bool {
 
 /// The first command for a shell in a new mount namespace. The namespace inherits the mounts of
 /// other running tests, and would keep their loop devices busy.
-pub fn let_go() -> String {
-    let folder = std::env::temp_dir();
+pub fn unmount_inherited() -> String {
+    let dir = std::env::temp_dir();
     format!(
         "while read -r _ point _; do case $point in {}/*) umount -l \"$point\" || : ;; esac; done </proc/mounts",
-        folder.display()
+        dir.display()
     )
 }

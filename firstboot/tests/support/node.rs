@@ -11,7 +11,7 @@ use cias_site::Site;
 use serde_json::Value;
 
 /// Site file lines that pin the server of the fixtures as founder.
-pub const PIN: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
+pub const PINNED_FOUNDER: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
 
 /// The test site with `more` appended.
 pub fn site_with(more: &str) -> Site {
@@ -44,10 +44,10 @@ impl Node {
 
     /// Replaces the site file by the test site and `more`.
     pub fn site(&self, more: &str) {
-        self.put_site(&format!("{}{more}", include_str!("site.toml")));
+        self.write_site_text(&format!("{}{more}", include_str!("site.toml")));
     }
 
-    pub fn put_site(&self, text: &str) {
+    pub fn write_site_text(&self, text: &str) {
         let path = self.put("etc/cias/site.toml", text);
         std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)).unwrap();
     }
@@ -78,14 +78,14 @@ impl Node {
     }
 
     /// Makes the node a cluster member that sees this quorum and these other nodes (1 is online).
-    pub fn joins(&self, quorate: u8, others: &[(&str, u8)]) {
+    pub fn set_cluster(&self, quorate: u8, others: &[(&str, u8)]) {
         let name = self.read("etc/hostname");
         let nodes = [&[(name.trim(), 1)], others].concat();
         cluster::join(self.tree.path(), name.trim(), quorate, &nodes);
     }
 
     /// Replaces a command's stand-in by `script`. `None` restores all default stand-ins.
-    pub fn answers(&self, name: &str, script: Option<&str>) {
+    pub fn stub(&self, name: &str, script: Option<&str>) {
         match script {
             Some(script) => {
                 let text = super::standins::recorded(name, script);
@@ -96,23 +96,23 @@ impl Node {
     }
 
     /// Makes a stand-in run `script` before its default behaviour.
-    pub fn does_first(&self, name: &str, script: &str) {
-        self.answers(
+    pub fn prepend_to_stub(&self, name: &str, script: &str) {
+        self.stub(
             name,
             Some(&format!("{script}\n{}", super::standins::usual(name))),
         );
     }
 
     /// Puts the real `cias-firstboot` on the node's `PATH`.
-    pub fn finds_itself(&self) {
+    pub fn install_program(&self) {
         std::os::unix::fs::symlink(program(), self.commands.path().join("cias-firstboot")).unwrap();
     }
 
     /// Replaces `cias-firstboot` on the node's `PATH` by `script`.
-    pub fn finds_another(&self, script: &str) {
+    pub fn stub_program(&self, script: &str) {
         // Remove the link first, or the script would overwrite the real program.
         std::fs::remove_file(self.commands.path().join("cias-firstboot")).unwrap();
-        self.answers("cias-firstboot", Some(script));
+        self.stub("cias-firstboot", Some(script));
     }
 
     /// Runs `cias` with only the stand-ins on its `PATH`. ci/old-target sets `CIAS_SHIPPED` to test
@@ -151,11 +151,11 @@ impl Node {
 
     /// Runs `cias` with `--json`, which must succeed, and returns what it prints.
     pub fn json(&self, args: &[&str]) -> Value {
-        serde_json::from_str(&self.wants(0, &[args, &["--json"]].concat()).0).unwrap()
+        serde_json::from_str(&self.assert_exit(0, &[args, &["--json"]].concat()).0).unwrap()
     }
 
     /// Runs `cias`, asserts its exit code, and returns standard output and standard error.
-    pub fn wants(&self, code: i32, args: &[&str]) -> (String, String) {
+    pub fn assert_exit(&self, code: i32, args: &[&str]) -> (String, String) {
         let output = self.cias(args, &[]);
         let text = |bytes| String::from_utf8(bytes).unwrap();
         let stdout = text(output.stdout);
@@ -177,7 +177,7 @@ impl Node {
             .get(journal)
             .and_then(|text| serde_json::from_str(text).ok())
         {
-            forget_cuts(&mut state);
+            remove_interruptions(&mut state);
             found.insert(journal.to_owned(), state.to_string());
         }
         found.retain(|path, _| {
@@ -194,15 +194,15 @@ fn program() -> std::ffi::OsString {
 }
 
 /// Removes from a journal what it records about interrupted runs.
-fn forget_cuts(state: &mut serde_json::Value) {
+fn remove_interruptions(state: &mut serde_json::Value) {
     for stage in state["stages"].as_array_mut().into_iter().flatten() {
         stage.as_object_mut().unwrap().remove("resumed");
     }
     state.as_object_mut().unwrap().remove("boot");
 }
 
-fn collect(root: &Path, folder: &Path, found: &mut BTreeMap<PathBuf, String>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+fn collect(root: &Path, dir: &Path, found: &mut BTreeMap<PathBuf, String>) {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.strip_prefix(root).unwrap().to_owned();
         if path.is_symlink() {

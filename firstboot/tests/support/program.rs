@@ -16,7 +16,7 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>) {
     );
 }
 
-/// Writes executable files into `folder`, using a child process.
+/// Writes executable files into `dir`, using a child process.
 ///
 /// If this process wrote them, a child that another test forks at that moment would hold them open
 /// for writing until its `exec`, and running them would fail with "Text file busy".
@@ -24,14 +24,11 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>) {
     clippy::unwrap_used,
     reason = "a test that cannot set its machine up must stop"
 )]
-pub fn write_all<'p>(
-    folder: &Path,
-    programs: impl IntoIterator<Item = (&'p str, impl AsRef<[u8]>)>,
-) {
-    let stage = folder.join(".new");
+pub fn write_all<'p>(dir: &Path, programs: impl IntoIterator<Item = (&'p str, impl AsRef<[u8]>)>) {
+    let stage = dir.join(".new");
     fs::create_dir_all(&stage).unwrap();
     let mut install = Command::new("/usr/bin/install");
-    install.args(["-m", "755", "-t"]).arg(folder);
+    install.args(["-m", "755", "-t"]).arg(dir);
     for (name, content) in programs {
         fs::write(stage.join(name), content).unwrap();
         install.arg(stage.join(name));
@@ -39,7 +36,7 @@ pub fn write_all<'p>(
     assert!(
         install.status().unwrap().success(),
         "writing into {}",
-        folder.display()
+        dir.display()
     );
     fs::remove_dir_all(stage).unwrap();
 }

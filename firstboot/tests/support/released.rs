@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-pub fn folder() -> PathBuf {
+pub fn fixtures_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../firstboot/tests/fixtures/released")
 }
 
 /// What a command of the release printed as JSON.
-pub fn said(name: &str) -> Value {
-    let path = folder().join("said").join(format!("{name}.json"));
+pub fn printed_json(name: &str) -> Value {
+    let path = fixtures_dir().join("said").join(format!("{name}.json"));
     let text =
         fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     serde_json::from_str(&text).unwrap()
@@ -24,7 +24,7 @@ pub fn said(name: &str) -> Value {
 pub fn has_all_fields(name: &str, today: &str) {
     let mut lost = Vec::new();
     compare(
-        &said(name),
+        &printed_json(name),
         &serde_json::from_str(today).unwrap(),
         "",
         &mut lost,

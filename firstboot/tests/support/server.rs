@@ -6,24 +6,29 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use super::network::{Namespace, SPEEDUP, TestNetwork, wait_or_report};
 use super::node::Node;
-use super::wire::{HURRY, Space, Wire, wait_telling};
 
 pub struct Server {
     pub node: Node,
-    pub space: Space,
+    pub namespace: Namespace,
     /// The agent's process, while it runs.
     pub agent: Option<Pid>,
 }
 
 impl Server {
     /// Starts server `number`, with `more` appended to its site file.
-    pub fn new(wire: &mut Wire, number: u8, more: &str) -> Self {
-        Self::prepared(wire, number, more, |_| ())
+    pub fn new(lan: &mut TestNetwork, number: u8, more: &str) -> Self {
+        Self::prepared(lan, number, more, |_| ())
     }
 
     /// Like [`Server::new`]; `prepare` changes the node's files before its agent starts.
-    pub fn prepared(wire: &mut Wire, number: u8, more: &str, prepare: impl FnOnce(&Node)) -> Self {
+    pub fn prepared(
+        lan: &mut TestNetwork,
+        number: u8,
+        more: &str,
+        prepare: impl FnOnce(&Node),
+    ) -> Self {
         let node = Node::new("fresh-node", more);
         std::fs::write(node.path("sys/class/net/eth0/address"), mac(number)).unwrap();
         std::fs::write(node.path("sys/class/net/eth1/address"), mac(number + 100)).unwrap();
@@ -40,31 +45,31 @@ impl Server {
             )
             .unwrap();
         }
-        node.finds_itself();
+        node.install_program();
         prepare(&node);
         let mut server = Self {
             node,
-            space: Space::new(),
+            namespace: Namespace::new(),
             agent: None,
         };
-        server.plug(wire);
+        server.plug(lan);
         server.start();
         server
     }
 
-    pub fn plug(&mut self, wire: &mut Wire) {
-        wire.plug(self.space.id(), "bond0");
-        self.space.run("ip link set bond0 up");
+    pub fn plug(&mut self, lan: &mut TestNetwork) {
+        lan.plug(self.namespace.id(), "bond0");
+        self.namespace.run("ip link set bond0 up");
     }
 
     pub fn start(&mut self) {
-        self.agent = Some(self.begin(&["agent", "--hurry", &HURRY.to_string()]));
+        self.agent = Some(self.begin(&["agent", "--hurry", &SPEEDUP.to_string()]));
     }
 
     /// Runs `cias` in the server's namespace, and returns its exit code.
     pub fn cias(&mut self, args: &[&str]) -> i32 {
         let pid = self.begin(args);
-        self.space.reap(pid)
+        self.namespace.reap(pid)
     }
 
     /// Starts `cias` in the server's namespace, without waiting for it.
@@ -75,14 +80,14 @@ impl Server {
             self.node.line(args),
             errors.display()
         );
-        self.space.start(&line)
+        self.namespace.start(&line)
     }
 
     /// Sends the agent a signal, and returns its exit code.
     pub fn kill(&mut self, signal: Signal) -> i32 {
         let pid = self.agent.take().unwrap();
         kill(pid, signal).unwrap();
-        self.space.reap(pid)
+        self.namespace.reap(pid)
     }
 
     /// The status that the agent published last.
@@ -91,28 +96,28 @@ impl Server {
     }
 
     /// The agent's persistent state.
-    pub fn memory(&self) -> Value {
+    pub fn saved_state(&self) -> Value {
         self.node.read_json("var/lib/cias/agent.json")
     }
 
     /// Waits until the published status satisfies `holds`, and returns that status.
-    pub fn waits_for(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-        let tell = || {
+    pub fn wait_for(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+        let describe = || {
             let logs = ["stderr", "var/log/cias/firstboot.log"]
                 .map(|path| self.node.read(path))
                 .join("\n");
             format!("{what}: {:#}\n{logs}", self.published())
         };
-        wait_telling(tell, || Some(self.published()).filter(&holds))
+        wait_or_report(describe, || Some(self.published()).filter(&holds))
     }
 
-    pub fn waits_for_phase(&self, phase: &str) -> Value {
-        self.waits_for(phase, |published| published["phase"] == phase)
+    pub fn wait_for_phase(&self, phase: &str) -> Value {
+        self.wait_for(phase, |published| published["phase"] == phase)
     }
 
     /// Waits until the agent's `cias run` has completed.
-    pub fn waits_until_settled(&self) -> Value {
-        self.waits_for("cias run", |published| {
+    pub fn wait_until_settled(&self) -> Value {
+        self.wait_for("cias run", |published| {
             published["run"]
                 .as_str()
                 .is_some_and(|run| run.starts_with("this node is"))

@@ -78,13 +78,10 @@ pub fn usual(name: &str) -> String {
     known.unwrap_or_else(pvecm)
 }
 
-/// Writes all default stand-ins into `folder`.
-pub fn write(folder: &Path) {
+/// Writes all default stand-ins into `dir`.
+pub fn write(dir: &Path) {
     let names = COMMANDS.iter().map(|(name, _)| *name).chain(["pvecm"]);
-    super::program::write_all(
-        folder,
-        names.map(|name| (name, recorded(name, &usual(name)))),
-    );
+    super::program::write_all(dir, names.map(|name| (name, recorded(name, &usual(name)))));
 }
 
 /// A stand-in that appends its call to `$ROOT/calls`, and then runs `script`.

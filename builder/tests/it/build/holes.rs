@@ -9,7 +9,7 @@ use cias_builder::formats::deb::{DebPackage, FileContent};
 use cias_builder::formats::iso9660::{BLOCK_BYTES, IsoImage};
 use md5::{Digest, Md5};
 
-use crate::bench::{Bench, refused};
+use crate::bench::{TestBench, assert_refused};
 use crate::common;
 
 /// Reproducible pseudo-random hexadecimal digits, which compress to half their length.
@@ -23,7 +23,7 @@ fn noise(length: usize) -> Vec<u8> {
 }
 
 /// A file's line in dpkg's md5sums.
-fn sum(path: &str, bytes: &[u8]) -> String {
+fn md5sums_line(path: &str, bytes: &[u8]) -> String {
     format!("{:x}  {path}\n", Md5::digest(bytes))
 }
 
@@ -48,7 +48,7 @@ fn enlarge(path: &Path) {
     add("./lib/zeros", &vec![0; 100_000]);
     add(
         "./var/lib/dpkg/info/large.md5sums",
-        sum("lib/large.so", &large).as_bytes(),
+        md5sums_line("lib/large.so", &large).as_bytes(),
     );
     fs::write(path, archive.into_inner().unwrap()).unwrap();
 }
@@ -61,14 +61,14 @@ fn kernel() -> Vec<u8> {
     bytes.resize((bytes.len() + 4).next_multiple_of(16) - 4, 0);
     let paragraphs = u32::try_from((bytes.len() + 4 - 5 * 512) / 16).unwrap();
     bytes[0x1f4..0x1f8].copy_from_slice(&paragraphs.to_le_bytes());
-    let sum = !crc32fast::hash(&bytes);
-    bytes.extend(sum.to_le_bytes());
+    let crc = !crc32fast::hash(&bytes);
+    bytes.extend(crc.to_le_bytes());
     bytes
 }
 
 /// An ISO whose files are large enough for a hole. Some of them rightly contain zeros.
-fn bench() -> Bench {
-    let bench = Bench::new();
+fn bench() -> TestBench {
+    let bench = TestBench::new();
     let tree = bench.path().join("tree");
     let mut package = DebPackage::new(
         0,
@@ -98,7 +98,7 @@ fn bench() -> Bench {
         &tree,
         "var/lib/dpkg/info/noise.md5sums",
         0o644,
-        sum("lib/noise.so", &noise(200_000)).as_bytes(),
+        md5sums_line("lib/noise.so", &noise(200_000)).as_bytes(),
     );
     for name in 'a'..='p' {
         common::put(&tree, &format!("opt/{name}"), 0o644, &noise(3000));
@@ -139,7 +139,7 @@ fn a_hole_is_found_in_every_kind_of_file_but_legitimate_zeros_pass() {
         file.write_all_at(&vec![0; bytes], at).unwrap();
         let before = bench.names();
         let wanted = format!("{path} on the image ");
-        refused(&bench, &bench.build("out.iso", &[]), 3, &wanted, &before);
+        assert_refused(&bench, &bench.build("out.iso", &[]), 3, &wanted, &before);
         let inspected = bench.run(&["inspect", "in.iso"]);
         let text = String::from_utf8(inspected.stdout).unwrap();
         assert_eq!(inspected.status.code(), Some(3), "{path} at {from}: {text}");

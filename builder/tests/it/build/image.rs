@@ -7,12 +7,12 @@ use cias_builder::formats::iso9660::{BLOCK_BYTES, IsoImage};
 use cias_builder::formats::mbr;
 use cias_site::region;
 
-use crate::bench::{ARGS, Bench, HASH, read};
+use crate::bench::{ARGS, HASH, TestBench, read};
 use crate::common;
 
 #[test]
 fn the_built_iso_has_our_files_and_keeps_the_stock_ones() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let source = bench.bytes("in.iso");
     let before = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let image = bench.built();
@@ -65,7 +65,7 @@ fn the_built_iso_has_our_files_and_keeps_the_stock_ones() {
 
 #[test]
 fn the_menu_starts_the_installation_and_keeps_the_stock_labels() {
-    let image = Bench::new().built();
+    let image = TestBench::new().built();
     let menu = String::from_utf8(read(&image, "/boot/isolinux/isolinux.cfg")).unwrap();
     assert!(menu.contains("default cias\n"), "{menu}");
     assert!(menu.contains("cias.auto"), "{menu}");
@@ -94,7 +94,7 @@ fn the_menu_starts_the_installation_and_keeps_the_stock_labels() {
 
 #[test]
 fn only_the_saved_sectors_of_the_stock_iso_are_overwritten() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let source = bench.bytes("in.iso");
     let image = bench.built();
     let made = bench.bytes("out.iso");
@@ -132,7 +132,7 @@ fn only_the_saved_sectors_of_the_stock_iso_are_overwritten() {
 
 #[test]
 fn the_hybrid_boot_record_covers_the_whole_new_volume() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let volume = u64::from(bench.built().volume().blocks) * BLOCK_BYTES;
     let made = bench.bytes("out.iso");
     let source = bench.bytes("in.iso");
@@ -156,7 +156,7 @@ fn the_hybrid_boot_record_covers_the_whole_new_volume() {
 
 #[test]
 fn inspect_prints_every_probe_and_its_json() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let output = bench.run(&["inspect", "--json", "in.iso"]);
     assert_eq!(
         output.status.code(),
@@ -179,7 +179,7 @@ fn inspect_prints_every_probe_and_its_json() {
 
 #[test]
 fn an_iso_without_a_hybrid_boot_record_gets_one_and_saves_the_stock_sectors() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let mut source = bench.bytes("in.iso");
     source[..512].fill(0);
     fs::write(bench.path().join("in.iso"), &source).unwrap();
@@ -236,7 +236,7 @@ fn an_iso_without_a_hybrid_boot_record_gets_one_and_saves_the_stock_sectors() {
 
 #[test]
 fn an_isolinux_that_cannot_boot_from_usb_is_reported() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let mut source = bench.bytes("in.iso");
     let loader = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let at = usize::try_from(
@@ -249,15 +249,18 @@ fn an_isolinux_that_cannot_boot_from_usb_is_reported() {
     signature.swap_with_slice(next);
     fs::write(bench.path().join("in.iso"), &source).unwrap();
     let output = bench.build("out.iso", &[]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(said.contains("the new ISO boots from CD alone"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(0), "{printed}");
+    assert!(
+        printed.contains("the new ISO boots from CD alone"),
+        "{printed}"
+    );
     assert_eq!(bench.bytes("out.iso")[..512], [0; 512]);
 }
 
 #[test]
 fn a_secrets_file_is_merged_into_the_site_on_the_iso() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let args = [
         "init",
         "--force",

@@ -11,11 +11,11 @@ use cias_host::{needs_program, needs_root};
 use serde_json::Value;
 
 use super::leftovers::in_namespace;
-use crate::bench::{ARGS, Bench, refused};
+use crate::bench::{ARGS, TestBench, assert_refused};
 
 #[test]
 fn a_checksum_is_accepted_as_sha256sum_prints_it_and_anything_else_is_refused() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let checksum = cias_builder::io::copy::hash_bytes(&bench.bytes("in.iso"));
     for given in [
         format!("{checksum}  in.iso"),
@@ -43,14 +43,14 @@ fn a_checksum_is_accepted_as_sha256sum_prints_it_and_anything_else_is_refused() 
         ("", "found nothing, as of a variable that is not set"),
         (&checksum[..32], "as of an MD5"),
     ] {
-        refused(
+        assert_refused(
             &bench,
             &bench.build("out.iso", &["--sha256", given]),
             2,
             wanted,
             &before,
         );
-        refused(
+        assert_refused(
             &bench,
             &bench.run(&["inspect", "--sha256", given, "in.iso"]),
             2,
@@ -62,7 +62,7 @@ fn a_checksum_is_accepted_as_sha256sum_prints_it_and_anything_else_is_refused() 
 
 #[test]
 fn a_pipe_or_a_directory_as_input_is_refused_with_a_message() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     for name in ["in.iso", "cias-firstboot"] {
         let bytes = bench.bytes(name);
         fs::remove_file(bench.path().join(name)).unwrap();
@@ -74,7 +74,7 @@ fn a_pipe_or_a_directory_as_input_is_refused_with_a_message() {
                 .success()
         );
         let before = bench.names();
-        refused(
+        assert_refused(
             &bench,
             &bench.build("out.iso", &[]),
             3,
@@ -89,8 +89,8 @@ fn a_pipe_or_a_directory_as_input_is_refused_with_a_message() {
         ("/dev/null", "neither a file nor a drive"),
     ] {
         let before = bench.names();
-        refused(&bench, &bench.run(&["inspect", input]), 3, wanted, &before);
-        refused(
+        assert_refused(&bench, &bench.run(&["inspect", input]), 3, wanted, &before);
+        assert_refused(
             &bench,
             &bench.run(&["inspect", "--verify", input]),
             3,
@@ -103,7 +103,7 @@ fn a_pipe_or_a_directory_as_input_is_refused_with_a_message() {
 #[test]
 fn an_iso_can_be_read_from_a_drive() {
     needs_root!();
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     let builder = env!("CARGO_BIN_EXE_cias-builder");
     // A USB drive is larger than the ISO on it.
@@ -124,19 +124,14 @@ fn an_iso_can_be_read_from_a_drive() {
 
 #[test]
 fn file_names_on_an_iso_cannot_forge_lines_or_control_a_terminal() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let tree = bench.path().join("tree");
     let menu = crate::common::ISOLINUX_CFG.replace("label debug", "label \u{1b}[2Jdebug");
     crate::common::put(&tree, "boot/isolinux/isolinux.cfg", 0o644, menu.as_bytes());
-    let named = |folder: &str| {
-        crate::common::put(
-            &bench.path().join(folder),
-            "a\nerror: b\u{1b}[2J",
-            0o644,
-            b"x",
-        );
+    let named = |dir: &str| {
+        crate::common::put(&bench.path().join(dir), "a\nerror: b\u{1b}[2J", 0o644, b"x");
         fs::remove_file(bench.path().join("in.iso")).unwrap();
-        crate::common::master(bench.path(), &bench.path().join(folder));
+        crate::common::master(bench.path(), &bench.path().join(dir));
         let inspected = bench.run(&["inspect", "in.iso"]);
         let built = bench.build("out.iso", &[]);
         let text = [
@@ -160,7 +155,7 @@ fn file_names_on_an_iso_cannot_forge_lines_or_control_a_terminal() {
 
 #[test]
 fn file_names_that_are_not_utf_8_are_distinguished() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let tree = bench.path().join("tree");
     // "Köln" and "Kæln" in Latin-1, and the lossy form of both.
     let names = [&b"K\xf6ln"[..], b"K\xe6ln", "K\u{fffd}ln".as_bytes()];
@@ -202,7 +197,7 @@ fn a_drive_without_file_modes_gets_the_iso_and_no_leftovers() {
     needs_root!();
     needs_program!("mkntfs");
     needs_program!("ntfs-3g");
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let text = in_namespace(
         &bench,
         "mkdir stick\ntruncate -s 60M stick.img\nmkntfs -F -Q stick.img >report 2>&1\nntfs-3g stick.img stick\n\
@@ -219,7 +214,7 @@ fn a_drive_without_file_modes_gets_the_iso_and_no_leftovers() {
 
 #[test]
 fn errors_are_json_with_the_json_option() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     for (args, class, code) in [
         (
             &[
@@ -245,14 +240,14 @@ fn errors_are_json_with_the_json_option() {
     ] {
         let output = bench.run(args);
         assert_eq!(output.status.code(), Some(code), "{args:?}");
-        let told: Value = serde_json::from_slice(&output.stdout)
+        let printed: Value = serde_json::from_slice(&output.stdout)
             .unwrap_or_else(|error| panic!("{args:?}: {error}"));
         assert_eq!(
-            (&told["error"]["class"], &told["error"]["code"]),
+            (&printed["error"]["class"], &printed["error"]["code"]),
             (&class.into(), &code.into()),
-            "{told}"
+            "{printed}"
         );
-        let message = told["error"]["message"].as_str().unwrap();
+        let message = printed["error"]["message"].as_str().unwrap();
         assert!(
             message.len() > 10 && !message.contains("error: "),
             "{message}"
@@ -260,13 +255,13 @@ fn errors_are_json_with_the_json_option() {
     }
     // A control character is escaped for the terminal, but JSON has its own escapes.
     let output = bench.run(&["inspect", "--json", "no\u{7}ne.iso"]);
-    let told: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(
-        told["error"]["message"]
+        printed["error"]["message"]
             .as_str()
             .unwrap()
             .contains("no\u{7}ne.iso"),
-        "{told}"
+        "{printed}"
     );
     assert!(String::from_utf8_lossy(&output.stderr).contains("no\\u{7}ne.iso"));
     // A report stays the only JSON document, even if an error follows it.
@@ -283,7 +278,7 @@ fn errors_are_json_with_the_json_option() {
 
 #[test]
 fn verify_reports_the_number_of_stock_files() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let files = source

@@ -9,11 +9,11 @@ use cias_host::system::Sysroot;
 use cias_machine::install::preinstall::media_check::verify;
 use cias_site::region;
 
-use crate::bench::{Bench, read};
+use crate::bench::{TestBench, read};
 
 #[test]
 fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touched() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let image = bench.built();
     let root = Sysroot::new(bench.path().join("mounted"));
     for entry in image

@@ -3,12 +3,12 @@
 use cias_builder::formats::iso9660::IsoImage;
 use serde_json::{Value, json};
 
-use crate::bench::{Bench, read, refused};
+use crate::bench::{TestBench, assert_refused, read};
 use crate::common::ISOLINUX_CFG;
-use crate::shop::succeeded;
+use crate::mirror_bench::assert_success;
 
 /// The arguments of the label `cias-direct`, and the manifest's `kernel_args`.
-fn arguments(bench: &Bench, name: &str) -> (String, Value) {
+fn arguments(bench: &TestBench, name: &str) -> (String, Value) {
     let image = IsoImage::open(&bench.path().join(name)).unwrap();
     let menu = String::from_utf8(read(&image, "/boot/isolinux/isolinux.cfg")).unwrap();
     assert!(
@@ -27,8 +27,8 @@ fn arguments(bench: &Bench, name: &str) -> (String, Value) {
 
 #[test]
 fn kernel_arguments_are_added_to_our_labels_and_survive_a_rebuild() {
-    let bench = Bench::new();
-    succeeded(&bench.build(
+    let bench = TestBench::new();
+    assert_success(&bench.build(
         "out.iso",
         &[
             "--kernel-arg",
@@ -54,9 +54,9 @@ fn kernel_arguments_are_added_to_our_labels_and_survive_a_rebuild() {
         "--without=keepalived",
         "--out",
     ];
-    succeeded(&bench.run(&[&again[..], &["again.iso"]].concat()));
+    assert_success(&bench.run(&[&again[..], &["again.iso"]].concat()));
     assert!(bench.bytes("again.iso") == bench.bytes("out.iso"));
-    succeeded(&bench.run(&[&again[..], &["other.iso", "--kernel-arg", "acpi=off"]].concat()));
+    assert_success(&bench.run(&[&again[..], &["other.iso", "--kernel-arg", "acpi=off"]].concat()));
     let (line, noted) = arguments(&bench, "other.iso");
     assert!(line.ends_with("console=ttyS0 acpi=off cias.auto"), "{line}");
     assert_eq!(noted, json!(["acpi=off"]));
@@ -64,7 +64,7 @@ fn kernel_arguments_are_added_to_our_labels_and_survive_a_rebuild() {
 
 #[test]
 fn kernel_arguments_that_would_break_the_installation_are_refused() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let before = bench.names();
     for (arg, code, wanted) in [
         (
@@ -76,7 +76,7 @@ fn kernel_arguments_that_would_break_the_installation_are_refused() {
         ("cias.reinstall", 2, "a word of the installer's own"),
         (&"a".repeat(2000), 3, "the kernel line has 2"),
     ] {
-        refused(
+        assert_refused(
             &bench,
             &bench.build("out.iso", &["--kernel-arg", arg]),
             code,

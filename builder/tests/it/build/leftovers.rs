@@ -10,26 +10,26 @@ use std::process::{Child, Command, Stdio};
 
 use cias_host::needs_root;
 
-use crate::bench::{ARGS, Bench, refused};
+use crate::bench::{ARGS, TestBench, assert_refused};
 use crate::common;
 
 /// A wrapper around `xorriso` that can pause, report its process id, and wait for the test.
-struct Tools {
-    folder: tempfile::TempDir,
+struct XorrisoWrapper {
+    dir: tempfile::TempDir,
     /// Also open for writing, so the fifo has no end of file and no report between two writers is lost.
     ready: RefCell<BufReader<fs::File>>,
 }
 
-impl Tools {
+impl XorrisoWrapper {
     /// The wrapper runs the shell code `before`, the real `xorriso`, and `after`. There, `meet` pauses.
     fn new(before: &str, after: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let script = format!(
             "#!/bin/sh\nmeet() {{ mkfifo \"$TOOLS/go.$$\"; echo $$ >\"$TOOLS/ready\"; read -r go <\"$TOOLS/go.$$\"; }}\n\
              [ \"$1\" = -version ] && exec /usr/bin/xorriso \"$@\"\n{before}\n/usr/bin/xorriso \"$@\"\n{after}\n"
         );
-        common::put(folder.path(), "xorriso", 0o755, script.as_bytes());
-        let ready = folder.path().join("ready");
+        common::put(dir.path(), "xorriso", 0o755, script.as_bytes());
+        let ready = dir.path().join("ready");
         assert!(
             Command::new("mkfifo")
                 .arg(&ready)
@@ -43,19 +43,19 @@ impl Tools {
             .open(ready)
             .unwrap();
         Self {
-            folder,
+            dir,
             ready: RefCell::new(BufReader::new(ready)),
         }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
-    fn start(&self, bench: &Bench, out: &str) -> Child {
+    fn start(&self, bench: &TestBench, out: &str) -> Child {
         let path = format!(
             "{}:{}",
-            self.folder.path().display(),
+            self.dir.path().display(),
             std::env::var("PATH").unwrap()
         );
         // The tests may have inherited an ignored SIGHUP, as under nohup.
@@ -64,7 +64,7 @@ impl Tools {
             .args(ARGS)
             .args(["--out", out])
             .env("PATH", path)
-            .env("TOOLS", self.folder.path())
+            .env("TOOLS", self.dir.path())
             .current_dir(bench.path())
             .stderr(Stdio::piped())
             .spawn()
@@ -72,14 +72,14 @@ impl Tools {
     }
 
     /// Waits until a wrapper pauses, and returns its process id.
-    fn met(&self) -> u32 {
+    fn wait_for_pause(&self) -> u32 {
         let mut line = String::new();
         self.ready.borrow_mut().read_line(&mut line).unwrap();
         line.trim().parse().unwrap()
     }
 
     /// Resumes a paused wrapper.
-    fn go(&self, xorriso: u32) {
+    fn resume(&self, xorriso: u32) {
         fs::write(self.path(&format!("go.{xorriso}")), "go\n").unwrap();
     }
 }
@@ -116,14 +116,14 @@ fn one_or_more_signals_while_xorriso_runs_kill_it_and_leave_nothing() {
         &["INT", "HUP", "TERM"],
     ] {
         for (before, after) in [("meet", ""), ("", "meet")] {
-            let bench = Bench::new();
-            let tools = Tools::new(before, after);
+            let bench = TestBench::new();
+            let wrapper = XorrisoWrapper::new(before, after);
             let before = bench.names();
-            let child = tools.start(&bench, "out.iso");
-            let xorriso = tools.met();
+            let child = wrapper.start(&bench, "out.iso");
+            let xorriso = wrapper.wait_for_pause();
             signal(child.id(), signals);
             // The wrapper is never resumed.
-            refused(
+            assert_refused(
                 &bench,
                 &child.wait_with_output().unwrap(),
                 130,
@@ -137,11 +137,11 @@ fn one_or_more_signals_while_xorriso_runs_kill_it_and_leave_nothing() {
 
 #[test]
 fn a_build_under_nohup_survives_a_hangup() {
-    let bench = Bench::new();
-    let tools = Tools::new("meet", "");
+    let bench = TestBench::new();
+    let wrapper = XorrisoWrapper::new("meet", "");
     let path = format!(
         "{}:{}",
-        tools.folder.path().display(),
+        wrapper.dir.path().display(),
         std::env::var("PATH").unwrap()
     );
     let mut child = Command::new("nohup")
@@ -149,15 +149,15 @@ fn a_build_under_nohup_survives_a_hangup() {
         .args(ARGS)
         .args(["--out", "out.iso"])
         .env("PATH", path)
-        .env("TOOLS", tools.folder.path())
+        .env("TOOLS", wrapper.dir.path())
         .current_dir(bench.path())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let xorriso = tools.met();
+    let xorriso = wrapper.wait_for_pause();
     signal(child.id(), &["HUP"]);
-    tools.go(xorriso);
+    wrapper.resume(xorriso);
     assert!(child.wait().unwrap().success());
 }
 
@@ -178,27 +178,27 @@ fn a_killed_or_failing_xorriso_is_an_error_and_leaves_nothing() {
         ),
     ];
     for (before, after, wanted) in cases {
-        let bench = Bench::new();
-        let tools = Tools::new(before, after);
+        let bench = TestBench::new();
+        let wrapper = XorrisoWrapper::new(before, after);
         let before = bench.names();
-        let output = tools.start(&bench, "out.iso").wait_with_output().unwrap();
-        refused(&bench, &output, 1, wanted, &before);
+        let output = wrapper.start(&bench, "out.iso").wait_with_output().unwrap();
+        assert_refused(&bench, &output, 1, wanted, &before);
     }
 }
 
 #[test]
 fn concurrent_builds_in_one_directory_do_not_clash() {
-    let bench = Bench::new();
-    let tools = Tools::new("meet", "");
+    let bench = TestBench::new();
+    let wrapper = XorrisoWrapper::new("meet", "");
     let mut children = [
-        tools.start(&bench, "one.iso"),
-        tools.start(&bench, "two.iso"),
+        wrapper.start(&bench, "one.iso"),
+        wrapper.start(&bench, "two.iso"),
     ];
     // Both builds are paused now.
-    let met = [tools.met(), tools.met()];
-    assert_ne!(met[0], met[1]);
-    tools.go(met[0]);
-    tools.go(met[1]);
+    let paused = [wrapper.wait_for_pause(), wrapper.wait_for_pause()];
+    assert_ne!(paused[0], paused[1]);
+    wrapper.resume(paused[0]);
+    wrapper.resume(paused[1]);
     for child in &mut children {
         assert!(child.wait().unwrap().success());
     }
@@ -216,16 +216,16 @@ fn concurrent_builds_in_one_directory_do_not_clash() {
 
 #[test]
 fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
-    let bench = Bench::new();
-    let tools = Tools::new("meet", "");
+    let bench = TestBench::new();
+    let wrapper = XorrisoWrapper::new("meet", "");
     let children = [
-        tools.start(&bench, "out.iso"),
-        tools.start(&bench, "out.iso"),
+        wrapper.start(&bench, "out.iso"),
+        wrapper.start(&bench, "out.iso"),
     ];
-    let met = [tools.met(), tools.met()];
-    assert_ne!(met[0], met[1]);
-    tools.go(met[0]);
-    tools.go(met[1]);
+    let paused = [wrapper.wait_for_pause(), wrapper.wait_for_pause()];
+    assert_ne!(paused[0], paused[1]);
+    wrapper.resume(paused[0]);
+    wrapper.resume(paused[1]);
     let mut codes: Vec<i32> = children
         .map(|child| {
             let output = child.wait_with_output().unwrap();
@@ -252,7 +252,7 @@ fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
 
 #[test]
 fn an_input_is_never_overwritten_as_the_output() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     std::os::unix::fs::symlink("in.iso", bench.path().join("link.iso")).unwrap();
     fs::hard_link(bench.path().join("in.iso"), bench.path().join("hard.iso")).unwrap();
     let before = bench.names();
@@ -266,7 +266,7 @@ fn an_input_is_never_overwritten_as_the_output() {
         ("tree", "tree is a directory"),
         ("/dev/null", "is no plain file"),
     ] {
-        refused(&bench, &bench.build(out, &["--force"]), 5, wanted, &before);
+        assert_refused(&bench, &bench.build(out, &["--force"]), 5, wanted, &before);
     }
     assert!(bench.bytes("in.iso") == bytes);
 }
@@ -275,15 +275,15 @@ fn an_input_is_never_overwritten_as_the_output() {
 fn temporary_files_are_readable_only_by_their_owner() {
     let list = "for each; do case $each in stdio:*/shadow.iso) at=${each#stdio:}; at=${at%/*}; for file in \"$at\"/stage/*; do \
                 stat -c %a \"$file\" \"$at/stage\" \"$at\" \"$at/image.iso\" \"$at/shadow.iso\"; done;; esac; done >\"$TOOLS/modes\"";
-    let bench = Bench::new();
-    let tools = Tools::new(list, "");
-    let output = tools.start(&bench, "out.iso").wait_with_output().unwrap();
+    let bench = TestBench::new();
+    let wrapper = XorrisoWrapper::new(list, "");
+    let output = wrapper.start(&bench, "out.iso").wait_with_output().unwrap();
     assert!(
         output.status.success(),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let modes = fs::read_to_string(tools.path("modes")).unwrap();
+    let modes = fs::read_to_string(wrapper.path("modes")).unwrap();
     let lines: Vec<&str> = modes.lines().collect();
     assert!(lines.len() > 40, "{lines:?}");
     assert!(
@@ -295,7 +295,7 @@ fn temporary_files_are_readable_only_by_their_owner() {
 }
 
 /// Runs a script in a mount namespace that ends with it. The script can call `builder`.
-pub fn in_namespace(bench: &Bench, lines: &str) -> String {
+pub fn in_namespace(bench: &TestBench, lines: &str) -> String {
     let builder = env!("CARGO_BIN_EXE_cias-builder");
     let script = format!(
         "set -eu\nbuilder() {{ {builder} {} \"$@\"; }}\n{lines}",
@@ -322,7 +322,7 @@ pub fn in_namespace(bench: &Bench, lines: &str) -> String {
 }
 
 /// Builds on a disk of `kib` KiB. Returns the exit code, and the files left and the last error.
-fn on_small_disk(bench: &Bench, mount: &str, kib: u64) -> (i32, String) {
+fn on_small_disk(bench: &TestBench, mount: &str, kib: u64) -> (i32, String) {
     let text = in_namespace(
         bench,
         &format!(
@@ -339,7 +339,7 @@ fn on_small_disk(bench: &Bench, mount: &str, kib: u64) -> (i32, String) {
 #[test]
 fn a_full_disk_is_named_and_nothing_is_left_on_it() {
     needs_root!();
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     let need = fs::metadata(bench.path().join("out.iso")).unwrap().len() / 1024;
     let tmpfs = "mount -t tmpfs -o size=KIBk,mode=0755 none disk";
@@ -388,7 +388,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
 #[test]
 fn the_source_is_never_opened_for_writing() {
     needs_root!();
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let source = bench.path().join("in.iso");
     let bytes = bench.bytes("in.iso");
     let before = fs::metadata(&source).unwrap();

@@ -6,7 +6,7 @@ use std::process::Command;
 use cias_host::{needs, needs_program, needs_root};
 
 use super::leftovers::in_namespace;
-use crate::bench::Bench;
+use crate::bench::TestBench;
 
 /// Whether btrfs is in the running kernel, or is a module that `mount` will load.
 fn kernel_has_btrfs() -> bool {
@@ -25,7 +25,7 @@ fn a_reflinked_copy_gives_the_same_iso_and_a_wrong_checksum_leaves_nothing() {
     needs_root!();
     needs_program!("mkfs.btrfs");
     needs!(kernel_has_btrfs(), "needs a kernel with btrfs");
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     let right = cias_builder::io::copy::hash_bytes(&bench.bytes("in.iso"));
     let wrong = format!(

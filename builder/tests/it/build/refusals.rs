@@ -3,24 +3,24 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::bench::{Bench, refused};
+use crate::bench::{TestBench, assert_refused};
 use crate::common;
 
 #[test]
 fn an_existing_output_and_a_wrong_checksum_are_refused_and_nothing_is_left() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let before = bench.names();
     let output = bench.build("out.iso", &["--sha256", &"0".repeat(64)]);
-    refused(&bench, &output, 3, "wanted 0000", &before);
+    assert_refused(&bench, &output, 3, "wanted 0000", &before);
     fs::write(bench.path().join("out.iso"), "mine").unwrap();
     let before = bench.names();
-    refused(&bench, &bench.build("out.iso", &[]), 5, "--force", &before);
+    assert_refused(&bench, &bench.build("out.iso", &[]), 5, "--force", &before);
     assert_eq!(bench.bytes("out.iso"), b"mine");
 }
 
 #[test]
 fn a_package_with_a_missing_dependency_is_refused() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let fields = [
         ("Package", "needy"),
         ("Version", "1"),
@@ -34,14 +34,14 @@ fn a_package_with_a_missing_dependency_is_refused() {
     fs::write(bench.path().join("debs/needy_1_all.deb"), deb).unwrap();
     let before = bench.names();
     let output = bench.build("out.iso", &["--packages", "debs"]);
-    refused(&bench, &output, 3, "needy needs libmissing (>= 2)", &before);
+    assert_refused(&bench, &output, 3, "needy needs libmissing (>= 2)", &before);
     fs::write(bench.path().join("debs/broken_1_all.deb"), "no package").unwrap();
     let output = bench.build("out.iso", &["--packages", "debs"]);
-    refused(&bench, &output, 3, "broken_1_all.deb", &before);
+    assert_refused(&bench, &output, 3, "broken_1_all.deb", &before);
 }
 
 /// Replaces `in.iso` by one with only these files.
-fn other(bench: &Bench, files: &[&str]) -> PathBuf {
+fn other(bench: &TestBench, files: &[&str]) -> PathBuf {
     let tree = bench.path().join("other");
     let _ = fs::remove_dir_all(&tree);
     for file in files {
@@ -63,10 +63,10 @@ fn other_families_are_named_and_refused() {
             "has README, dists at its root",
         ),
     ] {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         other(&bench, files);
         let before = bench.names();
-        refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
+        assert_refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
         assert_eq!(bench.run(&["inspect", "in.iso"]).status.code(), Some(3));
     }
 }
@@ -74,17 +74,17 @@ fn other_families_are_named_and_refused() {
 #[test]
 fn a_truncated_or_empty_iso_is_refused_with_a_message() {
     for length in [0, 2048, 40_000, 200_000] {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         let bytes = bench.bytes("in.iso");
         fs::write(bench.path().join("in.iso"), &bytes[..length]).unwrap();
         let before = bench.names();
-        refused(&bench, &bench.build("out.iso", &[]), 3, "error: ", &before);
+        assert_refused(&bench, &bench.build("out.iso", &[]), 3, "error: ", &before);
     }
 }
 
 #[test]
 fn a_site_that_the_installer_could_not_carry_out_is_refused_by_check_and_build() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let path = bench.path().join("site.toml");
     let site = fs::read_to_string(&path).unwrap();
     let changed = site.replace("# keyboard = \"en-us\"", "keyboard = \"fr\"");
@@ -92,8 +92,8 @@ fn a_site_that_the_installer_could_not_carry_out_is_refused_by_check_and_build()
     fs::write(&path, changed).unwrap();
     let before = bench.names();
     let wanted = "site.keyboard: found \"fr\", wanted one that the image knows: de, en-us";
-    refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
-    refused(
+    assert_refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
+    assert_refused(
         &bench,
         &bench.run(&["check", "site.toml", "--iso", "in.iso"]),
         3,
@@ -103,9 +103,9 @@ fn a_site_that_the_installer_could_not_carry_out_is_refused_by_check_and_build()
     assert_eq!(bench.run(&["check", "site.toml"]).status.code(), Some(0));
 }
 
-/// Like [`Bench::new`], with `change` applied to the ISO's files.
-fn changed(change: impl Fn(&Path)) -> Bench {
-    let bench = Bench::new();
+/// Like [`TestBench::new`], with `change` applied to the ISO's files.
+fn changed(change: impl Fn(&Path)) -> TestBench {
+    let bench = TestBench::new();
     let tree = bench.path().join("tree");
     change(&tree);
     fs::remove_file(bench.path().join("in.iso")).unwrap();
@@ -145,18 +145,18 @@ fn what_would_fail_in_the_installation_is_refused_with_its_probe() {
     for (wanted, path, bytes) in cases {
         let bench = changed(|tree| common::put(tree, path, 0o644, bytes));
         let before = bench.names();
-        refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
+        assert_refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
     }
 }
 
 #[test]
 fn a_dynamic_program_is_refused() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     fs::copy(
         env!("CARGO_BIN_EXE_cias-builder"),
         bench.path().join("cias-firstboot"),
     )
     .unwrap();
     let before = bench.names();
-    refused(&bench, &bench.build("out.iso", &[]), 3, "wanted", &before);
+    assert_refused(&bench, &bench.build("out.iso", &[]), 3, "wanted", &before);
 }

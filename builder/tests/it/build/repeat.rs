@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use cias_builder::formats::iso9660::{BLOCK_BYTES, EntryKind};
 use cias_host::testing;
 
-use crate::bench::Bench;
+use crate::bench::TestBench;
 use crate::common;
 
 /// The day on which Proxmox VE 3.2 came out, in seconds since 1970.
@@ -19,7 +19,7 @@ const RELEASE: u64 = 1_394_409_600;
 const NOBODY: u32 = 65534;
 
 /// Circumstances of a build that must not affect its result.
-struct Around {
+struct BuildEnvironment {
     name: &'static str,
     umask: &'static str,
     variables: &'static [(&'static str, &'static str)],
@@ -31,8 +31,8 @@ struct Around {
     nobody: bool,
 }
 
-const AROUND: [Around; 3] = [
-    Around {
+const ENVIRONMENTS: [BuildEnvironment; 3] = [
+    BuildEnvironment {
         name: "one",
         umask: "022",
         variables: &[("TZ", "UTC"), ("LC_ALL", "C")],
@@ -40,7 +40,7 @@ const AROUND: [Around; 3] = [
         written: RELEASE,
         nobody: false,
     },
-    Around {
+    BuildEnvironment {
         name: "two/with a blank",
         umask: "077",
         variables: &[
@@ -55,7 +55,7 @@ const AROUND: [Around; 3] = [
         written: RELEASE + 400 * 86_400,
         nobody: false,
     },
-    Around {
+    BuildEnvironment {
         name: "three",
         umask: "000",
         variables: &[
@@ -76,20 +76,20 @@ fn set_date(path: &Path, seconds: u64) {
 }
 
 /// Copies the inputs to a new directory, adds packages, and builds there.
-fn build(bench: &Bench, environment: &Around) -> Vec<u8> {
-    let folder = bench.path().join(environment.name);
+fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
+    let dir = bench.path().join(environment.name);
     let mut packages: Vec<(&str, String)> = ["b", "c", "a"]
         .iter()
         .zip(["x", "y", "x"])
-        .map(|(name, dir)| (dir, (*name).to_owned()))
+        .map(|(name, subdir)| (subdir, (*name).to_owned()))
         .collect();
     if environment.backwards {
         packages.reverse();
     }
-    for (dir, name) in &packages {
+    for (subdir, name) in &packages {
         common::put(
-            &folder,
-            &format!("{dir}/{name}_1_amd64.deb"),
+            &dir,
+            &format!("{subdir}/{name}_1_amd64.deb"),
             0o644,
             &common::deb(name, "1"),
         );
@@ -99,23 +99,23 @@ fn build(bench: &Bench, environment: &Around) -> Vec<u8> {
         ("site.toml", 0o600),
         ("cias-firstboot", 0o644),
     ] {
-        common::put(&folder, name, mode, &bench.bytes(name));
+        common::put(&dir, name, mode, &bench.bytes(name));
     }
     // Copy the program, because other users may be unable to reach the target directory. `cp` does it,
     // since a child forked by another test would inherit our open file and cause "Text file busy".
     let copied = Command::new("cp")
         .arg(env!("CARGO_BIN_EXE_cias-builder"))
-        .arg(folder.join("builder"))
+        .arg(dir.join("builder"))
         .status();
     assert!(copied.unwrap().success());
-    for entry in walkdir::WalkDir::new(&folder).contents_first(true) {
+    for entry in walkdir::WalkDir::new(&dir).contents_first(true) {
         let path = entry.unwrap().into_path();
         if environment.nobody {
             chown(&path, Some(NOBODY), Some(NOBODY)).unwrap();
         }
         set_date(&path, environment.written);
     }
-    let folders = if environment.backwards {
+    let dirs = if environment.backwards {
         ["y", "x"]
     } else {
         ["x", "y"]
@@ -123,12 +123,12 @@ fn build(bench: &Bench, environment: &Around) -> Vec<u8> {
     let line = format!(
         "umask {}; exec ./builder build --iso in.iso --site site.toml --firstboot cias-firstboot \
          --packages {} --packages {} --without keepalived --out out.iso",
-        environment.umask, folders[0], folders[1]
+        environment.umask, dirs[0], dirs[1]
     );
     let mut command = Command::new("sh");
     command
         .args(["-c", &line])
-        .current_dir(&folder)
+        .current_dir(&dir)
         .envs(environment.variables.iter().copied());
     if environment.nobody {
         command.uid(NOBODY).gid(NOBODY);
@@ -140,7 +140,7 @@ fn build(bench: &Bench, environment: &Around) -> Vec<u8> {
         environment.name,
         String::from_utf8_lossy(&output.stderr)
     );
-    let made = folder.join("out.iso");
+    let made = dir.join("out.iso");
     assert_eq!(
         fs::metadata(&made).unwrap().mode() & 0o777,
         0o600,
@@ -152,10 +152,10 @@ fn build(bench: &Bench, environment: &Around) -> Vec<u8> {
 
 #[test]
 fn builds_at_other_times_by_other_users_in_other_directories_give_the_same_bytes() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     fs::set_permissions(bench.path(), Permissions::from_mode(0o755)).unwrap();
     let mut first: Option<Vec<u8>> = None;
-    for environment in &AROUND {
+    for environment in &ENVIRONMENTS {
         if environment.nobody && !testing::is_root() {
             testing::skip("building as another user needs root");
             continue;
@@ -196,7 +196,7 @@ fn today() -> (String, [u8; 3]) {
 
 #[test]
 fn no_date_on_the_iso_is_the_day_of_the_build() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let tree = bench.path().join("tree");
     fs::remove_file(bench.path().join("in.iso")).unwrap();
     common::master_at(bench.path(), &tree, Some(RELEASE));

@@ -7,11 +7,11 @@ use std::path::Path;
 
 use cias_builder::formats::iso9660::{BLOCK_BYTES, IsoImage};
 
-use crate::bench::{Bench, refused};
+use crate::bench::{TestBench, assert_refused};
 use crate::common;
 
 /// The offset of a file's first stored byte.
-fn place(bench: &Bench, path: &str) -> u64 {
+fn offset_of(bench: &TestBench, path: &str) -> u64 {
     let image = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     u64::from(
         image
@@ -22,7 +22,7 @@ fn place(bench: &Bench, path: &str) -> u64 {
     ) * BLOCK_BYTES
 }
 
-fn image(bench: &Bench) -> File {
+fn image(bench: &TestBench) -> File {
     File::options()
         .read(true)
         .write(true)
@@ -31,7 +31,7 @@ fn image(bench: &Bench) -> File {
 }
 
 /// Rebuilds `in.iso` after `change` to its files.
-fn remastered(bench: &Bench, change: impl Fn(&Path)) {
+fn remastered(bench: &TestBench, change: impl Fn(&Path)) {
     let tree = bench.path().join("tree");
     change(&tree);
     fs::remove_file(bench.path().join("in.iso")).unwrap();
@@ -39,15 +39,15 @@ fn remastered(bench: &Bench, change: impl Fn(&Path)) {
 }
 
 /// Makes the ISO unusable.
-type Spoil = fn(&Bench);
+type Spoil = fn(&TestBench);
 
 /// Rebuilds `in.iso` with these bytes at `path`.
-fn replaced(bench: &Bench, path: &str, bytes: &[u8]) {
+fn replaced(bench: &TestBench, path: &str, bytes: &[u8]) {
     remastered(bench, |tree| common::put(tree, path, 0o755, bytes));
 }
 
 /// Rebuilds `in.iso` without the file at `path`.
-fn without(bench: &Bench, path: &str) {
+fn without(bench: &TestBench, path: &str) {
     remastered(bench, |tree| fs::remove_file(tree.join(path)).unwrap());
 }
 
@@ -60,7 +60,7 @@ fn an_unusable_iso_is_refused_by_every_command_for_the_same_reason() {
         (
             "/boot/isolinux/isolinux.bin does not know its own place",
             |bench| {
-                let loader = place(bench, "/boot/isolinux/isolinux.bin");
+                let loader = offset_of(bench, "/boot/isolinux/isolinux.bin");
                 image(bench).write_all_at(&[0; 56], loader + 8).unwrap();
             },
         ),
@@ -100,11 +100,11 @@ fn an_unusable_iso_is_refused_by_every_command_for_the_same_reason() {
         ),
     ];
     for (wanted, spoil) in cases {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         spoil(&bench);
         let before = bench.names();
-        refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
-        refused(
+        assert_refused(&bench, &bench.build("out.iso", &[]), 3, wanted, &before);
+        assert_refused(
             &bench,
             &bench.run(&["check", "site.toml", "--iso", "in.iso"]),
             3,
@@ -122,7 +122,7 @@ fn an_unusable_iso_is_refused_by_every_command_for_the_same_reason() {
 
 #[test]
 fn the_suggested_command_extracts_the_iso_from_a_copy_of_a_usb_drive() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let source = bench.bytes("in.iso");
     fs::write(
         bench.path().join("it's a stick.img"),
@@ -155,7 +155,7 @@ fn the_suggested_command_extracts_the_iso_from_a_copy_of_a_usb_drive() {
 
 #[test]
 fn a_built_iso_can_replace_the_stock_iso_as_input_unless_it_was_changed() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.built();
     let made = bench.bytes("out.iso");
     fs::rename(bench.path().join("out.iso"), bench.path().join("in.iso")).unwrap();
@@ -173,12 +173,12 @@ fn a_built_iso_can_replace_the_stock_iso_as_input_unless_it_was_changed() {
         "the result differs from a build from the stock ISO"
     );
     // With one stock byte changed, the stock ISO can no longer be recovered.
-    let at = place(&bench, "/usr/share/large") + 200;
+    let at = offset_of(&bench, "/usr/share/large") + 200;
     let byte = made[usize::try_from(at).unwrap()];
     image(&bench).write_all_at(&[byte ^ 1], at).unwrap();
     fs::remove_file(bench.path().join("out.iso")).unwrap();
     let before = bench.names();
-    refused(
+    assert_refused(
         &bench,
         &bench.build("out.iso", &[]),
         3,

@@ -12,10 +12,10 @@ use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_site::region;
 
-use crate::bench::{Bench, HASH};
+use crate::bench::{HASH, TestBench};
 
-fn built() -> (Bench, Vec<u8>, IsoImage) {
-    let bench = Bench::new();
+fn built() -> (TestBench, Vec<u8>, IsoImage) {
+    let bench = TestBench::new();
     let image = bench.built();
     let bytes = bench.bytes("out.iso");
     (bench, bytes, image)
@@ -33,7 +33,7 @@ fn flipped(bytes: &[u8], entry: &IsoEntry, at: u64) -> Vec<u8> {
     changed
 }
 
-fn found(bytes: Vec<u8>, wanted: &str) {
+fn assert_detected(bytes: Vec<u8>, wanted: &str) {
     let error = audit_bytes(bytes).map(|_| ()).expect_err(wanted);
     let text = format!("{error:#}");
     assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput, "{text}");
@@ -41,7 +41,7 @@ fn found(bytes: Vec<u8>, wanted: &str) {
     assert!(!text.contains('\n'), "more than one line: {text}");
 }
 
-fn says(output: &Output, code: i32, wanted: &str) {
+fn assert_prints(output: &Output, code: i32, wanted: &str) {
     let text = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{text}");
@@ -85,7 +85,7 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
             .iter()
             .filter(|at| **at < entry.size())
         {
-            found(flipped(&bytes, entry, *at), path);
+            assert_detected(flipped(&bytes, entry, *at), path);
         }
     }
 }
@@ -117,7 +117,7 @@ fn one_flipped_bit_in_any_stock_file_is_found_and_the_file_is_named() {
             } else {
                 &new.path
             };
-            found(flipped(&bytes, new, at.min(new.stored_size() - 1)), wanted);
+            assert_detected(flipped(&bytes, new, at.min(new.stored_size() - 1)), wanted);
         }
         count += 1;
     }
@@ -133,7 +133,7 @@ fn every_flipped_bit_of_the_sites_region_is_found() {
         .chain((40..size).step_by(5003))
         .chain(size - 32..size)
     {
-        found(flipped(&bytes, entry, at), region::REGION_PATH);
+        assert_detected(flipped(&bytes, entry, at), region::REGION_PATH);
     }
 }
 
@@ -143,14 +143,14 @@ fn a_changed_boot_record_mode_or_name_is_found() {
     let loader = image.get("/boot/isolinux/isolinux.bin").unwrap().extents[0].block;
     let mut changed = bytes.clone();
     changed[432] ^= 1;
-    found(changed, "MBR");
+    assert_detected(changed, "MBR");
     let mut changed = bytes.clone();
     let catalog =
         usize::try_from(u64::from(image.volume().boot.as_ref().unwrap().block) * BLOCK_BYTES)
             .unwrap();
     assert_eq!(changed[catalog + 40..catalog + 44], loader.to_le_bytes());
     changed[catalog + 40] ^= 1;
-    found(changed, "");
+    assert_detected(changed, "");
     // Change a file's name and mode, which are in Rock Ridge's NM and PX entries.
     let name = b"NM\x14\x01\0unconfigured.sh";
     let end = bytes
@@ -160,7 +160,7 @@ fn a_changed_boot_record_mode_or_name_is_found() {
         + 5;
     let mut changed = bytes.clone();
     changed[end] ^= 1;
-    found(
+    assert_detected(
         changed,
         "/sbin/tnconfigured.sh is on the new image but not on the old one",
     );
@@ -169,14 +169,14 @@ fn a_changed_boot_record_mode_or_name_is_found() {
         .rposition(|window| window == b"PX\x24\x01" || window == b"PX\x2c\x01");
     let mut changed = bytes;
     changed[px.unwrap() + 4] ^= 0o22;
-    found(changed, "unconfigured.sh");
+    assert_detected(changed, "unconfigured.sh");
 }
 
 #[test]
 fn an_intact_image_passes_with_its_site_and_no_other() {
     let (bench, bytes, _image) = built();
     let line = bench.run(&["inspect", "--verify", "out.iso", "--site", "site.toml"]);
-    says(&line, 0, "out.iso: intact, build ");
+    assert_prints(&line, 0, "out.iso: intact, build ");
     let json = bench.run(&["inspect", "--verify", "--json", "out.iso"]);
     let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(report["build_id"].as_str().unwrap().len(), 16);
@@ -190,34 +190,34 @@ fn an_intact_image_passes_with_its_site_and_no_other() {
         HASH,
     ];
     assert!(bench.run(&args).status.success());
-    says(
+    assert_prints(
         &bench.run(&["inspect", "--verify", "out.iso", "--site", "site.toml"]),
         3,
         "another site",
     );
-    says(
+    assert_prints(
         &bench.run(&["inspect", "--verify", "in.iso"]),
         3,
         "wanted one that cias-builder has built",
     );
-    says(
+    assert_prints(
         &bench.run(&["inspect", "in.iso", "--site", "site.toml"]),
         2,
         "--verify",
     );
-    says(
+    assert_prints(
         &bench.run(&["inspect", "--verify", "none.iso"]),
         3,
         "none.iso can't be opened",
     );
     fs::write(bench.path().join("out.iso"), &bytes[..bytes.len() * 3 / 4]).unwrap();
-    says(
+    assert_prints(
         &bench.run(&["inspect", "--verify", "out.iso"]),
         3,
         "out.iso",
     );
     fs::write(bench.path().join("out.iso"), flipped_middle(&bytes)).unwrap();
-    says(
+    assert_prints(
         &bench.run(&["inspect", "--verify", "out.iso"]),
         3,
         "/usr/share/large was changed after the build",

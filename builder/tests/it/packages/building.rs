@@ -6,17 +6,17 @@ use std::process::Command;
 
 use cias_builder::formats::iso9660::{IsoEntry, IsoImage};
 
-use crate::bench::{self, Bench};
-use crate::shop::{succeeded, text};
+use crate::bench::{self, TestBench};
+use crate::mirror_bench::{assert_success, text};
 
 /// A build directory with `debs/`, for packages that the host's own tools make.
-struct Stall {
-    bench: Bench,
+struct DebBench {
+    bench: TestBench,
 }
 
-impl Stall {
+impl DebBench {
     fn new() -> Self {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         fs::create_dir(bench.path().join("debs")).unwrap();
         Self { bench }
     }
@@ -84,22 +84,22 @@ impl Stall {
     }
 
     /// Asserts that the build fails as bad input with all of `wanted`, and leaves nothing behind.
-    fn refuses(&self, wanted: &[&str]) {
+    fn assert_refused(&self, wanted: &[&str]) {
         let before = self.bench.names();
         let output = self.build();
         for part in wanted {
-            bench::refused(&self.bench, &output, 3, part, &before);
+            bench::assert_refused(&self.bench, &output, 3, part, &before);
         }
     }
 }
 
 /// Fails unless dpkg 1.16 reads `deb`: its members (`dpkg-deb/extract.c`) and the headers of its files (`lib/dpkg/tarfn.c`).
-fn assert_old(folder: &Path, deb: &[u8]) {
-    fs::write(folder.join("old.deb"), deb).unwrap();
+fn assert_old(dir: &Path, deb: &[u8]) {
+    fs::write(dir.join("old.deb"), deb).unwrap();
     let run = |program: &str, args: &[&str]| {
         let output = Command::new(program)
             .args(args)
-            .current_dir(folder)
+            .current_dir(dir)
             .output()
             .unwrap();
         assert!(output.status.success(), "{}", text(&output.stderr));
@@ -129,7 +129,7 @@ const LISTING: &str =
 
 #[test]
 fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
-    let stall = Stall::new();
+    let fixture = DebBench::new();
     for (kind, options) in [
         ("xz", ""),
         ("gz-xz", "--no-uniform-compression -Zxz"),
@@ -137,7 +137,7 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
         ("zst", "-Zzstd"),
         ("none", "-Znone"),
     ] {
-        stall.deb(kind, "1.0", &format!("usr/share/{kind}/file"), "", options);
+        fixture.deb(kind, "1.0", &format!("usr/share/{kind}/file"), "", options);
     }
     let ordered = "debian-binary control.tar.gz data.tar.gz";
     for (kind, format, order) in [
@@ -145,15 +145,15 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
         ("ustar", "gnu", ordered),
         ("swapped", "gnu", "debian-binary data.tar.gz control.tar.gz"),
     ] {
-        stall.by_hand(kind, format, order);
+        fixture.by_hand(kind, format, order);
     }
-    let output = stall.build();
+    let output = fixture.build();
     assert!(
-        succeeded(&output).contains(", packages added: 8, build "),
+        assert_success(&output).contains(", packages added: 8, build "),
         "{}",
         text(&output.stdout)
     );
-    let image = stall.image();
+    let image = fixture.image();
     let entries: Vec<_> = image.children("/proxmox/packages").collect();
     for kind in [
         "gz-xz_1.0_all",
@@ -171,8 +171,8 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
             .find(|entry| entry.name() == name)
             .unwrap_or_else(|| panic!("no {name}"));
         let deb = image.read(entry, 1 << 24).unwrap();
-        assert_old(stall.bench.path(), &deb);
-        let is_same = deb == fs::read(stall.bench.path().join("debs").join(&name)).unwrap();
+        assert_old(fixture.bench.path(), &deb);
+        let is_same = deb == fs::read(fixture.bench.path().join("debs").join(&name)).unwrap();
         let was_readable = ["gz-xz_1.0_all", "ustar"].contains(&kind);
         assert_eq!(is_same, was_readable, "{kind}");
         assert_eq!(
@@ -181,13 +181,13 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
             "{kind}: {}",
             text(&output.stderr)
         );
-        stall.sh(
+        fixture.sh(
             "ar p debs/$1 $(ar t debs/$1 | grep ^data) >before; dpkg-deb --fsys-tarfile old.deb >after",
             &[&name],
         );
         assert_eq!(
-            stall.sh(LISTING, &["after"]),
-            stall.sh(LISTING, &["before"]),
+            fixture.sh(LISTING, &["after"]),
+            fixture.sh(LISTING, &["before"]),
             "{kind}"
         );
     }
@@ -195,11 +195,11 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
 
 #[test]
 fn damaged_packages_are_refused_by_their_path() {
-    let stall = Stall::new();
-    stall.deb("demo", "1.0", "usr/share/demo/file", "", "-Zgzip");
+    let fixture = DebBench::new();
+    fixture.deb("demo", "1.0", "usr/share/demo/file", "", "-Zgzip");
     // The message must have the file's own name, not the one that it would get on the ISO.
-    let path = stall.bench.path().join("debs/DEMO (1).DEB");
-    fs::rename(stall.bench.path().join("debs/demo_1.0_all.deb"), &path).unwrap();
+    let path = fixture.bench.path().join("debs/DEMO (1).DEB");
+    fs::rename(fixture.bench.path().join("debs/demo_1.0_all.deb"), &path).unwrap();
     let good = fs::read(&path).unwrap();
     let mut flipped = good.clone();
     let at = flipped.len() - 40;
@@ -210,7 +210,7 @@ fn damaged_packages_are_refused_by_their_path() {
         b"<html>not found</html>",
     ] {
         fs::write(&path, bytes).unwrap();
-        stall.refuses(&[
+        fixture.assert_refused(&[
             "debs/DEMO (1).DEB: ",
             "wanted a whole Debian package: get it again",
         ]);
@@ -219,7 +219,7 @@ fn damaged_packages_are_refused_by_their_path() {
 
 #[test]
 fn triggers_that_the_installers_dpkg_does_not_know_are_refused() {
-    let stall = Stall::new();
+    let fixture = DebBench::new();
     let pack =
         "chmod -R go=u-w made; dpkg-deb --root-owner-group -Zgzip -b made debs/demo_1.0_all.deb";
     for (triggers, wanted) in [
@@ -232,99 +232,101 @@ fn triggers_that_the_installers_dpkg_does_not_know_are_refused() {
             Some("debs/demo_1.0_all.deb: found the trigger `interest-await`"),
         ),
     ] {
-        stall.lay_out("demo", "1.0", &["usr/share/demo/file"], "");
-        fs::write(stall.bench.path().join("made/DEBIAN/triggers"), triggers).unwrap();
-        stall.sh(pack, &[]);
+        fixture.lay_out("demo", "1.0", &["usr/share/demo/file"], "");
+        fs::write(fixture.bench.path().join("made/DEBIAN/triggers"), triggers).unwrap();
+        fixture.sh(pack, &[]);
         match wanted {
-            None => drop(succeeded(&stall.build())),
-            Some(wanted) => stall.refuses(&[wanted, "`dpkg-deb -R debs/demo_1.0_all.deb DIR`"]),
+            None => drop(assert_success(&fixture.build())),
+            Some(wanted) => {
+                fixture.assert_refused(&[wanted, "`dpkg-deb -R debs/demo_1.0_all.deb DIR`"])
+            }
         }
-        let _ = fs::remove_file(stall.bench.path().join("out.iso"));
+        let _ = fs::remove_file(fixture.bench.path().join("out.iso"));
     }
 }
 
 #[test]
 fn a_deb_that_is_not_a_regular_file_is_refused() {
-    let stall = Stall::new();
+    let fixture = DebBench::new();
     for script in [
         "mkfifo debs/a.deb",
         "mkdir debs/a.deb",
         "ln -s /dev/zero debs/a.deb",
     ] {
-        stall.sh(script, &[]);
-        stall.refuses(&["debs/a.deb is no plain file, wanted a package; remove it"]);
-        stall.sh("rm -r debs/a.deb", &[]);
+        fixture.sh(script, &[]);
+        fixture.assert_refused(&["debs/a.deb is no plain file, wanted a package; remove it"]);
+        fixture.sh("rm -r debs/a.deb", &[]);
     }
-    stall.sh("ln -s gone debs/a.deb", &[]);
-    stall.refuses(&["debs/a.deb can't be read: "]);
+    fixture.sh("ln -s gone debs/a.deb", &[]);
+    fixture.assert_refused(&["debs/a.deb can't be read: "]);
 }
 
 #[test]
 fn two_files_that_would_have_one_name_are_both_named() {
-    let stall = Stall::new();
-    stall.deb("demo", "1.0", "usr/share/demo/file", "", "-Zgzip");
-    stall.sh("mkdir more; cp debs/demo_1.0_all.deb more", &[]);
-    let before = stall.bench.names();
-    let output = stall
+    let fixture = DebBench::new();
+    fixture.deb("demo", "1.0", "usr/share/demo/file", "", "-Zgzip");
+    fixture.sh("mkdir more; cp debs/demo_1.0_all.deb more", &[]);
+    let before = fixture.bench.names();
+    let output = fixture
         .bench
         .build("out.iso", &["--packages", "debs", "--packages", "more"]);
     let wanted = "debs/demo_1.0_all.deb and more/demo_1.0_all.deb would both be demo_1.0_all.deb on the image";
-    bench::refused(&stall.bench, &output, 3, wanted, &before);
+    bench::assert_refused(&fixture.bench, &output, 3, wanted, &before);
 }
 
 #[test]
 fn two_packages_with_the_same_file_are_refused_unless_one_replaces_the_other() {
-    let stall = Stall::new();
-    stall.deb("tool-a", "1", "usr/bin/tool", "", "-Zgzip");
-    stall.deb("tool-b", "1", "usr/bin/tool", "", "-Zgzip");
-    stall.refuses(&["tool-a and tool-b both bring /usr/bin/tool; ", "`Replaces`"]);
-    stall.deb(
+    let fixture = DebBench::new();
+    fixture.deb("tool-a", "1", "usr/bin/tool", "", "-Zgzip");
+    fixture.deb("tool-b", "1", "usr/bin/tool", "", "-Zgzip");
+    fixture.assert_refused(&["tool-a and tool-b both bring /usr/bin/tool; ", "`Replaces`"]);
+    fixture.deb(
         "tool-b",
         "1",
         "usr/bin/tool",
         "Replaces: tool-a (<< 1)\n",
         "-Zgzip",
     );
-    stall.refuses(&["tool-a and tool-b both bring /usr/bin/tool; "]);
-    stall.deb(
+    fixture.assert_refused(&["tool-a and tool-b both bring /usr/bin/tool; "]);
+    fixture.deb(
         "tool-b",
         "1",
         "usr/bin/tool",
         "Replaces: tool-a (<< 2)\n",
         "-Zgzip",
     );
-    succeeded(&stall.build());
-    fs::remove_file(stall.bench.path().join("out.iso")).unwrap();
+    assert_success(&fixture.build());
+    fs::remove_file(fixture.bench.path().join("out.iso")).unwrap();
     // No package may overwrite our own program.
-    stall.deb("tool-b", "1", "usr/sbin/cias", "", "-Zgzip");
-    stall.refuses(&["cias-firstboot and tool-b both bring /usr/sbin/cias; "]);
+    fixture.deb("tool-b", "1", "usr/sbin/cias", "", "-Zgzip");
+    fixture.assert_refused(&["cias-firstboot and tool-b both bring /usr/sbin/cias; "]);
 }
 
 #[test]
 fn only_a_newer_package_replaces_the_isos_own() {
-    let stall = Stall::new();
-    stall.deb("pve-manager", "3.2-2", "usr/share/pve", "", "-Zgzip");
-    stall.deb("vzctl", "4.0-1pve3", "usr/share/vzctl", "", "-Zgzip");
+    let fixture = DebBench::new();
+    fixture.deb("pve-manager", "3.2-2", "usr/share/pve", "", "-Zgzip");
+    fixture.deb("vzctl", "4.0-1pve3", "usr/share/vzctl", "", "-Zgzip");
     // bridge-utils is in the base system.
-    stall.deb("bridge-utils", "1.5-5", "usr/share/bridge", "", "-Zgzip");
-    let output = stall.build();
+    fixture.deb("bridge-utils", "1.5-5", "usr/share/bridge", "", "-Zgzip");
+    let output = fixture.build();
     assert!(
-        succeeded(&output).contains(", packages added: 1, build "),
+        assert_success(&output).contains(", packages added: 1, build "),
         "{}",
         text(&output.stdout)
     );
-    let told = text(&output.stderr);
+    let printed = text(&output.stderr);
     assert!(
-        told.contains(
+        printed.contains(
             "left out of the image, because --packages has newer versions: pve-manager_3.2-1_amd64.deb\n"
         ),
-        "{told}"
+        "{printed}"
     );
     assert!(
-        told.contains("not added, because the same or a newer version is there: bridge-utils_1.5-5_all.deb, vzctl_4.0-1pve3_all.deb\n"),
-        "{told}"
+        printed.contains("not added, because the same or a newer version is there: bridge-utils_1.5-5_all.deb, vzctl_4.0-1pve3_all.deb\n"),
+        "{printed}"
     );
-    let image = stall.image();
+    let image = fixture.image();
     let names: Vec<&str> = image
         .children("/proxmox/packages")
         .map(IsoEntry::name)
@@ -337,18 +339,18 @@ fn only_a_newer_package_replaces_the_isos_own() {
     ] {
         assert_eq!(names.contains(&name), is_there, "{name} in {names:?}");
     }
-    succeeded(&stall.bench.run(&["inspect", "--verify", "out.iso"]));
+    assert_success(&fixture.bench.run(&["inspect", "--verify", "out.iso"]));
 }
 
 #[test]
 fn every_command_accepts_a_missing_package_from_a_directory_and_the_built_iso_keeps_it() {
-    let stall = Stall::new();
-    let folder = stall.bench.path();
-    let tree = stall.bench.path().join("tree");
+    let fixture = DebBench::new();
+    let dir = fixture.bench.path();
+    let tree = fixture.bench.path().join("tree");
     fs::remove_file(tree.join("proxmox/packages/pve-manager_3.2-1_amd64.deb")).unwrap();
-    fs::remove_file(folder.join("in.iso")).unwrap();
-    crate::common::master(folder, &tree);
-    stall.deb("pve-manager", "3.2-1", "usr/share/pve", "", "-Zgzip");
+    fs::remove_file(dir.join("in.iso")).unwrap();
+    crate::common::master(dir, &tree);
+    fixture.deb("pve-manager", "3.2-1", "usr/share/pve", "", "-Zgzip");
     let build = [&bench::ARGS[..], &["--out", "out.iso"]].concat();
     let commands = [
         &["inspect", "in.iso"][..],
@@ -356,21 +358,21 @@ fn every_command_accepts_a_missing_package_from_a_directory_and_the_built_iso_ke
         &build,
     ];
     for args in commands {
-        let output = stall.bench.run(args);
-        let told = text(&output.stdout) + &text(&output.stderr);
-        assert_eq!(output.status.code(), Some(3), "{args:?}: {told}");
+        let output = fixture.bench.run(args);
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert_eq!(output.status.code(), Some(3), "{args:?}: {printed}");
         assert!(
-            told.contains("cias-firstboot needs pve-manager"),
-            "{args:?}: {told}"
+            printed.contains("cias-firstboot needs pve-manager"),
+            "{args:?}: {printed}"
         );
-        succeeded(&stall.bench.run(&[args, &["--packages", "debs"]].concat()));
+        assert_success(&fixture.bench.run(&[args, &["--packages", "debs"]].concat()));
     }
-    fs::rename(folder.join("out.iso"), folder.join("in.iso")).unwrap();
+    fs::rename(dir.join("out.iso"), dir.join("in.iso")).unwrap();
     for args in commands {
-        succeeded(&stall.bench.run(args));
+        assert_success(&fixture.bench.run(args));
     }
     assert!(
-        stall
+        fixture
             .image()
             .get("/proxmox/packages/pve-manager_3.2-1_all.deb")
             .is_some()
@@ -379,18 +381,18 @@ fn every_command_accepts_a_missing_package_from_a_directory_and_the_built_iso_ke
 
 #[test]
 fn package_file_names_are_normalised() {
-    let stall = Stall::new();
+    let fixture = DebBench::new();
     for name in ["demo", "epoch", "plain"] {
-        stall.deb(name, "1.0", &format!("usr/share/{name}"), "", "-Zgzip");
+        fixture.deb(name, "1.0", &format!("usr/share/{name}"), "", "-Zgzip");
     }
     let script = "cd debs; mv demo_1.0_all.deb DEMO.DEB; mv epoch_1.0_all.deb epoch_1%3a1.0_all.deb; echo x >._plain_1.0_all.deb";
-    stall.sh(script, &[]);
-    let output = stall
+    fixture.sh(script, &[]);
+    let output = fixture
         .bench
         .build("out.iso", &["--json", "--packages", "debs"]);
-    let json: serde_json::Value = serde_json::from_str(&succeeded(&output)).unwrap();
+    let json: serde_json::Value = serde_json::from_str(&assert_success(&output)).unwrap();
     assert_eq!(json["packages"], 3);
-    let image = stall.image();
+    let image = fixture.image();
     for name in ["DEMO.deb", "epoch_1.0_all.deb", "plain_1.0_all.deb"] {
         assert!(
             image.get(&format!("/proxmox/packages/{name}")).is_some(),

@@ -1,20 +1,23 @@
 //! What `resolve` finds, and what it refuses.
 
-use crate::shop::{Shop, refused, succeeded, text};
+use crate::mirror_bench::{MirrorBench, assert_refused, assert_success, text};
 
 #[test]
 fn what_is_needed_is_locked_and_what_the_image_has_is_not() {
-    let shop = Shop::new();
-    shop.ask(r#"packages = ["keepalived", "bridge-utils"]"#, "");
-    let output = shop.resolve();
-    let told = succeeded(&output);
-    assert!(told.contains("keepalived 1:1.2.13-1 amd64, "), "{told}");
+    let fixture = MirrorBench::new();
+    fixture.write_request(r#"packages = ["keepalived", "bridge-utils"]"#, "");
+    let output = fixture.resolve();
+    let printed = assert_success(&output);
+    assert!(
+        printed.contains("keepalived 1:1.2.13-1 amd64, "),
+        "{printed}"
+    );
     assert!(
         text(&output.stderr).contains("bridge-utils is on the image already"),
         "{}",
         text(&output.stderr)
     );
-    let lock = shop.lock();
+    let lock = fixture.lock();
     let names: Vec<&str> = lock
         .lines()
         .filter_map(|line| line.strip_prefix("name = "))
@@ -25,46 +28,46 @@ fn what_is_needed_is_locked_and_what_the_image_has_is_not() {
         lock.contains("file = \"keepalived_1.2.13-1_amd64.deb\""),
         "{lock}"
     );
-    succeeded(&shop.resolve());
-    assert_eq!(shop.lock(), lock, "the same packages gave another lock");
-    let json = shop
+    assert_success(&fixture.resolve());
+    assert_eq!(fixture.lock(), lock, "the same packages gave another lock");
+    let json = fixture
         .command(&["resolve", "--json", "--iso", "in.iso", "packages.toml"])
         .output()
         .unwrap();
-    let json: serde_json::Value = serde_json::from_str(&succeeded(&json)).unwrap();
+    let json: serde_json::Value = serde_json::from_str(&assert_success(&json)).unwrap();
     assert_eq!(json["packages"].as_array().unwrap().len(), 3);
 }
 
 #[test]
 fn what_an_earlier_build_added_is_still_needed() {
-    let shop = Shop::new();
-    succeeded(&shop.resolve());
-    let lock = shop.lock();
-    succeeded(&shop.fetch(&[]));
-    succeeded(&shop.bench.build("made.iso", &["--packages", "packages"]));
+    let fixture = MirrorBench::new();
+    assert_success(&fixture.resolve());
+    let lock = fixture.lock();
+    assert_success(&fixture.fetch(&[]));
+    assert_success(&fixture.bench.build("made.iso", &["--packages", "packages"]));
     // A rebuild starts from the stock ISO inside ours, without the packages that were added.
     std::fs::rename(
-        shop.bench.path().join("made.iso"),
-        shop.bench.path().join("in.iso"),
+        fixture.bench.path().join("made.iso"),
+        fixture.bench.path().join("in.iso"),
     )
     .unwrap();
-    succeeded(&shop.resolve());
-    assert_eq!(shop.lock(), lock);
+    assert_success(&fixture.resolve());
+    assert_eq!(fixture.lock(), lock);
 }
 
 #[test]
 fn a_profile_takes_the_version_that_is_configured_and_refuses_others() {
-    let shop = Shop::new();
-    shop.ask(r#"profile = "pve-3.2""#, "");
-    refused(
-        &shop.resolve(),
+    let fixture = MirrorBench::new();
+    fixture.write_request(r#"profile = "pve-3.2""#, "");
+    assert_refused(
+        &fixture.resolve(),
         3,
         &[
             "packages.toml: packages: found mfs-cgi, mfs-cgiserv, ",
             ", which no source has",
         ],
     );
-    let mut shop = Shop::new();
+    let mut fixture = MirrorBench::new();
     for name in [
         "master",
         "metalogger",
@@ -74,46 +77,48 @@ fn a_profile_takes_the_version_that_is_configured_and_refuses_others() {
         "cgiserv",
         "common",
     ] {
-        shop.mirror.add(&format!("mfs-{name}"), "1.6.27-1", &[]);
-        shop.mirror.add(&format!("mfs-{name}"), "3.0.1-1", &[]);
+        fixture.mirror.add(&format!("mfs-{name}"), "1.6.27-1", &[]);
+        fixture.mirror.add(&format!("mfs-{name}"), "3.0.1-1", &[]);
     }
-    shop.mirror.release("");
-    shop.mirror.sign(&shop.signer, "SHA256");
-    shop.ask(r#"profile = "pve-3.2""#, "");
-    succeeded(&shop.resolve());
+    fixture.mirror.release("");
+    fixture.mirror.sign(&fixture.signer, "SHA256");
+    fixture.write_request(r#"profile = "pve-3.2""#, "");
+    assert_success(&fixture.resolve());
     assert!(
-        shop.lock().contains("version = \"1:1.2.2-3\"")
-            && shop.lock().contains("version = \"1.6.27-1\"")
+        fixture.lock().contains("version = \"1:1.2.2-3\"")
+            && fixture.lock().contains("version = \"1.6.27-1\"")
     );
     assert!(
-        !shop.lock().contains("1.2.13") && !shop.lock().contains("3.0.1"),
+        !fixture.lock().contains("1.2.13") && !fixture.lock().contains("3.0.1"),
         "{}",
-        shop.lock()
+        fixture.lock()
     );
-    shop.ask(
+    fixture.write_request(
         "profile = \"pve-3.2\"\npackages = [\"mfs-cgi=3.0.1-1\"]",
         "",
     );
-    succeeded(&shop.resolve());
+    assert_success(&fixture.resolve());
     assert!(
-        shop.lock().contains("file = \"mfs-cgi_3.0.1-1_amd64.deb\""),
+        fixture
+            .lock()
+            .contains("file = \"mfs-cgi_3.0.1-1_amd64.deb\""),
         "{}",
-        shop.lock()
+        fixture.lock()
     );
 }
 
 #[test]
 fn a_profile_whose_version_no_source_has_is_refused() {
-    let shop = Shop::new();
-    let mut mirror = crate::mirror::Mirror::new(&shop.mirror.root);
+    let fixture = MirrorBench::new();
+    let mut mirror = crate::mirror::Mirror::new(&fixture.mirror.root);
     mirror
         .add("keepalived", "1:1.2.13-1", &[])
         .add("keepalived", "1:1.2.20-1", &[]);
     mirror.release("");
-    mirror.sign(&shop.signer, "SHA256");
-    shop.ask(r#"profile = "pve-3.2""#, "");
-    refused(
-        &shop.resolve(),
+    mirror.sign(&fixture.signer, "SHA256");
+    fixture.write_request(r#"profile = "pve-3.2""#, "");
+    assert_refused(
+        &fixture.resolve(),
         3,
         &["profile: found keepalived 1:1.2.20-1, 1:1.2.13-1, wanted 1.2.2, for which"],
     );
@@ -121,7 +126,7 @@ fn a_profile_whose_version_no_source_has_is_refused() {
 
 #[test]
 fn an_uninstallable_package_is_refused_with_the_reason() {
-    let shop = Shop::new();
+    let fixture = MirrorBench::new();
     for (wanted, parts) in [
         (
             "needy",
@@ -144,41 +149,41 @@ fn an_uninstallable_package_is_refused_with_the_reason() {
             &["rival can't be installed without removing e2fsprogs"],
         ),
     ] {
-        shop.ask(&format!("packages = [\"{wanted}\"]"), "");
-        refused(&shop.resolve(), 3, parts);
+        fixture.write_request(&format!("packages = [\"{wanted}\"]"), "");
+        assert_refused(&fixture.resolve(), 3, parts);
     }
     assert!(
-        !shop.bench.path().join("packages.lock").exists(),
+        !fixture.bench.path().join("packages.lock").exists(),
         "a refusal wrote a lock"
     );
 }
 
 #[test]
 fn a_package_that_replaces_one_of_the_iso_is_reported_and_built_in() {
-    let shop = Shop::new();
-    shop.ask(r#"packages = ["needs-bridge", "needs-manager"]"#, "");
-    let output = shop.resolve();
-    succeeded(&output);
-    let told = text(&output.stderr);
+    let fixture = MirrorBench::new();
+    fixture.write_request(r#"packages = ["needs-bridge", "needs-manager"]"#, "");
+    let output = fixture.resolve();
+    assert_success(&output);
+    let printed = text(&output.stderr);
     // One is in the base system, and the other among the ISO's packages.
     for wanted in [
         "bridge-utils 1.6-1 replaces 1.5-6 of the image",
         "pve-manager 9.9-1 replaces 3.2-1 of the image",
     ] {
-        assert!(told.contains(wanted), "{told}");
+        assert!(printed.contains(wanted), "{printed}");
     }
-    succeeded(&shop.fetch(&[]));
-    let output = shop.bench.build("out.iso", &["--packages", "packages"]);
-    assert!(succeeded(&output).contains(", packages added: 4, build "));
+    assert_success(&fixture.fetch(&[]));
+    let output = fixture.bench.build("out.iso", &["--packages", "packages"]);
+    assert!(assert_success(&output).contains(", packages added: 4, build "));
 }
 
 #[test]
 fn a_package_from_the_same_source_does_not_pull_in_another_build_of_a_base_package() {
-    let shop = Shop::new();
+    let fixture = MirrorBench::new();
     for (wanted, other) in [("same-source", "e2fsprogs"), ("newer-source", "dpkg")] {
-        shop.ask(&format!("packages = [\"{wanted}\"]"), "");
-        succeeded(&shop.resolve());
-        let names: Vec<String> = shop
+        fixture.write_request(&format!("packages = [\"{wanted}\"]"), "");
+        assert_success(&fixture.resolve());
+        let names: Vec<String> = fixture
             .lock()
             .lines()
             .filter(|line| line.starts_with("name = "))
@@ -194,8 +199,8 @@ fn a_package_from_the_same_source_does_not_pull_in_another_build_of_a_base_packa
 
 #[test]
 fn every_finding_in_the_file_has_its_line_and_column() {
-    let shop = Shop::new();
-    shop.ask(
+    let fixture = MirrorBench::new();
+    fixture.write_request(
         "packages = [\"Bad Name\"]\nprofil = \"lab\"",
         "allow_expird = true\nuri2 = 1",
     );
@@ -204,15 +209,15 @@ fn every_finding_in_the_file_has_its_line_and_column() {
         "packages.toml:3:1: profil: found an unknown key, wanted a known key; did you mean profile?",
         "source.allow_expird: found an unknown key, wanted a known key; did you mean source.allow_expired?",
     ];
-    refused(&shop.resolve(), 3, &wanted);
-    refused(&shop.fetch(&[]), 3, &wanted);
-    shop.ask_at(
+    assert_refused(&fixture.resolve(), 3, &wanted);
+    assert_refused(&fixture.fetch(&[]), 3, &wanted);
+    fixture.write_request_for(
         "http://me:hunter2@mirror.example.com/debian",
         "packages = [\"a\"]",
         "",
     );
-    let output = shop.resolve();
-    refused(
+    let output = fixture.resolve();
+    assert_refused(
         &output,
         3,
         &["source.uri: found", "without user and password"],
@@ -222,21 +227,22 @@ fn every_finding_in_the_file_has_its_line_and_column() {
 
 #[test]
 fn init_writes_a_file_for_a_profile_and_replaces_one_only_with_force() {
-    let shop = Shop::new();
+    let fixture = MirrorBench::new();
     let init = |more: &[&str]| {
-        shop.command(&[&["init", "--out", "new.toml"], more].concat())
+        fixture
+            .command(&[&["init", "--out", "new.toml"], more].concat())
             .output()
             .unwrap()
     };
-    succeeded(&init(&[]));
-    refused(
+    assert_success(&init(&[]));
+    assert_refused(
         &init(&["--profile", "lab"]),
         5,
         &["new.toml exists already"],
     );
-    succeeded(&init(&["--profile", "lab", "--force"]));
+    assert_success(&init(&["--profile", "lab", "--force"]));
     assert!(
-        std::fs::read_to_string(shop.bench.path().join("new.toml"))
+        std::fs::read_to_string(fixture.bench.path().join("new.toml"))
             .unwrap()
             .contains("profile = \"lab\"")
     );

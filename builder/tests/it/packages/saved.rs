@@ -101,8 +101,8 @@ fn utf_16(text: &str) -> Vec<u8> {
 }
 
 /// Loads `text` as `packages.toml`, and returns the request's id or the error.
-fn asked(folder: &Path, text: &[u8]) -> Result<String, String> {
-    let path = folder.join("packages.toml");
+fn asked(dir: &Path, text: &[u8]) -> Result<String, String> {
+    let path = dir.join("packages.toml");
     fs::write(&path, text).unwrap();
     request::load(&path, "again")
         .and_then(|request| request.id())
@@ -111,15 +111,15 @@ fn asked(folder: &Path, text: &[u8]) -> Result<String, String> {
 
 #[test]
 fn the_request_is_the_same_however_the_file_was_saved_or_the_cause_is_named() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     fs::write(
-        folder.path().join("mirror.asc"),
+        dir.path().join("mirror.asc"),
         "-----BEGIN PGP PUBLIC KEY BLOCK-----\n",
     )
     .unwrap();
-    let wanted = asked(folder.path(), SAMPLE.as_bytes()).unwrap();
+    let wanted = asked(dir.path(), SAMPLE.as_bytes()).unwrap();
     for (name, save, cause) in VARIANTS {
-        match asked(folder.path(), &save(SAMPLE)) {
+        match asked(dir.path(), &save(SAMPLE)) {
             Ok(id) => assert!(
                 cause.is_empty() && id == wanted,
                 "{name} asks for something else"
@@ -134,8 +134,8 @@ fn the_request_is_the_same_however_the_file_was_saved_or_the_cause_is_named() {
 
 #[test]
 fn a_lock_that_git_checked_out_on_windows_is_the_same() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("packages.lock");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("packages.lock");
     let package = LockedPackage {
         name: "a".into(),
         version: "1".into(),

@@ -5,7 +5,7 @@ use std::process::{Child, ChildStderr, Command, Output, Stdio};
 
 use cias_host::needs_root;
 
-use crate::bench::Bench;
+use crate::bench::TestBench;
 
 /// The client's MAC address.
 const MAC: &str = "52:54:00:ca:00:0a";
@@ -13,13 +13,13 @@ const MAC: &str = "52:54:00:ca:00:0a";
 const SERVER: &str = "10.9.0.1";
 
 /// Two connected network namespaces, which are deleted on drop.
-struct Wire(String);
+struct TestNetwork(String);
 
-impl Wire {
+impl TestNetwork {
     fn new(name: &str) -> Self {
-        let wire = Self(format!("cias-{name}-{}", std::process::id()));
-        let server = wire.name("s");
-        let client = wire.name("c");
+        let lan = Self(format!("cias-{name}-{}", std::process::id()));
+        let server = lan.name("s");
+        let client = lan.name("c");
         for line in [
             format!("netns add {server}"),
             format!("netns add {client}"),
@@ -39,7 +39,7 @@ impl Wire {
                 "ip {line}"
             );
         }
-        wire
+        lan
     }
 
     fn name(&self, end: &str) -> String {
@@ -52,15 +52,20 @@ impl Wire {
         command
     }
 
-    /// Starts `pxe serve` on `folder`, and returns the process and its standard error.
-    fn serve(&self, bench: &Bench, folder: &str, more: &[&str]) -> (Child, BufReader<ChildStderr>) {
+    /// Starts `pxe serve` on `dir`, and returns the process and its standard error.
+    fn serve(
+        &self,
+        bench: &TestBench,
+        dir: &str,
+        more: &[&str],
+    ) -> (Child, BufReader<ChildStderr>) {
         let mut child = self
             .inside("s")
             .args([
                 env!("CARGO_BIN_EXE_cias-builder"),
                 "pxe",
                 "serve",
-                folder,
+                dir,
                 "--interface",
                 "lan",
             ])
@@ -93,7 +98,7 @@ impl Wire {
     }
 }
 
-impl Drop for Wire {
+impl Drop for TestNetwork {
     fn drop(&mut self) {
         for end in ["s", "c"] {
             let _ = Command::new("ip")
@@ -113,21 +118,21 @@ fn line(stderr: &mut impl BufRead) -> String {
 fn a_listed_server_gets_menu_iso_and_site_and_serve_exits_cleanly() {
     needs_root!();
     let bench = super::made();
-    let wire = Wire::new("get");
-    let (mut child, mut stderr) = wire.serve(&bench, "net", &["--allow", MAC]);
+    let lan = TestNetwork::new("get");
+    let (mut child, mut stderr) = lan.serve(&bench, "net", &["--allow", MAC]);
     assert!(line(&mut stderr).contains("on the list: 1,"));
-    let menu = String::from_utf8(wire.get("boot.ipxe?memory=").stdout).unwrap();
+    let menu = String::from_utf8(lan.get("boot.ipxe?memory=").stdout).unwrap();
     assert!(
         menu.contains(&format!("initrd http://{SERVER}/image.cpio")),
         "{menu}"
     );
-    assert!(wire.get("image.cpio").stdout == bench.bytes("net/served/image.cpio"));
-    let site = wire.get("site.cpio").stdout;
+    assert!(lan.get("image.cpio").stdout == bench.bytes("net/served/image.cpio"));
+    let site = lan.get("site.cpio").stdout;
     let private = bench.bytes("net/private/site.bin");
     assert!(site.windows(private.len()).any(|part| part == private));
-    assert!(!wire.get("private/site.bin").status.success());
+    assert!(!lan.get("private/site.bin").status.success());
     // The boot check reports an installed system by fetching this file.
-    let fetched = wire
+    let fetched = lan
         .inside("c")
         .args([
             "busybox",
@@ -155,7 +160,7 @@ fn a_listed_server_gets_menu_iso_and_site_and_serve_exits_cleanly() {
     );
     let status = child.wait().unwrap();
     assert!(status.success(), "{status}");
-    assert!(wire.processes().is_empty(), "dnsmasq runs on");
+    assert!(lan.processes().is_empty(), "dnsmasq runs on");
     let is_step = |what: &&str| what.starts_with("has ") && !what.contains("100%");
     let messages = events
         .lines()
@@ -175,14 +180,14 @@ fn a_listed_server_gets_menu_iso_and_site_and_serve_exits_cleanly() {
 fn dnsmasq_does_not_outlive_a_killed_builder() {
     needs_root!();
     let bench = super::made();
-    let wire = Wire::new("kill");
-    let (mut child, mut stderr) = wire.serve(&bench, "net", &[]);
+    let lan = TestNetwork::new("kill");
+    let (mut child, mut stderr) = lan.serve(&bench, "net", &[]);
     assert!(line(&mut stderr).contains("on the list: 0,"));
     child.kill().unwrap();
     child.wait().unwrap();
     // The kernel signals dnsmasq at once, but it takes a moment to exit.
     let end = std::time::Instant::now() + std::time::Duration::from_secs(20);
-    while !wire.processes().is_empty() {
+    while !lan.processes().is_empty() {
         assert!(std::time::Instant::now() < end, "dnsmasq runs on");
         std::thread::yield_now();
     }
@@ -192,20 +197,20 @@ fn dnsmasq_does_not_outlive_a_killed_builder() {
 fn a_second_serve_and_a_port_in_use_are_reported() {
     needs_root!();
     let bench = super::made();
-    let wire = Wire::new("port");
+    let lan = TestNetwork::new("port");
     let copied = Command::new("cp")
         .args(["-a", "net", "other"])
         .current_dir(bench.path())
         .status()
         .unwrap();
     assert!(copied.success());
-    let (mut first, mut stderr) = wire.serve(&bench, "net", &[]);
+    let (mut first, mut stderr) = lan.serve(&bench, "net", &[]);
     assert!(line(&mut stderr).contains("serving build"));
-    for (folder, code, wanted) in [
+    for (dir, code, wanted) in [
         ("net", 6, "another `pxe serve` works with net"),
         ("other", 1, "can't have port 80 of 10.9.0.1"),
     ] {
-        let (mut second, stderr) = wire.serve(&bench, folder, &[]);
+        let (mut second, stderr) = lan.serve(&bench, dir, &[]);
         let stderr: String = stderr.lines().map(|line| line.unwrap() + "\n").collect();
         assert!(
             second.wait().unwrap().code() == Some(code) && stderr.contains(wanted),
@@ -220,13 +225,13 @@ fn a_second_serve_and_a_port_in_use_are_reported() {
 fn addresses_are_assigned_only_with_the_dhcp_option() {
     needs_root!();
     let bench = super::made();
-    let wire = Wire::new("dhcp");
+    let lan = TestNetwork::new("dhcp");
     // dnsmasq spends three seconds checking whether an address is in use.
     for (more, tries, given) in [
         (&[][..], "2", false),
         (&["--dhcp", "10.9.0.10-10.9.0.20"], "10", true),
     ] {
-        let (mut child, mut stderr) = wire.serve(&bench, "net", more);
+        let (mut child, mut stderr) = lan.serve(&bench, "net", more);
         assert!(line(&mut stderr).contains("serving build"));
         // Wait two seconds for each request, and do not configure the address.
         let words = [
@@ -243,12 +248,7 @@ fn addresses_are_assigned_only_with_the_dhcp_option() {
             "-s",
             "/bin/true",
         ];
-        let asked = wire
-            .inside("c")
-            .arg("busybox")
-            .args(words)
-            .output()
-            .unwrap();
+        let asked = lan.inside("c").arg("busybox").args(words).output().unwrap();
         assert_eq!(
             asked.status.success(),
             given,

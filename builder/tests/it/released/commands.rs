@@ -94,7 +94,7 @@ fn is_taken(line: &str) -> Result<(), String> {
 
 #[test]
 fn every_documented_command_option_and_exit_code_is_as_it_was() {
-    let text = fs::read_to_string(release::folder().join("commands.txt")).unwrap();
+    let text = fs::read_to_string(release::fixtures_dir().join("commands.txt")).unwrap();
     let mut lost_ones = Vec::new();
     for line in text.lines() {
         let fields: Vec<&str> = line.split(" | ").collect();

@@ -11,29 +11,29 @@ use flate2::read::GzDecoder;
 use serde_json::Value;
 
 use crate::bench::read;
+use crate::mirror_bench::{MirrorBench, assert_success};
 use crate::release;
-use crate::shop::{Shop, succeeded};
 
-fn builder(folder: &Path, args: &[&str]) -> Output {
+fn builder(dir: &Path, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_cias-builder"))
         .args(args)
-        .current_dir(folder)
+        .current_dir(dir)
         .output()
         .unwrap()
 }
 
 /// Copies the release's site files to a new directory, with mode 0600.
 fn sites() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    for file in fs::read_dir(release::folder().join("site"))
+    let dir = tempfile::tempdir().unwrap();
+    for file in fs::read_dir(release::fixtures_dir().join("site"))
         .unwrap()
         .map(Result::unwrap)
     {
-        let copy = folder.path().join(file.file_name());
+        let copy = dir.path().join(file.file_name());
         fs::copy(file.path(), &copy).unwrap();
         fs::set_permissions(copy, Permissions::from_mode(0o600)).unwrap();
     }
-    folder
+    dir
 }
 
 /// Describes each value of `released` that differs in `today`. New keys are allowed.
@@ -61,13 +61,13 @@ fn changed(released: &Value, today: &Value, at: &str) -> Vec<String> {
 
 #[test]
 fn site_files_of_the_release_mean_what_they_meant() {
-    let folder = sites();
+    let dir = sites();
     for name in ["site", "every-key", "founder-by-mac"] {
-        let json = succeeded(&builder(
-            folder.path(),
+        let json = assert_success(&builder(
+            dir.path(),
             &["check", "--json", &format!("{name}.toml")],
         ));
-        let released = release::said(&format!("check-{name}"));
+        let released = release::printed_json(&format!("check-{name}"));
         let today = serde_json::from_str(&json).unwrap();
         assert!(
             released["site"]["network"]["vip"].is_string()
@@ -79,18 +79,14 @@ fn site_files_of_the_release_mean_what_they_meant() {
 
 #[test]
 fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
-    let folder = tempfile::tempdir().unwrap();
-    let own = release::folder().join("packages");
+    let dir = tempfile::tempdir().unwrap();
+    let own = release::fixtures_dir().join("packages");
     for name in ["packages.toml", "packages.lock", "mirror.asc"] {
-        fs::copy(own.join(name), folder.path().join(name)).unwrap();
+        fs::copy(own.join(name), dir.path().join(name)).unwrap();
     }
-    fs::create_dir(folder.path().join("cache")).unwrap();
+    fs::create_dir(dir.path().join("cache")).unwrap();
     for file in fs::read_dir(own.join("cache")).unwrap().map(Result::unwrap) {
-        fs::copy(
-            file.path(),
-            folder.path().join("cache").join(file.file_name()),
-        )
-        .unwrap();
+        fs::copy(file.path(), dir.path().join("cache").join(file.file_name())).unwrap();
     }
     // Everything is in the cache, so the mirror, which no longer exists, is not contacted.
     let args = [
@@ -101,21 +97,24 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
         "cache",
         "packages.toml",
     ];
-    let told: Value = serde_json::from_str(&succeeded(&builder(folder.path(), &args))).unwrap();
-    let numbers = ["packages", "downloaded", "bytes"].map(|key| told[key].as_u64().unwrap());
+    let printed: Value =
+        serde_json::from_str(&assert_success(&builder(dir.path(), &args))).unwrap();
+    let numbers = ["packages", "downloaded", "bytes"].map(|key| printed[key].as_u64().unwrap());
     assert_eq!(
         numbers,
         [
             10,
             0,
-            release::said("packages-fetch")["bytes"].as_u64().unwrap()
+            release::printed_json("packages-fetch")["bytes"]
+                .as_u64()
+                .unwrap()
         ]
     );
-    for package in release::said("packages-resolve")["packages"]
+    for package in release::printed_json("packages-resolve")["packages"]
         .as_array()
         .unwrap()
     {
-        let file = folder
+        let file = dir
             .path()
             .join("packages")
             .join(package["file"].as_str().unwrap());
@@ -130,9 +129,9 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
 
 #[test]
 fn an_iso_of_the_release_verifies_and_its_site_is_read() {
-    let folder = sites();
-    let path = folder.path().join("cluster.iso");
-    let packed = File::open(release::folder().join("cluster.iso.gz")).unwrap();
+    let dir = sites();
+    let path = dir.path().join("cluster.iso");
+    let packed = File::open(release::fixtures_dir().join("cluster.iso.gz")).unwrap();
     std::io::copy(
         &mut GzDecoder::new(packed),
         &mut File::create(&path).unwrap(),
@@ -146,21 +145,22 @@ fn an_iso_of_the_release_verifies_and_its_site_is_read() {
         "site.toml",
         "cluster.iso",
     ];
-    let told: Value = serde_json::from_str(&succeeded(&builder(folder.path(), &verify))).unwrap();
+    let printed: Value =
+        serde_json::from_str(&assert_success(&builder(dir.path(), &verify))).unwrap();
     assert_eq!(
-        changed(&release::said("inspect-verify"), &told, ""),
+        changed(&release::printed_json("inspect-verify"), &printed, ""),
         [""; 0]
     );
-    let output = builder(folder.path(), &["inspect", "--json", "cluster.iso"]);
-    let (released, told): (_, Value) = (
-        release::said("inspect"),
+    let output = builder(dir.path(), &["inspect", "--json", "cluster.iso"]);
+    let (released, printed): (_, Value) = (
+        release::printed_json("inspect"),
         serde_json::from_slice(&output.stdout).unwrap(),
     );
     for key in ["family", "sha256"] {
-        assert_eq!(told[key], released[key], "{key}");
+        assert_eq!(printed[key], released[key], "{key}");
     }
     // The release did not check for missing packages, and its stand-in ISO lacks one.
-    let probes = told["probes"].as_array().unwrap().iter();
+    let probes = printed["probes"].as_array().unwrap().iter();
     let fatal: Vec<_> = probes.filter(|probe| probe["level"] == "fatal").collect();
     assert!(
         fatal.len() == 1
@@ -174,11 +174,11 @@ fn an_iso_of_the_release_verifies_and_its_site_is_read() {
     let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     assert_eq!(
         payload.build_id,
-        release::said("build")["build_id"].as_str().unwrap()
+        release::printed_json("build")["build_id"].as_str().unwrap()
     );
     assert_eq!(
         payload.site_toml,
-        fs::read_to_string(folder.path().join("site.toml")).unwrap()
+        fs::read_to_string(dir.path().join("site.toml")).unwrap()
     );
     let site = payload.site().unwrap();
     assert_eq!(
@@ -191,23 +191,26 @@ fn an_iso_of_the_release_verifies_and_its_site_is_read() {
     let at = image.get("/cias/cias-firstboot").unwrap().extents[0].block as usize * 2048 + 100;
     bytes[at] ^= 1;
     fs::write(&path, bytes).unwrap();
-    assert_eq!(builder(folder.path(), &verify).status.code(), Some(3));
+    assert_eq!(builder(dir.path(), &verify).status.code(), Some(3));
 }
 
 #[test]
 fn each_json_field_that_the_release_printed_is_still_there() {
-    let shop = Shop::new();
+    let fixture = MirrorBench::new();
     let resolve = ["resolve", "--json", "--iso", "in.iso", "packages.toml"];
     let has = release::has_all_fields;
     has(
         "packages-resolve",
-        &succeeded(&shop.command(&resolve).output().unwrap()),
+        &assert_success(&fixture.command(&resolve).output().unwrap()),
     );
-    has("packages-fetch", &succeeded(&shop.fetch(&["--json"])));
+    has(
+        "packages-fetch",
+        &assert_success(&fixture.fetch(&["--json"])),
+    );
     has(
         "build",
-        &succeeded(
-            &shop
+        &assert_success(
+            &fixture
                 .bench
                 .build("out.iso", &["--json", "--packages", "packages"]),
         ),
@@ -220,6 +223,6 @@ fn each_json_field_that_the_release_printed_is_still_there() {
             &["inspect", "--verify", "--json", "out.iso"],
         ),
     ] {
-        has(name, &succeeded(&shop.bench.run(args)));
+        has(name, &assert_success(&fixture.bench.run(args)));
     }
 }

@@ -57,7 +57,7 @@ fn open_sessions_survive_a_change_but_not_the_blacklist() {
     let world = World::with(EXAMPLE);
     // This web server answers only once /run/go exists, so the request spans the change.
     world.start("vm101", "socat TCP4-LISTEN:81,fork 'SYSTEM:touch /run/asked; while [ ! -e /run/go ]; do sleep 0.1; done; /run/web late'");
-    world.await_listeners("vm101", "81");
+    world.wait_for_listeners("vm101", "81");
     let slow = "[[vm]]\nvmid = 102\ndomain = 'slow.example.com'\nport = 81\n";
     world.on("vm101", "ip address add 10.0.1.2/8 dev eth0").ok();
     world.apply(&format!("{EXAMPLE}{slow}")).ok();
@@ -128,7 +128,7 @@ fn a_version_that_fails_after_the_switch_is_rolled_back_with_its_addresses() {
     needs_root!();
     let world = World::with(EXAMPLE);
     let other = world.start("gate", "socat TCP4-LISTEN:8080,fork /dev/null");
-    world.await_listeners("gate", "8080");
+    world.wait_for_listeners("gate", "8080");
     let text = newer()
         .replace("[proxy]", "[proxy]\nhttp_port = 8080")
         .replace("192.168.56.102", "192.168.56.112");
@@ -213,7 +213,7 @@ fn the_service_is_closed_without_a_file_and_restores_the_last_one_after_a_boot_o
             .ok()
             .contains("\"version\": 0")
     );
-    assert!(world.is_shut(VM101, "10.0.0.254:22"));
+    assert!(world.is_closed(VM101, "10.0.0.254:22"));
     world.gate("cias gateway run").fails(6, "runs already");
     world.apply(&newer().replace("tls = \"dir\"", "")).ok();
     let daemon = |name: &str| {
@@ -240,7 +240,7 @@ fn the_service_is_closed_without_a_file_and_restores_the_last_one_after_a_boot_o
             "rm -r /run/cias-router; nft flush ruleset; ip address flush dev lan0; ip address flush dev wan0",
         )
         .ok();
-    assert!(world.is_shut(INTERNET, "192.168.56.104:80"));
+    assert!(world.is_closed(INTERNET, "192.168.56.104:80"));
     world.start("gate", "cias gateway run");
     world.until("the boot", || is_back(2));
     assert!(is_newer(&world));
@@ -344,5 +344,5 @@ fn all_495_guests_of_ten_addresses_have_their_ports_and_names() {
             .starts_with("vm101 ")
     );
     assert_eq!(world.lookup("g9599.example.com"), "192.168.56.209");
-    assert!(world.is_shut(ADMIN, "192.168.56.209:59989"));
+    assert!(world.is_closed(ADMIN, "192.168.56.209:59989"));
 }

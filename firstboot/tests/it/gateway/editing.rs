@@ -1,7 +1,7 @@
 //! `cias gateway vm|nas|redirect|dns` on a plain file.
 
-use super::file::Desk;
-use super::{EXAMPLE, Ran};
+use super::file::RouterDir;
+use super::{CommandResult, EXAMPLE};
 
 const COMMENTED: &str = r#"# Our door.
 schema = 1
@@ -32,8 +32,8 @@ vmid = 102
 # The end.
 "#;
 
-fn edit(desk: &Desk, words: &str) -> Ran {
-    desk.cias(&format!("{words} --file router.toml"))
+fn edit(dir: &RouterDir, words: &str) -> CommandResult {
+    dir.cias(&format!("{words} --file router.toml"))
 }
 
 #[test]
@@ -87,61 +87,61 @@ fn a_change_touches_only_its_own_lines() {
             "vmid = 102\n\n[[dns.record]]\ndomain = \"mail.example.com\"\nip = \"192.0.2.1\"\n",
         ),
     ] {
-        let desk = Desk::with(COMMENTED);
-        assert_eq!(edit(&desk, words).ok(), "the file was changed");
-        assert_eq!(desk.text(), COMMENTED.replace(old, new), "{words}");
+        let dir = RouterDir::with(COMMENTED);
+        assert_eq!(edit(&dir, words).ok(), "the file was changed");
+        assert_eq!(dir.text(), COMMENTED.replace(old, new), "{words}");
     }
 }
 
 #[test]
 fn removing_a_row_removes_its_comment_but_not_the_heading() {
-    let desk = Desk::with(COMMENTED);
-    edit(&desk, "vm remove 101").ok();
+    let dir = RouterDir::with(COMMENTED);
+    edit(&dir, "vm remove 101").ok();
     assert!(
-        desk.text()
+        dir.text()
             .ends_with("}\n\n# ---- guests ----\n\n# Bob's\n[[vm]]\nvmid = 102\n\n# The end.\n"),
         "{}",
-        desk.text()
+        dir.text()
     );
-    edit(&desk, "vm remove 102").ok();
+    edit(&dir, "vm remove 102").ok();
     assert!(
-        desk.text()
+        dir.text()
             .ends_with("}\n\n# ---- guests ----\n\n# The end.\n"),
         "{}",
-        desk.text()
+        dir.text()
     );
 }
 
 #[test]
 fn adding_and_removing_a_row_restores_the_file() {
     for text in [EXAMPLE, COMMENTED] {
-        let desk = Desk::with(text);
+        let dir = RouterDir::with(text);
         for (table, row, keys) in [
             ("vm", "599", "--set meta.description=\"a\n[b]"),
             ("nas", "store", "--ip 10.253.2.1"),
             ("redirect", "x.example.com", "--url https://example.org"),
             ("dns", "y.example.com", "--ip 192.0.2.1"),
         ] {
-            edit(&desk, &format!("{table} add {row} {keys}")).ok();
+            edit(&dir, &format!("{table} add {row} {keys}")).ok();
             assert_eq!(
-                edit(&desk, &format!("{table} set {row} {keys}")).ok(),
+                edit(&dir, &format!("{table} set {row} {keys}")).ok(),
                 "nothing to change"
             );
-            edit(&desk, &format!("{table} remove {row}")).ok();
-            assert_eq!(desk.text(), text, "{table}");
+            edit(&dir, &format!("{table} remove {row}")).ok();
+            assert_eq!(dir.text(), text, "{table}");
         }
     }
 }
 
 #[test]
 fn rows_that_are_written_as_a_list_can_be_changed_too() {
-    let desk = Desk::with(COMMENTED.replace(
+    let dir = RouterDir::with(COMMENTED.replace(
         "schema = 1",
         "schema = 1\ndns = { record = [{ domain = 'm.example.com', ip = '192.0.2.1' }] }",
     ));
-    edit(&desk, "dns set m.example.com --ip 192.0.2.2").ok();
+    edit(&dir, "dns set m.example.com --ip 192.0.2.2").ok();
     assert!(
-        desk.cias("hosts router.toml")
+        dir.cias("hosts router.toml")
             .ok()
             .ends_with("192.0.2.2       m.example.com")
     );
@@ -149,7 +149,7 @@ fn rows_that_are_written_as_a_list_can_be_changed_too() {
 
 #[test]
 fn an_invalid_change_leaves_the_file_unchanged() {
-    let desk = Desk::with(COMMENTED);
+    let dir = RouterDir::with(COMMENTED);
     for (words, code, message) in [
         ("vm add 101", 3, "already"),
         (
@@ -172,7 +172,7 @@ fn an_invalid_change_leaves_the_file_unchanged() {
         ),
         ("nas add store", 3, "nas.ip: found nothing"),
     ] {
-        edit(&desk, words).fails(code, message);
-        assert_eq!(desk.text(), COMMENTED);
+        edit(&dir, words).fails(code, message);
+        assert_eq!(dir.text(), COMMENTED);
     }
 }

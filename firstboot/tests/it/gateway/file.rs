@@ -6,22 +6,22 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::{EXAMPLE, Ran, example_with};
+use super::{CommandResult, EXAMPLE, example_with};
 
 /// A temporary directory with a `router.toml`.
-pub struct Desk(tempfile::TempDir);
+pub struct RouterDir(tempfile::TempDir);
 
-impl Desk {
+impl RouterDir {
     pub fn with(text: impl AsRef<[u8]>) -> Self {
-        let desk = Self(tempfile::tempdir().unwrap());
-        fs::write(desk.0.path().join("router.toml"), text).unwrap();
-        desk
+        let dir = Self(tempfile::tempdir().unwrap());
+        fs::write(dir.0.path().join("router.toml"), text).unwrap();
+        dir
     }
 
     /// Runs `cias gateway` with these space-separated arguments.
-    pub fn cias(&self, words: &str) -> Ran {
+    pub fn cias(&self, words: &str) -> CommandResult {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-firstboot"));
-        Ran::of(
+        CommandResult::of(
             command
                 .current_dir(self.0.path())
                 .args(["--root", ".", "gateway"])
@@ -48,36 +48,40 @@ impl Desk {
     }
 
     fn findings(&self) -> Vec<Value> {
-        let ran = self.cias("check router.toml --json");
-        let findings = serde_json::from_str::<Value>(&ran.out).unwrap()["findings"]
+        let result = self.cias("check router.toml --json");
+        let findings = serde_json::from_str::<Value>(&result.out).unwrap()["findings"]
             .as_array()
             .unwrap()
             .clone();
-        assert_eq!(ran.code, if findings.is_empty() { 0 } else { 3 }, "{ran:?}");
+        assert_eq!(
+            result.code,
+            if findings.is_empty() { 0 } else { 3 },
+            "{result:?}"
+        );
         findings
     }
 }
 
 #[test]
 fn the_example_has_the_ports_and_names_of_the_plan() {
-    let desk = Desk::with(EXAMPLE);
+    let dir = RouterDir::with(EXAMPLE);
     assert_eq!(
-        desk.cias("table router.toml").ok(),
+        dir.cias("table router.toml").ok(),
         include_str!("../../fixtures/gateway/table.txt").trim()
     );
-    let table: Value = serde_json::from_str(&desk.cias("table router.toml --json").ok()).unwrap();
+    let table: Value = serde_json::from_str(&dir.cias("table router.toml --json").ok()).unwrap();
     assert_eq!(table["forwards"][0]["inside"], "10.254.1.2:22");
-    let outside = desk.cias("hosts router.toml").ok();
+    let outside = dir.cias("hosts router.toml").ok();
     assert!(
         outside.contains("192.168.56.103  nas1.example.com\n") && !outside.contains("vm101"),
         "{outside}"
     );
     assert!(
-        desk.cias("hosts router.toml --inside")
+        dir.cias("hosts router.toml --inside")
             .ok()
             .contains("10.0.1.1        vm101.example.com vm101\n")
     );
-    let checked = desk.cias("check router.toml");
+    let checked = dir.cias("check router.toml");
     assert!(
         checked
             .err
@@ -347,7 +351,7 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
 fn each_mistake_is_one_finding_that_says_what_is_wanted() {
     let mut wrong = Vec::new();
     for (old, new, key, words) in MISTAKES {
-        let findings = Desk::with(example_with(old, new)).findings();
+        let findings = RouterDir::with(example_with(old, new)).findings();
         if !matches!(&findings[..], [one] if one["key"] == *key && one.to_string().contains(words))
         {
             wrong.push(format!("{new}: {findings:?}"));
@@ -361,27 +365,27 @@ fn one_run_reports_all_findings_with_their_positions_and_renders_nothing() {
     let text = example_with("vmid = 205", "vmid = 200")
         .replace("int = 514", "int = 0")
         .replace("tls =", "tsl =");
-    let desk = Desk::with(text);
+    let dir = RouterDir::with(text);
     let position = |finding: &Value| format!("{}:{}", finding["line"], finding["column"]);
     assert_eq!(
-        desk.findings().iter().map(position).collect::<Vec<_>>(),
+        dir.findings().iter().map(position).collect::<Vec<_>>(),
         ["25:1", "57:8", "64:38"]
     );
-    desk.cias("render router.toml --out out")
+    dir.cias("render router.toml --out out")
         .fails(3, "router.toml:25:1: proxy.tsl: found an unknown key");
-    assert!(!desk.0.path().join("out").exists());
+    assert!(!dir.0.path().join("out").exists());
 }
 
 #[test]
 fn row_order_encoding_and_line_ends_do_not_change_the_result() {
-    let wanted = Desk::with(EXAMPLE).rendered();
+    let wanted = RouterDir::with(EXAMPLE).rendered();
     let (head, rows) = EXAMPLE.split_once("\n[[").unwrap();
     let mut rows: Vec<&str> = rows.split("\n[[").collect();
     let mut random = fastrand::Rng::with_seed(1);
     for _ in 0..5 {
         random.shuffle(&mut rows);
         assert_eq!(
-            Desk::with(format!("{head}\n[[{}", rows.join("\n[["))).rendered(),
+            RouterDir::with(format!("{head}\n[[{}", rows.join("\n[["))).rendered(),
             wanted,
             "{rows:?}"
         );
@@ -394,28 +398,33 @@ fn row_order_encoding_and_line_ends_do_not_change_the_result() {
     );
     let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(
-        (Desk::with(windows).rendered(), Desk::with(wide).rendered()),
+        (
+            RouterDir::with(windows).rendered(),
+            RouterDir::with(wide).rendered()
+        ),
         (wanted.clone(), wanted.clone())
     );
     assert_ne!(
-        Desk::with(example_with("vmid = 205", "vmid = 205\nenable = false")).rendered(),
+        RouterDir::with(example_with("vmid = 205", "vmid = 205\nenable = false")).rendered(),
         wanted
     );
 }
 
 #[test]
 fn empty_oversized_missing_and_non_text_files_are_refused() {
-    Desk::with("")
+    RouterDir::with("")
         .cias("check router.toml")
         .fails(3, "found an empty file");
-    Desk::with(b"# \xe4\n")
+    RouterDir::with(b"# \xe4\n")
         .cias("check router.toml")
         .fails(3, "UTF-8");
-    Desk::with(vec![b'#'; (8 << 20) + 1])
+    RouterDir::with(vec![b'#'; (8 << 20) + 1])
         .cias("check router.toml")
         .fails(3, "at most 8388608 bytes");
-    Desk::with("").cias("check .").fails(3, "found a directory");
-    Desk::with("")
+    RouterDir::with("")
+        .cias("check .")
+        .fails(3, "found a directory");
+    RouterDir::with("")
         .cias("table")
         .fails(3, "etc/cias-router/router.toml: found no file");
 }
@@ -430,9 +439,9 @@ fn the_example_in_the_manual_is_valid() {
             .map(|rest| rest.split("```").next().unwrap());
         blocks.find(|block| block.starts_with(start)).unwrap()
     };
-    let desk = Desk::with(block("```toml\n", "schema"));
+    let dir = RouterDir::with(block("```toml\n", "schema"));
     assert_eq!(
-        desk.cias("table router.toml").ok(),
+        dir.cias("table router.toml").ok(),
         block("```text\n", "OUTSIDE").trim()
     );
 }

@@ -15,7 +15,7 @@ fn a_public_port_reaches_its_guest_with_the_clients_address_on_its_own_index_onl
         world.curl(INTERNET, "http://192.168.56.104:10180/"),
         "vm101 / from 203.0.113.1 200"
     );
-    assert!(world.is_shut(INTERNET, "192.168.56.105:10180"));
+    assert!(world.is_closed(INTERNET, "192.168.56.105:10180"));
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn each_machines_ssh_is_for_administrators_only() {
             world.greeting(ADMIN, &endpoint),
             format!("{machine} 22 from 192.168.56.50")
         );
-        assert!(world.is_shut(INTERNET, &endpoint), "{endpoint}");
+        assert!(world.is_closed(INTERNET, &endpoint), "{endpoint}");
     }
 }
 
@@ -45,7 +45,7 @@ fn an_additional_port_is_open_and_a_disabled_service_is_closed() {
         world.greeting(INTERNET, "192.168.56.104:20507"),
         "vm205 7007 from 203.0.113.1"
     );
-    assert!(world.is_shut(ADMIN, "192.168.56.104:20580"));
+    assert!(world.is_closed(ADMIN, "192.168.56.104:20580"));
 }
 
 #[test]
@@ -119,8 +119,8 @@ fn the_workplace_reaches_its_ports_and_not_those_of_administrators() {
             .greeting(WORKPLACE, "192.168.56.104:20589")
             .starts_with("vm205 3389")
     );
-    assert!(world.is_shut(WORKPLACE, "192.168.56.104:20522"));
-    assert!(world.is_shut(INTERNET, "192.168.56.104:20589"));
+    assert!(world.is_closed(WORKPLACE, "192.168.56.104:20522"));
+    assert!(world.is_closed(INTERNET, "192.168.56.104:20589"));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_guest_reaches_only_public_ports_through_the_wan_address() {
         world.curl(VM205, "http://192.168.56.104:10180/"),
         "vm101 / from 10.0.0.254 200"
     );
-    assert!(world.is_shut(VM205, "192.168.56.104:10122"));
+    assert!(world.is_closed(VM205, "192.168.56.104:10122"));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn the_blacklist_reaches_no_public_port() {
             .greeting(INTERNET, "192.168.56.104:20507")
             .starts_with("vm205")
     );
-    assert!(world.is_shut(BLACKLISTED, "192.168.56.104:20507"));
+    assert!(world.is_closed(BLACKLISTED, "192.168.56.104:20507"));
 }
 
 #[test]
@@ -172,9 +172,9 @@ fn nothing_from_the_wan_is_routed_into_the_lan_whatever_its_source() {
             .greeting(ADMIN, "192.168.56.104:10122")
             .starts_with("vm101")
     );
-    assert!(world.is_shut(ADMIN, "10.0.1.1:22"));
+    assert!(world.is_closed(ADMIN, "10.0.1.1:22"));
     // The proxy would take this address for an administrator's.
-    assert!(world.is_shut(("outside", "10.9.9.9"), "192.168.56.104:80"));
+    assert!(world.is_closed(("outside", "10.9.9.9"), "192.168.56.104:80"));
     let rules = world.gate("nft list chain ip cias outside").ok();
     assert!(
         rules.contains("10.0.0.0/8 counter packets")
@@ -195,10 +195,10 @@ fn the_gateways_ssh_is_open_only_to_the_vip() {
         "in"
     );
     for client in [FOUNDER, NODE, VM101] {
-        assert!(world.is_shut(client, "10.0.0.254:22"), "{client:?}");
+        assert!(world.is_closed(client, "10.0.0.254:22"), "{client:?}");
     }
     for client in [ADMIN, MASTER] {
-        assert!(world.is_shut(client, "192.168.56.102:22"), "{client:?}");
+        assert!(world.is_closed(client, "192.168.56.102:22"), "{client:?}");
     }
 }
 
@@ -210,7 +210,7 @@ fn ssh_can_be_restricted_to_mac_addresses_and_is_closed_for_ipv6() {
         "mgmt_macs = ['52-54-00-AA-00-01']\n[wan]",
     ));
     let ssh = world.sshd();
-    assert!(world.is_shut(MASTER, "10.0.0.254:22"));
+    assert!(world.is_closed(MASTER, "10.0.0.254:22"));
     world
         .on("founder", "ip link set eth0 address 52:54:00:aa:00:01")
         .ok();
@@ -273,9 +273,9 @@ fn a_direct_guest_has_all_ports_of_its_own_address_until_it_loses_it() {
         "outside 7 from 192.168.56.120"
     );
     assert_eq!(world.lookup("exp-rdp-2014.example.com"), "192.168.56.120");
-    assert!(world.is_shut(BLACKLISTED, "192.168.56.120:3389"));
+    assert!(world.is_closed(BLACKLISTED, "192.168.56.120:3389"));
     world.gate("cias gateway vm set 205 --set level=admin").ok();
-    assert!(world.is_shut(INTERNET, "192.168.56.120:3389"));
+    assert!(world.is_closed(INTERNET, "192.168.56.120:3389"));
     assert!(
         world
             .greeting(ADMIN, "192.168.56.120:3389")
@@ -293,7 +293,7 @@ fn a_direct_guest_has_all_ports_of_its_own_address_until_it_loses_it() {
 fn an_unpublished_guest_has_no_port_and_no_public_name() {
     needs_root!();
     let world = World::with(&example_with("vmid = 101", "vmid = 101\npublish = false"));
-    assert!(world.is_shut(ADMIN, "192.168.56.104:10122"));
+    assert!(world.is_closed(ADMIN, "192.168.56.104:10122"));
     assert!(world.page(INTERNET, "www.example.com").ends_with(" 503"));
     assert_eq!(
         (world.lookup("www.example.com"), world.lookup("vm101")),

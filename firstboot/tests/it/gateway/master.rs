@@ -15,7 +15,7 @@ use cias_host::system::Sysroot;
 
 use super::apply::{is_newer, newer, wrap};
 use super::world::{ADMIN, INTERNET, MASTER, World};
-use super::{EXAMPLE, Ran};
+use super::{CommandResult, EXAMPLE};
 
 /// A cluster of the founder and one more node, and a gateway that follows it.
 struct Site {
@@ -77,14 +77,14 @@ impl Site {
                     serve::listen_and_serve(&self.root(node), load::DEFAULT_MASTER_VIP, &stop)
                         .unwrap();
                 });
-                self.world.await_listeners(node, "7790");
+                self.world.wait_for_listeners(node, "7790");
             }
             work();
         });
     }
 
     /// `cias gateway ...` on a node.
-    fn cias(&self, node: &str, words: &str) -> Ran {
+    fn cias(&self, node: &str, words: &str) -> CommandResult {
         self.world
             .on(node, &format!("cias --root /run/{node} gateway {words}"))
     }
@@ -94,7 +94,7 @@ impl Site {
             .read(&format!("/run/{node}/etc/cias-router/router.toml"))
     }
 
-    fn await_version(&self, number: u64) {
+    fn wait_for_version(&self, number: u64) {
         let is_there = || {
             self.world
                 .read("/etc/cias-router/router.toml")
@@ -172,8 +172,8 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
             !store::sync_site_hosts(&root, &[], &[]).unwrap()
                 && store::sync_site_hosts(&root, &nodes[..1], &nas).unwrap()
         );
-        site.await_version(4);
-        assert!(world.is_shut(ADMIN, "192.168.56.102:10222"));
+        site.wait_for_version(4);
+        assert!(world.is_closed(ADMIN, "192.168.56.102:10222"));
         world.until("the node's copy", || {
             site.copy_of("node").starts_with("# cias: version 4.")
         });
@@ -218,7 +218,7 @@ fn a_gateway_that_was_down_keeps_its_version_until_the_master_answers() {
     world
         .gate("/opt/cias/setup_ip_nas.sh 192.168.56.113")
         .fails(1, "ERROR the Master does not answer");
-    site.with_agents(&["founder"], || site.await_version(2));
+    site.with_agents(&["founder"], || site.wait_for_version(2));
     // Each boot repeats the hand-over, which must not restore an old version.
     assert_eq!(
         world.gate("cias gateway adopt </run/handover").ok(),
@@ -390,7 +390,7 @@ fn a_cluster_that_lost_its_versions_restores_them_from_a_node_or_continues_the_n
     world
         .gate("rm /run/priv/cias/gateway/versions/2.gz /run/founder/etc/cias-router/versions/2.gz")
         .ok();
-    site.with_agents(&["founder"], || site.await_version(3));
+    site.with_agents(&["founder"], || site.wait_for_version(3));
     assert_eq!(world.lookup("vm102"), "");
 }
 

@@ -20,13 +20,13 @@ fn example_with(old: &str, new: &str) -> String {
 }
 
 #[derive(Debug)]
-struct Ran {
+struct CommandResult {
     code: i32,
     out: String,
     err: String,
 }
 
-impl Ran {
+impl CommandResult {
     fn of(command: &mut std::process::Command) -> Self {
         let output = command.stdin(std::process::Stdio::null()).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();

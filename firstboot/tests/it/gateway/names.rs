@@ -95,7 +95,7 @@ fn without_authority_dns_is_closed_on_the_wan_and_forwards_its_own_domain() {
     upstream(&world);
     assert_eq!(world.lookup("www.example.com"), "192.168.56.104");
     assert_eq!(world.lookup("smtp.example.com"), "192.0.2.9");
-    assert!(world.is_shut(ADMIN, "192.168.56.102:53"));
+    assert!(world.is_closed(ADMIN, "192.168.56.102:53"));
 }
 
 /// The lease that this MAC address gets within `seconds`: address, prefix, router and resolver.

@@ -101,7 +101,7 @@ fn a_nodes_page_is_fetched_by_tls_for_administrators_only() {
         "node",
         "socat OPENSSL-LISTEN:8006,fork,reuseaddr,cert=/run/node.pem,verify=0 'EXEC:/run/web node'",
     );
-    world.await_listeners("node", "8006");
+    world.wait_for_listeners("node", "8006");
     for client in [ADMIN, NODE] {
         assert!(
             world
@@ -168,7 +168,7 @@ fn https_uses_the_given_certificate_or_a_self_signed_one_or_is_closed() {
         "600"
     );
     world.apply(&example_with("tls = \"dir\"", "")).ok();
-    assert!(world.is_shut(INTERNET, "192.168.56.104:443"));
+    assert!(world.is_closed(INTERNET, "192.168.56.104:443"));
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_guest_reaches_a_public_name_from_the_lan_and_the_blacklist_reaches_none() {
             .page(VM205, "www.example.com")
             .starts_with("vm101 / 10.0.2.5 ")
     );
-    assert!(world.is_shut(BLACKLISTED, "192.168.56.104:80"));
+    assert!(world.is_closed(BLACKLISTED, "192.168.56.104:80"));
 }
 
 fn redirect(world: &World, name: &str) -> String {

@@ -4,22 +4,22 @@ use cias_host::needs_root;
 
 use super::apply::wrap;
 use super::world::{ADMIN, NODE, World};
-use super::{EXAMPLE, Ran, example_with};
+use super::{CommandResult, EXAMPLE, example_with};
 
 /// Runs a script, and asserts that its last line agrees with its exit code.
 #[track_caller]
-fn script(world: &World, line: &str) -> Ran {
-    let ran = world.gate(&format!("PATH=/opt/cias:$PATH; {line}"));
-    let last = ran.out.lines().last().unwrap_or_default();
+fn script(world: &World, line: &str) -> CommandResult {
+    let result = world.gate(&format!("PATH=/opt/cias:$PATH; {line}"));
+    let last = result.out.lines().last().unwrap_or_default();
     assert!(
-        if ran.code == 0 {
+        if result.code == 0 {
             last == "OK"
         } else {
             last.starts_with("ERROR ")
         },
-        "{line}: {ran:?}"
+        "{line}: {result:?}"
     );
-    ran
+    result
 }
 
 /// Calls that are wrong in both kinds of gateway.

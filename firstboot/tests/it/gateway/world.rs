@@ -11,8 +11,8 @@ use std::sync::OnceLock;
 
 use cias_gateway::{appliance, script};
 
-use super::{EXAMPLE, Ran};
-use crate::support::wire::wait_telling;
+use super::{CommandResult, EXAMPLE};
+use crate::support::network::wait_or_report;
 
 /// A client's host and source address.
 pub type Client = (&'static str, &'static str);
@@ -185,20 +185,20 @@ impl World {
         )
         .ok();
         for (host, ports) in INSIDE.map(|((host, _), ports)| (host, format!("80 {ports}"))) {
-            self.await_listeners(host, &ports);
+            self.wait_for_listeners(host, &ports);
         }
-        self.await_listeners("outside", "7");
+        self.wait_for_listeners("outside", "7");
     }
 
     /// Waits until something listens on each of these ports, by TCP or UDP.
-    pub fn await_listeners(&self, host: &str, ports: &str) {
+    pub fn wait_for_listeners(&self, host: &str, ports: &str) {
         let look = || self.on(host, "ss -Hltun").ok();
         let has_all = |found: String| {
             ports
                 .split(' ')
                 .all(|port| found.contains(&format!(":{port} ")))
         };
-        wait_telling(
+        wait_or_report(
             || format!("{ports} on {host}: {}", look()),
             || has_all(look()).then_some(()),
         );
@@ -226,14 +226,14 @@ impl World {
     }
 
     /// Runs a shell command on `host`.
-    pub fn on(&self, host: &str, line: &str) -> Ran {
-        let space =
+    pub fn on(&self, host: &str, line: &str) -> CommandResult {
+        let namespace =
             |kind: &str, name: &str| format!("--{kind}=/proc/{}/ns/{name}", self.first.id());
         let mut command = Command::new("nsenter");
         command.args([
-            space("mount", "mnt"),
-            space("uts", "uts"),
-            space("pid", "pid_for_children"),
+            namespace("mount", "mnt"),
+            namespace("uts", "uts"),
+            namespace("pid", "pid_for_children"),
         ]);
         command.arg(format!(
             "--net={}",
@@ -243,11 +243,11 @@ impl World {
         command
             .env_clear()
             .env("PATH", "/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin");
-        Ran::of(command.args(["sh", "-ec", line]))
+        CommandResult::of(command.args(["sh", "-ec", line]))
     }
 
     /// Runs a shell command in the gateway.
-    pub fn gate(&self, line: &str) -> Ran {
+    pub fn gate(&self, line: &str) -> CommandResult {
         self.on("gate", line)
     }
 
@@ -265,14 +265,14 @@ impl World {
     }
 
     pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        wait_telling(
+        wait_or_report(
             || format!("{what}: {}", self.read("/run/gate.log")),
             || holds().then_some(()),
         );
     }
 
     /// `cias gateway apply` in the gateway.
-    pub fn apply(&self, text: &str) -> Ran {
+    pub fn apply(&self, text: &str) -> CommandResult {
         self.write("/run/new.toml", text);
         self.gate("cias gateway apply /run/new.toml")
     }
@@ -311,15 +311,15 @@ impl World {
     }
 
     /// Whether connecting fails. A dropped packet can only be detected by a timeout.
-    pub fn is_shut(&self, (host, from): Client, endpoint: &str) -> bool {
-        let ran = self.on(
+    pub fn is_closed(&self, (host, from): Client, endpoint: &str) -> bool {
+        let result = self.on(
             host,
             &format!("socat -t 0 - TCP4:{endpoint},bind={from},connect-timeout=0.7"),
         );
-        ran.code != 0
+        result.code != 0
             && ["timed out", "refused"]
                 .iter()
-                .any(|why| ran.err.contains(why))
+                .any(|why| result.err.contains(why))
     }
 
     pub fn dig(&self, (host, from): Client, arguments: &str) -> String {
@@ -338,7 +338,7 @@ impl World {
             "ssh-keygen -q -t ecdsa -N '' -f /run/id; cp /run/id.pub /run/keys; mkdir -p /run/sshd";
         let options = "-f /dev/null -h /run/id -o AuthorizedKeysFile=/run/keys -o StrictModes=no -o UsePAM=yes";
         self.gate(&format!("{keys}; /usr/sbin/sshd {options}")).ok();
-        self.await_listeners("gate", "22");
+        self.wait_for_listeners("gate", "22");
         |from| {
             let trust =
                 "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error";

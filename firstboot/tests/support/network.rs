@@ -15,14 +15,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 /// The agents' timeouts are divided by this.
-pub const HURRY: u32 = 10;
+pub const SPEEDUP: u32 = 10;
 
 /// How long a test waits for anything before it fails.
 pub const DEADLINE: Duration = Duration::from_secs(90);
 
 /// Polls `what` until it returns a value.
 pub fn wait<T>(why: &str, what: impl FnMut() -> Option<T>) -> T {
-    wait_telling(|| why.to_owned(), what)
+    wait_or_report(|| why.to_owned(), what)
 }
 
 /// Polls until the condition holds.
@@ -31,7 +31,7 @@ pub fn until(why: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Like [`wait`]; `tell` is called for the message only on a timeout.
-pub fn wait_telling<T>(tell: impl Fn() -> String, mut what: impl FnMut() -> Option<T>) -> T {
+pub fn wait_or_report<T>(tell: impl Fn() -> String, mut what: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + DEADLINE;
     loop {
         if let Some(found) = what() {
@@ -43,13 +43,13 @@ pub fn wait_telling<T>(tell: impl Fn() -> String, mut what: impl FnMut() -> Opti
 }
 
 /// A network namespace with a shell in it. Dropping the value removes it.
-pub struct Space {
+pub struct Namespace {
     shell: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl Space {
+impl Namespace {
     /// A new namespace, with its own `/sys`.
     pub fn new() -> Self {
         let mut shell = Command::new("unshare")
@@ -60,14 +60,14 @@ impl Space {
             .unwrap();
         let input = shell.stdin.take().unwrap();
         let output = shell.stdout.take().unwrap();
-        let mut space = Self {
+        let mut namespace = Self {
             shell,
             input,
             output: BufReader::new(output),
         };
-        space.run(&super::let_go());
-        space.run("mount -t sysfs sysfs /sys");
-        space
+        namespace.run(&super::unmount_inherited());
+        namespace.run("mount -t sysfs sysfs /sys");
+        namespace
     }
 
     /// The process id that names the namespace in `ip link set ... netns`.
@@ -108,7 +108,7 @@ impl Space {
     }
 }
 
-impl Drop for Space {
+impl Drop for Namespace {
     fn drop(&mut self) {
         let _ = kill(
             Pid::from_raw(i32::try_from(self.shell.id()).unwrap()),
@@ -122,15 +122,15 @@ impl Drop for Space {
 pub const KEY: &str = "5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a";
 
 /// A simulated Ethernet switch.
-pub struct Wire {
-    hub: Space,
+pub struct TestNetwork {
+    hub: Namespace,
     ports: usize,
 }
 
-impl Wire {
+impl TestNetwork {
     /// An empty network. The test must have checked `needs_root!()`.
     pub fn new() -> Self {
-        let mut hub = Space::new();
+        let mut hub = Namespace::new();
         // Forwards at once, as a switch without spanning tree does.
         hub.run(
             "ip link add wire type bridge forward_delay 0 mcast_snooping 0 && ip link set wire up",
@@ -139,19 +139,19 @@ impl Wire {
     }
 
     /// Stops multicast to switch port `number` (from 1), as IGMP snooping without a querier does.
-    pub fn drops_multicast(&mut self, number: usize) {
+    pub fn drop_multicast(&mut self, number: usize) {
         self.hub
             .run(&format!("bridge link set dev p{number} mcast_flood off"));
     }
 
     /// Blocks or unblocks switch port `number` (from 1), as spanning tree does.
-    pub fn closes(&mut self, number: usize, is_closed: bool) {
+    pub fn set_port_blocked(&mut self, number: usize, is_closed: bool) {
         let master = if is_closed { "nomaster" } else { "master wire" };
         self.hub.run(&format!("ip link set p{number} {master}"));
     }
 
     /// Joins two networks, as when an uplink comes back.
-    pub fn meets(&mut self, other: &mut Self) {
+    pub fn connect_to(&mut self, other: &mut Self) {
         self.plug(other.hub.id(), "uplink");
         other
             .hub
@@ -176,10 +176,10 @@ pub struct Tap {
 }
 
 impl Tap {
-    pub fn new(wire: &mut Wire) -> Self {
+    pub fn new(lan: &mut TestNetwork) -> Self {
         let (to_send, sending) = channel::<Vec<u8>>();
         let (hear, heard) = channel();
-        let (tell, told) = channel();
+        let (tell, id_receiver) = channel();
         let thread = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             tell.send(u32::try_from(nix::unistd::gettid().as_raw()).unwrap())
@@ -206,7 +206,7 @@ impl Tap {
                 }
             }
         });
-        wire.plug(told.recv_timeout(DEADLINE).unwrap(), "tap");
+        lan.plug(id_receiver.recv_timeout(DEADLINE).unwrap(), "tap");
         Self {
             to_send: Some(to_send),
             heard,
@@ -219,7 +219,7 @@ impl Tap {
     }
 
     /// The next frame, if one arrives within 20 ms.
-    pub fn hear(&self) -> Option<Vec<u8>> {
+    pub fn receive(&self) -> Option<Vec<u8>> {
         self.heard.recv_timeout(Duration::from_millis(20)).ok()
     }
 }

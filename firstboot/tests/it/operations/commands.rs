@@ -6,8 +6,8 @@ use cias_firstboot::services::moosefs::auth;
 use cias_site::installed;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
-use super::Fate::{Died, Lives};
-use super::{master, says, shared};
+use super::PeerState::{Alive, Died};
+use super::{assert_prints, master, pve_snapshot};
 
 const SHARED: &str = "memory: 512\nvirtio0: a_mfs:101/disk.raw\n";
 
@@ -16,32 +16,32 @@ fn a_node_that_cannot_hand_everything_over_does_not_begin_to_leave() {
     for (others, guest, wanted) in [
         (&[][..], SHARED, "the only node"),
         (
-            &[Lives, Died],
+            &[Alive, Died],
             SHARED,
             "would have no majority: first power on or remove c",
         ),
         (
-            &[Lives],
+            &[Alive],
             "hostpci0: 01:00.0\n",
             "guest 101 cannot move: it uses a PCI device",
         ),
         (
-            &[Lives],
+            &[Alive],
             "lock: backup\n",
             "guest 101 cannot move: it is locked",
         ),
         (
-            &[Lives],
+            &[Alive],
             "memory: 9000\n",
             "guest 101 cannot move: no node has enough free memory",
         ),
     ] {
         let node = master(others, "");
         node.put("etc/pve/nodes/a/qemu-server/101.conf", guest);
-        node.answers("qm", Some("echo '101 name running 512 1.00 7'"));
-        let before = shared(&node);
-        says(&node, "leave --yes", 5, &[wanted]);
-        assert_eq!(shared(&node), before, "{wanted}");
+        node.stub("qm", Some("echo '101 name running 512 1.00 7'"));
+        let before = pve_snapshot(&node);
+        assert_prints(&node, "leave --yes", 5, &[wanted]);
+        assert_eq!(pve_snapshot(&node), before, "{wanted}");
         assert!(
             node.read("calls")
                 .lines()
@@ -54,7 +54,7 @@ fn a_node_that_cannot_hand_everything_over_does_not_begin_to_leave() {
 
 #[test]
 fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
-    let node = master(&[Lives], "");
+    let node = master(&[Alive], "");
     for (id, more) in [
         (101, ""),
         (102, "usb0: host=1:2\nide2: local:iso/a.iso,media=cdrom\n"),
@@ -69,21 +69,21 @@ fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
         "var/lib/vz/images/103/vm-103-disk-1.raw",
         "left over from a moved disk",
     );
-    node.answers(
+    node.stub(
         "qm",
         Some("for id in 101 102 103; do echo $id name running 512 1.00 7; done"),
     );
 
-    let before = shared(&node);
+    let before = pve_snapshot(&node);
     let obstacles = [
         "guest 102 cannot move: it uses a PCI device or a port of this server: remove usb0",
         "guest 102 cannot move: ide2 has the local ISO local:iso/a.iso",
         "guest 103 cannot move: it does not use the local disk local:103/vm-103-disk-1.raw",
     ];
     for words in ["leave --yes", "maintenance on"] {
-        says(&node, words, 5, &obstacles);
+        assert_prints(&node, words, 5, &obstacles);
     }
-    assert_eq!(shared(&node), before);
+    assert_eq!(pve_snapshot(&node), before);
     assert!(
         node.read("calls")
             .lines()
@@ -95,12 +95,12 @@ fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
 
 #[test]
 fn a_vm_that_qm_list_hides_prevents_maintenance() {
-    let node = master(&[Lives], "");
+    let node = master(&[Alive], "");
     node.put("etc/pve/nodes/b/qemu-server/101.conf", SHARED);
     // This process plays the VM's process, which holds a lock on its pid file.
     let pid_file = File::create(node.put("var/run/qemu-server/101.pid", "")).unwrap();
     fcntl_lock(&pid_file, FlockOperation::LockExclusive).unwrap();
-    says(
+    assert_prints(
         &node,
         "maintenance on",
         5,
@@ -110,16 +110,16 @@ fn a_vm_that_qm_list_hides_prevents_maintenance() {
 
 #[test]
 fn site_maintenance_begins_on_no_node_if_one_runs_an_older_release() {
-    let node = master(&[Lives], "");
-    node.answers("ssh", Some("exit 2"));
-    says(
+    let node = master(&[Alive], "");
+    node.stub("ssh", Some("exit 2"));
+    assert_prints(
         &node,
         "maintenance on --site",
         5,
         &["b has an older version"],
     );
     assert_eq!(node.json(&["status"])["site_maintenance"], false);
-    says(
+    assert_prints(
         &node,
         "maintenance off --site",
         0,
@@ -129,22 +129,22 @@ fn site_maintenance_begins_on_no_node_if_one_runs_an_older_release() {
 
 #[test]
 fn a_node_does_not_leave_with_chunks_that_wait_for_a_decision() {
-    let node = master(&[Lives], "");
+    let node = master(&[Alive], "");
     node.put(
         "var/lib/cias/rival-chunks.json",
         r#"{"term": 3, "since": 0}"#,
     );
-    says(&node, "leave --yes", 5, &["`cias rival-chunks`"]);
+    assert_prints(&node, "leave --yes", 5, &["`cias rival-chunks`"]);
 }
 
 #[test]
 fn guests_do_not_move_to_a_node_that_has_just_joined_or_is_outdated() {
-    let node = master(&[Lives], "");
+    let node = master(&[Alive], "");
     for file in ["etc/pve/nodes/b/cias-keys.json", "var/lib/cias/peers.json"] {
         std::fs::remove_file(node.path(file)).unwrap();
     }
     for words in ["leave --yes", "maintenance on"] {
-        says(
+        assert_prints(
             &node,
             words,
             5,
@@ -155,7 +155,7 @@ fn guests_do_not_move_to_a_node_that_has_just_joined_or_is_outdated() {
 
 #[test]
 fn a_master_without_a_successor_keeps_its_guests() {
-    says(
+    assert_prints(
         &master(&[Died], ""),
         "maintenance on",
         5,
@@ -166,15 +166,15 @@ fn a_master_without_a_successor_keeps_its_guests() {
 #[test]
 fn without_quorum_nothing_begins() {
     let node = master(&[Died, Died], "");
-    node.joins(0, &[("b", 0), ("c", 0)]);
+    node.set_cluster(0, &[("b", 0), ("c", 0)]);
     for words in ["leave --yes", "maintenance on", "maintenance off b"] {
-        says(&node, words, 6, &["no cluster with quorum"]);
+        assert_prints(&node, words, 6, &["no cluster with quorum"]);
     }
 }
 
 #[test]
 fn remove_lists_what_happens_to_each_guest_and_asks_for_the_nodes_name() {
-    let node = master(&[Lives, Died], "");
+    let node = master(&[Alive, Died], "");
     node.put("etc/pve/nodes/c/qemu-server/101.conf", SHARED);
     for id in [102, 103] {
         node.put(
@@ -183,8 +183,8 @@ fn remove_lists_what_happens_to_each_guest_and_asks_for_the_nodes_name() {
         );
     }
     node.put("mnt/mfs/a/dump/vzdump-qemu-102-2014_03_10-01_00_00.vma", "");
-    node.answers("vma", Some("echo 'virtio0: local:102/disk.raw'"));
-    let before = shared(&node);
+    node.stub("vma", Some("echo 'virtio0: local:102/disk.raw'"));
+    let before = pve_snapshot(&node);
     let plan = [
         "c is unreachable. MAKE SURE THAT IT IS OFF",
         "guest 101 goes to another node, with its own disks",
@@ -192,33 +192,33 @@ fn remove_lists_what_happens_to_each_guest_and_asks_for_the_nodes_name() {
         "left to you: guest 103 has its disks on c, and no archive: no archive of it was found on MooseFS or a NAS",
     ];
     for name in ["c", "C.example.com", "10.254.1.2"] {
-        says(&node, &format!("remove {name} --dry-run"), 0, &plan);
+        assert_prints(&node, &format!("remove {name} --dry-run"), 0, &plan);
     }
     assert_eq!(
         node.json(&["remove", "c", "--dry-run"])["left"][0],
         plan[3]["left to you: ".len()..]
     );
-    says(
+    assert_prints(
         &node,
         "remove c",
         5,
         &[plan[0], "found the answer \"\", wanted c"],
     );
-    says(
+    assert_prints(
         &node,
         "remove e --yes",
         3,
         &["found the node \"e\", wanted one of the cluster: a, b, c"],
     );
-    assert_eq!(shared(&node), before);
+    assert_eq!(pve_snapshot(&node), before);
 }
 
 #[test]
 fn an_unreachable_node_raises_no_alarm_until_its_maintenance_ends() {
-    let node = master(&[Lives, Died], "");
-    says(&node, "maintenance on c", 0, &["c is in maintenance"]);
+    let node = master(&[Alive, Died], "");
+    assert_prints(&node, "maintenance on c", 0, &["c is in maintenance"]);
     for words in ["watch nodes", "watch nodes --later 999"] {
-        says(
+        assert_prints(
             &node,
             words,
             0,
@@ -226,8 +226,8 @@ fn an_unreachable_node_raises_no_alarm_until_its_maintenance_ends() {
         );
     }
     assert_eq!(node.read("mails"), "");
-    says(&node, "maintenance off c", 0, &["c is not in maintenance"]);
-    says(
+    assert_prints(&node, "maintenance off c", 0, &["c is not in maintenance"]);
+    assert_prints(
         &node,
         "watch nodes",
         0,
@@ -238,11 +238,11 @@ fn an_unreachable_node_raises_no_alarm_until_its_maintenance_ends() {
 #[test]
 fn authentication_is_required_only_once_every_chunkserver_has_the_code() {
     const CONFIG: &str = "etc/mfs/mfschunkserver.cfg";
-    let node = master(&[Lives], "");
-    let before = shared(&node);
+    let node = master(&[Alive], "");
+    let before = pve_snapshot(&node);
     let refuses = |reason: &str, code| {
-        says(&node, "chunkserver-auth on --yes", code, &[reason]);
-        assert_eq!(shared(&node), before, "{reason}");
+        assert_prints(&node, "chunkserver-auth on --yes", code, &[reason]);
+        assert_eq!(pve_snapshot(&node), before, "{reason}");
     };
     refuses("this node has no MooseFS", 5);
 
@@ -250,30 +250,30 @@ fn authentication_is_required_only_once_every_chunkserver_has_the_code() {
         "var/lib/dpkg/status",
         "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5\n",
     );
-    node.answers("ssh", Some("exit 255"));
+    node.stub("ssh", Some("exit 255"));
     refuses("asking b whether it can authenticate", 6);
-    says(
+    assert_prints(
         &node,
         "chunkserver-auth off --dry-run",
         0,
         &["accepts any chunkserver"],
     );
 
-    node.answers("ssh", Some("echo '{\"Ok\": false}'"));
+    node.stub("ssh", Some("echo '{\"Ok\": false}'"));
     refuses("the chunkserver of b does not have the code yet", 5);
 
-    node.answers("ssh", Some("echo '{\"Ok\": true}'"));
+    node.stub("ssh", Some("echo '{\"Ok\": true}'"));
     node.put(CONFIG, "AUTH_CODE = another\n");
     refuses("the chunkserver of a does not have the code yet", 5);
 
     let code = auth::site_auth_code(&installed::load(&node.root()).unwrap()).unwrap();
     node.put(CONFIG, format!("AUTH_CODE = {code}\n"));
-    node.answers("mfschunkserver", Some("echo 'mfschunkserver pid: 7'"));
-    says(
+    node.stub("mfschunkserver", Some("echo 'mfschunkserver pid: 7'"));
+    assert_prints(
         &node,
         "chunkserver-auth on --dry-run",
         0,
         &["refuses chunkservers that lack"],
     );
-    assert_eq!(shared(&node), before);
+    assert_eq!(pve_snapshot(&node), before);
 }

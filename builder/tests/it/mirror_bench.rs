@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
-use crate::bench::Bench;
+use crate::bench::TestBench;
 use crate::mirror::{Mirror, SUITE, Signer};
 
-pub struct Shop {
-    pub bench: Bench,
+pub struct MirrorBench {
+    pub bench: TestBench,
     pub mirror: Mirror,
     pub signer: Signer,
 }
@@ -19,7 +19,7 @@ pub fn text(bytes: &[u8]) -> String {
 
 /// Asserts the exit code, and that the error message contains all of `wanted`.
 #[track_caller]
-pub fn refused(output: &Output, code: i32, wanted: &[&str]) {
+pub fn assert_refused(output: &Output, code: i32, wanted: &[&str]) {
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{stderr}");
     let error = stderr.split_once("error: ").map_or("", |(_, error)| error);
@@ -29,20 +29,20 @@ pub fn refused(output: &Output, code: i32, wanted: &[&str]) {
 }
 
 #[track_caller]
-pub fn succeeded(output: &Output) -> String {
+pub fn assert_success(output: &Output) -> String {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     text(&output.stdout)
 }
 
-impl Shop {
+impl MirrorBench {
     /// A mirror with keepalived and what it needs, signed by a good key.
     pub fn new() -> Self {
         Self::signed_by(Signer::new(), "SHA256", "")
     }
 
-    /// Like [`Shop::new`], signed by `signer` using `digest`, with `more` lines in the Release file.
+    /// Like [`MirrorBench::new`], signed by `signer` using `digest`, with `more` lines in the Release file.
     pub fn signed_by(signer: Signer, digest: &str, more: &str) -> Self {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         // apt gives up root's rights while it reads a mirror.
         fs::set_permissions(bench.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let mut mirror = Mirror::new(&bench.path().join("mirror"));
@@ -68,25 +68,25 @@ impl Shop {
         mirror.release(more);
         mirror.sign(&signer, digest);
         fs::write(bench.path().join("mirror.asc"), signer.public(true)).unwrap();
-        let shop = Self {
+        let fixture = Self {
             bench,
             mirror,
             signer,
         };
-        shop.ask(r#"packages = ["keepalived"]"#, "");
-        shop
+        fixture.write_request(r#"packages = ["keepalived"]"#, "");
+        fixture
     }
 
     /// Writes `packages.toml` with these lines before and in its only source.
-    pub fn ask(&self, wanted: &str, source: &str) {
-        self.ask_at(
+    pub fn write_request(&self, wanted: &str, source: &str) {
+        self.write_request_for(
             &format!("file://{}", self.mirror.root.display()),
             wanted,
             source,
         );
     }
 
-    pub fn ask_at(&self, uri: &str, wanted: &str, source: &str) {
+    pub fn write_request_for(&self, uri: &str, wanted: &str, source: &str) {
         let text = format!(
             "schema = 1\n{wanted}\n[[source]]\nname = \"mirror\"\nuri = \"{uri}\"\nsuite = \"{SUITE}\"\n\
              components = [\"main\"]\nkeys = [\"mirror.asc\"]\n{source}\n"
@@ -127,8 +127,8 @@ impl Shop {
     }
 
     /// The sorted names in a directory; none if it is missing.
-    pub fn names(&self, folder: &str) -> Vec<String> {
-        let entries = fs::read_dir(self.bench.path().join(folder))
+    pub fn names(&self, dir: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.bench.path().join(dir))
             .into_iter()
             .flatten();
         let mut names: Vec<_> = entries

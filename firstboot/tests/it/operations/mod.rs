@@ -29,11 +29,11 @@ use crate::support::node::Node;
 
 /// The state of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    Lives,
+enum PeerState {
+    Alive,
     Died,
     /// The node died, and had no watchdog.
-    Unguarded,
+    DiedUnfenced,
     ShutDown,
 }
 
@@ -43,7 +43,7 @@ fn id(index: u8) -> MachineId {
     MachineId([index; 16])
 }
 
-fn place(index: u8) -> NodeIdentity {
+fn identity(index: u8) -> NodeIdentity {
     let name = NAMES[usize::from(index)];
     let address = if index == 0 {
         [10, 254, 0, 1]
@@ -58,23 +58,23 @@ fn place(index: u8) -> NodeIdentity {
 }
 
 /// The Master `a` of a cluster with these other nodes, `more` in its site file, and no `MooseFS`.
-fn master(others: &[Fate], more: &str) -> Node {
+fn master(others: &[PeerState], more: &str) -> Node {
     let node = Node::with(Tree::from_text(
         "/etc/hostname = a\n/var/lib/cias/votes = \n",
     ));
     node.site(more);
-    let journal = json!({"schema": 1, "place": place(0), "role": "founder", "stages": []});
+    let journal = json!({"schema": 1, "place": identity(0), "role": "founder", "stages": []});
     node.put("var/lib/cias/journal.json", journal.to_string());
     node.put(
         "etc/pve/storage.cfg",
         "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n",
     );
-    hears(&node, others);
+    set_peers(&node, others);
     for index in (0..).take(others.len() + 1) {
         let entry = LedgerEntry {
             machine: id(index),
             state: LedgerState::Member,
-            identity: place(index),
+            identity: identity(index),
             serial: None,
         };
         let keys = json!({"root": format!("ssh-rsa KEY{index}"), "host": []});
@@ -85,20 +85,24 @@ fn master(others: &[Fate], more: &str) -> Node {
         ledger_store::update(&node.root(), |ledger| ledger.insert(entry)).unwrap();
     }
     assert!(peers::refresh(&node.root(), "a").unwrap());
-    node.answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
+    node.stub("sendmail", Some("/bin/cat >> $ROOT/mails"));
     for program in ["qm", "pvectl", "poweroff"] {
-        node.answers(program, Some("true"));
+        node.stub(program, Some("true"));
     }
     node
 }
 
 /// Writes what the election daemon, the failover manager and Proxmox VE report about the other
 /// nodes. Each node has 8 GiB of memory.
-fn hears(node: &Node, others: &[Fate]) {
-    let all: Vec<(u8, Fate)> = (1..).zip(others.iter().copied()).collect();
-    let online =
-        |(index, fate): &(u8, Fate)| (NAMES[usize::from(*index)], u8::from(*fate == Fate::Lives));
-    node.joins(1, &all.iter().map(online).collect::<Vec<_>>());
+fn set_peers(node: &Node, others: &[PeerState]) {
+    let all: Vec<(u8, PeerState)> = (1..).zip(others.iter().copied()).collect();
+    let online = |(index, state): &(u8, PeerState)| {
+        (
+            NAMES[usize::from(*index)],
+            u8::from(*state == PeerState::Alive),
+        )
+    };
+    node.set_cluster(1, &all.iter().map(online).collect::<Vec<_>>());
     // A timestamp in the future keeps the view fresh for the whole test.
     let now = clock::monotonic() + Duration::from_hours(1);
     let heartbeat = Heartbeat {
@@ -108,19 +112,19 @@ fn hears(node: &Node, others: &[Fate]) {
         ..Heartbeat::default()
     };
     let status_of = |index| PeerStatus {
-        name: place(index).name,
-        address: Some(place(index).address),
+        name: identity(index).name,
+        address: Some(identity(index).address),
         priority: 50,
         ..PeerStatus::default()
     };
-    let peer = |&(index, fate): &(u8, Fate)| {
-        let heard = if fate == Fate::Lives {
+    let peer = |&(index, state): &(u8, PeerState)| {
+        let heard = if state == PeerState::Alive {
             now
         } else {
             Duration::ZERO
         };
         let status = PeerStatus {
-            is_leaving: fate == Fate::ShutDown,
+            is_leaving: state == PeerState::ShutDown,
             ..status_of(index)
         };
         (
@@ -163,11 +167,11 @@ fn hears(node: &Node, others: &[Fate]) {
     node.put("run/cias/guard.json", serde_json::to_vec(&view).unwrap());
     let gone = all
         .iter()
-        .filter(|(_, fate)| *fate != Fate::Lives)
-        .map(|(index, fate)| {
+        .filter(|(_, state)| *state != PeerState::Alive)
+        .map(|(index, state)| {
             (
-                place(*index).name,
-                if *fate == Fate::Unguarded {
+                identity(*index).name,
+                if *state == PeerState::DiedUnfenced {
                     FencingCertainty::Unsure
                 } else {
                     FencingCertainty::Guarded
@@ -185,17 +189,17 @@ fn hears(node: &Node, others: &[Fate]) {
 }
 
 /// Runs `cias`, and asserts its exit code and that its output contains each of `parts`.
-fn says(node: &Node, words: &str, code: i32, parts: &[&str]) {
-    let (stdout, stderr) = node.wants(code, &words.split(' ').collect::<Vec<_>>());
-    let said = stdout + &stderr;
+fn assert_prints(node: &Node, words: &str, code: i32, parts: &[&str]) {
+    let (stdout, stderr) = node.assert_exit(code, &words.split(' ').collect::<Vec<_>>());
+    let printed = stdout + &stderr;
     assert!(
-        parts.iter().all(|part| said.contains(part)),
-        "cias {words}: wanted {parts:?} in:\n{said}"
+        parts.iter().all(|part| printed.contains(part)),
+        "cias {words}: wanted {parts:?} in:\n{printed}"
     );
 }
 
 /// A snapshot of `/etc/pve`.
-fn shared(node: &Node) -> Vec<(std::path::PathBuf, String)> {
+fn pve_snapshot(node: &Node) -> Vec<(std::path::PathBuf, String)> {
     node.snapshot()
         .into_iter()
         .filter(|(path, _)| path.starts_with("etc/pve"))

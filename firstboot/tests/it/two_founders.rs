@@ -5,21 +5,23 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use crate::support::network::{TestNetwork, until, wait};
 use crate::support::server::Server;
-use crate::support::wire::{Wire, until, wait};
 
 /// The node's file in which a hanging stand-in records its parent's process id and its own.
-const HELD: &str = "held";
+const HANGING_PIDS: &str = "held";
 
 /// A stand-in that hangs if its first argument is `word`.
-fn holds(word: &str) -> String {
-    format!("test \"$1\" = {word} || exit 0\necho $PPID $$ > $ROOT/{HELD}\nexec /bin/sleep 100")
+fn hanging_stub(word: &str) -> String {
+    format!(
+        "test \"$1\" = {word} || exit 0\necho $PPID $$ > $ROOT/{HANGING_PIDS}\nexec /bin/sleep 100"
+    )
 }
 
 /// Waits until the stand-in hangs, and returns the process ids of `cias run` and of the stand-in.
-fn held(server: &Server) -> [Pid; 2] {
+fn wait_until_hanging(server: &Server) -> [Pid; 2] {
     wait("the held command", || {
-        let text = server.node.read(HELD);
+        let text = server.node.read(HANGING_PIDS);
         let ids: Vec<i32> = text
             .split_whitespace()
             .filter_map(|word| word.parse().ok())
@@ -32,27 +34,27 @@ fn held(server: &Server) -> [Pid; 2] {
 /// Starts a founder of priority 10 on `here`, whose `cias run` hangs in the command `name word`,
 /// and a Master on `there`.
 fn founder_and_master(
-    here: &mut Wire,
-    there: &mut Wire,
+    here: &mut TestNetwork,
+    there: &mut TestNetwork,
     name: &str,
     word: &str,
 ) -> (Server, Server) {
     let server = Server::new(here, 1, "[role]\npriority = 10\n");
-    server.node.answers(name, Some(&holds(word)));
+    server.node.stub(name, Some(&hanging_stub(word)));
     let other = Server::new(there, 2, "[role]\npriority = 60\n");
     other
         .node
         .put("etc/ssh/ssh_host_rsa_key.pub", "ssh-rsa AAAA root@x\n");
-    server.waits_for_phase("founder");
-    held(&server);
-    other.waits_until_settled();
-    other.waits_for_phase("serving");
+    server.wait_for_phase("founder");
+    wait_until_hanging(&server);
+    other.wait_until_settled();
+    other.wait_for_phase("serving");
     (server, other)
 }
 
 /// Simulates a power cut: kills the agent and the hanging run.
-fn dies(server: &mut Server) {
-    let all = held(server);
+fn cut_power(server: &mut Server) {
+    let all = wait_until_hanging(server);
     server.kill(Signal::SIGKILL);
     for pid in all {
         kill(pid, Signal::SIGKILL).unwrap();
@@ -66,18 +68,18 @@ fn dies(server: &mut Server) {
 #[test]
 fn a_founder_that_has_changed_nothing_yields_and_gets_an_address_from_the_other() {
     needs_root!();
-    let mut here = Wire::new();
-    let mut there = Wire::new();
+    let mut here = TestNetwork::new();
+    let mut there = TestNetwork::new();
     let (server, other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
-    let [run, _] = held(&server);
-    let before = server.memory();
+    let [run, _] = wait_until_hanging(&server);
+    let before = server.saved_state();
     assert_eq!(
         (&before["elected"], &before["progress"]),
         (&true.into(), &"nothing".into())
     );
-    server.node.answers("udevadm", None);
-    here.meets(&mut there);
-    takes_place(&server);
+    server.node.stub("udevadm", None);
+    here.connect_to(&mut there);
+    wait_for_address(&server);
     let log = server.node.read("var/log/cias/agent.log");
     let id = other.published()["id"].as_str().unwrap().to_owned();
     assert!(
@@ -88,7 +90,7 @@ fn a_founder_that_has_changed_nothing_yields_and_gets_an_address_from_the_other(
         kill(run, None).is_err(),
         "the run that was creating the cluster has ended"
     );
-    let after = server.memory();
+    let after = server.saved_state();
     assert_eq!(
         (&after["elected"], &after["progress"]),
         (&false.into(), &"nothing".into())
@@ -101,36 +103,36 @@ fn a_founder_that_has_changed_nothing_yields_and_gets_an_address_from_the_other(
 #[test]
 fn a_founder_that_has_begun_to_write_its_identity_stops() {
     needs_root!();
-    let mut here = Wire::new();
-    let mut there = Wire::new();
+    let mut here = TestNetwork::new();
+    let mut there = TestNetwork::new();
     let (server, _other) = founder_and_master(&mut here, &mut there, "hostname", "-F");
     until("the saved progress", || {
-        server.memory()["progress"] == "settled"
+        server.saved_state()["progress"] == "settled"
     });
-    here.meets(&mut there);
-    stops(&server);
+    here.connect_to(&mut there);
+    assert_stops(&server);
 }
 
 #[test]
 fn of_two_founders_pinned_by_one_serial_number_the_later_stops_and_names_the_remedy() {
     needs_root!();
-    let mut here = Wire::new();
-    let mut there = Wire::new();
+    let mut here = TestNetwork::new();
+    let mut there = TestNetwork::new();
     let pin = "[role]\nfounder = { serial = \"LAB-1\" }\n";
     let server = Server::new(&mut here, 1, pin);
     // The first server gets its name and address, but no cluster.
-    server.node.answers("pvecm", Some("exec /bin/sleep 600"));
+    server.node.stub("pvecm", Some("exec /bin/sleep 600"));
     // The second server is in the same chassis, and so has the same serial number.
     let mut other = Server::new(&mut there, 2, pin);
     other.kill(Signal::SIGKILL);
     std::fs::write(other.node.path("sys/class/dmi/id/product_serial"), "LAB-1").unwrap();
     other.start();
-    other.waits_for_phase("serving");
+    other.wait_for_phase("serving");
     until("the saved progress", || {
-        server.memory()["progress"] == "settled"
+        server.saved_state()["progress"] == "settled"
     });
-    here.meets(&mut there);
-    let stopped = server.waits_for("its end", |published| published["stopped"].is_string());
+    here.connect_to(&mut there);
+    let stopped = server.wait_for("its end", |published| published["stopped"].is_string());
     let reason = stopped["stopped"].as_str().unwrap();
     assert!(
         reason.contains("share a serial number: pin the one by a MAC address"),
@@ -140,23 +142,23 @@ fn of_two_founders_pinned_by_one_serial_number_the_later_stops_and_names_the_rem
 }
 
 /// Waits until the other founder has assigned an address. The phase is published before the role.
-fn takes_place(server: &Server) {
-    let given = server.waits_for("an address", |published| {
+fn wait_for_address(server: &Server) {
+    let given = server.wait_for("an address", |published| {
         published["phase"] == "offered" && published["role"] == "node"
     });
     assert_eq!(given["stopped"], Value::Null);
 }
 
 /// Asserts that the agent stops and saves the reason.
-fn stops(server: &Server) {
-    let stopped = server.waits_for("its end", |published| published["stopped"].is_string());
+fn assert_stops(server: &Server) {
+    let stopped = server.wait_for("its end", |published| published["stopped"].is_string());
     assert_eq!(stopped["phase"], "stopped");
     let reason = stopped["stopped"].as_str().unwrap();
     assert!(
         reason.contains("this machine has begun to create a cluster"),
         "{reason}"
     );
-    let kept = server.memory()["stopped"]["reason"]
+    let kept = server.saved_state()["stopped"]["reason"]
         .as_str()
         .unwrap()
         .to_owned();
@@ -166,46 +168,46 @@ fn stops(server: &Server) {
 #[test]
 fn a_founder_does_not_yield_while_another_process_is_writing_its_identity() {
     needs_root!();
-    let mut here = Wire::new();
-    let mut there = Wire::new();
+    let mut here = TestNetwork::new();
+    let mut there = TestNetwork::new();
     let (mut server, _other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
-    dies(&mut server);
+    cut_power(&mut server);
     // Somebody starts a run without the agent. The election is from this boot, so it is valid.
-    std::fs::remove_file(server.node.path(HELD)).unwrap();
+    std::fs::remove_file(server.node.path(HANGING_PIDS)).unwrap();
     let run = server.begin(&["run", "--stage", "identity"]);
-    let [_, sleep] = held(&server);
+    let [_, sleep] = wait_until_hanging(&server);
     server.start();
-    server.waits_for("its doubt", |published| {
+    server.wait_for("its doubt", |published| {
         published["run"]
             .as_str()
             .is_some_and(|run| run.starts_with("it cannot tell yet"))
     });
-    here.meets(&mut there);
-    let found = server.waits_for("the other one", |published| published["leader"].is_object());
+    here.connect_to(&mut there);
+    let found = server.wait_for("the other one", |published| published["leader"].is_object());
     assert_ne!(found["phase"], "offered");
-    assert_eq!(server.memory()["progress"], "nothing");
+    assert_eq!(server.saved_state()["progress"], "nothing");
     kill(sleep, Signal::SIGKILL).unwrap();
-    stops(&server);
-    server.space.reap(run);
+    assert_stops(&server);
+    server.namespace.reap(run);
 }
 
 #[test]
 fn a_founder_that_died_before_any_change_yields_to_its_successor() {
     needs_root!();
-    let mut here = Wire::new();
-    let mut there = Wire::new();
+    let mut here = TestNetwork::new();
+    let mut there = TestNetwork::new();
     let (mut server, _other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
-    dies(&mut server);
-    server.node.answers("udevadm", None);
+    cut_power(&mut server);
+    server.node.stub("udevadm", None);
     server
         .node
         .put("proc/sys/kernel/random/boot_id", "another-boot\n");
-    assert_eq!(server.memory()["elected"], true);
+    assert_eq!(server.saved_state()["elected"], true);
     // init runs this at boot, before the agent can have heard anybody.
-    server.node.wants(6, &["run", "--stage", "identity"]);
+    server.node.assert_exit(6, &["run", "--stage", "identity"]);
     assert_eq!(server.node.read("etc/hostname"), "proxmox\n");
-    here.meets(&mut there);
+    here.connect_to(&mut there);
     server.start();
-    takes_place(&server);
-    assert_eq!(server.memory()["elected"], false);
+    wait_for_address(&server);
+    assert_eq!(server.saved_state()["elected"], false);
 }

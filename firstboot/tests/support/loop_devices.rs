@@ -71,7 +71,7 @@ pub struct Machine {
     /// Commands with this prefix wait for each other at the barrier.
     pub together: Option<(String, Barrier)>,
     /// An event that happens once, before the first command with this prefix.
-    pub meanwhile: Mutex<Option<(String, Event)>>,
+    pub pending_event: Mutex<Option<(String, Event)>>,
     /// The command lines of all calls so far.
     pub calls: Mutex<Vec<String>>,
     /// The simulated clock, which only `sleep` advances.
@@ -85,15 +85,15 @@ pub struct Machine {
 impl Machine {
     /// A machine without a disk.
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
         for path in ["sys/block", "proc", "dev", "etc", "var/lib/cias", "images"] {
             fs::create_dir_all(root.join(path)).unwrap();
         }
         for name in ["self", "swaps"] {
             symlink(Path::new("/proc").join(name), root.join("proc").join(name)).unwrap();
         }
-        Self::at(root.to_owned(), BTreeMap::new(), Some(folder))
+        Self::at(root.to_owned(), BTreeMap::new(), Some(dir))
     }
 
     /// The machine that the parent process has created at `root`, and will clean up.
@@ -128,7 +128,7 @@ impl Machine {
             answers: Vec::new(),
             errors: Vec::new(),
             together: None,
-            meanwhile: Mutex::default(),
+            pending_event: Mutex::default(),
             calls: Mutex::default(),
             clock: Mutex::default(),
             loops,
@@ -308,13 +308,13 @@ impl Machine {
 
     /// Unmounts everything, as a shutdown does.
     pub fn unmount_all(&self) {
-        assert!(self.unmounted(), "busy: {:?}", self.mounts());
+        assert!(self.try_unmount_all(), "busy: {:?}", self.mounts());
     }
 
     /// Retries, because a child that another test has just forked holds our open files until it
     /// calls `exec`. Then waits until each device can be opened exclusively, because another test's
     /// mount namespace may still have it mounted.
-    fn unmounted(&self) -> bool {
+    fn try_unmount_all(&self) -> bool {
         let end = Instant::now() + Duration::from_secs(30);
         let until = |holds: &dyn Fn() -> bool| {
             while !holds() {
@@ -348,22 +348,22 @@ impl Machine {
 
 /// Retries, because a process that has just ended may still hold the device.
 #[cfg(feature = "failpoints")]
-pub fn mount_read_only(device: &str, folder: &Path) {
+pub fn mount_read_only(device: &str, dir: &Path) {
     let end = Instant::now() + Duration::from_secs(30);
     loop {
         let output = std::process::Command::new("mount")
             .args(["-r", device])
-            .arg(folder)
+            .arg(dir)
             .output()
             .unwrap();
         if output.status.success() {
             return;
         }
-        let said = String::from_utf8_lossy(&output.stderr);
+        let printed = String::from_utf8_lossy(&output.stderr);
         let partitions = fs::read_to_string("/proc/partitions").unwrap_or_default();
         assert!(
             Instant::now() < end,
-            "{device}: {said}; the kernel has:\n{partitions}"
+            "{device}: {printed}; the kernel has:\n{partitions}"
         );
         std::thread::yield_now();
     }
@@ -374,7 +374,7 @@ impl Drop for Machine {
         if self.own.is_none() {
             return;
         }
-        if !self.unmounted() {
+        if !self.try_unmount_all() {
             eprintln!("left behind, because it is busy: {:?}", self.mounts());
         }
     }
@@ -382,9 +382,9 @@ impl Drop for Machine {
 
 impl Machine {
     /// Runs the pending event if `line` is the command that it waits for.
-    fn happens(&self, line: &str) {
+    fn run_pending_event(&self, line: &str) {
         let event = self
-            .meanwhile
+            .pending_event
             .lock()
             .unwrap()
             .take_if(|(start, _)| line.starts_with(start.as_str()));
@@ -412,14 +412,14 @@ impl Runner for Machine {
     /// Returns at once. `meanwhile` and `errors` see the call as the command `sleep`.
     fn sleep(&self, pause: Duration) -> Result<()> {
         *self.clock.lock().unwrap() += pause;
-        self.happens("sleep");
+        self.run_pending_event("sleep");
         self.fails("sleep")
     }
 
     fn output(&self, call: &Command) -> Result<Output> {
         let line = call.line();
         self.calls.lock().unwrap().push(line.clone());
-        self.happens(&line);
+        self.run_pending_event(&line);
         if let Some((start, barrier)) = &self.together
             && line.starts_with(start)
         {

@@ -2,8 +2,8 @@
 
 use cias_firstboot::master::guests::site_maintenance;
 
-use super::Fate::{Died, Lives, ShutDown, Unguarded};
-use super::{hears, master, says, shared};
+use super::PeerState::{Alive, Died, DiedUnfenced, ShutDown};
+use super::{assert_prints, master, pve_snapshot, set_peers};
 use crate::support::node::Node;
 
 #[test]
@@ -17,34 +17,34 @@ fn if_the_administrator_must_decide_the_node_stays_and_one_mail_names_the_comman
     for (others, site, guest, wanted) in [
         (&[Died][..], "", None, "only two nodes"),
         (
-            &[Died, Lives, Died],
+            &[Died, Alive, Died],
             "",
             None,
             "several nodes were unreachable at once",
         ),
-        (&[ShutDown, Lives], "", None, "shut down cleanly"),
-        (&[Unguarded, Lives], "", None, "its guests may still run"),
+        (&[ShutDown, Alive], "", None, "shut down cleanly"),
+        (&[DiedUnfenced, Alive], "", None, "its guests may still run"),
         (
-            &[Died, Lives],
+            &[Died, Alive],
             "",
             Some(("openvz/110.conf", String::new())),
             "it has containers",
         ),
         (
-            &[Died, Lives],
+            &[Died, Alive],
             "[guests]\ntakeover = \"leave\"\n",
             machine("a_mfs"),
             "guests.takeover",
         ),
         // Nothing rules the removal out, but without MooseFS the copies of chunks can't be checked.
         (
-            &[Died, Lives],
+            &[Died, Alive],
             "",
             machine("a_mfs"),
             "MooseFS is not installed",
         ),
         (
-            &[Died, Lives],
+            &[Died, Alive],
             "",
             machine("local"),
             "MooseFS is not installed",
@@ -54,14 +54,14 @@ fn if_the_administrator_must_decide_the_node_stays_and_one_mail_names_the_comman
         if let Some((file, text)) = guest {
             node.put(&format!("etc/pve/nodes/b/{file}"), text);
         }
-        let before = shared(&node);
-        says(
+        let before = pve_snapshot(&node);
+        assert_prints(
             &node,
             "watch nodes --later 30 --dry-run",
             0,
             &["b is unreachable, and is not removed", wanted],
         );
-        says(
+        assert_prints(
             &node,
             "watch nodes",
             0,
@@ -69,42 +69,42 @@ fn if_the_administrator_must_decide_the_node_stays_and_one_mail_names_the_comman
         );
         assert_eq!(node.read("mails"), "", "{wanted}");
         for _ in 0..2 {
-            says(&node, "watch nodes --later 30", 0, &[wanted]);
+            assert_prints(&node, "watch nodes --later 30", 0, &[wanted]);
         }
         let mails = node.read("mails");
         assert!(
             mails.matches("] b is unreachable\n").count() == 1 && mails.contains("cias remove b"),
             "{mails}"
         );
-        assert_eq!(shared(&node), before, "{wanted}");
+        assert_eq!(pve_snapshot(&node), before, "{wanted}");
     }
 }
 
 #[test]
 fn a_node_that_returns_restarts_its_timer_and_a_joint_failure_is_remembered() {
-    let node = master(&[Died, Lives, Died], "[watch]\nminutes = 60\n");
-    says(
+    let node = master(&[Died, Alive, Died], "[watch]\nminutes = 60\n");
+    assert_prints(
         &node,
         "watch nodes",
         0,
         &["b is unreachable, and has 60 more"],
     );
-    hears(&node, &[Died, Lives, Lives]);
-    says(
+    set_peers(&node, &[Died, Alive, Alive]);
+    assert_prints(
         &node,
         "watch nodes --later 60",
         0,
         &["b is unreachable, and is not removed: several nodes"],
     );
-    hears(&node, &[Lives, Lives, Died]);
-    says(
+    set_peers(&node, &[Alive, Alive, Died]);
+    assert_prints(
         &node,
         "watch nodes --later 65",
         0,
         &["d is unreachable, and has 60 more"],
     );
     node.site("[watch]\nminutes = 0\n");
-    says(
+    assert_prints(
         &node,
         "watch nodes --later 999",
         0,
@@ -124,12 +124,12 @@ fn with_power(targets: &str) -> Node {
         "net0: virtio=52:54:00:AA:00:01,bridge=vmbr0\n",
     );
     set_ping_answers(&node, true);
-    says(&node, "watch power", 0, &["the power is on"]);
+    assert_prints(&node, "watch power", 0, &["the power is on"]);
     node
 }
 
 fn set_ping_answers(node: &Node, answers: bool) {
-    node.answers("ping", Some(if answers { "true" } else { "false" }));
+    node.stub("ping", Some(if answers { "true" } else { "false" }));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn losing_the_internet_or_an_address_of_the_site_itself_is_no_power_cut() {
         let node = with_power(targets);
         set_ping_answers(&node, false);
         for words in ["watch power", "watch power --later 99"] {
-            says(&node, words, 0, &["the power is on"]);
+            assert_prints(&node, words, 0, &["the power is on"]);
         }
     }
 }
@@ -150,34 +150,34 @@ fn losing_the_internet_or_an_address_of_the_site_itself_is_no_power_cut() {
 #[test]
 fn guests_shut_down_before_their_node_unless_the_power_returns_in_time() {
     let node = with_power("\"10.0.9.1\"");
-    node.answers(
+    node.stub(
         "qm",
         Some("test $1 != list || echo '101 name running 512 1.00 7'"),
     );
     set_ping_answers(&node, false);
-    says(&node, "watch power", 0, &["shuts down in 15 minutes"]);
-    says(
+    assert_prints(&node, "watch power", 0, &["shuts down in 15 minutes"]);
+    assert_prints(
         &node,
         "watch power --later 15 --dry-run",
         0,
         &["shuts down now"],
     );
     set_ping_answers(&node, true);
-    says(
+    assert_prints(
         &node,
         "watch power --later 12",
         0,
         &["the shutdown is called off"],
     );
     set_ping_answers(&node, false);
-    says(
+    assert_prints(
         &node,
         "watch power --later 15",
         0,
         &["shuts down in 15 minutes"],
     );
     assert!(!node.read("calls").contains("shutdown") && !node.read("calls").contains("poweroff"));
-    says(&node, "watch power --later 30", 0, &["shuts down now"]);
+    assert_prints(&node, "watch power --later 30", 0, &["shuts down now"]);
     let calls = node.read("calls");
     assert!(
         calls.ends_with("qm shutdown 101 -timeout 120 -forceStop 1\npoweroff \n"),
@@ -189,9 +189,9 @@ fn guests_shut_down_before_their_node_unless_the_power_returns_in_time() {
 fn an_isolated_node_with_running_guests_stays_on_unless_its_ups_is_on_battery() {
     let node = master(&[Died, Died], "[power]\ntargets = [\"10.0.9.1\"]\n");
     set_ping_answers(&node, true);
-    says(&node, "watch power", 0, &["the power is on"]);
+    assert_prints(&node, "watch power", 0, &["the power is on"]);
     set_ping_answers(&node, false);
-    says(
+    assert_prints(
         &node,
         "watch power --dry-run",
         0,
@@ -203,11 +203,11 @@ fn an_isolated_node_with_running_guests_stays_on_unless_its_ups_is_on_battery() 
         "Version: 2.2\n  VEID  user  nice\n   110  42  0\n",
     );
     for words in ["watch power", "watch power --later 99"] {
-        says(&node, words, 0, &["the power is on"]);
+        assert_prints(&node, words, 0, &["the power is on"]);
     }
 
-    node.answers("upsc", Some("test $1 = -l && echo ups || echo OB"));
-    says(
+    node.stub("upsc", Some("test $1 = -l && echo ups || echo OB"));
+    assert_prints(
         &node,
         "watch power --dry-run",
         0,
@@ -219,8 +219,8 @@ fn an_isolated_node_with_running_guests_stays_on_unless_its_ups_is_on_battery() 
 fn one_reading_of_a_low_battery_shuts_nothing_down() {
     let node = with_power("\"10.0.9.1\"");
     let once = "test $1 = -l && echo ups && exit; test -e $ROOT/was-read && echo OL && exit; : >$ROOT/was-read; echo OB LB";
-    node.answers("upsc", Some(once));
-    says(
+    node.stub("upsc", Some(once));
+    assert_prints(
         &node,
         "watch power",
         0,
@@ -236,10 +236,10 @@ fn one_reading_of_a_low_battery_shuts_nothing_down() {
 
 #[test]
 fn no_watcher_acts_during_site_maintenance_and_timers_restart_afterwards() {
-    let node = master(&[Died, Lives], "[power]\ntargets = [\"10.0.9.1\"]\n");
+    let node = master(&[Died, Alive], "[power]\ntargets = [\"10.0.9.1\"]\n");
     set_ping_answers(&node, true);
-    says(&node, "watch power", 0, &["the power is on"]);
-    says(
+    assert_prints(&node, "watch power", 0, &["the power is on"]);
+    assert_prints(
         &node,
         "watch nodes",
         0,
@@ -248,25 +248,25 @@ fn no_watcher_acts_during_site_maintenance_and_timers_restart_afterwards() {
 
     site_maintenance::begin(&node.root()).unwrap();
     set_ping_answers(&node, false);
-    says(
+    assert_prints(
         &node,
         "watch power --later 99 --dry-run",
         0,
         &["the power is on"],
     );
     for watcher in ["nodes", "mounts", "health"] {
-        says(
+        assert_prints(
             &node,
             &format!("watch {watcher} --later 99"),
             0,
             &["the site is in maintenance"],
         );
     }
-    says(&node, "status", 0, &["the site is in maintenance"]);
+    assert_prints(&node, "status", 0, &["the site is in maintenance"]);
     assert_eq!(node.read("mails"), "");
 
     site_maintenance::end(&node.root()).unwrap();
-    says(
+    assert_prints(
         &node,
         "watch nodes --later 99",
         0,
@@ -280,14 +280,14 @@ fn in_maintenance_only_a_ups_counts() {
     node.put("etc/pve/priv/cias/maintenance/a", "[]");
     cias_firstboot::cluster::peers::refresh(&node.root(), "a").unwrap();
     set_ping_answers(&node, false);
-    says(
+    assert_prints(
         &node,
         "watch power --later 99 --dry-run",
         0,
         &["the power is on"],
     );
-    node.answers("upsc", Some("test $1 = -l && echo ups || echo 'OB LB'"));
-    says(
+    node.stub("upsc", Some("test $1 = -l && echo ups || echo 'OB LB'"));
+    assert_prints(
         &node,
         "watch power --dry-run",
         0,
@@ -302,11 +302,11 @@ fn a_ups_on_another_hosts_nut_server_counts() {
     for (site, upsmon) in [("", upsmon), ("ups = [\"rack@10.0.9.2\"]\n", "")] {
         let node = master(&[], &format!("[power]\ntargets = []\n{site}"));
         node.put("etc/nut/upsmon.conf", upsmon);
-        node.answers(
+        node.stub(
             "upsc",
             Some("case $1 in -l) exit 1 ;; rack@10.0.9.2) echo OB ;; *) echo OL ;; esac"),
         );
-        says(
+        assert_prints(
             &node,
             "watch power --dry-run",
             0,

@@ -14,17 +14,17 @@ use cias_host::outcome::ErrorClass;
 use cias_site::HardwareId;
 
 use crate::support::installer::{
-    BUILD, GIB, PARTITION, decide, installer, named, options, preinstall, prepare_boot_partition,
-    refuses, tool,
+    BUILD, GIB, PARTITION, assert_refused, decide, installer, named, options, preinstall,
+    prepare_boot_partition, tool,
 };
-use crate::support::loops::{Machine, put, put_table};
+use crate::support::loop_devices::{Machine, put, put_table};
 use crate::support::node::site_with;
 
 /// An inspection that takes longer counts as hanging.
 const LIMIT: Duration = Duration::from_mins(2);
 
 /// The line for `disk` in the decision's table.
-fn shown(machine: Machine, disk: &str) -> String {
+fn table_line(machine: Machine, disk: &str) -> String {
     let (sender, receiver) = mpsc::channel();
     let inspection = thread::spawn(move || {
         let system = machine.system();
@@ -48,7 +48,7 @@ fn shown(machine: Machine, disk: &str) -> String {
 }
 
 /// A server with the blank system disk `eda`, and `edb` with a boot partition that `prepare` fills.
-fn beside(prepare: impl FnOnce(&std::path::Path)) -> Machine {
+fn with_other_disk(prepare: impl FnOnce(&std::path::Path)) -> Machine {
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |_| ());
     machine.add("edb", 4 * GIB, |file| put_table(file, PARTITION));
@@ -60,31 +60,31 @@ fn beside(prepare: impl FnOnce(&std::path::Path)) -> Machine {
 fn a_marker_that_is_not_a_small_regular_file_names_its_build_but_is_not_read() {
     needs_root!();
     let named = |machine| {
-        let line = shown(machine, "/dev/edb");
+        let line = table_line(machine, "/dev/edb");
         assert!(
             line.ends_with("carries the finished installation of the build ffff"),
             "{line}"
         );
     };
-    named(beside(|folder| {
+    named(with_other_disk(|dir| {
         tool(
             "mkfifo",
-            &[folder.join("cias-installed-ffff").to_str().unwrap()],
+            &[dir.join("cias-installed-ffff").to_str().unwrap()],
         );
     }));
     let outside = tempfile::NamedTempFile::new().unwrap();
     fs::write(outside.path(), "{\"site\": \"outside\"}").unwrap();
-    named(beside(|folder| {
-        symlink(outside.path(), folder.join("cias-installed-ffff")).unwrap();
+    named(with_other_disk(|dir| {
+        symlink(outside.path(), dir.join("cias-installed-ffff")).unwrap();
     }));
-    named(beside(|folder| {
-        let mut file = File::create(folder.join("cias-installed-ffff")).unwrap();
+    named(with_other_disk(|dir| {
+        let mut file = File::create(dir.join("cias-installed-ffff")).unwrap();
         // The content is valid JSON, so only the size can keep it from being read.
         put(&mut file, 0, &vec![b' '; 1 << 20]);
         put(&mut file, 1 << 20, b"{\"site\": \"large\"}");
     }));
-    named(beside(|folder| {
-        fs::create_dir(folder.join("cias-installed-ffff")).unwrap();
+    named(with_other_disk(|dir| {
+        fs::create_dir(dir.join("cias-installed-ffff")).unwrap();
     }));
 }
 
@@ -93,12 +93,12 @@ fn a_boot_symlink_is_not_followed_out_of_the_disk() {
     needs_root!();
     let outside = tempfile::tempdir().unwrap();
     fs::write(outside.path().join("cias-installed-ffff"), "{}").unwrap();
-    let machine = beside(|folder| symlink(outside.path(), folder.join("boot")).unwrap());
-    assert!(!shown(machine, "/dev/edb").contains("installation"));
-    let looped = beside(|folder| symlink("boot", folder.join("boot")).unwrap());
-    assert!(!shown(looped, "/dev/edb").contains("installation"));
-    let file = beside(|folder| fs::write(folder.join("boot"), "").unwrap());
-    assert!(!shown(file, "/dev/edb").contains("installation"));
+    let machine = with_other_disk(|dir| symlink(outside.path(), dir.join("boot")).unwrap());
+    assert!(!table_line(machine, "/dev/edb").contains("installation"));
+    let looped = with_other_disk(|dir| symlink("boot", dir.join("boot")).unwrap());
+    assert!(!table_line(looped, "/dev/edb").contains("installation"));
+    let file = with_other_disk(|dir| fs::write(dir.join("boot"), "").unwrap());
+    assert!(!table_line(file, "/dev/edb").contains("installation"));
 }
 
 #[test]
@@ -110,8 +110,8 @@ fn only_short_printable_marker_names_are_shown() {
         "cias-installed-",
         "cias-installed-a;b",
     ] {
-        let line = shown(
-            beside(|folder| fs::write(folder.join(name), "{}").unwrap()),
+        let line = table_line(
+            with_other_disk(|dir| fs::write(dir.join(name), "{}").unwrap()),
             "/dev/edb",
         );
         assert!(
@@ -120,8 +120,8 @@ fn only_short_printable_marker_names_are_shown() {
         );
     }
     let long = format!("cias-installed-{}", "f".repeat(200));
-    let line = shown(
-        beside(|folder| fs::write(folder.join(&long), "{}").unwrap()),
+    let line = table_line(
+        with_other_disk(|dir| fs::write(dir.join(&long), "{}").unwrap()),
         "/dev/edb",
     );
     assert!(
@@ -135,13 +135,13 @@ fn a_disk_with_a_marker_of_any_name_needs_cias_reinstall() {
     needs_root!();
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
-    prepare_boot_partition(&machine, "eda", |folder| {
+    prepare_boot_partition(&machine, "eda", |dir| {
         tool(
             "mkfifo",
-            &[folder.join("cias-installed-\x1b[2J").to_str().unwrap()],
+            &[dir.join("cias-installed-\x1b[2J").to_str().unwrap()],
         );
     });
-    refuses(
+    assert_refused(
         &machine,
         "/dev/eda carries the finished installation of a build without a plain name",
     );
@@ -150,28 +150,28 @@ fn a_disk_with_a_marker_of_any_name_needs_cias_reinstall() {
 #[test]
 fn many_entries_and_markers_make_neither_a_slow_inspection_nor_a_long_line() {
     needs_root!();
-    let machine = beside(|folder| {
+    let machine = with_other_disk(|dir| {
         for number in 0..20_000 {
-            File::create(folder.join(format!("entry-{number}"))).unwrap();
+            File::create(dir.join(format!("entry-{number}"))).unwrap();
         }
-        fs::create_dir(folder.join("boot")).unwrap();
+        fs::create_dir(dir.join("boot")).unwrap();
         for number in 0..2_000 {
-            File::create(folder.join(format!("boot/cias-installed-{number:08x}"))).unwrap();
+            File::create(dir.join(format!("boot/cias-installed-{number:08x}"))).unwrap();
         }
     });
-    let line = shown(machine, "/dev/edb");
+    let line = table_line(machine, "/dev/edb");
     assert!(
         line.contains("carries the finished installation of the build 0") && line.len() < 1000,
         "{line}"
     );
     // The current build is found among many markers too.
-    let machine = beside(|folder| {
+    let machine = with_other_disk(|dir| {
         for number in 0..2_000 {
-            File::create(folder.join(format!("cias-installed-{number:08x}"))).unwrap();
+            File::create(dir.join(format!("cias-installed-{number:08x}"))).unwrap();
         }
-        File::create(folder.join(format!("cias-installed-{BUILD}"))).unwrap();
+        File::create(dir.join(format!("cias-installed-{BUILD}"))).unwrap();
     });
-    refuses(
+    assert_refused(
         &machine,
         "/dev/edb carries the finished installation of this very build",
     );
@@ -181,7 +181,7 @@ fn many_entries_and_markers_make_neither_a_slow_inspection_nor_a_long_line() {
 #[test]
 fn inspecting_an_unclean_file_system_changes_no_byte_and_mounts_nothing() {
     needs_root!();
-    let machine = beside(|folder| fs::write(folder.join("cias-installed-ffff"), "{}").unwrap());
+    let machine = with_other_disk(|dir| fs::write(dir.join("cias-installed-ffff"), "{}").unwrap());
     // Mark the journal as needing replay, and inode 12 as an orphan.
     let partition = File::options()
         .write(true)
@@ -213,8 +213,8 @@ fn an_unreadable_file_system_is_assumed_to_hold_an_installation() {
         let mut machine = installer(site);
         machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
         machine.add("edb", 5 * GIB, |_| ());
-        prepare_boot_partition(&machine, disk, |folder| {
-            fs::write(folder.join(format!("cias-installed-{BUILD}")), "{}").unwrap();
+        prepare_boot_partition(&machine, disk, |dir| {
+            fs::write(dir.join(format!("cias-installed-{BUILD}")), "{}").unwrap();
         });
         // The list of block groups follows the superblock, whatever the size of a block.
         let partition = File::options()
@@ -226,17 +226,17 @@ fn an_unreadable_file_system_is_assumed_to_hold_an_installation() {
         machine
     };
     let doubt = "/dev/eda (it may carry a finished installation: ";
-    refuses(
+    assert_refused(
         &damaged("[install.disk]\npick = \"largest\"\n", "eda"),
         doubt,
     );
-    refuses(
+    assert_refused(
         &damaged("[install.disk]\npath = \"/dev/eda\"\n", "eda"),
         doubt,
     );
     // Naming the disk is not enough: `cias.reinstall` is needed too.
     let mut machine = damaged(&named("eda"), "eda");
-    refuses(
+    assert_refused(
         &machine,
         "/dev/eda carries perhaps a finished installation (",
     );
@@ -267,8 +267,8 @@ fn an_interrupted_inspection_treats_no_disk_as_free() {
     let mut machine = installer("[disks]\nwipe = \"all\"\n");
     fs::write(machine.root().join("etc/fstab"), "").unwrap();
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
-    prepare_boot_partition(&machine, "eda", |folder| {
-        fs::write(folder.join("cias-installed-ffff"), "{}").unwrap();
+    prepare_boot_partition(&machine, "eda", |dir| {
+        fs::write(dir.join("cias-installed-ffff"), "{}").unwrap();
     });
     machine
         .errors

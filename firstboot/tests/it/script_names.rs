@@ -6,14 +6,14 @@ use std::process::{Command, Output};
 
 use cias_firstboot::services::inventory::aliases::COMMAND_ALIASES;
 
-/// Runs the program through a link called `name`, with `folder` as its root.
-fn run(folder: &Path, name: &str, words: &[&str]) -> Output {
-    let link = folder.join(name);
+/// Runs the program through a link called `name`, with `dir` as its root.
+fn run(dir: &Path, name: &str, words: &[&str]) -> Output {
+    let link = dir.join(name);
     if !link.exists() {
         symlink(env!("CARGO_BIN_EXE_cias-firstboot"), &link).unwrap();
     }
     Command::new(link)
-        .args(["--root", folder.to_str().unwrap()])
+        .args(["--root", dir.to_str().unwrap()])
         .args(words)
         .output()
         .unwrap()
@@ -23,17 +23,17 @@ fn run(folder: &Path, name: &str, words: &[&str]) -> Output {
 fn each_script_name_runs_its_command() {
     assert_eq!(COMMAND_ALIASES.len(), 4);
     for (name, command) in COMMAND_ALIASES {
-        let folder = tempfile::tempdir().unwrap();
-        let help = run(folder.path(), name, &["--help"]);
+        let dir = tempfile::tempdir().unwrap();
+        let help = run(dir.path(), name, &["--help"]);
         let text = String::from_utf8(help.stdout).unwrap();
         assert!(
             help.status.success() && text.contains(&format!("Usage: cias {command}")),
             "{name}: {text}"
         );
         // Without a site file each name fails as its command does.
-        let did = run(folder.path(), name, &[]);
-        let said = String::from_utf8(did.stderr).unwrap();
-        assert_eq!(did.status.code(), Some(3), "{name}: {said}");
-        assert!(said.contains("site.toml"), "{name}: {said}");
+        let did = run(dir.path(), name, &[]);
+        let printed = String::from_utf8(did.stderr).unwrap();
+        assert_eq!(did.status.code(), Some(3), "{name}: {printed}");
+        assert!(printed.contains("site.toml"), "{name}: {printed}");
     }
 }

@@ -8,9 +8,9 @@ use cias_firstboot::state::journal;
 use cias_host::needs_root;
 use serde_json::Value;
 
-use crate::support::node::{Node, PIN};
+use crate::support::network::TestNetwork;
+use crate::support::node::{Node, PINNED_FOUNDER};
 use crate::support::server::Server;
-use crate::support::wire::Wire;
 
 const IDENTITY: [&str; 3] = ["run", "--stage", "identity"];
 
@@ -82,16 +82,16 @@ fn rule(node: &Node, name: &str) -> String {
 
 #[test]
 fn nics_that_lead_to_no_lan_are_not_bonded_and_every_report_says_why() {
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     put(&node, CONTROLLER);
     put_functions(&node);
     let wanted = "network ports: eth0, eth1; not used: eth2, eth3 (a virtual function, which is a guest's part of another port), usb0 (cdc_ether links";
-    let (plan, _) = node.wants(0, &["plan"]);
+    let (plan, _) = node.assert_exit(0, &["plan"]);
     assert!(plan.contains(&format!("\nidentity\n  {wanted}")), "{plan}");
-    let (_, stderr) = node.wants(0, &IDENTITY);
+    let (_, stderr) = node.assert_exit(0, &IDENTITY);
     assert!(stderr.contains(&format!("cias: {wanted}")), "{stderr}");
     for (what, text) in [
-        ("status", node.wants(0, &["status"]).0),
+        ("status", node.assert_exit(0, &["status"]).0),
         ("login", node.read("etc/issue")),
         ("log", node.read("var/log/cias/firstboot.log")),
     ] {
@@ -115,7 +115,7 @@ fn nics_that_lead_to_no_lan_are_not_bonded_and_every_report_says_why() {
             ("usb0", true)
         ]
     );
-    let (facts, _) = node.wants(0, &["facts"]);
+    let (facts, _) = node.assert_exit(0, &["facts"]);
     assert!(
         facts.contains("igbvf 0000:07:10.2 down; not used: a virtual function"),
         "{facts}"
@@ -132,15 +132,15 @@ fn a_nic_that_is_no_longer_used_is_not_replaced_by_one_added_for_another_purpose
     // Version 0.1.0 bonded the controller's NIC, and did not record the disk.
     let node = Node::new(
         "fresh-node",
-        &format!("[network.ports]\nalso = [\"cdc_ether\"]\n{PIN}"),
+        &format!("[network.ports]\nalso = [\"cdc_ether\"]\n{PINNED_FOUNDER}"),
     );
     put(&node, CONTROLLER);
-    node.wants(0, &IDENTITY);
+    node.assert_exit(0, &IDENTITY);
     let journal = node.path("var/lib/cias/journal.json");
     let mut state = node.read_json("var/lib/cias/journal.json");
     state.as_object_mut().unwrap().remove("disk").unwrap();
     std::fs::write(journal, state.to_string()).unwrap();
-    node.site(PIN);
+    node.site(PINNED_FOUNDER);
     put(
         &node,
         (
@@ -157,7 +157,7 @@ fn a_nic_that_is_no_longer_used_is_not_replaced_by_one_added_for_another_purpose
         let network = node.read("etc/network/interfaces") + storage;
         std::fs::write(node.path("etc/network/interfaces"), &network).unwrap();
         for boot in 1..=3 {
-            node.wants(0, &IDENTITY);
+            node.assert_exit(0, &IDENTITY);
             assert_eq!(node.read("etc/network/interfaces"), network, "boot {boot}");
         }
     }
@@ -174,10 +174,13 @@ fn the_site_file_can_exclude_and_include_nics() {
         ("except = [\"52:54:00:00:00:01\"]", "eth1"),
         ("except = [\"00:04.0\"]", "eth0"),
     ] {
-        let node = Node::new("fresh-node", &format!("{PIN}[network.ports]\n{ports}\n"));
+        let node = Node::new(
+            "fresh-node",
+            &format!("{PINNED_FOUNDER}[network.ports]\n{ports}\n"),
+        );
         put(&node, CONTROLLER);
         put_functions(&node);
-        node.wants(0, &IDENTITY);
+        node.assert_exit(0, &IDENTITY);
         assert_eq!(bond(&node), wanted, "{ports}");
     }
 }
@@ -186,9 +189,9 @@ fn the_site_file_can_exclude_and_include_nics() {
 fn a_server_without_a_usable_nic_lists_those_that_it_has() {
     let node = Node::new(
         "fresh-node",
-        &format!("{PIN}[network.ports]\nexcept = [\"virtio_net\"]\n"),
+        &format!("{PINNED_FOUNDER}[network.ports]\nexcept = [\"virtio_net\"]\n"),
     );
-    let (_, stderr) = node.wants(1, &IDENTITY);
+    let (_, stderr) = node.assert_exit(1, &IDENTITY);
     let wanted = "found no network port to use, wanted at least one: none; not used: eth0, eth1 (network.ports.except has virtio_net)";
     assert!(stderr.contains(wanted), "{stderr}");
     assert!(!node.read("etc/network/interfaces").contains("bond0"));
@@ -196,13 +199,13 @@ fn a_server_without_a_usable_nic_lists_those_that_it_has() {
 
 #[test]
 fn nics_with_the_same_mac_address_are_distinguished_by_their_pci_path() {
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     std::fs::write(
         node.path("sys/class/net/eth1/address"),
         "52:54:00:00:00:01\n",
     )
     .unwrap();
-    node.wants(0, &IDENTITY);
+    node.assert_exit(0, &IDENTITY);
     assert_eq!(bond(&node), "eth0 eth1");
     for (name, device_path) in [("eth0", "0000:00:03.0"), ("eth1", "0000:00:04.0")] {
         assert_eq!(
@@ -220,13 +223,13 @@ fn a_name_left_by_a_failed_rename_is_repaired_before_the_nic_is_used() {
         "bnx2",
         "pci0000:00/0000:06:00.0",
     );
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     put(&node, left_over);
-    node.answers(
+    node.stub(
         "ip",
         Some("/bin/mv $ROOT/sys/class/net/$4 $ROOT/sys/class/net/$6"),
     );
-    let (_, stderr) = node.wants(0, &IDENTITY);
+    let (_, stderr) = node.assert_exit(0, &IDENTITY);
     assert!(
         stderr.contains("the network port rename7 is eth2 from now on"),
         "{stderr}"
@@ -240,13 +243,13 @@ fn a_name_left_by_a_failed_rename_is_repaired_before_the_nic_is_used() {
         ("eth0 eth1 eth2", true)
     );
 
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     put(&node, left_over);
-    node.answers(
+    node.stub(
         "ip",
         Some("echo 'RTNETLINK answers: Device or resource busy' >&2; exit 2"),
     );
-    let (_, stderr) = node.wants(0, &IDENTITY);
+    let (_, stderr) = node.assert_exit(0, &IDENTITY);
     assert!(
         stderr.contains("which is eth2 from the next boot on") && stderr.contains("busy"),
         "{stderr}"
@@ -269,9 +272,9 @@ fn a_node_keeps_the_id_under_which_it_got_its_address() {
         let state = journal::read(&node.root()).unwrap().unwrap();
         state.effective_machine_id(&[]).unwrap().to_string()
     };
-    let node = Node::new("fresh-node", PIN);
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
     put(&node, CONTROLLER);
-    node.wants(0, &IDENTITY);
+    node.assert_exit(0, &IDENTITY);
     assert_eq!(
         known(&node),
         id(&["52:54:00:00:00:01"]),
@@ -286,7 +289,7 @@ fn a_node_keeps_the_id_under_which_it_got_its_address() {
             "pci0000:00/0000:04:00.0",
         ),
     );
-    node.wants(0, &["run", "--stage", "identity", "--again"]);
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(
         (bond(&node).as_str(), known(&node)),
         ("eth0 eth1 eth2", id(&["52:54:00:00:00:01"]))
@@ -304,9 +307,9 @@ fn a_node_keeps_the_id_under_which_it_got_its_address() {
     ];
     old.insert("machine".into(), marks.to_vec().into());
     std::fs::write(node.path("var/lib/cias/journal.json"), journal.to_string()).unwrap();
-    node.wants(0, &["run", "--stage", "identity", "--again"]);
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(known(&node), id(&["02:00:00:00:00:01"]));
-    node.wants(0, &["run", "--stage", "identity", "--again"]);
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(
         known(&node),
         id(&["02:00:00:00:00:01"]),
@@ -316,7 +319,7 @@ fn a_node_keeps_the_id_under_which_it_got_its_address() {
 
 #[test]
 fn a_hanging_disk_does_not_delay_the_identity_stage() {
-    for (site, code) in [("", 6), (PIN, 0)] {
+    for (site, code) in [("", 6), (PINNED_FOUNDER, 0)] {
         let node = Node::new("fresh-node", site);
         // Opening a fifo blocks until it has a writer.
         std::fs::remove_file(node.path("dev/vda")).ok();
@@ -343,12 +346,13 @@ fn a_hanging_disk_does_not_delay_the_identity_stage() {
 #[test]
 fn servers_whose_controllers_share_a_mac_address_get_distinct_ids_and_one_founder() {
     needs_root!();
-    let mut wire = Wire::new();
-    let server =
-        |wire: &mut Wire, number| Server::prepared(wire, number, "", |node| put(node, CONTROLLER));
-    let servers = [server(&mut wire, 1), server(&mut wire, 2)];
+    let mut lan = TestNetwork::new();
+    let server = |lan: &mut TestNetwork, number| {
+        Server::prepared(lan, number, "", |node| put(node, CONTROLLER))
+    };
+    let servers = [server(&mut lan, 1), server(&mut lan, 2)];
     let ids = servers.each_ref().map(|server| {
-        server.waits_for("the other", |published| published["heard"] == 1)["id"]
+        server.wait_for("the other", |published| published["heard"] == 1)["id"]
             .as_str()
             .unwrap()
             .to_owned()
@@ -358,7 +362,7 @@ fn servers_whose_controllers_share_a_mac_address_get_distinct_ids_and_one_founde
         let decided = |it: &Value| {
             it["leader"].is_object() || it["phase"] == "founder" || it["phase"] == "serving"
         };
-        server.waits_for("a founder", decided)["phase"]
+        server.wait_for("a founder", decided)["phase"]
             .as_str()
             .unwrap()
             .to_owned()

@@ -26,7 +26,7 @@ fn change_ports(node: &Node, last: u8) {
 #[test]
 fn after_a_new_main_board_the_node_uses_the_new_nics_and_keeps_everything_else() {
     let node = Node::new("fresh-node", SERIAL);
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     let interfaces = node.path("etc/network/interfaces");
     // The administrator has edited the file, with a Latin-1 editor.
     let changed = node
@@ -36,11 +36,11 @@ fn after_a_new_main_board_the_node_uses_the_new_nics_and_keeps_everything_else()
     fs::write(&interfaces, [changed.as_bytes(), comment].concat()).unwrap();
     for (board, before) in [(9, "52:54:00:00:00:01"), (8, "52:54:00:00:09:02")] {
         change_ports(&node, board);
-        let (_, said) = node.wants(0, &["run", "--stage", "identity"]);
+        let (_, printed) = node.assert_exit(0, &["run", "--stage", "identity"]);
         assert!(
-            said.contains(&format!("takes eth2, eth3 (52:54:00:00:0{board}:02, "))
-                && said.contains(&format!("before {before}")),
-            "{said}"
+            printed.contains(&format!("takes eth2, eth3 (52:54:00:00:0{board}:02, "))
+                && printed.contains(&format!("before {before}")),
+            "{printed}"
         );
         let wanted = changed.replace("eth0", "eth2").replace("eth1", "eth3");
         assert_eq!(
@@ -51,8 +51,8 @@ fn after_a_new_main_board_the_node_uses_the_new_nics_and_keeps_everything_else()
             node.read("etc/udev/rules.d/70-persistent-net.rules")
                 .contains(&format!("52:54:00:00:0{board}:03"))
         );
-        let (_, said) = node.wants(0, &["run"]);
-        assert!(!said.contains("takes eth"), "{said}");
+        let (_, printed) = node.assert_exit(0, &["run"]);
+        assert!(!printed.contains("takes eth"), "{printed}");
     }
     // The id in the ledger still derives from the first NICs.
     assert_eq!(
@@ -111,7 +111,7 @@ fn a_disk_in_another_server_does_not_bring_its_identity_along() {
         let node = Node::new("fresh-node", site);
         let serial_file = node.path("sys/class/dmi/id/product_serial");
         fs::write(&serial_file, serial).unwrap();
-        node.wants(0, &["run"]);
+        node.assert_exit(0, &["run"]);
         let before = node.read("etc/network/interfaces");
         change_ports(&node, 9);
         fs::write(&serial_file, next).unwrap();
@@ -119,18 +119,18 @@ fn a_disk_in_another_server_does_not_bring_its_identity_along() {
             fs::write(node.path("sys/block/vda/size"), size).unwrap();
         }
         for boot in 1..=3 {
-            let (_, said) = node.wants(5, &["run", "--stage", "identity"]);
-            assert!(said.contains(wanted), "{what}, boot {boot}: {said}");
+            let (_, printed) = node.assert_exit(5, &["run", "--stage", "identity"]);
+            assert!(printed.contains(wanted), "{what}, boot {boot}: {printed}");
             assert_eq!(
                 node.read("etc/network/interfaces"),
                 before,
                 "{what}, boot {boot}"
             );
             // The later stage must not run under another server's identity either.
-            node.wants(6, &["run", "--stage", "provision"]);
+            node.assert_exit(6, &["run", "--stage", "provision"]);
         }
         // The agent does not start with that identity either.
-        let (_, said) = node.wants(
+        let (_, printed) = node.assert_exit(
             if size.is_none() && serial == shared {
                 6
             } else {
@@ -138,7 +138,7 @@ fn a_disk_in_another_server_does_not_bring_its_identity_along() {
             },
             &["agent"],
         );
-        assert!(said.contains("journal.json"), "{what}: {said}");
+        assert!(printed.contains("journal.json"), "{what}: {printed}");
     }
 }
 
@@ -160,29 +160,32 @@ fn a_refused_node_resumes_unchanged_once_the_reason_is_gone() {
         ("another founder", &other_founder, &["run", "--again"]),
     ] {
         let node = Node::new("fresh-node", MAC);
-        node.wants(0, &["run"]);
+        node.assert_exit(0, &["run"]);
         let identity = || node.read_json("var/lib/cias/journal.json")["place"].clone();
         let network = node.read("etc/network/interfaces");
         let settled = identity();
         change(&node);
         for _ in 0..2 {
-            node.wants(5, args);
+            node.assert_exit(5, args);
             assert_eq!(node.read("etc/network/interfaces"), network, "{what}");
             assert_eq!(identity(), settled, "{what}");
         }
         for (name, mac) in old {
             fs::write(node.path(&format!("sys/class/net/{name}/address")), mac).unwrap();
         }
-        node.wants(0, &["run"]);
+        node.assert_exit(0, &["run"]);
         assert_eq!(node.read("etc/network/interfaces"), network, "{what}");
-        assert!(node.wants(0, &["status"]).0.contains("done"), "{what}");
+        assert!(
+            node.assert_exit(0, &["status"]).0.contains("done"),
+            "{what}"
+        );
     }
 }
 
 #[test]
 fn a_founder_whose_pinned_nic_was_replaced_is_unchanged_until_the_site_names_the_new_one() {
     let node = Node::new("fresh-node", MAC);
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     let network = node.read("etc/network/interfaces");
     fs::rename(
         node.path("sys/class/net/eth0"),
@@ -195,15 +198,15 @@ fn a_founder_whose_pinned_nic_was_replaced_is_unchanged_until_the_site_names_the
     )
     .unwrap();
     for boot in 1..=3 {
-        let (_, said) = node.wants(0, &["run"]);
+        let (_, printed) = node.assert_exit(0, &["run"]);
         assert!(
-            said.contains("warning: ") && said.contains("52:54:00:00:09:01"),
-            "boot {boot}: {said}"
+            printed.contains("warning: ") && printed.contains("52:54:00:00:09:01"),
+            "boot {boot}: {printed}"
         );
         assert_eq!(node.read("etc/network/interfaces"), network, "boot {boot}");
     }
     node.site(&MAC.replace("00:00:01", "00:09:01"));
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     assert_eq!(
         node.read("etc/network/interfaces"),
         network.replace("eth0", "eth2")
@@ -213,7 +216,7 @@ fn a_founder_whose_pinned_nic_was_replaced_is_unchanged_until_the_site_names_the
 #[test]
 fn a_nic_that_was_moved_to_another_bridge_does_not_return_to_the_bond() {
     let node = Node::new("fresh-node", SERIAL);
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     let network = node
         .read("etc/network/interfaces")
         .replace("slaves eth0 eth1", "slaves eth0")
@@ -230,7 +233,7 @@ fn a_nic_that_was_moved_to_another_bridge_does_not_return_to_the_bond() {
     )
     .unwrap();
     for boot in 1..=2 {
-        node.wants(0, &["run", "--stage", "identity"]);
+        node.assert_exit(0, &["run", "--stage", "identity"]);
         assert_eq!(
             node.read("etc/network/interfaces"),
             network.replace("eth0", "eth2"),
@@ -242,13 +245,13 @@ fn a_nic_that_was_moved_to_another_bridge_does_not_return_to_the_bond() {
 #[test]
 fn a_moved_disk_keeps_its_identity_once_the_administrator_confirms_it() {
     let node = Node::new("fresh-node", SERIAL);
-    node.wants(0, &["run"]);
+    node.assert_exit(0, &["run"]);
     change_ports(&node, 9);
     fs::write(node.path("sys/class/dmi/id/product_serial"), "LAB-0002").unwrap();
     node.site(&SERIAL.replace("LAB-0001", "LAB-0002"));
-    node.wants(5, &["run", "--stage", "identity"]);
-    node.wants(0, &["run", "--stage", "identity", "--again"]);
-    node.wants(0, &["run"]);
+    node.assert_exit(5, &["run", "--stage", "identity"]);
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
+    node.assert_exit(0, &["run"]);
     assert!(
         node.read("etc/network/interfaces")
             .contains("\tslaves eth2 eth3\n")

@@ -3,8 +3,8 @@
 use cias_host::needs_root;
 use nix::sys::signal::{Signal, kill};
 
+use crate::support::network::{Namespace, TestNetwork, wait_or_report};
 use crate::support::server::Server;
-use crate::support::wire::{Space, Wire, wait_telling};
 
 const SITE: &str = "[role]\npriority = 50\n[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
 
@@ -31,8 +31,8 @@ if [ "$1" = keepalived ]; then
 fi"#;
 
 /// A founder that has the Master's addresses.
-fn master(wire: &mut Wire) -> Server {
-    let mut server = Server::new(wire, 1, SITE);
+fn master(lan: &mut TestNetwork) -> Server {
+    let mut server = Server::new(lan, 1, SITE);
     let node = &server.node;
     node.put("usr/sbin/keepalived", "");
     for (name, script) in [
@@ -40,9 +40,9 @@ fn master(wire: &mut Wire) -> Server {
         ("ifdown", IFDOWN),
         ("ip", "exec /sbin/ip \"$@\""),
     ] {
-        node.answers(name, Some(script));
+        node.stub(name, Some(script));
     }
-    node.does_first(
+    node.prepend_to_stub(
         "service",
         &SERVICE.replace("PROGRAM", env!("CARGO_BIN_EXE_cias-firstboot")),
     );
@@ -59,15 +59,15 @@ fn has_all(server: &mut Server, when: &str) {
         "stderr",
     ];
     let paths = logs.map(|log| server.node.path(log));
-    let tell = || {
+    let describe = || {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         format!(
             "the Master's addresses {when}:\n{}",
             paths.iter().map(read).collect::<Vec<_>>().join("\n")
         )
     };
-    wait_telling(tell, || {
-        let found = server.space.run(
+    wait_or_report(describe, || {
+        let found = server.namespace.run(
             "{ ip -o -4 addr show; ip rule show; ip route show table 7322; } 2>&1 | tr '\\n' ';'",
         );
         let wanted = [
@@ -83,14 +83,14 @@ fn has_all(server: &mut Server, when: &str) {
 #[test]
 fn the_masters_addresses_return_after_the_bridge_is_recreated_and_after_a_crash() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut server = master(&mut wire);
-    server.space.run(&format!("{IFDOWN}; {IFUP}"));
+    let mut lan = TestNetwork::new();
+    let mut server = master(&mut lan);
+    server.namespace.run(&format!("{IFDOWN}; {IFUP}"));
     has_all(&mut server, "on the new bridge");
 
     let pid = server.node.read("run/keepalived.pid");
-    server.space.run(&format!("kill -9 {}", pid.trim()));
-    wait_telling(
+    server.namespace.run(&format!("kill -9 {}", pid.trim()));
+    wait_or_report(
         || "another keepalived".to_owned(),
         || {
             let now = server.node.read("run/keepalived.pid");
@@ -98,7 +98,7 @@ fn the_masters_addresses_return_after_the_bridge_is_recreated_and_after_a_crash(
         },
     );
     has_all(&mut server, "after the crash");
-    server.space.run(&format!(
+    server.namespace.run(&format!(
         "kill {}",
         server.node.read("run/keepalived.pid").trim()
     ));
@@ -107,17 +107,17 @@ fn the_masters_addresses_return_after_the_bridge_is_recreated_and_after_a_crash(
 #[test]
 fn another_site_with_the_same_vrrp_id_is_shown_and_mailed() {
     needs_root!();
-    let mut wire = Wire::new();
-    let server = Server::new(&mut wire, 1, "[network]\nvrid = 51\n");
-    server.node.answers("ifup", Some(IFUP));
+    let mut lan = TestNetwork::new();
+    let server = Server::new(&mut lan, 1, "[network]\nvrid = 51\n");
+    server.node.stub("ifup", Some(IFUP));
     server
         .node
-        .answers("sendmail", Some("/bin/cat >> $ROOT/mails"));
-    server.waits_until_settled();
+        .stub("sendmail", Some("/bin/cat >> $ROOT/mails"));
+    server.wait_until_settled();
     assert_eq!(server.published()["vrrp"], serde_json::Value::Null);
 
-    let mut other = Space::new();
-    wire.plug(other.id(), "eth0");
+    let mut other = Namespace::new();
+    lan.plug(other.id(), "eth0");
     other.run("ip link set eth0 up && ip addr add 10.7.0.9/8 dev eth0");
     let conf = server.node.path("run/other.conf");
     let text = "vrrp_instance OTHER {\n state MASTER\n interface eth0\n virtual_router_id 51\n priority 9\n advert_int 1\n \
@@ -136,14 +136,14 @@ fn another_site_with_the_same_vrrp_id_is_shown_and_mailed() {
         at("pid"),
         at("vrrp")
     ));
-    server.waits_for("the other site", |published| {
-        published["vrrp"].as_str().is_some_and(|said| {
-            said.starts_with(
+    server.wait_for("the other site", |published| {
+        published["vrrp"].as_str().is_some_and(|printed| {
+            printed.starts_with(
                 "10.7.0.9 sends VRRP messages with this site's number 51 and another password",
             )
         })
     });
-    wait_telling(
+    wait_or_report(
         || format!("the mail in {}", server.node.read("mails")),
         || {
             server
@@ -156,7 +156,7 @@ fn another_site_with_the_same_vrrp_id_is_shown_and_mailed() {
     assert!(
         server
             .node
-            .wants(0, &["status"])
+            .assert_exit(0, &["status"])
             .0
             .contains("10.7.0.9 sends VRRP messages")
     );
@@ -173,12 +173,12 @@ const WAITING: &str = r#"{"schema": 1, "role": "founder", "boot": "this", "stage
 #[test]
 fn a_run_that_waits_for_the_vip_resumes_as_soon_as_it_arrives() {
     needs_root!();
-    let mut wire = Wire::new();
-    let mut server = Server::new(&mut wire, 1, "");
+    let mut lan = TestNetwork::new();
+    let mut server = Server::new(&mut lan, 1, "");
     let node = &server.node;
     node.put("proc/sys/kernel/random/boot_id", "this\n");
     node.put("waiting", WAITING);
-    node.finds_another(
+    node.stub_program(
         "/bin/cp $ROOT/waiting $ROOT/new; /bin/mv $ROOT/new $ROOT/var/lib/cias/journal.json; echo 'error: the address is not here' >&2; exit 6",
     );
     let waits = |published: &serde_json::Value| {
@@ -186,7 +186,7 @@ fn a_run_that_waits_for_the_vip_resumes_as_soon_as_it_arrives() {
             .as_str()
             .is_some_and(|run| run.starts_with("`cias run` waits and is tried again in"))
     };
-    server.waits_for("a run that waits", waits);
+    server.wait_for("a run that waits", waits);
     let has_gone_on = |server: &Server| {
         server
             .node
@@ -194,8 +194,10 @@ fn a_run_that_waits_for_the_vip_resumes_as_soon_as_it_arrives() {
             .contains("the Master's address has come, so that what waits goes on")
     };
     assert!(!has_gone_on(&server));
-    server.space.run("ip addr add 10.254.0.254/32 dev bond0");
-    wait_telling(
+    server
+        .namespace
+        .run("ip addr add 10.254.0.254/32 dev bond0");
+    wait_or_report(
         || server.node.read("var/log/cias/agent.log"),
         || has_gone_on(&server).then_some(()),
     );

@@ -11,13 +11,13 @@ use cias_host::outcome::ErrorClass;
 use cias_machine::install::preinstall::disk_lock::DiskLock;
 
 use crate::support::installer::{GIB, PARTITION, decide, installer, options, put_boot_partition};
-use crate::support::loops::{Machine, put_table};
+use crate::support::loop_devices::{Machine, put_table};
 use crate::support::node::site_with;
 
 const LIMIT: Duration = Duration::from_mins(1);
 
 /// `eda` is blank; the other disks carry an installation each.
-fn three() -> Machine {
+fn server_with_three_installations() -> Machine {
     let mut machine = installer("[install.disk]\npath = \"/dev/eda\"\n");
     machine.add("eda", 4 * GIB, |_| ());
     for (name, build) in [("edb", "bbbb"), ("edc", "cccc"), ("edd", "dddd")] {
@@ -30,7 +30,7 @@ fn three() -> Machine {
 #[test]
 fn concurrent_inspections_by_the_installer_agree() {
     needs_root!();
-    let machine = three();
+    let machine = server_with_three_installations();
     let wanted = decide(&machine).unwrap().table;
     for (name, build) in [("edb", "bbbb"), ("edc", "cccc"), ("edd", "dddd")] {
         let line = wanted.iter().find(|line| line.contains(name)).unwrap();
@@ -46,7 +46,7 @@ fn concurrent_inspections_by_the_installer_agree() {
 #[test]
 fn concurrent_inspections_of_data_disks_agree() {
     needs_root!();
-    let mut machine = three();
+    let mut machine = server_with_three_installations();
     fs::write(
         machine.root().join("etc/fstab"),
         "/dev/pve/root / ext3 errors=remount-ro 0 1\n",
@@ -76,7 +76,7 @@ fn concurrent_inspections_of_data_disks_agree() {
 #[test]
 fn a_second_inspection_waits_for_the_lock_and_times_out() {
     needs_root!();
-    let machine = three();
+    let machine = server_with_three_installations();
     let lock_path = options(&machine).lock_path;
     let lock = DiskLock::acquire(&lock_path, LIMIT).unwrap();
     let error = DiskLock::acquire(&lock_path, Duration::from_millis(50)).unwrap_err();

@@ -13,8 +13,8 @@ use cias_host::needs_root;
 use cias_site::HardwareId;
 use nix::sys::signal::Signal;
 
+use crate::support::network::{KEY, SPEEDUP, Tap, TestNetwork, until, wait};
 use crate::support::server::Server;
-use crate::support::wire::{HURRY, KEY, Tap, Wire, until, wait};
 
 /// Plays a Master that offers `address`, until `done` holds.
 fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
@@ -35,7 +35,7 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
     let clock = Instant::now();
     let mut master = FounderElection::new(
         me,
-        DiscoveryTiming::default().sped_up(HURRY),
+        DiscoveryTiming::default().sped_up(SPEEDUP),
         next_nonce,
         1,
         Duration::ZERO,
@@ -44,7 +44,7 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
     master.set_member(true, Duration::ZERO);
     wait("a node that takes its address", || {
         let mut out = master.tick(clock.elapsed());
-        if let Some(frame) = tap.hear().and_then(|bytes| codec.decode(&bytes).ok()) {
+        if let Some(frame) = tap.receive().and_then(|bytes| codec.decode(&bytes).ok()) {
             out.extend(master.receive(&frame, clock.elapsed()));
         }
         for output in out {
@@ -74,14 +74,14 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
 #[test]
 fn a_server_takes_the_address_that_a_master_assigns_and_keeps_it() {
     needs_root!();
-    let mut wire = Wire::new();
-    let tap = Tap::new(&mut wire);
-    let mut server = Server::new(&mut wire, 1, "");
+    let mut lan = TestNetwork::new();
+    let tap = Tap::new(&mut lan);
+    let mut server = Server::new(&mut lan, 1, "");
     serve(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "offered"
     });
     // The server has its identity now, but this Master has no cluster to join.
-    server.waits_for("a try to join", |published| {
+    server.wait_for("a try to join", |published| {
         published["run"].as_str().is_some_and(|run| {
             run.contains("is tried again in 30 s: step ")
                 && run.contains(": join the cluster: the Master at 10.254.0.254")
@@ -95,7 +95,7 @@ fn a_server_takes_the_address_that_a_master_assigns_and_keeps_it() {
             .read("etc/hosts")
             .contains("10.254.0.254 cias-pve-master\n")
     );
-    let (plan, _) = server.node.wants(0, &["plan"]);
+    let (plan, _) = server.node.assert_exit(0, &["plan"]);
     assert!(
         plan.starts_with("node: pve-rack-a-1-7.example.com, 10.254.1.7\n"),
         "{plan}"
@@ -103,19 +103,19 @@ fn a_server_takes_the_address_that_a_master_assigns_and_keeps_it() {
     server.kill(Signal::SIGKILL);
     server.start();
     let pid = server.agent.unwrap().as_raw();
-    let again = server.waits_for("the same address", |published| {
+    let again = server.wait_for("the same address", |published| {
         published["pid"] == pid && published["phase"] == "offered"
     });
     assert_eq!(again["role"], "node");
 }
 
 /// An elected founder that `hold_up` keeps from completing its run.
-fn founder(wire: &mut Wire, hold_up: impl Fn(&Server)) -> Server {
-    let server = Server::new(wire, 1, "");
+fn founder(lan: &mut TestNetwork, hold_up: impl Fn(&Server)) -> Server {
+    let server = Server::new(lan, 1, "");
     hold_up(&server);
-    server.waits_for("its own election", |published| {
-        let said = server.node.read("var/log/cias/agent.log");
-        published["role"] == "founder" && said.contains("runs `cias run`")
+    server.wait_for("its own election", |published| {
+        let printed = server.node.read("var/log/cias/agent.log");
+        published["role"] == "founder" && printed.contains("runs `cias run`")
     });
     server
 }
@@ -123,18 +123,18 @@ fn founder(wire: &mut Wire, hold_up: impl Fn(&Server)) -> Server {
 #[test]
 fn a_founder_that_has_changed_nothing_yields_to_a_master() {
     needs_root!();
-    let mut wire = Wire::new();
-    let tap = Tap::new(&mut wire);
+    let mut lan = TestNetwork::new();
+    let tap = Tap::new(&mut lan);
     // The run never reaches its first step.
-    let server = founder(&mut wire, |server| {
-        server.node.finds_another("exec /bin/sleep 600");
+    let server = founder(&mut lan, |server| {
+        server.node.stub_program("exec /bin/sleep 600");
     });
     serve(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "offered"
     });
-    let said = server.node.read("var/log/cias/agent.log");
-    assert!(said.contains("nothing was begun here"), "{said}");
-    let memory = server.memory();
+    let printed = server.node.read("var/log/cias/agent.log");
+    assert!(printed.contains("nothing was begun here"), "{printed}");
+    let memory = server.saved_state();
     assert_eq!(
         (&memory["elected"], &memory["progress"]),
         (&false.into(), &"nothing".into())
@@ -144,13 +144,15 @@ fn a_founder_that_has_changed_nothing_yields_to_a_master() {
 #[test]
 fn a_founder_that_has_made_changes_stops_when_it_hears_a_master() {
     needs_root!();
-    let mut wire = Wire::new();
-    let tap = Tap::new(&mut wire);
+    let mut lan = TestNetwork::new();
+    let tap = Tap::new(&mut lan);
     // The founder gets its name and address, but no cluster.
-    let server = founder(&mut wire, |server| {
-        server.node.answers("pvecm", Some("exec /bin/sleep 600"));
+    let server = founder(&mut lan, |server| {
+        server.node.stub("pvecm", Some("exec /bin/sleep 600"));
     });
-    until("its identity", || server.memory()["progress"] == "settled");
+    until("its identity", || {
+        server.saved_state()["progress"] == "settled"
+    });
     serve(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "stopped"
     });
@@ -160,6 +162,10 @@ fn a_founder_that_has_made_changes_stops_when_it_hears_a_master() {
         server.node.read("var/log/cias/agent.log").contains(stopped)
     });
     until("the status", || {
-        server.node.wants(0, &["status"]).0.contains("STOPPED")
+        server
+            .node
+            .assert_exit(0, &["status"])
+            .0
+            .contains("STOPPED")
     });
 }
