@@ -238,7 +238,7 @@ fn triggers_that_the_installers_dpkg_does_not_know_are_refused() {
         match wanted {
             None => drop(assert_success(&fixture.build())),
             Some(wanted) => {
-                fixture.assert_refused(&[wanted, "`dpkg-deb -R debs/demo_1.0_all.deb DIR`"])
+                fixture.assert_refused(&[wanted, "`dpkg-deb -R debs/demo_1.0_all.deb DIR`"]);
             }
         }
         let _ = fs::remove_file(fixture.bench.path().join("out.iso"));
