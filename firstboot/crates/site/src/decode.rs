@@ -26,10 +26,7 @@ pub fn decode(bytes: &[u8]) -> DecodedText {
         .unwrap_or(&text)
         .replace("\r\n", "\n")
         .replace('\r', "\n");
-    DecodedText {
-        text,
-        undecodable: undecodable,
-    }
+    DecodedText { text, undecodable }
 }
 
 /// Decodes UTF-16, recognised by its byte order mark or by the zero bytes of its first two characters.
