@@ -59,7 +59,7 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
             console.progress(
                 "cias: comparing the install media with what was built",
                 percent,
-            )
+            );
         };
         let count = media_check::verify(&root, &payload, show_progress)?;
         log::info!("install media: {count} files are as they were built");
