@@ -239,13 +239,13 @@ pub fn plain(
 /// A file system to build on, created on a loop device.
 #[derive(Clone, Copy, Debug)]
 pub struct Ground {
-    /// Its kind, as in `mkfs.KIND`.
+    /// The type of the file system, as in `mkfs.TYPE`.
     kind: &'static str,
     /// Options for mkfs that keep the kernel from writing anything later.
     options: &'static [&'static str],
-    /// Bytes per second that can be written to its disk; `None` is no limit.
+    /// The write limit of the disk in bytes per second, if there is one.
     rate: Option<u64>,
-    /// Whether it supports reflinks.
+    /// Whether a copy can share its blocks with the original.
     shares: bool,
 }
 

@@ -170,25 +170,15 @@ fn measure_own_programs(cli: &Cli, work: &Path, add: &mut impl FnMut(Vec<Line>))
         let image = standin::make(work)?;
         add(builds::plain(&programs, &image, work, cli.rounds)?);
         for file_system in builds::DISKS {
-            add(builds::on(
-                file_system,
-                &programs,
-                &image,
-                work,
-                cli.rounds,
-            )?);
+            let lines = builds::on(file_system, &programs, &image, work, cli.rounds)?;
+            add(lines);
         }
     }
     if cli.wants(Part::Reflink) {
         let image = standin::make(work)?;
         for file_system in builds::REFLINKS {
-            add(builds::on(
-                file_system,
-                &programs,
-                &image,
-                work,
-                cli.rounds,
-            )?);
+            let lines = builds::on(file_system, &programs, &image, work, cli.rounds)?;
+            add(lines);
         }
     }
     if cli.wants(Part::Quick) {

@@ -23,7 +23,7 @@ impl Args {
 
     /// Takes an option and returns its value.
     pub fn value(&mut self, name: &str) -> Option<String> {
-        let index = self.words.iter().position(|word| word == name)?;
+        let index = self.words.iter().position(|arg| arg == name)?;
         self.words.remove(index);
         if index == self.words.len() {
             return None;

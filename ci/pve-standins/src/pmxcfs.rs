@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use fuser::{Config as Mount, MountOption, SessionACL};
+use fuser::{MountOption, SessionACL};
 
 use crate::args::Args;
 use crate::daemon;
@@ -48,12 +48,12 @@ pub fn run(mut args: Args) -> Result<u8> {
         return daemon::background(&args, "-f");
     }
 
-    let folder = args.take_path("--folder", FOLDER);
+    let database_directory = args.take_path("--folder", FOLDER);
     let options = Options {
         local: args.flag("-l"),
         mount: args.take_path("--mount", "/etc/pve"),
         cluster_conf: args.take_path("--cluster-conf", "/etc/cluster/cluster.conf"),
-        key: folder.join("corosync.authkey"),
+        key: database_directory.join("corosync.authkey"),
         pid: args.take_path("--pid-file", "/var/run/pve-cluster.pid"),
         name: args.value("--name").unwrap_or_else(crate::node_name),
         address: args.value("--address"),
@@ -69,7 +69,7 @@ pub fn run(mut args: Args) -> Result<u8> {
             .value("--lock-seconds")
             .map_or(Ok(LIFETIME), |text| text.parse().map(Duration::from_secs))
             .context("--lock-seconds")?,
-        folder,
+        folder: database_directory,
     };
     args.end()?;
 
@@ -224,7 +224,7 @@ fn serve(options: &Options, group: &Arc<Group>) -> Result<()> {
         anyhow::bail!("fuse_mount error: No such file or directory");
     }
 
-    let mut mount = Mount::default();
+    let mut mount = fuser::Config::default();
     mount.mount_options = vec![
         MountOption::FSName("/dev/fuse".to_owned()),
         MountOption::DefaultPermissions,

@@ -63,8 +63,8 @@ impl Quorum {
     }
 
     /// Another node has joined: all members adopt the highest expected votes.
-    pub fn join(&mut self, id: u32, ballot: Ballot) {
-        self.members.insert(id, ballot);
+    pub fn join(&mut self, id: u32, votes: Ballot) {
+        self.members.insert(id, votes);
         let highest = self.expected();
         self.expect_all(highest);
         self.calculate(false, None);
@@ -96,8 +96,8 @@ impl Quorum {
     /// cluster.conf was reloaded. Its total can lower the expected votes, but never raises them.
     pub fn reload(&mut self, settings: Settings, votes: &BTreeMap<u32, u32>) {
         self.two_node = settings.two_node;
-        for (id, ballot) in &mut self.members {
-            ballot.votes = votes.get(id).copied().unwrap_or(ballot.votes);
+        for (id, member) in &mut self.members {
+            member.votes = votes.get(id).copied().unwrap_or(member.votes);
         }
         self.expect_all(self.expected().min(settings.expected));
         self.calculate(true, None);
@@ -105,14 +105,14 @@ impl Quorum {
 
     /// Votes of the members.
     pub fn present(&self) -> u32 {
-        self.members.values().map(|ballot| ballot.votes).sum()
+        self.members.values().map(|member| member.votes).sum()
     }
 
     /// The highest expected votes of any member.
     pub fn expected(&self) -> u32 {
         self.members
             .values()
-            .map(|ballot| ballot.expected)
+            .map(|member| member.expected)
             .max()
             .unwrap_or(0)
     }
@@ -144,8 +144,8 @@ impl Quorum {
     }
 
     fn expect_all(&mut self, expected: u32) {
-        for ballot in self.members.values_mut() {
-            ballot.expected = expected;
+        for member in self.members.values_mut() {
+            member.expected = expected;
         }
     }
 

@@ -51,16 +51,11 @@ fn step(name: &str, work: impl FnOnce() -> Result<()>) -> bool {
     let result = work();
     if let Err(error) = &result {
         println!("{error:#}");
+        println!("[FAILED]");
+        return false;
     }
-    println!(
-        "{}",
-        if result.is_ok() {
-            "[  OK  ]"
-        } else {
-            "[FAILED]"
-        }
-    );
-    result.is_ok()
+    println!("[  OK  ]");
+    true
 }
 
 /// A number of seconds from the defaults file.
@@ -95,12 +90,11 @@ fn start(host: &Host) -> u8 {
 
     // Most steps do nothing here: the lab's kernel has no DLM, and there is no fenced.
     let no_op = || Ok(());
-    let succeeded = step(
-        "Checking if cluster has been disabled at boot",
-        require_enabled_at_boot,
-    ) && step("Checking Network Manager", || {
-        require_no_network_manager(host)
-    }) && step("Global setup", no_op)
+    let check_boot = require_enabled_at_boot;
+    let check_network = || require_no_network_manager(host);
+    let succeeded = step("Checking if cluster has been disabled at boot", check_boot)
+        && step("Checking Network Manager", check_network)
+        && step("Global setup", no_op)
         && step("Loading kernel modules", no_op)
         && step("Mounting configfs", no_op)
         && step("Starting cman", || join(host))
@@ -162,15 +156,16 @@ fn stop(host: &Host, remove: bool) -> u8 {
     };
 
     let no_op = || Ok(());
-    if !(step("Stopping dlm_controld", no_op)
+    let stopped = step("Stopping dlm_controld", no_op)
         && step("Stopping fenced", no_op)
-        && step("Stopping cman", leave))
-    {
+        && step("Stopping cman", leave);
+    if !stopped {
         return 1;
     }
 
     if was_running {
         println!("   Waiting for corosync to shutdown:.[  OK  ]");
     }
-    u8::from(!(step("Unloading kernel modules", no_op) && step("Unmounting configfs", no_op)))
+    let succeeded = step("Unloading kernel modules", no_op) && step("Unmounting configfs", no_op);
+    u8::from(!succeeded)
 }

@@ -122,12 +122,12 @@ impl Cman {
             )
         };
 
-        for (id, addresses) in &addresses {
+        for (id, peer) in &addresses {
             if *id == self.node.id || !members.contains(id) {
                 continue;
             }
             // A member that can't be reached is about to leave the membership.
-            let _ = wire::call::<Hello>(addresses.cman, &self.secret, message, PATIENCE);
+            let _ = wire::call::<Hello>(peer.cman, &self.secret, message, PATIENCE);
         }
     }
 

@@ -50,16 +50,14 @@ pub fn run(mut args: Args) -> Result<u8> {
         }
         "leave" => {
             let remove = args.flag("remove");
-            Ok(u8::from(
-                send_or_report(&socket, &Question::Leave(remove)).is_none(),
-            ))
+            let reply = send_or_report(&socket, &Question::Leave(remove));
+            Ok(u8::from(reply.is_none()))
         }
         "version" => {
             let should_reload = args.value("-r").is_some() || args.flag("-r");
             if should_reload {
-                return Ok(u8::from(
-                    send_or_report(&socket, &Question::Reread).is_none(),
-                ));
+                let reply = send_or_report(&socket, &Question::Reread);
+                return Ok(u8::from(reply.is_none()));
             }
             Ok(print_status(&socket, |status| {
                 format!("{VERSION} config {}\n", status.config_version)
@@ -155,10 +153,11 @@ fn status_text(status: &Status) -> String {
         ("Node addresses", format!("{} ", status.address)),
     ];
 
-    lines.iter().fold(String::new(), |mut text, (key, value)| {
+    let mut text = String::new();
+    for (key, value) in lines {
         let _ = writeln!(text, "{key}: {value}");
-        text
-    })
+    }
+    text
 }
 
 fn nodes_text(status: &Status) -> String {

@@ -81,7 +81,7 @@ fn the_table_of_guests_numbers() {
             None,
         ),
         (
-            "rename the folder",
+            "rename the directory",
             &[],
             rename("nodes/dead", "nodes/x"),
             Err(Errno::ENOTEMPTY),

@@ -178,9 +178,8 @@ impl Entry {
 impl Tree {
     /// The inode at `path`; the root has an inode, but no entry.
     pub fn find(&self, path: &str) -> Option<u64> {
-        let parts = path.split('/').filter(|part| !part.is_empty());
-        parts
-            .into_iter()
+        path.split('/')
+            .filter(|part| !part.is_empty())
             .try_fold(ROOT, |inode, part| self.child(inode, part))
     }
 

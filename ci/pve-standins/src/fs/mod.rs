@@ -125,11 +125,8 @@ impl Fs {
         let number = match synthetic_index {
             Some(index) if directory == ROOT => SYNTHETIC + index as u64,
             _ => {
-                self.state()
-                    .tree
-                    .child(directory, name)
-                    .ok_or(Errno::ENOENT)?
-                    + 1
+                let child = self.state().tree.child(directory, name);
+                child.ok_or(Errno::ENOENT)? + 1
             }
         };
         self.attributes(INodeNo(number))

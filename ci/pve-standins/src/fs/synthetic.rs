@@ -71,8 +71,12 @@ fn pretty(value: &Value) -> String {
 
 fn members(group: &Group, state: &State, me: &str) -> String {
     // Until cman has run once, nothing is known of the cluster.
-    let knows_cluster = group.clustered() && state.view.me != 0;
-    let (Some(conf), true) = (state.cluster_conf(), knows_cluster) else {
+    let conf = if group.clustered() && state.view.me != 0 {
+        state.cluster_conf()
+    } else {
+        None
+    };
+    let Some(conf) = conf else {
         return format!("{{\n\"nodename\": \"{me}\",\n\"version\": 0\n}}\n");
     };
 

@@ -53,7 +53,8 @@ pub fn run(mut args: Args) -> Result<u8> {
             .context("-pidfile has no name")?
             .to_string_lossy();
         let disks: Vec<String> = std::iter::from_fn(|| args.value("-drive")).collect();
-        return traced::run(&trace, &guest, &node, &disks).map(|()| 0);
+        traced::run(&trace, &guest, &node, &disks)?;
+        return Ok(0);
     }
 
     if let Some(lab) = args.value("-sibling") {
@@ -61,7 +62,8 @@ pub fn run(mut args: Args) -> Result<u8> {
             .read(true)
             .write(true)
             .open(args.value("-drive").context("-drive is missing")?)?;
-        return sibling::serve(&lab, &node, &disk).map(|()| 0);
+        sibling::serve(&lab, &node, &disk)?;
+        return Ok(0);
     }
 
     let Some((journal, disk)) = args.value("-journal").zip(args.value("-drive")) else {

@@ -35,19 +35,15 @@ pub fn run(args: &Args) -> Result<u8> {
         std::thread::sleep(Duration::from_millis(200));
     }
 
-    for BootEntry {
-        guest,
-        delay_seconds,
-        ..
-    } in boot_sequence(&host)
-    {
-        if guest.pid(&host).is_some() {
+    for entry in boot_sequence(&host) {
+        if entry.guest.pid(&host).is_some() {
             continue;
         }
-        let id = guest.id;
+
+        let id = entry.guest.id;
         eprintln!("Starting {id}");
-        match guest.start(&host) {
-            Ok(()) => std::thread::sleep(Duration::from_secs(delay_seconds)),
+        match entry.guest.start(&host) {
+            Ok(()) => std::thread::sleep(Duration::from_secs(entry.delay_seconds)),
             Err(error) => eprintln!("Starting {id} failed: {error:#}"),
         }
     }
@@ -71,6 +67,7 @@ fn boot_sequence(host: &Host) -> Vec<BootEntry> {
             delay_seconds,
         });
     }
+
     for guest in all(host, Kind::OpenVz) {
         if guest.value("ONBOOT=") != "yes" {
             continue;

@@ -33,9 +33,7 @@ pub fn run(mut args: Args) -> Result<u8> {
     }
 
     let command = args.next().unwrap_or_default();
-    let Some(command_spec) =
-        options::form(&command).filter(|command_spec| command_spec.name != "help")
-    else {
+    let Some(spec) = options::form(&command).filter(|spec| spec.name != "help") else {
         let is_help = "help".starts_with(&command) && !command.is_empty();
         let lines: Vec<String> = options::FORMS.iter().map(options::usage).collect();
         let text = format!(
@@ -49,36 +47,36 @@ pub fn run(mut args: Args) -> Result<u8> {
         bail!("ERROR: unknown command '{command}'\n{text}");
     };
 
-    let arguments = options::read(command_spec, &args.words)?;
+    let arguments = options::read(spec, &args.words)?;
     let host = Host::new();
-    let run = Run {
+    let pvecm = Run {
         me: host.name(),
         host,
         given: arguments,
     };
-    if command_spec.name == "keygen" {
-        Run::keygen(Path::new(&run.given.word))?;
+    if spec.name == "keygen" {
+        Run::keygen(Path::new(&pvecm.given.word))?;
         return Ok(0);
     }
 
-    etc_pve::require_mounted(&run.host)?;
-    match command_spec.name {
-        "create" => run.create(),
-        "add" => run.add(),
-        "addnode" => run.addnode(),
-        "delnode" => run.delnode(),
+    etc_pve::require_mounted(&pvecm.host)?;
+    match spec.name {
+        "create" => pvecm.create(),
+        "add" => pvecm.add(),
+        "addnode" => pvecm.addnode(),
+        "delnode" => pvecm.delnode(),
         "expected" => {
-            let votes: Option<u32> = run.given.word.parse().ok().filter(|votes| *votes > 0);
+            let votes: Option<u32> = pvecm.given.word.parse().ok().filter(|votes| *votes > 0);
             let votes = votes.with_context(|| {
                 format!(
                     "400 Parameter verification failed.\nexpected: type check ('integer') failed - got '{}'",
-                    run.given.word
+                    pvecm.given.word
                 )
             })?;
-            run.cman_tool(&["expected", "-e", &votes.to_string()])
+            pvecm.cman_tool(&["expected", "-e", &votes.to_string()])
         }
-        "updatecerts" => run.updatecerts(),
-        name => run.cman_tool(&[name]),
+        "updatecerts" => pvecm.updatecerts(),
+        name => pvecm.cman_tool(&[name]),
     }
 }
 

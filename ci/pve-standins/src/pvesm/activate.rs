@@ -78,7 +78,10 @@ pub fn space(host: &Host, storage: &Storage) -> Result<Option<[u64; 3]>> {
     let bytes = |blocks: u64| blocks * statistics.fragment_size();
     let total = bytes(statistics.blocks());
     let used = bytes(statistics.blocks() - statistics.blocks_free());
-    Ok((total > 0).then(|| [total, used, bytes(statistics.blocks_available())]))
+    if total == 0 {
+        return Ok(None);
+    }
+    Ok(Some([total, used, bytes(statistics.blocks_available())]))
 }
 
 /// Makes a directory and its parents.

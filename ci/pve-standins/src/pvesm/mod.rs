@@ -29,19 +29,20 @@ pub fn run(mut args: Args) -> Result<u8> {
         println!("{}", words::help());
         return Ok(0);
     }
-    let Some(form) = words::form(&command) else {
+    let Some(spec) = words::form(&command) else {
         bail!("ERROR: unknown command '{command}'\n{}", words::help());
     };
-    let (id, values) = words::read(form, &args.words)?;
+    let (id, values) = words::read(spec, &args.words)?;
+
     let host = Host::new();
     etc_pve::warn_unless_mounted(&host);
-    if form.name == "status" {
+    if spec.name == "status" {
         status(&host);
         return Ok(0);
     }
 
     // A new storage is checked before anybody has to wait for the lock.
-    let added = if form.name == "add" {
+    let added = if spec.name == "add" {
         Some(new(&id, values.clone())?)
     } else {
         None
@@ -50,14 +51,14 @@ pub fn run(mut args: Args) -> Result<u8> {
         let mut config = read(&host);
         match added {
             Some(storage) => add(&host, &mut config, storage)?,
-            None if form.name == "set" => set(&mut config, &id, values)?,
+            None if spec.name == "set" => set(&mut config, &id, values)?,
             // Removing a storage that does not exist is no error.
             None => config.0.retain(|storage| storage.id != id),
         }
         etc_pve::write(&host.path(CONFIG), config.text().as_bytes())
     })?;
 
-    let action = match form.name {
+    let action = match spec.name {
         "add" => "create",
         "set" => "update",
         _ => "delete",
@@ -118,6 +119,7 @@ fn status(host: &Host) {
         .max()
         .unwrap_or_default()
         + 1;
+
     for storage in enabled {
         let usage = activate::activate(host, storage).and_then(|()| activate::space(host, storage));
         let space = usage.unwrap_or_else(|error| {

@@ -97,7 +97,7 @@ impl Header {
 pub fn big_endian(bytes: &[u8]) -> u64 {
     bytes
         .iter()
-        .fold(0, |number, byte| number << 8 | u64::from(*byte))
+        .fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
 /// Validates a header, and returns the part that holds all names and texts.

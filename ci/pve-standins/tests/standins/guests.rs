@@ -126,6 +126,7 @@ impl Drop for Root {
 
 #[test]
 fn a_boot_starts_what_can_start_and_nothing_at_all_without_quorum() {
+    cias_host::needs_root!();
     let root = Root::new();
     fs::remove_file(root.at("etc/pve/local")).unwrap();
     let started = Instant::now();
@@ -150,6 +151,7 @@ fn a_boot_starts_what_can_start_and_nothing_at_all_without_quorum() {
 
 #[test]
 fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
+    cias_host::needs_root!();
     let root = Root::new();
     let path = root.at("etc/pve/local/qemu-server/100.conf");
     let original = fs::read_to_string(&path).unwrap();
@@ -172,6 +174,7 @@ fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
 
 #[test]
 fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
+    cias_host::needs_root!();
     let root = Root::new();
     let archives = || {
         let files = fs::read_dir(root.at("var/lib/vz/dump")).unwrap();
@@ -221,6 +224,7 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
 
 #[test]
 fn a_container_comes_back_from_its_archive_but_never_into_an_existing_directory() {
+    cias_host::needs_root!();
     let root = Root::new();
     let config = root.at("etc/pve/local/openvz/102.conf");
     let private = root.at("var/lib/vz/private/102");

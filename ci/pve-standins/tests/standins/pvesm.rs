@@ -90,6 +90,7 @@ const NAS: &str = "nas-1 -type nfs -server 10.1.1.1 -export /nas-1 -content back
 
 #[test]
 fn storages_are_defined_changed_shown_and_removed() {
+    cias_host::needs_root!();
     let root = Root::new();
     root.does("add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup -maxfiles 1 -shared 1");
     // The directories are created at once, even if nothing is mounted there.
@@ -141,6 +142,7 @@ fn storages_are_defined_changed_shown_and_removed() {
 
 #[test]
 fn what_the_vendors_refuses() {
+    cias_host::needs_root!();
     let root = Root::new();
     for (line, wanted) in [
         ("add dir ab -path /a", "400 wrong number of arguments\n"),
@@ -181,6 +183,7 @@ fn what_the_vendors_refuses() {
 
 #[test]
 fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
+    cias_host::needs_root!();
     let root = Root::new();
     root.server("exit 1");
     root.refuses(
@@ -288,6 +291,7 @@ fn without_quorum_or_the_clusters_file_system_nothing_is_written() {
 
 #[test]
 fn a_lock_that_somebody_has_is_waited_for() {
+    cias_host::needs_root!();
     let root = Root::new();
     let lock = root.at("etc/pve/priv/lock/file-storage_cfg");
     fs::create_dir(&lock).unwrap();
