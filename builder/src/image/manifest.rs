@@ -15,7 +15,7 @@ pub const BUILDER_VERSION: &str = concat!("cias-builder ", env!("CARGO_PKG_VERSI
 pub const STOCK_SECTORS_PATH: &str = "/cias/vendor-sectors.bin";
 /// The manifest has some 200 bytes for each file.
 pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
-/// Largest size of [`STOCK_SECTORS_PATH`] and of [`crate::image::crc_table::MANIFEST_PATH`], which are read into memory.
+/// Largest size of [`STOCK_SECTORS_PATH`] and of the CRC table, which are read into memory.
 pub const MAX_RESTORE_DATA_BYTES: u64 = 80 << 20;
 /// Raised when a reader of an older version could misread the file.
 const MANIFEST_FORMAT: u32 = 1;
@@ -103,7 +103,7 @@ impl Manifest {
         tools: &ToolVersions,
         plan: &BuildPlan,
         installed: &[StockFileRecord],
-        vendor_sectors: &[ByteRange],
+        stock_sectors: &[ByteRange],
     ) -> Self {
         let file = |added: &AddedFile| {
             let sha256 = if added.depends_on_site {
@@ -136,7 +136,7 @@ impl Manifest {
             installer_files: installed.to_vec(),
             moved: plan.moved.iter().map(moved).collect(),
             kernel_args: plan.kernel_args.clone(),
-            stock_sectors: vendor_sectors.to_vec(),
+            stock_sectors: stock_sectors.to_vec(),
         }
     }
 

@@ -166,7 +166,7 @@ fn read_source(section: &TableReader<'_, '_>, directory: &Path) -> AptSource {
             section.report("components", "an empty list", r#"a list such as ["main"]"#);
         }
         (true, false) => {
-            section.report("components", "a list", "none, as the suite ends in a slash")
+            section.report("components", "a list", "none, as the suite ends in a slash");
         }
         _ => {}
     }

@@ -138,13 +138,13 @@ fn extract_stock_image(image: &IsoImage) -> Result<(IsoImage, Manifest)> {
         manifest::MAX_RESTORE_DATA_BYTES,
     )?;
 
-    let vendor = StockView::new(
+    let stock_view = StockView::new(
         SharedSource(image.source()),
         manifest.source.bytes,
         &manifest.stock_sectors,
         &sectors,
     )?;
-    Ok((IsoImage::from_source(Box::new(vendor))?, manifest))
+    Ok((IsoImage::from_source(Box::new(stock_view))?, manifest))
 }
 
 /// The packages on `built` that are neither stock packages nor our own.

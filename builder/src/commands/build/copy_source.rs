@@ -53,7 +53,8 @@ impl CopyJob<'_> {
     /// Copies the ISO unless that was done by reflink. Refuses one that is damaged or has another
     /// SHA-256 than expected.
     pub fn run(&self) -> Result<CopiedIso> {
-        // An open image can't be shared between threads, so this thread opens its own.
+        // An open image holds an `Rc<dyn ByteSource>`, so this thread opens its own. Sharing one
+        // would require every source of bytes to be `Send + Sync`, for this one use.
         let stock_iso = StockIso::open(self.iso)?;
         let image = &stock_iso.image;
 

@@ -303,6 +303,11 @@ impl BuildSteps<'_> {
     }
 
     /// The serialised manifest of `plan`.
+    ///
+    /// A build needs three different ones. The draft yields the image id, which goes into the boot
+    /// check. The placeholder lists the boot check too, and gives xorriso the final length while
+    /// the copy still runs. Only the last has the stock ISO's checksums. Each added file is hashed
+    /// only once.
     fn manifest(
         &self,
         plan: &BuildPlan,

@@ -58,7 +58,7 @@ pub fn verify_iso(
     verify_source(Rc::new(source), key, progress, interrupt).with_context(verifying)
 }
 
-/// Like [`verify_iso`], for an image that is a [`Source`].
+/// Like [`verify_iso`], for an image that is a [`ByteSource`].
 pub fn verify_source(
     source: Rc<dyn ByteSource>,
     key: Option<&str>,
@@ -81,7 +81,7 @@ pub fn verify_source(
     let is_description_damaged = findings
         .iter()
         .any(|(path, _)| path == manifest::STOCK_SECTORS_PATH || path == crc_table::CRC_TABLE_PATH);
-    let (originals, vendor_files) = if is_description_damaged {
+    let (originals, stock_files) = if is_description_damaged {
         (0, 0)
     } else {
         built.check_stock_files(&plan, &manifest, &mut findings, interrupt, &mut phase)?
@@ -97,7 +97,7 @@ pub fn verify_source(
         source_sha256: manifest.source.sha256,
         added: plan.added.len(),
         stock_entries: originals,
-        stock_files: vendor_files,
+        stock_files,
     })
 }
 
@@ -232,23 +232,23 @@ impl BuiltImage {
             self.image.read(entry, manifest::MAX_RESTORE_DATA_BYTES)
         };
         let sectors = read_file(manifest::STOCK_SECTORS_PATH)?;
-        let vendor = StockView::new(
+        let stock_view = StockView::new(
             self.bytes.clone(),
             manifest.source.bytes,
             &manifest.stock_sectors,
             &sectors,
         )?;
-        let stock = IsoImage::from_source(Box::new(vendor.clone()))?;
+        let stock = IsoImage::from_source(Box::new(stock_view.clone()))?;
 
-        let mut sums = CrcTable::new(crc_table::data_ranges(&stock)?);
+        let mut crcs = CrcTable::new(crc_table::data_ranges(&stock)?);
         let (found, _) = copy::hash_and_scan(
-            &mut SourceReader::new(&vendor),
-            |bytes| sums.update(bytes),
+            &mut SourceReader::new(&stock_view),
+            |bytes| crcs.update(bytes),
             interrupt,
             phase,
         )?;
         if found != manifest.source.sha256 {
-            let names = sums.changed_files(&stock, &read_file(crc_table::CRC_TABLE_PATH)?);
+            let names = crcs.changed_files(&stock, &read_file(crc_table::CRC_TABLE_PATH)?);
             for &path in &names {
                 let moved = plan.moved.iter().find(|moved| moved.from == path);
                 findings.push(changed_file(moved.map_or(path, |moved| &moved.to)));

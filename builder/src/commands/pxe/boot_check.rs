@@ -42,8 +42,8 @@ pub struct NetbootCheckParams<'a> {
 /// Writes the file that the boot check fetches when it has found the installed system. The file
 /// lists the servers that reinstall anyway, and its download tells `serve` that a server boots its
 /// system.
-pub fn write_installed_signal(directory: &NetbootDir, register: &ServerList) -> Result<()> {
-    let machines = register.read()?;
+pub fn write_installed_signal(directory: &NetbootDir, server_list: &ServerList) -> Result<()> {
+    let machines = server_list.read()?;
     let mut text = "# Made by cias-builder.\n".to_owned();
     for (mac, _) in machines.iter().filter(|(_, machine)| machine.reinstall) {
         // Writing into a String cannot fail.

@@ -1,6 +1,6 @@
 //! `cias-builder write`: puts an ISO onto a USB drive, a card or a disk.
 //!
-//! [`candidates`] lists the disks, [`judge`] says why one is refused, [`device`] opens the chosen
+//! [`candidates`] lists the disks, [`safety`] says why one is refused, [`device`] opens the chosen
 //! one exclusively, and [`transfer`] writes and compares.
 
 mod candidates;

@@ -9,7 +9,7 @@ use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
 use cias_host::wait::Wait;
 use cias_machine::facts::disks::Disk;
-use cias_machine::facts::signatures::{Signature, SignatureKind as Signed};
+use cias_machine::facts::signatures::{Signature, SignatureKind};
 use cias_machine::install::preinstall::writers;
 use serde::Serialize;
 
@@ -91,7 +91,7 @@ fn refusal_from_facts(disk: &Disk, bytes: u64) -> Option<String> {
 
     // An encrypted disk belongs to nothing else, so its owner may overwrite it.
     let is_member =
-        |signature: &&Signature| signature.is_member() && signature.kind != Signed::Luks;
+        |signature: &&Signature| signature.is_member() && signature.kind != SignatureKind::Luks;
     let partitions = disk
         .partitions
         .iter()

@@ -102,7 +102,7 @@ impl DebPackage {
         for (path, entry) in &self.files {
             match &entry.content {
                 FileContent::Directory => {
-                    data.add(path, entry.mode, tar::EntryType::Directory, &[])?
+                    data.add(path, entry.mode, tar::EntryType::Directory, &[])?;
                 }
                 FileContent::Link(target) => data.add_link(path, target)?,
                 FileContent::Bytes(bytes) => {
