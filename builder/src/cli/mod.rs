@@ -202,7 +202,7 @@ Exit codes: 0 written; 3 ISO was not made by `build`, or was changed since;
 130 interrupted.
 
 Examples:
-  cias-builder reset cluster.iso --out vendor.iso")]
+  cias-builder reset cluster.iso --out stock.iso")]
     Reset(ResetArgs),
     /// Write an ISO to a USB drive
     ///

@@ -339,7 +339,7 @@ fn the_site_file_and_the_facts_decide_about_nics_and_role() {
             &except("bnx2"),
             one_disk(),
             &[],
-            "\nREFUSED   found no network port to use",
+            "\nREFUSED   found no NIC to use",
         ),
         (
             "no position of its own",

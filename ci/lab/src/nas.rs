@@ -89,7 +89,7 @@ impl<'n> Nas<'n> {
             Command::new("showmount").args(["--exports", "--no-headers", &self.address]);
         let answered = wait::until(START, || {
             if let Some(status) = server.try_wait()? {
-                bail!("the NAS ended ({status}): {} tells why", log.display());
+                bail!("the NAS ended ({status}): {} shows why", log.display());
             }
             let output = self.net.output(&list_exports.clone())?;
             Ok(output
@@ -101,7 +101,7 @@ impl<'n> Nas<'n> {
 
         ensure!(
             answered?.is_some(),
-            "no NAS at {} within {} s: {} tells why",
+            "no NAS at {} within {} s: {} shows why",
             self.address,
             START.as_secs(),
             log.display()

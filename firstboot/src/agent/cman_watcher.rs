@@ -60,7 +60,7 @@ fn restart_and_notify(system: &System) -> Result<()> {
     log::info!("agent: {subject}");
 
     let site = installed::load(&system.root)?;
-    let advice = format!("{COROSYNC_LOG} and /var/log/syslog on that node tell why it ended");
+    let advice = format!("{COROSYNC_LOG} and /var/log/syslog on that node show why it ended");
     let details = [format!(
         "to keep cman stopped until the next boot: `touch {}`",
         cman::KEEP_CMAN_STOPPED_MARKER

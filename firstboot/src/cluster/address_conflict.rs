@@ -286,7 +286,7 @@ fn wait_for_packet(link: &EthernetLink, remaining: Duration) -> Result<()> {
 
 /// The MAC addresses of all interfaces, since a bond may send with any of them.
 fn own_mac_addresses() -> Result<Vec<MacOctets>> {
-    let interfaces = nix::ifaddrs::getifaddrs().context("listing the network ports")?;
+    let interfaces = nix::ifaddrs::getifaddrs().context("listing the NICs")?;
     Ok(interfaces
         .filter_map(|interface| interface.address?.as_link_addr()?.addr())
         .collect())
@@ -304,8 +304,8 @@ fn conflict_message(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> Str
         String::new()
     };
     format!(
-        "{address} is this node's address and the machine with the network port {holder} answers for it: another site on this wire may use the same \
-         addresses; give one of the two sites other ones (network.founder and nodes.rows in site.toml) and install it anew, or take that machine off the wire{serial_hint}"
+        "{address} is this node's address and the machine with the NIC {holder} answers for it: another site on this wire may use the same \
+         addresses; give one of the two sites other ones (network.founder and nodes.rows in site.toml) and reinstall it, or take that machine off the wire{serial_hint}"
     )
 }
 

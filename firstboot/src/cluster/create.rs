@@ -70,7 +70,7 @@ impl CreateClusterStep {
         };
         Err(ErrorClass::TryLater.error(format!(
             "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `cman_tool status` and \
-             /var/log/cluster/corosync.log tell more",
+             /var/log/cluster/corosync.log show more",
             self.cluster_name,
             membership_steps::CLUSTER_VISIBLE_TIMEOUT.as_secs()
         )))

@@ -19,7 +19,7 @@ use crate::state::runtime;
 pub fn read(root: &Sysroot) -> Result<Ledger> {
     if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
-            "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: `service pve-cluster status` tells why",
+            "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: `service pve-cluster status` shows why",
         ));
     }
 

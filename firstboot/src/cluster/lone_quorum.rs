@@ -87,7 +87,7 @@ impl LoneQuorumRestorer {
             return Ok(());
         }
         Err(ErrorClass::TryLater.error(format!(
-            "`pvecm expected 1` did not bring the quorum back within {} s: `pvecm status` tells who votes; a removed node must be off, or installed anew",
+            "`pvecm expected 1` did not bring the quorum back within {} s: `pvecm status` shows who votes; a removed node must be off, or installed anew",
             QUORUM_TIMEOUT.as_secs()
 )))
     }

@@ -59,7 +59,7 @@ pub fn refusal(state: &MembershipState, name: &str) -> anyhow::Error {
     ErrorClass::Refused.error(match state {
         MembershipState::Foreign(other) => format!(
             "/etc/pve/cluster.conf: found the cluster {other:?}, wanted {name:?} (site.cluster_name) or none: a node is in one cluster; correct the \
-             site file, or install this node anew"
+             site file, or reinstall this node"
         ),
         _ => format!(
             "{}: this node was a member of a cluster and is in none now, wanted {name:?}: if it was taken out of it for good and is to come \
@@ -95,7 +95,7 @@ pub fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
         // Only the doctor can tell whether the nodes still have one history, so the restart is
         // left to the callers that consult it.
         return Err(ErrorClass::TryLater.error(
-            "cman has ended: the agent starts it again if that is safe, and `cias doctor` tells what stands in the way",
+            "cman has ended: the agent starts it again if that is safe, and `cias doctor` shows what stands in the way",
         ));
     }
 

@@ -150,10 +150,7 @@ pub fn format_plan(plan: &RunPlan) -> String {
         };
         append_line(&mut text, format_args!("{}{settled}", stage.name));
         if stage.name == journal::IDENTITY_STAGE {
-            append_line(
-                &mut text,
-                format_args!("  network ports: {}", plan.nic_summary),
-            );
+            append_line(&mut text, format_args!("  NICs: {}", plan.nic_summary));
         }
         for (index, step) in stage.steps.iter().enumerate() {
             let done = if step.todo.is_empty() {

@@ -200,9 +200,7 @@ fn keep_identity(
                 if comparison == HardwareMatch::SomeNicsReplaced
                     && ErrorClass::of(&error) != ErrorClass::Interrupted =>
             {
-                log::warn!(
-                    "some network ports were replaced, and the node is left as it is: {error:#}"
-                );
+                log::warn!("some NICs were replaced, and the node is left as it is: {error:#}");
             }
             result => result?,
         }
@@ -235,7 +233,7 @@ fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Re
     }
 
     let plan = node::plan_identity(site, system)?;
-    log::info!("network ports: {}", plan.nic_summary);
+    log::info!("NICs: {}", plan.nic_summary);
     if has_run {
         refuse_identity_change(&plan, journal)?;
     }
@@ -293,7 +291,7 @@ fn refuse_identity_change(plan: &IdentityPlan, journal: &Journal) -> Result<()> 
         None => "no identity".to_owned(),
     };
     Err(ErrorClass::Refused.error(format!(
-        "this node is settled as {} and {} now gives it {}: a node that has run keeps its identity; undo the change, or install the node anew",
+        "this node is settled as {} and {} now gives it {}: a node that has run keeps its identity; undo the change, or reinstall the node",
         show(settled),
         installed::SITE_FILE,
         show(plan.identity.as_ref())
@@ -304,7 +302,7 @@ fn run_provision_stage(system: &System, site: &LazySite, journal: &mut Journal) 
     pause::ensure_not_paused(&system.root)?;
     if !journal.state().has_identity() {
         return Err(ErrorClass::TryLater.error(
-            "who this node is must be settled first: `cias status` tells why it is not, `cias run --stage identity` tries again",
+            "who this node is must be settled first: `cias status` shows why it is not, `cias run --stage identity` tries again",
         ));
     }
 

@@ -29,7 +29,7 @@ pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String
             })?;
         let master = ElectorView::read_fresh(root).and_then(|view| view.leader()?.1.address);
         let master = master.ok_or_else(|| {
-            ErrorClass::TryLater.error("no elected Master is heard: `cias status` tells why")
+            ErrorClass::TryLater.error("no elected Master is heard: `cias status` shows why")
         })?;
 
         eprintln!(
@@ -49,7 +49,7 @@ pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String
 
         declare_dead(&site, master, name)?;
         Ok(format!(
-            "the Master takes the guests of {name} within a minute; a mail and its {MASTER_LOG} tell where they run"
+            "the Master takes the guests of {name} within a minute; a mail and its {MASTER_LOG} show where they run"
         ))
     })
 }

@@ -72,7 +72,7 @@ fn ask_elector(root: &Sysroot) -> Option<Result<ElectorView>> {
 
     let refusal = match view.filter(ElectorView::is_fresh) {
         None => {
-            "the election daemon of this node does not answer: `cias status` tells why".to_owned()
+            "the election daemon of this node does not answer: `cias status` shows why".to_owned()
         }
         Some(view) => match &view.vip_refusal {
             Some(reason) => format!("this node cannot be the Master: {reason}"),

@@ -41,12 +41,12 @@ fn refuse_package_mismatch(root: &Sysroot) -> Result<()> {
 fn current_view(root: &Sysroot) -> Result<ElectorView> {
     if !is_voting(root) {
         return Err(refused(
-            "the nodes do not vote yet, so the founder stays the Master: `cias status` tells why",
+            "the nodes do not vote yet, so the founder stays the Master: `cias status` shows why",
         ));
     }
     ElectorView::read_fresh(root).ok_or_else(|| {
         ErrorClass::TryLater
-            .error("the election daemon of this node does not answer: `cias status` tells why")
+            .error("the election daemon of this node does not answer: `cias status` shows why")
     })
 }
 
@@ -114,7 +114,7 @@ pub(super) fn refusal_of_switch(view: &ElectorView, id: MachineId) -> Option<Str
 
     if !view.is_voter(id) || target.is_leaving {
         return Some(format!(
-            "{name} has no vote, or shuts down: `cias status` there tells more"
+            "{name} has no vote, or shuts down: `cias status` there shows more"
         ));
     }
     target
@@ -232,7 +232,7 @@ fn wait_for_takeover(system: &System, id: MachineId, name: &str) -> Result<()> {
 
     ensure!(
         has_succeeded == Some(true),
-        "{name} has not become the Master: {MASTER_LOG} there tells why"
+        "{name} has not become the Master: {MASTER_LOG} there shows why"
     );
     Ok(())
 }

@@ -56,7 +56,7 @@ pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
         if !Wait::fast(system.runner, THAW_TIMEOUT).until(are_thawed)? {
             files::remove(&root.path(THAW_REQUEST))?;
             return Err(ErrorClass::TryLater.error(
-                "this node's election daemon has not thawed them: `cias status` tells why",
+                "this node's election daemon has not thawed them: `cias status` shows why",
             ));
         }
         Ok(format!(
@@ -69,7 +69,7 @@ pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
 fn view_if_safe(root: &Sysroot) -> Result<ElectorView> {
     let view = ElectorView::read_fresh(root).ok_or_else(|| {
         ErrorClass::TryLater
-            .error("this node's election daemon does not answer: `cias status` tells why")
+            .error("this node's election daemon does not answer: `cias status` shows why")
     })?;
 
     for (peer, heartbeat) in view

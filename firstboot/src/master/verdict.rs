@@ -50,7 +50,7 @@ impl MasterVerdict {
                 let when = age.map_or("before this boot".to_owned(), |age| format!("{age} s ago"));
                 Some(format!(
                     "the agent found out {when} for the last time whether this node may be Master, \
-                     and that holds for {VALID_FOR_SECONDS} s: `cias status` tells whether it runs, \
+                     and that holds for {VALID_FOR_SECONDS} s: `cias status` shows whether it runs, \
                      /var/log/cias/agent.log what keeps it"
                 ))
             }

@@ -53,7 +53,7 @@ impl RelayAction {
             Self::WriteTable => format!("write {PASSWORD_TABLE}"),
             Self::WriteMain => format!("set the relay in {MAIN_CF}"),
             Self::RemoveTable => format!("remove {PASSWORD_TABLE}"),
-            Self::Reload => "have postfix read its configuration anew".to_owned(),
+            Self::Reload => "have postfix read its configuration again".to_owned(),
         }
     }
 }
@@ -168,7 +168,7 @@ impl MailRelayStep {
         let mut warnings = Vec::new();
         if !root.is_process_running(PID_FILE, "master") {
             warnings.push(format!(
-                "postfix: found no process by {PID_FILE}, so that mails wait in its queue: `service postfix start`, and /var/log/mail.log tells why it ended"
+                "postfix: found no process by {PID_FILE}, so that mails wait in its queue: `service postfix start`, and /var/log/mail.log shows why it ended"
             ));
         }
 

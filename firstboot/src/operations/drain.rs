@@ -154,7 +154,7 @@ pub fn run(local_node: &LocalNode) -> Result<()> {
 
         if clock::since(last_progress_at) > DRAIN_STALL_TIMEOUT {
             return Err(ErrorClass::TryLater.error(
-                "no chunk was copied for an hour: `cias doctor` may tell why; `cias leave` goes on, \
+                "no chunk was copied for an hour: `cias doctor` may show why; `cias leave` goes on, \
                  `cias maintenance off` calls it off",
             ));
         }

@@ -94,7 +94,7 @@ impl Evacuation {
         let (guests, strays) = own_guests(local_node)?;
         for id in strays {
             plan.follow_ups.push(format!(
-                "guest {id} runs here but belongs to another node: `cias doctor` tells more"
+                "guest {id} runs here but belongs to another node: `cias doctor` shows more"
             ));
         }
         for guest in guests

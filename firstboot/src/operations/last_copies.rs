@@ -151,7 +151,7 @@ fn wait_for_copies(
             }
             (None, _) if is_stalled => {
                 return Err(refused(
-                    "MooseFS does not tell where its chunks are: `cias doctor` may tell why",
+                    "MooseFS does not tell where its chunks are: `cias doctor` may show why",
                 ));
             }
             _ => {}

@@ -123,7 +123,7 @@ impl LocalNode<'_> {
         let found = Wait::new(self.system.runner, timeout).until_some(|| Ok(check()))?;
         found.ok_or_else(|| {
             ErrorClass::TryLater.error(format!(
-                "waited {} s in vain for {what}: `cias doctor` may tell why, and the same command goes on",
+                "waited {} s in vain for {what}: `cias doctor` may show why, and the same command goes on",
                 timeout.as_secs()
             ))
         })
@@ -138,7 +138,7 @@ impl LocalNode<'_> {
         }
         if !is_voting(self.root) {
             return Err(refused(
-                "the nodes do not vote yet, so that nobody knows for sure which are alive: `cias status` tells why",
+                "the nodes do not vote yet, so that nobody knows for sure which are alive: `cias status` shows why",
             ));
         }
 
@@ -194,7 +194,7 @@ impl LocalNode<'_> {
         pause::ensure_not_paused(self.root)?;
         if self.proven_quorum().is_none() || !peers::refresh(self.root, &self.identity.name)? {
             return Err(ErrorClass::TryLater
-                .error("this node is in no cluster with quorum: `cias doctor` tells why"));
+                .error("this node is in no cluster with quorum: `cias doctor` shows why"));
         }
 
         let master = ElectorView::read_last(self.root)

@@ -270,7 +270,7 @@ fn explain_read_only_error(root: &Sysroot, error: anyhow::Error) -> anyhow::Erro
     }
 
     ErrorClass::Failed.error(format!(
-        "{} is on a read-only file system, where nothing can be remembered, so nothing was begun: `dmesg` tells whether the disk is failing; \
+        "{} is on a read-only file system, where nothing can be remembered, so nothing was begun: `dmesg` shows whether the disk is failing; \
          after `mount -o remount,rw /` start `cias run` again",
         root.path(STATE_DIR).display()
     ))
@@ -290,7 +290,7 @@ pub fn read_identity(root: &Sysroot) -> Result<NodeIdentity> {
     let identity = read(root)?.and_then(|state| state.identity);
     identity.ok_or_else(|| {
         ErrorClass::TryLater
-            .error("this server is no node of a cluster yet: `cias status` tells why")
+            .error("this server is no node of a cluster yet: `cias status` shows why")
     })
 }
 

@@ -17,7 +17,7 @@ pub const REJOIN_MARKER: &str = "/var/lib/cias/anew";
 /// Fails with the reason while one of the markers exists.
 pub fn ensure_not_paused(root: &Sysroot) -> Result<()> {
     let reason = if root.exists(LEFT_MARKER) {
-        "this server has left its cluster: install it anew to have it join again".to_owned()
+        "this server has left its cluster: reinstall it to have it join again".to_owned()
     } else if let Some(node) = root.read_trimmed(REBUILDING_MARKER) {
         format!(
             "the cluster is being rebuilt: if that was cut short, `cias rebuild` on {node} goes on"

@@ -162,7 +162,7 @@ fn status_lines(status: &NodeStatus) -> Vec<String> {
         lines.extend(status.wan_urls.iter().map(ToString::to_string));
     }
     if let Some(nics) = &status.nic_summary {
-        lines.push(format!("network ports: {nics}"));
+        lines.push(format!("NICs: {nics}"));
     }
 
     if let Some(step) = &status.step

@@ -332,7 +332,7 @@ impl fmt::Display for NodeStatus {
             write_line(out, format_args!("way out: {remedy}"))?;
         }
         if let Some(nics) = &self.nic_summary {
-            write_line(out, format_args!("network ports: {nics}"))?;
+            write_line(out, format_args!("NICs: {nics}"))?;
         }
 
         if let Some(vip) = &self.vip {

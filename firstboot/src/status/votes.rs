@@ -215,7 +215,7 @@ impl ElectionStatus {
                 .count();
             let mut warnings = Vec::new();
             if unheard > 0 {
-                warnings.push(format!("no election daemon is heard of {unheard} of the nodes: `cias status` there tells why"));
+                warnings.push(format!("no election daemon is heard of {unheard} of the nodes: `cias status` there shows why"));
             }
             return Self {
                 warnings,

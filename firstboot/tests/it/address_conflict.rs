@@ -45,7 +45,7 @@ fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
     let found = server.wait_for("the refusal", |published| published["run"].is_string());
     let run = found["run"].as_str().unwrap();
     assert!(
-        run.contains("10.254.0.1 is this node's address and the machine with the network port 52:54:00:00:02:01 answers"),
+        run.contains("10.254.0.1 is this node's address and the machine with the NIC 52:54:00:00:02:01 answers"),
         "{run}"
     );
     let calls = server.node.read("calls");

@@ -85,7 +85,7 @@ fn nics_that_lead_to_no_lan_are_not_bonded_and_every_report_says_why() {
     let node = Node::new("fresh-node", PINNED_FOUNDER);
     put(&node, CONTROLLER);
     put_functions(&node);
-    let wanted = "network ports: eth0, eth1; not used: eth2, eth3 (a virtual function, which is a guest's part of another port), usb0 (cdc_ether links";
+    let wanted = "NICs: eth0, eth1; not used: eth2, eth3 (a virtual function, which is a guest's part of another port), usb0 (cdc_ether links";
     let (plan, _) = node.assert_exit(0, &["plan"]);
     assert!(plan.contains(&format!("\nidentity\n  {wanted}")), "{plan}");
     let (_, stderr) = node.assert_exit(0, &IDENTITY);
@@ -192,7 +192,7 @@ fn a_server_without_a_usable_nic_lists_those_that_it_has() {
         &format!("{PINNED_FOUNDER}[network.ports]\nexcept = [\"virtio_net\"]\n"),
     );
     let (_, stderr) = node.assert_exit(1, &IDENTITY);
-    let wanted = "found no network port to use, wanted at least one: none; not used: eth0, eth1 (network.ports.except has virtio_net)";
+    let wanted = "found no NIC to use, wanted at least one: none; not used: eth0, eth1 (network.ports.except has virtio_net)";
     assert!(stderr.contains(wanted), "{stderr}");
     assert!(!node.read("etc/network/interfaces").contains("bond0"));
 }
@@ -231,7 +231,7 @@ fn a_name_left_by_a_failed_rename_is_repaired_before_the_nic_is_used() {
     );
     let (_, stderr) = node.assert_exit(0, &IDENTITY);
     assert!(
-        stderr.contains("the network port rename7 is eth2 from now on"),
+        stderr.contains("the NIC rename7 is eth2 from now on"),
         "{stderr}"
     );
     assert!(

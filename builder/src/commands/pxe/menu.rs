@@ -163,7 +163,7 @@ pub const MENU_AFTER_BOOT_CHECK: &str = "looked.ipxe";
 pub fn ipxe_start_script(server: &str) -> String {
     format!(
         "#!ipxe\ndhcp || goto no\nchain http://{server}/{MENU_AFTER_BOOT_CHECK} || goto no\nexit\n:no\n\
-         echo CIAS: iPXE can't load here. If it has no driver for the network card, start pxe serve with --pxelinux MAC.\n\
+         echo CIAS: iPXE can't load here. If it has no driver for the NIC, start pxe serve with --pxelinux MAC.\n\
          sleep 20\nexit\n"
     )
 }

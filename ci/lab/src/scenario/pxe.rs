@@ -249,7 +249,7 @@ impl Serve {
         })?;
         ensure!(
             begun.is_some(),
-            "`pxe serve` did not begin: {} tells why",
+            "`pxe serve` did not begin: {} shows why",
             errors.display()
         );
         Ok(serve)

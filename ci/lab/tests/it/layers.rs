@@ -71,7 +71,7 @@ fn each_layer_uses_only_those_below_it() {
 #[test]
 fn only_the_platform_names_its_programs_and_paths() {
     // Each is the start of a string literal, so advice in a message may still name a command.
-    const PLATFORM_LITERALS: [&str; 14] = [
+    const PLATFORM_LITERALS: [&str; 13] = [
         "\"/etc/pve/",
         "\"/etc/pve\"",
         "\"/etc/init.d/",
@@ -85,7 +85,6 @@ fn only_the_platform_names_its_programs_and_paths() {
         "\"vzctl\"",
         "\"vzdump\"",
         "\"pvesm\"",
-        "\"vma\"",
     ];
 
     let mut violations = Vec::new();

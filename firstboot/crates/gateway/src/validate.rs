@@ -161,7 +161,7 @@ fn check_wan(router: &RouterConfig, findings: &Findings) {
     };
     claims.extend(router.machines.iter().filter_map(direct));
 
-    let mut addresses = UniqueClaims::new(findings, "an outside address of its own");
+    let mut addresses = UniqueClaims::new(findings, "a WAN address of its own");
     for (path, address) in claims {
         if !wan.has_host_address(address) {
             let wanted = format!("an address in {wan}, the network of external.pve");
@@ -290,11 +290,11 @@ fn report_missing_wan_address(machine: &MachineRow, findings: &Findings) {
     let (key, found) = match machine.kind {
         MachineKind::Vm(vmid) if machine.direct.is_none() => (
             format!("external.vm.{}", vmid.index()),
-            format!("{vmid}, whose index has no outside address"),
+            format!("{vmid}, whose index has no WAN address"),
         ),
         MachineKind::Nas if !machine.ports.is_empty() => (
             "external.nas".into(),
-            "ports of a NAS, and no outside address for them".into(),
+            "ports of a NAS, and no WAN address for them".into(),
         ),
         _ => return,
     };

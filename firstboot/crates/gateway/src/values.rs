@@ -77,7 +77,7 @@ pub fn device(text: &str) -> Validated<String> {
         && text
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    accept_if(is_valid, text, "the name of a network card, such as lan0")
+    accept_if(is_valid, text, "the name of a NIC, such as lan0")
 }
 
 /// A netmask, returned as its prefix length.

@@ -89,7 +89,7 @@ impl<'r> VersionStore<'r> {
     pub fn shared(root: &'r Sysroot) -> Result<Self> {
         if !pmxcfs::is_mounted(root) {
             return Err(ErrorClass::TryLater
-                .error("/etc/pve is not mounted: `service pve-cluster status` tells why"));
+                .error("/etc/pve is not mounted: `service pve-cluster status` shows why"));
         }
         Ok(Self {
             root,

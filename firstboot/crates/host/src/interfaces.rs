@@ -19,7 +19,7 @@ pub fn lan_interface(root: &Sysroot) -> Result<&'static str, String> {
     let name = if is_bridged { BRIDGE } else { BOND };
     let Some(flags) = root.read_trimmed(&format!("/sys/class/net/{name}/flags")) else {
         return Err(format!(
-            "there is no {name} yet, which `cias run --stage identity` sets up: `cias status` tells how far that is"
+            "there is no {name} yet, which `cias run --stage identity` sets up: `cias status` shows how far that is"
         ));
     };
     if !is_up(&flags) {

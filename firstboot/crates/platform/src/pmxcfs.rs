@@ -149,7 +149,7 @@ pub fn require_mounted(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(
-        "/etc/pve: found it not mounted, wanted the cluster's file system: `service pve-cluster status` tells why",
+        "/etc/pve: found it not mounted, wanted the cluster's file system: `service pve-cluster status` shows why",
     ))
 }
 

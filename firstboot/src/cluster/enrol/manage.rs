@@ -70,7 +70,7 @@ pub fn set_approval(root: &Sysroot, selector: &str, approval: Approval) -> Resul
     let is_member = server.ledger_state == LedgerState::Member.name();
     Ok(match approval {
         Approval::Denied if is_member => format!(
-            "{name} is denied, and has joined already: it stays in the cluster, and may not join it anew"
+            "{name} is denied, and has joined already: it stays in the cluster, and may not join it again"
         ),
         Approval::Denied => format!("{name} is denied, until `cias enrol approve {name}`"),
         _ if site.enrol.mode == "approve" => {

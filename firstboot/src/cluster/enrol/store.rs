@@ -21,7 +21,7 @@ struct WindowFile {
 pub fn read(root: &Sysroot) -> Result<EnrolmentState> {
     if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
-            "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: `service pve-cluster status` tells why",
+            "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: `service pve-cluster status` shows why",
         ));
     }
 
@@ -88,7 +88,7 @@ pub fn save_admitted_key(root: &Sysroot, machine: MachineId, key: &str) -> Resul
 fn write_durably(root: &Sysroot, file: &str, value: &impl Serialize) -> Result<()> {
     if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
-            "the cluster's file system is not mounted at /etc/pve, so nothing can be kept: `service pve-cluster status` tells why",
+            "the cluster's file system is not mounted at /etc/pve, so nothing can be kept: `service pve-cluster status` shows why",
         ));
     }
 

@@ -172,7 +172,7 @@ impl JoinClusterStep {
             &failure
         };
         let mut reason = format!(
-            "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {output}; /var/log/cluster/corosync.log tells more",
+            "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {output}; /var/log/cluster/corosync.log shows more",
             welcome.address, welcome.master,
         );
         if rollback::is_needed(&system.root) {

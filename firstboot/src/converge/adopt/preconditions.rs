@@ -73,7 +73,7 @@ impl ServerSurvey {
 
         refusals.extend(already_node_refusal(&self.journal));
         for path in &self.cluster_files {
-            refusals.push(format!("{path}: found it, wanted a node that is in no cluster: take it out of its cluster, or install it anew"));
+            refusals.push(format!("{path}: found it, wanted a node that is in no cluster: take it out of its cluster, or reinstall it"));
         }
 
         match &self.guests {
@@ -135,7 +135,7 @@ fn configured_addresses(text: &str) -> Vec<Ipv4Addr> {
 pub fn already_node_refusal(journal: &JournalState) -> Option<String> {
     let identity = journal.identity.as_ref()?;
     Some(format!(
-        "this server is already {} with {}: `cias status` tells how far it is, and `cias run` goes on",
+        "this server is already {} with {}: `cias status` shows how far it is, and `cias run` goes on",
         identity.fqdn, identity.address
     ))
 }

@@ -166,7 +166,7 @@ pub fn refuse_moved_disk(ids: &ServerIds, known: &JournalState) -> Result<()> {
     };
     Err(ErrorClass::Refused.error(format!(
         "{} is another machine's: found {}, wanted one of {}{serial_hint}; two servers as {} would fight over {}: if this disk moved here for good, \
-         `cias run --again` keeps its name and address, else install this server anew",
+         `cias run --again` keeps its name and address, else reinstall this server",
         journal::JOURNAL_FILE,
         ids.hardware_ids.join(", "),
         known.hardware_ids.join(", "),
@@ -185,7 +185,7 @@ pub fn require_same_server(
     refuse_moved_disk(&ids, known)?;
     if compare_hardware(known, &ids) == HardwareMatch::AllNicsReplaced {
         return Err(ErrorClass::TryLater.error(format!(
-            "this server has other network ports than {} knows: `cias run --stage identity`, which each boot begins with, takes them or tells why not",
+            "this server has other NICs than {} knows: `cias run --stage identity`, which each boot begins with, takes them or shows why not",
             journal::JOURNAL_FILE
         )));
     }
@@ -253,7 +253,7 @@ pub fn switch_to_new_nics(
         ),
     };
     log::info!(
-        "identity: {} has other network ports, with the serial number and the system disk that it had: {taken}, before {before}",
+        "identity: {} has other NICs, with the serial number and the system disk that it had: {taken}, before {before}",
         identity.fqdn
     );
     Ok(())
@@ -280,9 +280,9 @@ fn identity_lost_error(all_new: bool, now: &str, before: &str) -> anyhow::Error 
 ));
     }
     ErrorClass::Refused.error(format!(
-        "this server has the serial number and the system disk that {} knows, and other network ports: found {now}, before {before}; with these \
+        "this server has the serial number and the system disk that {} knows, and other NICs: found {now}, before {before}; with these \
          {site_file} does not give it the identity that it has: if its main board was replaced, put one of the new addresses where the file names an \
-         old one, and run `cias run` again; if the disk came out of another server of the same chassis, install this server anew",
+         old one, and run `cias run` again; if the disk came out of another server of the same chassis, reinstall this server",
         journal::JOURNAL_FILE
 ))
 }

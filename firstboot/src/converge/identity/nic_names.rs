@@ -82,9 +82,9 @@ pub fn repair_leftover_names(system: &System) {
     for (nic, name) in with_final_names(&facts.nics).filter(|(nic, name)| nic.name != *name) {
         let rename = Command::new("ip").args(["link", "set", "dev", &nic.name, "name", &name]);
         match system.runner.run(&rename) {
-            Ok(_) => log::info!("the network port {} is {name} from now on", nic.name),
+            Ok(_) => log::info!("the NIC {} is {name} from now on", nic.name),
             Err(error) => log::warn!(
-                "the network port {} is not used before it has a proper name, which is {name} from the next boot on; then `cias run \
+                "the NIC {} is not used before it has a proper name, which is {name} from the next boot on; then `cias run \
                  --stage identity --again` takes it in: {error:#}",
                 nic.name
             ),

@@ -290,7 +290,7 @@ fn master_findings(me: &str, answered: &[ReportingNode], is_majority_lost: bool)
         ];
     }
 
-    let message = "its election daemon hears no Master, so that its guests may be frozen: `cias status` there tells why";
+    let message = "its election daemon hears no Master, so that its guests may be frozen: `cias status` there shows why";
     without_master
         .into_iter()
         .map(|name| Finding::new(FindingKind::NoMaster, name, message))

@@ -159,7 +159,7 @@ pub fn frozen_by_heartbeat(node: &str, heartbeat: &Heartbeat) -> Option<Finding>
     if frozen.is_empty() {
         return None;
     }
-    let message = describe_frozen(&frozen, "`cias status` there tells why");
+    let message = describe_frozen(&frozen, "`cias status` there shows why");
     Some(Finding::new(FindingKind::Frozen, node, message))
 }
 

@@ -382,7 +382,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
         } else if !has_vote {
             Some("it has no vote: a Master gives it one")
         } else if self.report.steps_aside_for.is_some() {
-            Some("it leaves the role to a healthier node: /var/log/cias/master.log tells why")
+            Some("it leaves the role to a healthier node: /var/log/cias/master.log shows why")
         } else if self.serving_term.is_some() {
             // A node that already serves needs no failover manager.
             None

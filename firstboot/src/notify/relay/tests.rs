@@ -70,7 +70,7 @@ fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
         todo,
         [
             "set the relay in /etc/postfix/main.cf",
-            "have postfix read its configuration anew"
+            "have postfix read its configuration again"
         ]
     );
     let wanted = STOCK_MAIN_CF.replace("relayhost =", "relayhost = [mail.example.com]:25")

@@ -66,7 +66,7 @@ fn restore_and_start(local_node: &LocalNode, guest: &LocalGuest) -> Result<Optio
     } = guest;
     anyhow::ensure!(
         !guest.is_on_moosefs || is_moosefs_mounted(root),
-        "it stays off, as MooseFS is not mounted: `cias doctor` tells why"
+        "it stays off, as MooseFS is not mounted: `cias doctor` shows why"
     );
 
     let file = kind.config_file(me, id);

@@ -115,7 +115,7 @@ fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
     if !is_moosefs_mounted(root) {
         return Err(ErrorClass::TryLater.error(format!(
             "{ARCHIVE_DIR}: found MooseFS not mounted, wanted the archives of the gateway: `cias \
-             status` tells why it is not"
+             status` shows why it is not"
         )));
     }
     if is_backup_running(root) {

@@ -116,7 +116,7 @@ impl SetupStep {
                 format!("the guest {GATEWAY_VM_ID} does not let {vip} in at {address} ({why})");
             return match gateway.kind {
                 GatewayKind::Appliance => {
-                    Err(ErrorClass::Failed.error(format!("{found}: its console may tell why")))
+                    Err(ErrorClass::Failed.error(format!("{found}: its console may show why")))
                 }
                 GatewayKind::Zentyal3 => Ok(Err(format!(
                     "{found}: log in once from here by `ssh -b {vip} ACCOUNT@{address}`, add the \

@@ -197,7 +197,7 @@ fn unclear_situations_are_left_alone_with_a_warning() {
 #[test]
 fn a_gateway_that_lets_nobody_in_keeps_no_other_guest_from_starting() {
     for (kind, has_others, wanted) in [
-        ("appliance", false, Err("its console may tell why")),
+        ("appliance", false, Err("its console may show why")),
         ("appliance", true, Ok("`cias run` tries again")),
         ("zentyal3", false, Ok("add the line `public` to root's")),
     ] {

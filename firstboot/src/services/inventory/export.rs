@@ -86,7 +86,7 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
     if !wanted.has_shared_dir {
         return Err(ErrorClass::TryLater.error(format!(
             "{SHARED_INVENTORY_DIR}: found MooseFS not mounted, wanted it there, too; \
-             {LOCAL_INVENTORY_DIR} is up to date on {count} other nodes: `cias status` tells why \
+             {LOCAL_INVENTORY_DIR} is up to date on {count} other nodes: `cias status` shows why \
              it is not mounted"
         )));
     }

@@ -165,7 +165,7 @@ fn control(system: &System, action: ServiceAction) -> Result<()> {
     };
     Err(ErrorClass::Failed.error(format!(
         "{KEEPALIVED_SERVICE}: {found} {} s after `service {KEEPALIVED_SERVICE} {}` (which said: \
-         {stderr}), wanted {wanted}: /var/log/syslog and `{KEEPALIVED_PROGRAM} -n -l -D` tell why",
+         {stderr}), wanted {wanted}: /var/log/syslog and `{KEEPALIVED_PROGRAM} -n -l -D` show why",
         START_STOP_TIMEOUT.as_secs(),
         action.as_str()
     )))

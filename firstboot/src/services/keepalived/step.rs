@@ -288,7 +288,7 @@ impl ConfigureKeepalived {
         let current = CurrentSetup::read(&system.root)?;
         if wanted.is_some() && !current.has_bridge {
             warnings.push(format!(
-                "keepalived: found no network port {BRIDGE}, without which it is neither started \
+                "keepalived: found no interface {BRIDGE}, without which it is neither started \
                  nor told to read its configuration: `ifup {BRIDGE}` brings the port up or says \
                  why not, then `cias run` goes on"
             ));

@@ -51,7 +51,7 @@ pub fn collect_evidence(system: &System, identity: &NodeIdentity) -> Result<Meta
     if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so that nobody knows whether \
-             there is metadata: `service pve-cluster status` tells why",
+             there is metadata: `service pve-cluster status` shows why",
         ));
     }
 
@@ -89,7 +89,7 @@ fn add_other_nodes(
     if !nodes.contains_key(&identity.name) {
         return Err(ErrorClass::TryLater.error(format!(
             "{}: found {} not among the nodes, wanted to know all that may have metadata: \
-             `pvecm status` tells why",
+             `pvecm status` shows why",
             pmxcfs::MEMBERS_FILE,
             identity.name
         )));

@@ -179,7 +179,7 @@ impl MfsDaemon {
         let stderr = output.failure();
         Err(ErrorClass::Failed.error(format!(
             "{name}: `{name} {action}` did not succeed (it said: {}), wanted it to {}: \
-             /var/log/syslog tells more",
+             /var/log/syslog shows more",
             if stderr.is_empty() {
                 "no error"
             } else {

@@ -97,7 +97,7 @@ fn a_file_with_findings_or_one_that_a_program_refuses_changes_nothing() {
         .fails(3, "vm.vmid: found 200");
     world
         .apply(&newer().replace("wan0", "wan7"))
-        .fails(1, "no network card wan7");
+        .fails(1, "no NIC wan7");
     world
         .apply(&newer().replace("\"appliance\"", "\"zentyal3\""))
         .fails(3, "site.mode");

@@ -272,12 +272,7 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
         "the gateway itself",
     ),
     ("\"wan0\"", "\"lan0\"", "wan.device", "another NIC"),
-    (
-        "\"wan0\"",
-        "'wan0\" accept'",
-        "wan.device",
-        "a network card",
-    ),
+    ("\"wan0\"", "'wan0\" accept'", "wan.device", "a NIC"),
     ("255.255.255.0", "255.0.255.0", "wan.netmask", "a netmask"),
     (
         "192.168.0.0/16",

@@ -77,7 +77,7 @@ fn the_address_scripts_are_idempotent_and_refuse_bad_arguments() {
     let world = World::with(EXAMPLE);
     refuses_wrong_calls(&world);
     script(&world, "setup_ip_nas.sh 192.168.56.113 255.255.0.0").fails(3, "wanted 255.255.255.0");
-    script(&world, "setup_ip_vm.sh 10 -").fails(3, "10501, whose index has no outside address");
+    script(&world, "setup_ip_vm.sh 10 -").fails(3, "10501, whose index has no WAN address");
     for line in [
         "setup_ip_proxmox.sh 192.168.56.112 255.255.255.0 192.168.56.50",
         "setup_ip_nas.sh 192.168.56.113 255.255.255.0",

@@ -27,7 +27,7 @@ pub fn require_nics(nics: &[&NicPlan]) -> Result<()> {
     for nic in nics {
         if nix::net::if_::if_nametoindex(&*nic.device).is_err() {
             anyhow::bail!(
-                "found no network card {}, wanted those of lan.device and wan.device",
+                "found no NIC {}, wanted those of lan.device and wan.device",
                 nic.device
             );
         }

@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use crate::outcome::ErrorClass;
 
 /// The error of a write without quorum.
-pub const NO_QUORUM_MESSAGE: &str = "the cluster has no quorum, so /etc/pve cannot be written: switch on more of its nodes, `pvecm status` counts them";
+pub const NO_QUORUM_MESSAGE: &str = "the cluster has no quorum, so /etc/pve cannot be written: power on more of its nodes, `pvecm status` counts them";
 
 /// The error for a failed change at `path`. Below `/etc/pve`, the transient ones are
 /// [`ErrorClass::TryLater`].
@@ -26,13 +26,13 @@ pub fn classify_write_error(path: &Path, error: io::Error) -> anyhow::Error {
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EACCES) => ErrorClass::TryLater.error(NO_QUORUM_MESSAGE),
         Some(Errno::EBUSY) => ErrorClass::TryLater.error(format!(
-            "pmxcfs has no contact with the cluster ({error}): `cias doctor` tells why"
+            "pmxcfs has no contact with the cluster ({error}): `cias doctor` shows why"
         )),
         Some(Errno::EPERM) => ErrorClass::TryLater.error(format!(
             "a node joined or dropped out of the cluster just then ({error}): try again"
         )),
         None if error.kind() == ErrorKind::NotConnected => {
-            ErrorClass::TryLater.error("/etc/pve is not mounted: `cias doctor` tells why")
+            ErrorClass::TryLater.error("/etc/pve is not mounted: `cias doctor` shows why")
         }
         _ => error.into(),
     }

@@ -71,7 +71,7 @@ impl ServerFacts {
             )));
         }
         Err(ErrorClass::Failed.error(format!(
-            "found no network port to use, wanted at least one: {}; network.ports.also in site.toml takes one in",
+            "found no NIC to use, wanted at least one: {}; network.ports.also in site.toml takes one in",
             nic_rules::describe_nics(&self.nics)
         )))
     }

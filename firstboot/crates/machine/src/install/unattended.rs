@@ -40,7 +40,7 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
 
     let (payload, site) = preinstall::read_site_region(&options.region)?;
     let facts = ServerFacts::gather_with_rules(&root, &runner, &site.network.ports);
-    log::info!("network ports: {}", nic_rules::describe_nics(&facts.nics));
+    log::info!("NICs: {}", nic_rules::describe_nics(&facts.nics));
 
     let decision = preinstall::decide(&system, &source, &facts.hardware_id(), options)?;
     if options.dry_run {

@@ -31,7 +31,7 @@ pub fn start_and_wait(system: &System) -> Result<()> {
     let failure = start_cman(system)?;
     ensure!(
         !has_exited(root),
-        "cman does not start ({failure}): {COROSYNC_LOG} tells why"
+        "cman does not start ({failure}): {COROSYNC_LOG} shows why"
     );
 
     let has_reconnected = liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
@@ -39,7 +39,7 @@ pub fn start_and_wait(system: &System) -> Result<()> {
     })?;
     if !has_reconnected {
         return Err(ErrorClass::TryLater
-            .error("cman runs again, but /etc/pve takes no writes yet: `cias doctor` tells why"));
+            .error("cman runs again, but /etc/pve takes no writes yet: `cias doctor` shows why"));
     }
     Ok(())
 }

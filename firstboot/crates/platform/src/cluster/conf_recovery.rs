@@ -87,6 +87,6 @@ fn require_this_node(root: &Sysroot, text: &str) -> Result<()> {
     }
     Err(ErrorClass::Refused.error(format!(
         "{LOCAL_COPY}: found no node {name}, wanted the cluster's list of nodes, from which {CLUSTER_CONF} could be put back: `pvecm nodes` shows who is in the \
-         cluster, and a person writes the file anew"
+         cluster, and a person rewrites the file"
     )))
 }

@@ -46,7 +46,7 @@ fn wait_for_mount(system: &System) -> Result<()> {
         .until(|| Ok(matches!(Members::read(&system.root), Ok(Some(_)))))?;
     if !is_mounted {
         return Err(ErrorClass::TryLater.error(
-"the cluster's file system is not mounted at /etc/pve: `service pve-cluster status` and /var/log/syslog tell why",
+"the cluster's file system is not mounted at /etc/pve: `service pve-cluster status` and /var/log/syslog show why",
 ));
     }
     Ok(())

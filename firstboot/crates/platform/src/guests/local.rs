@@ -145,7 +145,7 @@ pub fn running_guests(system: &System, kind: GuestKind) -> Result<BTreeSet<u32>>
         .run(&commands::list(kind).timeout(LIST_TIMEOUT))?;
     if output.stderr.contains(PMXCFS_UNREACHABLE) {
         return Err(ErrorClass::TryLater.error(
-            "Proxmox VE cannot list the guests, because pmxcfs does not answer: `cias doctor` tells why",
+            "Proxmox VE cannot list the guests, because pmxcfs does not answer: `cias doctor` shows why",
         ));
     }
     pmxcfs::require_mounted(&system.root)?;

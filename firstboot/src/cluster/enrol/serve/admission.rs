@@ -53,7 +53,7 @@ impl AdmissionRefusal {
     }
 }
 
-const REINSTALL_REMEDY: &str = "install the node anew, with cias.reinstall on the kernel line of its install media: it then asks for a new identity";
+const REINSTALL_REMEDY: &str = "reinstall the node, with cias.reinstall on the kernel line of its install media: it then asks for a new identity";
 
 /// Returns the server's entry in the ledger and its key if it may join, else the refusal.
 pub fn decide_admission(
@@ -71,7 +71,7 @@ pub fn decide_admission(
             "online",
             format!(
                 "the cluster sees {name} online already, and a machine in it has nothing to ask for: if this is another machine with the same \
-                 NIC, one of the two must go; if it is {name} itself, `cias status` there tells how far it is"
+                 NIC, one of the two must go; if it is {name} itself, `cias status` there shows how far it is"
             ),
         ));
     }

@@ -147,7 +147,7 @@ impl MasterSession<'_> {
         let members =
             Members::read(root)?.context("the cluster's file system is not mounted at /etc/pve")?;
         let address = members.nodes.get(&members.own_name).and_then(|node| node.ip).with_context(|| {
-            format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it look anew", pmxcfs::MEMBERS_FILE)
+            format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it check again", pmxcfs::MEMBERS_FILE)
         })?;
 
         let host_keys: Vec<String> = root

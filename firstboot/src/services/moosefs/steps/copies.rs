@@ -196,8 +196,7 @@ fn wait_for_own_chunkserver(
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(format!(
-        "the metadata server does not know the chunkserver of {} yet: /var/log/syslog tells \
-         why{}; it is tried again",
+        "the metadata server does not know the chunkserver of {} yet: /var/log/syslog shows why{}; it is tried again",
         node.identity.address,
         metaid_hint(system)
     )))

@@ -84,7 +84,7 @@ fn broken_disk_warning(disk: &DataDisk) -> Option<String> {
         ),
     };
     Some(format!(
-        "MooseFS: found {} {found}, wanted it writable: it {consequence}; `dmesg` tells why, \
+        "MooseFS: found {} {found}, wanted it writable: it {consequence}; `dmesg` shows why, \
          replace the disk if it is broken",
         disk.mount_point
     ))

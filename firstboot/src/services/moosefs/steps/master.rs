@@ -49,7 +49,7 @@ fn require_vip(node: &StepContext) -> Result<()> {
     }
     Err(ErrorClass::TryLater.error(format!(
         "the Master's address {vip} is not on this node, so that no metadata server runs here: \
-         `cias check-master` and /var/log/syslog tell why"
+         `cias check-master` and /var/log/syslog show why"
     )))
 }
 

@@ -48,7 +48,7 @@ fn restart_to_save_changes(system: &System) -> Result<()> {
         let found = version.map_or("no file".to_owned(), |version| format!("version {version}"));
         return Err(ErrorClass::Failed.error(format!(
             "{MFS_DATA_DIR}/{}: found {found} after mfsmaster has ended, wanted the first changes \
-             in it: /var/log/syslog tells why",
+             in it: /var/log/syslog shows why",
             metadata::SAVED_FILE
         )));
     }

@@ -58,10 +58,10 @@ impl fmt::Display for NotLive {
             Self::ReadOnly => out.write_str(pmxcfs::NO_QUORUM_MESSAGE),
             Self::Frozen(error) => write!(
                 out,
-                "/etc/pve shows quorum but takes no writes ({error}), so its files may be old: `cias doctor` tells why"
+                "/etc/pve shows quorum but takes no writes ({error}), so its files may be old: `cias doctor` shows why"
             ),
             Self::Hangs => out.write_str(
-                "a write to /etc/pve hangs, as it does for some seconds after a node has died: if that lasts, `cias doctor` tells why",
+                "a write to /etc/pve hangs, as it does for some seconds after a node has died: if that lasts, `cias doctor` shows why",
             ),
         }
     }
