@@ -18,7 +18,7 @@ use cias_platform::cluster::conf;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::list::GuestList;
-use cias_platform::guests::{GuestKind, local};
+use cias_platform::guests::{GuestKind, commands, local};
 use cias_site::BackupConfig;
 use transcripts::Record;
 
@@ -300,10 +300,20 @@ fn the_error_of_a_failed_task_has_the_reason_from_stdout() {
         ("qmrestore", 103, "short vma extent"),
         ("vzdump", 72, "unable to find VM '100'"),
     ] {
-        let error = record(file, line)
-            .run(&Command::new(file))
-            .unwrap_err()
-            .to_string();
+        let command = match file {
+            "qm" => commands::migrate(GuestKind::Vm, 100, "b"),
+            "pvectl" => commands::migrate(GuestKind::Container, 100, "b"),
+            "qmrestore" => commands::restore_vm(
+                "a.vma",
+                100,
+                commands::RestoreOptions {
+                    storage: None,
+                    new_macs: false,
+                },
+            ),
+            _ => commands::back_up(100, "local"),
+        };
+        let error = record(file, line).run(&command).unwrap_err().to_string();
         assert!(error.contains(reason), "{file}.txt:{line}: {error}");
     }
 }

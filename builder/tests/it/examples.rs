@@ -33,7 +33,7 @@ fn each_example_site_passes_check_without_a_warning() {
         assert!(init.status.success(), "{init:?}");
         fs::copy(&example, bench.path().join("site.toml")).unwrap();
 
-        let check = bench.run(&["check", "site.toml", "--iso", "in.iso"]);
+        let check = bench.run(&["check", "site.toml"]);
         assert!(check.status.success(), "{}: {check:?}", example.display());
         assert!(
             !String::from_utf8_lossy(&check.stderr).contains("warning"),

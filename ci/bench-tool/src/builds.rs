@@ -6,33 +6,33 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use cias_host::files;
 
-use crate::line::{Goal, Line, Unit, median, range, shown};
-use crate::loops::{Loop, Mount, run};
-use crate::site::Programs;
-use crate::standin::Standin;
-use crate::throttle::Throttle;
+use crate::line::{Goal, Measurement, Unit, format_figure, format_range, median};
+use crate::loops::{LoopDevice, MountedFileSystem, run_program};
+use crate::site::ProgramsUnderTest;
+use crate::standin::StandinImage;
+use crate::throttle::WriteThrottle;
 use crate::{measure, report};
 
 const PART: &str = "build";
 
 /// Goal: the ratio of a build's time to that of its bottleneck. A build copies and hashes in
 /// parallel, so the bottleneck is the slower of the two; after a reflink it is the hash.
-const LIMIT_GOAL: f64 = 1.15;
+const BOTTLENECK_RATIO_GOAL: f64 = 1.15;
 /// Goal: the peak memory of a build, in bytes.
 const MEMORY_GOAL: f64 = 64.0 * 1024.0 * 1024.0;
 /// The size of a test file system: three images and some free space.
-const GROUND_BYTES: u64 = 4 << 30;
+const FILE_SYSTEM_SIZE: u64 = 4 << 30;
 
 /// A command to measure.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum BuildWorkload {
     Copy,
     /// OpenSSL's SHA-256 of the image.
-    Hash(Processor),
+    Hash(CpuFeatures),
     /// `cias-builder build`, with or without `--sha256`.
     Build {
         known: bool,
-        on: Processor,
+        on: CpuFeatures,
     },
     /// A full rewrite by xorriso.
     Rewrite,
@@ -40,33 +40,37 @@ enum Kind {
 
 /// Which instructions a program may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Processor {
+enum CpuFeatures {
     /// Everything that this CPU has.
-    Whole,
+    All,
     /// Everything but the SHA extensions, which many CPUs lack.
-    Plain,
+    WithoutSha,
 }
 
-impl Processor {
+impl CpuFeatures {
     /// The environment that selects this for both OpenSSL and the builder; see `OPENSSL_ia32cap(3)`.
-    fn variables(self) -> &'static [&'static str] {
+    fn environment(self) -> &'static [&'static str] {
         match self {
-            Self::Whole => &[],
-            Self::Plain => &["OPENSSL_ia32cap=:~0x20000000"],
+            Self::All => &[],
+            Self::WithoutSha => &["OPENSSL_ia32cap=:~0x20000000"],
         }
     }
 }
 
 /// Runs the workloads in one directory.
-struct Ring<'a> {
-    programs: &'a Programs,
-    image: Standin,
+struct BuildBench<'a> {
+    programs: &'a ProgramsUnderTest,
+    image: StandinImage,
     out: PathBuf,
 }
 
-impl Ring<'_> {
-    fn new<'a>(programs: &'a Programs, image: &Standin, directory: &Path) -> Ring<'a> {
-        Ring {
+impl BuildBench<'_> {
+    fn new<'a>(
+        programs: &'a ProgramsUnderTest,
+        image: &StandinImage,
+        directory: &Path,
+    ) -> BuildBench<'a> {
+        BuildBench {
             programs,
             image: image.clone(),
             out: directory.join("out.iso"),
@@ -74,10 +78,10 @@ impl Ring<'_> {
     }
 
     /// Measures one run from a clean start: no output, no pending writes, the source in the cache.
-    fn once(&self, kind: Kind) -> Result<measure::Run> {
+    fn measure_once(&self, kind: BuildWorkload) -> Result<measure::ProcessUsage> {
         files::remove(&self.out)?;
         let directory = self.out.parent().unwrap_or(Path::new("."));
-        run("sync", &["--file-system", &directory.to_string_lossy()])?;
+        run_program("sync", &["--file-system", &directory.to_string_lossy()])?;
 
         let source = self.image.iso.to_string_lossy();
         let out = self.out.to_string_lossy();
@@ -86,12 +90,12 @@ impl Ring<'_> {
         let builder = self.programs.builder.to_string_lossy();
 
         let (cpu, args) = match kind {
-            Kind::Copy => {
+            BuildWorkload::Copy => {
                 let script = "cp --reflink=never \"$0\" \"$1\" && sync \"$1\"";
-                (Processor::Whole, vec!["sh", "-c", script, &source, &out])
+                (CpuFeatures::All, vec!["sh", "-c", script, &source, &out])
             }
-            Kind::Hash(cpu) => (cpu, vec!["openssl", "dgst", "-sha256", &source]),
-            Kind::Build { known, on: cpu } => {
+            BuildWorkload::Hash(cpu) => (cpu, vec!["openssl", "dgst", "-sha256", &source]),
+            BuildWorkload::Build { known, on: cpu } => {
                 let mut args = vec![
                     &*builder,
                     "build",
@@ -109,69 +113,76 @@ impl Ring<'_> {
                 }
                 (cpu, args)
             }
-            Kind::Rewrite => {
+            BuildWorkload::Rewrite => {
                 let script = "xorriso -no_rc -report_about WARNING -indev \"$0\" -outdev \"$1\" -boot_image any replay \
                               -map \"$2\" /cias-bench -commit -end && sync \"$1\"";
                 (
-                    Processor::Whole,
+                    CpuFeatures::All,
                     vec!["sh", "-c", script, &source, &out, &site],
                 )
             }
         };
-        measure::run(Path::new("env"), &[cpu.variables(), &args].concat())
+        measure::measure_command(Path::new("env"), &[cpu.environment(), &args].concat())
     }
 
     /// Runs the given kinds in turn, so that a drift of the machine's speed affects all of them.
-    fn rounds<const N: usize>(
+    fn measure_rounds<const N: usize>(
         &self,
-        kinds: [Kind; N],
+        kinds: [BuildWorkload; N],
         rounds: usize,
-    ) -> Result<[Vec<measure::Run>; N]> {
+    ) -> Result<[Vec<measure::ProcessUsage>; N]> {
         // The first round warms the caches, and is not counted.
         for kind in kinds {
-            self.once(kind)?;
+            self.measure_once(kind)?;
         }
 
         let mut runs = [const { Vec::new() }; N];
         for _ in 0..rounds {
             for (kind, runs) in kinds.into_iter().zip(&mut runs) {
-                runs.push(self.once(kind)?);
+                runs.push(self.measure_once(kind)?);
             }
         }
         Ok(runs)
     }
 }
 
-fn seconds(runs: &[measure::Run]) -> Vec<f64> {
+fn wall_times(runs: &[measure::ProcessUsage]) -> Vec<f64> {
     runs.iter().map(|run| run.seconds).collect()
 }
 
-fn line(what: String, runs: &[measure::Run]) -> Result<Line> {
-    let times = seconds(runs);
+fn median_line(what: String, runs: &[measure::ProcessUsage]) -> Result<Measurement> {
+    let times = wall_times(runs);
     let median_time = median(&times).with_context(|| format!("measuring {what}"))?;
     let cpu = median(&runs.iter().map(|run| run.cpu).collect::<Vec<_>>()).unwrap_or_default();
-    let note = format!("{}; CPU time {cpu:.2} s", range(&times, Unit::Seconds));
-    Ok(Line::new(PART, what, median_time, Unit::Seconds).note(note))
+    let note = format!(
+        "{}; CPU time {cpu:.2} s",
+        format_range(&times, Unit::Seconds)
+    );
+    Ok(Measurement::new(PART, what, median_time, Unit::Seconds).with_note(note))
 }
 
 /// Compares builds and the rewrite with their bottleneck, the slower of copy and hash.
-fn limited(bench: &Ring, cpu: Processor, rounds: usize) -> Result<Vec<Line>> {
-    let build = |known| Kind::Build { known, on: cpu };
+fn compare_with_bottleneck(
+    bench: &BuildBench,
+    cpu: CpuFeatures,
+    rounds: usize,
+) -> Result<Vec<Measurement>> {
+    let build = |known| BuildWorkload::Build { known, on: cpu };
     let kinds = [
-        Kind::Copy,
-        Kind::Hash(cpu),
+        BuildWorkload::Copy,
+        BuildWorkload::Hash(cpu),
         build(false),
         build(true),
-        Kind::Rewrite,
+        BuildWorkload::Rewrite,
     ];
-    let [copy, hash, unknown, known, rewrite] = bench.rounds(kinds, rounds)?;
+    let [copy, hash, unknown, known, rewrite] = bench.measure_rounds(kinds, rounds)?;
 
     let prefix = match cpu {
-        Processor::Whole => "",
-        Processor::Plain => "no SHA extensions: ",
+        CpuFeatures::All => "",
+        CpuFeatures::WithoutSha => "no SHA extensions: ",
     };
-    let copy = line(format!("{prefix}plain copy"), &copy)?;
-    let hash = line(format!("{prefix}SHA-256"), &hash)?;
+    let copy = median_line(format!("{prefix}plain copy"), &copy)?;
+    let hash = median_line(format!("{prefix}SHA-256"), &hash)?;
     let copy_time = copy.figure.unwrap_or_default();
     let hash_time = hash.figure.unwrap_or_default();
     let (baseline, baseline_time) = if copy_time >= hash_time {
@@ -180,48 +191,52 @@ fn limited(bench: &Ring, cpu: Processor, rounds: usize) -> Result<Vec<Line>> {
         ("SHA-256", hash_time)
     };
 
-    let goal = Goal::Ratio(LIMIT_GOAL);
-    let unknown = line(format!("{prefix}build"), &unknown)?;
-    let known = line(format!("{prefix}build with `--sha256`"), &known)?;
-    let rewrite = line(format!("{prefix}full rewrite by xorriso"), &rewrite)?;
+    let goal = Goal::Ratio(BOTTLENECK_RATIO_GOAL);
+    let unknown = median_line(format!("{prefix}build"), &unknown)?;
+    let known = median_line(format!("{prefix}build with `--sha256`"), &known)?;
+    let rewrite = median_line(format!("{prefix}full rewrite by xorriso"), &rewrite)?;
     Ok(vec![
         copy,
         hash,
-        unknown.against(baseline, baseline_time).goal(goal),
-        known.against(baseline, baseline_time).goal(goal),
-        rewrite.against(baseline, baseline_time),
+        unknown.relative_to(baseline, baseline_time).with_goal(goal),
+        known.relative_to(baseline, baseline_time).with_goal(goal),
+        rewrite.relative_to(baseline, baseline_time),
     ])
 }
 
 /// Measures builds on the work directory's file system, their memory, and how much they add.
-pub fn plain(
-    programs: &Programs,
-    image: &Standin,
+pub fn measure_in_work_directory(
+    programs: &ProgramsUnderTest,
+    image: &StandinImage,
     work: &Path,
     rounds: usize,
-) -> Result<Vec<Line>> {
-    let bench = Ring::new(programs, image, work);
+) -> Result<Vec<Measurement>> {
+    let bench = BuildBench::new(programs, image, work);
 
-    let mut lines = limited(&bench, Processor::Whole, rounds)?;
+    let mut lines = compare_with_bottleneck(&bench, CpuFeatures::All, rounds)?;
     if report::has_sha_extensions()? {
-        lines.extend(limited(&bench, Processor::Plain, rounds)?);
+        lines.extend(compare_with_bottleneck(
+            &bench,
+            CpuFeatures::WithoutSha,
+            rounds,
+        )?);
     }
 
     let build = |known| {
-        bench.once(Kind::Build {
+        bench.measure_once(BuildWorkload::Build {
             known,
-            on: Processor::Whole,
+            on: CpuFeatures::All,
         })
     };
     let peak = build(false)?.peak.max(build(true)?.peak);
     lines.push(
-        Line::new(
+        Measurement::new(
             "memory",
             "`cias-builder build` (largest process)",
-            bytes(peak),
+            bytes_as_f64(peak),
             Unit::Bytes,
         )
-        .goal(Goal::Below(MEMORY_GOAL)),
+        .with_goal(Goal::Below(MEMORY_GOAL)),
     );
 
     let length = fs::metadata(&bench.out)
@@ -230,138 +245,143 @@ pub fn plain(
     files::remove(&bench.out)?;
     let added = length.saturating_sub(image.bytes);
     lines.push(
-        Line::new("size", "added to the ISO", bytes(added), Unit::Bytes)
-            .note(format!("{length} bytes instead of {}", image.bytes)),
+        Measurement::new("size", "added to the ISO", bytes_as_f64(added), Unit::Bytes)
+            .with_note(format!("{length} bytes instead of {}", image.bytes)),
     );
     Ok(lines)
 }
 
 /// A file system to build on, created on a loop device.
 #[derive(Clone, Copy, Debug)]
-pub struct Ground {
+pub struct TestFileSystem {
     /// The type of the file system, as in `mkfs.TYPE`.
     kind: &'static str,
     /// Options for mkfs that keep the kernel from writing anything later.
-    options: &'static [&'static str],
+    mkfs_options: &'static [&'static str],
     /// The write limit of the disk in bytes per second, if there is one.
-    rate: Option<u64>,
+    write_limit: Option<u64>,
     /// Whether a copy can share its blocks with the original.
-    shares: bool,
+    has_reflinks: bool,
 }
 
 /// The speed of a current hard disk, so that a copy measures the disk and not this machine's memory.
-const DISK: Option<u64> = Some(200 << 20);
-const EXT4: Ground = Ground {
+const HARD_DISK_SPEED: Option<u64> = Some(200 << 20);
+const EXT4: TestFileSystem = TestFileSystem {
     kind: "ext4",
-    options: &["-q", "-E", "lazy_itable_init=0,lazy_journal_init=0"],
-    rate: DISK,
-    shares: false,
+    mkfs_options: &["-q", "-E", "lazy_itable_init=0,lazy_journal_init=0"],
+    write_limit: HARD_DISK_SPEED,
+    has_reflinks: false,
 };
-const XFS: Ground = Ground {
+const XFS: TestFileSystem = TestFileSystem {
     kind: "xfs",
-    options: &["-q"],
-    rate: None,
-    shares: true,
+    mkfs_options: &["-q"],
+    write_limit: None,
+    has_reflinks: true,
 };
-const BTRFS: Ground = Ground {
+const BTRFS: TestFileSystem = TestFileSystem {
     kind: "btrfs",
-    options: &["-q"],
-    rate: None,
-    shares: true,
+    mkfs_options: &["-q"],
+    write_limit: None,
+    has_reflinks: true,
 };
 
 /// File systems on which a copy duplicates the bytes, on a disk of limited speed.
-pub const DISKS: [Ground; 1] = [EXT4];
+pub const COPYING_FILE_SYSTEMS: [TestFileSystem; 1] = [EXT4];
 /// File systems on which a copy can be a reflink.
-pub const REFLINKS: [Ground; 4] = [
+pub const REFLINK_FILE_SYSTEMS: [TestFileSystem; 4] = [
     XFS,
     BTRFS,
-    Ground { rate: DISK, ..XFS },
-    Ground {
-        rate: DISK,
+    TestFileSystem {
+        write_limit: HARD_DISK_SPEED,
+        ..XFS
+    },
+    TestFileSystem {
+        write_limit: HARD_DISK_SPEED,
         ..BTRFS
     },
 ];
 
 /// Measures builds on one file system. They are compared with a plain copy there, or, where the
 /// copy is a reflink and takes no time, with the hash.
-pub fn on(
-    file_system: Ground,
-    programs: &Programs,
-    image: &Standin,
+pub fn measure_on_file_system(
+    file_system: TestFileSystem,
+    programs: &ProgramsUnderTest,
+    image: &StandinImage,
     work: &Path,
     rounds: usize,
-) -> Result<Vec<Line>> {
+) -> Result<Vec<Measurement>> {
     let kind = file_system.kind;
-    let disk = Loop::new(&work.join(format!("{kind}.img")), GROUND_BYTES)?;
-    run(
+    let disk = LoopDevice::new(&work.join(format!("{kind}.img")), FILE_SYSTEM_SIZE)?;
+    run_program(
         &format!("mkfs.{kind}"),
-        &[file_system.options, &[&*disk.device()]].concat(),
+        &[file_system.mkfs_options, &[&*disk.path()]].concat(),
     )?;
-    let mount = Mount::new(&disk.device(), &work.join(kind))?;
+    let mount = MountedFileSystem::new(&disk.path(), &work.join(kind))?;
     let iso = mount.point.join("vendor.iso");
-    run(
+    run_program(
         "cp",
         &[&image.iso.to_string_lossy(), &iso.to_string_lossy()],
     )?;
-    run("sync", &[])?;
+    run_program("sync", &[])?;
 
-    let prefix = match file_system.rate {
+    let prefix = match file_system.write_limit {
         Some(rate) => format!("{kind}, {} MiB/s", rate >> 20),
         None => kind.to_owned(),
     };
     let throttle = file_system
-        .rate
-        .map(|rate| Throttle::new(std::slice::from_ref(&disk), rate))
+        .write_limit
+        .map(|rate| WriteThrottle::new(std::slice::from_ref(&disk), rate))
         .transpose()?;
 
-    let bench = Ring::new(
+    let bench = BuildBench::new(
         programs,
-        &Standin {
+        &StandinImage {
             iso,
             ..image.clone()
         },
         &mount.point,
     );
-    let build = |known| Kind::Build {
+    let build = |known| BuildWorkload::Build {
         known,
-        on: Processor::Whole,
+        on: CpuFeatures::All,
     };
     let workloads = [
-        Kind::Copy,
-        Kind::Hash(Processor::Whole),
+        BuildWorkload::Copy,
+        BuildWorkload::Hash(CpuFeatures::All),
         build(false),
         build(true),
     ];
-    let [copy, hash, unknown, known] = bench.rounds(workloads, rounds)?;
+    let [copy, hash, unknown, known] = bench.measure_rounds(workloads, rounds)?;
     drop(throttle);
 
-    let copy = line(format!("{prefix}: plain copy"), &copy)?;
+    let copy = median_line(format!("{prefix}: plain copy"), &copy)?;
     let copy_time = copy.figure.unwrap_or_default();
-    if let Some(rate) = file_system.rate {
+    if let Some(rate) = file_system.write_limit {
         // Without this check, a limit that has no effect would pass as a result for such a disk.
-        let least = bytes(image.bytes) / bytes(rate) * 0.8;
+        let least = bytes_as_f64(image.bytes) / bytes_as_f64(rate) * 0.8;
         ensure!(
             copy_time >= least,
             "the I/O controller has no effect: the copy took {copy_time:.2} s, not {least:.2} s"
         );
     }
 
-    let (name, baseline, baseline_time) = if file_system.shares {
-        let hash_time = median(&seconds(&hash)).unwrap_or_default();
-        let baseline = format!("SHA-256 ({})", shown(hash_time, Unit::Seconds));
+    let (name, baseline, baseline_time) = if file_system.has_reflinks {
+        let hash_time = median(&wall_times(&hash)).unwrap_or_default();
+        let baseline = format!("SHA-256 ({})", format_figure(hash_time, Unit::Seconds));
         ("reflink build", baseline, hash_time)
     } else {
         ("build", "plain copy".to_owned(), copy_time)
     };
 
-    let goal = Goal::Ratio(LIMIT_GOAL);
-    let unknown = line(format!("{prefix}: {name}"), &unknown)?;
-    let known = line(format!("{prefix}: {name} with `--sha256`"), &known)?;
+    let goal = Goal::Ratio(BOTTLENECK_RATIO_GOAL);
+    let unknown = median_line(format!("{prefix}: {name}"), &unknown)?;
+    let known = median_line(format!("{prefix}: {name} with `--sha256`"), &known)?;
     Ok(vec![
         copy,
-        unknown.against(&baseline, baseline_time).goal(goal),
-        known.against(&baseline, baseline_time).goal(goal),
+        unknown
+            .relative_to(&baseline, baseline_time)
+            .with_goal(goal),
+        known.relative_to(&baseline, baseline_time).with_goal(goal),
     ])
 }
 
@@ -369,6 +389,6 @@ pub fn on(
     clippy::cast_precision_loss,
     reason = "memory and images stay far below 2^53 bytes"
 )]
-fn bytes(count: u64) -> f64 {
+fn bytes_as_f64(count: u64) -> f64 {
     count as f64
 }

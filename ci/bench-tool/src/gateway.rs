@@ -7,19 +7,19 @@ use anyhow::{Context, Result, ensure};
 use cias_gateway::numbers::Vmid;
 use cias_host::files;
 
-use crate::line::{Goal, Line, Unit};
-use crate::loops::run;
-use crate::measure::{self, Run};
-use crate::site::Programs;
+use crate::line::{Goal, Measurement, Unit};
+use crate::loops::run_program;
+use crate::measure::{self, ProcessUsage};
+use crate::site::ProgramsUnderTest;
 
 const PART: &str = "gateway";
 
 /// Goal: the memory that may be used of the gateway VM's 2 GB.
-const MEMORY: f64 = 1.5 * 1024.0 * 1024.0 * 1024.0;
+const MEMORY_GOAL: f64 = 1.5 * 1024.0 * 1024.0 * 1024.0;
 
 /// Sets up a gateway in new namespaces, and measures the first apply and a change. `$1` is this
 /// program, `$2` the node program, and `$3` the file. Daemons and written files vanish with the shell.
-const APPLIANCE: &str = r#"set -e
+const APPLY_SCRIPT: &str = r#"set -e
 mount -t tmpfs run /run
 for directory in /etc /var/lib; do
     mkdir -p /run/upper$directory /run/work$directory
@@ -35,7 +35,7 @@ ip link add name lan0 type veth peer name wan0
 "#;
 
 /// A `router.toml` with all possible guests on this many WAN addresses.
-fn text(addresses: u8) -> Result<String> {
+fn router_toml(addresses: u8) -> Result<String> {
     let mut text = "schema = 1\nsite.domain = 'example.com'\nwan.netmask = '255.255.255.0'\n\
                     wan.gateway = '192.0.2.254'\nexternal.pve = '192.0.2.253'\n"
         .to_owned();
@@ -52,21 +52,21 @@ fn text(addresses: u8) -> Result<String> {
 }
 
 /// Measures the first apply and a change.
-fn applied(programs: &Programs, file: &Path) -> Result<[Run; 2]> {
+fn measure_apply(programs: &ProgramsUnderTest, file: &Path) -> Result<[ProcessUsage; 2]> {
     let this_program = std::env::current_exe().context("finding this program")?;
     let [this_program, node, file] =
         [&this_program, &programs.node, file].map(Path::to_string_lossy);
     let namespaces = ["--net", "--mount", "--pid", "--kill-child", "--mount-proc"];
-    let stdout = run(
+    let stdout = run_program(
         "unshare",
         &[
             &namespaces[..],
-            &["sh", "-c", APPLIANCE, "sh", &this_program, &node, &file],
+            &["sh", "-c", APPLY_SCRIPT, "sh", &this_program, &node, &file],
         ]
         .concat(),
     )?;
 
-    let runs: Vec<Run> = stdout
+    let runs: Vec<ProcessUsage> = stdout
         .lines()
         .map(serde_json::from_str)
         .collect::<Result<_, _>>()?;
@@ -79,12 +79,12 @@ fn applied(programs: &Programs, file: &Path) -> Result<[Run; 2]> {
         .context("reading the figures of two commands")
 }
 
-pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
+pub fn measure_gateway(programs: &ProgramsUnderTest, work: &Path) -> Result<Vec<Measurement>> {
     let file = work.join("router.toml");
     let out = work.join("rendered");
     let mut lines = Vec::new();
     for addresses in [1, 10, 250] {
-        files::write(&file, text(addresses)?, 0o644)?;
+        files::write(&file, router_toml(addresses)?, 0o644)?;
         let args = [
             "gateway",
             "render",
@@ -92,37 +92,37 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
             "--out",
             &out.to_string_lossy(),
         ];
-        let rendered = measure::run(&programs.node, &args)?;
+        let rendered = measure::measure_command(&programs.node, &args)?;
 
         let guests = format!("gateway, {addresses} x 495 guests");
-        let time = |what: &str, run: Run| {
-            Line::new(
+        let time = |what: &str, run: ProcessUsage| {
+            Measurement::new(
                 PART,
                 format!("{guests}: {what}"),
                 run.seconds,
                 Unit::Seconds,
             )
-            .note(format!("CPU time {:.2} s", run.cpu))
+            .with_note(format!("CPU time {:.2} s", run.cpu))
         };
         #[allow(
             clippy::cast_precision_loss,
             reason = "bytes of memory stay far below 2^53"
         )]
         let memory = |what: &str, peak: u64| {
-            Line::new(
+            Measurement::new(
                 PART,
                 format!("{guests}: memory of {what}"),
                 peak as f64,
                 Unit::Bytes,
             )
-            .goal(Goal::Below(MEMORY))
+            .with_goal(Goal::Below(MEMORY_GOAL))
         };
 
         lines.extend([time("render", rendered), memory("render", rendered.peak)]);
-        let [first, change] = match applied(programs, &file) {
+        let [first, change] = match measure_apply(programs, &file) {
             Ok(runs) => runs,
             Err(error) => {
-                lines.push(Line::missing(
+                lines.push(Measurement::missing(
                     PART,
                     format!("{guests}: apply"),
                     Unit::Seconds,
@@ -135,7 +135,7 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         let mut changed = time("change", change);
         if addresses <= 10 {
             // By way of the Master a change begins up to a second later, and 5 s are promised.
-            changed = changed.goal(Goal::Below(4.0));
+            changed = changed.with_goal(Goal::Below(4.0));
         }
         lines.extend([
             time("first apply", first),

@@ -24,7 +24,7 @@ pub enum Goal {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Line {
+pub struct Measurement {
     /// The section of the report.
     pub part: &'static str,
     /// What was measured.
@@ -44,7 +44,7 @@ pub struct Line {
     pub note: String,
 }
 
-impl Line {
+impl Measurement {
     pub fn new(part: &'static str, what: impl Into<String>, figure: f64, unit: Unit) -> Self {
         let what = what.into();
         let note = String::new();
@@ -77,39 +77,39 @@ impl Line {
 
     /// Compares the figure with `base`, which has the same unit and is named `baseline`.
     #[must_use]
-    pub fn against(mut self, baseline: &str, base: f64) -> Self {
+    pub fn relative_to(mut self, baseline: &str, base: f64) -> Self {
         baseline.clone_into(&mut self.baseline);
         if base > 0.0 {
             self.ratio = self.figure.map(|figure| figure / base);
         }
-        self.judged()
+        self.with_verdict()
     }
 
     /// Compares the speed with that of a run that took `base`: a longer time gives a smaller ratio.
     #[must_use]
-    pub fn speed_against(mut self, baseline: &str, base: f64) -> Self {
+    pub fn speed_relative_to(mut self, baseline: &str, base: f64) -> Self {
         baseline.clone_into(&mut self.baseline);
         if let Some(figure) = self.figure
             && figure > 0.0
         {
             self.ratio = Some(base / figure);
         }
-        self.judged()
+        self.with_verdict()
     }
 
     #[must_use]
-    pub fn goal(mut self, goal: Goal) -> Self {
+    pub fn with_goal(mut self, goal: Goal) -> Self {
         self.goal = Some(goal);
-        self.judged()
+        self.with_verdict()
     }
 
     #[must_use]
-    pub fn note(mut self, note: impl Into<String>) -> Self {
+    pub fn with_note(mut self, note: impl Into<String>) -> Self {
         self.note = note.into();
         self
     }
 
-    fn judged(mut self) -> Self {
+    fn with_verdict(mut self) -> Self {
         self.met = match self.goal {
             Some(Goal::Ratio(most)) => self.ratio.map(|ratio| ratio <= most),
             Some(Goal::SpeedAtLeast(least)) => self.ratio.map(|ratio| ratio >= least),
@@ -121,9 +121,10 @@ impl Line {
 
     /// The figure and the ratio, formatted for people.
     pub fn cells(&self) -> [String; 2] {
-        let figure = self
-            .figure
-            .map_or_else(|| "not measured".into(), |figure| shown(figure, self.unit));
+        let figure = self.figure.map_or_else(
+            || "not measured".into(),
+            |figure| format_figure(figure, self.unit),
+        );
         let ratio = self.ratio.map_or_else(String::new, |ratio| {
             format!("{ratio:.3} × {}", self.baseline)
         });
@@ -131,7 +132,7 @@ impl Line {
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for Measurement {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [figure, ratio] = self.cells();
         let row = format!("{:<58} {figure:>12}  {ratio:<28}  {}", self.what, self.note);
@@ -140,7 +141,7 @@ impl fmt::Display for Line {
 }
 
 /// A figure with its unit.
-pub fn shown(figure: f64, unit: Unit) -> String {
+pub fn format_figure(figure: f64, unit: Unit) -> String {
     const KIB: f64 = 1024.0;
     match unit {
         Unit::Seconds if figure < 1.0 => format!("{:.1} ms", figure * 1000.0),
@@ -161,13 +162,13 @@ pub fn median(figures: &[f64]) -> Option<f64> {
 }
 
 /// The lowest and the highest figure, as a note.
-pub fn range(figures: &[f64], unit: Unit) -> String {
+pub fn format_range(figures: &[f64], unit: Unit) -> String {
     let least = figures.iter().copied().fold(f64::INFINITY, f64::min);
     let most = figures.iter().copied().fold(0.0, f64::max);
     format!(
         "{} to {} in {} runs",
-        shown(least, unit),
-        shown(most, unit),
+        format_figure(least, unit),
+        format_figure(most, unit),
         figures.len()
     )
 }
@@ -186,29 +187,30 @@ mod tests {
             (1.0, Goal::Below(1.0), false),
         ];
         for (figure, goal, wanted) in table {
-            let line = Line::new("p", "w", figure, Unit::Seconds)
-                .against("base", 1.0)
-                .goal(goal);
+            let line = Measurement::new("p", "w", figure, Unit::Seconds)
+                .relative_to("base", 1.0)
+                .with_goal(goal);
             assert_eq!(line.met, Some(wanted), "{figure} {goal:?}");
         }
     }
 
     #[test]
     fn without_a_figure_a_goal_stays_open_and_without_a_goal_there_is_no_verdict() {
-        let missing = Line::missing("p", "w", Unit::Bytes, "no root".into()).goal(Goal::Below(1.0));
+        let missing = Measurement::missing("p", "w", Unit::Bytes, "no root".into())
+            .with_goal(Goal::Below(1.0));
         assert_eq!(missing.cells(), ["not measured", ""]);
         assert_eq!(missing.met, None);
 
-        let without_goal = Line::new("p", "w", 2.0, Unit::Seconds);
+        let without_goal = Measurement::new("p", "w", 2.0, Unit::Seconds);
         assert_eq!(without_goal.cells(), ["2.00 s", ""]);
         assert_eq!(without_goal.met, None);
     }
 
     #[test]
     fn only_the_json_has_the_goal() {
-        let line = Line::new("p", "build", 2.0, Unit::Seconds)
-            .against("plain copy", 1.0)
-            .goal(Goal::Ratio(1.5));
+        let line = Measurement::new("p", "build", 2.0, Unit::Seconds)
+            .relative_to("plain copy", 1.0)
+            .with_goal(Goal::Ratio(1.5));
 
         let text = line.to_string();
         assert!(text.ends_with("2.00 s  2.000 × plain copy"), "{text}");
@@ -237,7 +239,7 @@ mod tests {
             (4.0 * 1024.0 * 1024.0 * 1024.0, Unit::Bytes, "4.00 GiB"),
         ];
         for (figure, unit, wanted) in table {
-            assert_eq!(shown(figure, unit), wanted);
+            assert_eq!(format_figure(figure, unit), wanted);
         }
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use cias_host::runner::{Command, HostRunner, Runner};
 
 /// Runs `program`; any exit code but 0 is an error.
-pub fn run(program: &str, args: &[&str]) -> Result<String> {
+pub fn run_program(program: &str, args: &[&str]) -> Result<String> {
     let limit = std::time::Duration::from_mins(20);
     Ok(HostRunner::unrestricted()
         .run(
@@ -20,13 +20,13 @@ pub fn run(program: &str, args: &[&str]) -> Result<String> {
 
 /// A loop device on a sparse file of its own.
 #[derive(Debug)]
-pub struct Loop {
+pub struct LoopDevice {
     /// Such as `loop3`.
     pub name: String,
     image: PathBuf,
 }
 
-impl Loop {
+impl LoopDevice {
     /// A device of `bytes` bytes on the new file `image`. Its partition table can be reread, like a disk's.
     pub fn new(image: &Path, bytes: u64) -> Result<Self> {
         let file =
@@ -35,7 +35,7 @@ impl Loop {
             .with_context(|| format!("sizing {}", image.display()))?;
 
         let image_path = image.to_string_lossy();
-        let device = run("losetup", &["--partscan", "--find", "--show", &image_path])?;
+        let device = run_program("losetup", &["--partscan", "--find", "--show", &image_path])?;
         let name = device.trim().trim_start_matches("/dev/").to_owned();
         Ok(Self {
             name,
@@ -44,12 +44,12 @@ impl Loop {
     }
 
     /// Such as `/dev/loop3`.
-    pub fn device(&self) -> String {
+    pub fn path(&self) -> String {
         format!("/dev/{}", self.name)
     }
 
     /// Major and minor number, as `7:3`.
-    pub fn number(&self) -> Result<String> {
+    pub fn device_number(&self) -> Result<String> {
         let path = format!("/sys/block/{}/dev", self.name);
         Ok(fs::read_to_string(&path)
             .with_context(|| format!("reading {path}"))?
@@ -58,16 +58,16 @@ impl Loop {
     }
 }
 
-impl Drop for Loop {
+impl Drop for LoopDevice {
     fn drop(&mut self) {
         // Errors are ignored: a device that is still mounted disappears with its last user.
-        let _ = run("losetup", &["--detach", &self.device()]);
+        let _ = run_program("losetup", &["--detach", &self.path()]);
         let _ = fs::remove_file(&self.image);
     }
 }
 
 /// Syncs the block device `name`, and returns the bytes written to it since the machine started.
-pub fn written(name: &str) -> Result<u64> {
+pub fn bytes_written(name: &str) -> Result<u64> {
     let device = format!("/dev/{name}");
     fs::File::open(&device)
         .and_then(|file| file.sync_all())
@@ -86,24 +86,24 @@ pub fn written(name: &str) -> Result<u64> {
 
 /// A mounted file system.
 #[derive(Debug)]
-pub struct Mount {
+pub struct MountedFileSystem {
     pub point: PathBuf,
 }
 
-impl Mount {
+impl MountedFileSystem {
     /// Mounts `device` at the new directory `point`.
     pub fn new(device: &str, point: &Path) -> Result<Self> {
         fs::create_dir_all(point).with_context(|| format!("making {}", point.display()))?;
-        run("mount", &[device, &point.to_string_lossy()])?;
+        run_program("mount", &[device, &point.to_string_lossy()])?;
         Ok(Self {
             point: point.to_owned(),
         })
     }
 }
 
-impl Drop for Mount {
+impl Drop for MountedFileSystem {
     fn drop(&mut self) {
         // Errors are ignored: the directory below target/ can be unmounted by hand.
-        let _ = run("umount", &[&self.point.to_string_lossy()]);
+        let _ = run_program("umount", &[&self.point.to_string_lossy()]);
     }
 }

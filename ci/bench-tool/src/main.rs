@@ -24,9 +24,9 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand, ValueEnum};
-use line::Line;
-use report::Report;
-use site::Programs;
+use line::Measurement;
+use report::BenchReport;
+use site::ProgramsUnderTest;
 
 /// Measures builds, memory use, formatting, the gateway and storage
 #[derive(Debug, Parser)]
@@ -52,7 +52,7 @@ struct Cli {
     rounds: usize,
     /// Measure these parts only
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<BenchPart>,
     /// Print the results as JSON; they are also saved in bench.json next to the work directory
     #[arg(long)]
     json: bool,
@@ -60,17 +60,17 @@ struct Cli {
     #[arg(long)]
     write_docs: bool,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<HiddenCommand>,
 }
 
 impl Cli {
-    fn wants(&self, part: Part) -> bool {
+    fn wants(&self, part: BenchPart) -> bool {
         self.only.is_empty() || self.only.contains(&part)
     }
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum HiddenCommand {
     /// Run a command and print what it took
     #[command(hide = true)]
     Measure {
@@ -86,7 +86,7 @@ enum Command {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum BenchPart {
     /// Build, copy and rewrite
     Build,
     /// Build on file systems with reflinks
@@ -108,14 +108,14 @@ enum Part {
 fn main() -> ExitCode {
     let cli = Cli::parse();
     report_and_exit_code(match &cli.command {
-        Some(Command::Measure { command }) => measure::child(command),
-        Some(Command::Open { iso }) => quick::open(iso),
-        Some(Command::StorageRound { programs }) => storage::round::print(programs),
-        None => bench(&cli),
+        Some(HiddenCommand::Measure { command }) => measure::run_as_only_child(command),
+        Some(HiddenCommand::Open { iso }) => quick::open_image(iso),
+        Some(HiddenCommand::StorageRound { programs }) => storage::round::run_and_print(programs),
+        None => run_benchmarks(&cli),
     })
 }
 
-fn bench(cli: &Cli) -> Result<()> {
+fn run_benchmarks(cli: &Cli) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Err(ErrorClass::Failed.error("loop devices need root: run ci/bench as root"));
     }
@@ -125,11 +125,11 @@ fn bench(cli: &Cli) -> Result<()> {
         .work
         .canonicalize()
         .with_context(|| format!("finding {}", cli.work.display()))?;
-    let mut report = Report {
-        machine: report::machine(&work)?,
+    let mut report = BenchReport {
+        machine: report::describe_machine(&work)?,
         lines: Vec::new(),
     };
-    let mut add = |lines: Vec<Line>| {
+    let mut add = |lines: Vec<Measurement>| {
         for line in &lines {
             // With --json, standard output belongs to the JSON.
             if cli.json {
@@ -142,15 +142,21 @@ fn bench(cli: &Cli) -> Result<()> {
     };
 
     // MooseFS alone can be measured without a build of our own programs.
-    if cli.only != [Part::Storage] {
+    if cli.only != [BenchPart::Storage] {
         measure_own_programs(cli, &work, &mut add)?;
     }
-    if cli.wants(Part::Storage) {
-        add(storage::lines(&work, cli.moosefs.as_deref(), cli.rounds)?);
+    if cli.wants(BenchPart::Storage) {
+        add(storage::measure_storage(
+            &work,
+            cli.moosefs.as_deref(),
+            cli.rounds,
+        )?);
     }
-    report.machine.push(("load average after", report::load()?));
+    report
+        .machine
+        .push(("load average after", report::load_averages()?));
 
-    let json = report.json()?;
+    let json = report.to_json()?;
     files::write(&work.with_extension("json"), &json, 0o644)?;
     if cli.json {
         print!("{json}");
@@ -162,40 +168,48 @@ fn bench(cli: &Cli) -> Result<()> {
 }
 
 /// The parts that measure `cias-builder` and `cias-firstboot`.
-fn measure_own_programs(cli: &Cli, work: &Path, add: &mut impl FnMut(Vec<Line>)) -> Result<()> {
-    let programs = Programs::new(&cli.builder, &cli.firstboot, work)?;
+fn measure_own_programs(
+    cli: &Cli,
+    work: &Path,
+    add: &mut impl FnMut(Vec<Measurement>),
+) -> Result<()> {
+    let programs = ProgramsUnderTest::new(&cli.builder, &cli.firstboot, work)?;
     let site = cias_site::load(&programs.site)?.site;
 
-    if cli.wants(Part::Build) {
-        let image = standin::make(work)?;
-        add(builds::plain(&programs, &image, work, cli.rounds)?);
-        for file_system in builds::DISKS {
-            let lines = builds::on(file_system, &programs, &image, work, cli.rounds)?;
+    if cli.wants(BenchPart::Build) {
+        let image = standin::cached_image(work)?;
+        add(builds::measure_in_work_directory(
+            &programs, &image, work, cli.rounds,
+        )?);
+        for file_system in builds::COPYING_FILE_SYSTEMS {
+            let lines =
+                builds::measure_on_file_system(file_system, &programs, &image, work, cli.rounds)?;
             add(lines);
         }
     }
-    if cli.wants(Part::Reflink) {
-        let image = standin::make(work)?;
-        for file_system in builds::REFLINKS {
-            let lines = builds::on(file_system, &programs, &image, work, cli.rounds)?;
+    if cli.wants(BenchPart::Reflink) {
+        let image = standin::cached_image(work)?;
+        for file_system in builds::REFLINK_FILE_SYSTEMS {
+            let lines =
+                builds::measure_on_file_system(file_system, &programs, &image, work, cli.rounds)?;
             add(lines);
         }
     }
-    if cli.wants(Part::Quick) {
-        let image = standin::make(work)?;
-        add(quick::lines(&programs, &image, work)?);
+    if cli.wants(BenchPart::Quick) {
+        let image = standin::cached_image(work)?;
+        add(quick::measure_quick_commands(&programs, &image, work)?);
     }
-    if cli.wants(Part::Mkfs) {
-        add(mkfs::lines(&site, work)?);
+    if cli.wants(BenchPart::Mkfs) {
+        add(mkfs::measure_mkfs(&site, work)?);
     }
-    if cli.wants(Part::Parallel) {
-        add(parallel::lines(&site, work));
+    if cli.wants(BenchPart::Parallel) {
+        add(parallel::measure_parallel_formatting(&site, work));
     }
-    if cli.wants(Part::Scale) {
-        add(scale::lines(&programs, work)?);
+    if cli.wants(BenchPart::Scale) {
+        add(scale::measure_at_scale(&programs, work)?);
     }
-    if cli.wants(Part::Gateway) {
-        add(gateway::lines(&programs, work)?);
+    if cli.wants(BenchPart::Gateway) {
+        add(gateway::measure_gateway(&programs, work)?);
     }
     Ok(())
 }

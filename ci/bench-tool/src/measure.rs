@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 /// What one run took.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub struct Run {
+pub struct ProcessUsage {
     /// Wall time.
     pub seconds: f64,
     /// CPU time of the command and of all processes that it waited for, in seconds.
@@ -27,7 +27,7 @@ pub struct Run {
 }
 
 /// Runs `command` as this process's only child, without its output, and prints the figures as JSON.
-pub fn child(command: &[String]) -> Result<()> {
+pub fn run_as_only_child(command: &[String]) -> Result<()> {
     let (program, args) = command
         .split_first()
         .context("reading the command to measure")?;
@@ -55,7 +55,7 @@ pub fn child(command: &[String]) -> Result<()> {
         seconds
     });
 
-    let run = Run {
+    let run = ProcessUsage {
         seconds,
         cpu: cpu.iter().sum(),
         peak,
@@ -69,7 +69,7 @@ pub fn child(command: &[String]) -> Result<()> {
 }
 
 /// Measures `program` with `args`. Any exit code but 0 is an error that includes the command's stderr.
-pub fn run(program: &Path, args: &[&str]) -> Result<Run> {
+pub fn measure_command(program: &Path, args: &[&str]) -> Result<ProcessUsage> {
     let this_program = std::env::current_exe().context("finding this program")?;
     let command_line = format!("{} {}", program.display(), args.join(" "));
     let output = Command::new(this_program)
@@ -84,7 +84,7 @@ pub fn run(program: &Path, args: &[&str]) -> Result<Run> {
         bail!("measuring `{command_line}`: {}", stderr.trim());
     }
 
-    let run: Run = serde_json::from_slice(&output.stdout)
+    let run: ProcessUsage = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("reading the figures of `{command_line}`"))?;
     if run.code != 0 {
         bail!(

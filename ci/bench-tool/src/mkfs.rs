@@ -6,78 +6,81 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cias_site::Site;
 
-use crate::line::{Goal, Line, Unit};
-use crate::loops::{Loop, run, written};
-use crate::node::Node;
+use crate::line::{Goal, Measurement, Unit};
+use crate::loops::{LoopDevice, bytes_written, run_program};
+use crate::node::LoopNode;
 
 const PART: &str = "mkfs";
-const MEASURED: u64 = 256 << 30;
+const MEASURED_DISK_SIZE: u64 = 256 << 30;
 /// A disk this large is only calculated, not formatted.
-const CALCULATED: u64 = 4 << 40;
+const CALCULATED_DISK_SIZE: u64 = 4 << 40;
 /// Goal: the ratio of our bytes to those of plain mkfs.ext3.
-const GOAL: f64 = 1.0 / 30.0;
+const RATIO_GOAL: f64 = 1.0 / 30.0;
 
 /// What `mke2fs -n` would create.
 #[derive(Debug, PartialEq, Eq)]
-struct Shape {
+struct FileSystemLayout {
     inodes: u64,
     groups: u64,
-    block: u64,
+    block_size: u64,
 }
 
 /// `work` must be on a file system with sparse files.
-pub fn lines(site: &Site, work: &Path) -> Result<Vec<Line>> {
-    let node = Node::new(work, 1, MEASURED)?;
-    let (_, formats) = node.boot(site)?;
+pub fn measure_mkfs(site: &Site, work: &Path) -> Result<Vec<Measurement>> {
+    let node = LoopNode::new(work, 1, MEASURED_DISK_SIZE)?;
+    let (_, formats) = node.set_up_disks(site)?;
     drop(node);
     let ours = formats.first().context("finding the product's mkfs.ext3")?;
 
-    let disk = Loop::new(&work.join("mkfs.img"), MEASURED)?;
-    let before = written(&disk.name)?;
-    run("mkfs.ext3", &["-F", "-q", &disk.device()])?;
-    let default = count(written(&disk.name)? - before);
+    let disk = LoopDevice::new(&work.join("mkfs.img"), MEASURED_DISK_SIZE)?;
+    let before = bytes_written(&disk.name)?;
+    run_program("mkfs.ext3", &["-F", "-q", &disk.path()])?;
+    let default = bytes_as_f64(bytes_written(&disk.name)? - before);
     drop(disk);
 
     let options = &ours.args[..ours.args.len() - 1];
     let shown = format!("mkfs.ext3 {}", options.join(" "));
-    let calculated_default = calculated(work, MEASURED, &[])?;
+    let calculated_default = calculate_metadata_bytes(work, MEASURED_DISK_SIZE, &[])?;
     let mut lines = vec![
-        Line::new(PART, "256 GiB, plain mkfs.ext3", default, Unit::Bytes).note(format!(
-            "calculated without the journal: {:.2} GiB",
-            calculated_default / count(1 << 30)
-        )),
-        Line::new(PART, "256 GiB, CIAS", count(ours.bytes), Unit::Bytes)
-            .against("plain mkfs.ext3", default)
-            .goal(Goal::Ratio(GOAL))
-            .note(shown),
+        Measurement::new(PART, "256 GiB, plain mkfs.ext3", default, Unit::Bytes).with_note(
+            format!(
+                "calculated without the journal: {:.2} GiB",
+                calculated_default / bytes_as_f64(1 << 30)
+            ),
+        ),
+        Measurement::new(PART, "256 GiB, CIAS", bytes_as_f64(ours.bytes), Unit::Bytes)
+            .relative_to("plain mkfs.ext3", default)
+            .with_goal(Goal::Ratio(RATIO_GOAL))
+            .with_note(shown),
     ];
 
     let args: Vec<&str> = options.iter().map(String::as_str).collect();
-    let large_default = calculated(work, CALCULATED, &[])?;
-    let large_ours = calculated(work, CALCULATED, &args)?;
-    let large_ours = large_ours + count(u64::from(site.disks.journal_mib) << 20);
+    let large_default = calculate_metadata_bytes(work, CALCULATED_DISK_SIZE, &[])?;
+    let large_ours = calculate_metadata_bytes(work, CALCULATED_DISK_SIZE, &args)?;
+    let large_ours = large_ours + bytes_as_f64(u64::from(site.disks.journal_mib) << 20);
     let calculated_note = "calculated from `mke2fs -n`, without the journal";
     lines.push(
-        Line::new(PART, "4 TiB, plain mkfs.ext3", large_default, Unit::Bytes).note(calculated_note),
+        Measurement::new(PART, "4 TiB, plain mkfs.ext3", large_default, Unit::Bytes)
+            .with_note(calculated_note),
     );
     lines.push(
-        Line::new(PART, "4 TiB, CIAS", large_ours, Unit::Bytes)
-            .against("plain mkfs.ext3", large_default)
-            .goal(Goal::Ratio(GOAL))
-            .note("calculated from `mke2fs -n`, with the journal"),
+        Measurement::new(PART, "4 TiB, CIAS", large_ours, Unit::Bytes)
+            .relative_to("plain mkfs.ext3", large_default)
+            .with_goal(Goal::Ratio(RATIO_GOAL))
+            .with_note("calculated from `mke2fs -n`, with the journal"),
     );
     Ok(lines)
 }
 
 /// The bytes of inode tables and bitmaps for a disk of `bytes` bytes, from a run that writes nothing.
-fn calculated(work: &Path, bytes: u64, options: &[&str]) -> Result<f64> {
+fn calculate_metadata_bytes(work: &Path, bytes: u64, options: &[&str]) -> Result<f64> {
     let path = work.join("calculated.img");
     let file = File::create(&path).and_then(|file| file.set_len(bytes));
     file.with_context(|| format!("making {}", path.display()))?;
 
     let shown = path.to_string_lossy();
     let verbose_options: Vec<&str> = options.iter().copied().filter(|arg| *arg != "-q").collect();
-    let text = run(
+    let text = run_program(
         "mke2fs",
         &[
             &["-t", "ext3", "-n", "-v", "-F"],
@@ -88,15 +91,17 @@ fn calculated(work: &Path, bytes: u64, options: &[&str]) -> Result<f64> {
     );
     std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
 
-    let shape = shape(&text?)?;
+    let shape = parse_layout(&text?)?;
     // One block of each bitmap for each group; ext3 writes its inode tables as a whole.
-    Ok(count(shape.inodes * INODE + shape.groups * 2 * shape.block))
+    Ok(bytes_as_f64(
+        shape.inodes * INODE_SIZE + shape.groups * 2 * shape.block_size,
+    ))
 }
 
 /// mke2fs.conf's default since e2fsprogs 1.39.
-const INODE: u64 = 256;
+const INODE_SIZE: u64 = 256;
 
-fn shape(text: &str) -> Result<Shape> {
+fn parse_layout(text: &str) -> Result<FileSystemLayout> {
     let first = |parse: &dyn Fn(&str) -> Option<u64>, what: &str| {
         text.lines()
             .find_map(parse)
@@ -110,15 +115,15 @@ fn shape(text: &str) -> Result<Shape> {
             .parse()
             .ok()
     };
-    Ok(Shape {
+    Ok(FileSystemLayout {
         inodes: first(&before(" inodes,"), "inodes")?,
         groups: first(&before(" block groups"), "block groups")?,
-        block: first(&block, "block size")?,
+        block_size: first(&block, "block size")?,
     })
 }
 
 #[allow(clippy::cast_precision_loss, reason = "a disk's bytes stay below 2^53")]
-fn count(bytes: u64) -> f64 {
+fn bytes_as_f64(bytes: u64) -> f64 {
     bytes as f64
 }
 
@@ -128,17 +133,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shape_is_read_from_what_mke2fs_says() {
+    fn the_layout_is_parsed_from_the_output_of_mke2fs() {
         let text = "mke2fs 1.42.5 (29-Jul-2012)\nBlock size=4096 (log=2)\n38800 inodes, 155029 blocks\n\
                     7751 blocks (5.00%) reserved for the super user\n5 block groups\n32768 blocks per group\n";
         assert_eq!(
-            shape(text).unwrap(),
-            Shape {
+            parse_layout(text).unwrap(),
+            FileSystemLayout {
                 inodes: 38_800,
                 groups: 5,
-                block: 4096
+                block_size: 4096
             }
         );
-        assert!(shape("").unwrap_err().to_string().contains("inodes"));
+        assert!(parse_layout("").unwrap_err().to_string().contains("inodes"));
     }
 }

@@ -14,11 +14,11 @@ use cias_host::runner::{Command, HostRunner, Output, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_site::Site;
 
-use crate::loops::{Loop, run, written};
+use crate::loops::{LoopDevice, bytes_written, run_program};
 
 /// One call of `mkfs.ext3` by the product.
 #[derive(Clone, Debug)]
-pub struct Format {
+pub struct MkfsCall {
     /// The arguments, the device last.
     pub args: Vec<String>,
     /// The bytes written to the device.
@@ -27,12 +27,12 @@ pub struct Format {
 
 /// A node with blank disks.
 #[derive(Debug)]
-pub struct Node {
+pub struct LoopNode {
     root: PathBuf,
-    pub disks: Vec<Loop>,
+    pub disks: Vec<LoopDevice>,
 }
 
-impl Node {
+impl LoopNode {
     /// A node below `work` with `count` disks of `bytes` bytes.
     pub fn new(work: &Path, count: usize, bytes: u64) -> Result<Self> {
         let root = work.join("disks");
@@ -51,26 +51,26 @@ impl Node {
         }
         fs::write(node.root.join("etc/fstab"), "").context("writing an empty fstab")?;
         for name in ["proc/self", "proc/swaps"] {
-            node.link(name)?;
+            node.link_to_host(name)?;
         }
 
         for number in 0..count {
-            let disk = Loop::new(&node.root.join(format!("images/{number}")), bytes)?;
-            node.link(&format!("sys/block/{}", disk.name))?;
-            node.link(&format!("dev/{}", disk.name))?;
+            let disk = LoopDevice::new(&node.root.join(format!("images/{number}")), bytes)?;
+            node.link_to_host(&format!("sys/block/{}", disk.name))?;
+            node.link_to_host(&format!("dev/{}", disk.name))?;
             node.disks.push(disk);
         }
         Ok(node)
     }
 
-    fn link(&self, name: &str) -> Result<()> {
+    fn link_to_host(&self, name: &str) -> Result<()> {
         symlink(Path::new("/").join(name), self.root.join(name))
             .with_context(|| format!("linking /{name}"))
     }
 
     /// Sets up all disks as a boot does. Returns the seconds that it took, and the calls of mkfs.
-    pub fn boot(&self, site: &Site) -> Result<(f64, Vec<Format>)> {
-        let meter = Meter {
+    pub fn set_up_disks(&self, site: &Site) -> Result<(f64, Vec<MkfsCall>)> {
+        let meter = MeteringRunner {
             host: HostRunner::unrestricted(),
             formats: Mutex::default(),
         };
@@ -103,24 +103,24 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for LoopNode {
     fn drop(&mut self) {
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
         let mount_points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
         for point in mount_points.filter(|point| Path::new(point).starts_with(&self.root)) {
             // Errors are ignored: the disk's device goes with the last unmount.
-            let _ = run("umount", &[point]);
+            let _ = run_program("umount", &[point]);
         }
     }
 }
 
 /// Runs commands, and counts what each `mkfs.ext3` writes.
-struct Meter {
+struct MeteringRunner {
     host: HostRunner<'static>,
-    formats: Mutex<Vec<Format>>,
+    formats: Mutex<Vec<MkfsCall>>,
 }
 
-impl Runner for Meter {
+impl Runner for MeteringRunner {
     fn output(&self, command: &Command) -> Result<Output> {
         // This machine may have no udev, and must load no drivers for a benchmark. The faked WWN makes
         // each loop device a distinct disk.
@@ -147,11 +147,11 @@ impl Runner for Meter {
             return self.host.output(command);
         };
 
-        let before = written(device)?;
+        let before = bytes_written(device)?;
         let output = self.host.output(command)?;
-        let format = Format {
+        let format = MkfsCall {
             args: command.arguments().to_vec(),
-            bytes: written(device)? - before,
+            bytes: bytes_written(device)? - before,
         };
         self.formats
             .lock()

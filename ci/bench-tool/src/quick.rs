@@ -9,19 +9,23 @@ use cias_builder::formats::iso9660::IsoImage;
 use cias_builder::source::family;
 use cias_site::installed;
 
-use crate::line::{Goal, Line, Unit, median, range};
+use crate::line::{Goal, Measurement, Unit, format_range, median};
 use crate::measure;
-use crate::site::Programs;
-use crate::standin::Standin;
+use crate::site::ProgramsUnderTest;
+use crate::standin::StandinImage;
 
 /// Goal: the time of `check` and of opening an image, in seconds.
-const QUICK: f64 = 0.05;
+const TIME_GOAL: f64 = 0.05;
 /// Goal: the peak memory of the node program, in bytes.
 const MEMORY_GOAL: f64 = 16.0 * 1024.0 * 1024.0;
 /// Runs of something that takes milliseconds.
 const RUNS: usize = 20;
 
-pub fn lines(programs: &Programs, image: &Standin, work: &Path) -> Result<Vec<Line>> {
+pub fn measure_quick_commands(
+    programs: &ProgramsUnderTest,
+    image: &StandinImage,
+    work: &Path,
+) -> Result<Vec<Measurement>> {
     let site = programs.site.to_string_lossy();
     let iso = image.iso.to_string_lossy();
     let this_program = std::env::current_exe().context("finding this program")?;
@@ -46,17 +50,18 @@ pub fn lines(programs: &Programs, image: &Standin, work: &Path) -> Result<Vec<Li
     ];
     for (what, program, args) in timed {
         // The first run warms the caches, and is not counted.
-        measure::run(program, &args)?;
-        let runs = (0..RUNS).map(|_| Ok(measure::run(program, &args)?.seconds));
+        measure::measure_command(program, &args)?;
+        let runs = (0..RUNS).map(|_| Ok(measure::measure_command(program, &args)?.seconds));
         let runs = runs.collect::<Result<Vec<f64>>>()?;
         let median_time = median(&runs).context("finding a median")?;
-        let line = Line::new("quick", what, median_time, Unit::Seconds).goal(Goal::Below(QUICK));
-        lines.push(line.note(range(&runs, Unit::Seconds)));
+        let line = Measurement::new("quick", what, median_time, Unit::Seconds)
+            .with_goal(Goal::Below(TIME_GOAL));
+        lines.push(line.with_note(format_range(&runs, Unit::Seconds)));
     }
 
-    let root = node_root(programs, work)?;
+    let root = create_node_root(programs, work)?;
     for command in ["status", "plan", "facts"] {
-        let run = measure::run(
+        let run = measure::measure_command(
             &programs.node,
             &["--root", &root.to_string_lossy(), command],
         )?;
@@ -65,14 +70,14 @@ pub fn lines(programs: &Programs, image: &Standin, work: &Path) -> Result<Vec<Li
             reason = "memory in bytes stays far below 2^53"
         )]
         let peak = run.peak as f64;
-        let line = Line::new("memory", format!("`cias {command}`"), peak, Unit::Bytes);
-        lines.push(line.goal(Goal::Below(MEMORY_GOAL)));
+        let line = Measurement::new("memory", format!("`cias {command}`"), peak, Unit::Bytes);
+        lines.push(line.with_goal(Goal::Below(MEMORY_GOAL)));
     }
     Ok(lines)
 }
 
 /// A node's root directory with the site file, and this machine's /sys, /proc and /dev.
-fn node_root(programs: &Programs, work: &Path) -> Result<std::path::PathBuf> {
+fn create_node_root(programs: &ProgramsUnderTest, work: &Path) -> Result<std::path::PathBuf> {
     let root = work.join("node");
     if root.exists() {
         fs::remove_dir_all(&root).with_context(|| format!("removing {}", root.display()))?;
@@ -91,7 +96,7 @@ fn node_root(programs: &Programs, work: &Path) -> Result<std::path::PathBuf> {
 }
 
 /// What `inspect` does before its probes: reads the whole tree, and detects the family. Prints both.
-pub fn open(iso: &Path) -> Result<()> {
+pub fn open_image(iso: &Path) -> Result<()> {
     let image = IsoImage::open(iso)?;
     println!(
         "{}: {}, {} entries",

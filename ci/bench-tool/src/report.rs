@@ -9,8 +9,8 @@ use cias_builder::io::progress::mebibytes;
 use cias_host::files;
 use serde::Serialize;
 
-use crate::line::Line;
-use crate::loops::run;
+use crate::line::Measurement;
+use crate::loops::run_program;
 
 /// The end of docs/benchmarks.md, which is not generated.
 const METHOD: &str = include_str!("method.md");
@@ -38,16 +38,16 @@ there the limit is the hash. The [machine](#machine) and the [method](#method) a
 ";
 
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub struct BenchReport {
     /// Facts about the machine: name and value.
     pub machine: Vec<(&'static str, String)>,
-    pub lines: Vec<Line>,
+    pub lines: Vec<Measurement>,
 }
 
 /// What the results depend on.
-pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
-    let cpu = read("/proc/cpuinfo")?;
-    let memory = read("/proc/meminfo")?;
+pub fn describe_machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
+    let cpu = read_file("/proc/cpuinfo")?;
+    let memory = read_file("/proc/meminfo")?;
 
     let cores = cpu
         .lines()
@@ -58,38 +58,43 @@ pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
     } else {
         "without"
     };
-    let kib: u64 = value(&memory, "MemTotal")
+    let kib: u64 = proc_value(&memory, "MemTotal")
         .split(' ')
         .next()
         .unwrap_or_default()
         .parse()
         .unwrap_or_default();
-    let kind = run(
+    let kind = run_program(
         "stat",
         &["--file-system", "--format", "%T", &work.to_string_lossy()],
     )?;
-    let version = |package: &str| run("dpkg-query", &["-W", "-f", "${Version}", package]);
+    let version = |package: &str| run_program("dpkg-query", &["-W", "-f", "${Version}", package]);
 
     Ok(vec![
         (
             "date",
-            run("date", &["--utc", "+%Y-%m-%d"])?.trim().to_owned(),
+            run_program("date", &["--utc", "+%Y-%m-%d"])?
+                .trim()
+                .to_owned(),
         ),
         (
             "processor",
             format!(
                 "{}, {cores} cores, {sha} SHA extensions",
-                value(&cpu, "model name")
+                proc_value(&cpu, "model name")
             ),
         ),
         (
             "memory",
             format!("{:.1} GiB", mebibytes(kib * 1024) / 1024.0),
         ),
-        ("load average before (1, 5 and 15 minutes)", load()?),
+        (
+            "load average before (1, 5 and 15 minutes)",
+            load_averages()?,
+        ),
         (
             "kernel",
-            read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
+            read_file("/proc/sys/kernel/osrelease")?.trim().to_owned(),
         ),
         ("file system of the work directory", kind.trim().to_owned()),
         ("xorriso", version("xorriso")?),
@@ -99,17 +104,17 @@ pub fn machine(work: &Path) -> Result<Vec<(&'static str, String)>> {
 
 /// Whether the processor has instructions for SHA-256.
 pub fn has_sha_extensions() -> Result<bool> {
-    Ok(value(&read("/proc/cpuinfo")?, "flags")
+    Ok(proc_value(&read_file("/proc/cpuinfo")?, "flags")
         .split(' ')
         .any(|flag| flag == "sha_ni"))
 }
 
-fn read(path: &str) -> Result<String> {
+fn read_file(path: &str) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("reading {path}"))
 }
 
 /// The value of the first line `key : value`.
-fn value(text: &str, key: &str) -> String {
+fn proc_value(text: &str, key: &str) -> String {
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
     lines
         .find(|(name, _)| name.trim() == key)
@@ -118,26 +123,27 @@ fn value(text: &str, key: &str) -> String {
 }
 
 /// The load averages of the last 1, 5 and 15 minutes.
-pub fn load() -> Result<String> {
-    let text = read("/proc/loadavg")?;
+pub fn load_averages() -> Result<String> {
+    let text = read_file("/proc/loadavg")?;
     Ok(text.split(' ').take(3).collect::<Vec<_>>().join(", "))
 }
 
-impl Report {
-    pub fn json(&self) -> Result<String> {
+impl BenchReport {
+    pub fn to_json(&self) -> Result<String> {
         Ok(serde_json::to_string_pretty(self).context("writing JSON")? + "\n")
     }
 
     /// Writes docs/benchmarks.md.
     pub fn write_docs(&self, path: &Path) -> Result<()> {
-        files::write(path, self.markdown(), 0o644)
+        files::write(path, self.to_markdown(), 0o644)
     }
 
-    fn markdown(&self) -> String {
+    fn to_markdown(&self) -> String {
         let mut text = INTRODUCTION.to_owned();
         // Writing to a string cannot fail.
         for (part, heading) in SECTIONS {
-            let lines: Vec<&Line> = self.lines.iter().filter(|line| line.part == part).collect();
+            let lines: Vec<&Measurement> =
+                self.lines.iter().filter(|line| line.part == part).collect();
             if lines.is_empty() {
                 continue;
             }

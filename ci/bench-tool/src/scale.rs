@@ -9,35 +9,35 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_site::installed;
 
-use crate::line::{Goal, Line, Unit, median, range};
-use crate::measure::{self, Run};
-use crate::site::Programs;
+use crate::line::{Goal, Measurement, Unit, format_range, median};
+use crate::measure::{self, ProcessUsage};
+use crate::site::ProgramsUnderTest;
 
 const PART: &str = "scale";
 /// The disks of a full server.
 const USUAL_DISKS: usize = 24;
 const MANY_DISKS: usize = 240;
-const PARTITIONS: usize = 4;
+const PARTITIONS_PER_DISK: usize = 4;
 /// Size of a disk in bytes; only its ends are read.
-const SIZE: u64 = 4 << 30;
+const DISK_SIZE: u64 = 4 << 30;
 /// Goal: the ratio of the time with many disks to that with the usual number.
-const GROWTH: f64 = 12.0;
+const GROWTH_GOAL: f64 = 12.0;
 /// Goal: the peak memory with many disks, in bytes.
-const MEMORY: f64 = 128.0 * 1024.0 * 1024.0;
+const MEMORY_GOAL: f64 = 128.0 * 1024.0 * 1024.0;
 /// Lines of the log that `cias support` collects.
-const LOG: usize = 1_000_000;
+const LOG_LINES: usize = 1_000_000;
 /// Goal: the ratio of the time of `cias support` to that of gzip, which is a part of its work.
-const FILTER: f64 = 3.0;
+const SUPPORT_RATIO_GOAL: f64 = 3.0;
 const ROUNDS: usize = 5;
 
-pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
+pub fn measure_at_scale(programs: &ProgramsUnderTest, work: &Path) -> Result<Vec<Measurement>> {
     let mut lines = Vec::new();
-    let few = node(programs, work, USUAL_DISKS)?;
-    let many = node(programs, work, MANY_DISKS)?;
+    let few = create_node_root(programs, work, USUAL_DISKS)?;
+    let many = create_node_root(programs, work, MANY_DISKS)?;
     for command in ["facts", "plan"] {
         let run = |root: &Path| {
-            measured(|| {
-                measure::run(
+            repeat_runs(|| {
+                measure::measure_command(
                     &programs.node,
                     &["--root", &root.to_string_lossy(), command],
                 )
@@ -46,13 +46,13 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         let small = run(&few)?;
         let large = run(&many)?;
         let what = |disks: usize| format!("CPU time of `cias {command}` with {disks} disks");
-        lines.extend(compared(
+        lines.extend(compare_cpu_times(
             what(USUAL_DISKS),
             &small,
             what(MANY_DISKS),
             &large,
             &format!("{USUAL_DISKS} disks"),
-            GROWTH,
+            GROWTH_GOAL,
         ));
 
         #[allow(
@@ -60,22 +60,24 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
             reason = "memory in bytes stays far below 2^53"
         )]
         let peak = large.iter().map(|run| run.peak).max().unwrap_or_default() as f64;
-        let line = Line::new(
+        let line = Measurement::new(
             PART,
             format!("peak memory of `cias {command}` with {MANY_DISKS} disks"),
             peak,
             Unit::Bytes,
         );
-        lines.push(line.goal(Goal::Below(MEMORY)));
+        lines.push(line.with_goal(Goal::Below(MEMORY_GOAL)));
     }
 
     // This node has no disks, because `cias support` would examine them too.
-    let bare = node(programs, work, 0)?;
+    let bare = create_node_root(programs, work, 0)?;
     let log = bare.join("var/log/cias/firstboot.log");
     let bundle = work.join("bundle.tar.gz");
     write_log(&log)?;
 
-    let gzip_runs = measured(|| measure::run(Path::new("gzip"), &["-c", &log.to_string_lossy()]))?;
+    let gzip_runs = repeat_runs(|| {
+        measure::measure_command(Path::new("gzip"), &["-c", &log.to_string_lossy()])
+    })?;
     let support = [
         "--root",
         &bare.to_string_lossy(),
@@ -83,52 +85,53 @@ pub fn lines(programs: &Programs, work: &Path) -> Result<Vec<Line>> {
         "--out",
         &bundle.to_string_lossy(),
     ];
-    let support_runs = measured(|| {
+    let support_runs = repeat_runs(|| {
         files::remove(&bundle)?;
-        measure::run(&programs.node, &support)
+        measure::measure_command(&programs.node, &support)
     })?;
     let what = "CPU time of `cias support` with that log".to_owned();
-    lines.extend(compared(
-        format!("CPU time of gzip with a log of {LOG} lines"),
+    lines.extend(compare_cpu_times(
+        format!("CPU time of gzip with a log of {LOG_LINES} lines"),
         &gzip_runs,
         what,
         &support_runs,
         "gzip",
-        FILTER,
+        SUPPORT_RATIO_GOAL,
     ));
     Ok(lines)
 }
 
 /// Several runs, after one that is not counted.
-fn measured(run: impl Fn() -> Result<Run>) -> Result<Vec<Run>> {
+fn repeat_runs(run: impl Fn() -> Result<ProcessUsage>) -> Result<Vec<ProcessUsage>> {
     run()?;
     (0..ROUNDS).map(|_| run()).collect()
 }
 
 /// The median CPU time of both, and the second's ratio to the first, which the ratio calls
 /// `baseline`. Other load on the machine affects CPU time less than wall time.
-fn compared(
+fn compare_cpu_times(
     base: String,
-    base_runs: &[Run],
+    base_runs: &[ProcessUsage],
     what: String,
-    runs: &[Run],
+    runs: &[ProcessUsage],
     baseline: &str,
     max_ratio: f64,
-) -> [Line; 2] {
-    let line = |what, runs: &[Run]| {
+) -> [Measurement; 2] {
+    let line = |what, runs: &[ProcessUsage]| {
         let seconds: Vec<f64> = runs.iter().map(|run| run.cpu).collect();
         let median_time = median(&seconds).unwrap_or_default();
-        Line::new(PART, what, median_time, Unit::Seconds).note(range(&seconds, Unit::Seconds))
+        Measurement::new(PART, what, median_time, Unit::Seconds)
+            .with_note(format_range(&seconds, Unit::Seconds))
     };
     let base = line(base, base_runs);
     let compared = line(what, runs)
-        .against(baseline, base.figure.unwrap_or_default())
-        .goal(Goal::Ratio(max_ratio));
+        .relative_to(baseline, base.figure.unwrap_or_default())
+        .with_goal(Goal::Ratio(max_ratio));
     [base, compared]
 }
 
 /// A node's root with this many blank disks. All are one sparse file, so that this machine's disk does not count.
-fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
+fn create_node_root(programs: &ProgramsUnderTest, work: &Path, disks: usize) -> Result<PathBuf> {
     let root = work.join(format!("node-{disks}"));
     if root.exists() {
         fs::remove_dir_all(&root).with_context(|| format!("removing {}", root.display()))?;
@@ -162,14 +165,14 @@ fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
     File::options()
         .write(true)
         .open(&blank)
-        .and_then(|file| file.set_len(SIZE))
+        .and_then(|file| file.set_len(DISK_SIZE))
         .context("making a blank disk")?;
 
-    let sectors = format!("{}\n", SIZE / 512);
+    let sectors = format!("{}\n", DISK_SIZE / 512);
     for disk in 0..disks {
         let name = format!("vd{disk}");
         put(&format!("sys/block/{name}/device/vendor"), "0x1af4\n")?;
-        for part in 0..=PARTITIONS {
+        for part in 0..=PARTITIONS_PER_DISK {
             // The first one is the disk itself.
             let (node, directory) = match part {
                 0 => (name.clone(), format!("sys/block/{name}")),
@@ -195,7 +198,7 @@ fn node(programs: &Programs, work: &Path, disks: usize) -> Result<PathBuf> {
 fn write_log(path: &Path) -> Result<()> {
     let writing = || format!("writing {}", path.display());
     let mut log = BufWriter::new(File::create(path).with_context(writing)?);
-    for op in 0..LOG {
+    for op in 0..LOG_LINES {
         let line = format!(
             "2026-01-01T00:00:00Z op({op}) started: mount -t ext3 -o noatime UUID={op:032x} /data/disk1"
         );

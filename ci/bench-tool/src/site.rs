@@ -6,13 +6,13 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 
-use crate::loops::run;
+use crate::loops::run_program;
 
 /// Has the shape of a SHA-512 crypt hash, but belongs to no password.
-const HASH: &str = "$6$salt$aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
+const PASSWORD_HASH: &str = "$6$salt$aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 #[derive(Clone, Debug)]
-pub struct Programs {
+pub struct ProgramsUnderTest {
     /// `cias-builder`, as released.
     pub builder: PathBuf,
     /// The static `cias-firstboot`.
@@ -21,7 +21,7 @@ pub struct Programs {
     pub site: PathBuf,
 }
 
-impl Programs {
+impl ProgramsUnderTest {
     /// Finds the programs and makes a site below `work`.
     pub fn new(builder: &Path, node: &Path, work: &Path) -> Result<Self> {
         let locate = |path: &Path| {
@@ -49,9 +49,9 @@ impl Programs {
             "admin@example.com",
             "--accept-eula",
             "--password-hash",
-            HASH,
+            PASSWORD_HASH,
         ];
-        run(&builder, &init).context("making a site file")?;
+        run_program(&builder, &init).context("making a site file")?;
         Ok(programs)
     }
 }

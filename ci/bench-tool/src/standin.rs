@@ -13,19 +13,19 @@ use cias_host::interrupt::Interrupt;
 use crate::vendor;
 
 /// Part of the cache key, with the source of the image generator. Change it when the content changes.
-const RECIPE: &str =
+const CONTENT_VERSION: &str =
     "3: 250 packages of 1 MB, base system of 300 MB, 6000 compressed files of 14 KB";
 
 #[derive(Clone, Debug)]
-pub struct Standin {
+pub struct StandinImage {
     pub iso: PathBuf,
     pub bytes: u64,
     pub sha256: String,
 }
 
 /// Returns the image, which is created once and cached below `work`.
-pub fn make(work: &Path) -> Result<Standin> {
-    let key = hash_bytes(format!("{RECIPE}\n{}", vendor::SOURCE).as_bytes());
+pub fn cached_image(work: &Path) -> Result<StandinImage> {
+    let key = hash_bytes(format!("{CONTENT_VERSION}\n{}", vendor::GENERATOR_SOURCE).as_bytes());
     let iso = work.join(format!("vendor-{}.iso", &key[..16]));
     if !iso.exists() {
         eprintln!(
@@ -36,7 +36,7 @@ pub fn make(work: &Path) -> Result<Standin> {
             tempfile::tempdir_in(work).context("making a directory for the image's tree")?;
         let tree = directory.path().join("tree");
         vendor::common::live_root_tree(&tree);
-        fill(&tree)?;
+        fill_tree(&tree)?;
         let made = vendor::common::master(directory.path(), &tree);
         fs::File::open(&made)
             .and_then(|file| file.sync_all())
@@ -48,12 +48,12 @@ pub fn make(work: &Path) -> Result<Standin> {
     let mut file = fs::File::open(&iso).with_context(|| format!("reading {}", iso.display()))?;
     let mut phase = Progress::new().start_phase("hash", 0);
     let (sha256, bytes) = copy::hash_reader(&mut file, &Interrupt::default(), &mut phase)?;
-    Ok(Standin { iso, bytes, sha256 })
+    Ok(StandinImage { iso, bytes, sha256 })
 }
 
 /// Fills the tree up to the size of Proxmox's ISO.
-fn fill(tree: &Path) -> Result<()> {
-    let mut noise = Noise(0x0C1A_5000);
+fn fill_tree(tree: &Path) -> Result<()> {
+    let mut noise = PseudoRandom(0x0C1A_5000);
     let packages = tree.join("proxmox/packages");
     for number in 0..250 {
         let name = format!("filler-{number}");
@@ -73,20 +73,20 @@ fn fill(tree: &Path) -> Result<()> {
             .bytes(),
         );
         deb.extend(bytes);
-        put(&packages.join(format!("{name}_1.0_amd64.deb")), &deb)?;
+        write_file(&packages.join(format!("{name}_1.0_amd64.deb")), &deb)?;
     }
 
     for number in 0..6000 {
-        put(
+        write_file(
             &tree.join(format!("usr/lib/noise/{:02}/{number}", number / 100)),
             &noise.bytes(14_000),
         )?;
     }
-    base(&tree.join("proxmox/pve-base.tar"), &mut noise)
+    inflate_base_system(&tree.join("proxmox/pve-base.tar"), &mut noise)
 }
 
 /// Puts 300 MB of files before the base system's package list: the worst order for a reader.
-fn base(path: &Path, noise: &mut Noise) -> Result<()> {
+fn inflate_base_system(path: &Path, noise: &mut PseudoRandom) -> Result<()> {
     let small = fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     let file = fs::File::create(path).with_context(|| format!("writing {}", path.display()))?;
     let mut archive = tar::Builder::new(file);
@@ -111,7 +111,7 @@ fn base(path: &Path, noise: &mut Noise) -> Result<()> {
     archive.finish().with_context(writing)
 }
 
-fn put(path: &Path, bytes: &[u8]) -> Result<()> {
+fn write_file(path: &Path, bytes: &[u8]) -> Result<()> {
     if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
         files::create_dir(directory, 0o755)?;
     }
@@ -119,9 +119,9 @@ fn put(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 /// Bytes that look random and are always the same: splitmix64 (Steele, Lea and Flood, 2014).
-struct Noise(u64);
+struct PseudoRandom(u64);
 
-impl Noise {
+impl PseudoRandom {
     fn bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(count + 8);
         while bytes.len() < count {

@@ -10,30 +10,30 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 
-use crate::loops::Loop;
+use crate::loops::LoopDevice;
 
 /// Write limits, which are lifted on drop.
 #[derive(Debug)]
-pub struct Throttle {
-    file: PathBuf,
+pub struct WriteThrottle {
+    control_file: PathBuf,
     /// The lines to write to `file` to lift the limits.
-    free: Vec<String>,
+    reset_lines: Vec<String>,
     /// Version 2: our own cgroup and the one that this process came from.
-    moved: Option<(PathBuf, PathBuf)>,
+    cgroups: Option<(PathBuf, PathBuf)>,
 }
 
 /// The I/O controller of this machine, with its mount point.
 #[derive(Debug, PartialEq)]
-enum Controller {
+enum IoController {
     /// cgroup v1.
     Blkio(PathBuf),
     /// cgroup v2.
     Unified(PathBuf),
 }
 
-impl Throttle {
+impl WriteThrottle {
     /// Limits each of `disks` to `rate` bytes per second.
-    pub fn new(disks: &[Loop], rate: u64) -> Result<Self> {
+    pub fn new(disks: &[LoopDevice], rate: u64) -> Result<Self> {
         let mounts = fs::read_to_string("/proc/mounts").context("reading /proc/mounts")?;
         let missing_controller = || {
             ErrorClass::MissingTool.error(
@@ -42,24 +42,27 @@ impl Throttle {
             )
         };
 
-        let numbers = disks.iter().map(Loop::number).collect::<Result<Vec<_>>>()?;
-        let controller = controller(&mounts, |mount_point| {
+        let numbers = disks
+            .iter()
+            .map(LoopDevice::device_number)
+            .collect::<Result<Vec<_>>>()?;
+        let controller = find_controller(&mounts, |mount_point| {
             fs::read_to_string(mount_point.join("cgroup.controllers")).unwrap_or_default()
         });
         let mut throttle = match controller.ok_or_else(missing_controller)? {
-            Controller::Blkio(mount_point) => Self {
-                file: mount_point.join("blkio.throttle.write_bps_device"),
-                free: Vec::new(),
-                moved: None,
+            IoController::Blkio(mount_point) => Self {
+                control_file: mount_point.join("blkio.throttle.write_bps_device"),
+                reset_lines: Vec::new(),
+                cgroups: None,
             },
-            Controller::Unified(mount_point) => Self::unified(&mount_point)?,
+            IoController::Unified(mount_point) => Self::enter_own_cgroup(&mount_point)?,
         };
-        if !throttle.file.exists() {
+        if !throttle.control_file.exists() {
             return Err(missing_controller());
         }
 
         for number in numbers {
-            let (set, reset) = match throttle.moved {
+            let (set, reset) = match throttle.cgroups {
                 None => (format!("{number} {rate}"), format!("{number} 0")),
                 Some(_) => (
                     format!("{number} wbps={rate}"),
@@ -67,13 +70,13 @@ impl Throttle {
                 ),
             };
             // Recorded before the limit is set, so that every limit is lifted in the end.
-            throttle.free.push(reset);
-            write(&throttle.file, &set)?;
+            throttle.reset_lines.push(reset);
+            write_control_file(&throttle.control_file, &set)?;
         }
         Ok(throttle)
     }
 
-    fn unified(mount_point: &Path) -> Result<Self> {
+    fn enter_own_cgroup(mount_point: &Path) -> Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup").context("reading /proc/self/cgroup")?;
         let own = own
             .lines()
@@ -81,15 +84,15 @@ impl Throttle {
             .context("finding our own cgroup")?;
 
         // Directly below the root: any other cgroup that delegates a controller must not have processes.
-        write(&mount_point.join("cgroup.subtree_control"), "+io")?;
+        write_control_file(&mount_point.join("cgroup.subtree_control"), "+io")?;
         let cgroup = mount_point.join(format!("cias-bench-{}", std::process::id()));
         fs::create_dir(&cgroup).with_context(|| format!("making {}", cgroup.display()))?;
         let throttle = Self {
-            file: cgroup.join("io.max"),
-            free: Vec::new(),
-            moved: Some((cgroup.clone(), mount_point.join(own))),
+            control_file: cgroup.join("io.max"),
+            reset_lines: Vec::new(),
+            cgroups: Some((cgroup.clone(), mount_point.join(own))),
         };
-        write(
+        write_control_file(
             &cgroup.join("cgroup.procs"),
             &std::process::id().to_string(),
         )?;
@@ -97,14 +100,14 @@ impl Throttle {
     }
 }
 
-impl Drop for Throttle {
+impl Drop for WriteThrottle {
     fn drop(&mut self) {
         // Errors are ignored: the limits end with their devices at the latest.
-        for line in &self.free {
-            let _ = write(&self.file, line);
+        for line in &self.reset_lines {
+            let _ = write_control_file(&self.control_file, line);
         }
-        if let Some((cgroup, previous)) = &self.moved {
-            let _ = write(
+        if let Some((cgroup, previous)) = &self.cgroups {
+            let _ = write_control_file(
                 &previous.join("cgroup.procs"),
                 &std::process::id().to_string(),
             );
@@ -114,12 +117,12 @@ impl Drop for Throttle {
 }
 
 /// Control files take one line per write, and cannot be replaced by a rename.
-fn write(path: &Path, line: &str) -> Result<()> {
+fn write_control_file(path: &Path, line: &str) -> Result<()> {
     fs::write(path, line).with_context(|| format!("writing {line:?} to {}", path.display()))
 }
 
 /// Finds the controller in the text of `/proc/mounts`. `controllers_of` lists those of a v2 mount.
-fn controller(mounts: &str, controllers_of: impl Fn(&Path) -> String) -> Option<Controller> {
+fn find_controller(mounts: &str, controllers_of: impl Fn(&Path) -> String) -> Option<IoController> {
     mounts.lines().find_map(|line| {
         let mut fields = line.split(' ').skip(1);
         let mount_point = Path::new(fields.next()?);
@@ -127,14 +130,14 @@ fn controller(mounts: &str, controllers_of: impl Fn(&Path) -> String) -> Option<
         let options = fields.next()?;
         match kind {
             "cgroup" if options.split(',').any(|option| option == "blkio") => {
-                Some(Controller::Blkio(mount_point.to_owned()))
+                Some(IoController::Blkio(mount_point.to_owned()))
             }
             "cgroup2"
                 if controllers_of(mount_point)
                     .split_ascii_whitespace()
                     .any(|offered| offered == "io") =>
             {
-                Some(Controller::Unified(mount_point.to_owned()))
+                Some(IoController::Unified(mount_point.to_owned()))
             }
             _ => None,
         }
@@ -152,16 +155,16 @@ mod tests {
                    cgroup2 /sys/fs/cgroup/unified cgroup2 rw 0 0\n";
         let blkio = format!("{old}cgroup /sys/fs/cgroup/blkio cgroup rw,relatime,blkio 0 0\n");
         let new = "cgroup2 /sys/fs/cgroup cgroup2 rw,nosuid 0 0\n";
-        let found = |mounts: &str, offered: &str| controller(mounts, |_| offered.to_owned());
+        let found = |mounts: &str, offered: &str| find_controller(mounts, |_| offered.to_owned());
         assert_eq!(found(old, "hugetlb"), None);
         assert_eq!(
             found(&blkio, "hugetlb"),
-            Some(Controller::Blkio("/sys/fs/cgroup/blkio".into()))
+            Some(IoController::Blkio("/sys/fs/cgroup/blkio".into()))
         );
         assert_eq!(found(new, "cpu memory"), None);
         assert_eq!(
             found(new, "cpu io memory\n"),
-            Some(Controller::Unified("/sys/fs/cgroup".into()))
+            Some(IoController::Unified("/sys/fs/cgroup".into()))
         );
     }
 }

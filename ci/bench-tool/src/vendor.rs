@@ -10,4 +10,4 @@
 pub mod common;
 
 /// The generator's source, which determines the content of an image.
-pub const SOURCE: &str = include_str!("../../../builder/tests/common/mod.rs");
+pub const GENERATOR_SOURCE: &str = include_str!("../../../builder/tests/common/mod.rs");

@@ -5,20 +5,20 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 
-use crate::base::{Base, Variant};
-use crate::site::Programs;
+use crate::base::{BaseImage, ImageVariant};
+use crate::site::ProgramsUnderTest;
 
 /// What a scenario runs with.
 pub struct Lab {
     /// Directory for images and consoles of this run.
     pub directory: PathBuf,
     /// The stand-in for the stock image.
-    pub base: Base,
+    pub base: BaseImage,
     /// The programs under test.
-    pub programs: Programs,
+    pub programs: ProgramsUnderTest,
     /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is
     /// no limit.
-    pub processor: Option<u8>,
+    pub cpu_percent: Option<u8>,
     /// What servers in containers run in place of the package's program.
     pub unpacked: Option<PathBuf>,
 }
@@ -28,9 +28,9 @@ pub struct Scenario {
     /// The name on the command line.
     pub name: &'static str,
     /// What the scenario shows, in a sentence.
-    pub shows: &'static str,
+    pub description: &'static str,
     /// The image that the scenario needs.
-    pub image: Variant,
+    pub image: ImageVariant,
     /// The steps and checks. [`Scenario::run`] adds the log lines.
     pub(crate) run: fn(&Lab) -> Result<()>,
 }
@@ -39,7 +39,7 @@ impl Scenario {
     /// Runs the scenario, and prints how long it took.
     pub fn run(&self, lab: &Lab) -> Result<()> {
         let start = Instant::now();
-        eprintln!("lab: {}: {}", self.name, self.shows);
+        eprintln!("lab: {}: {}", self.name, self.description);
         (self.run)(lab).with_context(|| format!("scenario {}", self.name))?;
         eprintln!(
             "lab: {}: passed in {} s",

@@ -12,40 +12,40 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
 
-use crate::machine::{Machine, Medium};
-use crate::net::Net;
-use crate::qmp::Qmp;
-use crate::share::Share;
+use crate::machine::{BootMedia, ServerHardware};
+use crate::net::LabNetwork;
+use crate::qmp::QmpClient;
+use crate::share::CpuLimit;
 use crate::wait;
 
 /// Limit for saving or loading a state: five times the longest that either has taken.
-const SAVE: Duration = Duration::from_mins(1);
+const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The login prompt of getty.
-const LOGIN: &str = "login: ";
+const LOGIN_PROMPT: &str = "login: ";
 
 /// What init says before it starts getty.
 const GETTY_FOLLOWS: &str = "INIT: Entering runlevel";
 
 /// How long to wait for a prompt before Enter is pressed to get a new one.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+const PROMPT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How a server is powered on.
 #[derive(Clone, Copy, Debug)]
-pub enum Start<'a> {
+pub enum BootSource<'a> {
     /// From the server's disks.
-    On,
+    Disk,
     /// From a medium that comes before the disks in the boot order.
-    From(Medium<'a>),
+    Media(BootMedia<'a>),
     /// From the network by the first NIC, before the disks, at each boot.
     Network,
-    /// From a file with its saved state; the server stays paused until [`Guest::run`].
-    Saved(&'a Path),
+    /// From a file with its saved state; the server stays paused until [`QemuGuest::set_running`].
+    SavedState(&'a Path),
 }
 
 /// A running server. Dropping it kills QEMU, which is like a power cut.
-pub struct Guest<'n> {
-    net: &'n Net,
+pub struct QemuGuest<'n> {
+    net: &'n LabNetwork,
     taps: Vec<String>,
     qemu: Child,
     console: UnixStream,
@@ -53,15 +53,15 @@ pub struct Guest<'n> {
     name: String,
     /// Dropped after QEMU is killed: a control group can only be removed once its process has
     /// ended.
-    _share: Option<Share>,
+    _cpu_limit: Option<CpuLimit>,
 }
 
-impl<'n> Guest<'n> {
+impl<'n> QemuGuest<'n> {
     /// Powers a server on.
     pub fn start(
-        net: &'n Net,
-        machine: &Machine,
-        boot_source: Start<'_>,
+        net: &'n LabNetwork,
+        machine: &ServerHardware,
+        boot_source: BootSource<'_>,
         directory: &Path,
     ) -> Result<Self> {
         std::fs::create_dir_all(directory)
@@ -74,14 +74,14 @@ impl<'n> Guest<'n> {
         let taps: Vec<String> = (0..machine.nics.len())
             .map(|index| format!("{}{index}", machine.name))
             .collect();
-        let [first, rest @ ..] = net.inside();
+        let [first, rest @ ..] = net.command_prefix();
         let mut command = Command::new(first);
         command.args(rest);
         if let Some(slow_motion) = machine.slow_motion {
-            command.args(slow_motion.prefix()?);
+            command.args(slow_motion.command_prefix()?);
         }
         command.arg("qemu-system-x86_64");
-        command.args(machine.words());
+        command.args(machine.qemu_args());
 
         let tty = file("tty");
         let log = file("console");
@@ -97,21 +97,23 @@ impl<'n> Guest<'n> {
             &format!("unix:{},server=on,wait=off", file("qmp").display()),
         ]);
         command.args(match boot_source {
-            Start::On | Start::Network => Vec::new(),
-            Start::From(medium) => medium.words(),
-            Start::Saved(state) => ["-S", "-incoming", &format!("exec:cat {}", state.display())]
-                .map(str::to_owned)
-                .into(),
+            BootSource::Disk | BootSource::Network => Vec::new(),
+            BootSource::Media(medium) => medium.qemu_args(),
+            BootSource::SavedState(state) => {
+                ["-S", "-incoming", &format!("exec:cat {}", state.display())]
+                    .map(str::to_owned)
+                    .into()
+            }
         });
 
         for ((index, mac), tap) in machine.nics.iter().enumerate().zip(&taps) {
-            net.tap(tap)?;
+            net.add_tap(tap)?;
             command.args([
                 "-netdev",
                 &format!("tap,id=n{index},ifname={tap},script=no,downscript=no"),
             ]);
             // Without its ROM a NIC starts nothing.
-            let boot = if matches!(boot_source, Start::Network) && index == 0 {
+            let boot = if matches!(boot_source, BootSource::Network) && index == 0 {
                 "bootindex=0"
             } else {
                 "romfile="
@@ -145,10 +147,10 @@ impl<'n> Guest<'n> {
             Ok(UnixStream::connect(&tty).ok())
         })?;
         let console = connected.context("QEMU opened no console within 30 s")?;
-        drain(&console)?;
+        spawn_console_drain(&console)?;
         let share = machine
-            .processor
-            .map(|percent| Share::hold(qemu.id(), percent))
+            .cpu_percent
+            .map(|percent| CpuLimit::apply(qemu.id(), percent))
             .transpose()?;
 
         let directory = directory.to_owned();
@@ -160,12 +162,12 @@ impl<'n> Guest<'n> {
             console,
             directory,
             name,
-            _share: share,
+            _cpu_limit: share,
         };
 
-        if !machine.link {
+        if !machine.has_link {
             for nic in 0..machine.nics.len() {
-                guest.link(nic, false)?;
+                guest.set_link(nic, false)?;
             }
         }
         Ok(guest)
@@ -174,12 +176,12 @@ impl<'n> Guest<'n> {
     /// What the console showed so far, without colours and control characters.
     pub fn console(&self) -> String {
         let bytes = std::fs::read(self.file("console")).unwrap_or_default();
-        plain(&String::from_utf8_lossy(&bytes))
+        strip_control_characters(&String::from_utf8_lossy(&bytes))
     }
 
     /// Waits until the console shows `text`; past `limit` the error ends with its last lines.
     pub fn wait_for(&mut self, text: &str, limit: Duration) -> Result<()> {
-        self.wait(&format!("{text:?} on the console"), limit, |guest| {
+        self.wait_until(&format!("{text:?} on the console"), limit, |guest| {
             Ok(guest.console().contains(text).then_some(()))
         })
     }
@@ -188,48 +190,53 @@ impl<'n> Guest<'n> {
     /// then Enter makes getty print it again.
     pub fn wait_for_login(&mut self, limit: Duration) -> Result<()> {
         let mut last_enter = Instant::now();
-        self.wait(&format!("{LOGIN:?} on the console"), limit, |guest| {
-            let console = guest.console();
-            if console.contains(LOGIN) {
-                return Ok(Some(()));
-            }
-            if console.contains(GETTY_FOLLOWS) && last_enter.elapsed() >= ASK_AGAIN {
-                last_enter = Instant::now();
-                (&guest.console)
-                    .write_all(b"\r")
-                    .context("pressing Enter")?;
-            }
-            Ok(None)
-        })
+        self.wait_until(
+            &format!("{LOGIN_PROMPT:?} on the console"),
+            limit,
+            |guest| {
+                let console = guest.console();
+                if console.contains(LOGIN_PROMPT) {
+                    return Ok(Some(()));
+                }
+                if console.contains(GETTY_FOLLOWS) && last_enter.elapsed() >= PROMPT_RETRY_INTERVAL
+                {
+                    last_enter = Instant::now();
+                    (&guest.console)
+                        .write_all(b"\r")
+                        .context("pressing Enter")?;
+                }
+                Ok(None)
+            },
+        )
     }
 
     /// Waits until `condition` gives a value. Fails after `limit`, or when QEMU ends or the guest
     /// runs out of memory; the error ends with the last lines of the console.
-    pub fn wait<T>(
+    pub fn wait_until<T>(
         &mut self,
         what: &str,
         limit: Duration,
         mut condition: impl FnMut(&Self) -> Result<Option<T>>,
     ) -> Result<T> {
-        all(std::slice::from_mut(self), what, limit, |guests| {
+        wait_until_all(std::slice::from_mut(self), what, limit, |guests| {
             condition(&guests[0])
         })
     }
 
     /// Fails if QEMU has ended or the guest has run out of memory.
-    fn healthy(&mut self, what: &str) -> Result<()> {
+    fn ensure_healthy(&mut self, what: &str) -> Result<()> {
         if self.qemu.try_wait()?.is_some() {
             bail!(
                 "{}: QEMU ended while the lab waited for {what}\n{}",
                 self.name,
-                self.tail()
+                self.console_tail()
             );
         }
         if self.console().contains("Out of memory") {
             bail!(
                 "{}: out of memory while the lab waited for {what}\n{}",
                 self.name,
-                self.tail()
+                self.console_tail()
             );
         }
         Ok(())
@@ -237,16 +244,16 @@ impl<'n> Guest<'n> {
 
     /// Waits until QEMU ends: the guest has powered off, or has rebooted with the image in the
     /// drive.
-    pub fn wait_for_end(&mut self, limit: Duration) -> Result<()> {
+    pub fn wait_for_exit(&mut self, limit: Duration) -> Result<()> {
         if wait::until(limit, || Ok(self.qemu.try_wait()?))?.is_none() {
             let picture = self.screenshot();
             let message = format!(
                 "{}: still running after {} s ({picture})\n{}",
                 self.name,
-                wait::here(limit).as_secs(),
-                self.tail()
+                wait::scaled(limit).as_secs(),
+                self.console_tail()
             );
-            return Err(wait::Late(message).into());
+            return Err(wait::DeadlineMissed(message).into());
         }
         Ok(())
     }
@@ -260,14 +267,14 @@ impl<'n> Guest<'n> {
 
     /// Pulls the cable of a NIC, or puts it back. The bridge's port follows, and forgets what was
     /// behind it.
-    pub fn link(&self, nic: usize, up: bool) -> Result<()> {
+    pub fn set_link(&self, nic: usize, up: bool) -> Result<()> {
         self.qmp("set_link", &json!({"name": format!("nic{nic}"), "up": up}))?;
-        self.net.link(&self.taps[nic], up)
+        self.net.set_link(&self.taps[nic], up)
     }
 
     /// Limits each disk to so many operations a second; 0 means no limit. Slow disks make short
     /// stages long enough for a power cut to hit them.
-    pub fn slow_disks(&self, count: usize, operations: u32) -> Result<()> {
+    pub fn throttle_disks(&self, count: usize, operations: u32) -> Result<()> {
         for index in 0..count {
             let limits = json!({"device": format!("d{index}"), "bps": 0, "bps_rd": 0, "bps_wr": 0,
                 "iops": operations, "iops_rd": 0, "iops_wr": 0});
@@ -278,7 +285,7 @@ impl<'n> Guest<'n> {
 
     /// Runs a QMP command.
     pub fn qmp(&self, command: &str, arguments: &serde_json::Value) -> Result<serde_json::Value> {
-        Qmp::connect(&self.file("qmp"))?.run(command, arguments)
+        QmpClient::connect(&self.file("qmp"))?.run(command, arguments)
     }
 
     /// The video card's text screen: 25 lines of 80 characters, each followed by a byte for its
@@ -312,13 +319,13 @@ impl<'n> Guest<'n> {
     }
 
     /// Resumes or pauses the server; the guest does not notice.
-    pub fn run(&self, on: bool) -> Result<()> {
+    pub fn set_running(&self, on: bool) -> Result<()> {
         self.qmp(if on { "cont" } else { "stop" }, &json!({}))
             .map(drop)
     }
 
     /// Freezes or thaws QEMU itself. Unlike in a pause, the server's clock runs on.
-    pub fn hang(&self, hangs: bool) -> Result<()> {
+    pub fn set_hung(&self, hangs: bool) -> Result<()> {
         let signal = if hangs {
             Signal::SIGSTOP
         } else {
@@ -338,7 +345,7 @@ impl<'n> Guest<'n> {
             "migrate",
             &json!({"uri": format!("exec:cat > {}", state.display())}),
         )?;
-        self.wait("saved state", SAVE, |guest| {
+        self.wait_until("saved state", STATE_TRANSFER_TIMEOUT, |guest| {
             let found = guest.qmp("query-migrate", &json!({}))?;
             match found["status"].as_str() {
                 Some("completed") => Ok(Some(())),
@@ -351,8 +358,8 @@ impl<'n> Guest<'n> {
     }
 
     /// Waits until QEMU has loaded the saved state that the server was started from.
-    pub fn loaded(&mut self) -> Result<()> {
-        self.wait("state taken in", SAVE, |guest| {
+    pub fn wait_until_loaded(&mut self) -> Result<()> {
+        self.wait_until("state taken in", STATE_TRANSFER_TIMEOUT, |guest| {
             let found = guest.qmp("query-status", &json!({}))?;
             Ok((found["status"] != "inmigrate").then_some(()))
         })
@@ -370,7 +377,7 @@ impl<'n> Guest<'n> {
         }
     }
 
-    fn tail(&self) -> String {
+    fn console_tail(&self) -> String {
         let console = self.console();
         let lines: Vec<&str> = console
             .lines()
@@ -384,13 +391,13 @@ impl<'n> Guest<'n> {
     }
 }
 
-/// As [`Guest::wait`], for several servers; after `limit` the error ends with the last lines of
+/// As [`QemuGuest::wait_until`], for several servers; after `limit` the error ends with the last lines of
 /// each.
-pub fn all<'n, T>(
-    guests: &mut [Guest<'n>],
+pub fn wait_until_all<'n, T>(
+    guests: &mut [QemuGuest<'n>],
     what: &str,
     limit: Duration,
-    mut condition: impl FnMut(&[Guest<'n>]) -> Result<Option<T>>,
+    mut condition: impl FnMut(&[QemuGuest<'n>]) -> Result<Option<T>>,
 ) -> Result<T> {
     let found = wait::until(limit, || {
         if let Some(value) = condition(guests)? {
@@ -398,29 +405,34 @@ pub fn all<'n, T>(
         }
         guests
             .iter_mut()
-            .try_for_each(|guest| guest.healthy(what))?;
+            .try_for_each(|guest| guest.ensure_healthy(what))?;
         Ok(None)
     })?;
     if let Some(value) = found {
         return Ok(value);
     }
 
-    let mut message = format!("no {what} within {} s", wait::here(limit).as_secs());
+    let mut message = format!("no {what} within {} s", wait::scaled(limit).as_secs());
     for guest in guests {
         let picture = guest.screenshot();
-        let _ = write!(message, "\n{} ({picture}): {}", guest.name, guest.tail());
+        let _ = write!(
+            message,
+            "\n{} ({picture}): {}",
+            guest.name,
+            guest.console_tail()
+        );
     }
-    Err(wait::Late(message).into())
+    Err(wait::DeadlineMissed(message).into())
 }
 
-impl Drop for Guest<'_> {
+impl Drop for QemuGuest<'_> {
     fn drop(&mut self) {
         // QEMU may have ended by itself, so errors are expected.
         let _ = self.qemu.kill();
         let _ = self.qemu.wait();
         crate::slow_motion::clean_up(self.qemu.id());
         for tap in &self.taps {
-            if let Err(error) = self.net.untap(tap) {
+            if let Err(error) = self.net.remove_port(tap) {
                 eprintln!("lab: {error:#}");
             }
         }
@@ -428,7 +440,7 @@ impl Drop for Guest<'_> {
 }
 
 /// Reads and drops what the guest prints: QEMU logs it, and a full socket would block the guest.
-fn drain(console: &UnixStream) -> Result<()> {
+fn spawn_console_drain(console: &UnixStream) -> Result<()> {
     let mut reader = console.try_clone().context("sharing the console")?;
     std::thread::spawn(move || {
         let mut buffer = [0; 4096];
@@ -438,7 +450,7 @@ fn drain(console: &UnixStream) -> Result<()> {
 }
 
 /// Text without escape sequences and control characters, but with its lines.
-fn plain(text: &str) -> String {
+fn strip_control_characters(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -460,7 +472,7 @@ mod tests {
     #[test]
     fn colours_and_control_characters_are_dropped() {
         assert_eq!(
-            plain("\u{1b}[33mwarn\u{1b}[0m\r\nnode login: \0LAB[1]"),
+            strip_control_characters("\u{1b}[33mwarn\u{1b}[0m\r\nnode login: \0LAB[1]"),
             "warn\nnode login: LAB[1]"
         );
     }

@@ -5,23 +5,23 @@ use std::path::{Path, PathBuf};
 use crate::slow_motion::SlowMotion;
 
 /// File extension of overlay images.
-pub const OVERLAY: &str = "qcow2";
+pub const OVERLAY_FORMAT: &str = "qcow2";
 
 /// A disk of a server.
 #[derive(Clone, Debug)]
-pub struct Disk {
+pub struct VirtualDisk {
     /// Image file: qcow2 if it has that extension, as overlays have, else raw.
     pub image: PathBuf,
     /// The serial number that the server sees.
     pub serial: String,
     /// Whether the firmware boots from this disk.
-    pub boot: bool,
-    pub fault: Fault,
+    pub is_bootable: bool,
+    pub fault: DiskFault,
 }
 
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// The disk works.
     #[default]
     None,
@@ -31,21 +31,25 @@ pub enum Fault {
     Unreadable,
 }
 
-impl Disk {
+impl VirtualDisk {
     /// The value of `-drive`, without the id.
-    fn drive(&self) -> String {
+    fn drive_option(&self) -> String {
         let image = self.image.display();
-        let format = if self.image.extension().is_some_and(|end| end == OVERLAY) {
-            OVERLAY
+        let format = if self
+            .image
+            .extension()
+            .is_some_and(|end| end == OVERLAY_FORMAT)
+        {
+            OVERLAY_FORMAT
         } else {
             "raw"
         };
         match self.fault {
             // With `cache=unsafe`, flushed data still reaches the host's cache, which outlives
             // QEMU.
-            Fault::None => format!("format={format},cache=unsafe,file={image}"),
-            Fault::ReadOnly => format!("format=raw,readonly=on,file={image}"),
-            Fault::Unreadable => format!(
+            DiskFault::None => format!("format={format},cache=unsafe,file={image}"),
+            DiskFault::ReadOnly => format!("format=raw,readonly=on,file={image}"),
+            DiskFault::Unreadable => format!(
                 "driver=raw,file.driver=blkdebug,file.image.driver=file,file.image.filename={image},\
                  file.inject-error.0.event=read_aio,file.inject-error.0.errno=5,file.inject-error.0.once=off"
             ),
@@ -55,23 +59,23 @@ impl Disk {
 
 /// The hardware of a virtual server.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub struct ServerHardware {
     /// Name for files and messages.
     pub name: String,
     /// Serial number in the firmware.
     pub serial: String,
     /// Memory in MiB.
-    pub memory: u32,
+    pub memory_mib: u32,
     /// Disks in the order of the bus.
-    pub disks: Vec<Disk>,
+    pub disks: Vec<VirtualDisk>,
     /// MAC addresses, one for each NIC.
     pub nics: Vec<String>,
     /// Whether there is a video card.
-    pub video: bool,
+    pub has_video: bool,
     /// Whether the NICs have cables.
-    pub link: bool,
+    pub has_link: bool,
     /// Limit on the processor time, in percent of one processor; `None` is no limit.
-    pub processor: Option<u8>,
+    pub cpu_percent: Option<u8>,
     /// Where the clock starts, as `2000-01-01T00:00:00`; `None` is now.
     pub clock: Option<String>,
     /// How much slower than real time the clocks run, if they do.
@@ -96,9 +100,9 @@ pub fn has_kvm() -> bool {
             .is_ok()
 }
 
-impl Machine {
+impl ServerHardware {
     /// QEMU's options, except for sockets, files and NICs, which differ from run to run.
-    pub(crate) fn words(&self) -> Vec<String> {
+    pub(crate) fn qemu_args(&self) -> Vec<String> {
         let mut args: Vec<String> = [
             "-M",
             "pc",
@@ -119,8 +123,11 @@ impl Machine {
         .into();
 
         let mut add = |name: &str, value: String| args.extend([name.to_owned(), value]);
-        add("-m", self.memory.to_string());
-        add("-vga", if self.video { "std" } else { "none" }.to_owned());
+        add("-m", self.memory_mib.to_string());
+        add(
+            "-vga",
+            if self.has_video { "std" } else { "none" }.to_owned(),
+        );
         add("-device", "virtio-rng-pci".to_owned());
         add("-smbios", format!("type=1,serial={}", self.serial));
         if let Some(clock) = &self.clock {
@@ -128,8 +135,11 @@ impl Machine {
         }
 
         for (index, disk) in self.disks.iter().enumerate() {
-            let boot = if disk.boot { ",bootindex=1" } else { "" };
-            add("-drive", format!("if=none,id=d{index},{}", disk.drive()));
+            let boot = if disk.is_bootable { ",bootindex=1" } else { "" };
+            add(
+                "-drive",
+                format!("if=none,id=d{index},{}", disk.drive_option()),
+            );
             add(
                 "-device",
                 format!("virtio-blk-pci,drive=d{index},serial={}{boot}", disk.serial),
@@ -141,19 +151,19 @@ impl Machine {
 
 /// Install media that come first in the boot order, before the disks.
 #[derive(Clone, Copy, Debug)]
-pub enum Medium<'a> {
+pub enum BootMedia<'a> {
     /// A CD in the drive.
     Cd(&'a Path),
     /// A USB drive.
-    Stick(&'a Path),
+    UsbDrive(&'a Path),
     /// A hard disk beside the server's own.
     Disk(&'a Path),
 }
 
-impl Medium<'_> {
+impl BootMedia<'_> {
     /// QEMU's options. `-no-reboot` ends QEMU at a reboot, which shows that the installation is
     /// over.
-    pub(crate) fn words(self) -> Vec<String> {
+    pub(crate) fn qemu_args(self) -> Vec<String> {
         let drive = |kind: &str, image: &Path| {
             format!(
                 "if=none,id=medium,format=raw,readonly=on{kind},file={}",
@@ -169,7 +179,7 @@ impl Medium<'_> {
                     "ide-cd,drive=medium,bootindex=0".into(),
                 ]
             }
-            Self::Stick(image) => vec![
+            Self::UsbDrive(image) => vec![
                 "-drive".to_owned(),
                 drive("", image),
                 "-device".into(),
@@ -194,14 +204,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overlay_is_told_from_a_raw_image_by_its_name() {
-        let disk = |image: &str| Disk {
+    fn an_overlay_is_recognized_by_its_extension() {
+        let disk = |image: &str| VirtualDisk {
             image: image.into(),
             serial: "S".into(),
-            boot: true,
-            fault: Fault::None,
+            is_bootable: true,
+            fault: DiskFault::None,
         };
-        assert!(disk("/a/x.qcow2").drive().starts_with("format=qcow2,"));
-        assert!(disk("/a/x.raw").drive().starts_with("format=raw,"));
+        assert!(
+            disk("/a/x.qcow2")
+                .drive_option()
+                .starts_with("format=qcow2,")
+        );
+        assert!(disk("/a/x.raw").drive_option().starts_with("format=raw,"));
     }
 }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand};
-use lab::base::{self, Variant};
-use lab::ci::list::LIST;
+use lab::base::{self, ImageVariant};
+use lab::ci::list::CI_JOBS;
 use lab::scenario::{Lab, Scenario, all, install_run};
-use lab::site::Programs;
-use lab::wait::{Late, Patience, TimeIsUp};
+use lab::site::ProgramsUnderTest;
+use lab::wait::{DeadlineMissed, TimeIsUp, TimeLimits};
 
 /// Builds a stand-in for the stock image and installs servers from it in QEMU
 #[derive(Debug, Parser)]
@@ -49,13 +49,13 @@ enum Command {
         #[arg(long)]
         services: bool,
         #[command(flatten)]
-        with: With,
+        with: ProgramArgs,
     },
     /// Follows the README with the package of `ci/package`, forms a cluster of three from that ISO,
     /// and has its Master die
     Run {
         #[command(flatten)]
-        with: With,
+        with: ProgramArgs,
     },
     /// Runs scenarios: names, `all`, or `list`
     Test {
@@ -72,20 +72,20 @@ enum Command {
         #[arg(long)]
         seconds: Option<u64>,
         #[command(flatten)]
-        with: With,
+        with: ProgramArgs,
     },
     /// Has the Master of a cluster in namespaces fail under load, round after round
-    Soak(lab::soak::Options),
+    Soak(lab::soak::SoakOptions),
     /// Runs whole nodes in containers under random faults and operator commands, and checks that no
     /// guest is harmed
     Nemesis {
         #[command(flatten)]
-        options: lab::nemesis::Options,
+        options: lab::nemesis::NemesisOptions,
         /// How many times slower than a quick machine this one is; deadlines grow by this factor
         #[arg(long, default_value_t = 1.0)]
         slower: f64,
         #[command(flatten)]
-        with: With,
+        with: ProgramArgs,
     },
     /// Runs CI's scenarios and long checks, the most valuable first, and names those that it had no
     /// time for
@@ -97,7 +97,7 @@ enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-struct With {
+struct ProgramArgs {
     /// Put this tree of the stock installer on the image
     #[arg(long)]
     installer: Option<PathBuf>,
@@ -117,7 +117,7 @@ struct With {
 }
 
 /// Upper bound for how many times slower than a quick one a machine of CI may be.
-const SLOWEST: f64 = 5.0;
+const MAX_SLOWDOWN: f64 = 5.0;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -128,7 +128,7 @@ fn main() -> ExitCode {
         } => {
             let standins = cli.standins;
             let variant = variant(services);
-            base::ensure(&base::Options {
+            base::ensure(&base::BaseOptions {
                 work: cli.work,
                 installer,
                 standins,
@@ -138,29 +138,29 @@ fn main() -> ExitCode {
         }
         Command::Prepare { services, with } => {
             // How slow this machine is gets measured by this very installation.
-            Patience {
-                slower: SLOWEST,
+            TimeLimits {
+                slowdown: MAX_SLOWDOWN,
                 end: None,
             }
             .set();
-            let lab = Bench::new(&cli.work, &cli.standins, with)
+            let lab = LabFactory::new(&cli.work, &cli.standins, with)
                 .and_then(|bench| bench.lab(variant(services)));
-            lab.and_then(|lab| install_run::installation(&lab))
+            lab.and_then(|lab| install_run::ensure_installation(&lab))
                 .map(|directory| println!("{}", directory.display()))
         }
         Command::Run { with } => {
-            let lab = Bench::new(&cli.work, &cli.standins, with)
-                .and_then(|bench| bench.lab(Variant::Services));
+            let lab = LabFactory::new(&cli.work, &cli.standins, with)
+                .and_then(|bench| bench.lab(ImageVariant::Services));
             lab.and_then(|lab| lab::scenario::demo(&lab))
         }
         Command::Test { names, .. } if names == ["list"] => {
             for scenario in all() {
-                let in_ci =
-                    scenario.name == "one-node" || LIST.iter().any(|job| job.name == scenario.name);
+                let in_ci = scenario.name == "one-node"
+                    || CI_JOBS.iter().any(|job| job.name == scenario.name);
                 println!(
                     "{:14} {}{}",
                     scenario.name,
-                    scenario.shows,
+                    scenario.description,
                     if in_ci { " (CI)" } else { "" }
                 );
             }
@@ -176,14 +176,18 @@ fn main() -> ExitCode {
             slower,
             with,
         } => {
-            Patience { slower, end: None }.set();
+            TimeLimits {
+                slowdown: slower,
+                end: None,
+            }
+            .set();
             let unpacked = with
                 .unpacked
                 .as_ref()
                 .map(|program| format!(" --unpacked {}", program.display()));
             let repeated = format!(" --slower {slower}{}", unpacked.unwrap_or_default());
-            let lab = Bench::new(&cli.work, &cli.standins, with)
-                .and_then(|bench| bench.lab(Variant::Services));
+            let lab = LabFactory::new(&cli.work, &cli.standins, with)
+                .and_then(|bench| bench.lab(ImageVariant::Services));
             lab.and_then(|lab| lab::nemesis::run(&lab, &options, &repeated))
         }
         Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
@@ -195,36 +199,40 @@ fn main() -> ExitCode {
             with,
         } => {
             let end = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
-            Patience { slower, end }.set();
-            chosen(&names).and_then(|list| {
-                let bench = Bench {
+            TimeLimits {
+                slowdown: slower,
+                end,
+            }
+            .set();
+            select_scenarios(&names).and_then(|list| {
+                let bench = LabFactory {
                     processor,
-                    ..Bench::new(&cli.work, &cli.standins, with)?
+                    ..LabFactory::new(&cli.work, &cli.standins, with)?
                 };
-                test(&bench, &list)
+                run_scenarios(&bench, &list)
             })
         }
     })
 }
 
-fn variant(services: bool) -> Variant {
+fn variant(services: bool) -> ImageVariant {
     if services {
-        Variant::Services
+        ImageVariant::Services
     } else {
-        Variant::Plain
+        ImageVariant::Plain
     }
 }
 
 /// What each [`Lab`] is made from; an image is only built when the first scenario needs it.
-struct Bench {
-    options: base::Options,
-    programs: Programs,
+struct LabFactory {
+    options: base::BaseOptions,
+    programs: ProgramsUnderTest,
     processor: Option<u8>,
     unpacked: Option<PathBuf>,
 }
 
-impl Bench {
-    fn new(work: &Path, standins: &Path, with: With) -> Result<Self> {
+impl LabFactory {
+    fn new(work: &Path, standins: &Path, with: ProgramArgs) -> Result<Self> {
         let work = std::path::absolute(work).context("finding the work directory")?;
         for program in [&with.builder, &with.firstboot] {
             if !program.exists() {
@@ -235,17 +243,17 @@ impl Bench {
             }
         }
 
-        let programs = Programs {
+        let programs = ProgramsUnderTest {
             builder: std::path::absolute(with.builder).context("finding the builder")?,
             firstboot: std::path::absolute(with.firstboot).context("finding the node's program")?,
         };
         let installer = with.installer;
         let standins = standins.to_owned();
-        let options = base::Options {
+        let options = base::BaseOptions {
             work,
             installer,
             standins,
-            variant: Variant::Plain,
+            variant: ImageVariant::Plain,
         };
         Ok(Self {
             options,
@@ -259,23 +267,23 @@ impl Bench {
         self.options.work.join("run")
     }
 
-    fn lab(&self, variant: Variant) -> Result<Lab> {
-        let base = base::ensure(&base::Options {
+    fn lab(&self, variant: ImageVariant) -> Result<Lab> {
+        let base = base::ensure(&base::BaseOptions {
             variant,
             ..self.options.clone()
         })?;
-        let directory = self.directory().join(variant.directory());
+        let directory = self.directory().join(variant.run_subdirectory());
         Ok(Lab {
             directory,
             base,
             programs: self.programs.clone(),
-            processor: self.processor,
+            cpu_percent: self.processor,
             unpacked: self.unpacked.clone(),
         })
     }
 }
 
-fn chosen(names: &[String]) -> Result<Vec<&'static Scenario>> {
+fn select_scenarios(names: &[String]) -> Result<Vec<&'static Scenario>> {
     let mut list = Vec::new();
     for name in names {
         let before = list.len();
@@ -291,16 +299,17 @@ fn chosen(names: &[String]) -> Result<Vec<&'static Scenario>> {
     Ok(list)
 }
 
-fn test(bench: &Bench, list: &[&Scenario]) -> Result<()> {
+fn run_scenarios(bench: &LabFactory, list: &[&Scenario]) -> Result<()> {
     let mut failed = Vec::new();
     for scenario in list {
         // Built once, then taken from the cache.
         let lab = bench.lab(scenario.image)?;
         let mut result = scenario.run(&lab);
-        let late = result
-            .as_ref()
-            .err()
-            .and_then(|error| error.downcast_ref::<Late>().map(ToString::to_string));
+        let late = result.as_ref().err().and_then(|error| {
+            error
+                .downcast_ref::<DeadlineMissed>()
+                .map(ToString::to_string)
+        });
         if let Some(reason) = late
             && std::env::var_os("CI").is_some()
         {

@@ -8,17 +8,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use cias_host::runner::Command;
 
-use crate::net::Net;
+use crate::net::LabNetwork;
 use crate::wait;
 
 /// How long the server may take to start.
-const START: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
-const CONFIG: &str = "ganesha.conf";
+const CONFIG_FILE: &str = "ganesha.conf";
 
 /// An NFS server that is stopped when this is dropped.
 pub struct Nas<'n> {
-    net: &'n Net,
+    net: &'n LabNetwork,
     directory: PathBuf,
     name: String,
     address: String,
@@ -30,13 +30,16 @@ pub struct Nas<'n> {
 impl<'n> Nas<'n> {
     /// Starts a NAS at `address` that exports `/NAME`. The files are below `directory` and stay
     /// there from run to run, because saved servers have mounted them.
-    pub fn start(net: &'n Net, directory: &Path, name: &str, address: &str) -> Result<Self> {
+    pub fn start(net: &'n LabNetwork, directory: &Path, name: &str, address: &str) -> Result<Self> {
         let (directory, export) = (directory.join(name), directory.join(name).join("export"));
         for made in [&export, &directory.join("clients")] {
             std::fs::create_dir_all(made).with_context(|| format!("making {}", made.display()))?;
         }
-        std::fs::write(directory.join(CONFIG), text(name, &directory))
-            .context("writing the NAS's configuration")?;
+        std::fs::write(
+            directory.join(CONFIG_FILE),
+            ganesha_config(name, &directory),
+        )
+        .context("writing the NAS's configuration")?;
 
         let name = name.to_owned();
         let address = address.to_owned();
@@ -48,13 +51,13 @@ impl<'n> Nas<'n> {
             server: None,
             export,
         };
-        nas.on()?;
+        nas.power_on()?;
         Ok(nas)
     }
 
     /// Powers the NAS on, and waits until it answers.
-    pub fn on(&mut self) -> Result<()> {
-        self.address("add")?;
+    pub fn power_on(&mut self) -> Result<()> {
+        self.change_address("add")?;
         let log = self.directory.join("log");
         let output =
             std::fs::File::create(self.directory.join("output")).context("making the NAS's log")?;
@@ -63,10 +66,10 @@ impl<'n> Nas<'n> {
         // first.
         let line = format!(
             "mount -t tmpfs tmpfs /run && mkdir /run/ganesha /run/rpcbind && {{ rpcbind -f & exec ganesha.nfsd -F -f {} -L {} -p /run/ganesha.pid; }}",
-            self.directory.join(CONFIG).display(),
+            self.directory.join(CONFIG_FILE).display(),
             log.display()
         );
-        let [first, rest @ ..] = self.net.inside();
+        let [first, rest @ ..] = self.net.command_prefix();
         let mut server = std::process::Command::new(first)
             .args(rest)
             .args([
@@ -87,7 +90,7 @@ impl<'n> Nas<'n> {
 
         let list_exports =
             Command::new("showmount").args(["--exports", "--no-headers", &self.address]);
-        let answered = wait::until(START, || {
+        let answered = wait::until(START_TIMEOUT, || {
             if let Some(status) = server.try_wait()? {
                 bail!("the NAS ended ({status}): {} shows why", log.display());
             }
@@ -103,26 +106,26 @@ impl<'n> Nas<'n> {
             answered?.is_some(),
             "no NAS at {} within {} s: {} shows why",
             self.address,
-            START.as_secs(),
+            START_TIMEOUT.as_secs(),
             log.display()
         );
         Ok(())
     }
 
     /// Powers the NAS off, so that nothing answers at its address.
-    pub fn off(&mut self) -> Result<()> {
-        self.end();
-        self.address("delete")
+    pub fn power_off(&mut self) -> Result<()> {
+        self.kill_server();
+        self.change_address("delete")
     }
 
-    fn address(&self, verb: &str) -> Result<()> {
+    fn change_address(&self, verb: &str) -> Result<()> {
         let address = format!("{}/8", self.address);
         self.net
             .run(&Command::new("ip").args(["address", verb, &address, "dev", "lan"]))
             .map(drop)
     }
 
-    fn end(&mut self) {
+    fn kill_server(&mut self) {
         if let Some(mut server) = self.server.take() {
             // The server may have ended by itself, so errors are expected.
             let _ = server.kill();
@@ -133,12 +136,12 @@ impl<'n> Nas<'n> {
 
 impl Drop for Nas<'_> {
     fn drop(&mut self) {
-        self.end();
+        self.kill_server();
     }
 }
 
 /// The configuration: no root squash, and no grace period for clients of an earlier run.
-fn text(name: &str, directory: &Path) -> String {
+fn ganesha_config(name: &str, directory: &Path) -> String {
     let directory = directory.display();
     format!(
         "NFS_CORE_PARAM {{ Protocols = 3, 4; Enable_NLM = false; Enable_RQUOTA = false; mount_path_pseudo = true; }}\n\

@@ -12,26 +12,27 @@ use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 /// The lab's own address on the segment, which is the servers' default route.
-pub const GATEWAY: &str = "10.0.0.254";
+pub const LAB_ADDRESS: &str = "10.0.0.254";
 
 /// What the names of our namespaces begin with; the process id follows.
-const PREFIX: &str = "cias-lab-";
+const NAMESPACE_PREFIX: &str = "cias-lab-";
 
 /// A network namespace that is gone when this is dropped.
-pub struct Net {
+pub struct LabNetwork {
     name: String,
     host: HostRunner<'static>,
     /// Directory for the control sockets of shared ssh connections.
-    shared: TempDir,
+    ssh_control_directory: TempDir,
 }
 
-impl Net {
-    /// A new namespace with a bridge `lan` that carries [`GATEWAY`]; there is no DHCP and no DNS.
+impl LabNetwork {
+    /// A new namespace with a bridge `lan` that carries [`LAB_ADDRESS`]; there is no DHCP and no DNS.
     pub fn new() -> Result<Self> {
         let net = Self {
-            name: format!("{PREFIX}{}", std::process::id()),
+            name: format!("{NAMESPACE_PREFIX}{}", std::process::id()),
             host: HostRunner::unrestricted(),
-            shared: tempfile::tempdir().context("making a directory for connections")?,
+            ssh_control_directory: tempfile::tempdir()
+                .context("making a directory for connections")?,
         };
         net.remove_left_over()?;
 
@@ -41,7 +42,7 @@ impl Net {
             "link set lo up",
             // A bridge without an address of its own takes another one when a port goes.
             "link add lan address 52:54:00:c0:00:fe type bridge forward_delay 0 stp_state 0 mcast_snooping 0",
-            &format!("address add {GATEWAY}/8 dev lan"),
+            &format!("address add {LAB_ADDRESS}/8 dev lan"),
             "link set lan up",
         ] {
             net.run(&Command::new("ip").args(line.split(' ')))?;
@@ -61,7 +62,7 @@ impl Net {
             .filter_map(|line| line.split_whitespace().next())
         {
             let gone = |id: &str| !Path::new("/proc").join(id).exists();
-            if name.strip_prefix(PREFIX).is_some_and(gone) {
+            if name.strip_prefix(NAMESPACE_PREFIX).is_some_and(gone) {
                 // Another lab may be quicker.
                 self.host
                     .output(&Command::new("ip").args(["netns", "delete", name]))?;
@@ -76,7 +77,7 @@ impl Net {
     }
 
     /// Plugs a new tap device into the bridge.
-    pub fn tap(&self, name: &str) -> Result<()> {
+    pub fn add_tap(&self, name: &str) -> Result<()> {
         for line in [
             format!("tuntap add {name} mode tap"),
             format!("link set {name} master lan up"),
@@ -87,14 +88,14 @@ impl Net {
     }
 
     /// Takes a tap device up or down, as a cable does with the port of a switch.
-    pub fn link(&self, name: &str, up: bool) -> Result<()> {
+    pub fn set_link(&self, name: &str, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
         self.run(&Command::new("ip").args(["link", "set", name, state]))
             .map(drop)
     }
 
     /// Makes a port pass everything or nothing, while its link stays up.
-    pub fn connect(&self, name: &str, is_connected: bool) -> Result<()> {
+    pub fn set_connected(&self, name: &str, is_connected: bool) -> Result<()> {
         let bridge = if is_connected {
             "master lan"
         } else {
@@ -110,7 +111,7 @@ impl Net {
 
     /// Lets multicast through to these ports, or drops it as a switch with IGMP snooping and no
     /// querier does.
-    pub fn multicast<'p>(
+    pub fn set_multicast<'p>(
         &self,
         ports: impl IntoIterator<Item = &'p str>,
         passes: bool,
@@ -133,13 +134,13 @@ impl Net {
     }
 
     /// Removes a tap device.
-    pub fn untap(&self, name: &str) -> Result<()> {
+    pub fn remove_port(&self, name: &str) -> Result<()> {
         self.run(&Command::new("ip").args(["link", "delete", name]))
             .map(drop)
     }
 
     /// Command prefix that runs a program in the namespace and kills it when the lab ends.
-    pub fn inside(&self) -> [String; 7] {
+    pub fn command_prefix(&self) -> [String; 7] {
         [
             "ip",
             "netns",
@@ -167,7 +168,7 @@ impl Net {
     }
 
     /// Whether a ping to `address` is answered within two seconds.
-    pub fn answers(&self, address: &str) -> Result<bool> {
+    pub fn answers_ping(&self, address: &str) -> Result<bool> {
         let output =
             self.output(&Command::new("ping").args(["-n", "-c", "1", "-W", "2", address]))?;
         // 1 means no reply, or no route yet; any other code but 0 means that ping itself failed.
@@ -205,7 +206,10 @@ impl Net {
             "ControlPersist=10",
             &format!(
                 "ControlPath={}",
-                self.shared.path().join(socket(address, key)).display()
+                self.ssh_control_directory
+                    .path()
+                    .join(control_socket_name(address, key))
+                    .display()
             ),
             "ServerAliveInterval=20",
         ];
@@ -218,23 +222,23 @@ impl Net {
             &call
                 .args([&format!("root@{address}"), command])
                 .stdin(stdin)
-                .timeout(crate::wait::here(Duration::from_mins(4))),
+                .timeout(crate::wait::scaled(Duration::from_mins(4))),
         )
     }
 
     fn wrapped(&self, call: &Command) -> Command {
-        let [first, rest @ ..] = self.inside();
+        let [first, rest @ ..] = self.command_prefix();
         call.wrapped_in(&first, &rest)
     }
 }
 
 /// Name of the control socket for a node and a key.
-fn socket(address: &str, key: &Path) -> String {
+fn control_socket_name(address: &str, key: &Path) -> String {
     let digest = Sha256::digest(key.as_os_str().as_bytes());
     format!("{address}-{}", cias_host::hex::encode(&digest[..4]))
 }
 
-impl Drop for Net {
+impl Drop for LabNetwork {
     fn drop(&mut self) {
         if let Err(error) = self
             .host

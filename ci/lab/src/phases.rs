@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 
 /// A phase as the file has it.
 #[derive(Serialize, Deserialize)]
-struct Row {
+struct PhaseRecord {
     what: String,
     seconds: f64,
 }
 
 /// Phases, each with the time from the start to its end.
 #[derive(Clone, Debug)]
-pub struct Phases {
+pub struct PhaseTimes {
     start: Instant,
     rows: Vec<(String, Duration)>,
 }
 
-impl Phases {
+impl PhaseTimes {
     /// Starts the clock.
     pub fn begin() -> Self {
         Self {
@@ -31,8 +31,8 @@ impl Phases {
     }
 
     /// Continues the phases that were kept in `file`, as if the last of them had just ended.
-    pub fn after(file: &Path) -> Result<Self> {
-        let (rows, last) = kept(file)?;
+    pub fn resume_from(file: &Path) -> Result<Self> {
+        let (rows, last) = read_phases(file)?;
         let start = Instant::now()
             .checked_sub(last)
             .context("going back before this machine's start")?;
@@ -40,8 +40,8 @@ impl Phases {
     }
 
     /// How long the phases took that were kept in `file`.
-    pub fn length(file: &Path) -> Result<Duration> {
-        kept(file).map(|(_, last)| last)
+    pub fn total_duration(file: &Path) -> Result<Duration> {
+        read_phases(file).map(|(_, last)| last)
     }
 
     /// Notes that something has happened now, unless it was noted before.
@@ -58,13 +58,13 @@ impl Phases {
     }
 
     /// Prints the phases, and saves them in `file`.
-    pub fn end(&self, file: &Path) -> Result<()> {
+    pub fn print_and_save(&self, file: &Path) -> Result<()> {
         print!("{}", self.table());
-        let row = |(what, at): &(String, Duration)| Row {
+        let row = |(what, at): &(String, Duration)| PhaseRecord {
             what: what.clone(),
             seconds: at.as_secs_f64(),
         };
-        let rows: Vec<Row> = self.rows.iter().map(row).collect();
+        let rows: Vec<PhaseRecord> = self.rows.iter().map(row).collect();
         let text = serde_json::to_string_pretty(&rows).context("writing the phases as JSON")?;
         std::fs::write(file, text + "\n").with_context(|| format!("writing {}", file.display()))
     }
@@ -93,10 +93,10 @@ impl Phases {
     }
 }
 
-/// The phases that [`Phases::end`] kept, and the end of the last one.
-fn kept(file: &Path) -> Result<(Vec<(String, Duration)>, Duration)> {
+/// The phases that [`PhaseTimes::print_and_save`] kept, and the end of the last one.
+fn read_phases(file: &Path) -> Result<(Vec<(String, Duration)>, Duration)> {
     let text = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
-    let kept: Vec<Row> =
+    let kept: Vec<PhaseRecord> =
         serde_json::from_slice(&text).with_context(|| format!("reading {}", file.display()))?;
     let rows: Vec<_> = kept
         .into_iter()
@@ -116,7 +116,7 @@ mod tests {
         let rows = rows
             .map(|(what, at)| (what.to_owned(), Duration::from_secs(at)))
             .into();
-        let phases = Phases {
+        let phases = PhaseTimes {
             start: Instant::now(),
             rows,
         };
@@ -126,23 +126,26 @@ mod tests {
         );
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("phases.json");
-        phases.end(&file).unwrap();
+        phases.print_and_save(&file).unwrap();
         let read: serde_json::Value =
             serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
         assert_eq!(
             read[1],
             serde_json::json!({"what": "identity of a", "seconds": 61.0})
         );
-        let mut on = Phases::after(&file).unwrap();
+        let mut on = PhaseTimes::resume_from(&file).unwrap();
         on.note("done");
         assert_eq!(on.rows[..3], phases.rows[..]);
         assert!(on.rows[3].1 >= Duration::from_secs(90), "{:?}", on.rows[3]);
-        assert_eq!(Phases::length(&file).unwrap(), Duration::from_secs(90));
+        assert_eq!(
+            PhaseTimes::total_duration(&file).unwrap(),
+            Duration::from_secs(90)
+        );
     }
 
     #[test]
     fn what_has_happened_is_noted_once() {
-        let mut phases = Phases::begin();
+        let mut phases = PhaseTimes::begin();
         phases.note("x");
         phases.note("x");
         assert_eq!(phases.rows.len(), 1);

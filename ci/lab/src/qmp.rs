@@ -9,11 +9,11 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 /// A connection after the handshake.
-pub struct Qmp {
+pub struct QmpClient {
     reader: BufReader<UnixStream>,
 }
 
-impl Qmp {
+impl QmpClient {
     /// Connects to the socket of a running QEMU.
     pub fn connect(socket: &Path) -> Result<Self> {
         let stream = UnixStream::connect(socket)
@@ -25,7 +25,7 @@ impl Qmp {
         let mut qmp = Self {
             reader: BufReader::new(stream),
         };
-        qmp.line().context("reading QEMU's greeting")?;
+        qmp.read_message().context("reading QEMU's greeting")?;
         qmp.run("qmp_capabilities", &json!({}))?;
         Ok(qmp)
     }
@@ -38,7 +38,7 @@ impl Qmp {
 
         loop {
             let mut answer = self
-                .line()
+                .read_message()
                 .with_context(|| format!("waiting for the answer to {command}"))?;
             if let Some(value) = answer.get_mut("return") {
                 return Ok(value.take());
@@ -50,7 +50,7 @@ impl Qmp {
         }
     }
 
-    fn line(&mut self) -> Result<Value> {
+    fn read_message(&mut self) -> Result<Value> {
         let mut line = String::new();
         anyhow::ensure!(
             self.reader.read_line(&mut line)? > 0,

@@ -5,30 +5,33 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 /// Where control groups are mounted.
-const GROUPS: &str = "/sys/fs/cgroup";
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// The period of the quota, in microseconds.
-const PERIOD: u32 = 100_000;
+const QUOTA_PERIOD_MICROS: u32 = 100_000;
 
 /// A control group that is removed when this is dropped.
 #[derive(Debug)]
-pub struct Share(PathBuf);
+pub struct CpuLimit(PathBuf);
 
-impl Share {
+impl CpuLimit {
     /// Limits a process and its threads to so many percent of one processor.
-    pub fn hold(pid: u32, percent: u8) -> Result<Self> {
-        let quota = PERIOD / 100 * u32::from(percent);
-        let cgroup_v1_cpu = Path::new(GROUPS).join("cpu");
+    pub fn apply(pid: u32, percent: u8) -> Result<Self> {
+        let quota = QUOTA_PERIOD_MICROS / 100 * u32::from(percent);
+        let cgroup_v1_cpu = Path::new(CGROUP_ROOT).join("cpu");
         let (parent, limits) = if cgroup_v1_cpu.join("cpu.cfs_quota_us").exists() {
             let limits = [
-                ("cpu.cfs_period_us", PERIOD.to_string()),
+                ("cpu.cfs_period_us", QUOTA_PERIOD_MICROS.to_string()),
                 ("cpu.cfs_quota_us", quota.to_string()),
             ];
             (cgroup_v1_cpu, limits.to_vec())
         } else {
-            let parent = PathBuf::from(GROUPS);
+            let parent = PathBuf::from(CGROUP_ROOT);
             write(&parent.join("cgroup.subtree_control"), "+cpu")?;
-            (parent, vec![("cpu.max", format!("{quota} {PERIOD}"))])
+            (
+                parent,
+                vec![("cpu.max", format!("{quota} {QUOTA_PERIOD_MICROS}"))],
+            )
         };
 
         let group = parent.join(format!("lab-{pid}"));
@@ -44,7 +47,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for CpuLimit {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir(&self.0) {
             eprintln!(
@@ -75,7 +78,7 @@ mod tests {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let share = Share::hold(child.id(), 10).unwrap();
+        let share = CpuLimit::apply(child.id(), 10).unwrap();
         // The shell begins to count when its input ends.
         drop(child.stdin.take());
         child.wait().unwrap();

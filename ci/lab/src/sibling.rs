@@ -13,17 +13,17 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::socket::{Shutdown, shutdown};
 use sha2::{Digest, Sha256};
 
-use crate::base::{self, Base};
-use crate::net::{GATEWAY, Net};
+use crate::base::{self, BaseImage};
+use crate::net::{LAB_ADDRESS, LabNetwork};
 
 /// One start of a guest.
-struct Started {
+struct GuestRun {
     node: String,
     console: PathBuf,
     qemu: Child,
 }
 
-impl Drop for Started {
+impl Drop for GuestRun {
     fn drop(&mut self) {
         // QEMU ends by itself when its disk is gone, so errors are expected.
         let _ = self.qemu.kill();
@@ -32,31 +32,31 @@ impl Drop for Started {
 }
 
 /// One guest, which starts whenever a node asks for it, until this is dropped.
-pub struct Sibling {
+pub struct SiblingGuest {
     port: u16,
     listener: Arc<TcpListener>,
-    starts: Arc<Mutex<Vec<Started>>>,
+    starts: Arc<Mutex<Vec<GuestRun>>>,
 }
 
-impl Sibling {
+impl SiblingGuest {
     /// The guest with the VMID `id`, whose consoles go to `directory`.
-    pub fn new(net: &Net, base: &Base, id: u16, directory: &Path) -> Result<Self> {
+    pub fn new(net: &LabNetwork, base: &BaseImage, id: u16, directory: &Path) -> Result<Self> {
         let port = 10_000 + id;
-        let listener = Arc::new(net.enter(|| Ok(TcpListener::bind((GATEWAY, port))?))?);
+        let listener = Arc::new(net.enter(|| Ok(TcpListener::bind((LAB_ADDRESS, port))?))?);
         let sibling = Self {
             port,
             listener: listener.clone(),
             starts: Arc::default(),
         };
 
-        let system = base::sibling(base)?;
+        let system = base::guest_boot_files(base)?;
         let directory = directory.to_owned();
         let starts = Arc::downgrade(&sibling.starts);
         std::thread::spawn(move || {
             // `accept` fails once the listener is shut down by `drop`.
             for (number, disk) in listener.incoming().map_while(Result::ok).enumerate() {
                 let console = directory.join(format!("guest-{id}-{number}.console"));
-                match (start(&system, disk, console), starts.upgrade()) {
+                match (start_qemu(&system, disk, console), starts.upgrade()) {
                     (Ok(started), Some(starts)) => locked(&starts).push(started),
                     (Ok(_), None) => {}
                     (Err(error), _) => eprintln!("lab: the guest {id} does not start: {error:#}"),
@@ -67,13 +67,13 @@ impl Sibling {
     }
 
     /// The options with which the stand-in for `kvm` runs this guest.
-    pub fn options(&self) -> String {
-        format!("-sibling {GATEWAY}:{}", self.port)
+    pub fn kvm_options(&self) -> String {
+        format!("-sibling {LAB_ADDRESS}:{}", self.port)
     }
 
     /// For each start of the guest: the node's name, and the console's text.
     fn consoles(&self) -> Vec<(String, String)> {
-        let read = |start: &Started| {
+        let read = |start: &GuestRun| {
             (
                 start.node.clone(),
                 std::fs::read_to_string(&start.console).unwrap_or_default(),
@@ -95,12 +95,12 @@ impl Sibling {
         self.consoles()
             .iter()
             .filter(|(on, _)| on == node)
-            .map(|(_, console_text)| acknowledged(console_text).count())
+            .map(|(_, console_text)| acknowledged_blocks(console_text).count())
             .sum()
     }
 
     /// Whether the guest has noticed that it runs twice.
-    pub fn has_spoilt(&self) -> bool {
+    pub fn has_seen_corruption(&self) -> bool {
         self.consoles()
             .iter()
             .any(|(_, console_text)| console_text.contains("spoilt"))
@@ -108,7 +108,7 @@ impl Sibling {
 
     /// Fails unless each of the disk's `blocks` has its checksum, and no acknowledged block is
     /// missing.
-    pub fn judge(&self, blocks: &str) -> Result<()> {
+    pub fn verify_blocks(&self, blocks: &str) -> Result<()> {
         for block in blocks.lines() {
             let (text, checksum) = block.rsplit_once(' ').unwrap_or_default();
             let wanted = format!("{:x}", Sha256::digest(format!("{text}\n")));
@@ -119,7 +119,7 @@ impl Sibling {
         }
 
         for (_, console_text) in self.consoles() {
-            for block in acknowledged(&console_text) {
+            for block in acknowledged_blocks(&console_text) {
                 ensure!(
                     blocks.lines().any(|found| found == block),
                     "found the guest's block {block:?} lost"
@@ -130,7 +130,7 @@ impl Sibling {
     }
 }
 
-impl Drop for Sibling {
+impl Drop for SiblingGuest {
     fn drop(&mut self) {
         if let Err(error) = shutdown(self.listener.as_raw_fd(), Shutdown::Both) {
             eprintln!("lab: shutting a listener down: {error}");
@@ -138,19 +138,19 @@ impl Drop for Sibling {
     }
 }
 
-fn locked(starts: &Mutex<Vec<Started>>) -> MutexGuard<'_, Vec<Started>> {
+fn locked(starts: &Mutex<Vec<GuestRun>>) -> MutexGuard<'_, Vec<GuestRun>> {
     starts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The blocks of which a console says that the disk has taken them.
-fn acknowledged(console: &str) -> impl Iterator<Item = &str> {
+fn acknowledged_blocks(console: &str) -> impl Iterator<Item = &str> {
     console
         .split_inclusive('\n')
         .filter_map(|line| line.strip_prefix("wrote ")?.strip_suffix("\r\n"))
 }
 
 /// Starts the `system` on a connection that brings a line with the node's name, and then the disk.
-fn start(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<Started> {
+fn start_qemu(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<GuestRun> {
     let mut node = String::new();
     let mut byte = [0];
     loop {
@@ -178,7 +178,7 @@ fn start(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<Started
         .stderr(File::create(console.with_extension("qemu"))?)
         .spawn()
         .context("starting QEMU")?;
-    Ok(Started {
+    Ok(GuestRun {
         node,
         console,
         qemu,

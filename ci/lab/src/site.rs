@@ -8,17 +8,17 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::{DocumentMut, value};
 
 /// Root's password in the lab.
-pub const PASSWORD: &str = "lab-password";
+pub const ROOT_PASSWORD: &str = "lab-password";
 
 /// Serial number of the disk that becomes the system's.
-pub const SYSTEM: &str = "SYSTEM";
+pub const SYSTEM_DISK_SERIAL: &str = "SYSTEM";
 
 /// Serial number of the server that the site pins as the founder.
-pub const FOUNDER: &str = "LAB-FOUNDER";
+pub const FOUNDER_SERIAL: &str = "LAB-FOUNDER";
 
 /// The programs under test, as the lab's own build left them.
 #[derive(Clone, Debug)]
-pub struct Programs {
+pub struct ProgramsUnderTest {
     /// `cias-builder`.
     pub builder: PathBuf,
     /// The static `cias-firstboot`.
@@ -38,7 +38,7 @@ pub struct LabSite {
 
 impl LabSite {
     /// The site that was made in `directory`.
-    pub fn in_folder(directory: &Path) -> Self {
+    pub fn in_directory(directory: &Path) -> Self {
         Self {
             file: directory.join("site.toml"),
             key: directory.join("key"),
@@ -49,21 +49,21 @@ impl LabSite {
 
 /// Makes a site in `directory`; `change` edits the file before it is used.
 pub fn make(
-    programs: &Programs,
+    programs: &ProgramsUnderTest,
     directory: &Path,
     change: impl FnOnce(&mut DocumentMut),
 ) -> Result<LabSite> {
     std::fs::create_dir_all(directory)
         .with_context(|| format!("making {}", directory.display()))?;
     let host = HostRunner::unrestricted();
-    let site = LabSite::in_folder(directory);
+    let site = LabSite::in_directory(directory);
     let file = site.file.display().to_string();
 
     let hash = host
         .run(
             &Command::new("openssl")
                 .args(["passwd", "-6", "-stdin"])
-                .stdin(PASSWORD),
+                .stdin(ROOT_PASSWORD),
         )?
         .stdout;
     let init = [
@@ -82,9 +82,9 @@ pub fn make(
     let text = std::fs::read_to_string(&site.file).context("reading the lab's site")?;
     let mut document: DocumentMut = text.parse().context("parsing the lab's site")?;
     open_to_lab(&mut document, &site.key)?;
-    document["network"]["gateway"] = value(crate::net::GATEWAY);
-    document["role"]["founder"]["serial"] = value(FOUNDER);
-    document["install"]["disk"]["serial"] = value(SYSTEM);
+    document["network"]["gateway"] = value(crate::net::LAB_ADDRESS);
+    document["role"]["founder"]["serial"] = value(FOUNDER_SERIAL);
+    document["install"]["disk"]["serial"] = value(SYSTEM_DISK_SERIAL);
     document["install"]["countdown"] = value(2);
     change(&mut document);
     files::write(&site.file, document.to_string(), 0o600)?;
@@ -114,8 +114,8 @@ pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
 
 /// Remasters `base` for the site.
 pub fn remaster(
-    programs: &Programs,
-    base: &crate::base::Base,
+    programs: &ProgramsUnderTest,
+    base: &crate::base::BaseImage,
     site: &LabSite,
     out: &Path,
 ) -> Result<()> {
@@ -141,6 +141,6 @@ pub fn remaster(
             .flat_map(|archive| ["--gateway".to_owned(), shown(archive)]),
     );
     HostRunner::unrestricted()
-        .run(&call.timeout(crate::wait::here(std::time::Duration::from_mins(10))))?;
+        .run(&call.timeout(crate::wait::scaled(std::time::Duration::from_mins(10))))?;
     Ok(())
 }

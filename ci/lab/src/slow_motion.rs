@@ -13,11 +13,11 @@ use cias_host::outcome::ErrorClass;
 use crate::wait;
 
 /// The library that slows the clocks of QEMU, and with them those of its guest.
-const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+const FAKETIME_LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
 /// How long a node's second is on a quick machine. With 1.5 s, three nodes and their guests take
 /// nearly all of two processors, and a takeover has none to spare.
-const SECOND: Duration = Duration::from_secs(2);
+const BASE_SECOND: Duration = Duration::from_secs(2);
 
 /// How much slower than real time a server's clocks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,27 +28,28 @@ pub struct SlowMotion {
 
 impl SlowMotion {
     /// The rate that this host needs, so that every host seems equally quick to its nodes.
-    pub fn here() -> Self {
+    pub fn for_this_host() -> Self {
         Self {
-            second: wait::here(SECOND),
+            second: wait::scaled(BASE_SECOND),
         }
     }
 
     /// How much time has passed for the server within the `real` one.
-    pub fn inside(self, real: Duration) -> Duration {
+    pub fn to_server_time(self, real: Duration) -> Duration {
         real.div_f64(self.second.as_secs_f64())
     }
 
     /// The prefix of QEMU's command line.
-    pub(crate) fn prefix(self) -> Result<[String; 3]> {
-        if !Path::new(LIBRARY).exists() {
-            return Err(ErrorClass::MissingTool
-                .error(format!("found no {LIBRARY}: `ci/setup` installs it")));
+    pub(crate) fn command_prefix(self) -> Result<[String; 3]> {
+        if !Path::new(FAKETIME_LIBRARY).exists() {
+            return Err(ErrorClass::MissingTool.error(format!(
+                "found no {FAKETIME_LIBRARY}: `ci/setup` installs it"
+            )));
         }
         let rate = self.second.as_secs_f64().recip();
         Ok([
             "env".to_owned(),
-            format!("LD_PRELOAD={LIBRARY}"),
+            format!("LD_PRELOAD={FAKETIME_LIBRARY}"),
             format!("FAKETIME=+0 x{rate:.4}"),
         ])
     }

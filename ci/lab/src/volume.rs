@@ -9,26 +9,26 @@ use anyhow::{Context, Result, ensure};
 use cias_host::runner::{Command, HostRunner, Runner};
 
 /// Partitions and extents of LVM begin at multiples of this many bytes.
-const STEP: u64 = 1 << 20;
+const ALIGNMENT: u64 = 1 << 20;
 
 /// Offset of the super block, its magic number, and where that is in it. Source: the kernel's
 /// fs/ext2/ext2.h.
-const SUPER: u64 = 1024;
-const MAGIC: [u8; 2] = [0x53, 0xef];
-const MAGIC_AT: usize = 56;
+const SUPERBLOCK_OFFSET: u64 = 1024;
+const EXT_MAGIC: [u8; 2] = [0x53, 0xef];
+const MAGIC_OFFSET: usize = 56;
 
 /// The file `path` in one of the file systems of `image`, which nothing else may use at the same
 /// time.
-pub struct Inside<'a> {
+pub struct FileInImage<'a> {
     image: &'a Path,
     path: &'a str,
     offset: u64,
 }
 
-impl<'a> Inside<'a> {
+impl<'a> FileInImage<'a> {
     /// Finds the file system of the image that has the file.
     pub fn find(image: &'a Path, path: &'a str) -> Result<Self> {
-        for offset in file_systems(image)? {
+        for offset in file_system_offsets(image)? {
             let inside = Self {
                 image,
                 path,
@@ -84,17 +84,17 @@ impl<'a> Inside<'a> {
 }
 
 /// Where file systems of the ext family begin.
-fn file_systems(image: &Path) -> Result<Vec<u64>> {
+fn file_system_offsets(image: &Path) -> Result<Vec<u64>> {
     let reading = || format!("reading {}", image.display());
     let file = File::open(image).with_context(reading)?;
     let size = file.metadata().with_context(reading)?.len();
 
     let mut found = Vec::new();
-    for offset in (0..size / STEP).map(|step| step * STEP) {
-        let mut start = [0; MAGIC_AT + 2];
-        file.read_exact_at(&mut start, offset + SUPER)
+    for offset in (0..size / ALIGNMENT).map(|step| step * ALIGNMENT) {
+        let mut start = [0; MAGIC_OFFSET + 2];
+        file.read_exact_at(&mut start, offset + SUPERBLOCK_OFFSET)
             .with_context(reading)?;
-        if start[MAGIC_AT..] == MAGIC {
+        if start[MAGIC_OFFSET..] == EXT_MAGIC {
             found.push(offset);
         }
     }
@@ -119,7 +119,7 @@ mod tests {
                 "-q",
                 "-F",
                 "-E",
-                &format!("offset={}", offset * STEP),
+                &format!("offset={}", offset * ALIGNMENT),
             ]);
             if let Some(tree) = &more {
                 call = call.args(["-d", &tree.display().to_string()]);
@@ -127,14 +127,14 @@ mod tests {
             host.run(&call.args([image.display().to_string(), "8M".to_owned()]))
                 .unwrap();
         }
-        let inside = Inside::find(&image, "/etc/file").unwrap();
-        assert_eq!(inside.offset, 11 * STEP);
+        let inside = FileInImage::find(&image, "/etc/file").unwrap();
+        assert_eq!(inside.offset, 11 * ALIGNMENT);
         assert_eq!(inside.read().unwrap(), "old\n");
         let new = "new\n".repeat(5000);
         inside.write(&new).unwrap();
         assert_eq!(inside.read().unwrap(), new);
         let shown = inside.debugfs(&["-R", "stat /etc/file"]).unwrap();
         assert!(shown.contains("Mode:  0600"), "{shown}");
-        assert!(Inside::find(&image, "/etc/other").is_err());
+        assert!(FileInImage::find(&image, "/etc/other").is_err());
     }
 }

@@ -10,15 +10,15 @@ use anyhow::Result;
 
 /// A deadline has passed. The machine may have been too slow, so CI runs the scenario once more.
 #[derive(Debug)]
-pub struct Late(pub String);
+pub struct DeadlineMissed(pub String);
 
-impl std::fmt::Display for Late {
+impl std::fmt::Display for DeadlineMissed {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Late {}
+impl std::error::Error for DeadlineMissed {}
 
 /// The time that the lab was given is over, which says nothing about the program under test.
 #[derive(Debug)]
@@ -34,40 +34,40 @@ impl std::error::Error for TimeIsUp {}
 
 /// The time limits of this process.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct TimeLimits {
     /// How many times slower this machine is than a quick one.
-    pub slower: f64,
+    pub slowdown: f64,
     /// When the lab's time is over.
     pub end: Option<Instant>,
 }
 
-impl Patience {
+impl TimeLimits {
     /// On a quick machine, without an end.
-    const USUAL: Self = Self {
-        slower: 1.0,
+    const DEFAULT: Self = Self {
+        slowdown: 1.0,
         end: None,
     };
 
     /// Sets this for the whole process; only the first call counts.
     pub fn set(self) {
         // A later call is ignored on purpose.
-        let _ = PATIENCE.set(self);
+        let _ = TIME_LIMITS.set(self);
     }
 
-    fn now() -> Self {
-        PATIENCE.get().copied().unwrap_or(Self::USUAL)
+    fn current() -> Self {
+        TIME_LIMITS.get().copied().unwrap_or(Self::DEFAULT)
     }
 }
 
-static PATIENCE: OnceLock<Patience> = OnceLock::new();
+static TIME_LIMITS: OnceLock<TimeLimits> = OnceLock::new();
 
 /// Scales a deadline for a quick machine to this one.
-pub fn here(limit: Duration) -> Duration {
-    limit.mul_f64(Patience::now().slower)
+pub fn scaled(limit: Duration) -> Duration {
+    limit.mul_f64(TimeLimits::current().slowdown)
 }
 
 /// The shortest and the longest pause between two polls of a condition.
-const REST: std::ops::RangeInclusive<Duration> =
+const POLL_PAUSE_RANGE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(3);
 
 /// Polls `condition` until it gives a value; `None` after `limit`, which is longer on a slow
@@ -76,15 +76,15 @@ pub fn until<T>(
     limit: Duration,
     condition: impl FnMut() -> Result<Option<T>>,
 ) -> Result<Option<T>> {
-    until_with(Patience::now(), limit, condition)
+    until_with(TimeLimits::current(), limit, condition)
 }
 
 fn until_with<T>(
-    patience: Patience,
+    patience: TimeLimits,
     limit: Duration,
     mut condition: impl FnMut() -> Result<Option<T>>,
 ) -> Result<Option<T>> {
-    let end = Instant::now() + limit.mul_f64(patience.slower);
+    let end = Instant::now() + limit.mul_f64(patience.slowdown);
     loop {
         let start = Instant::now();
         if let Some(value) = condition()? {
@@ -98,14 +98,14 @@ fn until_with<T>(
             return Ok(None);
         }
         // The conditions are files and answers of other processes, which can only be polled.
-        std::thread::sleep(rest(start.elapsed()));
+        std::thread::sleep(pause_after_poll(start.elapsed()));
     }
 }
 
 /// A poll over ssh takes processor time from the server that is awaited, so a pause twice as long
 /// follows.
-fn rest(poll_time: Duration) -> Duration {
-    (poll_time * 2).clamp(*REST.start(), *REST.end())
+fn pause_after_poll(poll_time: Duration) -> Duration {
+    (poll_time * 2).clamp(*POLL_PAUSE_RANGE.start(), *POLL_PAUSE_RANGE.end())
 }
 
 #[cfg(test)]
@@ -113,10 +113,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longer_a_look_the_longer_the_rest_within_bounds() {
+    fn the_pause_grows_with_the_poll_within_bounds() {
         for (poll_time, wanted) in [(0, 100), (30, 100), (400, 800), (60_000, 3000)] {
             assert_eq!(
-                rest(Duration::from_millis(poll_time)),
+                pause_after_poll(Duration::from_millis(poll_time)),
                 Duration::from_millis(wanted),
                 "{poll_time} ms"
             );
@@ -124,18 +124,18 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_machine_gets_longer_and_nobody_more_than_there_is() {
+    fn deadlines_scale_but_never_pass_the_end() {
         let never = || Ok(None::<()>);
         let limit = Duration::from_millis(50);
         let start = Instant::now();
-        let slow = Patience {
-            slower: 8.0,
+        let slow = TimeLimits {
+            slowdown: 8.0,
             end: None,
         };
         assert!(until_with(slow, limit, never).unwrap().is_none());
         assert!(start.elapsed() >= limit * 8);
-        let over = Patience {
-            slower: 1.0,
+        let over = TimeLimits {
+            slowdown: 1.0,
             end: Some(Instant::now()),
         };
         assert!(

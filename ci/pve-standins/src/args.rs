@@ -8,50 +8,50 @@ use anyhow::Result;
 #[derive(Clone, Debug)]
 pub struct Args {
     pub program: String,
-    pub words: Vec<String>,
+    pub remaining: Vec<String>,
 }
 
 impl Args {
     /// Takes an option without a value, and returns whether it was given.
-    pub fn flag(&mut self, name: &str) -> bool {
-        let Some(index) = self.words.iter().position(|arg| arg == name) else {
+    pub fn take_flag(&mut self, name: &str) -> bool {
+        let Some(index) = self.remaining.iter().position(|arg| arg == name) else {
             return false;
         };
-        self.words.remove(index);
+        self.remaining.remove(index);
         true
     }
 
     /// Takes an option and returns its value.
-    pub fn value(&mut self, name: &str) -> Option<String> {
-        let index = self.words.iter().position(|arg| arg == name)?;
-        self.words.remove(index);
-        if index == self.words.len() {
+    pub fn take_value(&mut self, name: &str) -> Option<String> {
+        let index = self.remaining.iter().position(|arg| arg == name)?;
+        self.remaining.remove(index);
+        if index == self.remaining.len() {
             return None;
         }
-        Some(self.words.remove(index))
+        Some(self.remaining.remove(index))
     }
 
     /// Takes an option whose value is a path.
     pub fn take_path(&mut self, name: &str, default: &str) -> PathBuf {
-        self.value(name)
+        self.take_value(name)
             .map_or_else(|| PathBuf::from(default), PathBuf::from)
     }
 
     /// Takes the first argument.
-    pub fn next(&mut self) -> Option<String> {
-        if self.words.is_empty() {
+    pub fn take_first(&mut self) -> Option<String> {
+        if self.remaining.is_empty() {
             return None;
         }
-        Some(self.words.remove(0))
+        Some(self.remaining.remove(0))
     }
 
     /// Fails if any argument is left.
-    pub fn end(&self) -> Result<()> {
+    pub fn require_empty(&self) -> Result<()> {
         anyhow::ensure!(
-            self.words.is_empty(),
+            self.remaining.is_empty(),
             "{}: unknown words {:?}",
             self.program,
-            self.words
+            self.remaining
         );
         Ok(())
     }

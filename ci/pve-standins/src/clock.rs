@@ -13,7 +13,7 @@ fn rfc3339(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-fn month(rfc3339: &str) -> &'static str {
+fn month_name(rfc3339: &str) -> &'static str {
     MONTHS[rfc3339[5..7].parse::<usize>().unwrap_or(1) - 1]
 }
 
@@ -25,9 +25,9 @@ pub fn unix_now() -> u64 {
 }
 
 /// The start of a line in a task's log: `Dec 26 06:59:46`.
-pub fn log_stamp() -> String {
+pub fn log_timestamp() -> String {
     let now = rfc3339(SystemTime::now());
-    format!("{} {} {}", month(&now), &now[8..10], &now[11..19])
+    format!("{} {} {}", month_name(&now), &now[8..10], &now[11..19])
 }
 
 /// `06:59:46.347`
@@ -36,7 +36,7 @@ pub fn time_of_day() -> String {
 }
 
 /// The time in the name of an archive: `2026_12_26-06_59_46`.
-pub fn file_stamp() -> String {
+pub fn file_timestamp() -> String {
     rfc3339(SystemTime::now())[..19]
         .replace(['-', ':'], "_")
         .replace('T', "-")
@@ -49,14 +49,14 @@ pub fn ctime(seconds: u64) -> String {
     let day = time[8..10].trim_start_matches('0');
     format!(
         "{weekday} {} {day:>2} {} {}",
-        month(&time),
+        month_name(&time),
         &time[11..19],
         &time[..4]
     )
 }
 
 /// `00:01:02`
-pub fn duration(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     format!(
         "{:02}:{:02}:{:02}",

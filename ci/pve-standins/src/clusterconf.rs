@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 
-use crate::quorum::Settings;
+use crate::quorum::QuorumSettings;
 
 /// The key that cman encrypts with.
-pub const KEY: &str = "/var/lib/pve-cluster/corosync.authkey";
+pub const AUTHKEY_PATH: &str = "/var/lib/pve-cluster/corosync.authkey";
 
 /// An attribute of `<clusternode>` that only the stand-ins have.
-const ADDRESS: &str = "standin_address";
+const ADDRESS_ATTRIBUTE: &str = "standin_address";
 
 /// One `<clusternode>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct ClusterNode {
     pub name: String,
     pub votes: u32,
     pub id: u32,
@@ -29,11 +29,11 @@ pub struct ClusterConf {
     /// `config_version`.
     pub version: u32,
     /// Attributes of `<cman>`, in their order.
-    pub cman: Vec<(String, String)>,
+    pub cman_attributes: Vec<(String, String)>,
     /// `<totem token>` in milliseconds.
-    pub token: Option<u32>,
+    pub token_ms: Option<u32>,
     /// The nodes in the order of the file.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<ClusterNode>,
 }
 
 impl ClusterConf {
@@ -71,8 +71,8 @@ impl ClusterConf {
                 .attribute("nodeid")
                 .context("cluster.conf: a <clusternode> has no nodeid")?;
             let votes = number(entry.attribute("votes").unwrap_or("1"))?;
-            let address = entry.attribute(ADDRESS).map(str::to_owned);
-            nodes.push(Node {
+            let address = entry.attribute(ADDRESS_ATTRIBUTE).map(str::to_owned);
+            nodes.push(ClusterNode {
                 name: name.to_owned(),
                 votes,
                 id: number(id)?,
@@ -83,10 +83,10 @@ impl ClusterConf {
         Ok(Self {
             name: attribute("name")?.to_owned(),
             version: number(attribute("config_version")?)?,
-            cman: child("cman")
+            cman_attributes: child("cman")
                 .map(|cman| cman.attributes().map(pair).collect())
                 .unwrap_or_default(),
-            token: child("totem")
+            token_ms: child("totem")
                 .and_then(|totem| totem.attribute("token"))
                 .map(number)
                 .transpose()?,
@@ -94,7 +94,7 @@ impl ClusterConf {
         })
     }
 
-    pub fn node(&self, name: &str) -> Option<&Node> {
+    pub fn node(&self, name: &str) -> Option<&ClusterNode> {
         self.nodes.iter().find(|node| node.name == name)
     }
 
@@ -114,15 +114,15 @@ impl ClusterConf {
     }
 
     /// The input of the quorum arithmetic.
-    pub fn settings(&self) -> Settings {
+    pub fn quorum_settings(&self) -> QuorumSettings {
         let attribute = |name: &str| {
-            self.cman
+            self.cman_attributes
                 .iter()
                 .find(|(key, _)| key == name)
                 .map(|(_, value)| value)
         };
         let total_votes = self.nodes.iter().map(|node| node.votes).sum();
-        Settings {
+        QuorumSettings {
             expected: attribute("expected_votes")
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(total_votes),
@@ -138,20 +138,20 @@ impl ClusterConf {
     }
 
     /// Why cman would not start with this file.
-    pub fn refusal(&self) -> Option<&'static str> {
-        if self.settings().two_node && self.nodes.len() != 2 {
+    pub fn reason_to_refuse(&self) -> Option<&'static str> {
+        if self.quorum_settings().two_node && self.nodes.len() != 2 {
             return Some("two_node set but there are more than 2 nodes");
         }
         None
     }
 }
 
-impl Node {
-    fn element(&self) -> String {
+impl ClusterNode {
+    fn to_xml(&self) -> String {
         let address = self
             .address
             .as_ref()
-            .map(|address| format!(" {ADDRESS}=\"{address}\""))
+            .map(|address| format!(" {ADDRESS_ATTRIBUTE}=\"{address}\""))
             .unwrap_or_default();
         format!(
             "<clusternode name=\"{}\" votes=\"{}\" nodeid=\"{}\"{address}/>",
@@ -161,23 +161,27 @@ impl Node {
 }
 
 /// The file as `pvecm create` writes it.
-pub fn first_version(cluster: &str, node: &Node) -> String {
+pub fn first_version(cluster: &str, node: &ClusterNode) -> String {
     format!(
-        "<?xml version=\"1.0\"?>\n<cluster name=\"{cluster}\" config_version=\"1\">\n\n  <cman keyfile=\"{KEY}\">\n  \
+        "<?xml version=\"1.0\"?>\n<cluster name=\"{cluster}\" config_version=\"1\">\n\n  <cman keyfile=\"{AUTHKEY_PATH}\">\n  \
          </cman>\n\n  <clusternodes>\n  {}\n  </clusternodes>\n\n</cluster>\n",
-        node.element()
+        node.to_xml()
     )
 }
 
 /// The next version of the file, without the node named `removed` and with `added`. Like `ccs_tool`, this leaves all
 /// other text as it is and adds no line breaks, so added nodes share one line.
-pub fn next_version(text: &str, removed: Option<&str>, added: Option<&Node>) -> Result<String> {
+pub fn next_version(
+    text: &str,
+    removed: Option<&str>,
+    added: Option<&ClusterNode>,
+) -> Result<String> {
     let version = ClusterConf::parse(text)?.version;
     let attribute = |version: u32| format!("config_version=\"{version}\"");
     let mut text = text.replacen(&attribute(version), &attribute(version + 1), 1);
 
     if let Some(name) = removed {
-        let element = element_of(&text, name)
+        let element = find_node_element(&text, name)
             .with_context(|| format!("cluster.conf: found no node {name}"))?;
         text.replace_range(element, "");
     }
@@ -185,13 +189,13 @@ pub fn next_version(text: &str, removed: Option<&str>, added: Option<&Node>) -> 
         let end = text
             .find("</clusternodes>")
             .context("cluster.conf: found no </clusternodes>")?;
-        text.insert_str(end, &node.element());
+        text.insert_str(end, &node.to_xml());
     }
     Ok(text)
 }
 
 /// The byte range of the `<clusternode>` with this name, including its children.
-fn element_of(text: &str, name: &str) -> Option<std::ops::Range<usize>> {
+fn find_node_element(text: &str, name: &str) -> Option<std::ops::Range<usize>> {
     const END_TAG: &str = "</clusternode>";
     for (start, _) in text.match_indices("<clusternode ") {
         let rest = &text[start..];
@@ -238,8 +242,8 @@ mod tests {
         let conf = ClusterConf::parse(EXAMPLE).unwrap();
         assert_eq!((conf.version, conf.free_id()), (3, 3));
         assert_eq!(
-            conf.settings(),
-            Settings {
+            conf.quorum_settings(),
+            QuorumSettings {
                 expected: 2,
                 two_node: false
             }
@@ -247,24 +251,24 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_the_name() {
+    fn the_cluster_id_is_derived_from_the_name() {
         assert_eq!(ClusterConf::parse(EXAMPLE).unwrap().cluster_id(), 36193);
     }
 
     #[test]
-    fn two_node_needs_two() {
+    fn two_node_mode_needs_exactly_two_nodes() {
         let two = EXAMPLE.replace("<cman ", "<cman two_node=\"1\" expected_votes=\"1\" ");
         let mut conf = ClusterConf::parse(&two).unwrap();
         assert_eq!(
-            conf.settings(),
-            Settings {
+            conf.quorum_settings(),
+            QuorumSettings {
                 expected: 1,
                 two_node: true
             }
         );
-        assert_eq!(conf.refusal(), None);
+        assert_eq!(conf.reason_to_refuse(), None);
         conf.nodes.pop();
-        assert!(conf.refusal().is_some());
+        assert!(conf.reason_to_refuse().is_some());
     }
 
     #[test]
@@ -281,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_in_the_numbers_is_filled() {
+    fn a_gap_in_the_node_ids_is_filled() {
         let mut conf = ClusterConf::parse(EXAMPLE).unwrap();
         conf.nodes.remove(0);
         assert_eq!(conf.free_id(), 1);

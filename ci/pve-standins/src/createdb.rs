@@ -6,11 +6,11 @@ use anyhow::{Context, Result};
 
 use crate::args::Args;
 use crate::db::store;
-use crate::pmxcfs::import;
+use crate::pmxcfs::import_file;
 
 /// Imports the files of DIR into the database FILE, which is created if it is missing.
 pub fn run(args: &Args) -> Result<u8> {
-    let [directory, file] = args.words.as_slice() else {
+    let [directory, file] = args.remaining.as_slice() else {
         eprintln!("usage: create_pmxcfs_db DIR FILE");
         return Ok(255);
     };
@@ -27,7 +27,7 @@ pub fn run(args: &Args) -> Result<u8> {
         if entry.file_type().is_ok_and(|kind| kind.is_file()) {
             let bytes = std::fs::read(entry.path())
                 .with_context(|| format!("reading {}", entry.path().display()))?;
-            import(&mut tree, &entry.file_name().to_string_lossy(), bytes)?;
+            import_file(&mut tree, &entry.file_name().to_string_lossy(), bytes)?;
         }
     }
 

@@ -11,19 +11,22 @@ use anyhow::{Context, Result};
 
 use crate::args::Args;
 
-const LOG: &str = "/var/log/pve-standins.log";
+const DAEMON_LOG: &str = "/var/log/pve-standins.log";
 /// Set for the daemon if the process that started it is waiting.
-const WAITED_FOR: &str = "PVE_STANDINS_WAITED_FOR";
+const PARENT_WAITS_VARIABLE: &str = "PVE_STANDINS_WAITED_FOR";
 
 /// Starts the daemon with `foreground_option` and waits until it is ready. Returns 0 then, or the
 /// daemon's exit code if it fails.
-pub fn background(args: &Args, foreground_option: &str) -> Result<u8> {
-    let log = OpenOptions::new().create(true).append(true).open(LOG);
+pub fn start_in_background(args: &Args, foreground_option: &str) -> Result<u8> {
+    let log = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(DAEMON_LOG);
     let mut child = Command::new(std::env::current_exe().context("finding the own program")?)
         .arg0(&args.program)
         .arg(foreground_option)
-        .args(&args.words)
-        .env(WAITED_FOR, "1")
+        .args(&args.remaining)
+        .env(PARENT_WAITS_VARIABLE, "1")
         .current_dir("/")
         .process_group(0)
         .stdin(Stdio::null())
@@ -47,10 +50,10 @@ pub fn background(args: &Args, foreground_option: &str) -> Result<u8> {
 
 /// Tells the waiting parent process that the daemon is ready.
 pub fn report_ready() {
-    say("ready");
+    send_to_parent("ready");
 }
 
-fn say(text: &str) {
+fn send_to_parent(text: &str) {
     let mut output = std::io::stdout();
     // The process that waited may be gone.
     let _ = writeln!(output, "{text}").and_then(|()| output.flush());
@@ -58,26 +61,26 @@ fn say(text: &str) {
 
 /// Logs a message of the daemon's startup, and passes it on to the parent process if that waits.
 pub fn report(text: &str) {
-    if std::env::var_os(WAITED_FOR).is_some() {
-        say(text);
+    if std::env::var_os(PARENT_WAITS_VARIABLE).is_some() {
+        send_to_parent(text);
     }
     crate::log(text);
 }
 
 /// The signals that stop a daemon.
-pub struct Signals(UnixStream);
+pub struct StopSignals(UnixStream);
 
 /// Catches SIGTERM and SIGINT from now on.
-pub fn signals() -> Result<Signals> {
+pub fn catch_stop_signals() -> Result<StopSignals> {
     let (reader, writer) = UnixStream::pair().context("making a pair of sockets")?;
     for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
         let end = writer.try_clone().context("copying a socket")?;
         signal_hook::low_level::pipe::register(signal, end).context("catching signals")?;
     }
-    Ok(Signals(reader))
+    Ok(StopSignals(reader))
 }
 
-impl Signals {
+impl StopSignals {
     /// Blocks until one of the signals arrives.
     pub fn wait(mut self) {
         // After an error no signal can be received any more, so the daemon stops as well.

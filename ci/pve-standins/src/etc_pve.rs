@@ -9,7 +9,7 @@ use crate::failure::{die, strerror};
 use crate::host::Host;
 
 /// The error of a command that needs quorum.
-pub const NO_QUORUM: &str = "cluster not ready - no quorum?";
+pub const NO_QUORUM_MESSAGE: &str = "cluster not ready - no quorum?";
 
 /// Whether pmxcfs is mounted.
 pub fn is_mounted(host: &Host) -> bool {
@@ -43,7 +43,7 @@ pub fn require_quorum(host: &Host) -> Result<()> {
     if is_quorate(host) {
         Ok(())
     } else {
-        Err(die(2, NO_QUORUM))
+        Err(die(2, NO_QUORUM_MESSAGE))
     }
 }
 

@@ -8,22 +8,22 @@ use nix::errno::Errno;
 
 /// An error that ends the program with a certain exit code.
 #[derive(Debug)]
-struct Failure {
+struct ExitError {
     code: u8,
     message: String,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for ExitError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for ExitError {}
 
 /// An error with this exit code, like Perl's `die`.
 pub fn die(code: u8, message: impl Into<String>) -> anyhow::Error {
-    anyhow::Error::new(Failure {
+    anyhow::Error::new(ExitError {
         code,
         message: message.into(),
     })
@@ -32,7 +32,7 @@ pub fn die(code: u8, message: impl Into<String>) -> anyhow::Error {
 /// The exit code of a program that ends with this error.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
     error
-        .downcast_ref::<Failure>()
+        .downcast_ref::<ExitError>()
         .map_or(255, |failure| failure.code)
 }
 

@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result};
 
 /// Names the root directory of a test's node.
-const ROOT: &str = "PVE_STANDINS_ROOT";
+const ROOT_VARIABLE: &str = "PVE_STANDINS_ROOT";
 /// The PATH that pvecm sets.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const COMMAND_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// This node, or a test's.
 pub struct Host {
@@ -21,7 +21,7 @@ impl Host {
     /// The node of this process.
     pub fn new() -> Self {
         Self {
-            root: std::env::var_os(ROOT).map(PathBuf::from),
+            root: std::env::var_os(ROOT_VARIABLE).map(PathBuf::from),
         }
     }
 
@@ -43,7 +43,7 @@ impl Host {
             Command::new(program)
         };
         if self.root.is_none() {
-            command.env("PATH", PATH);
+            command.env("PATH", COMMAND_PATH);
         }
         command.env("HOME", self.path("/root")).env("LC_ALL", "C");
         command
@@ -51,12 +51,12 @@ impl Host {
 
     /// Runs a command that inherits stdout and stderr.
     pub fn run(&self, program: &str, args: &[&str]) -> Result<()> {
-        finish(self.command(program).args(args), program)
+        run_to_success(self.command(program).args(args), program)
     }
 
     /// Runs a command and drops its output.
-    pub fn quietly(&self, program: &str, args: &[&str]) -> Result<()> {
-        finish(
+    pub fn run_quietly(&self, program: &str, args: &[&str]) -> Result<()> {
+        run_to_success(
             self.command(program)
                 .args(args)
                 .stdout(Stdio::null())
@@ -66,7 +66,7 @@ impl Host {
     }
 
     /// Resolves a node's name to an IPv4 address other than loopback.
-    pub fn address(&self, name: &str) -> Result<String> {
+    pub fn resolve(&self, name: &str) -> Result<String> {
         use std::net::ToSocketAddrs;
         let unknown = || anyhow::anyhow!("unable to get IP for node '{name}' - node offline?");
         if self.root.is_some() {
@@ -108,7 +108,7 @@ impl Host {
     }
 }
 
-fn finish(command: &mut Command, program: &str) -> Result<()> {
+fn run_to_success(command: &mut Command, program: &str) -> Result<()> {
     let status = command
         .status()
         .with_context(|| format!("running {program}"))?;

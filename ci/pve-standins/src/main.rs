@@ -46,7 +46,7 @@ use std::process::ExitCode;
 
 use args::Args;
 
-const NAMES: &str = "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, qmrestore, kvm, pvectl, vzdump, vzrestore, startall, cman_tool, cmand, cman-init";
+const PROGRAM_NAMES: &str = "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, qmrestore, kvm, pvectl, vzdump, vzrestore, startall, cman_tool, cmand, cman-init";
 
 fn main() -> ExitCode {
     let mut command_line = std::env::args();
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
     }
     let args = Args {
         program: program.clone(),
-        words: command_line.collect(),
+        remaining: command_line.collect(),
     };
 
     let result = match program.as_str() {
@@ -65,8 +65,8 @@ fn main() -> ExitCode {
         "pvecm" => pvecm::run(args),
         "pvesm" => pvesm::run(args),
         "vma" => vma::run(args),
-        "qm" => guests::tool::run(args, db::vm::Kind::Qemu),
-        "pvectl" => guests::tool::run(args, db::vm::Kind::OpenVz),
+        "qm" => guests::tool::run(args, db::vm::GuestKind::Qemu),
+        "pvectl" => guests::tool::run(args, db::vm::GuestKind::OpenVz),
         "qmrestore" => guests::restore::run(args),
         "kvm" => guests::kvm::run(args),
         "vzdump" => guests::vzdump::run(&args),
@@ -76,7 +76,9 @@ fn main() -> ExitCode {
         "cmand" => cman::daemon::run(args),
         "cman-init" => Ok(cman::init(args)),
         "create_pmxcfs_db" => createdb::run(&args),
-        _ => Err(anyhow::anyhow!("found {program:?}, wanted one of {NAMES}")),
+        _ => Err(anyhow::anyhow!(
+            "found {program:?}, wanted one of {PROGRAM_NAMES}"
+        )),
     };
 
     match result {

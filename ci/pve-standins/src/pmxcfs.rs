@@ -12,66 +12,69 @@ use fuser::{MountOption, SessionACL};
 
 use crate::args::Args;
 use crate::daemon;
-use crate::db::{Op, Stamp, Tree, store};
-use crate::fs::Fs;
-use crate::group::view::{Cman, FakeFile};
-use crate::group::{Config, Group, LIFETIME};
-use crate::wire::{self, Secret};
+use crate::db::{FileTree, Operation, WriteStamp, store};
+use crate::fs::ClusterFs;
+use crate::group::view::{CmanMembership, FakeMembership};
+use crate::group::{GroupConfig, LOCK_LIFETIME, ReplicationGroup};
+use crate::wire::{self, ChannelKey};
 
-const FOLDER: &str = "/var/lib/pve-cluster";
+const DATABASE_DIRECTORY: &str = "/var/lib/pve-cluster";
 /// How long a second instance waits for the first.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+const INSTANCE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Options {
+struct PmxcfsOptions {
     /// `-l`: run as a standalone node even if there is a cluster.conf.
     local: bool,
-    mount: PathBuf,
-    folder: PathBuf,
+    mount_point: PathBuf,
+    database_directory: PathBuf,
     cluster_conf: PathBuf,
-    key: PathBuf,
-    pid: PathBuf,
+    key_file: PathBuf,
+    pid_file: PathBuf,
     name: String,
     address: Option<String>,
     listen: SocketAddr,
     /// A file that fakes cman, for tests.
-    membership: Option<PathBuf>,
-    cman: PathBuf,
-    lifetime: Duration,
+    fake_membership: Option<PathBuf>,
+    cman_socket: PathBuf,
+    lock_lifetime: Duration,
 }
 
 /// Runs the daemon, in the background unless `-f`.
 pub fn run(mut args: Args) -> Result<u8> {
-    let foreground = args.flag("-f");
+    let foreground = args.take_flag("-f");
     // `-d` turns on debugging in the real daemon, and has no effect here.
-    args.flag("-d");
+    args.take_flag("-d");
     if !foreground {
-        return daemon::background(&args, "-f");
+        return daemon::start_in_background(&args, "-f");
     }
 
-    let database_directory = args.take_path("--folder", FOLDER);
-    let options = Options {
-        local: args.flag("-l"),
-        mount: args.take_path("--mount", "/etc/pve"),
+    let database_directory = args.take_path("--folder", DATABASE_DIRECTORY);
+    let options = PmxcfsOptions {
+        local: args.take_flag("-l"),
+        mount_point: args.take_path("--mount", "/etc/pve"),
         cluster_conf: args.take_path("--cluster-conf", "/etc/cluster/cluster.conf"),
-        key: database_directory.join("corosync.authkey"),
-        pid: args.take_path("--pid-file", "/var/run/pve-cluster.pid"),
-        name: args.value("--name").unwrap_or_else(crate::node_name),
-        address: args.value("--address"),
+        key_file: database_directory.join("corosync.authkey"),
+        pid_file: args.take_path("--pid-file", "/var/run/pve-cluster.pid"),
+        name: args.take_value("--name").unwrap_or_else(crate::node_name),
+        address: args.take_value("--address"),
         listen: args
-            .value("--listen")
-            .map_or(Ok(SocketAddr::from(([0, 0, 0, 0], wire::PORT))), |text| {
-                text.parse()
-            })
+            .take_value("--listen")
+            .map_or(
+                Ok(SocketAddr::from(([0, 0, 0, 0], wire::PMXCFS_PORT))),
+                |text| text.parse(),
+            )
             .context("--listen")?,
-        membership: args.value("--membership").map(PathBuf::from),
-        cman: args.take_path("--cman", crate::cman::SOCKET),
-        lifetime: args
-            .value("--lock-seconds")
-            .map_or(Ok(LIFETIME), |text| text.parse().map(Duration::from_secs))
+        fake_membership: args.take_value("--membership").map(PathBuf::from),
+        cman_socket: args.take_path("--cman", crate::cman::SOCKET_PATH),
+        lock_lifetime: args
+            .take_value("--lock-seconds")
+            .map_or(Ok(LOCK_LIFETIME), |text| {
+                text.parse().map(Duration::from_secs)
+            })
             .context("--lock-seconds")?,
-        folder: database_directory,
+        database_directory,
     };
-    args.end()?;
+    args.require_empty()?;
 
     if let Err(error) = start(&options) {
         daemon::report(&format!("[main] crit: {error:#}"));
@@ -81,25 +84,26 @@ pub fn run(mut args: Args) -> Result<u8> {
     Ok(0)
 }
 
-fn start(options: &Options) -> Result<()> {
+fn start(options: &PmxcfsOptions) -> Result<()> {
     own_address(options).context("Unable to get local IP address")?;
-    std::fs::create_dir_all(&options.folder).context("making the directory of the database")?;
-    let _lock = lock(&options.folder.join(".pmxcfs.lockfile"))?;
+    std::fs::create_dir_all(&options.database_directory)
+        .context("making the directory of the database")?;
+    let _lock = lock_instance(&options.database_directory.join(".pmxcfs.lockfile"))?;
 
-    let tree = database(options)?;
+    let tree = open_database(options)?;
     let clustered = !options.local && tree.read("cluster.conf").is_some();
     let secret = if clustered {
-        Some(secret(&options.key)?)
+        Some(read_secret(&options.key_file)?)
     } else {
         None
     };
 
     let old_copy = std::fs::read(&options.cluster_conf).ok();
-    let group = Group::new(
-        Config {
-            database: options.folder.join("config.db"),
+    let group = ReplicationGroup::new(
+        GroupConfig {
+            database: options.database_directory.join("config.db"),
             cluster_conf: options.cluster_conf.clone(),
-            lifetime: options.lifetime,
+            lock_lifetime: options.lock_lifetime,
         },
         tree,
         secret,
@@ -114,15 +118,15 @@ fn start(options: &Options) -> Result<()> {
     if clustered {
         let listener = TcpListener::bind(options.listen)
             .with_context(|| format!("listening at {}", options.listen))?;
-        match &options.membership {
-            Some(file) => group.join(listener, FakeFile(file.clone())),
-            None => group.join(listener, Cman::new(options.cman.clone())),
+        match &options.fake_membership {
+            Some(file) => group.join(listener, FakeMembership(file.clone())),
+            None => group.join(listener, CmanMembership::new(options.cman_socket.clone())),
         }
     }
-    serve(options, &group)
+    mount_and_serve(options, &group)
 }
 
-fn own_address(options: &Options) -> Result<IpAddr> {
+fn own_address(options: &PmxcfsOptions) -> Result<IpAddr> {
     if let Some(address) = &options.address {
         return address.parse().context("--address");
     }
@@ -137,9 +141,9 @@ fn own_address(options: &Options) -> Result<IpAddr> {
         .context("the own name has no address but 127.x")
 }
 
-fn lock(path: &Path) -> Result<nix::fcntl::Flock<File>> {
+fn lock_instance(path: &Path) -> Result<nix::fcntl::Flock<File>> {
     use nix::fcntl::{Flock, FlockArg};
-    let deadline = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + INSTANCE_LOCK_TIMEOUT;
     let mut file = File::create(path).with_context(|| format!("opening {}", path.display()))?;
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
@@ -151,8 +155,8 @@ fn lock(path: &Path) -> Result<nix::fcntl::Flock<File>> {
     }
 }
 
-fn database(options: &Options) -> Result<Tree> {
-    let path = options.folder.join("config.db");
+fn open_database(options: &PmxcfsOptions) -> Result<FileTree> {
+    let path = options.database_directory.join("config.db");
     let loaded = store::load(&path).map_err(|error| {
         crate::log(&format!("{error:#}"));
         daemon::report("[database] crit: unable to set WAL mode: file is not a database#010");
@@ -165,31 +169,31 @@ fn database(options: &Options) -> Result<Tree> {
     let tree = if let Some(tree) = loaded {
         tree
     } else {
-        let mut tree = Tree::default();
+        let mut tree = FileTree::default();
         if let Ok(conf) = std::fs::read(&options.cluster_conf)
             && !options.local
         {
-            import(&mut tree, "cluster.conf", conf)?;
+            import_file(&mut tree, "cluster.conf", conf)?;
         }
         store::save(&path, &tree)?;
         tree
     };
 
-    if let Some(id) = tree.duplicate() {
+    if let Some(id) = tree.duplicate_vmid() {
         anyhow::bail!("detected duplicate VMID {id}\nmemdb_open failed");
     }
     Ok(tree)
 }
 
 /// Puts a file into the root of a database that no daemon has open.
-pub fn import(tree: &mut Tree, name: &str, bytes: Vec<u8>) -> Result<()> {
-    let stamp = Stamp {
+pub fn import_file(tree: &mut FileTree, name: &str, bytes: Vec<u8>) -> Result<()> {
+    let stamp = WriteStamp {
         writer: 0,
         time: crate::clock::unix_now(),
     };
     for op in [
-        Op::Create(name.to_owned()),
-        Op::Write(name.to_owned(), 0, bytes),
+        Operation::Create(name.to_owned()),
+        Operation::Write(name.to_owned(), 0, bytes),
     ] {
         tree.apply(&op, stamp)
             .ok()
@@ -198,7 +202,7 @@ pub fn import(tree: &mut Tree, name: &str, bytes: Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-fn secret(path: &Path) -> Result<Secret> {
+fn read_secret(path: &Path) -> Result<ChannelKey> {
     let key = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     anyhow::ensure!(
         key.len() >= 128,
@@ -206,19 +210,20 @@ fn secret(path: &Path) -> Result<Secret> {
         path.display(),
         key.len()
     );
-    Ok(Secret::new(key, "pmxcfs"))
+    Ok(ChannelKey::new(key, "pmxcfs"))
 }
 
-fn serve(options: &Options, group: &Arc<Group>) -> Result<()> {
-    let signals = daemon::signals()?;
+fn mount_and_serve(options: &PmxcfsOptions, group: &Arc<ReplicationGroup>) -> Result<()> {
+    let signals = daemon::catch_stop_signals()?;
 
     // A killed daemon leaves a dead mount behind, which answers with ENOTCONN (107). If either
     // repair fails, mounting fails below and reports it.
-    let _ = std::fs::create_dir_all(&options.mount);
-    if std::fs::metadata(&options.mount).is_err_and(|error| error.raw_os_error() == Some(107)) {
-        let _ = nix::mount::umount2(&options.mount, nix::mount::MntFlags::MNT_DETACH);
+    let _ = std::fs::create_dir_all(&options.mount_point);
+    if std::fs::metadata(&options.mount_point).is_err_and(|error| error.raw_os_error() == Some(107))
+    {
+        let _ = nix::mount::umount2(&options.mount_point, nix::mount::MntFlags::MNT_DETACH);
     }
-    if std::fs::read_dir(&options.mount).is_ok_and(|mut entries| entries.next().is_some()) {
+    if std::fs::read_dir(&options.mount_point).is_ok_and(|mut entries| entries.next().is_some()) {
         daemon::report("fuse: mountpoint is not empty");
         daemon::report("fuse: if you are sure this is safe, use the 'nonempty' mount option");
         anyhow::bail!("fuse_mount error: No such file or directory");
@@ -232,12 +237,12 @@ fn serve(options: &Options, group: &Arc<Group>) -> Result<()> {
         MountOption::NoSuid,
     ];
     mount.acl = SessionACL::All;
-    let fs = Fs::new(Arc::clone(group), &options.name);
-    let session = fuser::spawn_mount(fs, &options.mount, &mount)
-        .with_context(|| format!("fuse_mount error at {}", options.mount.display()))?;
+    let fs = ClusterFs::new(Arc::clone(group), &options.name);
+    let session = fuser::spawn_mount(fs, &options.mount_point, &mount)
+        .with_context(|| format!("fuse_mount error at {}", options.mount_point.display()))?;
 
-    store::replace(
-        &options.pid,
+    store::write_atomically(
+        &options.pid_file,
         format!("{}\n", std::process::id()).as_bytes(),
         0o644,
     )?;
@@ -245,12 +250,12 @@ fn serve(options: &Options, group: &Arc<Group>) -> Result<()> {
     signals.wait();
 
     // Detached, so that a process with open files there cannot keep the daemon from ending.
-    let _ = nix::mount::umount2(&options.mount, nix::mount::MntFlags::MNT_DETACH);
+    let _ = nix::mount::umount2(&options.mount_point, nix::mount::MntFlags::MNT_DETACH);
     drop(session);
     group.close();
     // Last, because the init script assumes that the database is closed once this file is gone.
-    if let Err(error) = std::fs::remove_file(&options.pid) {
-        crate::log(&format!("removing {}: {error}", options.pid.display()));
+    if let Err(error) = std::fs::remove_file(&options.pid_file) {
+        crate::log(&format!("removing {}: {error}", options.pid_file.display()));
     }
     Ok(())
 }

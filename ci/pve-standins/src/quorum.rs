@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// The votes and the expected votes of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ballot {
+pub struct MemberVotes {
     pub votes: u32,
     /// The votes of the whole cluster, as this member believes.
     pub expected: u32,
@@ -15,7 +15,7 @@ pub struct Ballot {
 
 /// What `<cman>` and the list of nodes say together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct QuorumSettings {
     /// `expected_votes`, else the sum of all votes.
     pub expected: u32,
     /// `two_node="1"`.
@@ -23,7 +23,7 @@ pub struct Settings {
 }
 
 /// The votes needed for quorum if `expected` are expected and `present` are present.
-pub const fn needed(expected: u32, present: u32) -> u32 {
+pub const fn votes_needed(expected: u32, present: u32) -> u32 {
     let by_expected = u32::midpoint(expected, 2);
     let by_present = u32::midpoint(present, 2);
     if by_expected > by_present {
@@ -37,17 +37,17 @@ pub const fn needed(expected: u32, present: u32) -> u32 {
 #[derive(Clone, Debug)]
 pub struct Quorum {
     me: u32,
-    members: BTreeMap<u32, Ballot>,
+    members: BTreeMap<u32, MemberVotes>,
     needed: u32,
     two_node: bool,
 }
 
 impl Quorum {
     /// A node that has just started and sees itself alone.
-    pub fn start(me: u32, votes: u32, settings: Settings) -> Self {
+    pub fn start(me: u32, votes: u32, settings: QuorumSettings) -> Self {
         let members = BTreeMap::from([(
             me,
-            Ballot {
+            MemberVotes {
                 votes,
                 expected: settings.expected,
             },
@@ -58,58 +58,58 @@ impl Quorum {
             needed: 0,
             two_node: settings.two_node,
         };
-        new.calculate(true, None);
+        new.recalculate(true, None);
         new
     }
 
     /// Another node has joined: all members adopt the highest expected votes.
-    pub fn join(&mut self, id: u32, votes: Ballot) {
+    pub fn join(&mut self, id: u32, votes: MemberVotes) {
         self.members.insert(id, votes);
-        let highest = self.expected();
-        self.expect_all(highest);
-        self.calculate(false, None);
+        let highest = self.expected_votes();
+        self.set_expected_on_all(highest);
+        self.recalculate(false, None);
     }
 
     /// A node has died or shut down. The quorum is not lowered.
-    pub fn die(&mut self, id: u32) {
+    pub fn lose_member(&mut self, id: u32) {
         self.members.remove(&id);
-        self.calculate(false, None);
+        self.recalculate(false, None);
     }
 
     /// A node left with `leave remove`: the others lower the quorum to those that remain.
     pub fn leave_removed(&mut self, id: u32) {
         self.members.remove(&id);
-        self.expect_all(self.present());
-        self.calculate(true, None);
+        self.set_expected_on_all(self.present_votes());
+        self.recalculate(true, None);
     }
 
     /// `cman_tool expected -e`. Returns false where cman answers EINVAL.
     pub fn set_expected(&mut self, expected: u32) -> bool {
-        if expected == 0 || needed(expected, self.present()) > self.present() {
+        if expected == 0 || votes_needed(expected, self.present_votes()) > self.present_votes() {
             return false;
         }
-        self.expect_all(expected);
-        self.calculate(true, Some(expected));
+        self.set_expected_on_all(expected);
+        self.recalculate(true, Some(expected));
         true
     }
 
     /// cluster.conf was reloaded. Its total can lower the expected votes, but never raises them.
-    pub fn reload(&mut self, settings: Settings, votes: &BTreeMap<u32, u32>) {
+    pub fn reload(&mut self, settings: QuorumSettings, votes: &BTreeMap<u32, u32>) {
         self.two_node = settings.two_node;
         for (id, member) in &mut self.members {
             member.votes = votes.get(id).copied().unwrap_or(member.votes);
         }
-        self.expect_all(self.expected().min(settings.expected));
-        self.calculate(true, None);
+        self.set_expected_on_all(self.expected_votes().min(settings.expected));
+        self.recalculate(true, None);
     }
 
     /// Votes of the members.
-    pub fn present(&self) -> u32 {
+    pub fn present_votes(&self) -> u32 {
         self.members.values().map(|member| member.votes).sum()
     }
 
     /// The highest expected votes of any member.
-    pub fn expected(&self) -> u32 {
+    pub fn expected_votes(&self) -> u32 {
         self.members
             .values()
             .map(|member| member.expected)
@@ -123,8 +123,8 @@ impl Quorum {
     }
 
     /// Whether the cluster may write.
-    pub fn quorate(&self) -> bool {
-        self.present() >= self.needed
+    pub fn is_quorate(&self) -> bool {
+        self.present_votes() >= self.needed
     }
 
     pub const fn two_node(&self) -> bool {
@@ -132,25 +132,28 @@ impl Quorum {
     }
 
     /// The votes that this node reports to one that joins.
-    pub fn own(&self) -> Ballot {
-        self.members.get(&self.me).copied().unwrap_or(Ballot {
+    pub fn own_votes(&self) -> MemberVotes {
+        self.members.get(&self.me).copied().unwrap_or(MemberVotes {
             votes: 1,
-            expected: self.expected(),
+            expected: self.expected_votes(),
         })
     }
 
-    pub fn members(&self) -> impl Iterator<Item = u32> + '_ {
+    pub fn member_ids(&self) -> impl Iterator<Item = u32> + '_ {
         self.members.keys().copied()
     }
 
-    fn expect_all(&mut self, expected: u32) {
+    fn set_expected_on_all(&mut self, expected: u32) {
         for member in self.members.values_mut() {
             member.expected = expected;
         }
     }
 
-    fn calculate(&mut self, may_fall: bool, forced: Option<u32>) {
-        let wanted = needed(forced.unwrap_or_else(|| self.expected()), self.present());
+    fn recalculate(&mut self, may_fall: bool, forced: Option<u32>) {
+        let wanted = votes_needed(
+            forced.unwrap_or_else(|| self.expected_votes()),
+            self.present_votes(),
+        );
         self.needed = if may_fall {
             wanted
         } else {

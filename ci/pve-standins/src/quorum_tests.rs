@@ -2,8 +2,8 @@
 
 use super::*;
 
-const fn settings(expected: u32) -> Settings {
-    Settings {
+const fn settings(expected: u32) -> QuorumSettings {
+    QuorumSettings {
         expected,
         two_node: false,
     }
@@ -15,7 +15,7 @@ fn cluster(count: u32) -> Quorum {
     for id in 2..=count {
         quorum.join(
             id,
-            Ballot {
+            MemberVotes {
                 votes: 1,
                 expected: count,
             },
@@ -25,7 +25,7 @@ fn cluster(count: u32) -> Quorum {
 }
 
 #[test]
-fn the_table_of_needed_votes() {
+fn quorum_is_a_majority_of_the_expected_votes() {
     for (nodes, wanted) in [
         (1, 1),
         (2, 2),
@@ -38,7 +38,7 @@ fn the_table_of_needed_votes() {
     ] {
         assert_eq!(cluster(nodes).quorum(), wanted, "{nodes} nodes");
         assert_eq!(
-            needed(nodes, 1),
+            votes_needed(nodes, 1),
             wanted,
             "{nodes} nodes of which one is there"
         );
@@ -47,7 +47,7 @@ fn the_table_of_needed_votes() {
 
 /// Deaths don't lower the quorum. Each row: nodes, deaths, and whether the others are quorate.
 #[test]
-fn a_death_lowers_nothing() {
+fn a_death_does_not_lower_the_quorum() {
     for (nodes, deaths, quorate) in [
         (2, 1, false),
         (3, 1, true),
@@ -59,13 +59,13 @@ fn a_death_lowers_nothing() {
     ] {
         let mut quorum = cluster(nodes);
         let before = quorum.quorum();
-        let expected = quorum.expected();
+        let expected = quorum.expected_votes();
         for id in 0..deaths {
-            quorum.die(nodes - id);
+            quorum.lose_member(nodes - id);
         }
-        assert_eq!(quorum.quorate(), quorate, "{nodes} nodes, {deaths} dead");
+        assert_eq!(quorum.is_quorate(), quorate, "{nodes} nodes, {deaths} dead");
         assert_eq!(
-            (quorum.quorum(), quorum.expected()),
+            (quorum.quorum(), quorum.expected_votes()),
             (before, expected),
             "{nodes} nodes, {deaths} dead"
         );
@@ -77,18 +77,18 @@ fn expected_one_is_always_accepted_and_gives_half_of_those_present() {
     for (present, wanted) in [(1, 1), (2, 2), (3, 2), (4, 3)] {
         let mut quorum = cluster(8);
         for id in present + 1..=8 {
-            quorum.die(id);
+            quorum.lose_member(id);
         }
         assert!(quorum.set_expected(1), "{present} present");
         assert_eq!(quorum.quorum(), wanted, "{present} present");
-        assert!(quorum.quorate(), "{present} present");
+        assert!(quorum.is_quorate(), "{present} present");
     }
 }
 
 #[test]
 fn expected_is_refused_when_it_would_exceed_those_present() {
     let mut quorum = cluster(2);
-    quorum.die(2);
+    quorum.lose_member(2);
     for (expected, accepted) in [(2, false), (3, false), (0, false), (1, true)] {
         assert_eq!(
             quorum.set_expected(expected),
@@ -102,58 +102,62 @@ fn expected_is_refused_when_it_would_exceed_those_present() {
 
 /// Five nodes, four dead, `expected 1`, one returns: five are expected again.
 #[test]
-fn a_join_raises_it_again() {
+fn a_join_raises_the_expected_votes_again() {
     let mut quorum = cluster(5);
     for id in 2..=5 {
-        quorum.die(id);
+        quorum.lose_member(id);
     }
-    assert!(!quorum.quorate());
+    assert!(!quorum.is_quorate());
     assert!(quorum.set_expected(1));
-    assert!(quorum.quorate());
+    assert!(quorum.is_quorate());
 
     quorum.join(
         2,
-        Ballot {
+        MemberVotes {
             votes: 1,
             expected: 5,
         },
     );
     assert_eq!(
-        (quorum.expected(), quorum.present(), quorum.quorum()),
+        (
+            quorum.expected_votes(),
+            quorum.present_votes(),
+            quorum.quorum()
+        ),
         (5, 2, 3)
     );
-    assert!(!quorum.quorate());
+    assert!(!quorum.is_quorate());
 }
 
 #[test]
 fn delnode_makes_the_survivors_quorum_permanent() {
     let mut quorum = cluster(3);
-    quorum.die(3);
-    quorum.die(2);
+    quorum.lose_member(3);
+    quorum.lose_member(2);
     assert!(quorum.set_expected(1));
     quorum.reload(settings(1), &BTreeMap::from([(1, 1)]));
-    assert_eq!((quorum.expected(), quorum.quorum()), (1, 1));
+    assert_eq!((quorum.expected_votes(), quorum.quorum()), (1, 1));
     let again = Quorum::start(1, 1, settings(1));
-    assert!(again.quorate(), "also after a restart");
+    assert!(again.is_quorate(), "also after a restart");
 }
 
 #[test]
 fn an_added_node_counts_only_once_it_joins() {
     let mut quorum = cluster(1);
     quorum.reload(settings(2), &BTreeMap::from([(1, 1), (2, 1)]));
-    assert_eq!((quorum.expected(), quorum.quorate()), (1, true));
+    assert_eq!((quorum.expected_votes(), quorum.is_quorate()), (1, true));
     quorum.join(
         2,
-        Ballot {
+        MemberVotes {
             votes: 1,
             expected: 2,
         },
     );
-    assert_eq!((quorum.quorum(), quorum.quorate()), (2, true));
-    quorum.die(2);
-    assert!(!quorum.quorate());
+    assert_eq!((quorum.quorum(), quorum.is_quorate()), (2, true));
+    quorum.lose_member(2);
+    assert!(!quorum.is_quorate());
     assert!(
-        !Quorum::start(1, 1, settings(2)).quorate(),
+        !Quorum::start(1, 1, settings(2)).is_quorate(),
         "a restart expects both"
     );
 }
@@ -163,37 +167,37 @@ fn two_node_lets_each_half_write() {
     let mut quorum = Quorum::start(
         1,
         1,
-        Settings {
+        QuorumSettings {
             expected: 1,
             two_node: true,
         },
     );
-    assert!(quorum.quorate());
+    assert!(quorum.is_quorate());
     quorum.join(
         2,
-        Ballot {
+        MemberVotes {
             votes: 1,
             expected: 1,
         },
     );
     assert_eq!(quorum.quorum(), 1);
-    quorum.die(2);
-    assert!(quorum.quorate());
+    quorum.lose_member(2);
+    assert!(quorum.is_quorate());
 }
 
 #[test]
-fn unequal_votes() {
+fn a_node_with_most_votes_is_quorate_alone() {
     let main = Quorum::start(1, 2, settings(3));
-    assert!(main.quorate(), "2 of 3");
-    assert!(!Quorum::start(2, 1, settings(3)).quorate(), "1 of 3");
+    assert!(main.is_quorate(), "2 of 3");
+    assert!(!Quorum::start(2, 1, settings(3)).is_quorate(), "1 of 3");
 }
 
 #[test]
 fn leave_remove_lowers_and_a_plain_stop_does_not() {
     let mut quorum = cluster(2);
     quorum.leave_removed(2);
-    assert!(quorum.quorate());
+    assert!(quorum.is_quorate());
     let mut quorum = cluster(2);
-    quorum.die(2);
-    assert!(!quorum.quorate());
+    quorum.lose_member(2);
+    assert!(!quorum.is_quorate());
 }

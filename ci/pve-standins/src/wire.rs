@@ -13,24 +13,24 @@ use serde::de::DeserializeOwned;
 use sha2::Sha256;
 
 /// The TCP port on which pmxcfs listens for its peers.
-pub const PORT: u16 = 5407;
+pub const PMXCFS_PORT: u16 = 5407;
 
 /// More than the largest database, in base64.
-const LARGEST: usize = 64 << 20;
+const MAX_MESSAGE_SIZE: usize = 64 << 20;
 /// A peer that sends nothing for this long counts as unreachable.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
-type Seal = [u8; 32];
+type HmacTag = [u8; 32];
 type Challenge = [u8; 16];
 
 /// The cluster's key, and the protocol it is used for, so that messages of one are invalid in another.
 #[derive(Clone)]
-pub struct Secret {
+pub struct ChannelKey {
     key: Arc<Vec<u8>>,
     purpose: &'static str,
 }
 
-impl Secret {
+impl ChannelKey {
     pub fn new(key: Vec<u8>, purpose: &'static str) -> Self {
         Self {
             key: Arc::new(key),
@@ -44,7 +44,8 @@ impl Secret {
         challenge: &Challenge,
         payload: &[u8],
     ) -> io::Result<Hmac<Sha256>> {
-        let mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.key).map_err(|_| broken("no key"))?;
+        let mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.key)
+            .map_err(|_| protocol_error("no key"))?;
         Ok(mac
             .chain_update(self.purpose)
             .chain_update(direction)
@@ -59,12 +60,12 @@ impl Secret {
         challenge: &Challenge,
         payload: &[u8],
     ) -> io::Result<()> {
-        let tag: Seal = self
+        let tag: HmacTag = self
             .mac(direction, challenge, payload)?
             .finalize()
             .into_bytes()
             .into();
-        let length = u32::try_from(payload.len()).map_err(|_| broken("too long"))?;
+        let length = u32::try_from(payload.len()).map_err(|_| protocol_error("too long"))?;
         to.write_all(&[&length.to_be_bytes(), tag.as_slice(), payload].concat())
     }
 
@@ -75,19 +76,19 @@ impl Secret {
         challenge: &Challenge,
     ) -> io::Result<Vec<u8>> {
         let mut length = [0; 4];
-        let mut tag = Seal::default();
+        let mut tag = HmacTag::default();
         from.read_exact(&mut length)?;
         from.read_exact(&mut tag)?;
         let length = u32::from_be_bytes(length) as usize;
-        if length > LARGEST {
-            return Err(broken("too long"));
+        if length > MAX_MESSAGE_SIZE {
+            return Err(protocol_error("too long"));
         }
 
         let mut payload = Vec::new();
         from.take(length as u64).read_to_end(&mut payload)?;
         let mac = self.mac(direction, challenge, &payload)?;
         mac.verify_slice(&tag)
-            .map_err(|_| broken("a message has a wrong HMAC"))?;
+            .map_err(|_| protocol_error("a message has a wrong HMAC"))?;
         Ok(payload)
     }
 }
@@ -95,12 +96,12 @@ impl Secret {
 /// Sends a request to the daemon at `address`, and returns its reply.
 pub fn call<T: DeserializeOwned>(
     address: SocketAddr,
-    secret: &Secret,
+    secret: &ChannelKey,
     request: &impl Serialize,
     timeout: Duration,
 ) -> io::Result<T> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    prepare(&stream, timeout)?;
+    let mut stream = TcpStream::connect_timeout(&address, PEER_TIMEOUT)?;
+    configure_stream(&stream, timeout)?;
     let mut challenge = Challenge::default();
     stream.read_exact(&mut challenge)?;
 
@@ -120,7 +121,7 @@ pub fn call<T: DeserializeOwned>(
 /// Serves requests until the process exits, each in its own thread, because one may wait for another.
 pub fn serve<Q: DeserializeOwned, A: Serialize>(
     listener: TcpListener,
-    secret: Secret,
+    secret: ChannelKey,
     answer: impl Fn(SocketAddr, Q) -> A + Send + Sync + 'static,
 ) {
     let secret = Arc::new(secret);
@@ -131,20 +132,20 @@ pub fn serve<Q: DeserializeOwned, A: Serialize>(
             let answer = Arc::clone(&answer);
             std::thread::spawn(move || {
                 // A peer that disconnects or lacks the key gets no reply; it will retry if it wants one.
-                let _ = one(stream, &secret, &*answer);
+                let _ = serve_connection(stream, &secret, &*answer);
             });
         }
     });
 }
 
-fn one<Q: DeserializeOwned, A: Serialize>(
+fn serve_connection<Q: DeserializeOwned, A: Serialize>(
     mut stream: TcpStream,
-    secret: &Secret,
+    secret: &ChannelKey,
     answer: &impl Fn(SocketAddr, Q) -> A,
 ) -> io::Result<()> {
-    prepare(&stream, PATIENCE)?;
+    configure_stream(&stream, PEER_TIMEOUT)?;
     let mut challenge = Challenge::default();
-    getrandom::fill(&mut challenge).map_err(|_| broken("no random numbers"))?;
+    getrandom::fill(&mut challenge).map_err(|_| protocol_error("no random numbers"))?;
     stream.write_all(&challenge)?;
 
     let request = serde_json::from_slice(&secret.receive(&mut stream, "ask", &challenge)?)?;
@@ -157,13 +158,13 @@ fn one<Q: DeserializeOwned, A: Serialize>(
     )
 }
 
-fn prepare(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+fn configure_stream(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(timeout))?;
-    stream.set_write_timeout(Some(PATIENCE))
+    stream.set_write_timeout(Some(PEER_TIMEOUT))
 }
 
-fn broken(what: &str) -> io::Error {
+fn protocol_error(what: &str) -> io::Error {
     io::Error::other(what)
 }
 
@@ -172,20 +173,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_has_the_key_gets_an_answer() {
+    fn only_a_peer_with_the_key_gets_a_reply() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         serve(
             listener,
-            Secret::new(vec![1; 128], "test"),
+            ChannelKey::new(vec![1; 128], "test"),
             |_, number: u32| number + 1,
         );
         let ask = |key: u8, purpose: &'static str| {
             call::<u32>(
                 address,
-                &Secret::new(vec![key; 128], purpose),
+                &ChannelKey::new(vec![key; 128], purpose),
                 &41,
-                PATIENCE,
+                PEER_TIMEOUT,
             )
         };
         assert_eq!(ask(1, "test").unwrap(), 42);

@@ -106,7 +106,7 @@ pub struct LedgerWorker {
     /// When this node last wrote its status for the other nodes, and whether as the Master.
     pub last_status_written: Mutex<Option<(Instant, bool)>>,
     /// Regains quorum when this founder is the only node.
-    pub regained: lone_quorum::LoneQuorumRestorer,
+    pub quorum_restorer: lone_quorum::LoneQuorumRestorer,
     /// Keeps the enrolment service running; replaced in tests.
     pub keep_enrolment_running: fn(&System, &Site, Ipv4Addr) -> Result<()>,
 }
@@ -268,7 +268,7 @@ impl LedgerWorker {
         if let Err(error) = self.with_system(conf_recovery::restore_conf_with_quorum) {
             record_error(&format!("{error:#}"));
         }
-        self.keep_enrolment(identity.address);
+        self.ensure_enrolment_runs(identity.address);
         Ok(Membership::Serving)
     }
 
@@ -292,7 +292,7 @@ impl LedgerWorker {
 
     /// Keeps the enrolment service running. Without it nobody can join, but identities are still
     /// given out. A failure is logged only when its reason changes.
-    fn keep_enrolment(&self, address: Ipv4Addr) {
+    fn ensure_enrolment_runs(&self, address: Ipv4Addr) {
         let mut last_failure = self
             .enrolment_failure
             .lock()
@@ -325,8 +325,13 @@ impl LedgerWorker {
     /// check.
     fn regain_quorum(&self, cluster: &str, members: &Members, identity: &NodeIdentity) {
         let done = self.with_system(|system| {
-            self.regained
-                .restore_if_alone(system, cluster, members, self.machine_id, identity)
+            self.quorum_restorer.restore_if_alone(
+                system,
+                cluster,
+                members,
+                self.machine_id,
+                identity,
+            )
         });
         if let Err(error) = done {
             record_error(&format!("{error:#}"));
@@ -385,7 +390,7 @@ impl LedgerWorker {
             }
         };
 
-        let host_key = host_key(&self.root);
+        let host_key = host_key_for_offer(&self.root);
         let time = cias_host::clock::unix_now();
         requests
             .iter()
@@ -476,7 +481,7 @@ fn refuse_all(requests: &[PendingRequest], reason: &str) -> Vec<WorkerReply> {
 
 /// The public SSH host key for an offer: type and key, without the comment. Proxmox VE shares the
 /// RSA key (docs/facts.md 11), and the ECDSA key is used if that is too long for a frame.
-fn host_key(root: &Sysroot) -> String {
+fn host_key_for_offer(root: &Sysroot) -> String {
     let read = |kind: &str| {
         let text = root.read_trimmed(&format!("/etc/ssh/ssh_host_{kind}_key.pub"))?;
         let key =

@@ -210,7 +210,7 @@ impl<'a> Agent<'a> {
             }
 
             let events = self.election.tick(now);
-            self.apply_outputs(events)?;
+            self.apply_events(events)?;
             self.wait_for_event(now)?;
             self.receive_frames()?;
             self.handle_ledger_replies()?;
@@ -412,7 +412,7 @@ impl<'a> Agent<'a> {
                     match self.codec.decode(&bytes) {
                         Ok(frame) => {
                             let events = self.election.receive(&frame, now);
-                            self.apply_outputs(events)?;
+                            self.apply_events(events)?;
                         }
                         Err(reason) => self.handle_dropped_frame(reason, now)?,
                     }
@@ -495,7 +495,7 @@ impl<'a> Agent<'a> {
             self.status.dropped = DroppedFrames {
                 stale: counters.stale,
                 own: counters.own,
-                duplicate_id: counters.twins,
+                duplicate_id: counters.duplicate_id,
                 ..self.dropped_frames
             };
         }

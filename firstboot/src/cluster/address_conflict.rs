@@ -315,7 +315,7 @@ pub struct AddressConflictStep {
     site: Site,
 }
 
-pub const STEP_NAME: &str = "look whether the address is free";
+pub const ADDRESS_CHECK_STEP_NAME: &str = "look whether the address is free";
 
 impl AddressConflictStep {
     pub fn new(site: &Site) -> Self {
@@ -349,14 +349,14 @@ impl AddressConflictStep {
             stage
                 .steps
                 .iter()
-                .any(|step| step.name == STEP_NAME && step.progress.is_done())
+                .any(|step| step.name == ADDRESS_CHECK_STEP_NAME && step.progress.is_done())
         }))
     }
 }
 
 impl Step for AddressConflictStep {
     fn name(&self) -> &'static str {
-        STEP_NAME
+        ADDRESS_CHECK_STEP_NAME
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {

@@ -36,7 +36,7 @@ fn a_lone_node_that_boots_without_its_list_gets_it_back_and_any_other_waits_for_
         (&["n"], &["n", "o"], None),
     ] {
         let node = member_with_interrupted_edit(before, after);
-        node.world.boot();
+        node.cluster.boot();
         let commands = node.commands();
         let done = node.run(
             &CreateClusterStep::new(&node.site, &node.identity),

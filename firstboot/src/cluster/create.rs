@@ -139,8 +139,8 @@ mod tests {
     fn a_founder_without_quorum_waits_and_keeps_its_cluster() {
         let node = TestNode::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
-        node.world.set_others_reachable(false);
-        node.world.boot();
+        node.cluster.set_others_reachable(false);
+        node.cluster.boot();
         let commands = node.commands();
         assert_fails(
             node.run(step(&node).as_ref(), &commands),
@@ -177,7 +177,7 @@ mod tests {
             "<cluster name=\"OTHER\">",
         )
         .unwrap();
-        node.world.set_others_reachable(false);
+        node.cluster.set_others_reachable(false);
         for change in ["", "left"] {
             let wanted = if change.is_empty() {
                 "\"OTHER\""

@@ -185,7 +185,7 @@ impl SimulatedCluster {
 
 pub(super) struct TestNode {
     tree: Tree,
-    pub(super) world: SimulatedCluster,
+    pub(super) cluster: SimulatedCluster,
     pub(super) site: Site,
     pub(super) identity: NodeIdentity,
 }
@@ -213,7 +213,7 @@ impl TestNode {
         };
         Self {
             tree,
-            world,
+            cluster: world,
             site: example_site(),
             identity,
         }
@@ -232,37 +232,40 @@ impl TestNode {
         let key = self.root().path("/root/.ssh/.id_rsa.cias-new");
         Fake::default()
             .fails("ethtool", 71, "no")
-            .does("pvecm create", does(&self.world, SimulatedCluster::create))
+            .does(
+                "pvecm create",
+                does(&self.cluster, SimulatedCluster::create),
+            )
             .does(
                 "pvecm add 10.254.0.1",
-                does(&self.world, SimulatedCluster::add),
+                does(&self.cluster, SimulatedCluster::add),
             )
             .does(
                 "pvecm updatecerts",
-                does(&self.world, SimulatedCluster::update_certificates),
+                does(&self.cluster, SimulatedCluster::update_certificates),
             )
             .does(
                 "service pve-cluster start",
-                does(&self.world, SimulatedCluster::start_filesystem),
+                does(&self.cluster, SimulatedCluster::start_filesystem),
             )
             .does(
                 "service pve-cluster stop",
-                does(&self.world, SimulatedCluster::stop_filesystem),
+                does(&self.cluster, SimulatedCluster::stop_filesystem),
             )
             .does(
                 "service pve-cluster restart",
-                does(&self.world, |world| {
+                does(&self.cluster, |world| {
                     world.stop_filesystem();
                     world.start_filesystem();
                 }),
             )
             .does(
                 "service cman start",
-                does(&self.world, SimulatedCluster::start_cman),
+                does(&self.cluster, SimulatedCluster::start_cman),
             )
             .does(
                 "service cman stop remove",
-                does(&self.world, SimulatedCluster::stop_cman),
+                does(&self.cluster, SimulatedCluster::stop_cman),
             )
             .does("ssh-keygen -q", move || {
                 fs::write(&key, "private").unwrap();
@@ -321,7 +324,7 @@ impl TestNode {
             let cut = node.run(step(&node).as_ref(), &commands(&node).cut_at(at));
             let context = format!("cut at {at} of {:?}", undisturbed.lines());
             assert!(cut.is_err(), "{context}");
-            node.world.boot();
+            node.cluster.boot();
             let next = commands(&node);
             node.run(step(&node).as_ref(), &next)
                 .unwrap_or_else(|error| panic!("{context}: {error:#}; {:?}", next.lines()));

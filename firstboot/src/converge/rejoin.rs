@@ -50,7 +50,8 @@ pub fn wait_for_membership_verdict(root: &Sysroot) -> Result<()> {
                 .until(|| Ok(has_verdict() || view_with_peers().is_some()))?;
             if hears_cluster {
                 Wait::new(system.runner, MASTER_TIMEOUT).until(|| {
-                    Ok(has_verdict() || view_with_peers().is_some_and(|view| has_vote(&view)))
+                    Ok(has_verdict()
+                        || view_with_peers().is_some_and(|view| is_in_current_voter_set(&view)))
                 })?;
             }
 
@@ -64,7 +65,7 @@ pub fn wait_for_membership_verdict(root: &Sysroot) -> Result<()> {
 
 /// Is this node in the newest voter set? Every majority knows that set, and a removed node is not
 /// in it.
-fn has_vote(view: &ElectorView) -> bool {
+fn is_in_current_voter_set(view: &ElectorView) -> bool {
     let reachable = view.reachable().map(|(id, _)| id).collect();
     view.is_voter(view.me)
         && view

@@ -133,7 +133,12 @@ fn fill_bundle(
     filter: &SecretFilter,
     mut bundle: BundleWriter,
 ) -> Result<Vec<ManifestEntry>> {
-    let log_progress = |item: &str| log::info!("support: {}", filter.redact_text(item));
+    let log_progress = |item: &str| {
+        log::info!(
+            "support: {}",
+            cias_host::text::line(&filter.redact_text(item))
+        )
+    };
     let runner = quiet_runner();
     let system = System::new(root.clone(), &runner);
     let source = DiskSource::of_this_server(&runner).with_root(root);

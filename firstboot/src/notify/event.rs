@@ -75,7 +75,8 @@ pub struct Event {
     /// When the next try is; `None` if there is none.
     pub next_try: Option<String>,
     /// What an administrator can do.
-    pub way_out: String,
+    #[serde(rename = "way_out")]
+    pub remedy: String,
     /// Details of the machine, such as its MAC addresses, serial number and address, or a timeline.
     pub machine: Option<String>,
     /// When it happened, as in RFC 3339; empty until the event is first sent.
@@ -122,7 +123,7 @@ impl Event {
             step: None,
             reason: reason.to_owned(),
             next_try: None,
-            way_out: String::new(),
+            remedy: String::new(),
             machine: None,
             time: String::new(),
         }
@@ -145,7 +146,7 @@ impl Event {
             &reason,
         );
         Self {
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             ..event
         }
     }
@@ -164,7 +165,7 @@ impl Event {
             &reason,
         );
         Self {
-            way_out: "nothing is to be done".to_owned(),
+            remedy: "nothing is to be done".to_owned(),
             machine: Some(join_escaped_lines(machine)),
             ..event
         }
@@ -176,7 +177,7 @@ impl Event {
         let event = Self::new(EventKind::NotJoined, site, (name, "node"), subject, reason);
         Self {
             next_try: next_join_attempt(false),
-            way_out: JOIN_REMEDY.to_owned(),
+            remedy: JOIN_REMEDY.to_owned(),
             machine: Some(join_escaped_lines(machine)),
             ..event
         }
@@ -202,7 +203,7 @@ impl Event {
         let next_try = next_join_attempt(is_final);
         Self {
             next_try,
-            way_out: JOIN_REMEDY.to_owned(),
+            remedy: JOIN_REMEDY.to_owned(),
             machine: Some(join_escaped_lines(machine)),
             ..event
         }
@@ -228,7 +229,7 @@ impl Event {
         let way_out = "the server's console and `cias status` there show the reason; /var/log/cias/agent.log on the Master has each refusal";
         Self {
             next_try,
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             machine: Some(join_escaped_lines(machine)),
             ..event
         }
@@ -248,7 +249,7 @@ impl Event {
         Self {
             step: Some(step.to_owned()),
             next_try: Some("at the next boot, or by `cias run`".to_owned()),
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             ..event
         }
     }
@@ -275,7 +276,7 @@ impl Event {
         let way_out = "nothing failed: it goes on by itself once what it waits for is there, `cias status` on that node shows it";
         Self {
             next_try: Some(format!("in {pause} s")),
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             ..event
         }
     }
@@ -292,7 +293,7 @@ impl Event {
         );
         let way_out = "a serving Master goes on, and of two neither touches the other: a person decides which cluster is to stay, and installs the servers of the other one again";
         Self {
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             ..event
         }
     }
@@ -308,7 +309,7 @@ impl Event {
             reason,
         );
         Self {
-            way_out: FOREIGN_VRRP_REMEDY.to_owned(),
+            remedy: FOREIGN_VRRP_REMEDY.to_owned(),
             ..event
         }
     }
@@ -324,7 +325,7 @@ impl Event {
             reason,
         );
         Self {
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             ..event
         }
     }
@@ -344,7 +345,7 @@ impl Event {
         );
         let way_out = "`cias status` shows which nodes are unreachable";
         Self {
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             machine: Some(join_escaped_lines(timeline)),
             ..event
         }
@@ -364,7 +365,7 @@ impl Event {
         let way_out =
             "check each guest that is named; `cias status` shows which nodes are unreachable";
         Self {
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             machine: Some(join_escaped_lines(lines)),
             ..event
         }
@@ -381,7 +382,7 @@ impl Event {
         let way_out = "power on the last Master; if it is gone for good, `cias promote --alone` goes on with what is there";
         Self {
             next_try: Some("the nodes try in turn".to_owned()),
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             machine: Some(join_escaped_lines(timeline)),
             ..Self::new(
                 EventKind::TakeoverFailed,
@@ -402,7 +403,7 @@ impl Event {
         let subject = "the last changes of a former Master are lost".to_owned();
         let way_out = format!("{file} on that node lists them: check the files that it names");
         Self {
-            way_out,
+            remedy: way_out,
             ..Self::new(
                 EventKind::ChangesLost,
                 site,
@@ -431,7 +432,7 @@ impl Event {
             &format!("{subject}."),
         );
         Self {
-            way_out: way_out.to_owned(),
+            remedy: way_out.to_owned(),
             machine: Some(join_escaped_lines(lines)),
             ..event
         }
@@ -449,7 +450,7 @@ impl Event {
             &reason,
         );
         Self {
-            way_out: "nothing is to be done".to_owned(),
+            remedy: "nothing is to be done".to_owned(),
             ..event
         }
     }
@@ -466,7 +467,7 @@ impl Event {
             step: self.step.as_deref().map(line),
             reason: message(&self.reason),
             next_try: self.next_try.as_deref().map(line),
-            way_out: line(&self.way_out),
+            remedy: line(&self.remedy),
             machine: self.machine.as_deref().map(lines),
             time: self.time.clone(),
         }
@@ -482,7 +483,7 @@ impl Event {
             "Next try",
             self.next_try.as_deref().unwrap_or("none"),
         ));
-        text.push_str(&field("Way out", &self.way_out));
+        text.push_str(&field("Way out", &self.remedy));
         text.push_str(&field("Time", &self.time));
         text.extend(
             self.machine
@@ -503,7 +504,7 @@ impl Event {
             step,
             reason,
             next_try,
-            way_out,
+            remedy: way_out,
             machine,
             time,
         } = self;

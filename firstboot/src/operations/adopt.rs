@@ -36,7 +36,7 @@ pub(super) fn newest_archive_of(
 /// On the Master: finds a node for each guest of the dead node `from`.
 pub(super) fn reassign_all_guests(local_node: &LocalNode, from: &str) -> Result<OperationReport> {
     let root = local_node.root;
-    let mut capacity = failover::capacity(
+    let mut capacity = failover::cluster_capacity(
         root,
         &local_node.wait_for_master()?,
         &[],

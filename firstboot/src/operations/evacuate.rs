@@ -80,7 +80,8 @@ impl Evacuation {
             )));
         }
 
-        let mut capacity = failover::capacity(root, &view, &[], local_node.site.gateway_vm());
+        let mut capacity =
+            failover::cluster_capacity(root, &view, &[], local_node.site.gateway_vm());
         capacity.free_mib.remove(me);
         let mut successor = None;
         if capacity.master == *me {

@@ -88,7 +88,7 @@ impl GuestStarter {
         let guests = local::local_guests(root)?;
         let mut state = AutostartState::read(root);
         state.record_due_guests(root, &guests)?;
-        if local::are_being_started(root) {
+        if local::are_guests_being_started(root) {
             return Err(ErrorClass::TryLater.error(
                 "Proxmox VE is still starting this node's guests, one after the other: those that \
                  it leaves are started after that",
@@ -182,7 +182,7 @@ fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<
         return Ok(Vec::new());
     }
 
-    let vzdump_lock = files::try_lock(&system.root.path(local::BACKUP_LOCK), || {
+    let vzdump_lock = files::try_lock(&system.root.path(local::VZDUMP_LOCK_FILE), || {
         "another backup is at work on this node".to_owned()
     });
     let mut failures = Vec::new();
@@ -233,7 +233,7 @@ impl Step for StartLocalGuests {
         let can_try = !self.has_tried.get()
             && is_autostart_pending(root)
             && pmxcfs::is_mounted(root)
-            && !local::are_being_started(root);
+            && !local::are_guests_being_started(root);
         if !can_try {
             return Ok(StepFinding::done());
         }
@@ -287,7 +287,7 @@ impl StartRemainingGuests {
         let local_node = notify::local_node(&system.root);
         let event = Event {
             next_try: Some("at the next boot".to_owned()),
-            way_out: remedy.to_owned(),
+            remedy: remedy.to_owned(),
             ..Event::step_failed(&self.0.site, &local_node, self.name(), &reason)
         };
         notify::send_event_rate_limited(system, &self.0.site, event);

@@ -190,7 +190,7 @@ fn status_lines(status: &NodeStatus) -> Vec<String> {
             status.warnings.len() - MAX_WARNINGS_SHOWN
         ));
     }
-    if let Some(remedy) = &status.way_out {
+    if let Some(remedy) = &status.remedy {
         lines.push(format!("way out: {remedy}"));
     }
     lines

@@ -47,7 +47,8 @@ pub struct NodeStatus {
     /// Problems that stopped nothing.
     pub warnings: Vec<String>,
     /// What the administrator should do now; `None` if all is well.
-    pub way_out: Option<String>,
+    #[serde(rename = "way_out")]
+    pub remedy: Option<String>,
     /// The stages, as the journal has them.
     pub stages: Vec<StageRecord>,
     /// Which NICs this node uses, and why not the others; recorded when its identity was settled.
@@ -232,7 +233,7 @@ impl NodeStatus {
             step: stage.and_then(current_step),
             error: stage.and_then(|stage| stage.reason.clone()),
             warnings: collect_warnings(journal),
-            way_out: remedy_for(overall),
+            remedy: remedy_for(overall),
             stages: journal.stages.clone(),
             nic_summary: journal.nic_summary.clone(),
             vip: None,
@@ -254,7 +255,7 @@ impl NodeStatus {
             state: OverallState::Stopped,
             step: None,
             error: Some(reason.to_owned()),
-            way_out: remedy_for(OverallState::Stopped),
+            remedy: remedy_for(OverallState::Stopped),
             ..self
         }
     }
@@ -328,7 +329,7 @@ impl fmt::Display for NodeStatus {
         if let Some(error) = &self.error {
             writeln!(out, "reason: {}", message(error))?;
         }
-        if let Some(remedy) = &self.way_out {
+        if let Some(remedy) = &self.remedy {
             write_line(out, format_args!("way out: {remedy}"))?;
         }
         if let Some(nics) = &self.nic_summary {

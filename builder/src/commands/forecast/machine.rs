@@ -217,7 +217,7 @@ fn plan_data_disks(
         .iter_mut()
         .filter(|item| item.verdict == DiskVerdict::Format)
     {
-        if let Some(look) = survey.installer.looks.get(&item.disk.name) {
+        if let Some(look) = survey.installer.inspections.get(&item.disk.name) {
             item.protect_installation(look);
         }
     }

@@ -59,7 +59,7 @@ pub fn list(
         .iter()
         .flat_map(Disk::signatures)
         .any(|signature| signature.kind == SignatureKind::MdRaid);
-    if has_array && survey.installer.groups.is_none() {
+    if has_array && survey.installer.physical_volumes.is_none() {
         sentences.push(
             "LVM could not be asked where the facts come from, so volume groups on arrays are \
              not known"
@@ -68,7 +68,7 @@ pub fn list(
     }
 
     if !reinstall && let Some(system) = system {
-        for (name, content) in &survey.installer.looks {
+        for (name, content) in &survey.installer.inspections {
             if *name != system.disk.name && !content.installations.is_empty() {
                 sentences.push(format!(
                     "/dev/{name} carries {}: an ISO of that very build refuses to install again",

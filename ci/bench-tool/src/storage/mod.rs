@@ -11,20 +11,24 @@ use cias_host::files;
 use cias_host::interrupt::Interrupt;
 use cias_host::runner::{Command, HostRunner, Runner};
 
-use self::round::{Sample, WORKLOADS};
-use crate::line::{self, Goal, Line, Unit};
-use crate::loops::run;
+use self::round::{WORKLOADS, WorkloadSample};
+use crate::line::{self, Goal, Measurement, Unit};
+use crate::loops::run_program;
 
 const PART: &str = "storage";
 
 /// The shipped programs should reach this share of the speed of Debian's.
-const GOAL: Goal = Goal::SpeedAtLeast(0.9);
+const SPEED_GOAL: Goal = Goal::SpeedAtLeast(0.9);
 
 /// The samples of all rounds; each round has one for each workload.
-type Rounds = Vec<Vec<Sample>>;
+type Rounds = Vec<Vec<WorkloadSample>>;
 
 /// `other_build` is a directory with programs to measure in place of the shipped ones.
-pub fn lines(work: &Path, other_build: Option<&Path>, rounds: usize) -> Result<Vec<Line>> {
+pub fn measure_storage(
+    work: &Path,
+    other_build: Option<&Path>,
+    rounds: usize,
+) -> Result<Vec<Measurement>> {
     let shipped = match other_build {
         Some(directory) => directory.to_owned(),
         None => unpack_shipped(work)?,
@@ -43,7 +47,7 @@ pub fn lines(work: &Path, other_build: Option<&Path>, rounds: usize) -> Result<V
             samples.push(measure_round(programs)?);
         }
     }
-    Ok(compare(&ours, &theirs, version.trim()))
+    Ok(compare_builds(&ours, &theirs, version.trim()))
 }
 
 /// The directory with the programs that `cias-builder` adds to an ISO.
@@ -66,7 +70,7 @@ fn unpack_shipped(work: &Path) -> Result<PathBuf> {
 fn unpack_debian(work: &Path) -> Result<PathBuf> {
     let tree = work.join("moosefs-debian-13");
     if !tree.exists() {
-        run(
+        run_program(
             "sh",
             &[
                 "-c",
@@ -81,7 +85,7 @@ fn unpack_debian(work: &Path) -> Result<PathBuf> {
 }
 
 /// Runs one round in new namespaces. The daemons, mounts and data end with them.
-fn measure_round(programs: &Path) -> Result<Vec<Sample>> {
+fn measure_round(programs: &Path) -> Result<Vec<WorkloadSample>> {
     let this_program = std::env::current_exe().context("finding this program")?;
     let programs = programs
         .canonicalize()
@@ -93,14 +97,14 @@ fn measure_round(programs: &Path) -> Result<Vec<Sample>> {
         "storage-round",
         &*programs.to_string_lossy(),
     ];
-    let samples = run("unshare", &[&namespaces[..], &command].concat())?;
+    let samples = run_program("unshare", &[&namespaces[..], &command].concat())?;
     serde_json::from_str(&samples)
         .with_context(|| format!("reading the figures of {}", programs.display()))
 }
 
 /// Two lines for each workload: wall time, and the daemons' CPU time.
-fn compare(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Line> {
-    type Figure = fn(&Sample) -> f64;
+fn compare_builds(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Measurement> {
+    type Figure = fn(&WorkloadSample) -> f64;
     let figures: [(&str, Figure); 2] = [
         ("wall time", |sample| sample.seconds),
         ("CPU time", |sample| sample.daemon_cpu),
@@ -123,15 +127,15 @@ fn compare(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<Line> {
 
             let note = format!(
                 "{}; Debian's {debian_version}: {}",
-                line::range(&shipped, Unit::Seconds),
-                line::range(&debian, Unit::Seconds)
+                line::format_range(&shipped, Unit::Seconds),
+                line::format_range(&debian, Unit::Seconds)
             );
             let what = format!("MooseFS, {}: {name}", workload.name);
             lines.push(
-                Line::new(PART, what, median, Unit::Seconds)
-                    .speed_against("Debian's speed", base)
-                    .goal(GOAL)
-                    .note(note),
+                Measurement::new(PART, what, median, Unit::Seconds)
+                    .speed_relative_to("Debian's speed", base)
+                    .with_goal(SPEED_GOAL)
+                    .with_note(note),
             );
         }
     }
@@ -146,14 +150,14 @@ mod tests {
     fn programs_that_take_longer_than_debians_have_a_ratio_below_one() {
         let rounds = |seconds, daemon_cpu| {
             vec![vec![
-                Sample {
+                WorkloadSample {
                     seconds,
                     daemon_cpu
                 };
                 WORKLOADS.len()
             ]]
         };
-        let lines = compare(&rounds(1.0, 2.0), &rounds(0.9, 1.0), "4");
+        let lines = compare_builds(&rounds(1.0, 2.0), &rounds(0.9, 1.0), "4");
 
         assert_eq!(lines.len(), 2 * WORKLOADS.len());
         assert_eq!(lines[0].cells()[1], "0.900 × Debian's speed");

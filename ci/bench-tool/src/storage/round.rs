@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::daemons::{COLD_MOUNT, Daemons, MOUNT};
+use super::daemons::{COLD_MOUNT, MooseFsDaemons, WARM_MOUNT};
 
 const MIB: u32 = 1 << 20;
 const LARGE_FILE_MIB: usize = 1024;
@@ -17,27 +17,27 @@ const SMALL_WRITE_BYTES: usize = 4096;
 const SMALL_WRITES: usize = 2000;
 const EMPTY_FILES: usize = 3000;
 
-pub struct Workload {
+pub struct StorageWorkload {
     pub name: &'static str,
     /// Runs the workload, with one MiB of data to write or to expect.
     run: fn(&[u8]) -> Result<()>,
 }
 
 /// All workloads, in the order in which they run: the read needs the file of the write.
-pub const WORKLOADS: [Workload; 4] = [
-    Workload {
+pub const WORKLOADS: [StorageWorkload; 4] = [
+    StorageWorkload {
         name: "sequential write",
         run: write_sequentially,
     },
-    Workload {
+    StorageWorkload {
         name: "sequential read",
         run: read_sequentially,
     },
-    Workload {
+    StorageWorkload {
         name: "4 KiB writes with fsync",
         run: write_small_blocks,
     },
-    Workload {
+    StorageWorkload {
         name: "metadata",
         run: change_metadata,
     },
@@ -45,7 +45,7 @@ pub const WORKLOADS: [Workload; 4] = [
 
 /// What one workload took.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub struct Sample {
+pub struct WorkloadSample {
     /// Wall time.
     pub seconds: f64,
     /// The CPU time of metadata server, chunkserver and mounts together, in seconds.
@@ -53,8 +53,8 @@ pub struct Sample {
 }
 
 /// Measures the build that is unpacked in `programs`, and prints the samples as JSON.
-pub fn print(programs: &Path) -> Result<()> {
-    let daemons = Daemons::start(programs)?;
+pub fn run_and_print(programs: &Path) -> Result<()> {
+    let daemons = MooseFsDaemons::start(programs)?;
     let data: Vec<u8> = (0..MIB / 4)
         .flat_map(|index| index.wrapping_mul(2_654_435_761).to_le_bytes())
         .collect();
@@ -65,7 +65,7 @@ pub fn print(programs: &Path) -> Result<()> {
         let start = Instant::now();
         (workload.run)(&data).context(workload.name)?;
         let seconds = start.elapsed().as_secs_f64();
-        samples.push(Sample {
+        samples.push(WorkloadSample {
             seconds,
             daemon_cpu: daemons.cpu_seconds()? - cpu_before,
         });
@@ -76,7 +76,7 @@ pub fn print(programs: &Path) -> Result<()> {
 }
 
 fn write_sequentially(data: &[u8]) -> Result<()> {
-    let mut file = File::create(format!("{MOUNT}/large"))?;
+    let mut file = File::create(format!("{WARM_MOUNT}/large"))?;
     for _ in 0..LARGE_FILE_MIB {
         file.write_all(data)?;
     }
@@ -102,7 +102,9 @@ fn write_small_blocks(data: &[u8]) -> Result<()> {
     const STRIDE: usize = 7919;
     let blocks = LARGE_FILE_MIB * data.len() / SMALL_WRITE_BYTES;
 
-    let file = File::options().write(true).open(format!("{MOUNT}/large"))?;
+    let file = File::options()
+        .write(true)
+        .open(format!("{WARM_MOUNT}/large"))?;
     for number in 0..SMALL_WRITES {
         let offset = (number * STRIDE % blocks) * SMALL_WRITE_BYTES;
         file.write_all_at(&data[..SMALL_WRITE_BYTES], u64::try_from(offset)?)?;
@@ -113,8 +115,8 @@ fn write_small_blocks(data: &[u8]) -> Result<()> {
 
 fn change_metadata(_data: &[u8]) -> Result<()> {
     for number in 0..EMPTY_FILES {
-        let first = format!("{MOUNT}/new-{number}");
-        let second = format!("{MOUNT}/renamed-{number}");
+        let first = format!("{WARM_MOUNT}/new-{number}");
+        let second = format!("{WARM_MOUNT}/renamed-{number}");
         File::create(&first)?;
         fs::rename(&first, &second)?;
         fs::metadata(&second)?;

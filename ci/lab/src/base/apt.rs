@@ -3,10 +3,10 @@
 use anyhow::Result;
 use cias_host::runner::{Command, Runner};
 
-use super::Shop;
+use super::BuildWorkspace;
 
 /// The versions that apt would install, one line a package.
-pub(super) fn versions(shop: &Shop, packages: &[&str]) -> Result<String> {
+pub(super) fn candidate_versions(shop: &BuildWorkspace, packages: &[&str]) -> Result<String> {
     let output = shop
         .host
         .run(

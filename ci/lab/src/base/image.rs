@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::kernel::{INITRD, Kernel, with_needs};
-use super::variant::Variant;
-use super::{EPOCH, Shop, make, node, packages, put, strict};
+use super::kernel::{INITRD_MODULES, Kernel, modules_with_dependencies};
+use super::variant::ImageVariant;
+use super::{BUILD_EPOCH, BuildWorkspace, make_atomically, node, packages, strict, write_file};
 use crate::cache::remove;
 
 /// Stand-ins by the path that they get in the installer's root.
-pub const STANDINS: &[(&str, &str)] = &[
+pub const INSTALLER_STANDINS: &[(&str, &str)] = &[
     (
         "/sbin/unconfigured.sh",
         include_str!("../../standins/unconfigured.sh"),
@@ -45,7 +45,7 @@ pub const STANDINS: &[(&str, &str)] = &[
 ];
 
 /// Files in a tree of Proxmox's installer, each with its path on the image and its mode.
-const VENDOR: &[(&str, &str, u32)] = &[
+const STOCK_INSTALLER_FILES: &[(&str, &str, u32)] = &[
     ("unconfigured.sh", "/sbin/unconfigured.sh", 0o755),
     ("proxinstall", "/usr/bin/proxinstall", 0o755),
     (
@@ -63,7 +63,7 @@ const VENDOR: &[(&str, &str, u32)] = &[
     ("proxlogo.xpm", "/var/lib/pve-installer/proxlogo.xpm", 0o644),
 ];
 
-const PAGES: &[&str] = &[
+const INSTALLER_PAGES: &[&str] = &[
     "license",
     "page1",
     "country",
@@ -78,10 +78,10 @@ const PAGES: &[&str] = &[
     "nohds",
 ];
 
-const MEDIUM_ID: &str = "5a885216-0000-0000-0000-1ab000000032\n";
+const CD_ID: &str = "5a885216-0000-0000-0000-1ab000000032\n";
 
 /// What an image is made of.
-pub struct Parts<'a> {
+pub struct ImageParts<'a> {
     pub kernel: Kernel,
     /// Tar of the installer's root.
     pub installer: PathBuf,
@@ -90,22 +90,22 @@ pub struct Parts<'a> {
     /// The static `pve-standins` program.
     pub standins: &'a Path,
     /// A tree of the stock installer.
-    pub replace: Option<&'a Path>,
-    pub variant: Variant,
+    pub stock_installer: Option<&'a Path>,
+    pub variant: ImageVariant,
 }
 
 /// Builds the image at `iso`.
-pub fn build(shop: &Shop, parts: &Parts, iso: &Path) -> Result<()> {
-    make(iso, |part| {
+pub fn build(shop: &BuildWorkspace, parts: &ImageParts, iso: &Path) -> Result<()> {
+    make_atomically(iso, |part| {
         let tree = part.with_extension("tree");
-        let result =
-            fill(shop, parts, &tree).and_then(|()| write(shop, &tree, parts.variant, part));
+        let result = populate_tree(shop, parts, &tree)
+            .and_then(|()| write_iso(shop, &tree, parts.variant, part));
         remove(&tree)?;
         result
     })
 }
 
-fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
+fn populate_tree(shop: &BuildWorkspace, parts: &ImageParts, tree: &Path) -> Result<()> {
     remove(tree)?;
     std::fs::create_dir_all(tree).context("making the tree")?;
     let tree_path = tree.display();
@@ -125,59 +125,63 @@ fn fill(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
     // Wheezy's lvcreate zeroes the first 4 KiB and asks nothing; today's would ask about an older
     // system's swap (docs/facts.md 14).
     let lvm = "backup { backup = 0\n archive = 0 }\nallocation { wipe_signatures_when_zeroing_new_lvs = 0 }\n";
-    put(tree, "/etc/lvm/lvmlocal.conf", 0o644, lvm)?;
+    write_file(tree, "/etc/lvm/lvmlocal.conf", 0o644, lvm)?;
     shop.shell(&format!(
         "cd {tree_path} && ln -sf /proc/mounts etc/mtab && ln -sf /tmp/resolv.conf etc/resolv.conf"
     ))?;
 
-    strict::place(tree, strict::INSTALLER)?;
-    for (path, text) in STANDINS.iter().filter(|(path, _)| *path != "/init") {
+    strict::install_wrappers(tree, strict::INSTALLER_WRAPPERS)?;
+    for (path, text) in INSTALLER_STANDINS
+        .iter()
+        .filter(|(path, _)| *path != "/init")
+    {
         let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
-        put(tree, path, mode, text)?;
+        write_file(tree, path, mode, text)?;
     }
-    for page in PAGES {
-        put(
+    for page in INSTALLER_PAGES {
+        write_file(
             tree,
             &format!("/var/lib/pve-installer/html/{page}.htm"),
             0o644,
             format!("<html><!-- a stand-in page -->{page}</html>\n"),
         )?;
     }
-    if let Some(directory) = parts.replace {
-        replace(directory, tree)?;
+    if let Some(directory) = parts.stock_installer {
+        copy_stock_installer(directory, tree)?;
     }
 
-    put(
+    write_file(
         tree,
         "/EULA",
         0o644,
         "A stand-in: the lab has no licence to accept.\n",
     )?;
-    put(tree, "/.pve-cd-id.txt", 0o644, MEDIUM_ID)?;
-    put(
+    write_file(tree, "/.pve-cd-id.txt", 0o644, CD_ID)?;
+    write_file(
         tree,
         "/.cd-info",
         0o644,
         "PRODUCT='pve'\nRELEASE='3.2'\nISORELEASE='lab'\n",
     )?;
 
-    for (name, bytes) in packages::vendor(&parts.kernel, parts.standins)? {
-        put(tree, &format!("/proxmox/packages/{name}"), 0o644, bytes)?;
+    for (name, bytes) in packages::stock_packages(&parts.kernel, parts.standins)? {
+        write_file(tree, &format!("/proxmox/packages/{name}"), 0o644, bytes)?;
     }
-    base(shop, parts, tree)?;
-    boot(shop, &parts.kernel, tree).with_context(|| format!("making the boot files for {release}"))
+    pack_base_system(shop, parts, tree)?;
+    write_boot_files(shop, &parts.kernel, tree)
+        .with_context(|| format!("making the boot files for {release}"))
 }
 
-fn replace(directory: &Path, tree: &Path) -> Result<()> {
+fn copy_stock_installer(directory: &Path, tree: &Path) -> Result<()> {
     let read =
         |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
-    for (name, path, mode) in VENDOR {
-        put(tree, path, *mode, read(&directory.join(name))?)?;
+    for (name, path, mode) in STOCK_INSTALLER_FILES {
+        write_file(tree, path, *mode, read(&directory.join(name))?)?;
     }
     for page in std::fs::read_dir(directory.join("html")).context("listing the stock pages")? {
         let page = page.context("listing the stock pages")?;
         let name = page.file_name().to_string_lossy().into_owned();
-        put(
+        write_file(
             tree,
             &format!("/var/lib/pve-installer/html/{name}"),
             0o644,
@@ -187,7 +191,7 @@ fn replace(directory: &Path, tree: &Path) -> Result<()> {
     Ok(())
 }
 
-fn base(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
+fn pack_base_system(shop: &BuildWorkspace, parts: &ImageParts, tree: &Path) -> Result<()> {
     let root = tree.with_file_name(".node");
     remove(&root)?;
 
@@ -198,29 +202,29 @@ fn base(shop: &Shop, parts: &Parts, tree: &Path) -> Result<()> {
 
     let base = tree.join("proxmox/pve-base.tar");
     shop.shell(&format!(
-        "tar --sort=name --numeric-owner --mtime=@{EPOCH} --clamp-mtime -C {root_path} -cf {} .",
+        "tar --sort=name --numeric-owner --mtime=@{BUILD_EPOCH} --clamp-mtime -C {root_path} -cf {} .",
         base.display()
     ))?;
     let count = shop.shell(&format!("tar -tf {} | wc -l", base.display()))?;
     remove(&root)?;
-    put(tree, "/proxmox/pve-base.cnt", 0o644, count)
+    write_file(tree, "/proxmox/pve-base.cnt", 0o644, count)
 }
 
-fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
+fn write_boot_files(shop: &BuildWorkspace, kernel: &Kernel, tree: &Path) -> Result<()> {
     let directory = "/boot/isolinux";
-    put(
+    write_file(
         tree,
         &format!("{directory}/linux26"),
         0o644,
         std::fs::read(kernel.directory.join("vmlinuz"))?,
     )?;
-    put(
+    write_file(
         tree,
         &format!("{directory}/isolinux.bin"),
         0o644,
         std::fs::read("/usr/lib/ISOLINUX/isolinux.bin")?,
     )?;
-    put(
+    write_file(
         tree,
         &format!("{directory}/ldlinux.c32"),
         0o644,
@@ -230,7 +234,7 @@ fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
     let menu_entry = |label: &str, extra_args: &str| {
         format!(
             "\nlabel {label}\n  kernel linux26\n  append initrd=initrd.img ramdisk_size=16777216 rw splash=silent {}{extra_args}\n",
-            node::WORDS
+            node::KERNEL_ARGS
         )
     };
     let menu = format!(
@@ -238,16 +242,16 @@ fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
         menu_entry("linux", ""),
         menu_entry("debug", " proxdebug")
     );
-    put(tree, &format!("{directory}/isolinux.cfg"), 0o644, menu)?;
+    write_file(tree, &format!("{directory}/isolinux.cfg"), 0o644, menu)?;
 
-    let init = STANDINS
+    let init = INSTALLER_STANDINS
         .iter()
         .find(|(path, _)| *path == "/init")
         .map_or("", |(_, text)| text);
-    initrd(
+    write_initrd(
         shop,
         kernel,
-        INITRD,
+        INITRD_MODULES,
         init,
         &tree.join("boot/isolinux/initrd.img"),
     )
@@ -255,8 +259,8 @@ fn boot(shop: &Shop, kernel: &Kernel, tree: &Path) -> Result<()> {
 
 /// Writes an initrd to `file` in which busybox runs the script `init`, with these modules of the
 /// kernel.
-pub(super) fn initrd(
-    shop: &Shop,
+pub(super) fn write_initrd(
+    shop: &BuildWorkspace,
     kernel: &Kernel,
     names: &[&str],
     init: &str,
@@ -267,9 +271,9 @@ pub(super) fn initrd(
 
     let modules = kernel.directory.join("lib/modules").join(&kernel.release);
     let mut list = Vec::new();
-    for path in with_needs(&modules, names)? {
+    for path in modules_with_dependencies(&modules, names)? {
         let name = path.rsplit('/').next().unwrap_or(&path).to_owned();
-        put(
+        write_file(
             &root,
             &format!("/modules/{name}"),
             0o644,
@@ -278,19 +282,19 @@ pub(super) fn initrd(
         list.push(name);
     }
 
-    put(&root, "/modules.list", 0o644, list.join("\n") + "\n")?;
-    put(&root, "/bin/busybox", 0o755, std::fs::read("/bin/busybox")?)?;
-    put(&root, "/init", 0o755, init)?;
-    put(&root, "/.pve-cd-id.txt", 0o644, MEDIUM_ID)?;
+    write_file(&root, "/modules.list", 0o644, list.join("\n") + "\n")?;
+    write_file(&root, "/bin/busybox", 0o755, std::fs::read("/bin/busybox")?)?;
+    write_file(&root, "/init", 0o755, init)?;
+    write_file(&root, "/.pve-cd-id.txt", 0o644, CD_ID)?;
     shop.shell(&format!(
-        "cd {} && mkdir -p proc sys dev mnt && find . -exec touch -h -d @{EPOCH} {{}} + && find . | sort | cpio --quiet --reproducible -o -H newc -R 0:0 | gzip -9n >{}",
+        "cd {} && mkdir -p proc sys dev mnt && find . -exec touch -h -d @{BUILD_EPOCH} {{}} + && find . | sort | cpio --quiet --reproducible -o -H newc -R 0:0 | gzip -9n >{}",
         root.display(),
         file.display()
     ))?;
     remove(&root)
 }
 
-fn write(shop: &Shop, tree: &Path, variant: Variant, iso: &Path) -> Result<()> {
+fn write_iso(shop: &BuildWorkspace, tree: &Path, variant: ImageVariant, iso: &Path) -> Result<()> {
     let tree_path = tree.display();
     let hybrid = if variant.is_hybrid() {
         "-isohybrid-mbr /usr/lib/ISOLINUX/isohdpfx.bin"
@@ -299,7 +303,7 @@ fn write(shop: &Shop, tree: &Path, variant: Variant, iso: &Path) -> Result<()> {
     };
 
     shop.shell(&format!(
-        "find {tree_path} -newermt @{EPOCH} -exec touch -h -d @{EPOCH} {{}} +"
+        "find {tree_path} -newermt @{BUILD_EPOCH} -exec touch -h -d @{BUILD_EPOCH} {{}} +"
     ))?;
     shop.shell(&format!(
         "xorriso -as mkisofs -quiet -R -J -joliet-long -V PVE {hybrid} \

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::{Shop, apt, make, put};
+use super::{BuildWorkspace, apt, make_atomically, write_file};
 use crate::cache;
 
 /// Modules that the initrd loads to find the install media, in this order, each after its
 /// dependencies. The last two are for the installer: the kernel looks for a `modprobe` in the
 /// initrd, which has none.
-pub const INITRD: &[&str] = &[
+pub const INITRD_MODULES: &[&str] = &[
     "virtio_pci",
     "virtio_scsi",
     "virtio_blk",
@@ -29,7 +29,7 @@ pub const INITRD: &[&str] = &[
 ];
 
 /// Modules that an installed node and the installer may load.
-const NODE: &[&str] = &[
+const NODE_MODULES: &[&str] = &[
     "bonding",
     "bridge",
     "8021q",
@@ -65,7 +65,7 @@ pub struct Kernel {
 
 /// Unpacks the kernel that apt would install for `package`, with only the modules of the lists
 /// above and of `more`.
-pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
+pub fn ensure(shop: &BuildWorkspace, package: &str, more: &[&str]) -> Result<Kernel> {
     let release = shop.shell(&format!(
         "apt-cache depends {package} | sed -n 's/.*Depends: linux-image-\\([0-9].*-amd64\\).*/\\1/p' | head -n 1"
     ))?;
@@ -75,7 +75,7 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
         "apt knows no {package}: run `apt-get update`"
     );
 
-    let versions = apt::versions(shop, &[&format!("linux-image-{release}")])?;
+    let versions = apt::candidate_versions(shop, &[&format!("linux-image-{release}")])?;
     let recipe = include_bytes!("kernel.rs");
     let more_key = more.join(" ");
     let directory = shop.cache.join(format!(
@@ -83,7 +83,7 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
         cache::key(&[versions.as_bytes(), recipe, more_key.as_bytes()])
     ));
 
-    make(&directory, |part| {
+    make_atomically(&directory, |part| {
         let raw = part.join("raw");
         let shown = part.display();
         std::fs::create_dir_all(&raw).context("making a directory")?;
@@ -101,8 +101,11 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
 
         let modules = format!("lib/modules/{release}");
         shop.shell(&format!("depmod -b {shown}/raw {release}"))?;
-        for path in with_needs(&raw.join(&modules), &[INITRD, NODE, more].concat())? {
-            put(
+        for path in modules_with_dependencies(
+            &raw.join(&modules),
+            &[INITRD_MODULES, NODE_MODULES, more].concat(),
+        )? {
+            write_file(
                 part,
                 &format!("{modules}/{path}"),
                 0o644,
@@ -114,7 +117,7 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
             "modules.builtin.modinfo",
             "modules.order",
         ] {
-            put(
+            write_file(
                 part,
                 &format!("{modules}/{name}"),
                 0o644,
@@ -130,7 +133,7 @@ pub fn ensure(shop: &Shop, package: &str, more: &[&str]) -> Result<Kernel> {
 
 /// The files of `names` below `modules`, each after its dependencies. A name without a file is
 /// built in.
-pub fn with_needs(modules: &Path, names: &[&str]) -> Result<Vec<String>> {
+pub fn modules_with_dependencies(modules: &Path, names: &[&str]) -> Result<Vec<String>> {
     let table = modules.join("modules.dep");
     let table =
         std::fs::read_to_string(&table).with_context(|| format!("reading {}", table.display()))?;

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result};
 
-use super::{Options, Shop, apt, image, node, packages, roots, strict};
+use super::{BaseOptions, BuildWorkspace, apt, image, node, packages, roots, strict};
 use crate::cache;
 
 /// Sources of this recipe; a change of any of them makes a new image.
-const RECIPE: [&str; 7] = [
+const RECIPE_SOURCES: [&str; 7] = [
     include_str!("image.rs"),
     include_str!("kernel.rs"),
     include_str!("node.rs"),
@@ -17,29 +17,40 @@ const RECIPE: [&str; 7] = [
 ];
 
 /// The key of the whole image.
-pub(super) fn of_image(shop: &Shop, options: &Options) -> Result<String> {
+pub(super) fn image_cache_key(shop: &BuildWorkspace, options: &BaseOptions) -> Result<String> {
     let standins = &options.standins;
     let more = options.variant.packages();
 
-    let mut parts: Vec<Vec<u8>> = RECIPE.iter().map(|text| text.as_bytes().to_vec()).collect();
-    let placed = [image::STANDINS, strict::INSTALLER, strict::NODE].concat();
+    let mut parts: Vec<Vec<u8>> = RECIPE_SOURCES
+        .iter()
+        .map(|text| text.as_bytes().to_vec())
+        .collect();
+    let placed = [
+        image::INSTALLER_STANDINS,
+        strict::INSTALLER_WRAPPERS,
+        strict::NODE_WRAPPERS,
+    ]
+    .concat();
     parts.extend(placed.iter().map(|(_, text)| text.as_bytes().to_vec()));
     parts.extend(
-        [packages::STANDINS, &[node::POSTFIX, node::COARSE_TIMERS]]
-            .concat()
-            .iter()
-            .map(|text| text.as_bytes().to_vec()),
+        [
+            packages::INIT_SCRIPTS,
+            &[node::POSTFIX_STANDIN, node::COARSE_TIMERS],
+        ]
+        .concat()
+        .iter()
+        .map(|text| text.as_bytes().to_vec()),
     );
     parts.push(std::fs::read(standins).with_context(|| format!("reading {}", standins.display()))?);
 
     let packages = [
-        roots::INSTALLER,
-        roots::NODE,
+        roots::INSTALLER_PACKAGES,
+        roots::NODE_PACKAGES,
         more,
         &[options.variant.kernel()],
     ]
     .concat();
-    parts.push(apt::versions(shop, &packages)?.into_bytes());
+    parts.push(apt::candidate_versions(shop, &packages)?.into_bytes());
 
     if let Some(directory) = &options.installer {
         let mut files: Vec<_> = walkdir::WalkDir::new(directory)

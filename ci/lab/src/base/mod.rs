@@ -21,17 +21,17 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, HostRunner, Runner};
-pub use node::WORDS as KERNEL_WORDS;
-pub use variant::Variant;
+pub use node::KERNEL_ARGS as KERNEL_WORDS;
+pub use variant::ImageVariant;
 
 use crate::cache;
 
 /// The date of everything that the lab builds, in seconds since 1970: 10 March 2014.
-pub const EPOCH: u64 = 1_394_409_600;
+pub const BUILD_EPOCH: u64 = 1_394_409_600;
 
 /// Where the lab works and what it builds from.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct BaseOptions {
     /// Directory for caches and images, below `target`.
     pub work: PathBuf,
     /// A tree of the stock installer to put on the image instead of the stand-in.
@@ -39,25 +39,25 @@ pub struct Options {
     /// The static program of the cluster's stand-ins.
     pub standins: PathBuf,
     /// Which image.
-    pub variant: Variant,
+    pub variant: ImageVariant,
 }
 
 /// What `lab base` made, or found already made.
 #[derive(Clone, Debug)]
-pub struct Base {
+pub struct BaseImage {
     /// The image.
     pub iso: PathBuf,
     /// Directory with the Debian packages that a site adds, if it adds any.
-    pub added: Option<PathBuf>,
+    pub site_packages: Option<PathBuf>,
     /// Which image it is.
-    pub variant: Variant,
+    pub variant: ImageVariant,
 }
 
-impl Base {
+impl BaseImage {
     /// The options with which `cias-builder build` gets the packages that this variant is to have.
     pub fn package_options(&self) -> Vec<String> {
         let mut options = Vec::new();
-        if let Some(directory) = &self.added {
+        if let Some(directory) = &self.site_packages {
             options.extend(["--packages".to_owned(), directory.display().to_string()]);
         }
         if !self.variant.has_services() {
@@ -68,7 +68,7 @@ impl Base {
 }
 
 /// Makes the image, unless it is there already.
-pub fn ensure(options: &Options) -> Result<Base> {
+pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {
     if !options.standins.exists() {
         return Err(ErrorClass::MissingTool.error(format!(
             "found no {}, wanted the program of the cluster's stand-ins: run `ci/build`, or name it with --standins",
@@ -79,65 +79,69 @@ pub fn ensure(options: &Options) -> Result<Base> {
     let cache =
         std::path::absolute(options.work.join("cache")).context("finding the work directory")?;
     std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
-    let shop = Shop {
+    let shop = BuildWorkspace {
         cache,
         host: HostRunner::unrestricted(),
     };
 
     let variant = options.variant;
-    let key = key::of_image(&shop, options)?;
+    let key = key::image_cache_key(&shop, options)?;
     let iso = shop.cache.join(format!("base-{key}.iso"));
     if !iso.exists() {
         let kernel = kernel::ensure(&shop, variant.kernel(), variant.modules())?;
-        let installer = roots::ensure(&shop, "installer", roots::INSTALLER)?;
-        let node = roots::ensure(&shop, "node", &[roots::NODE, variant.packages()].concat())?;
+        let installer = roots::ensure(&shop, "installer", roots::INSTALLER_PACKAGES)?;
+        let node = roots::ensure(
+            &shop,
+            "node",
+            &[roots::NODE_PACKAGES, variant.packages()].concat(),
+        )?;
         image::build(
             &shop,
-            &image::Parts {
+            &image::ImageParts {
                 kernel,
                 installer,
                 node,
                 standins: &options.standins,
-                replace: options.installer.as_deref(),
+                stock_installer: options.installer.as_deref(),
                 variant,
             },
             &iso,
         )?;
     }
 
-    let added = packages::added(&shop, &iso, variant)?;
-    Ok(Base {
+    let added = packages::site_packages(&shop, &iso, variant)?;
+    Ok(BaseImage {
         iso,
-        added,
+        site_packages: added,
         variant,
     })
 }
 
 /// A tar of minimal Debian with apt, made once for each version; it lies beside the image.
-pub fn debian(base: &Base) -> Result<PathBuf> {
-    roots::ensure(&Shop::of(base)?, "debian", &["apt"])
+pub fn minimal_debian_tar(base: &BaseImage) -> Result<PathBuf> {
+    roots::ensure(&BuildWorkspace::for_image(base)?, "debian", &["apt"])
 }
 
 /// A directory beside the image with the `vmlinuz` and `initrd.img` that the nodes' guests boot.
-pub fn sibling(base: &Base) -> Result<PathBuf> {
-    let shop = Shop::of(base)?;
+pub fn guest_boot_files(base: &BaseImage) -> Result<PathBuf> {
+    let shop = BuildWorkspace::for_image(base)?;
     let init = include_str!("../../standins/sibling");
     let kernel = kernel::ensure(
         &shop,
-        Variant::Services.kernel(),
-        Variant::Services.modules(),
+        ImageVariant::Services.kernel(),
+        ImageVariant::Services.modules(),
     )?;
     let key = cache::key(&[base.iso.as_os_str().as_encoded_bytes(), init.as_bytes()]);
     let directory = shop.cache.join(format!("sibling-{key}"));
 
-    make(&directory, |part| {
-        put(
+    make_atomically(&directory, |part| {
+        write_file(
             part,
             "vmlinuz",
             0o644,
             std::fs::read(kernel.directory.join("vmlinuz"))?,
         )?;
-        image::initrd(
+        image::write_initrd(
             &shop,
             &kernel,
             &["virtio_pci", "virtio_blk"],
@@ -149,14 +153,14 @@ pub fn sibling(base: &Base) -> Result<PathBuf> {
 }
 
 /// Where caches are, and how commands are run.
-struct Shop {
+struct BuildWorkspace {
     cache: PathBuf,
     host: HostRunner<'static>,
 }
 
-impl Shop {
+impl BuildWorkspace {
     /// The workspace in which `base` was built.
-    fn of(base: &Base) -> Result<Self> {
+    fn for_image(base: &BaseImage) -> Result<Self> {
         let cache = base.iso.parent().context("finding the cache")?.to_owned();
         Ok(Self {
             cache,
@@ -168,17 +172,17 @@ impl Shop {
     fn shell(&self, line: &str) -> Result<String> {
         let call = Command::new("bash")
             .args(["-euo", "pipefail", "-c", line])
-            .timeout(crate::wait::here(std::time::Duration::from_mins(15)));
+            .timeout(crate::wait::scaled(std::time::Duration::from_mins(15)));
         Ok(self
             .host
-            .run(&call.env("SOURCE_DATE_EPOCH", EPOCH.to_string()))?
+            .run(&call.env("SOURCE_DATE_EPOCH", BUILD_EPOCH.to_string()))?
             .stdout)
     }
 }
 
 /// Makes `wanted` under a temporary name and renames it, so that an interrupted run leaves no
 /// half-made cache. If another lab is making it, waits for that one.
-fn make(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+fn make_atomically(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let _locked = cache::lock(wanted)?;
     if wanted.exists() {
         return Ok(());
@@ -202,7 +206,12 @@ fn make(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
 }
 
 /// Writes a file of the image with its mode, and makes its directories.
-pub(crate) fn put(root: &Path, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
+pub(crate) fn write_file(
+    root: &Path,
+    path: &str,
+    mode: u32,
+    content: impl AsRef<[u8]>,
+) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let full = root.join(path.trim_start_matches('/'));
     let write = || -> std::io::Result<()> {

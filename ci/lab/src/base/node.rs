@@ -4,11 +4,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::variant::Variant;
-use super::{put, strict};
+use super::variant::ImageVariant;
+use super::{strict, write_file};
 
 /// The stand-in for `postfix` and `postsuper` on images without postfix.
-pub const POSTFIX: &str = include_str!("../../standins/postfix");
+pub const POSTFIX_STANDIN: &str = include_str!("../../standins/postfix");
 
 /// A wrapper around the `MooseFS` daemons that every node runs.
 pub const COARSE_TIMERS: &str = include_str!("../../standins/coarse-timers");
@@ -16,34 +16,34 @@ pub const COARSE_TIMERS: &str = include_str!("../../standins/coarse-timers");
 /// Kernel parameters of installed nodes and of the installer: fast under emulation, with output on
 /// both consoles. Without `no_timer_check` the kernel tests the timer by counting ticks, which
 /// fails in an emulator on a loaded machine: "IO-APIC + timer doesn't work", and a panic.
-pub const WORDS: &str = "console=tty0 console=ttyS0,115200 no_timer_check net.ifnames=0 mitigations=off nokaslr tsc=reliable audit=0 transparent_hugepage=never quiet";
+pub const KERNEL_ARGS: &str = "console=tty0 console=ttyS0,115200 no_timer_check net.ifnames=0 mitigations=off nokaslr tsc=reliable audit=0 transparent_hugepage=never quiet";
 
 /// Turns the unpacked minimal system at `root` into the base of a node.
-pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
+pub fn prepare(root: &Path, variant: ImageVariant) -> Result<()> {
     let grub = format!(
-        "GRUB_DEFAULT=0\nGRUB_TIMEOUT=1\nGRUB_DISTRIBUTOR=Debian\nGRUB_CMDLINE_LINUX=\"{WORDS}\"\nGRUB_TERMINAL=\"console serial\"\nGRUB_SERIAL_COMMAND=\"serial --unit=0 --speed=115200\"\nGRUB_DISABLE_OS_PROBER=true\n"
+        "GRUB_DEFAULT=0\nGRUB_TIMEOUT=1\nGRUB_DISTRIBUTOR=Debian\nGRUB_CMDLINE_LINUX=\"{KERNEL_ARGS}\"\nGRUB_TERMINAL=\"console serial\"\nGRUB_SERIAL_COMMAND=\"serial --unit=0 --speed=115200\"\nGRUB_DISABLE_OS_PROBER=true\n"
     );
-    put(root, "/etc/default/grub", 0o644, grub)?;
+    write_file(root, "/etc/default/grub", 0o644, grub)?;
 
-    put(
+    write_file(
         root,
         "/etc/initramfs-tools/initramfs.conf",
         0o644,
         "MODULES=list\nBUSYBOX=y\nCOMPRESS=gzip\nDEVICE=\nNFSROOT=auto\nRUNSIZE=10%\nFSTYPE=ext3\n",
     )?;
-    put(
+    write_file(
         root,
         "/etc/initramfs-tools/modules",
         0o644,
         "virtio_pci\nvirtio_blk\nvirtio_scsi\nata_piix\nsd_mod\ndm_mod\next4\n",
     )?;
-    put(
+    write_file(
         root,
         "/etc/initramfs-tools/conf.d/resume",
         0o644,
         "RESUME=none\n",
     )?;
-    put(
+    write_file(
         root,
         "/etc/acpi/events/powerbtn",
         0o644,
@@ -51,17 +51,17 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
     )?;
 
     if !variant.has_postfix() {
-        put(root, "/usr/sbin/postfix", 0o755, POSTFIX)?;
-        put(root, "/usr/sbin/postsuper", 0o755, POSTFIX)?;
-        put(root, "/etc/postfix/dynamicmaps.cf", 0o644, "")?;
+        write_file(root, "/usr/sbin/postfix", 0o755, POSTFIX_STANDIN)?;
+        write_file(root, "/usr/sbin/postsuper", 0o755, POSTFIX_STANDIN)?;
+        write_file(root, "/etc/postfix/dynamicmaps.cf", 0o644, "")?;
     }
     if variant.has_services() {
         coarsen_timers(root)?;
     }
 
-    strict::place(root, strict::NODE)?;
-    put(root, "/etc/hostname", 0o644, "base\n")?;
-    put(root, "/etc/resolv.conf", 0o644, "")?;
+    strict::install_wrappers(root, strict::NODE_WRAPPERS)?;
+    write_file(root, "/etc/hostname", 0o644, "base\n")?;
+    write_file(root, "/etc/resolv.conf", 0o644, "")?;
 
     let inittab = root.join("etc/inittab");
     let text = std::fs::read_to_string(&inittab).context("reading inittab")?;
@@ -74,7 +74,7 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
                 .any(|tty| line.starts_with(tty))
         })
         .collect();
-    put(
+    write_file(
         root,
         "/etc/inittab",
         0o644,
@@ -107,7 +107,12 @@ pub fn prepare(root: &Path, variant: Variant) -> Result<()> {
             crate::cache::remove(&path)?;
         }
     }
-    put(root, "/etc/init.d/lab-ssh-keys", 0o755, SSH_KEYS)?;
+    write_file(
+        root,
+        "/etc/init.d/lab-ssh-keys",
+        0o755,
+        SSH_KEYS_INIT_SCRIPT,
+    )?;
     std::os::unix::fs::symlink(
         "../init.d/lab-ssh-keys",
         root.join("etc/rcS.d/S19lab-ssh-keys"),
@@ -126,13 +131,13 @@ fn coarsen_timers(root: &Path) -> Result<()> {
         ("bin", "mfsmount"),
     ] {
         let path = format!("/usr/{directory}/{name}");
-        put(root, &path, 0o755, COARSE_TIMERS)?;
+        write_file(root, &path, 0o755, COARSE_TIMERS)?;
         diversions.extend([&path, "\n/usr/libexec/", name, "\n:\n"]);
     }
-    put(root, "/var/lib/dpkg/diversions", 0o644, diversions)
+    write_file(root, "/var/lib/dpkg/diversions", 0o644, diversions)
 }
 
-const SSH_KEYS: &str = "#!/bin/sh
+const SSH_KEYS_INIT_SCRIPT: &str = "#!/bin/sh
 # A stand-in for what openssh-server does when it is installed: makes the host keys of this machine. PVE shares RSA alone.
 ### BEGIN INIT INFO
 # Provides:          lab-ssh-keys

@@ -10,12 +10,12 @@ use cias_builder::payload::profile;
 use cias_host::interrupt::Interrupt;
 
 use super::kernel::Kernel;
-use super::variant::Variant;
-use super::{EPOCH, Shop, apt, make, put, sources};
+use super::variant::ImageVariant;
+use super::{BUILD_EPOCH, BuildWorkspace, apt, make_atomically, sources, write_file};
 use crate::cache;
 
 /// Stand-ins inside the packages; the image's cache key covers them.
-pub const STANDINS: &[&str] = &[
+pub const INIT_SCRIPTS: &[&str] = &[
     CLUSTER_INIT,
     MANAGER_INIT,
     BANNER_INIT,
@@ -43,9 +43,9 @@ const IDLE_SERVICES: [(&str, &str); 8] = [
 ];
 
 /// Prints the machine's own package sources, whatever they are.
-const SOURCES: &str = "cat \"$({ grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list || true; } | head -n 1)\"";
+const PRINT_APT_SOURCES: &str = "cat \"$({ grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list || true; } | head -n 1)\"";
 
-fn package(name: &str, version: &str, depends: &str) -> DebPackage {
+fn stand_in_package(name: &str, version: &str, depends: &str) -> DebPackage {
     let fields = [
         ("Package", name),
         ("Version", version),
@@ -58,19 +58,19 @@ fn package(name: &str, version: &str, depends: &str) -> DebPackage {
         .into_iter()
         .filter(|(_, value)| !value.is_empty())
         .collect();
-    DebPackage::new(EPOCH, &fields)
+    DebPackage::new(BUILD_EPOCH, &fields)
 }
 
 /// The stock packages, as stand-ins, with the program `standins` in them: file name and bytes.
-pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>> {
+pub fn stock_packages(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>> {
     let kernel_name = format!("pve-kernel-{}", kernel.release);
     let image = kernel_package(&kernel_name, kernel)?;
     let cluster = cluster_package(standins);
     let cman = cman_package();
     let manager = manager_package();
     // The stock image has vzctl, though its pve-manager does not depend on it.
-    let containers = package("vzctl", "4.0-1pve4", "");
-    let meta = package(
+    let containers = stand_in_package("vzctl", "4.0-1pve4", "");
+    let meta = stand_in_package(
         "proxmox-ve-2.6.32",
         "3.2-121",
         &format!("pve-manager, {kernel_name}"),
@@ -83,7 +83,7 @@ pub fn vendor(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>
 }
 
 fn kernel_package(name: &str, kernel: &Kernel) -> Result<DebPackage> {
-    let mut image = package(name, "2.6.32-121", "initramfs-tools");
+    let mut image = stand_in_package(name, "2.6.32-121", "initramfs-tools");
     image.gzip_level = 1;
     image.add(
         &format!("/boot/vmlinuz-{}", kernel.release),
@@ -125,7 +125,7 @@ fn postinst_starting(service: &str) -> String {
 }
 
 fn cluster_package(standins: &Path) -> DebPackage {
-    let mut cluster = package("pve-cluster", "3.0-12", "cron");
+    let mut cluster = stand_in_package("pve-cluster", "3.0-12", "cron");
     cluster.add(
         "/etc/init.d/pve-cluster",
         0o755,
@@ -150,7 +150,7 @@ fn cluster_package(standins: &Path) -> DebPackage {
 }
 
 fn cman_package() -> DebPackage {
-    let mut cman = package("redhat-cluster-pve", "3.2.0-2", "pve-cluster, corosync");
+    let mut cman = stand_in_package("redhat-cluster-pve", "3.2.0-2", "pve-cluster, corosync");
     cman.add(
         "/etc/init.d/cman",
         0o755,
@@ -166,7 +166,7 @@ fn cman_package() -> DebPackage {
 }
 
 fn manager_package() -> DebPackage {
-    let mut manager = package(
+    let mut manager = stand_in_package(
         "pve-manager",
         "3.2-1",
         "pve-cluster (>= 3.0-8), bridge-utils, lvm2",
@@ -225,20 +225,24 @@ fn manager_package() -> DebPackage {
 /// The directory of real packages that the lab's site adds, with their dependencies that the image
 /// `iso` lacks. They are resolved and fetched as a user would, once for each version; downloads are
 /// cached.
-pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf>> {
+pub fn site_packages(
+    shop: &BuildWorkspace,
+    iso: &Path,
+    variant: ImageVariant,
+) -> Result<Option<PathBuf>> {
     if variant.profile().is_none() && variant.added_packages().is_empty() {
         return Ok(None);
     }
 
     let list = shop
-        .shell(SOURCES)
+        .shell(PRINT_APT_SOURCES)
         .context("looking for this machine's package sources")?;
     let keys = shop.shell("ls /usr/share/keyrings/debian-archive-keyring.gpg /etc/apt/trusted.gpg.d/*.{asc,gpg} 2>/dev/null || true")?;
     let keys: Vec<String> = keys.lines().map(str::to_owned).collect();
     let dates = shop.shell("apt-config dump Acquire::Check-Valid-Until")?;
 
     let wanted = (variant.profile(), variant.added_packages());
-    let request = sources::request(
+    let request = sources::packages_toml(
         &sources::parse(&list),
         &keys,
         wanted,
@@ -251,15 +255,15 @@ pub fn added(shop: &Shop, iso: &Path, variant: Variant) -> Result<Option<PathBuf
         .map(|wanted| wanted.name)
         .chain(variant.added_packages().to_vec())
         .collect();
-    let versions = apt::versions(shop, &names)?;
+    let versions = apt::candidate_versions(shop, &names)?;
     let image = iso.file_name().unwrap_or_default().as_encoded_bytes();
     let directory = shop.cache.join(format!(
         "added-{}",
         cache::key(&[request.as_bytes(), versions.as_bytes(), image])
     ));
 
-    make(&directory, |part| {
-        put(part, "packages.toml", 0o644, &request)?;
+    make_atomically(&directory, |part| {
+        write_file(part, "packages.toml", 0o644, &request)?;
         let file = part.join("packages.toml");
         let interrupt = Interrupt::default();
         let present = resolve::resolve(&file, iso, &interrupt)?.present;

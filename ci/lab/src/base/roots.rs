@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use super::{Shop, apt, make};
+use super::{BuildWorkspace, apt, make_atomically};
 use crate::cache;
 
 /// What the installer's root holds; it is minimal Debian plus these.
-pub const INSTALLER: &[&str] = &[
+pub const INSTALLER_PACKAGES: &[&str] = &[
     "sysvinit-core",
     "sysv-rc",
     "initscripts",
@@ -30,7 +30,7 @@ pub const INSTALLER: &[&str] = &[
 ];
 
 /// What the node's base system holds, besides what the image's packages install later.
-pub const NODE: &[&str] = &[
+pub const NODE_PACKAGES: &[&str] = &[
     "sysvinit-core",
     "sysv-rc",
     "initscripts",
@@ -64,14 +64,14 @@ pub const NODE: &[&str] = &[
 ];
 
 /// A tar of minimal Debian with `packages`; made once for each set of versions.
-pub fn ensure(shop: &Shop, name: &str, packages: &[&str]) -> Result<PathBuf> {
-    let versions = apt::versions(shop, packages)?;
+pub fn ensure(shop: &BuildWorkspace, name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let versions = apt::candidate_versions(shop, packages)?;
     let tar = shop.cache.join(format!(
         "{name}-{}.tar",
         cache::key(&[versions.as_bytes(), include_bytes!("roots.rs")])
     ));
 
-    make(&tar, |part| {
+    make_atomically(&tar, |part| {
         let suite = shop.shell(". /etc/os-release && echo -n \"$VERSION_CODENAME\"")?;
         let excludes = [
             "doc/*",

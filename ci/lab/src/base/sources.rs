@@ -8,7 +8,7 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 /// One archive that apt knows here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
+pub struct AptSource {
     uri: String,
     suite: String,
     components: Vec<String>,
@@ -18,18 +18,22 @@ pub struct Source {
 
 /// Reads a source list of apt: deb822 stanzas, or one source a line. Sources without components are
 /// left out.
-pub fn parse(text: &str) -> Vec<Source> {
+pub fn parse(text: &str) -> Vec<AptSource> {
     let plain: Vec<&str> = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'))
         .collect();
     if plain.iter().any(|line| line.starts_with("URIs:")) {
-        return plain.join("\n").split("\n\n").flat_map(stanza).collect();
+        return plain
+            .join("\n")
+            .split("\n\n")
+            .flat_map(parse_stanza)
+            .collect();
     }
-    plain.into_iter().filter_map(line).collect()
+    plain.into_iter().filter_map(parse_one_line_entry).collect()
 }
 
-fn stanza(text: &str) -> Vec<Source> {
+fn parse_stanza(text: &str) -> Vec<AptSource> {
     let fields: BTreeMap<&str, Vec<&str>> = text
         .lines()
         .filter_map(|line| line.split_once(':'))
@@ -48,7 +52,7 @@ fn stanza(text: &str) -> Vec<Source> {
         .into_iter()
         .map(str::to_owned)
         .collect();
-    let source = |uri: &str, suite: &str| Source {
+    let source = |uri: &str, suite: &str| AptSource {
         uri: uri.to_owned(),
         suite: suite.to_owned(),
         components: components.clone(),
@@ -65,7 +69,7 @@ fn stanza(text: &str) -> Vec<Source> {
 }
 
 /// `deb [option=value ...] URI SUITE COMPONENT ...`
-fn line(text: &str) -> Option<Source> {
+fn parse_one_line_entry(text: &str) -> Option<AptSource> {
     let rest = text.trim().strip_prefix("deb ")?.trim_start();
     let (options, rest) = match rest.strip_prefix('[') {
         Some(rest) => rest.split_once(']')?,
@@ -82,7 +86,7 @@ fn line(text: &str) -> Option<Source> {
     if components.is_empty() {
         return None;
     }
-    Some(Source {
+    Some(AptSource {
         uri,
         suite,
         components,
@@ -92,8 +96,8 @@ fn line(text: &str) -> Option<Source> {
 
 /// A `packages.toml` for a profile and `more` packages. `keys` are for sources that name none
 /// themselves. `expired` accepts outdated archives, as this machine's apt does then.
-pub fn request(
-    sources: &[Source],
+pub fn packages_toml(
+    sources: &[AptSource],
     keys: &[String],
     (profile, more): (Option<&str>, &[&str]),
     expired: bool,
@@ -107,7 +111,7 @@ pub fn request(
 
     let mut array = ArrayOfTables::new();
     for (number, source) in sources.iter().enumerate() {
-        let Source {
+        let AptSource {
             uri,
             suite,
             components,
@@ -135,9 +139,9 @@ pub fn request(
 mod tests {
     use super::*;
 
-    fn source(uri: &str, suite: &str, components: &[&str], key: Option<&str>) -> Source {
+    fn source(uri: &str, suite: &str, components: &[&str], key: Option<&str>) -> AptSource {
         let components = components.iter().map(|&name| name.to_owned()).collect();
-        Source {
+        AptSource {
             uri: uri.into(),
             suite: suite.into(),
             components,
@@ -168,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_builder_takes_what_is_asked_for() {
+    fn the_builder_accepts_the_generated_file() {
         let directory = tempfile::tempdir().unwrap();
         let key = directory.path().join("key.asc");
         std::fs::write(&key, "-----BEGIN PGP PUBLIC KEY BLOCK-----\n").unwrap();
@@ -189,7 +193,7 @@ mod tests {
         ];
         let path = directory.path().join("packages.toml");
         for profile in [None, Some("lab")] {
-            let asked = request(&sources, &keys, (profile, &["ethtool"]), true).unwrap();
+            let asked = packages_toml(&sources, &keys, (profile, &["ethtool"]), true).unwrap();
             std::fs::write(&path, asked).unwrap();
             let found = cias_builder::payload::request::load(&path, "x").unwrap();
             assert_eq!((found.sources.len(), found.packages.len()), (2, 1));
@@ -201,6 +205,6 @@ mod tests {
                     .all(|source| source.allow_expired && source.keys == [key.clone()])
             );
         }
-        assert!(request(&[], &keys, (None, &["ethtool"]), false).is_err());
+        assert!(packages_toml(&[], &keys, (None, &["ethtool"]), false).is_err());
     }
 }

@@ -6,29 +6,29 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::put;
+use super::write_file;
 
-const MOUNT: (&str, &str) = ("/bin/mount", include_str!("../../standins/mount"));
+const MOUNT_WRAPPER: (&str, &str) = ("/bin/mount", include_str!("../../standins/mount"));
 
 /// Wrapped programs of the installer's root: path and wrapper.
-pub const INSTALLER: &[(&str, &str)] = &[
-    MOUNT,
+pub const INSTALLER_WRAPPERS: &[(&str, &str)] = &[
+    MOUNT_WRAPPER,
     ("/sbin/parted", include_str!("../../standins/parted")),
 ];
 
 /// Wrapped programs of the node's root.
-pub const NODE: &[(&str, &str)] = &[
-    MOUNT,
+pub const NODE_WRAPPERS: &[(&str, &str)] = &[
+    MOUNT_WRAPPER,
     ("/usr/sbin/service", include_str!("../../standins/service")),
 ];
 
 /// Moves each program in the tree at `root` to `NAME.real`, and puts its wrapper in its place.
-pub fn place(root: &Path, standins: &[(&str, &str)]) -> Result<()> {
+pub fn install_wrappers(root: &Path, standins: &[(&str, &str)]) -> Result<()> {
     for (path, text) in standins {
         let program = root.join(path.trim_start_matches('/'));
         std::fs::rename(&program, program.with_extension("real"))
             .with_context(|| format!("moving {} aside", program.display()))?;
-        put(root, path, 0o755, text)?;
+        write_file(root, path, 0o755, text)?;
     }
     Ok(())
 }
@@ -39,12 +39,12 @@ mod tests {
 
     #[test]
     fn the_program_itself_lies_beside_its_stand_in() {
-        for standins in [INSTALLER, NODE] {
+        for standins in [INSTALLER_WRAPPERS, NODE_WRAPPERS] {
             let root = tempfile::tempdir().unwrap();
             for (path, _) in standins {
-                put(root.path(), path, 0o755, "today's").unwrap();
+                write_file(root.path(), path, 0o755, "today's").unwrap();
             }
-            place(root.path(), standins).unwrap();
+            install_wrappers(root.path(), standins).unwrap();
             for (path, text) in standins {
                 let read =
                     |path: &str| std::fs::read_to_string(root.path().join(&path[1..])).unwrap();

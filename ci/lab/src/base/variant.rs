@@ -3,7 +3,7 @@
 
 /// What an image has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Variant {
+pub enum ImageVariant {
     /// What a server needs to be installed, and to create or join a cluster.
     Plain,
     /// Also an NFS client, postfix, wget, Python, iptables and bonding, as Proxmox's base system
@@ -17,7 +17,7 @@ pub enum Variant {
     Media,
 }
 
-impl Variant {
+impl ImageVariant {
     /// The package that depends on the kernel. The small one has no drivers for USB.
     pub(super) fn kernel(self) -> &'static str {
         match self {
@@ -94,7 +94,7 @@ impl Variant {
     }
 
     /// The subdirectory for this variant's runs; empty for the image that most scenarios use.
-    pub fn directory(self) -> &'static str {
+    pub fn run_subdirectory(self) -> &'static str {
         match self {
             Self::Plain => "",
             Self::Services => "with-services",

@@ -10,13 +10,13 @@ use seccompiler::{apply_filter, sock_filter};
 
 /// The first `x86_64` call that 2.6.32 lacks: recvmmsg (the kernel's
 /// `arch/x86/entry/syscalls/syscall_64.tbl`).
-const FIRST_NEW: u32 = 299;
+const FIRST_NEW_SYSCALL: u32 = 299;
 
 /// `AUDIT_ARCH_X86_64` of linux/audit.h.
 const X86_64: u32 = 0xC000_003E;
 /// Where the number and the architecture are in `struct seccomp_data` of linux/seccomp.h.
-const NUMBER: u32 = 0;
-const ARCHITECTURE: u32 = 4;
+const SYSCALL_NUMBER_OFFSET: u32 = 0;
+const ARCHITECTURE_OFFSET: u32 = 4;
 /// `SECCOMP_RET_ALLOW`, and `SECCOMP_RET_ERRNO` with ENOSYS, which is 38.
 const ALLOW: u32 = 0x7FFF_0000;
 const NO_SUCH_CALL: u32 = 0x0005_0026;
@@ -30,16 +30,16 @@ const RETURN: u16 = 0x06;
 /// 32-bit calls have another architecture, and x32 calls have numbers above 2^30: both are refused
 /// too.
 const FILTER: [sock_filter; 6] = [
-    step(LOAD, 0, 0, ARCHITECTURE),
-    step(IF_EQUAL, 0, 3, X86_64),
-    step(LOAD, 0, 0, NUMBER),
-    step(IF_AT_LEAST, 1, 0, FIRST_NEW),
-    step(RETURN, 0, 0, ALLOW),
-    step(RETURN, 0, 0, NO_SUCH_CALL),
+    instruction(LOAD, 0, 0, ARCHITECTURE_OFFSET),
+    instruction(IF_EQUAL, 0, 3, X86_64),
+    instruction(LOAD, 0, 0, SYSCALL_NUMBER_OFFSET),
+    instruction(IF_AT_LEAST, 1, 0, FIRST_NEW_SYSCALL),
+    instruction(RETURN, 0, 0, ALLOW),
+    instruction(RETURN, 0, 0, NO_SUCH_CALL),
 ];
 
 /// One instruction; `then` and `otherwise` are how many instructions are skipped.
-const fn step(code: u16, then: u8, otherwise: u8, value: u32) -> sock_filter {
+const fn instruction(code: u16, then: u8, otherwise: u8, value: u32) -> sock_filter {
     sock_filter {
         code,
         jt: then,

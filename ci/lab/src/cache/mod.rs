@@ -13,11 +13,11 @@ use sha2::{Digest, Sha256};
 use crate::wait;
 
 /// The file with the key of the inputs. A directory without it is half-made, so it is written last.
-const KEY: &str = "made-from";
+const KEY_FILE: &str = "made-from";
 
 /// How long to wait for another process that makes the same entry, which may mean forming a
 /// cluster.
-const OTHERS: Duration = Duration::from_hours(1);
+const LOCK_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Fills `directory` by `make`, unless it was made from the same `parts` before. If another lab is
 /// making it, waits for that one.
@@ -31,7 +31,7 @@ pub fn ensure(
     }
 
     let _locked = lock(directory)?;
-    let file = directory.join(KEY);
+    let file = directory.join(KEY_FILE);
     let wanted = key(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>());
     if std::fs::read_to_string(&file).is_ok_and(|found| found == wanted) {
         return Ok(());
@@ -48,7 +48,7 @@ pub fn ensure(
 pub fn lock(path: &Path) -> Result<Flock<File>> {
     let busy = || format!("{} is being made by another lab", path.display());
     let lock = path.with_extension("lock");
-    let locked = wait::until(OTHERS, || match files::try_lock(&lock, busy) {
+    let locked = wait::until(LOCK_TIMEOUT, || match files::try_lock(&lock, busy) {
         Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => Ok(None),
         locked => locked.map(Some),
     })?;
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_labs_make_it_once() {
+    fn concurrent_labs_make_an_entry_once() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path().join("x");
         let made = std::sync::atomic::AtomicU32::new(0);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_made_once_for_the_same_parts_and_afresh_for_others_or_when_it_failed() {
+    fn an_entry_is_remade_only_after_a_change_or_a_failure() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path().join("x");
         let made = |parts: &[&str], ok: bool| {

@@ -2,7 +2,7 @@
 
 /// What a job does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum JobKind {
     /// The scenario of the job's name.
     Scenario,
     /// A command, from the repository's directory.
@@ -11,72 +11,72 @@ pub enum Work {
 
 /// One thing that CI runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Job {
+pub struct CiJob {
     /// The job's name; for a scenario, the scenario's.
     pub name: &'static str,
     /// What is done.
-    pub work: Work,
+    pub kind: JobKind,
     /// The job's duration in seconds, on a quick machine that also runs another job.
     pub seconds: u32,
     /// No other job may run at the same time.
-    pub alone: bool,
+    pub runs_alone: bool,
     /// The job that makes what this one begins with.
     pub after: Option<&'static str>,
 }
 
-const fn scenario(name: &'static str, seconds: u32) -> Job {
-    Job {
+const fn scenario(name: &'static str, seconds: u32) -> CiJob {
+    CiJob {
         name,
-        work: Work::Scenario,
+        kind: JobKind::Scenario,
         seconds,
-        alone: false,
+        runs_alone: false,
         after: None,
     }
 }
 
 /// Forms and saves a cluster of three servers with all services, which need the whole machine.
-const THREE: Job = Job {
-    alone: true,
+const THREE_NODES_JOB: CiJob = CiJob {
+    runs_alone: true,
     ..scenario("three-nodes", 520)
 };
 
 /// A scenario that starts from that cluster.
-const fn of_three(name: &'static str, seconds: u32) -> Job {
-    Job {
+const fn after_three_nodes(name: &'static str, seconds: u32) -> CiJob {
+    CiJob {
         name,
         seconds,
-        after: Some(THREE.name),
-        ..THREE
+        after: Some(THREE_NODES_JOB.name),
+        ..THREE_NODES_JOB
     }
 }
 
-const fn command(name: &'static str, seconds: u32, words: &'static [&'static str]) -> Job {
-    Job {
-        work: Work::Command(words),
+const fn command(name: &'static str, seconds: u32, words: &'static [&'static str]) -> CiJob {
+    CiJob {
+        kind: JobKind::Command(words),
         ..scenario(name, seconds)
     }
 }
 
 /// The node's program as it is released.
-const NODE: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
+const NODE_PROGRAM: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
 
 /// All jobs but the scenario `one-node`, which `ci/test` runs itself.
 /// If there is too little time for one, those after it may still be short enough.
-pub const LIST: &[Job] = &[
+pub const CI_JOBS: &[CiJob] = &[
     command(
         "simulated guards",
         20,
-        &[NODE, "simulate", "guard", "--runs", "1000"],
+        &[NODE_PROGRAM, "simulate", "guard", "--runs", "1000"],
     ),
     command("model of the guard", 30, &["ci/model/check"]),
     // These tests take both processors.
-    Job {
-        alone: true,
+    CiJob {
+        runs_alone: true,
         ..command("old target", 300, &["ci/old-target"])
     },
-    THREE,
-    of_three("master-killed", 360),
-    of_three("master-isolated", 360),
+    THREE_NODES_JOB,
+    after_three_nodes("master-killed", 360),
+    after_three_nodes("master-isolated", 360),
     scenario("remove-dead", 300),
     scenario("database-corrupt", 300),
     scenario("nemesis", 360),
@@ -89,7 +89,7 @@ pub const LIST: &[Job] = &[
     scenario("busy-disks", 101),
     scenario("refused", 27),
     scenario("package", 11),
-    of_three("services", 420),
+    after_three_nodes("services", 420),
     scenario("tool", 640),
     scenario("pxe", 370),
     scenario("media", 120),
@@ -150,7 +150,7 @@ pub const LIST: &[Job] = &[
     command(
         "simulated sites",
         150,
-        &[NODE, "simulate", "--runs", "2000"],
+        &[NODE_PROGRAM, "simulate", "--runs", "2000"],
     ),
     scenario("power-cut-install", 474),
     scenario("attacker", 168),
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn every_scenario_of_the_list_is_there() {
-        for job in LIST.iter().filter(|job| job.work == Work::Scenario) {
+        for job in CI_JOBS.iter().filter(|job| job.kind == JobKind::Scenario) {
             assert!(
                 scenario::all().any(|each| each.name == job.name),
                 "{}",

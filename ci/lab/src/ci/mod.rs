@@ -13,39 +13,41 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cias_host::outcome::ErrorClass;
 
-use self::list::{Job, LIST, Work};
-use self::order::Running;
-use crate::phases::Phases;
-use crate::scenario::install_run::PHASES;
+use self::list::{CI_JOBS, CiJob, JobKind};
+use self::order::RunningJob;
+use crate::phases::PhaseTimes;
+use crate::scenario::install_run::PHASES_FILE;
 
 /// How long [`prepare`] takes on a quick machine for the longer of its two simultaneous
 /// installations.
-const INSTALLATION: Duration = Duration::from_mins(2);
+const REFERENCE_INSTALL_TIME: Duration = Duration::from_mins(2);
 
 /// How long a job may run past the end of the budget.
-const GRACE: Duration = Duration::from_mins(5);
+const OVERRUN_GRACE: Duration = Duration::from_mins(5);
 
 /// Exit code of `timeout` for a command whose time was over.
 const TIMED_OUT: i32 = 124;
 
 /// How a job ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum JobOutcome {
     Passed,
     Failed,
     /// Stopped because its time was over, which says nothing about the program under test.
-    Cut,
+    OutOfTime,
 }
 
-/// A job counts as hung if it takes this many times longer than expected, plus [`GRACE`].
-const HANGS: u32 = 3;
+/// A job counts as hung if it takes this many times longer than expected, plus [`OVERRUN_GRACE`].
+const HANG_FACTOR: u32 = 3;
 
-impl End {
-    fn of(code: Option<i32>, took: Duration, expected: Duration) -> Self {
+impl JobOutcome {
+    fn classify(code: Option<i32>, took: Duration, expected: Duration) -> Self {
         match code {
             Some(0) => Self::Passed,
-            _ if took > expected * HANGS + GRACE => Self::Failed,
-            Some(code) if code == TIMED_OUT || code == ErrorClass::TryLater as i32 => Self::Cut,
+            _ if took > expected * HANG_FACTOR + OVERRUN_GRACE => Self::Failed,
+            Some(code) if code == TIMED_OUT || code == ErrorClass::TryLater as i32 => {
+                Self::OutOfTime
+            }
             _ => Self::Failed,
         }
     }
@@ -59,23 +61,23 @@ pub fn run(budget: Duration) -> Result<()> {
     eprintln!("lab: this machine takes {slowdown:.1} times as long as a quick one");
 
     let (sender, receiver) = mpsc::channel();
-    let mut waiting = LIST.to_vec();
-    let mut running = Vec::<(Job, Instant)>::new();
+    let mut waiting = CI_JOBS.to_vec();
+    let mut running = Vec::<(CiJob, Instant)>::new();
     let mut ended = Vec::new();
     let mut failures = Vec::new();
 
     loop {
         let left = budget.saturating_sub(start.elapsed());
-        let running_jobs: Vec<Running> = running
+        let running_jobs: Vec<RunningJob> = running
             .iter()
-            .map(|(job, since)| Running {
+            .map(|(job, since)| RunningJob {
                 job: *job,
-                since: since.elapsed(),
+                elapsed: since.elapsed(),
             })
             .collect();
-        if let Some(index) = order::next(&waiting, &running_jobs, left, slowdown) {
+        if let Some(index) = order::next_job(&waiting, &running_jobs, left, slowdown) {
             let job = waiting.remove(index);
-            let mut command = command(&lab, &job, slowdown, left + GRACE);
+            let mut command = job_command(&lab, &job, slowdown, left + OVERRUN_GRACE);
             let sender = sender.clone();
             eprintln!("lab: {} begins, {} s are left", job.name, left.as_secs());
             running.push((job, Instant::now()));
@@ -93,8 +95,12 @@ pub fn run(budget: Duration) -> Result<()> {
             eprintln!("lab: {} has ended after {} s", job.name, took.as_secs());
             running.retain(|(other, _)| *other != job);
 
-            let end = End::of(status.code(), took, order::expected(&job, slowdown));
-            if end == End::Failed {
+            let end = JobOutcome::classify(
+                status.code(),
+                took,
+                order::expected_duration(&job, slowdown),
+            );
+            if end == JobOutcome::Failed {
                 failures.push(format!(
                     "lab: the last lines of {}, which failed:\n{last_lines}",
                     job.name
@@ -108,7 +114,7 @@ pub fn run(budget: Duration) -> Result<()> {
     for failure in failures {
         eprintln!("{failure}");
     }
-    conclude(&ended, &waiting)
+    print_summary(&ended, &waiting)
 }
 
 /// Makes both images and installations, which shows how many times slower than a quick one this
@@ -124,7 +130,7 @@ fn prepare(lab: &Path) -> Result<f64> {
     };
     let both = [spawn_prepare(&["--services"]), spawn_prepare(&[])];
 
-    let mut longest = INSTALLATION;
+    let mut longest = REFERENCE_INSTALL_TIME;
     for child in both {
         let output = child
             .and_then(std::process::Child::wait_with_output)
@@ -142,15 +148,17 @@ fn prepare(lab: &Path) -> Result<f64> {
             .lines()
             .last()
             .context("`lab prepare` printed no directory")?;
-        longest = longest.max(Phases::length(&Path::new(directory).join(PHASES))?);
+        longest = longest.max(PhaseTimes::total_duration(
+            &Path::new(directory).join(PHASES_FILE),
+        )?);
     }
-    Ok(longest.as_secs_f64() / INSTALLATION.as_secs_f64())
+    Ok(longest.as_secs_f64() / REFERENCE_INSTALL_TIME.as_secs_f64())
 }
 
-fn command(lab: &Path, job: &Job, slower: f64, limit: Duration) -> Command {
+fn job_command(lab: &Path, job: &CiJob, slower: f64, limit: Duration) -> Command {
     let seconds = limit.as_secs().to_string();
-    let mut command = match job.work {
-        Work::Scenario => {
+    let mut command = match job.kind {
+        JobKind::Scenario => {
             let mut command = Command::new(lab);
             command.args([
                 "test",
@@ -164,7 +172,7 @@ fn command(lab: &Path, job: &Job, slower: f64, limit: Duration) -> Command {
             command.env("CI", "1");
             command
         }
-        Work::Command(words) => {
+        JobKind::Command(words) => {
             let mut command = Command::new("timeout");
             command.args(["--kill-after=10", &seconds]).args(words);
             command
@@ -175,16 +183,16 @@ fn command(lab: &Path, job: &Job, slower: f64, limit: Duration) -> Command {
 }
 
 /// Prints how the jobs ended, and fails if one of them failed.
-fn conclude(ended: &[(Job, End)], waiting: &[Job]) -> Result<()> {
-    let names = |end: End| -> Vec<&str> {
+fn print_summary(ended: &[(CiJob, JobOutcome)], waiting: &[CiJob]) -> Result<()> {
+    let names = |end: JobOutcome| -> Vec<&str> {
         ended
             .iter()
             .filter(|(_, found)| *found == end)
             .map(|(job, _)| job.name)
             .collect()
     };
-    let failed = names(End::Failed);
-    let cut = names(End::Cut);
+    let failed = names(JobOutcome::Failed);
+    let cut = names(JobOutcome::OutOfTime);
     let not_begun: Vec<&str> = waiting.iter().map(|job| job.name).collect();
 
     for (what, jobs) in [
@@ -198,7 +206,7 @@ fn conclude(ended: &[(Job, End)], waiting: &[Job]) -> Result<()> {
     let skipped = not_begun.len() + cut.len();
     println!(
         "{} passed, {} failed, {skipped} skipped",
-        names(End::Passed).len(),
+        names(JobOutcome::Passed).len(),
         failed.len()
     );
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
@@ -213,15 +221,15 @@ mod tests {
     fn only_what_ended_by_itself_tells_about_the_program() {
         let minutes = Duration::from_mins;
         for (code, took, wanted) in [
-            (Some(0), 50, End::Passed),
-            (Some(1), 5, End::Failed),
-            (Some(6), 20, End::Cut),
-            (Some(124), 20, End::Cut),
-            (Some(124), 50, End::Failed),
-            (None, 5, End::Failed),
+            (Some(0), 50, JobOutcome::Passed),
+            (Some(1), 5, JobOutcome::Failed),
+            (Some(6), 20, JobOutcome::OutOfTime),
+            (Some(124), 20, JobOutcome::OutOfTime),
+            (Some(124), 50, JobOutcome::Failed),
+            (None, 5, JobOutcome::Failed),
         ] {
             assert_eq!(
-                End::of(code, minutes(took), minutes(10)),
+                JobOutcome::classify(code, minutes(took), minutes(10)),
                 wanted,
                 "{code:?}"
             );
@@ -230,15 +238,21 @@ mod tests {
 
     #[test]
     fn one_failure_fails_all_and_lack_of_time_does_not() {
-        let jobs = |ends: &[End]| -> Vec<(Job, End)> {
-            LIST.iter().copied().zip(ends.iter().copied()).collect()
+        let jobs = |ends: &[JobOutcome]| -> Vec<(CiJob, JobOutcome)> {
+            CI_JOBS.iter().copied().zip(ends.iter().copied()).collect()
         };
-        assert!(conclude(&jobs(&[End::Passed, End::Cut]), &LIST[2..]).is_ok());
-        let error = conclude(&jobs(&[End::Passed, End::Failed]), &[])
+        assert!(
+            print_summary(
+                &jobs(&[JobOutcome::Passed, JobOutcome::OutOfTime]),
+                &CI_JOBS[2..]
+            )
+            .is_ok()
+        );
+        let error = print_summary(&jobs(&[JobOutcome::Passed, JobOutcome::Failed]), &[])
             .unwrap_err()
             .to_string();
         assert!(
-            error.contains(LIST[1].name) && !error.contains(LIST[0].name),
+            error.contains(CI_JOBS[1].name) && !error.contains(CI_JOBS[0].name),
             "{error}"
         );
     }

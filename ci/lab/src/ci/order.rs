@@ -2,56 +2,61 @@
 
 use std::time::Duration;
 
-use super::list::Job;
+use super::list::CiJob;
 
 /// How many jobs run at a time: one for each processor of CI's machines.
-const LANES: usize = 2;
+const MAX_PARALLEL_JOBS: usize = 2;
 
 /// A job that is running.
 #[derive(Clone, Copy, Debug)]
-pub struct Running {
-    pub job: Job,
+pub struct RunningJob {
+    pub job: CiJob,
     /// How long the job has been running.
-    pub since: Duration,
+    pub elapsed: Duration,
 }
 
 /// How long a job takes on a machine that is so many times slower than a quick one.
-pub fn expected(job: &Job, slower: f64) -> Duration {
+pub fn expected_duration(job: &CiJob, slower: f64) -> Duration {
     Duration::from_secs(job.seconds.into()).mul_f64(slower)
 }
 
 /// The index in `waiting` of the job to start now, if any: the first that fits into the time left.
 /// If that one needs the whole machine while another job still runs, a job that ends before the
 /// running one goes first.
-pub fn next(waiting: &[Job], running: &[Running], left: Duration, slower: f64) -> Option<usize> {
-    if running.len() >= LANES || running.iter().any(|running| running.job.alone) {
+pub fn next_job(
+    waiting: &[CiJob],
+    running: &[RunningJob],
+    left: Duration,
+    slower: f64,
+) -> Option<usize> {
+    if running.len() >= MAX_PARALLEL_JOBS || running.iter().any(|running| running.job.runs_alone) {
         return None;
     }
 
-    let is_ready = |job: &Job| waiting.iter().all(|other| Some(other.name) != job.after);
-    let fits = |job: &Job| is_ready(job) && expected(job, slower) <= left;
+    let is_ready = |job: &CiJob| waiting.iter().all(|other| Some(other.name) != job.after);
+    let fits = |job: &CiJob| is_ready(job) && expected_duration(job, slower) <= left;
     let first = waiting.iter().position(fits)?;
-    let (Some(other), true) = (running.first(), waiting[first].alone) else {
+    let (Some(other), true) = (running.first(), waiting[first].runs_alone) else {
         return Some(first);
     };
 
-    let meanwhile = expected(&other.job, slower).saturating_sub(other.since);
+    let meanwhile = expected_duration(&other.job, slower).saturating_sub(other.elapsed);
     waiting
         .iter()
-        .position(|job| !job.alone && fits(job) && expected(job, slower) <= meanwhile)
+        .position(|job| !job.runs_alone && fits(job) && expected_duration(job, slower) <= meanwhile)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::list::{LIST, Work};
+    use super::super::list::{CI_JOBS, JobKind};
     use super::*;
 
-    fn job(name: &'static str, seconds: u32, alone: bool) -> Job {
-        Job {
+    fn job(name: &'static str, seconds: u32, alone: bool) -> CiJob {
+        CiJob {
             name,
-            work: Work::Scenario,
+            kind: JobKind::Scenario,
             seconds,
-            alone,
+            runs_alone: alone,
             after: None,
         }
     }
@@ -63,9 +68,9 @@ mod tests {
             job("whole", 50, true),
             job("short", 10, false),
         ];
-        let beside = |seconds, since, alone| Running {
+        let beside = |seconds, since, alone| RunningJob {
             job: job("other", seconds, alone),
-            since: Duration::from_secs(since),
+            elapsed: Duration::from_secs(since),
         };
         for (what, running, left, slower, wanted) in [
             ("time for all", vec![], 100, 1.0, Some(0)),
@@ -109,7 +114,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                next(&waiting, &running, Duration::from_secs(left), slower),
+                next_job(&waiting, &running, Duration::from_secs(left), slower),
                 wanted,
                 "{what}"
             );
@@ -120,14 +125,14 @@ mod tests {
     fn a_job_is_not_begun_before_the_one_that_it_goes_on_from() {
         let both = [
             job("forms", 100, true),
-            Job {
+            CiJob {
                 after: Some("forms"),
                 ..job("goes on", 10, true)
             },
         ];
         for (waiting, wanted) in [(&both[..], None), (&both[1..], Some(0))] {
             assert_eq!(
-                next(waiting, &[], Duration::from_secs(50), 1.0),
+                next_job(waiting, &[], Duration::from_secs(50), 1.0),
                 wanted,
                 "{waiting:?}"
             );
@@ -138,26 +143,28 @@ mod tests {
     fn run(slower: f64, seconds: u64) -> (Vec<&'static str>, Duration) {
         let budget = Duration::from_secs(seconds);
         let mut now = Duration::ZERO;
-        let mut waiting = LIST.to_vec();
-        let mut running = Vec::<Running>::new();
+        let mut waiting = CI_JOBS.to_vec();
+        let mut running = Vec::<RunningJob>::new();
         let mut ran = Vec::new();
         loop {
-            while let Some(index) = next(&waiting, &running, budget.saturating_sub(now), slower) {
+            while let Some(index) = next_job(&waiting, &running, budget.saturating_sub(now), slower)
+            {
                 let job = waiting.remove(index);
                 ran.push(job.name);
-                running.push(Running {
+                running.push(RunningJob {
                     job,
-                    since: Duration::ZERO,
+                    elapsed: Duration::ZERO,
                 });
             }
-            let rest =
-                |running: &Running| expected(&running.job, slower).saturating_sub(running.since);
+            let rest = |running: &RunningJob| {
+                expected_duration(&running.job, slower).saturating_sub(running.elapsed)
+            };
             let Some(step) = running.iter().map(rest).min() else {
                 return (ran, now);
             };
             now += step;
             for running in &mut running {
-                running.since += step;
+                running.elapsed += step;
             }
             running.retain(|running| !rest(running).is_zero());
         }
@@ -165,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_quick_machine_runs_all_and_a_slow_one_what_is_worth_most() {
-        assert_eq!(run(0.5, 50 * 60).0.len(), LIST.len());
+        assert_eq!(run(0.5, 50 * 60).0.len(), CI_JOBS.len());
         let most = [
             "old target",
             "three-nodes",
@@ -177,7 +184,7 @@ mod tests {
         for (slower, minutes, first) in [(1.0, 55, 6), (1.4, 47, 6), (2.0, 35, 2), (3.0, 20, 1)] {
             let (some, end) = run(slower, minutes * 60);
             assert!(
-                some.len() < LIST.len() && most[..first].iter().all(|name| some.contains(name)),
+                some.len() < CI_JOBS.len() && most[..first].iter().all(|name| some.contains(name)),
                 "{some:?}"
             );
             assert!(end <= Duration::from_mins(minutes), "{end:?}");

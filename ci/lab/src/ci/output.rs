@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 /// How many lines are kept.
-const LINES: usize = 150;
+const KEPT_LINES: usize = 150;
 
 /// How long the output is still read after the job's end. A process that it has left may hold the
 /// pipe for ever.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `command` and passes its error output on. Returns how it ended, and the last lines of that
 /// output.
@@ -30,7 +30,7 @@ pub fn run(command: &mut Command) -> io::Result<(ExitStatus, String)> {
             let line = String::from_utf8_lossy(&line).into_owned();
             eprintln!("{line}");
             let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-            if kept.len() == LINES {
+            if kept.len() == KEPT_LINES {
                 kept.pop_front();
             }
             kept.push_back(line);
@@ -40,7 +40,7 @@ pub fn run(command: &mut Command) -> io::Result<(ExitStatus, String)> {
 
     let status = child.wait()?;
     // A timeout only means that a leftover process still holds the pipe.
-    let _ = end_of_output.recv_timeout(DRAIN);
+    let _ = end_of_output.recv_timeout(DRAIN_TIMEOUT);
     let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
     Ok((status, last.make_contiguous().join("\n")))
 }

@@ -4,27 +4,27 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use crate::net::Net;
+use crate::net::LabNetwork;
 
 /// A node that is reached over ssh.
 #[derive(Clone, Copy)]
-pub struct Node<'a> {
+pub struct SshNode<'a> {
     /// The network.
-    pub net: &'a Net,
+    pub net: &'a LabNetwork,
     /// The lab's key.
     pub key: &'a Path,
     /// The node's address.
     pub address: &'a str,
 }
 
-impl Node<'_> {
+impl SshNode<'_> {
     /// Standard output of a command that must succeed.
-    pub fn ask(&self, command: &str) -> Result<String> {
-        self.told(command, "")
+    pub fn run(&self, command: &str) -> Result<String> {
+        self.run_with_stdin(command, "")
     }
 
     /// Standard output of a command that must succeed with `stdin` as its standard input.
-    pub fn told(&self, command: &str, stdin: &str) -> Result<String> {
+    pub fn run_with_stdin(&self, command: &str, stdin: &str) -> Result<String> {
         let output = self.net.ssh(self.address, self.key, command, stdin)?;
         ensure!(
             output.code == 0,
@@ -38,7 +38,7 @@ impl Node<'_> {
     }
 
     /// Standard output of a command; `None` if it fails, or the node does not answer.
-    pub fn try_ask(&self, command: &str) -> Result<Option<String>> {
+    pub fn try_run(&self, command: &str) -> Result<Option<String>> {
         let output = self.net.ssh(self.address, self.key, command, "")?;
         Ok((output.code == 0).then(|| output.stdout.trim().to_owned()))
     }
@@ -53,8 +53,8 @@ impl Node<'_> {
     }
 
     /// A command's output must be exactly `wanted`.
-    pub fn equals(&self, command: &str, wanted: &str) -> Result<()> {
-        let found = self.ask(command)?;
+    pub fn assert_output(&self, command: &str, wanted: &str) -> Result<()> {
+        let found = self.run(command)?;
         ensure!(
             found == wanted,
             "{}: `{command}`: found {found:?}, wanted {wanted:?}",
@@ -64,8 +64,8 @@ impl Node<'_> {
     }
 
     /// A command's output must contain `wanted`.
-    pub fn contains(&self, command: &str, wanted: &str) -> Result<()> {
-        let found = self.ask(command)?;
+    pub fn assert_output_contains(&self, command: &str, wanted: &str) -> Result<()> {
+        let found = self.run(command)?;
         ensure!(
             found.contains(wanted),
             "{}: `{command}`: found {found:?}, wanted {wanted:?} in it",

@@ -9,7 +9,7 @@ use cias_host::runner::{Command, HostRunner, Runner};
 
 /// Unpacks the base system into `root`, copies the image's packages to its `/tmp`, and returns
 /// their names.
-pub fn unpack(image: &IsoImage, root: &Path) -> Result<Vec<String>> {
+pub fn unpack_base_system(image: &IsoImage, root: &Path) -> Result<Vec<String>> {
     std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
     let extract = |path: &str, to: &Path| -> Result<()> {
         let entry = image.get(path).with_context(|| format!("finding {path}"))?;
@@ -28,7 +28,7 @@ pub fn unpack(image: &IsoImage, root: &Path) -> Result<Vec<String>> {
         &call
             .arg("-C")
             .arg(root.display().to_string())
-            .timeout(crate::wait::here(Duration::from_mins(5))),
+            .timeout(crate::wait::scaled(Duration::from_mins(5))),
     )?;
     crate::cache::remove(&tar)?;
     let mut names = Vec::new();

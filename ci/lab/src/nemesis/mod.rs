@@ -17,14 +17,14 @@ use anyhow::{Result, ensure};
 
 use self::observer::Observer;
 use self::schedule::Round;
-use crate::net::Net;
+use crate::net::LabNetwork;
 use crate::rack::{GuestDisks, Rack};
 use crate::scenario::Lab;
 use crate::wait::TimeIsUp;
 
 /// The guests of the nodes. One node has only a local guest, so that nothing there calls for a
 /// reset.
-const GUESTS: [&[GuestDisks]; 5] = [
+const GUESTS_BY_NODE: [&[GuestDisks]; 5] = [
     &[GuestDisks::Shared, GuestDisks::Local],
     &[GuestDisks::Mixed, GuestDisks::Shared],
     &[GuestDisks::Local],
@@ -33,7 +33,7 @@ const GUESTS: [&[GuestDisks]; 5] = [
 ];
 
 /// What is kept of each node's state after a failure, beside its logs.
-const STATE: &str = "cias status; tail -v /run/cias/*.json; ps -eo pid,stat,etimes,args; df /; \
+const DUMP_STATE_COMMAND: &str = "cias status; tail -v /run/cias/*.json; ps -eo pid,stat,etimes,args; df /; \
     timeout -s KILL 10 find /etc/pve/nodes/*/qemu-server /etc/pve/priv/cias /var/lib/vz/images -type f; \
     timeout -s KILL 10 cat /etc/pve/.members; timeout -s KILL 40 cias doctor --patient";
 
@@ -43,7 +43,7 @@ const RESTORE_EARLY: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 1/' /e
 
 /// What to run.
 #[derive(Debug, clap::Args)]
-pub struct Options {
+pub struct NemesisOptions {
     /// Seed of the first run, from which its schedule is drawn; the other runs have the next seeds
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -66,7 +66,7 @@ pub struct Options {
 
 /// Everything that determines one run.
 #[derive(Clone, Copy, Debug)]
-struct Plan {
+struct RunPlan {
     seed: u64,
     nodes: usize,
     minutes: u32,
@@ -74,19 +74,19 @@ struct Plan {
 }
 
 /// The run of CI.
-const SHORT: Plan = Plan {
+const CI_PLAN: RunPlan = RunPlan {
     seed: 10,
     nodes: 3,
     minutes: 4,
     from_round: 1,
 };
 
-impl Options {
-    fn plans(&self) -> impl Iterator<Item = Plan> {
+impl NemesisOptions {
+    fn plans(&self) -> impl Iterator<Item = RunPlan> {
         (0..self.runs).map(|run| {
             let seed = self.seed.wrapping_add(run);
             let nodes = self.nodes.map_or(3 + pick(seed, 3), usize::from);
-            Plan {
+            RunPlan {
                 seed,
                 nodes,
                 minutes: self.minutes,
@@ -97,7 +97,7 @@ impl Options {
 
     /// The schedules of all runs.
     pub fn schedules(&self) -> String {
-        self.plans().map(Plan::describe).collect()
+        self.plans().map(RunPlan::describe).collect()
     }
 }
 
@@ -108,7 +108,7 @@ fn pick(seed: u64, count: usize) -> usize {
 
 /// Does all runs, also after one has failed. `lab_options` are repeated in the command that a
 /// failure prints.
-pub fn run(lab: &Lab, options: &Options, lab_options: &str) -> Result<()> {
+pub fn run(lab: &Lab, options: &NemesisOptions, lab_options: &str) -> Result<()> {
     let mut failed = Vec::new();
     for plan in options.plans() {
         match plan.run(lab, lab_options) {
@@ -125,10 +125,10 @@ pub fn run(lab: &Lab, options: &Options, lab_options: &str) -> Result<()> {
 
 /// The scenario `nemesis`.
 pub fn run_short(lab: &Lab) -> Result<()> {
-    SHORT.run(lab, "")
+    CI_PLAN.run(lab, "")
 }
 
-impl Plan {
+impl RunPlan {
     /// Every fourth seed sets `guests.restore_minutes`.
     fn restores_early(self) -> bool {
         self.seed.is_multiple_of(4)
@@ -185,9 +185,9 @@ impl Plan {
             self.from_round
         );
 
-        let net = Net::new()?;
+        let net = LabNetwork::new()?;
         let mut rack = Rack::new(lab, &net, name)?;
-        rack.form(self.nodes)?;
+        rack.form_cluster(self.nodes)?;
         if self.restores_early() {
             rack.edit_site(RESTORE_EARLY)?;
         }
@@ -207,13 +207,13 @@ impl Plan {
     /// has no gateway.
     fn create_guests(self, rack: &Rack) -> Result<()> {
         let mut id = 100;
-        for (index, kinds) in GUESTS[..self.nodes].iter().enumerate() {
+        for (index, kinds) in GUESTS_BY_NODE[..self.nodes].iter().enumerate() {
             let node = (index + pick(self.seed / 3, self.nodes)) % self.nodes;
             for disks in *kinds {
                 rack.create_guest(node, id, *disks)?;
                 id += 1;
             }
-            rack.holds(node, "vzdump -all -storage a_mfs")?;
+            rack.wait_on(node, "vzdump -all -storage a_mfs")?;
         }
         Ok(())
     }
@@ -241,7 +241,7 @@ fn save_state(rack: &Rack, directory: &Path) -> Result<()> {
     let mut children = Vec::new();
     for (node, server) in rack.servers.iter().enumerate() {
         children.extend(server.spawn(
-            STATE,
+            DUMP_STATE_COMMAND,
             std::fs::File::create(directory.join(format!("{node}/state")))?,
         )?);
     }

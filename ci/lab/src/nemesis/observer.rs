@@ -11,8 +11,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 
-use super::rules::Rules;
-use super::trace::{Event, Record};
+use super::rules::RuleChecker;
+use super::trace::{TraceEvent, TraceRecord};
 use crate::rack::{GUEST_TRACE, Rack};
 use crate::wait;
 
@@ -21,11 +21,11 @@ use crate::wait;
 const LONGEST_POLL: Duration = Duration::from_secs(1);
 
 /// How long a command that only reads may take.
-const QUERY_LIMIT: Duration = Duration::from_secs(90);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub struct Observer<'r> {
     pub rack: &'r Rack<'r>,
-    pub rules: Rules,
+    pub rules: RuleChecker,
     /// The trace of each node that is on.
     traces: Vec<Option<NodeTrace>>,
     directory: PathBuf,
@@ -42,7 +42,7 @@ struct NodeTrace {
 }
 
 /// A command that runs on a node.
-pub struct Job {
+pub struct NodeCommand {
     pub node: usize,
     pub line: String,
     child: Child,
@@ -50,14 +50,14 @@ pub struct Job {
 }
 
 /// How a command has ended.
-pub struct Outcome {
+pub struct CommandOutcome {
     /// None if it was killed.
     pub code: Option<i32>,
     pub text: String,
 }
 
 /// Milliseconds since 1970, as in the traces.
-pub fn now() -> u64 {
+pub fn unix_millis() -> u64 {
     let elapsed = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -67,10 +67,10 @@ pub fn now() -> u64 {
 impl<'r> Observer<'r> {
     /// An observer that writes its files to `directory`.
     pub fn new(rack: &'r Rack<'r>, directory: &Path) -> Result<Self> {
-        let slower = wait::here(Duration::from_secs(1)).as_secs_f64();
+        let slower = wait::scaled(Duration::from_secs(1)).as_secs_f64();
         Ok(Self {
             rack,
-            rules: Rules::new(rack.servers.len(), slower),
+            rules: RuleChecker::new(rack.servers.len(), slower),
             traces: rack.servers.iter().map(|_| None).collect(),
             directory: directory.to_owned(),
             timeline: File::create(directory.join("timeline"))?,
@@ -81,7 +81,7 @@ impl<'r> Observer<'r> {
     /// Adds a line to the timeline, with the time of day in UTC, by which it can be found in the
     /// nodes' logs.
     pub fn log(&self, text: &str) {
-        let seconds = now() / 1000;
+        let seconds = unix_millis() / 1000;
         let time = format!(
             "{:02}:{:02}:{:02}",
             seconds / 3600 % 24,
@@ -114,14 +114,14 @@ impl<'r> Observer<'r> {
         let mut boots = Vec::new();
         let mut records = Vec::new();
         for (node, server) in self.rack.servers.iter().enumerate() {
-            boots.push(server.is_on()?.then(|| server.boots()));
+            boots.push(server.is_on()?.then(|| server.boot_count()));
             records.extend(self.read_trace(node)?);
         }
 
         records.sort_by_key(|record| record.time);
         for record in &records {
-            if let Event::Opened { path, writers, .. } = &record.event {
-                let Record { guest, node, .. } = record;
+            if let TraceEvent::Opened { path, writers, .. } = &record.event {
+                let TraceRecord { guest, node, .. } = record;
                 self.log(&format!(
                     "guest {guest} starts on server {node} with {} blocks in {path}",
                     writers.len()
@@ -138,7 +138,7 @@ impl<'r> Observer<'r> {
     }
 
     /// The new records of a node. A copy stays with its logs.
-    fn read_trace(&mut self, node: usize) -> Result<Vec<Record>> {
+    fn read_trace(&mut self, node: usize) -> Result<Vec<TraceRecord>> {
         let Some(trace) = &mut self.traces[node] else {
             return Ok(Vec::new());
         };
@@ -156,7 +156,7 @@ impl<'r> Observer<'r> {
             .write_all(lines.as_bytes())?;
         lines
             .lines()
-            .map(|line| Record::parse(node, line))
+            .map(|line| TraceRecord::parse(node, line))
             .collect()
     }
 
@@ -201,10 +201,10 @@ impl<'r> Observer<'r> {
     }
 
     /// Starts a command on a node, unless that is off.
-    pub fn start(&self, node: usize, line: &str) -> Result<Option<Job>> {
+    pub fn start(&self, node: usize, line: &str) -> Result<Option<NodeCommand>> {
         let output = tempfile::tempfile()?;
         let child = self.rack.servers[node].spawn(line, output.try_clone()?)?;
-        Ok(child.map(|child| Job {
+        Ok(child.map(|child| NodeCommand {
             node,
             line: line.to_owned(),
             child,
@@ -214,36 +214,36 @@ impl<'r> Observer<'r> {
 
     /// Runs a command that only reads. A node that is off or does not answer gives an outcome
     /// without a code.
-    pub fn query(&mut self, node: usize, line: &str) -> Result<Outcome> {
-        let unanswered = |why: &str| Outcome {
+    pub fn query(&mut self, node: usize, line: &str) -> Result<CommandOutcome> {
+        let unanswered = |why: &str| CommandOutcome {
             code: None,
             text: format!("server {node} {why}"),
         };
         let Some(mut job) = self.start(node, line)? else {
             return Ok(unanswered("is off"));
         };
-        let outcome = self.until(QUERY_LIMIT, |_| job.outcome())?;
+        let outcome = self.until(QUERY_TIMEOUT, |_| job.outcome())?;
         Ok(outcome.unwrap_or_else(|| unanswered(&format!("does not finish `{line}`"))))
     }
 }
 
-impl Job {
+impl NodeCommand {
     /// How the command has ended; `None` while it runs.
-    pub fn outcome(&mut self) -> Result<Option<Outcome>> {
+    pub fn outcome(&mut self) -> Result<Option<CommandOutcome>> {
         let Some(status) = self.child.try_wait()? else {
             return Ok(None);
         };
         let mut bytes = Vec::new();
         self.output.rewind()?;
         self.output.read_to_end(&mut bytes)?;
-        Ok(Some(Outcome {
+        Ok(Some(CommandOutcome {
             code: status.code(),
             text: String::from_utf8_lossy(&bytes).into_owned(),
         }))
     }
 }
 
-impl Drop for Job {
+impl Drop for NodeCommand {
     /// Stops waiting for the command, which may have ended already. What it has started ends with
     /// the node.
     fn drop(&mut self) {

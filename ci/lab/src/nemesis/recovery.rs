@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
-use super::observer::{Observer, now};
-use super::rules::{Found, check_disks};
+use super::observer::{Observer, unix_millis};
+use super::rules::{FoundBlocks, check_disks};
 use super::trace::Block;
-use crate::rack::NAMES;
+use crate::rack::NODE_NAMES;
 
 /// A node that has booted waits two minutes for the last Master, and a chunk may stay locked for
 /// two more.
-const RECOVERY_LIMIT: Duration = Duration::from_mins(5);
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The pause between two checks that start programs on the nodes.
 const CHECK_PAUSE: Duration = Duration::from_secs(5);
@@ -28,14 +28,14 @@ const GUEST_PROCESSES: &str =
     r"ps -eo args | sed -n 's|^guest-\([0-9]*\)/kvm .*|process of guest \1|p'";
 
 /// The site has not recovered yet, for this reason.
-struct Pending(anyhow::Error);
+struct NotRecovered(anyhow::Error);
 
 /// Waits for the recovery, checks the disks, and returns the Master. Guests are only unlocked if
 /// `may_unlock`.
 pub fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<usize> {
     let mut reason = String::new();
     let mut next_check = Instant::now();
-    let master = observer.until(RECOVERY_LIMIT, |observer| {
+    let master = observer.until(RECOVERY_TIMEOUT, |observer| {
         if Instant::now() < next_check {
             return Ok(None);
         }
@@ -45,7 +45,7 @@ pub fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<us
         let state = check_site(observer)?;
         next_check = Instant::now() + CHECK_PAUSE;
 
-        let Err(Pending(error)) = state else {
+        let Err(NotRecovered(error)) = state else {
             return Ok(state.ok());
         };
         let new_reason = format!("{error:#}");
@@ -59,7 +59,7 @@ pub fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<us
 
     let expected = observer.rules.expected_blocks();
     check_disks(&expected, &read_disks(observer)?)?;
-    observer.rules.end_round(now())?;
+    observer.rules.end_round(unix_millis())?;
     observer.log(&format!("recovered; server {master} is the Master"));
     Ok(master)
 }
@@ -76,10 +76,10 @@ fn unlock_guests(observer: &mut Observer) -> Result<()> {
 
 /// The Master of a site that has recovered. The cheapest checks come first. The outer error is a
 /// broken rule.
-fn check_site(observer: &mut Observer) -> Result<Result<usize, Pending>> {
-    let guests = match observer.rules.working_guests(now()) {
+fn check_site(observer: &mut Observer) -> Result<Result<usize, NotRecovered>> {
+    let guests = match observer.rules.working_guests(unix_millis()) {
         Ok(guests) => guests,
-        Err(error) => return Ok(Err(Pending(error))),
+        Err(error) => return Ok(Err(NotRecovered(error))),
     };
 
     let mut statuses = Vec::new();
@@ -92,7 +92,7 @@ fn check_site(observer: &mut Observer) -> Result<Result<usize, Pending>> {
     }
     let master = match check_processes(&statuses, &guests).and_then(|()| agreed_master(&statuses)) {
         Ok(master) => master,
-        Err(error) => return Ok(Err(Pending(error))),
+        Err(error) => return Ok(Err(NotRecovered(error))),
     };
 
     let report = observer
@@ -100,13 +100,13 @@ fn check_site(observer: &mut Observer) -> Result<Result<usize, Pending>> {
         .text;
     let is_still_so = observer
         .rules
-        .working_guests(now())
+        .working_guests(unix_millis())
         .is_ok_and(|later| later == guests);
     let checked = check_doctor(&report).and_then(|()| {
         ensure!(is_still_so, "guests have stopped or moved during the check");
         Ok(master)
     });
-    Ok(checked.map_err(Pending))
+    Ok(checked.map_err(NotRecovered))
 }
 
 /// Each guest has one process. A frozen one that is left over elsewhere could be thawed later.
@@ -139,7 +139,7 @@ fn agreed_master(statuses: &[String]) -> Result<usize> {
             .lines()
             .find(|line| line.starts_with("votes:") && line.contains(" voter"))
             .unwrap_or(status);
-        let master = NAMES
+        let master = NODE_NAMES
             .iter()
             .position(|name| votes.contains(&format!("{name} is the Master")));
         match master {
@@ -185,12 +185,12 @@ fn check_doctor(json: &str) -> Result<()> {
 }
 
 /// The blocks in all files on the guests' storages, as each node reads them. Archives do not count.
-fn read_disks(observer: &mut Observer) -> Result<Found> {
+fn read_disks(observer: &mut Observer) -> Result<FoundBlocks> {
     let line = format!(
         "grep -raoE --exclude-dir=dump '{}' /var/lib/vz /mnt/mfs/a/images",
         Block::PATTERN
     );
-    let mut found = Found::new();
+    let mut found = FoundBlocks::new();
     for node in 0..observer.rack.servers.len() {
         let outcome = observer.query(node, &line)?;
         let complaint = outcome
@@ -224,7 +224,7 @@ mod tests {
     fn status(master: usize, voters: &str) -> String {
         format!(
             "state: done\nvotes: {} is the Master in term 2; {voters} voters are heard\n",
-            NAMES[master]
+            NODE_NAMES[master]
         )
     }
 

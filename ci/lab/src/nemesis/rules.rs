@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
-use super::trace::{Block, Event, Record, RunId};
+use super::trace::{Block, RunId, TraceEvent, TraceRecord};
 
 /// How long a guest with only local disks may stand still on a living node.
 const LOCAL_STALL_LIMIT: Duration = Duration::from_secs(12);
@@ -30,7 +30,7 @@ const SHUTDOWN_HEARTBEATS: u32 = 60;
 const FAILURE_GRACE: Duration = Duration::from_secs(10);
 
 /// A guest counts as working if each disk has acknowledged a block within so many milliseconds.
-const RECENT_WRITE: u64 = 5000;
+const RECENT_WRITE_MILLIS: u64 = 5000;
 
 /// What the faults and commands of the present round excuse. The numbers are those of nodes.
 #[derive(Debug, Default)]
@@ -64,9 +64,9 @@ impl Excuses {
 
 /// One process of a guest.
 #[derive(Debug, Default)]
-struct Run {
+struct GuestRun {
     node: usize,
-    disks: BTreeMap<usize, Disk>,
+    disks: BTreeMap<usize, OpenDisk>,
     /// All disks of the guest are local.
     is_local: bool,
     silent_for: Duration,
@@ -77,14 +77,14 @@ struct Run {
 }
 
 #[derive(Debug)]
-struct Disk {
+struct OpenDisk {
     path: String,
     last_write: u64,
 }
 
 #[derive(Debug, Default)]
-struct Guest {
-    runs: BTreeMap<RunId, Run>,
+struct GuestHistory {
+    runs: BTreeMap<RunId, GuestRun>,
     /// The acknowledged blocks that its present disks must have.
     current: BTreeSet<Block>,
     /// The acknowledged blocks that a permitted restore has left behind. Some file must still have
@@ -94,38 +94,38 @@ struct Guest {
 
 /// A node was reset while guests ran on it.
 #[derive(Debug)]
-struct Reset {
+struct NodeReset {
     node: usize,
     ended: Vec<(u32, RunId)>,
 }
 
 /// All that is known about the guests.
 #[derive(Debug)]
-pub struct Rules {
+pub struct RuleChecker {
     pub excuses: Excuses,
     /// The site has asked for local guests to be restored as soon as their node is unreachable.
     pub restores_early: bool,
     nodes: usize,
     /// How many times longer guests may stand still, because the machine is slow.
     slower: f64,
-    guests: BTreeMap<u32, Guest>,
-    resets: Vec<Reset>,
+    guests: BTreeMap<u32, GuestHistory>,
+    resets: Vec<NodeReset>,
     /// When the last round ended.
     round_start: u64,
 }
 
 /// The blocks that must be found, with the node and path of their disk. Any file will do for those
 /// without one.
-pub type Expected = Vec<(Option<(usize, String)>, BTreeSet<Block>)>;
+pub type ExpectedBlocks = Vec<(Option<(usize, String)>, BTreeSet<Block>)>;
 
 /// The blocks in each file, by node and path.
-pub type Found = BTreeMap<(usize, String), BTreeSet<Block>>;
+pub type FoundBlocks = BTreeMap<(usize, String), BTreeSet<Block>>;
 
 fn is_shared(path: &str) -> bool {
     path.starts_with("/mnt/")
 }
 
-impl Rules {
+impl RuleChecker {
     pub fn new(nodes: usize, slower: f64) -> Self {
         Self {
             excuses: Excuses::default(),
@@ -140,7 +140,7 @@ impl Rules {
 
     /// Takes a line of a trace in, and fails if it shows that a guest runs twice or has lost a
     /// block.
-    pub fn record(&mut self, record: &Record) -> Result<()> {
+    pub fn record(&mut self, record: &TraceRecord) -> Result<()> {
         let guest = self.guests.entry(record.guest).or_default();
         // Until a run has opened its disks, it counts as being of its predecessor's kind.
         let is_local = guest
@@ -148,25 +148,25 @@ impl Rules {
             .values()
             .next_back()
             .is_some_and(|run| run.is_local);
-        let run = guest.runs.entry(record.run).or_insert(Run {
+        let run = guest.runs.entry(record.run).or_insert(GuestRun {
             node: record.node,
             is_local,
-            ..Run::default()
+            ..GuestRun::default()
         });
         run.last_alive = run.last_alive.max(record.time);
         run.silent_for = Duration::ZERO;
 
         match &record.event {
-            Event::Alive => {}
-            Event::Failed(reason) => run.failure = Some(reason.clone()),
-            Event::Opened {
+            TraceEvent::Alive => {}
+            TraceEvent::Failed(reason) => run.failure = Some(reason.clone()),
+            TraceEvent::Opened {
                 disk,
                 path,
                 writers,
             } => {
                 run.disks.insert(
                     *disk,
-                    Disk {
+                    OpenDisk {
                         path: path.clone(),
                         last_write: 0,
                     },
@@ -176,7 +176,7 @@ impl Rules {
                     self.excuses.allow_restore(node, self.restores_early)
                 })?;
             }
-            Event::Wrote { disk, number } => {
+            TraceEvent::Wrote { disk, number } => {
                 if let Some(disk) = run.disks.get_mut(disk) {
                     disk.last_write = record.time;
                 }
@@ -218,7 +218,7 @@ impl Rules {
 
         let is_planned = self.excuses.going_down.remove(&node);
         if !is_planned && !self.excuses.starving_watchdog.contains(&node) && !ended.is_empty() {
-            self.resets.push(Reset { node, ended });
+            self.resets.push(NodeReset { node, ended });
         }
     }
 
@@ -266,7 +266,7 @@ impl Rules {
             let Some(run) = guest.runs.values().next_back() else {
                 continue;
             };
-            let is_recent = |time: u64| time + RECENT_WRITE > now;
+            let is_recent = |time: u64| time + RECENT_WRITE_MILLIS > now;
             let node = run.node;
             ensure!(
                 !run.has_node_gone_down,
@@ -286,7 +286,7 @@ impl Rules {
     }
 
     /// Every block that has been acknowledged so far, and where it must be.
-    pub fn expected_blocks(&self) -> Expected {
+    pub fn expected_blocks(&self) -> ExpectedBlocks {
         let mut expected = Vec::new();
         for guest in self.guests.values() {
             let Some(run) = guest.runs.values().next_back() else {
@@ -309,7 +309,7 @@ impl Rules {
     /// Ends a round after the site has recovered. Fails if a node was reset or a guest restarted
     /// without need.
     pub fn end_round(&mut self, now: u64) -> Result<()> {
-        for Reset { node, ended } in std::mem::take(&mut self.resets) {
+        for NodeReset { node, ended } in std::mem::take(&mut self.resets) {
             let has_moved_with_shared_disk = |(id, run): &(u32, RunId)| {
                 let runs = &self.guests[id].runs;
                 !runs[run].is_local
@@ -343,12 +343,12 @@ impl Rules {
     }
 }
 
-impl Guest {
+impl GuestHistory {
     /// Rule 2. Records of different nodes arrive in any order, so each one is compared with all
     /// other runs.
-    fn check_runs_once(&mut self, record: &Record) -> Result<()> {
+    fn check_runs_once(&mut self, record: &TraceRecord) -> Result<()> {
         let id = record.guest;
-        let mut runs: Vec<(&RunId, &mut Run)> = self.runs.iter_mut().collect();
+        let mut runs: Vec<(&RunId, &mut GuestRun)> = self.runs.iter_mut().collect();
         for index in 1..runs.len() {
             let start = *runs[index].0;
             let new_node = runs[index].1.node;
@@ -365,7 +365,7 @@ impl Guest {
             );
             // The restored copy of a local guest has disks of its own, and the old copy may run to
             // shut down.
-            if **old_id == record.run && record.event == Event::Alive {
+            if **old_id == record.run && record.event == TraceEvent::Alive {
                 old.heartbeats_since_replaced += 1;
             }
             ensure!(
@@ -380,7 +380,7 @@ impl Guest {
     /// disk up.
     fn check_opened_disk(
         &mut self,
-        record: &Record,
+        record: &TraceRecord,
         disk: usize,
         writers: &[RunId],
         may_restore_from: impl Fn(usize) -> bool,
@@ -410,7 +410,7 @@ impl Guest {
 }
 
 /// Rule 1: no acknowledged block has been overwritten or deleted.
-pub fn check_disks(expected: &Expected, found: &Found) -> Result<()> {
+pub fn check_disks(expected: &ExpectedBlocks, found: &FoundBlocks) -> Result<()> {
     for (file, blocks) in expected {
         let is_there = |block: &Block| match file {
             Some(file) => found.get(file).is_some_and(|blocks| blocks.contains(block)),

@@ -16,7 +16,7 @@ const START_SPREAD: u32 = 50;
 
 /// The lengths of steps in seconds. They end before an election, before guests move, after that,
 /// and after MooseFS would give a write up by default.
-const LENGTHS: [(RangeInclusive<u32>, u32); 4] =
+const STEP_LENGTHS: [(RangeInclusive<u32>, u32); 4] =
     [(1..=12, 3), (13..=49, 4), (50..=110, 6), (200..=220, 1)];
 
 /// A daemon of a node.
@@ -35,7 +35,7 @@ pub enum Daemon {
 
 /// The daemons that the product starts again. Guests cannot survive the end of the mount, and
 /// pmxcfs needs a person.
-const RESTARTED: [Daemon; 7] = [
+const RESTARTED_DAEMONS: [Daemon; 7] = [
     Daemon::Elector,
     Daemon::FailoverManager,
     Daemon::Keepalived,
@@ -121,7 +121,7 @@ fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
         } else {
             rng.u32(0..=START_SPREAD)
         };
-        let length = weighted(rng, &LENGTHS);
+        let length = weighted(rng, &STEP_LENGTHS);
         let end = if action.lasts() {
             start + rng.u32(length)
         } else {
@@ -141,7 +141,7 @@ fn draw_action(rng: &mut Rng, nodes: usize) -> Action {
         rng.usize(0..nodes)
     };
     let other = (node + rng.usize(1..nodes)) % nodes;
-    let killed = RESTARTED[rng.usize(..RESTARTED.len())];
+    let killed = RESTARTED_DAEMONS[rng.usize(..RESTARTED_DAEMONS.len())];
     let hung = weighted(rng, &[(killed, 7), (Daemon::Pmxcfs, 1), (Daemon::Mount, 1)]);
     let host_of = |daemon| {
         if daemon == Daemon::MetadataServer {
@@ -242,7 +242,7 @@ impl Action {
         )
     }
 
-    fn switches_off(self) -> Option<usize> {
+    fn powers_off(self) -> Option<usize> {
         match self {
             Self::PowerCut(node)
             | Self::DeclareDead(node)
@@ -259,14 +259,13 @@ impl Action {
             (Self::Switch(_), Self::Switch(_))
             | (Self::SiteMaintenance(_), Self::SiteMaintenance(_)) => true,
             (Self::SitePowerCut, action) | (action, Self::SitePowerCut)
-                if action.switches_off().is_some() =>
+                if action.powers_off().is_some() =>
             {
                 true
             }
             _ => {
                 self == other
-                    || (self.switches_off().is_some()
-                        && self.switches_off() == other.switches_off())
+                    || (self.powers_off().is_some() && self.powers_off() == other.powers_off())
             }
         }
     }
@@ -328,7 +327,11 @@ mod tests {
             .map(|step| format!("{:?}", step.action.map_nodes(|_| 0)))
             .collect();
         // Without the daemons there are 21 kinds. Two daemons are only hung, never killed.
-        assert_eq!(kinds.len(), 21 + 2 * RESTARTED.len() + 2, "{kinds:#?}");
+        assert_eq!(
+            kinds.len(),
+            21 + 2 * RESTARTED_DAEMONS.len() + 2,
+            "{kinds:#?}"
+        );
     }
 
     #[test]
@@ -353,8 +356,7 @@ mod tests {
                     continue;
                 };
                 let powers_on = |other: &&Step| {
-                    other.action == Action::SitePowerCut
-                        || other.action.switches_off() == Some(dead)
+                    other.action == Action::SitePowerCut || other.action.powers_off() == Some(dead)
                 };
                 assert_eq!(round.steps.iter().filter(powers_on).count(), 1, "{round}");
             }

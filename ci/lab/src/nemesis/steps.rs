@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use super::observer::{Job, Observer};
+use super::observer::{NodeCommand, Observer};
 use super::rules::Excuses;
 use super::schedule::{Action, Daemon, Round, Step};
-use crate::rack::{NAMES, Traffic};
+use crate::rack::{NODE_NAMES, Traffic};
 
 /// How long commands may still take after the last step of a round should have ended.
-const COMMAND_LIMIT: Duration = Duration::from_mins(6);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(6);
 
 /// The pause before the operator repeats a command that must succeed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -27,13 +27,13 @@ const FREE_DISK: &str = "rm -f /filler && [ -e /run/sshd.pid ] && { [ -e /etc/pv
 const SHARED_GUEST: &str =
     "cd /etc/pve/local/qemu-server && grep -L ' local:' *.conf | head -1 | cut -d. -f1";
 
-enum Phase {
+enum StepPhase {
     Waiting,
     /// The step's command is running.
-    Beginning(Job),
+    Beginning(NodeCommand),
     InForce,
     /// The command that undoes it runs.
-    Ending(Job),
+    Ending(NodeCommand),
     /// That command has failed, and is repeated at this time.
     Retrying(Instant),
     Done,
@@ -41,7 +41,7 @@ enum Phase {
 
 struct RunningStep {
     step: Step,
-    phase: Phase,
+    phase: StepPhase,
     /// The boot that a reboot or a shutdown is about to end.
     ending_boot: Option<u32>,
     has_failed: bool,
@@ -57,25 +57,28 @@ pub fn run(observer: &mut Observer, round: &Round, master: usize) -> Result<bool
         let step = Step { action, ..*step };
         steps.push(RunningStep {
             step,
-            phase: Phase::Waiting,
+            phase: StepPhase::Waiting,
             ending_boot: None,
             has_failed: false,
         });
     }
 
     let start = Instant::now();
-    let limit = Duration::from_secs(round.seconds().into()) + COMMAND_LIMIT;
+    let limit = Duration::from_secs(round.seconds().into()) + COMMAND_TIMEOUT;
     observer.until(limit, |observer| {
         for step in &mut steps {
             step.advance(observer, start.elapsed().as_secs())?;
         }
         Ok(steps
             .iter()
-            .all(|step| matches!(step.phase, Phase::Done))
+            .all(|step| matches!(step.phase, StepPhase::Done))
             .then_some(()))
     })?;
 
-    if let Some(stuck) = steps.iter().find(|step| !matches!(step.phase, Phase::Done)) {
+    if let Some(stuck) = steps
+        .iter()
+        .find(|step| !matches!(step.phase, StepPhase::Done))
+    {
         bail!(
             "no recovery: {:?} does not end; the timeline has its commands",
             stuck.step.action
@@ -96,28 +99,30 @@ impl RunningStep {
     fn advance(&mut self, observer: &mut Observer, seconds: u64) -> Result<()> {
         let is_over = seconds >= u64::from(self.step.end) && !self.is_going_down(observer)?;
         match &mut self.phase {
-            Phase::Waiting if seconds >= u64::from(self.step.start) => {
+            StepPhase::Waiting if seconds >= u64::from(self.step.start) => {
                 self.phase = self.begin(observer)?;
             }
-            Phase::Beginning(job) => {
+            StepPhase::Beginning(job) => {
                 if let Some(has_succeeded) = finish(observer, job)? {
                     self.has_failed |= !has_succeeded;
-                    self.phase = Phase::InForce;
+                    self.phase = StepPhase::InForce;
                 }
             }
-            Phase::InForce if is_over => {
+            StepPhase::InForce if is_over => {
                 observer.log(&format!("END {:?}", self.step.action));
                 self.phase = self.end(observer)?;
             }
-            Phase::Ending(job) => match finish(observer, job)? {
-                Some(true) => self.phase = Phase::Done,
+            StepPhase::Ending(job) => match finish(observer, job)? {
+                Some(true) => self.phase = StepPhase::Done,
                 Some(false) => {
                     self.has_failed = true;
-                    self.phase = Phase::Retrying(Instant::now() + RETRY_PAUSE);
+                    self.phase = StepPhase::Retrying(Instant::now() + RETRY_PAUSE);
                 }
                 None => {}
             },
-            Phase::Retrying(time) if Instant::now() >= *time => self.phase = self.end(observer)?,
+            StepPhase::Retrying(time) if Instant::now() >= *time => {
+                self.phase = self.end(observer)?
+            }
             _ => {}
         }
         Ok(())
@@ -129,23 +134,23 @@ impl RunningStep {
             return Ok(false);
         };
         let server = &observer.rack.servers[node];
-        Ok(!self.has_failed && server.is_on()? && self.ending_boot == Some(server.boots()))
+        Ok(!self.has_failed && server.is_on()? && self.ending_boot == Some(server.boot_count()))
     }
 
-    fn begin(&mut self, observer: &mut Observer) -> Result<Phase> {
+    fn begin(&mut self, observer: &mut Observer) -> Result<StepPhase> {
         let rack = observer.rack;
         let action = self.step.action;
         observer.log(&format!("BEGIN {action:?}"));
-        excuse(&mut observer.rules.excuses, action, rack.servers.len());
+        add_excuses(&mut observer.rules.excuses, action, rack.servers.len());
 
         match action {
             Action::PowerCut(node) | Action::DeclareDead(node) => rack.servers[node].power_off()?,
             Action::SitePowerCut => rack
                 .servers
                 .iter()
-                .try_for_each(crate::rack::Server::power_off)?,
+                .try_for_each(crate::rack::RackServer::power_off)?,
             Action::Reboot(node) | Action::Shutdown(node) => {
-                self.ending_boot = Some(rack.servers[node].boots());
+                self.ending_boot = Some(rack.servers[node].boot_count());
             }
             Action::PullCable(node) => rack.servers[node].pull_cable()?,
             Action::Drop(traffic) => rack.drop_traffic(traffic)?,
@@ -153,14 +158,14 @@ impl RunningStep {
         }
 
         let Some((node, line)) = begin_command(action, rack.servers.len()) else {
-            return Ok(Phase::InForce);
+            return Ok(StepPhase::InForce);
         };
         Ok(observer
             .start(node, &line)?
-            .map_or(Phase::InForce, Phase::Beginning))
+            .map_or(StepPhase::InForce, StepPhase::Beginning))
     }
 
-    fn end(&self, observer: &mut Observer) -> Result<Phase> {
+    fn end(&self, observer: &mut Observer) -> Result<StepPhase> {
         let rack = observer.rack;
         let action = self.step.action;
         let power_on = |node: usize| {
@@ -181,16 +186,17 @@ impl RunningStep {
         }
 
         let Some((node, line)) = end_command(action) else {
-            return Ok(Phase::Done);
+            return Ok(StepPhase::Done);
         };
-        Ok(observer
-            .start(node, &line)?
-            .map_or(Phase::Retrying(Instant::now() + RETRY_PAUSE), Phase::Ending))
+        Ok(observer.start(node, &line)?.map_or(
+            StepPhase::Retrying(Instant::now() + RETRY_PAUSE),
+            StepPhase::Ending,
+        ))
     }
 }
 
 /// Logs a command that has ended, and returns whether it has succeeded.
-fn finish(observer: &Observer, job: &mut Job) -> Result<Option<bool>> {
+fn finish(observer: &Observer, job: &mut NodeCommand) -> Result<Option<bool>> {
     let Some(outcome) = job.outcome()? else {
         return Ok(None);
     };
@@ -209,7 +215,7 @@ fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
     Some(match action {
         Action::DeclareDead(node) => {
             // The command is refused while the node is still heard, or while there is no Master.
-            let name = NAMES[node];
+            let name = NODE_NAMES[node];
             (
                 (node + 1) % nodes,
                 format!(
@@ -238,7 +244,10 @@ fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
         Action::Backup(node) => (node, "vzdump -all -storage a_mfs -quiet".to_owned()),
         Action::Migrate(source, target) => (
             source,
-            format!("qm migrate $({SHARED_GUEST}) {} -online 1", NAMES[target]),
+            format!(
+                "qm migrate $({SHARED_GUEST}) {} -online 1",
+                NODE_NAMES[target]
+            ),
         ),
         Action::DoctorFix(node) => (node, "cias doctor --fix".to_owned()),
         Action::PowerCut(_) | Action::SitePowerCut | Action::PullCable(_) | Action::Drop(_) => {
@@ -283,7 +292,7 @@ fn process_ids(daemon: Daemon) -> &'static str {
     }
 }
 
-fn excuse(excuses: &mut Excuses, action: Action, nodes: usize) {
+fn add_excuses(excuses: &mut Excuses, action: Action, nodes: usize) {
     match action {
         Action::PowerCut(node)
         | Action::DeclareDead(node)

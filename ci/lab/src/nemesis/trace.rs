@@ -10,17 +10,17 @@ pub type RunId = u64;
 
 /// A line of a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct TraceRecord {
     /// Milliseconds since 1970. All nodes share one clock.
     pub time: u64,
     pub node: usize,
     pub guest: u32,
     pub run: RunId,
-    pub event: Event,
+    pub event: TraceEvent,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum TraceEvent {
     Alive,
     /// The guest has read a disk. `writers` has the run that wrote each block.
     Opened {
@@ -44,7 +44,7 @@ pub struct Block {
     pub run: RunId,
 }
 
-impl Record {
+impl TraceRecord {
     /// Reads a line of this node's trace.
     pub fn parse(node: usize, line: &str) -> Result<Self> {
         Self::parse_words(node, &mut line.split(' '))
@@ -52,26 +52,27 @@ impl Record {
     }
 
     fn parse_words<'a>(node: usize, words: &mut impl Iterator<Item = &'a str>) -> Result<Self> {
-        let time = next(words)?;
-        let guest = next(words)?;
-        let run = next(words)?;
+        let time = parse_next(words)?;
+        let guest = parse_next(words)?;
+        let run = parse_next(words)?;
         let event = match words.next() {
-            Some("alive") => Event::Alive,
-            Some("wrote") => Event::Wrote {
-                disk: next(words)?,
-                number: next(words)?,
+            Some("alive") => TraceEvent::Alive,
+            Some("wrote") => TraceEvent::Wrote {
+                disk: parse_next(words)?,
+                number: parse_next(words)?,
             },
-            Some("failed") => Event::Failed(words.collect::<Vec<_>>().join(" ")),
+            Some("failed") => TraceEvent::Failed(words.collect::<Vec<_>>().join(" ")),
             Some("opened") => {
-                let disk = next(words)?;
-                let path = next(words)?;
+                let disk = parse_next(words)?;
+                let path = parse_next(words)?;
                 let mut writers = Vec::new();
                 for stretch in words {
                     let mut parts = stretch.split(':');
-                    let (writer, count): (RunId, usize) = (next(&mut parts)?, next(&mut parts)?);
+                    let (writer, count): (RunId, usize) =
+                        (parse_next(&mut parts)?, parse_next(&mut parts)?);
                     writers.extend(std::iter::repeat_n(writer, count));
                 }
-                Event::Opened {
+                TraceEvent::Opened {
                     disk,
                     path,
                     writers,
@@ -96,15 +97,15 @@ impl Block {
     pub fn parse(text: &str) -> Result<Self> {
         let words = &mut text.split(' ').skip(1);
         Ok(Self {
-            guest: next(words)?,
-            disk: next(words)?,
-            number: next(words)?,
-            run: next(words)?,
+            guest: parse_next(words)?,
+            disk: parse_next(words)?,
+            number: parse_next(words)?,
+            run: parse_next(words)?,
         })
     }
 }
 
-fn next<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Result<T> {
+fn parse_next<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Result<T> {
     let word = words.next().context("a word is missing")?;
     word.parse()
         .ok()
@@ -117,15 +118,15 @@ mod tests {
 
     #[test]
     fn a_disk_is_listed_by_stretches_of_blocks() {
-        let event = Event::Opened {
+        let event = TraceEvent::Opened {
             disk: 1,
             path: "/mnt/d.raw".to_owned(),
             writers: vec![5, 5, 0, 7],
         };
-        let record = Record::parse(2, "20 101 9 opened 1 /mnt/d.raw 5:2 0:1 7:1").unwrap();
+        let record = TraceRecord::parse(2, "20 101 9 opened 1 /mnt/d.raw 5:2 0:1 7:1").unwrap();
         assert_eq!(
             record,
-            Record {
+            TraceRecord {
                 time: 20,
                 node: 2,
                 guest: 101,
@@ -144,7 +145,7 @@ mod tests {
             "20 101 9 wrote 0",
             "20 101 9 opened 0 /d 5",
         ] {
-            assert!(Record::parse(0, line).is_err(), "{line}");
+            assert!(TraceRecord::parse(0, line).is_err(), "{line}");
         }
     }
 }

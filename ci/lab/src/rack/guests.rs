@@ -57,18 +57,18 @@ impl Rack<'_> {
         }
 
         let config = config.join("\n");
-        self.holds(
+        self.wait_on(
             index,
             &format!("echo '{config}' >/etc/pve/local/qemu-server/{id}.conf"),
         )?;
         self.servers[index].run(&format!("qm start {id}"))?;
-        self.guest_writes(index, id)?;
-        self.all_know_that_it_runs(id)
+        self.wait_for_guest_writes(index, id)?;
+        self.wait_until_guest_known(id)
     }
 
     /// Waits until every node has a heartbeat with this guest, whichever of its lists that is in.
-    pub fn all_know_that_it_runs(&self, id: u32) -> Result<()> {
-        self.on_each(&format!(
+    pub fn wait_until_guest_known(&self, id: u32) -> Result<()> {
+        self.wait_on_each(&format!(
             "grep -E '\"(guests|local|pinned)\":\\[([0-9]+,)*{id}[],]' /run/cias/guard.json"
         ))
     }
@@ -83,9 +83,9 @@ impl Rack<'_> {
 
     /// Waits until such a guest writes more blocks on this server: it runs there, is not frozen,
     /// and its disks work.
-    pub fn guest_writes(&self, index: usize, id: u32) -> Result<()> {
-        let before = self.until(|| self.blocks_written(index, id))?;
-        self.until(|| {
+    pub fn wait_for_guest_writes(&self, index: usize, id: u32) -> Result<()> {
+        let before = self.retry(|| self.blocks_written(index, id))?;
+        self.retry(|| {
             // A round has a block for each disk, so three blocks show that all disks work.
             ensure!(
                 self.blocks_written(index, id)? >= before + 3,

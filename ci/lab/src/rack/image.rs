@@ -9,20 +9,20 @@ use cias_builder::formats::iso9660::IsoImage;
 use cias_host::runner::{Command, HostRunner, Runner};
 
 use crate::backends::container::WATCHDOG_SCRIPT;
-use crate::base::put;
+use crate::base::write_file;
 use crate::context::Lab;
-use crate::harness::unpack::unpack;
+use crate::harness::unpack::unpack_base_system;
 use crate::scenario::install_run;
 use crate::{cache, site, wait};
 
-const INSTALL: &str = include_str!("install.sh");
+const INSTALL_SCRIPT: &str = include_str!("install.sh");
 
 /// The directory with the disk `system`, a blank disk `data`, the site file and our package
 /// `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
     let directory = lab.directory.join("container");
-    let mut parts = install_run::of_installation(lab)?;
-    parts.extend([INSTALL, WATCHDOG_SCRIPT, include_str!("image.rs")].map(Vec::from));
+    let mut parts = install_run::installation_inputs(lab)?;
+    parts.extend([INSTALL_SCRIPT, WATCHDOG_SCRIPT, include_str!("image.rs")].map(Vec::from));
     cache::ensure(&directory, &parts, || {
         let iso = directory.join("cluster.iso");
         site::remaster(
@@ -41,11 +41,11 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
 /// our package there.
 pub fn install(iso: &Path, directory: &Path) -> Result<()> {
     let root = directory.join("root");
-    unpack(&IsoImage::open(iso)?, &root)?;
-    put(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG_SCRIPT)?;
+    unpack_base_system(&IsoImage::open(iso)?, &root)?;
+    write_file(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG_SCRIPT)?;
 
     let run = |command: Command| {
-        HostRunner::unrestricted().run(&command.timeout(wait::here(Duration::from_mins(10))))
+        HostRunner::unrestricted().run(&command.timeout(wait::scaled(Duration::from_mins(10))))
     };
     let shown = |path: &Path| path.display().to_string();
     run(Command::new("unshare").args([
@@ -59,7 +59,7 @@ pub fn install(iso: &Path, directory: &Path) -> Result<()> {
         &shown(&root),
         "bash",
         "-c",
-        INSTALL,
+        INSTALL_SCRIPT,
     ]))?;
     std::fs::copy(root.join("root/cias.deb"), directory.join("cias.deb"))?;
 

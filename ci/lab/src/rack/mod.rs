@@ -17,28 +17,28 @@ use toml_edit::{DocumentMut, value};
 
 pub use self::guests::{GUEST_TRACE, GuestDisks};
 pub use self::network::Traffic;
-pub use self::server::Server;
-use crate::net::Net;
-use crate::node_shell::GUARD;
+pub use self::server::RackServer;
+use crate::net::LabNetwork;
+use crate::node_shell::ELECTOR_PID;
 use crate::scenario::Lab;
-use crate::sink::Sink;
+use crate::sink::MessageSink;
 use crate::sink::smtp::{self, Mail};
 use crate::{cache, wait};
 
 /// The longest that anything may take.
-const LIMIT: Duration = Duration::from_mins(4);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// The lab's own address in the LAN, where the mail relay is.
-pub const RELAY: &str = crate::net::GATEWAY;
+pub const MAIL_RELAY: &str = crate::net::LAB_ADDRESS;
 
 /// The upstream router, which the lab stands in for.
-pub const UPSTREAM: &str = "192.168.56.1";
+pub const UPSTREAM_ROUTER: &str = "192.168.56.1";
 
 /// The address by which the lab stands for the internet, once a scenario adds it.
-pub const INTERNET: &str = "192.0.2.1";
+pub const INTERNET_ADDRESS: &str = "192.0.2.1";
 
 /// The names that the first nodes get, by the plan.
-pub const NAMES: [&str; 5] = [
+pub const NODE_NAMES: [&str; 5] = [
     "pve-rack-a-0-1",
     "pve-rack-a-1-1",
     "pve-rack-a-1-2",
@@ -48,10 +48,10 @@ pub const NAMES: [&str; 5] = [
 
 /// Servers on one segment.
 pub struct Rack<'n> {
-    /// The servers, in the order of [`NAMES`] once they are a cluster.
-    pub servers: Vec<Server<'n>>,
+    /// The servers, in the order of [`NODE_NAMES`] once they are a cluster.
+    pub servers: Vec<RackServer<'n>>,
     /// The segment.
-    pub net: &'n Net,
+    pub net: &'n LabNetwork,
     /// The site file that new servers get.
     pub site: DocumentMut,
     /// An earlier release has mounted `MooseFS`, which the doctor reports while a guest uses it.
@@ -59,22 +59,22 @@ pub struct Rack<'n> {
     lab: &'n Lab,
     name: &'n str,
     image: PathBuf,
-    mails: Sink<Mail>,
-    begin: Instant,
+    mail_sink: MessageSink<Mail>,
+    started_at: Instant,
 }
 
 impl<'n> Rack<'n> {
     /// An empty rack for the scenario `name`. The first server is the pinned founder.
-    pub fn new(lab: &'n Lab, net: &'n Net, name: &'n str) -> Result<Self> {
+    pub fn new(lab: &'n Lab, net: &'n LabNetwork, name: &'n str) -> Result<Self> {
         let image = image::ensure(lab)?;
         let mut site: DocumentMut = std::fs::read_to_string(image.join("site.toml"))?.parse()?;
         site["role"]["founder"]["serial"] = value("LAB-0");
         site["network"]["wan_address"] = value("192.168.56.101/24");
-        site["network"]["wan_gateway"] = value(UPSTREAM);
-        site["notify"]["relay"] = value(RELAY);
+        site["network"]["wan_gateway"] = value(UPSTREAM_ROUTER);
+        site["notify"]["relay"] = value(MAIL_RELAY);
         // Earlier releases do not have this section.
         if site.contains_key("power") {
-            site["power"]["targets"] = value(toml_edit::Array::from_iter([INTERNET]));
+            site["power"]["targets"] = value(toml_edit::Array::from_iter([INTERNET_ADDRESS]));
         }
         Self::with_site(lab, net, name, image, site)
     }
@@ -83,7 +83,7 @@ impl<'n> Rack<'n> {
     /// file.
     pub fn with_site(
         lab: &'n Lab,
-        net: &'n Net,
+        net: &'n LabNetwork,
         name: &'n str,
         image: PathBuf,
         site: DocumentMut,
@@ -97,15 +97,15 @@ impl<'n> Rack<'n> {
             lab,
             name,
             image,
-            mails: smtp::listen(net)?,
-            begin: Instant::now(),
+            mail_sink: smtp::listen(net)?,
+            started_at: Instant::now(),
         };
-        rack.address("add", UPSTREAM)?;
+        rack.change_lab_address("add", UPSTREAM_ROUTER)?;
         Ok(rack)
     }
 
     /// Runs `ip address add` or `ip address delete` for an address of the lab itself.
-    pub fn address(&self, verb: &str, address: &str) -> Result<()> {
+    pub fn change_lab_address(&self, verb: &str, address: &str) -> Result<()> {
         self.net
             .run(&Command::new("ip").args([
                 "address",
@@ -118,27 +118,27 @@ impl<'n> Rack<'n> {
     }
 
     /// Adds a server that was installed and never started.
-    pub fn add(&mut self) -> Result<&Server<'n>> {
+    pub fn add_server(&mut self) -> Result<&RackServer<'n>> {
         let disks = self.image.clone();
         let site = self.site.to_string();
-        let server = self.add_with(&disks)?;
-        server.put("/etc/cias/site.toml", 0o600, site)?;
+        let server = self.add_server_with_disks(&disks)?;
+        server.write_file("/etc/cias/site.toml", 0o600, site)?;
         Ok(server)
     }
 
     /// Adds a server with copies of the disks in this directory. The server gets the program of
     /// `--unpacked`, and the stand-ins that lie beside that.
-    fn add_with(&mut self, disks: &Path) -> Result<&Server<'n>> {
+    fn add_server_with_disks(&mut self, disks: &Path) -> Result<&RackServer<'n>> {
         let number = self.servers.len();
         let directory = self.lab.directory.join(format!("{}/{number}", self.name));
-        let server = Server::new(self.net, number, directory, disks)?;
+        let server = RackServer::new(self.net, number, directory, disks)?;
         if let Some(program) = &self.lab.unpacked {
             let read = |path: &Path| {
                 std::fs::read(path).with_context(|| format!("reading {}", path.display()))
             };
-            server.put("/usr/sbin/cias-firstboot", 0o755, read(program)?)?;
+            server.write_file("/usr/sbin/cias-firstboot", 0o755, read(program)?)?;
             if let Ok(standins) = read(&program.with_file_name("pve-standins")) {
-                server.put("/usr/bin/pve-standins", 0o755, standins)?;
+                server.write_file("/usr/bin/pve-standins", 0o755, standins)?;
             }
         }
         self.servers.push(server);
@@ -147,11 +147,11 @@ impl<'n> Rack<'n> {
 
     /// Powers new servers on until there are so many, and waits until all are done. Each gets its
     /// name before the next one starts.
-    pub fn fill(&mut self, count: usize) -> Result<()> {
+    pub fn grow_to(&mut self, count: usize) -> Result<()> {
         for index in self.servers.len()..count {
-            self.add()?.power_on()?;
+            self.add_server()?.power_on()?;
             // A join that finds no sshd on the founder pauses for half a minute.
-            self.holds(
+            self.wait_on(
                 index,
                 if index == 0 {
                     "[ -e /run/sshd.pid ]"
@@ -160,18 +160,18 @@ impl<'n> Rack<'n> {
                 },
             )?;
         }
-        self.are_done()
+        self.wait_until_done()
     }
 
-    fn are_done(&self) -> Result<()> {
-        self.on_each("grep ' /mnt/mfs ' /proc/mounts && cias status --json | grep '\"state\": \"done\"' || { cias status; false; }")
+    fn wait_until_done(&self) -> Result<()> {
+        self.wait_on_each("grep ' /mnt/mfs ' /proc/mounts && cias status --json | grep '\"state\": \"done\"' || { cias status; false; }")
     }
 
     /// Waits until a line succeeds on each server that is on.
-    pub fn on_each(&self, line: &str) -> Result<()> {
+    pub fn wait_on_each(&self, line: &str) -> Result<()> {
         for (index, server) in self.servers.iter().enumerate() {
             if server.is_on()? {
-                self.holds(index, line)?;
+                self.wait_on(index, line)?;
             }
         }
         Ok(())
@@ -182,39 +182,41 @@ impl<'n> Rack<'n> {
     pub fn edit_site(&self, line: &str) -> Result<()> {
         let mut daemons = Vec::new();
         for server in &self.servers {
-            daemons.push(server.run(&format!("echo {GUARD}"))?);
+            daemons.push(server.run(&format!("echo {ELECTOR_PID}"))?);
             server.run(line)?;
         }
         for (index, old) in daemons.iter().enumerate() {
-            self.holds(index, &format!("[ {GUARD} != {old} ]"))?;
+            self.wait_on(index, &format!("[ {ELECTOR_PID} != {old} ]"))?;
         }
 
         let count = self.servers.len();
-        self.on_each(&format!(
+        self.wait_on_each(&format!(
             r#"[ $(grep -o '"is_guarded":true' /run/cias/guard.json | wc -l) = {count} ]"#
         ))
     }
 
     /// Waits until the servers that are on are a cluster of so many, in which all vote and know
     /// each other's keys.
-    pub fn are_joined(&self, count: usize) -> Result<()> {
-        self.are_done()?;
-        self.on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
-        self.on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -o '<clusternode ' /etc/pve/cluster.conf | wc -l) = {count} ]"))
+    pub fn wait_until_joined(&self, count: usize) -> Result<()> {
+        self.wait_until_done()?;
+        self.wait_on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
+        self.wait_on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -o '<clusternode ' /etc/pve/cluster.conf | wc -l) = {count} ]"))
     }
 
-    /// Waits like [`Self::are_joined`], and then until the doctor finds nothing.
-    pub fn whole(&self, count: usize) -> Result<()> {
-        self.are_joined(count)?;
+    /// Waits like [`Self::wait_until_joined`], and then until the doctor finds nothing.
+    pub fn wait_until_healthy(&self, count: usize) -> Result<()> {
+        self.wait_until_joined(count)?;
         let running = self
             .servers
             .iter()
             .position(|server| server.is_on().is_ok_and(|is_on| is_on));
         let running = running.context("all servers are off")?;
-        self.until(|| {
+        self.retry(|| {
             let report = self.servers[running].run("cias doctor --patient 2>/dev/null; true")?;
-            let is_healthy =
-                !report.is_empty() && report.lines().all(|line| self.is_expected(line));
+            let is_healthy = !report.is_empty()
+                && report
+                    .lines()
+                    .all(|line| self.is_harmless_doctor_line(line));
             ensure!(is_healthy, "the doctor says:\n{report}");
             Ok(())
         })?;
@@ -223,18 +225,18 @@ impl<'n> Rack<'n> {
     }
 
     /// Whether the doctor of a healthy cluster may print this line.
-    fn is_expected(&self, line: &str) -> bool {
+    fn is_harmless_doctor_line(&self, line: &str) -> bool {
         // MooseFS takes up to five minutes to make the copies of a node that is gone.
         let is_copying = line.contains(" 0 of them none: MooseFS");
         let is_set_aside =
-            line.contains("cias revert") && self.count(&["has set the disks of guest"]) > 0;
+            line.contains("cias revert") && self.count_mails(&["has set the disks of guest"]) > 0;
         let is_old_mount = line.contains("mounted by an earlier release") && self.has_old_mounts;
         line.starts_with("nothing is wrong") || is_copying || is_set_aside || is_old_mount
     }
 
     /// Waits until `attempt` succeeds. After the timeout its last error is returned.
-    pub fn until<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-        let found = wait::until(LIMIT, || {
+    pub fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        let found = wait::until(WAIT_TIMEOUT, || {
             // This also boots the servers that have asked for a reboot.
             for server in &self.servers {
                 server.is_on()?;
@@ -251,13 +253,13 @@ impl<'n> Rack<'n> {
     }
 
     /// Waits until a line succeeds on a server.
-    pub fn holds(&self, index: usize, line: &str) -> Result<()> {
-        self.until(|| self.servers[index].run(line).map(drop))
+    pub fn wait_on(&self, index: usize, line: &str) -> Result<()> {
+        self.retry(|| self.servers[index].run(line).map(drop))
     }
 
     /// Waits until a server has switched itself off.
-    pub fn goes_off(&self, index: usize) -> Result<()> {
-        self.until(|| {
+    pub fn wait_until_off(&self, index: usize) -> Result<()> {
+        self.retry(|| {
             ensure!(!self.servers[index].is_on()?, "server {index} is still on");
             Ok(())
         })
@@ -265,7 +267,7 @@ impl<'n> Rack<'n> {
 
     /// All mails so far.
     pub fn mail_texts(&self) -> Vec<String> {
-        self.mails
+        self.mail_sink
             .received()
             .iter()
             .map(|mail| mail.text.clone())
@@ -273,8 +275,8 @@ impl<'n> Rack<'n> {
     }
 
     /// How many mails have each of `parts`.
-    pub fn count(&self, parts: &[&str]) -> usize {
-        self.mails
+    pub fn count_mails(&self, parts: &[&str]) -> usize {
+        self.mail_sink
             .received()
             .iter()
             .filter(|mail| parts.iter().all(|part| mail.text.contains(part)))
@@ -282,12 +284,12 @@ impl<'n> Rack<'n> {
     }
 
     /// Waits for a mail that has each of `parts`.
-    pub fn mails(&self, parts: &[&str]) -> Result<()> {
-        self.until(|| {
+    pub fn wait_for_mail(&self, parts: &[&str]) -> Result<()> {
+        self.retry(|| {
             ensure!(
-                self.count(parts) > 0,
+                self.count_mails(parts) > 0,
                 "found no mail with {parts:?} in {:#?}",
-                self.mails.received()
+                self.mail_sink.received()
             );
             Ok(())
         })
@@ -295,9 +297,9 @@ impl<'n> Rack<'n> {
 
     /// Runs a line as an administrator does, and prints its output and duration. The output must
     /// have each of `parts`.
-    pub fn show(&self, index: usize, line: &str, parts: &[&str]) -> Result<()> {
+    pub fn run_and_show(&self, index: usize, line: &str, parts: &[&str]) -> Result<()> {
         let begin = Instant::now();
-        let output = self.servers[index].ends(line, 0, parts)?;
+        let output = self.servers[index].run_expecting(line, 0, parts)?;
         self.note(&format!(
             "`{line}` took {:.1} s\n    {}",
             begin.elapsed().as_secs_f32(),
@@ -311,7 +313,7 @@ impl<'n> Rack<'n> {
         eprintln!(
             "lab: {}: at {} s: {what}",
             self.name,
-            self.begin.elapsed().as_secs()
+            self.started_at.elapsed().as_secs()
         );
     }
 }

@@ -25,7 +25,7 @@ pub enum Traffic {
     All,
 }
 
-const COROSYNC: &str = "ether type ip udp dport 5404-5405";
+const COROSYNC_MATCH: &str = "ether type ip udp dport 5404-5405";
 
 impl Rack<'_> {
     /// Makes the switch drop this traffic until [`Self::pass_traffic`].
@@ -39,14 +39,14 @@ impl Rack<'_> {
             Traffic::Between(sender, receiver) => {
                 vec![format!("{} {}", from(sender), to(receiver))]
             }
-            Traffic::Corosync => vec![COROSYNC.to_owned()],
+            Traffic::Corosync => vec![COROSYNC_MATCH.to_owned()],
             Traffic::CorosyncOf(index) => [from(index), to(index)]
-                .map(|port| format!("{port} {COROSYNC}"))
+                .map(|port| format!("{port} {COROSYNC_MATCH}"))
                 .into(),
             Traffic::All => vec![String::new()],
         };
 
-        let mut lines = vec![format!("table bridge {} {{", table(traffic))];
+        let mut lines = vec![format!("table bridge {} {{", table_name(traffic))];
         // The hooks `input` and `output` see the lab's own traffic, such as mail.
         for hook in ["input", "forward", "output"] {
             lines.push(format!(
@@ -65,7 +65,7 @@ impl Rack<'_> {
 
     /// Ends a fault of [`Self::drop_traffic`], if it is there. Other faults stay.
     pub fn pass_traffic(&self, traffic: Traffic) -> Result<()> {
-        let table = table(traffic);
+        let table = table_name(traffic);
         self.nft(&format!(
             "add table bridge {table}\ndelete table bridge {table}"
         ))
@@ -83,6 +83,6 @@ impl Rack<'_> {
 }
 
 /// Each fault has a table of its own.
-fn table(traffic: Traffic) -> String {
+fn table_name(traffic: Traffic) -> String {
     format!("drop_{traffic:?}").replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::{NAMES, Rack, Server};
+use super::{NODE_NAMES, Rack, RackServer};
 use crate::cache;
 
 impl Rack<'_> {
@@ -11,20 +11,20 @@ impl Rack<'_> {
     ///
     /// The disks are cached beside the image, for each site file. A new program of `--unpacked`
     /// does not invalidate them.
-    pub fn form(&mut self, count: usize) -> Result<()> {
+    pub fn form_cluster(&mut self, count: usize) -> Result<()> {
         let directory = self.image.join(format!(
             "formed-{count}-{}",
             cache::key(&[self.site.to_string().as_bytes()])
         ));
         let recipe = [include_str!("boot.sh"), include_str!("saved.rs")].map(Vec::from);
         cache::ensure(&directory, &recipe, || {
-            self.fill(count)?;
-            self.are_joined(count)?;
+            self.grow_to(count)?;
+            self.wait_until_joined(count)?;
 
             // What the founder wrote while it was alone would get its second copy only after
             // minutes.
             let rewrite_files = "for file in $(find /mnt/mfs -type f); do cp $file /run/file && dd if=/run/file of=$file conv=fsync";
-            self.holds(
+            self.wait_on(
                 0,
                 &format!(
                     "{rewrite_files} && mfsfileinfo $file | grep 'copy {}:' || exit; done",
@@ -34,21 +34,24 @@ impl Rack<'_> {
 
             self.note("formed");
             // In an orderly shutdown the Master would hand its role over.
-            self.servers.iter().rev().try_for_each(Server::power_off)?;
             self.servers
                 .iter()
-                .zip(NAMES)
+                .rev()
+                .try_for_each(RackServer::power_off)?;
+            self.servers
+                .iter()
+                .zip(NODE_NAMES)
                 .try_for_each(|(server, name)| server.save(&directory.join(name)))
         })?;
 
-        for name in &NAMES[self.servers.len()..count] {
-            self.add_with(&directory.join(name))?;
+        for name in &NODE_NAMES[self.servers.len()..count] {
+            self.add_server_with_disks(&directory.join(name))?;
         }
-        self.servers.iter().try_for_each(Server::power_on)?;
-        self.are_joined(count)?;
-        self.holds(
+        self.servers.iter().try_for_each(RackServer::power_on)?;
+        self.wait_until_joined(count)?;
+        self.wait_on(
             0,
-            &format!("cias status | grep '{} is the Master'", NAMES[0]),
+            &format!("cias status | grep '{} is the Master'", NODE_NAMES[0]),
         )?;
         self.note(&format!("a cluster of {count}"));
         Ok(())

@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::backends::container::{Container, ContainerKind};
-use crate::net::Net;
+use crate::net::LabNetwork;
 use crate::scenario::install_run;
 use crate::{base, cache, wait};
 
@@ -26,7 +26,7 @@ const CONTAINER_KIND: ContainerKind = ContainerKind {
 
 /// The prefix of every program on a server, which must not reach the host's clock, kernel or
 /// devices.
-const CONFINED: [&str; 7] = [
+const CONFINEMENT_PREFIX: [&str; 7] = [
     "setpriv",
     "--bounding-set",
     "-sys_time,-mknod,-sys_module,-sys_rawio,-syslog",
@@ -37,11 +37,11 @@ const CONFINED: [&str; 7] = [
 ];
 
 /// The image files of a server's two disks.
-const DISKS: [&str; 2] = ["system", "data"];
+const DISK_FILES: [&str; 2] = ["system", "data"];
 
 /// A whole server in a container. Dropping it cuts the power and keeps only the logs.
-pub struct Server<'n> {
-    net: &'n Net,
+pub struct RackServer<'n> {
+    net: &'n LabNetwork,
     number: usize,
     directory: PathBuf,
     /// `None` while the server is off.
@@ -50,10 +50,10 @@ pub struct Server<'n> {
     boots: Cell<u32>,
 }
 
-impl<'n> Server<'n> {
+impl<'n> RackServer<'n> {
     /// A server with copies of the disk images in the directory `disks`.
     pub(super) fn new(
-        net: &'n Net,
+        net: &'n LabNetwork,
         number: usize,
         directory: PathBuf,
         disks: &Path,
@@ -61,8 +61,8 @@ impl<'n> Server<'n> {
         for name in ["root", "changes"] {
             fs::create_dir_all(directory.join(name))?;
         }
-        for disk in DISKS {
-            install_run::copy(&disks.join(disk), &directory.join(disk))?;
+        for disk in DISK_FILES {
+            install_run::copy_sparse(&disks.join(disk), &directory.join(disk))?;
         }
 
         Ok(Self {
@@ -77,15 +77,15 @@ impl<'n> Server<'n> {
 
     /// Copies the disks into the directory `to`. The server must be off.
     pub(super) fn save(&self, to: &Path) -> Result<()> {
-        self.await_disks()?;
+        self.wait_until_disks_free()?;
         fs::create_dir_all(to)?;
-        DISKS
-            .iter()
-            .try_for_each(|disk| install_run::copy(&self.directory.join(disk), &to.join(disk)))
+        DISK_FILES.iter().try_for_each(|disk| {
+            install_run::copy_sparse(&self.directory.join(disk), &to.join(disk))
+        })
     }
 
     /// Waits until the kernel has let go of its disks.
-    fn await_disks(&self) -> Result<()> {
+    fn wait_until_disks_free(&self) -> Result<()> {
         let is_free = |disk| {
             let call = Command::new("losetup")
                 .arg("-j")
@@ -95,7 +95,7 @@ impl<'n> Server<'n> {
                 .is_ok_and(|output| output.stdout.is_empty())
         };
         wait::until(Duration::from_mins(1), || {
-            Ok(DISKS.into_iter().all(is_free).then_some(()))
+            Ok(DISK_FILES.into_iter().all(is_free).then_some(()))
         })?
         .with_context(|| format!("the disks of server {} stay in use", self.number))
     }
@@ -106,24 +106,26 @@ impl<'n> Server<'n> {
     }
 
     /// Writes a file on the server: at once if it is on, otherwise at its next boot.
-    pub fn put(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
-        let root = self.init().map_or(self.directory.join("changes"), |init| {
-            format!("/proc/{init}/root").into()
-        });
-        base::put(&root, path, mode, content)
+    pub fn write_file(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
+        let root = self
+            .init_process()
+            .map_or(self.directory.join("changes"), |init| {
+                format!("/proc/{init}/root").into()
+            });
+        base::write_file(&root, path, mode, content)
     }
 
     /// Boots the server, and waits until init runs.
     pub fn power_on(&self) -> Result<()> {
-        self.await_disks()?;
+        self.wait_until_disks_free()?;
         // The kernel may have removed it already.
-        let _ = self.net.untap(&self.port());
+        let _ = self.net.remove_port(&self.port());
 
         let mut boot_command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
         boot_command
             .arg(&self.directory)
             .args([&self.number.to_string(), self.net.name()])
-            .args(CONFINED)
+            .args(CONFINEMENT_PREFIX)
             // Otherwise init mounts the kernel's own /sys over ours, to look for a policy.
             .args(["SELINUX_INIT=YES", "/sbin/init"])
             .stdin(Stdio::null());
@@ -131,7 +133,7 @@ impl<'n> Server<'n> {
             .replace(Some(Container::start(&mut boot_command)?));
         self.boots.set(self.boots.get() + 1);
 
-        wait::until(Duration::from_mins(1), || Ok(self.init()))?
+        wait::until(Duration::from_mins(1), || Ok(self.init_process()))?
             .with_context(|| format!("it does not boot: {}", self.console()))?;
         if self.is_cable_pulled.get() {
             self.pull_cable()
@@ -141,7 +143,7 @@ impl<'n> Server<'n> {
     }
 
     /// How often the server has booted. A reset is only noticed by [`Self::is_on`].
-    pub fn boots(&self) -> u32 {
+    pub fn boot_count(&self) -> u32 {
         self.boots.get()
     }
 
@@ -158,32 +160,32 @@ impl<'n> Server<'n> {
     }
 
     fn update_link(&self) -> Result<()> {
-        let result = self.net.link(&self.port(), !self.is_cable_pulled.get());
+        let result = self.net.set_link(&self.port(), !self.is_cable_pulled.get());
         // A server that is off has no port.
-        if self.init().is_some() {
+        if self.init_process().is_some() {
             result
         } else {
             Ok(())
         }
     }
 
-    fn first(&self) -> Option<Pid> {
+    fn first_process(&self) -> Option<Pid> {
         self.running.borrow().as_ref()?.first_process()
     }
 
     /// The first process, once it has become init. Until then it still sees the host's files.
-    fn init(&self) -> Option<Pid> {
-        self.first().filter(|first| {
+    fn init_process(&self) -> Option<Pid> {
+        self.first_process().filter(|first| {
             fs::read_to_string(format!("/proc/{first}/comm")).is_ok_and(|name| name == "init\n")
         })
     }
 
     /// Cuts its power. What its programs wrote stays, unlike on a real disk.
     pub fn power_off(&self) -> Result<()> {
-        if let Some(first) = self.first() {
+        if let Some(first) = self.first_process() {
             // The port goes first, so that the other servers hear nothing more. It may be gone
             // already.
-            let _ = self.net.untap(&self.port());
+            let _ = self.net.remove_port(&self.port());
             kill(first, Signal::SIGKILL)?;
         }
 
@@ -220,7 +222,7 @@ impl<'n> Server<'n> {
 
     /// The host's path of a file on the server, while that is on.
     pub fn path(&self, path: &str) -> Option<PathBuf> {
-        self.init()
+        self.init_process()
             .map(|init| format!("/proc/{init}/root{path}").into())
     }
 
@@ -228,15 +230,15 @@ impl<'n> Server<'n> {
     pub fn output(&self, line: &str) -> Result<Output> {
         HostRunner::unrestricted().output(
             &self
-                .shell(line)?
-                .timeout(wait::here(Duration::from_mins(12))),
+                .shell_command(line)?
+                .timeout(wait::scaled(Duration::from_mins(12))),
         )
     }
 
     /// Starts a line in root's shell, unless the server is off. All that it prints goes to
     /// `output`.
     pub fn spawn(&self, line: &str, output: File) -> Result<Option<Child>> {
-        let Ok(shell) = self.shell(line) else {
+        let Ok(shell) = self.shell_command(line) else {
             return Ok(None);
         };
         let mut command = process::Command::new(shell.program());
@@ -248,19 +250,19 @@ impl<'n> Server<'n> {
         Ok(Some(command.spawn()?))
     }
 
-    fn shell(&self, line: &str) -> Result<Command> {
+    fn shell_command(&self, line: &str) -> Result<Command> {
         let init = self
-            .init()
+            .init_process()
             .with_context(|| format!("server {} is off", self.number))?;
         Ok(CONTAINER_KIND
             .enter_command(init)
-            .args(CONFINED)
+            .args(CONFINEMENT_PREFIX)
             .args(["bash", "-c", line]))
     }
 
     /// Runs a line that must end with `code` and print each of `parts`. Returns all that it
     /// printed.
-    pub fn ends(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
+    pub fn run_expecting(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
         let output = self.output(line)?;
         let printed = output.stderr + &output.stdout;
         ensure!(
@@ -274,11 +276,11 @@ impl<'n> Server<'n> {
 
     /// Runs a line that must succeed, and returns all that it printed.
     pub fn run(&self, line: &str) -> Result<String> {
-        self.ends(line, 0, &[])
+        self.run_expecting(line, 0, &[])
     }
 }
 
-impl Drop for Server<'_> {
+impl Drop for RackServer<'_> {
     /// Copies the logs out of the system disk, and removes the disks.
     fn drop(&mut self) {
         let logs = format!("rdump /var/log {}", self.directory.display());
@@ -289,7 +291,7 @@ impl Drop for Server<'_> {
             .power_off()
             .and_then(|()| HostRunner::unrestricted().run(&copy));
         if let Err(error) = ended.and_then(|_| {
-            DISKS
+            DISK_FILES
                 .iter()
                 .try_for_each(|disk| cache::remove(&self.directory.join(disk)))
         }) {

@@ -8,26 +8,26 @@ use anyhow::{Context, Result};
 use nix::unistd::{Whence, lseek};
 use sha2::{Digest, Sha256};
 
-use super::install_run::{BOOT, InstallRun};
-use crate::guest::Guest;
-use crate::site::PASSWORD;
+use super::install_run::{BOOT_TIMEOUT, InstallRun};
+use crate::guest::QemuGuest;
+use crate::site::ROOT_PASSWORD;
 
 /// Waits until the first boot has done its work: the node answers and reports that it is done.
-pub fn settled(run: &InstallRun, guest: &mut Guest) -> Result<()> {
-    guest.wait("status done over ssh", BOOT, |_| {
+pub fn wait_until_done(run: &InstallRun, guest: &mut QemuGuest) -> Result<()> {
+    guest.wait_until("status done over ssh", BOOT_TIMEOUT, |_| {
         Ok(run.node().is_done()?.then_some(()))
     })
 }
 
 /// Logs in as a person would, on the serial console, with the site's password.
-pub fn password_login(guest: &mut Guest) -> Result<()> {
+pub fn password_login(guest: &mut QemuGuest) -> Result<()> {
     guest.send("\nroot\n")?;
-    guest.wait_for("Password: ", BOOT)?;
-    guest.send(&format!("{PASSWORD}\n"))?;
-    guest.wait_for("~# ", BOOT)?;
+    guest.wait_for("Password: ", BOOT_TIMEOUT)?;
+    guest.send(&format!("{ROOT_PASSWORD}\n"))?;
+    guest.wait_for("~# ", BOOT_TIMEOUT)?;
     // The console echoes the question, so the answer must differ from it.
     guest.send("echo LAB-$((6 * 7))\n")?;
-    guest.wait_for("LAB-42", BOOT)
+    guest.wait_for("LAB-42", BOOT_TIMEOUT)
 }
 
 /// A hash that changes with every byte of a file: SHA-256 over all pieces that are not all zero,
@@ -37,12 +37,12 @@ pub fn fingerprint(path: &Path) -> Result<String> {
         let mut hash = Sha256::new();
         let mut file = File::open(path)?;
         let size = i64::try_from(file.metadata()?.len())?;
-        let mut piece = vec![0; PIECE];
+        let mut piece = vec![0; PIECE_BYTES];
         let mut at = 0;
 
         // lseek fails with ENXIO when there is no more data behind `at`.
         while let Ok(data) = lseek(&file, at, Whence::SeekData) {
-            let start = data - data % i64::try_from(PIECE)?;
+            let start = data - data % i64::try_from(PIECE_BYTES)?;
             file.seek(SeekFrom::Start(u64::try_from(start)?))?;
             let mut length = 0;
             loop {
@@ -57,7 +57,7 @@ pub fn fingerprint(path: &Path) -> Result<String> {
                 hash.update(start.to_le_bytes());
                 hash.update(&piece[..length]);
             }
-            at = start + i64::try_from(PIECE)?;
+            at = start + i64::try_from(PIECE_BYTES)?;
         }
 
         hash.update(size.to_le_bytes());
@@ -67,7 +67,7 @@ pub fn fingerprint(path: &Path) -> Result<String> {
 }
 
 /// How many bytes of a disk are read at a time.
-const PIECE: usize = 1 << 20;
+const PIECE_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {

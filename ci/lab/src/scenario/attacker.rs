@@ -11,33 +11,33 @@ use cias_election::founder::{MachineId, Nonce};
 use cias_firstboot::state::runtime::RuntimeStatus;
 
 use super::Lab;
-use super::fleet::{Fleet, Template};
-use super::install_run::PHASES;
-use super::intruder::{self, Keys};
-use super::snapshots::{self, NODES};
-use crate::phases::Phases;
+use super::fleet::{DiskTemplate, Fleet};
+use super::install_run::PHASES_FILE;
+use super::intruder::{self, IntruderKeys};
+use super::snapshots::{self, NODE_ADDRESSES};
+use crate::phases::PhaseTimes;
 
 /// Pause between two bursts of frames.
-const PAUSE: Duration = Duration::from_millis(40);
+const BURST_PAUSE: Duration = Duration::from_millis(40);
 
 /// How many frames are recorded for replays.
-const KEPT: usize = 500;
+const MAX_RECORDED_FRAMES: usize = 500;
 
 /// Where the site's tag is in a frame (docs/cluster.md).
-const TAG: std::ops::Range<usize> = 8..16;
+const TAG_BYTES: std::ops::Range<usize> = 8..16;
 
 /// Where the id of a frame's sender and the frame's number are.
-const SENDER: std::ops::Range<usize> = 16..32;
-const NUMBER: std::ops::Range<usize> = 32..40;
+const SENDER_BYTES: std::ops::Range<usize> = 16..32;
+const NONCE_BYTES: std::ops::Range<usize> = 32..40;
 
 /// The machine id that the stranger claims.
 const STRANGER: MachineId = MachineId([0xee; 16]);
 
 /// Recordings, forgeries, floods and a false Master keep nobody out and let nobody in.
 pub fn attacker(lab: &Lab) -> Result<()> {
-    let mut fleet = snapshots::founder(lab, "attacker")?;
-    fleet.add(&Template::unpinned(lab)?)?;
-    let keys = Keys::make(lab, &fleet.directory)?;
+    let mut fleet = snapshots::saved_founder(lab, "attacker")?;
+    fleet.add(&DiskTemplate::unpinned(lab)?)?;
+    let keys = IntruderKeys::make(lab, &fleet.directory)?;
     let link = fleet
         .net
         .enter(|| EthernetLink::open("lan"))?
@@ -46,7 +46,7 @@ pub fn attacker(lab: &Lab) -> Result<()> {
     let stop = AtomicBool::new(false);
     let sent = std::thread::scope(|scope| {
         let attack = scope.spawn(|| attack(&link, &stop));
-        let result = settle(&fleet, &keys);
+        let result = join_under_attack(&fleet, &keys);
         stop.store(true, Ordering::Relaxed);
         let sent = attack
             .join()
@@ -57,17 +57,17 @@ pub fn attacker(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn settle(fleet: &Fleet, keys: &Keys) -> Result<()> {
+fn join_under_attack(fleet: &Fleet, keys: &IntruderKeys) -> Result<()> {
     let mut guests = fleet.start(0..2)?;
-    let mut phases = Phases::begin();
-    intruder::is_kept_out(fleet, keys, NODES[0])?;
+    let mut phases = PhaseTimes::begin();
+    intruder::assert_kept_out(fleet, keys, NODE_ADDRESSES[0])?;
     phases.note("nobody got in");
-    snapshots::joined(fleet, &mut guests, &NODES[..2], &mut phases)?;
-    snapshots::whole(fleet, &NODES[..2])?;
-    intruder::is_kept_out(fleet, keys, NODES[0])?;
+    snapshots::wait_until_joined(fleet, &mut guests, &NODE_ADDRESSES[..2], &mut phases)?;
+    snapshots::assert_cluster_complete(fleet, &NODE_ADDRESSES[..2])?;
+    intruder::assert_kept_out(fleet, keys, NODE_ADDRESSES[0])?;
 
-    for (address, wanted) in NODES.iter().zip(["serving", "member"]) {
-        let text = fleet.node(address).ask("cat /run/cias/agent.json")?;
+    for (address, wanted) in NODE_ADDRESSES.iter().zip(["serving", "member"]) {
+        let text = fleet.node(address).run("cat /run/cias/agent.json")?;
         let status: RuntimeStatus =
             serde_json::from_str(&text).context("reading what the agent says")?;
         let dropped = status.dropped;
@@ -84,7 +84,7 @@ fn settle(fleet: &Fleet, keys: &Keys) -> Result<()> {
             "{address}: found {status:?}, wanted the other node alone to be heard"
         );
     }
-    phases.end(&fleet.directory.join(PHASES))
+    phases.print_and_save(&fleet.directory.join(PHASES_FILE))
 }
 
 /// Sends what a stranger without the key can, until `stop` is set. Returns the number of frames.
@@ -94,7 +94,7 @@ fn attack(link: &EthernetLink, stop: &AtomicBool) -> Result<u64> {
     let mut count = 0_u64;
     while !stop.load(Ordering::Relaxed) {
         while let ReceiveOutcome::Frame(frame) = link.receive()? {
-            if recorded.len() < KEPT {
+            if recorded.len() < MAX_RECORDED_FRAMES {
                 recorded.push(frame);
             }
         }
@@ -107,7 +107,7 @@ fn attack(link: &EthernetLink, stop: &AtomicBool) -> Result<u64> {
         }
         count += burst.len() as u64;
         // A flood without pauses would only show how fast the lab is.
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(BURST_PAUSE);
     }
     Ok(count)
 }
@@ -133,10 +133,10 @@ fn burst(codec: &FrameCodec, recorded: Option<Vec<u8>>, number: u64) -> Result<V
     // would.
     let heard =
         |range: std::ops::Range<usize>| recorded.as_ref().and_then(|recorded| recorded.get(range));
-    let to = heard(SENDER)
+    let to = heard(SENDER_BYTES)
         .and_then(|bytes| bytes.try_into().ok())
         .map_or(STRANGER, MachineId);
-    let echo = heard(NUMBER)
+    let echo = heard(NONCE_BYTES)
         .and_then(|bytes| bytes.try_into().ok())
         .map_or(nonce, |bytes| Nonce(u64::from_be_bytes(bytes)));
     let offer = FrameBody::Offer(IdentityOffer {
@@ -160,16 +160,16 @@ fn burst(codec: &FrameCodec, recorded: Option<Vec<u8>>, number: u64) -> Result<V
             nonce,
             body,
         })?;
-        if let Some(tag) = heard(TAG) {
+        if let Some(tag) = heard(TAG_BYTES) {
             let mut forged = frame.clone();
-            forged[TAG].copy_from_slice(tag);
+            forged[TAG_BYTES].copy_from_slice(tag);
             frames.push(forged);
         }
         frames.push(frame);
     }
     if let Some(whole) = recorded {
         let mut changed = whole.clone();
-        if let Some(byte) = changed.get_mut(TAG.end + 20) {
+        if let Some(byte) = changed.get_mut(TAG_BYTES.end + 20) {
             *byte ^= 1;
         }
         frames.extend([whole[..whole.len() / 2].to_vec(), changed, whole]);

@@ -2,28 +2,28 @@
 
 use anyhow::Result;
 
-use super::install_run::{BOOT, InstallRun};
+use super::install_run::{BOOT_TIMEOUT, InstallRun};
 use super::{Lab, asserts};
 
 /// From a standalone node to a cluster of one, as `pvecm create` leaves it.
-pub fn of_one(lab: &Lab) -> Result<()> {
+pub fn cluster_of_one(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "cluster-of-one")?;
     let mut guest = run.boot()?;
-    asserts::settled(&run, &mut guest)?;
+    asserts::wait_until_done(&run, &mut guest)?;
 
     let node = run.node();
-    node.contains("cat /etc/pve/user.cfg", "user:root@pam:1:")?;
-    node.ask("pvecm create DLLL-CIAS </dev/null")?;
-    guest.wait("quorum of a cluster of one", BOOT, |_| {
+    node.assert_output_contains("cat /etc/pve/user.cfg", "user:root@pam:1:")?;
+    node.run("pvecm create DLLL-CIAS </dev/null")?;
+    guest.wait_until("quorum of a cluster of one", BOOT_TIMEOUT, |_| {
         let node = run.node();
         Ok(node
-            .ask("cat /etc/pve/.members")?
+            .run("cat /etc/pve/.members")?
             .contains("\"quorate\": 1")
             .then_some(()))
     })?;
 
     let node = run.node();
-    node.contains("cman_tool status", "Quorum: 1")?;
-    node.contains("corosync-cmapctl runtime.members.", "joined")?;
-    node.equals("mkdir /etc/pve/priv/lock/x && ls /etc/pve/priv/lock", "x")
+    node.assert_output_contains("cman_tool status", "Quorum: 1")?;
+    node.assert_output_contains("corosync-cmapctl runtime.members.", "joined")?;
+    node.assert_output("mkdir /etc/pve/priv/lock/x && ls /etc/pve/priv/lock", "x")
 }

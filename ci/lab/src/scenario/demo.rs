@@ -9,20 +9,20 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::DocumentMut;
 
 use super::Lab;
-use super::fleet::{Fleet, Template};
+use super::fleet::{DiskTemplate, Fleet};
 use super::install_run::{InstallRun, disk};
-use super::readme::{self, Built, READ_AND_WRITE, WRITE_FILE};
-use super::services_snapshots::{self, MEMORY, VIP};
-use super::snapshots::{self, NODES};
+use super::readme::{self, READ_AND_WRITE, ReadmeResult, WRITE_FILE};
+use super::services_snapshots::{self, SERVICES_MEMORY_MIB, VIP};
+use super::snapshots::{self, NODE_ADDRESSES};
 use crate::machine::has_kvm;
-use crate::phases::Phases;
-use crate::site::{self, SYSTEM};
+use crate::phases::PhaseTimes;
+use crate::site::{self, SYSTEM_DISK_SERIAL};
 use crate::terminal::final_screen;
 
 const NAME: &str = "demo";
 
 /// What an administrator looks at.
-const STATUS: &str = "cias status && df -h /mnt/mfs";
+const SHOW_STATUS: &str = "cias status && df -h /mnt/mfs";
 
 /// Runs the demo, and prints what a user would see.
 pub fn demo(lab: &Lab) -> Result<()> {
@@ -31,19 +31,24 @@ pub fn demo(lab: &Lab) -> Result<()> {
 
     open_iso_to_lab(lab, &built)?;
     let template = install(lab, built)?;
-    let fleet = Fleet::new(lab, NAME, &template, NODES.len())?;
-    let mut guests = fleet.start(0..NODES.len())?;
-    services_snapshots::up(&fleet, &mut guests, &NODES, &mut Phases::begin())?;
+    let fleet = Fleet::new(lab, NAME, &template, NODE_ADDRESSES.len())?;
+    let mut guests = fleet.start(0..NODE_ADDRESSES.len())?;
+    services_snapshots::wait_until_services_up(
+        &fleet,
+        &mut guests,
+        &NODE_ADDRESSES,
+        &mut PhaseTimes::begin(),
+    )?;
 
-    let [master, others @ ..] = NODES;
-    snapshots::holds(
+    let [master, others @ ..] = NODE_ADDRESSES;
+    snapshots::wait_for_condition(
         &fleet,
         &mut guests,
         master,
         "cias status | grep -q '3 of 3 voter'",
         "vote of all nodes",
     )?;
-    snapshots::holds(
+    snapshots::wait_for_condition(
         &fleet,
         &mut guests,
         master,
@@ -51,7 +56,7 @@ pub fn demo(lab: &Lab) -> Result<()> {
         "file with two copies",
     )?;
     for address in others {
-        snapshots::holds(
+        snapshots::wait_for_condition(
             &fleet,
             &mut guests,
             address,
@@ -61,12 +66,12 @@ pub fn demo(lab: &Lab) -> Result<()> {
     }
     println!(
         "{}\n\nThe Master loses power.\n",
-        fleet.node(master).ask(STATUS)?
+        fleet.node(master).run(SHOW_STATUS)?
     );
-    drop(guests.remove(fleet.at(master)?));
+    drop(guests.remove(fleet.index_of(master)?));
 
     for address in others {
-        snapshots::holds(
+        snapshots::wait_for_condition(
             &fleet,
             &mut guests,
             address,
@@ -74,14 +79,14 @@ pub fn demo(lab: &Lab) -> Result<()> {
             "node that reads and writes again",
         )?;
     }
-    println!("{}", fleet.node(others[0]).ask(STATUS)?);
+    println!("{}", fleet.node(others[0]).run(SHOW_STATUS)?);
     println!("\nAnother node answers at {VIP}, and the file on /mnt/mfs is whole.");
     Ok(())
 }
 
 /// Puts the site with the lab's changes on the ISO. That must precede the installation, which is
 /// what gives root its ssh keys.
-fn open_iso_to_lab(lab: &Lab, built: &Built) -> Result<()> {
+fn open_iso_to_lab(lab: &Lab, built: &ReadmeResult) -> Result<()> {
     let file = &built.site.file;
     let mut site: DocumentMut = std::fs::read_to_string(file)?.parse()?;
     site::open_to_lab(&mut site, &built.site.key)?;
@@ -100,13 +105,13 @@ fn open_iso_to_lab(lab: &Lab, built: &Built) -> Result<()> {
 
 /// Installs one server that has two blank disks. To save time, all three nodes boot copies of its
 /// system disk.
-fn install(lab: &Lab, built: Built) -> Result<Template> {
+fn install(lab: &Lab, built: ReadmeResult) -> Result<DiskTemplate> {
     let directory = lab.directory.join(NAME);
     let disks = vec![
         disk(&directory, "LARGE", 40, false)?,
-        disk(&directory, SYSTEM, 8, true)?,
+        disk(&directory, SYSTEM_DISK_SERIAL, 8, true)?,
     ];
-    let mut run = InstallRun::of_iso(lab, NAME, built.site, built.iso, disks)?;
+    let mut run = InstallRun::from_iso(lab, NAME, built.site, built.iso, disks)?;
     run.machine.uses_kvm = has_kvm();
     eprintln!(
         "lab: the servers run {}",
@@ -118,9 +123,9 @@ fn install(lab: &Lab, built: Built) -> Result<Template> {
     );
     run.install()?;
 
-    let system_disk = run.disk(SYSTEM)?;
-    let template =
-        Template::of_disk(lab, system_disk.to_owned(), run.site.key.clone()).with_memory(MEMORY);
+    let system_disk = run.disk_image(SYSTEM_DISK_SERIAL)?;
+    let template = DiskTemplate::from_disk(lab, system_disk.to_owned(), run.site.key.clone())
+        .with_memory(SERVICES_MEMORY_MIB);
     Ok(if run.machine.uses_kvm {
         template.with_kvm()
     } else {

@@ -10,26 +10,26 @@ use toml_edit::DocumentMut;
 
 use super::{Lab, install_run};
 use crate::cache;
-use crate::guest::{Guest, Start};
-use crate::harness::ssh_node::Node;
-use crate::machine::{Disk, Fault, Machine, OVERLAY};
-use crate::net::Net;
-use crate::site::{LabSite, SYSTEM};
+use crate::guest::{BootSource, QemuGuest};
+use crate::harness::ssh_node::SshNode;
+use crate::machine::{DiskFault, OVERLAY_FORMAT, ServerHardware, VirtualDisk};
+use crate::net::LabNetwork;
+use crate::site::{LabSite, SYSTEM_DISK_SERIAL};
 use crate::slow_motion::SlowMotion;
-use crate::volume::Inside;
+use crate::volume::FileInImage;
 
 /// The site's file on an installed node.
-pub const SITE: &str = "/etc/cias/site.toml";
+pub const SITE_FILE: &str = "/etc/cias/site.toml";
 
 /// Serial number of the one data disk of each server, and its size in GiB.
-const DATA: (&str, u32) = ("DATA1", 1);
+const DATA_DISK: (&str, u32) = ("DATA1", 1);
 
 /// Memory of a server in MiB: enough for Proxmox VE's stand-ins and corosync, but not for
 /// `MooseFS`.
-const MEMORY: u32 = 768;
+const DEFAULT_MEMORY_MIB: u32 = 768;
 
 /// What the servers of a fleet and their saved states are made from, besides the installation.
-const RECIPE: [&str; 3] = [
+const RECIPE_SOURCES: [&str; 3] = [
     include_str!("fleet.rs"),
     include_str!("snapshots.rs"),
     include_str!("services_snapshots.rs"),
@@ -37,7 +37,7 @@ const RECIPE: [&str; 3] = [
 
 /// An installed system disk, from which servers are made.
 #[derive(Clone, Debug)]
-pub struct Template {
+pub struct DiskTemplate {
     /// The disk image, which is no longer written to.
     image: PathBuf,
     /// The key for root on its nodes.
@@ -45,52 +45,58 @@ pub struct Template {
     /// Memory of each server in MiB.
     memory: u32,
     /// Limit on each server's processor time, in percent of one processor.
-    processor: Option<u8>,
+    cpu_percent: Option<u8>,
     /// How much slower than real time each server's clocks run, if they do.
     slow_motion: Option<SlowMotion>,
     /// Do the servers run with KVM?
     uses_kvm: bool,
 }
 
-impl Template {
+impl DiskTemplate {
     /// An installation of the lab's site, without a pinned founder.
     pub fn unpinned(lab: &Lab) -> Result<Self> {
-        Self::changed(lab, "unpinned", unpin)
+        Self::with_site_change(lab, "unpinned", unpin_founder)
     }
 
     /// An installation of the lab's site whose file `change` has changed; each change needs its own
     /// `name`.
-    pub fn changed(lab: &Lab, name: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<Self> {
-        let installed = install_run::installation(lab)?;
+    pub fn with_site_change(
+        lab: &Lab,
+        name: &str,
+        change: impl FnOnce(&mut DocumentMut),
+    ) -> Result<Self> {
+        let installed = install_run::ensure_installation(lab)?;
         let directory = lab.directory.join(name);
-        let image = directory.join(format!("{SYSTEM}.raw"));
-        let original = installed.join(format!("{SYSTEM}.raw"));
+        let image = directory.join(format!("{SYSTEM_DISK_SERIAL}.raw"));
+        let original = installed.join(format!("{SYSTEM_DISK_SERIAL}.raw"));
 
-        let text = Inside::find(&original, SITE)?.read()?;
-        let mut document: DocumentMut = text.parse().with_context(|| format!("parsing {SITE}"))?;
+        let text = FileInImage::find(&original, SITE_FILE)?.read()?;
+        let mut document: DocumentMut = text
+            .parse()
+            .with_context(|| format!("parsing {SITE_FILE}"))?;
         change(&mut document);
         let text = document.to_string();
 
-        let mut parts = install_run::of_installation(lab)?;
+        let mut parts = install_run::installation_inputs(lab)?;
         // Every installation has a site with new keys, so this text also tells one installation
         // from another.
         parts.push(text.clone().into_bytes());
         cache::ensure(&directory, &parts, || {
-            install_run::copy(&original, &image)?;
-            Inside::find(&image, SITE)?.write(&text)
+            install_run::copy_sparse(&original, &image)?;
+            FileInImage::find(&image, SITE_FILE)?.write(&text)
         })?;
 
-        let key = LabSite::in_folder(&installed).key;
-        Ok(Self::of_disk(lab, image, key))
+        let key = LabSite::in_directory(&installed).key;
+        Ok(Self::from_disk(lab, image, key))
     }
 
     /// The installed disk `image`, on which root accepts `key`.
-    pub fn of_disk(lab: &Lab, image: PathBuf, key: PathBuf) -> Self {
+    pub fn from_disk(lab: &Lab, image: PathBuf, key: PathBuf) -> Self {
         Self {
             image,
             key,
-            memory: MEMORY,
-            processor: lab.processor,
+            memory: DEFAULT_MEMORY_MIB,
+            cpu_percent: lab.cpu_percent,
             slow_motion: None,
             uses_kvm: false,
         }
@@ -112,14 +118,14 @@ impl Template {
     /// For servers whose clocks run as slowly as this machine needs it.
     pub fn in_slow_motion(self) -> Self {
         Self {
-            slow_motion: Some(SlowMotion::here()),
+            slow_motion: Some(SlowMotion::for_this_host()),
             ..self
         }
     }
 }
 
 /// Takes the pin out of a site.
-pub fn unpin(site: &mut DocumentMut) {
+pub fn unpin_founder(site: &mut DocumentMut) {
     if let Some(role) = site["role"].as_table_like_mut() {
         role.remove("founder");
     }
@@ -127,9 +133,9 @@ pub fn unpin(site: &mut DocumentMut) {
 
 /// A server of a fleet.
 #[derive(Clone, Debug)]
-pub struct Server {
+pub struct FleetServer {
     /// The server's hardware.
-    pub machine: Machine,
+    pub machine: ServerHardware,
     /// The saved state that it resumes from, if any.
     state: Option<PathBuf>,
 }
@@ -141,14 +147,14 @@ pub struct Fleet {
     /// The key for root on every node.
     pub key: PathBuf,
     /// The servers.
-    pub servers: Vec<Server>,
+    pub servers: Vec<FleetServer>,
     /// The segment.
-    pub net: Net,
+    pub net: LabNetwork,
 }
 
 impl Fleet {
     /// `count` servers that were installed and never started.
-    pub fn new(lab: &Lab, name: &str, template: &Template, count: usize) -> Result<Self> {
+    pub fn new(lab: &Lab, name: &str, template: &DiskTemplate, count: usize) -> Result<Self> {
         let directory = lab.directory.join(name);
         std::fs::create_dir_all(&directory)
             .with_context(|| format!("making {}", directory.display()))?;
@@ -156,7 +162,7 @@ impl Fleet {
             directory,
             key: template.key.clone(),
             servers: Vec::new(),
-            net: Net::new()?,
+            net: LabNetwork::new()?,
         };
         for _ in 0..count {
             fleet.add(template)?;
@@ -165,61 +171,66 @@ impl Fleet {
     }
 
     /// One more server that was installed and never started.
-    pub fn add(&mut self, template: &Template) -> Result<()> {
+    pub fn add(&mut self, template: &DiskTemplate) -> Result<()> {
         let number = self.servers.len() + 1;
         let name = server_name(number);
-        let machine = Machine {
+        let machine = ServerHardware {
             serial: format!("LAB-{}", name.to_uppercase()),
-            memory: template.memory,
-            disks: [(SYSTEM, true), (DATA.0, false)]
+            memory_mib: template.memory,
+            disks: [(SYSTEM_DISK_SERIAL, true), (DATA_DISK.0, false)]
                 .map(|(serial, boot)| self.disk(&name, serial, boot))
                 .into(),
             nics: (1..=2)
                 .map(|nic| format!("52:54:00:cb:{number:02x}:{nic:02x}"))
                 .collect(),
             name,
-            video: false,
-            link: true,
-            processor: template.processor,
+            has_video: false,
+            has_link: true,
+            cpu_percent: template.cpu_percent,
             clock: None,
             slow_motion: template.slow_motion,
             uses_kvm: template.uses_kvm,
         };
-        self.servers.push(Server {
+        self.servers.push(FleetServer {
             machine,
             state: None,
         });
-        self.renew(number - 1, template)
+        self.reinstall(number - 1, template)
     }
 
     /// Resets a server to a fresh installation with a blank data disk.
-    pub fn renew(&self, index: usize, template: &Template) -> Result<()> {
+    pub fn reinstall(&self, index: usize, template: &DiskTemplate) -> Result<()> {
         for disk in &self.servers[index].machine.disks {
             match disk.serial.as_str() {
-                SYSTEM => layer(&template.image, "raw", &disk.image)?,
-                _ => create(&disk.image, &[], &format!("{}G", DATA.1))?,
+                SYSTEM_DISK_SERIAL => create_overlay(&template.image, "raw", &disk.image)?,
+                _ => create_qcow2(&disk.image, &[], &format!("{}G", DATA_DISK.1))?,
             }
         }
         Ok(())
     }
 
-    fn disk(&self, name: &str, serial: &str, boot: bool) -> Disk {
-        let image = self.directory.join(format!("{name}-{serial}.{OVERLAY}"));
-        Disk {
+    fn disk(&self, name: &str, serial: &str, boot: bool) -> VirtualDisk {
+        let image = self
+            .directory
+            .join(format!("{name}-{serial}.{OVERLAY_FORMAT}"));
+        VirtualDisk {
             image,
             serial: serial.to_owned(),
-            boot,
-            fault: Fault::None,
+            is_bootable: boot,
+            fault: DiskFault::None,
         }
     }
 
     /// Powers servers on together; saved ones resume where they were.
-    pub fn start(&self, which: Range<usize>) -> Result<Vec<Guest<'_>>> {
+    pub fn start(&self, which: Range<usize>) -> Result<Vec<QemuGuest<'_>>> {
         let servers = &self.servers[which];
         let mut guests = Vec::new();
         for server in servers {
-            let boot_source = server.state.as_deref().map_or(Start::On, Start::Saved);
-            guests.push(Guest::start(
+            let boot_source = server
+                .state
+                .as_deref()
+                .map_or(BootSource::Disk, BootSource::SavedState);
+            guests.push(QemuGuest::start(
                 &self.net,
                 &server.machine,
                 boot_source,
@@ -231,31 +242,31 @@ impl Fleet {
             .filter(|index| servers[*index].state.is_some())
             .collect();
         for index in &saved {
-            guests[*index].loaded()?;
+            guests[*index].wait_until_loaded()?;
         }
         // Resume them in quick succession: a pause between them would look like a dead node.
         for index in &saved {
-            guests[*index].run(true)?;
+            guests[*index].set_running(true)?;
         }
 
         Ok(guests)
     }
 
     /// Powers one server on, from its disks.
-    pub fn boot(&self, index: usize) -> Result<Guest<'_>> {
-        Guest::start(
+    pub fn boot(&self, index: usize) -> Result<QemuGuest<'_>> {
+        QemuGuest::start(
             &self.net,
             &self.servers[index].machine,
-            Start::On,
+            BootSource::Disk,
             &self.directory.join("boot"),
         )
     }
 
     /// The index of the server that has this address.
-    pub fn at(&self, address: &str) -> Result<usize> {
+    pub fn index_of(&self, address: &str) -> Result<usize> {
         let serial = self
             .node(address)
-            .ask("cat /sys/class/dmi/id/product_serial")?;
+            .run("cat /sys/class/dmi/id/product_serial")?;
         let found = self
             .servers
             .iter()
@@ -266,8 +277,8 @@ impl Fleet {
     }
 
     /// The node at an address, over ssh.
-    pub fn node<'a>(&'a self, address: &'a str) -> Node<'a> {
-        Node {
+    pub fn node<'a>(&'a self, address: &'a str) -> SshNode<'a> {
+        SshNode {
             net: &self.net,
             key: &self.key,
             address,
@@ -276,26 +287,30 @@ impl Fleet {
 
     /// Servers in the state that `form` brings them to. The state is saved and reused while the
     /// programs are the same; each scenario resumes it with overlays of its own.
-    pub fn saved(
+    pub fn from_saved_state(
         lab: &Lab,
-        template: &Template,
+        template: &DiskTemplate,
         name: &str,
         (state, count): (&str, usize),
-        form: impl FnOnce(&Fleet, &mut Vec<Guest<'_>>) -> Result<()>,
+        form: impl FnOnce(&Fleet, &mut Vec<QemuGuest<'_>>) -> Result<()>,
     ) -> Result<Self> {
         let directory = lab.directory.join(state);
-        cache::ensure(&directory, &of_saved(lab, template, count)?, || {
-            let fleet = Self::new(lab, state, template, count)?;
-            let mut guests = fleet.start(0..count)?;
-            form(&fleet, &mut guests)?;
-            fleet.save(guests)
-        })?;
+        cache::ensure(
+            &directory,
+            &saved_state_inputs(lab, template, count)?,
+            || {
+                let fleet = Self::new(lab, state, template, count)?;
+                let mut guests = fleet.start(0..count)?;
+                form(&fleet, &mut guests)?;
+                fleet.save(guests)
+            },
+        )?;
 
         let mut fleet = Self::new(lab, name, template, count)?;
         for server in &mut fleet.servers {
             for disk in &server.machine.disks {
                 let file = disk.image.file_name().context("finding a disk")?;
-                layer(&directory.join(file), OVERLAY, &disk.image)?;
+                create_overlay(&directory.join(file), OVERLAY_FORMAT, &disk.image)?;
             }
             server.state = Some(state_file(&directory, &server.machine.name));
         }
@@ -304,8 +319,10 @@ impl Fleet {
 
     /// Pauses all servers, saves their states and ends them; their disks must not change after
     /// that.
-    fn save(&self, mut guests: Vec<Guest<'_>>) -> Result<()> {
-        guests.iter().try_for_each(|guest| guest.run(false))?;
+    fn save(&self, mut guests: Vec<QemuGuest<'_>>) -> Result<()> {
+        guests
+            .iter()
+            .try_for_each(|guest| guest.set_running(false))?;
         guests.iter_mut().try_for_each(|guest| {
             let file = state_file(&self.directory, guest.name());
             guest.save(&file)
@@ -319,15 +336,15 @@ fn state_file(directory: &Path, name: &str) -> PathBuf {
 
 /// The inputs of a saved state. QEMU's version is one: another version may not be able to load the
 /// state.
-fn of_saved(lab: &Lab, template: &Template, count: usize) -> Result<Vec<Vec<u8>>> {
+fn saved_state_inputs(lab: &Lab, template: &DiskTemplate, count: usize) -> Result<Vec<Vec<u8>>> {
     let qemu = HostRunner::unrestricted()
         .run(&Command::new("qemu-system-x86_64").arg("--version"))?
         .stdout;
-    let mut parts = install_run::of_installation(lab)?;
+    let mut parts = install_run::installation_inputs(lab)?;
     // Every installation has a site with new keys.
-    let site = LabSite::in_folder(&install_run::installation(lab)?).file;
+    let site = LabSite::in_directory(&install_run::ensure_installation(lab)?).file;
     parts.push(std::fs::read(&site).with_context(|| format!("reading {}", site.display()))?);
-    parts.extend(RECIPE.map(|text| text.as_bytes().to_vec()));
+    parts.extend(RECIPE_SOURCES.map(|text| text.as_bytes().to_vec()));
     // A kernel measures its processor against the clocks once, when it boots.
     let clocks = format!("{:?}", template.slow_motion);
     parts.extend([qemu, count.to_string(), clocks].map(String::into_bytes));
@@ -335,17 +352,17 @@ fn of_saved(lab: &Lab, template: &Template, count: usize) -> Result<Vec<Vec<u8>>
 }
 
 /// Makes an empty overlay over an image that does not change any more.
-fn layer(over: &Path, format: &str, image: &Path) -> Result<()> {
-    create(
+fn create_overlay(over: &Path, format: &str, image: &Path) -> Result<()> {
+    create_qcow2(
         image,
         &["-F", format, "-b", &over.display().to_string()],
         "",
     )
 }
 
-fn create(image: &Path, options: &[&str], size: &str) -> Result<()> {
+fn create_qcow2(image: &Path, options: &[&str], size: &str) -> Result<()> {
     let call = Command::new("qemu-img")
-        .args(["create", "-q", "-f", OVERLAY])
+        .args(["create", "-q", "-f", OVERLAY_FORMAT])
         .args(options.iter().copied());
     let call = call
         .arg(image.display().to_string())

@@ -13,21 +13,21 @@ use super::{Lab, install_run};
 use crate::site::LabSite;
 
 /// The enrolment's port, by the site.
-const PORT: &str = "7322";
+const ENROL_PORT: &str = "7322";
 
-/// What a shell prints for [`SHELL`]; a mere echo of the input does not contain it.
-const MARK: &str = "LAB-42";
-const SHELL: &str = "echo LAB-$((6*7))\n";
+/// What a shell prints for [`SHELL_PROBE`]; a mere echo of the input does not contain it.
+const SHELL_MARK: &str = "LAB-42";
+const SHELL_PROBE: &str = "echo LAB-$((6*7))\n";
 
 /// The keys that the intruder tries.
-pub struct Keys {
+pub struct IntruderKeys {
     /// The site's join key, which the install media carry.
     pub join: PathBuf,
     /// A key that nobody knows.
     pub wrong: PathBuf,
 }
 
-impl Keys {
+impl IntruderKeys {
     /// Takes the join key from the lab's site, and makes another.
     pub fn make(lab: &Lab, directory: &Path) -> Result<Self> {
         let keys = Self {
@@ -48,7 +48,7 @@ impl Keys {
 
 /// The private key that nodes of the lab's site join with, in PEM form.
 pub fn join_key(lab: &Lab) -> Result<String> {
-    let file = LabSite::in_folder(&install_run::installation(lab)?).file;
+    let file = LabSite::in_directory(&install_run::ensure_installation(lab)?).file;
     let text =
         std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
     let document: DocumentMut = text.parse().context("parsing the lab's site")?;
@@ -60,25 +60,25 @@ pub fn join_key(lab: &Lab) -> Result<String> {
 
 /// Tries everything at the enrolment's port at `address`, and the join key at port 22; all of it
 /// must fail.
-pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
+pub fn assert_kept_out(fleet: &Fleet, keys: &IntruderKeys, address: &str) -> Result<()> {
     let join = &keys.join;
     let wrong = &keys.wrong;
     // The enrolment must run and accept the join key, or the attempts below would show nothing.
-    let enrolment = attempt(fleet, join, PORT, &[], address, &["true"], "")?;
+    let enrolment = try_ssh(fleet, join, ENROL_PORT, &[], address, &["true"], "")?;
     ensure!(
         !enrolment.stderr.contains("refused") && !enrolment.stderr.contains("denied"),
         "the join key found {enrolment:?}"
     );
 
     // Root's key at the usual port must give a shell, which shows that a shell would be noticed.
-    let shell = attempt(fleet, &fleet.key, "22", &[], address, &[], SHELL)?;
+    let shell = try_ssh(fleet, &fleet.key, "22", &[], address, &[], SHELL_PROBE)?;
     ensure!(
-        shell.stdout.contains(MARK),
-        "found {shell:?}, wanted {MARK} from a shell"
+        shell.stdout.contains(SHELL_MARK),
+        "found {shell:?}, wanted {SHELL_MARK} from a shell"
     );
 
     for (what, key, port, options, command, stdin) in [
-        ("a wrong key", wrong, PORT, &[][..], &["true"][..], ""),
+        ("a wrong key", wrong, ENROL_PORT, &[][..], &["true"][..], ""),
         (
             "the join key at the usual port",
             join,
@@ -90,17 +90,17 @@ pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
         (
             "a command",
             join,
-            PORT,
+            ENROL_PORT,
             &[],
             &["sh", "-c", "'echo LAB-$((6*7))'"],
             "",
         ),
-        ("a shell", join, PORT, &[], &[], SHELL),
-        ("a terminal", join, PORT, &["-tt"], &[], SHELL),
+        ("a shell", join, ENROL_PORT, &[], &[], SHELL_PROBE),
+        ("a terminal", join, ENROL_PORT, &["-tt"], &[], SHELL_PROBE),
         (
             "forwarding to the usual port",
             join,
-            PORT,
+            ENROL_PORT,
             &["-W", "127.0.0.1:22"],
             &[],
             "",
@@ -108,14 +108,14 @@ pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
         (
             "files",
             join,
-            PORT,
+            ENROL_PORT,
             &["-s"],
             &["sftp"],
             "\0\0\0\x05\x01\0\0\0\x03",
         ),
     ] {
-        let found = attempt(fleet, key, port, options, address, command, stdin)?;
-        let got_in = found.stdout.contains(MARK)
+        let found = try_ssh(fleet, key, port, options, address, command, stdin)?;
+        let got_in = found.stdout.contains(SHELL_MARK)
             || found.stdout.contains("SSH-2.0")
             || found.stdout.starts_with('\0');
         // The join key always runs the enrolment, whatever is asked for; without input it ends
@@ -132,11 +132,17 @@ pub fn is_kept_out(fleet: &Fleet, keys: &Keys, address: &str) -> Result<()> {
 }
 
 /// Sends `line` to the enrolment at `address` with the join key, and returns the answer.
-pub fn says(fleet: &Fleet, keys: &Keys, address: &str, line: &str) -> Result<String> {
-    attempt(fleet, &keys.join, PORT, &[], address, &["true"], line).map(|output| output.stdout)
+pub fn send_to_enrolment(
+    fleet: &Fleet,
+    keys: &IntruderKeys,
+    address: &str,
+    line: &str,
+) -> Result<String> {
+    try_ssh(fleet, &keys.join, ENROL_PORT, &[], address, &["true"], line)
+        .map(|output| output.stdout)
 }
 
-fn attempt(
+fn try_ssh(
     fleet: &Fleet,
     key: &Path,
     port: &str,
@@ -163,6 +169,6 @@ fn attempt(
     fleet.net.output(
         &call
             .stdin(stdin)
-            .timeout(crate::wait::here(Duration::from_mins(2))),
+            .timeout(crate::wait::scaled(Duration::from_mins(2))),
     )
 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use toml_edit::value;
 
-use super::install_run::{BOOT, InstallRun};
-use super::person::AT_X;
+use super::install_run::{BOOT_TIMEOUT, InstallRun};
+use super::person::XINIT_STARTED;
 use super::{Lab, asserts};
-use crate::guest::Guest;
-use crate::site::FOUNDER;
+use crate::guest::QemuGuest;
+use crate::site::FOUNDER_SERIAL;
 
 /// A person types the stock label and gets the stock installer.
 pub fn vendor_label(lab: &Lab) -> Result<()> {
-    let run = InstallRun::prepare(lab, "vendor-label", FOUNDER, |_| ())?;
+    let run = InstallRun::prepare(lab, "vendor-label", FOUNDER_SERIAL, |_| ())?;
     let mut guest = run.boot_image()?;
     guest.wait_for("boot: ", Duration::from_mins(2))?;
     // isolinux shows message files on the screen only.
-    on_screen(&mut guest, "INSTALLS ITSELF WITHOUT A QUESTION")?;
+    wait_for_screen_text(&mut guest, "INSTALLS ITSELF WITHOUT A QUESTION")?;
     guest.send("linux\r")?;
-    guest.wait_for(AT_X, BOOT)?;
+    guest.wait_for(XINIT_STARTED, BOOT_TIMEOUT)?;
     ensure!(
         !guest.console().contains("cias: "),
         "the unattended installation started too"
@@ -31,17 +31,17 @@ pub fn vendor_label(lab: &Lab) -> Result<()> {
 /// No disk passes the filter: nothing is written, the console shows the reason, and the server
 /// stays up.
 pub fn refused(lab: &Lab) -> Result<()> {
-    let run = InstallRun::prepare(lab, "refused", FOUNDER, |site| {
+    let run = InstallRun::prepare(lab, "refused", FOUNDER_SERIAL, |site| {
         site["install"]["disk"]["serial"] = value("NO-SUCH-DISK");
     })?;
     let before: Vec<String> = fingerprints(&run)?;
     let mut guest = run.boot_image()?;
-    guest.wait_for("NO-SUCH-DISK", BOOT)?;
-    guest.wait_for("DATA1", BOOT)?;
-    on_screen(&mut guest, "The installation stopped")?;
+    guest.wait_for("NO-SUCH-DISK", BOOT_TIMEOUT)?;
+    guest.wait_for("DATA1", BOOT_TIMEOUT)?;
+    wait_for_screen_text(&mut guest, "The installation stopped")?;
     // A shell is offered on the console.
     guest.send("\necho LAB-$((6 * 7))\n")?;
-    guest.wait_for("LAB-42", BOOT)?;
+    guest.wait_for("LAB-42", BOOT_TIMEOUT)?;
     drop(guest);
     ensure!(
         fingerprints(&run)? == before,
@@ -51,8 +51,8 @@ pub fn refused(lab: &Lab) -> Result<()> {
 }
 
 /// Waits until the video card shows a text.
-fn on_screen(guest: &mut Guest, text: &str) -> Result<()> {
-    guest.wait(&format!("{text:?} on the screen"), BOOT, |guest| {
+fn wait_for_screen_text(guest: &mut QemuGuest, text: &str) -> Result<()> {
+    guest.wait_until(&format!("{text:?} on the screen"), BOOT_TIMEOUT, |guest| {
         Ok(guest.screen()?.contains(text).then_some(()))
     })
 }

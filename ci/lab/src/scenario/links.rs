@@ -2,55 +2,60 @@
 
 use anyhow::{Result, ensure};
 
-use super::install_run::{ADDRESS, BOOT, InstallRun};
+use super::install_run::{BOOT_TIMEOUT, FOUNDER_ADDRESS, InstallRun};
 use super::{Lab, asserts};
-use crate::guest::Guest;
+use crate::guest::QemuGuest;
 
 /// Either NIC alone carries the address, and without both it is gone until they are back.
 pub fn nic_loss(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "nic-loss")?;
     let mut guest = run.boot()?;
-    asserts::settled(&run, &mut guest)?;
+    asserts::wait_until_done(&run, &mut guest)?;
 
     for (nic, other) in [(0, 1), (1, 0)] {
-        guest.link(nic, false)?;
-        carried_by(&run, &mut guest, &format!("eth{other}"))?;
-        guest.link(nic, true)?;
+        guest.set_link(nic, false)?;
+        check_active_nic(&run, &mut guest, &format!("eth{other}"))?;
+        guest.set_link(nic, true)?;
         // The next cable is only pulled once this one is known to be back.
-        active(&run, &mut guest, &format!("eth{nic}"), "up")?;
+        wait_for_link_state(&run, &mut guest, &format!("eth{nic}"), "up")?;
     }
 
     for nic in [0, 1] {
-        guest.link(nic, false)?;
+        guest.set_link(nic, false)?;
     }
     ensure!(
-        !run.net.answers(ADDRESS)?,
-        "{ADDRESS} answers although no NIC has a link: the scenario shows nothing"
+        !run.net.answers_ping(FOUNDER_ADDRESS)?,
+        "{FOUNDER_ADDRESS} answers although no NIC has a link: the scenario shows nothing"
     );
 
     for nic in [0, 1] {
-        guest.link(nic, true)?;
+        guest.set_link(nic, true)?;
     }
-    guest.wait("answer after all links were off", BOOT, |_| {
-        Ok(run.net.answers(ADDRESS)?.then_some(()))
+    guest.wait_until("answer after all links were off", BOOT_TIMEOUT, |_| {
+        Ok(run.net.answers_ping(FOUNDER_ADDRESS)?.then_some(()))
     })?;
-    asserts::settled(&run, &mut guest)
+    asserts::wait_until_done(&run, &mut guest)
 }
 
-fn carried_by(run: &InstallRun, guest: &mut Guest, nic: &str) -> Result<()> {
-    guest.wait(&format!("answer over {nic}"), BOOT, |_| {
-        Ok(run.net.answers(ADDRESS)?.then_some(()))
+fn check_active_nic(run: &InstallRun, guest: &mut QemuGuest, nic: &str) -> Result<()> {
+    guest.wait_until(&format!("answer over {nic}"), BOOT_TIMEOUT, |_| {
+        Ok(run.net.answers_ping(FOUNDER_ADDRESS)?.then_some(()))
     })?;
     let node = run.node();
-    node.equals("cat /sys/class/net/bond0/bonding/active_slave", nic)
+    node.assert_output("cat /sys/class/net/bond0/bonding/active_slave", nic)
 }
 
-fn active(run: &InstallRun, guest: &mut Guest, nic: &str, wanted: &str) -> Result<()> {
+fn wait_for_link_state(
+    run: &InstallRun,
+    guest: &mut QemuGuest,
+    nic: &str,
+    wanted: &str,
+) -> Result<()> {
     let state = format!("grep -A1 '^Slave Interface: {nic}$' /proc/net/bonding/bond0");
-    guest.wait(&format!("link of {nic} {wanted}"), BOOT, |_| {
+    guest.wait_until(&format!("link of {nic} {wanted}"), BOOT_TIMEOUT, |_| {
         let node = run.node();
         Ok(node
-            .ask(&state)?
+            .run(&state)?
             .contains(&format!("MII Status: {wanted}"))
             .then_some(()))
     })

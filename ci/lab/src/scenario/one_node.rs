@@ -3,114 +3,129 @@
 use anyhow::{Result, ensure};
 use toml_edit::value;
 
-use super::install_run::{BOOT, InstallRun};
+use super::install_run::{BOOT_TIMEOUT, InstallRun};
 use super::{Lab, asserts};
-use crate::site::{FOUNDER, SYSTEM};
+use crate::site::{FOUNDER_SERIAL, SYSTEM_DISK_SERIAL};
 
 /// Installs without video and DHCP onto the second BIOS disk, which was used before; then checks
 /// everything that the first boot must have done.
 pub fn one_node(lab: &Lab) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "one-node", FOUNDER, |site| {
+    let mut run = InstallRun::prepare(lab, "one-node", FOUNDER_SERIAL, |site| {
         site["install"]["filesystem"] = value("ext4");
         site["install"]["maxvz"] = value(1);
     })?;
-    run.machine.video = false;
-    leave(&run)?;
+    run.machine.has_video = false;
+    plant_old_signatures(&run)?;
     run.put_foreign_data()?;
-    let foreign = asserts::fingerprint(run.disk("FOREIGN")?)?;
+    let foreign = asserts::fingerprint(run.disk_image("FOREIGN")?)?;
 
     run.install()?;
     let mut guest = run.boot()?;
-    asserts::settled(&run, &mut guest)?;
+    asserts::wait_until_done(&run, &mut guest)?;
 
     let node = run.node();
     let name = "pve-rack-a-0-1";
-    node.equals("hostname", name)?;
-    node.equals("hostname -f", &format!("{name}.example.com"))?;
-    node.contains(
+    node.assert_output("hostname", name)?;
+    node.assert_output("hostname -f", &format!("{name}.example.com"))?;
+    node.assert_output_contains(
         "cat /etc/hosts",
         &format!("10.254.0.1 {name}.example.com {name} pvelocalhost"),
     )?;
-    node.contains("cat /etc/hosts", "cias-pve-master")?;
-    node.equals("cat /sys/class/net/bond0/bonding/mode", "active-backup 1")?;
-    node.equals("cat /sys/class/net/bond0/bonding/slaves", "eth0 eth1")?;
-    node.equals("ls /sys/class/net/vmbr0/brif", "bond0")?;
-    node.contains("ip -4 -o addr show vmbr0", "10.254.0.1/8")?;
-    node.contains("ip route", &format!("default via {}", crate::net::GATEWAY))?;
+    node.assert_output_contains("cat /etc/hosts", "cias-pve-master")?;
+    node.assert_output("cat /sys/class/net/bond0/bonding/mode", "active-backup 1")?;
+    node.assert_output("cat /sys/class/net/bond0/bonding/slaves", "eth0 eth1")?;
+    node.assert_output("ls /sys/class/net/vmbr0/brif", "bond0")?;
+    node.assert_output_contains("ip -4 -o addr show vmbr0", "10.254.0.1/8")?;
+    node.assert_output_contains(
+        "ip route",
+        &format!("default via {}", crate::net::LAB_ADDRESS),
+    )?;
 
     // The stock start-up must never have seen the installer's throw-away name.
-    node.equals("sort -u /var/lib/pve-cluster/started-as", name)?;
+    node.assert_output("sort -u /var/lib/pve-cluster/started-as", name)?;
     // The cluster's file system is mounted, with what the installer put into its database.
-    node.equals("readlink /etc/pve/local", &format!("nodes/{name}"))?;
-    node.contains("cat /etc/pve/user.cfg", "user:root@pam:1:")?;
-    node.equals("ls /etc/pve/nodes", name)?;
+    node.assert_output("readlink /etc/pve/local", &format!("nodes/{name}"))?;
+    node.assert_output_contains("cat /etc/pve/user.cfg", "user:root@pam:1:")?;
+    node.assert_output("ls /etc/pve/nodes", name)?;
 
     // What the site says of the system disk reaches the stock installer.
-    node.equals("df --output=fstype / | tail -n 1", "ext4")?;
-    node.equals(
+    node.assert_output("df --output=fstype / | tail -n 1", "ext4")?;
+    node.assert_output(
         "lvs --noheadings --units g -o lv_size pve/data | tr -d ' '",
         "1.00g",
     )?;
 
     // Both blank disks, mounted by UUID; the third was refused with its reason.
-    node.equals("mount | grep -c ' on /data/.* type ext3 '", "2")?;
-    node.equals("grep -c '^UUID=[^ ]* /data/[^ ]* ext3 ' /etc/fstab", "2")?;
-    node.contains("cias status --json", "vdd")?;
+    node.assert_output("mount | grep -c ' on /data/.* type ext3 '", "2")?;
+    node.assert_output("grep -c '^UUID=[^ ]* /data/[^ ]* ext3 ' /etc/fstab", "2")?;
+    node.assert_output_contains("cias status --json", "vdd")?;
 
     // Packages that came through the image and the stock loop.
-    node.equals(
+    node.assert_output(
         "dpkg-query -W -f '${Status}\\n' cias-firstboot ifenslave ethtool | sort -u",
         "install ok installed",
     )?;
-    node.equals("stat -c %a /etc/cias/site.toml", "600")?;
-    node.contains("cat /var/log/cias/install.log", "grub-install")?;
+    node.assert_output("stat -c %a /etc/cias/site.toml", "600")?;
+    node.assert_output_contains("cat /var/log/cias/install.log", "grub-install")?;
     // insserv changes the boot order when scripts depend on each other, and only logs it.
-    node.equals(
+    node.assert_output(
         "grep -ci 'there is a loop' /var/log/cias/install.log || true",
         "0",
     )?;
 
     // The stock last boot script writes to /etc/issue too, so this waits until ours is back.
-    node.ask("until [ -z \"$(pidof -x rc)\" ] && grep -q '^CIAS ' /etc/issue; do sleep 0.2; done")?;
+    node.run("until [ -z \"$(pidof -x rc)\" ] && grep -q '^CIAS ' /etc/issue; do sleep 0.2; done")?;
 
     // A second run changes nothing.
     let state = "md5sum /etc/fstab /etc/hosts /etc/network/interfaces /etc/hostname; dumpe2fs -h /dev/vda 2>/dev/null | grep UUID";
-    let before = node.ask(state)?;
-    node.ask("cias run")?;
-    node.equals(state, &before)?;
+    let before = node.run(state)?;
+    node.run("cias run")?;
+    node.assert_output(state, &before)?;
 
     asserts::password_login(&mut guest)?;
     drop(guest);
     ensure!(
-        asserts::fingerprint(run.disk("FOREIGN")?)? == foreign,
+        asserts::fingerprint(run.disk_image("FOREIGN")?)? == foreign,
         "the disk with foreign data was changed"
     );
     Ok(())
 }
 
 /// Leaves on the system disk what would make parted ask, vgcreate fail or mdadm grab the disk.
-fn leave(run: &InstallRun) -> Result<()> {
-    let end = std::fs::metadata(run.disk(SYSTEM)?)?.len();
+fn plant_old_signatures(run: &InstallRun) -> Result<()> {
+    let end = std::fs::metadata(run.disk_image(SYSTEM_DISK_SERIAL)?)?.len();
     // On-disk signatures: GPT at both ends, an LVM label, md superblocks 1.2 and 1.0, and swap.
-    run.scribble(SYSTEM, 512, b"EFI PART\0\0\x01\0\x5c\0\0\0")?;
-    run.scribble(SYSTEM, end - 512, b"EFI PART\0\0\x01\0\x5c\0\0\0")?;
-    run.scribble(SYSTEM, (1 << 20) + 512, b"LABELONE\x01\0\0\0\0\0\0\0")?;
-    run.scribble(SYSTEM, 4096, &[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0])?;
-    run.scribble(
-        SYSTEM,
+    run.write_to_disk(SYSTEM_DISK_SERIAL, 512, b"EFI PART\0\0\x01\0\x5c\0\0\0")?;
+    run.write_to_disk(
+        SYSTEM_DISK_SERIAL,
+        end - 512,
+        b"EFI PART\0\0\x01\0\x5c\0\0\0",
+    )?;
+    run.write_to_disk(
+        SYSTEM_DISK_SERIAL,
+        (1 << 20) + 512,
+        b"LABELONE\x01\0\0\0\0\0\0\0",
+    )?;
+    run.write_to_disk(
+        SYSTEM_DISK_SERIAL,
+        4096,
+        &[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0],
+    )?;
+    run.write_to_disk(
+        SYSTEM_DISK_SERIAL,
         (end - 8192) & !4095,
         &[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0],
     )?;
-    run.scribble(SYSTEM, 4086, b"SWAPSPACE2")
+    run.write_to_disk(SYSTEM_DISK_SERIAL, 4086, b"SWAPSPACE2")
 }
 
 /// Only installs onto the used disk and boots.
 pub fn used_disk(lab: &Lab) -> Result<()> {
-    let run = InstallRun::prepare(lab, "used-disk", FOUNDER, |_| ())?;
-    leave(&run)?;
+    let run = InstallRun::prepare(lab, "used-disk", FOUNDER_SERIAL, |_| ())?;
+    plant_old_signatures(&run)?;
     run.install()?;
     let mut guest = run.boot()?;
-    asserts::settled(&run, &mut guest)
+    asserts::wait_until_done(&run, &mut guest)
 }
 
 /// A server that is not pinned as the founder waits, says so, and holds back what needs an
@@ -132,7 +147,7 @@ pub fn not_founder(lab: &Lab) -> Result<()> {
         ("cias status; echo \"status-$((40 + 2))\"", "status-42"),
     ] {
         guest.send(&format!("{question}\n"))?;
-        guest.wait_for(answer, BOOT)?;
+        guest.wait_for(answer, BOOT_TIMEOUT)?;
     }
 
     let console = guest.console();
@@ -153,25 +168,25 @@ pub fn elected(lab: &Lab) -> Result<()> {
     })?;
     run.machine
         .disks
-        .retain(|disk| disk.boot || disk.serial == "DATA1");
+        .retain(|disk| disk.is_bootable || disk.serial == "DATA1");
     run.install()?;
     let mut guest = run.boot()?;
-    asserts::settled(&run, &mut guest)?;
+    asserts::wait_until_done(&run, &mut guest)?;
 
     let check_is_founder = || -> Result<()> {
         let node = run.node();
-        node.equals("hostname", "pve-rack-a-0-1")?;
-        node.contains("cat /run/cias/agent.json", "\"phase\": \"founder\"")?;
-        node.contains("cat /var/lib/cias/agent.json", "\"elected\": true")?;
-        node.equals("sort -u /var/lib/pve-cluster/started-as", "pve-rack-a-0-1")?;
-        node.equals("readlink /etc/pve/local", "nodes/pve-rack-a-0-1")
+        node.assert_output("hostname", "pve-rack-a-0-1")?;
+        node.assert_output_contains("cat /run/cias/agent.json", "\"phase\": \"founder\"")?;
+        node.assert_output_contains("cat /var/lib/cias/agent.json", "\"elected\": true")?;
+        node.assert_output("sort -u /var/lib/pve-cluster/started-as", "pve-rack-a-0-1")?;
+        node.assert_output("readlink /etc/pve/local", "nodes/pve-rack-a-0-1")
     };
     check_is_founder()?;
 
     drop(guest);
     let mut guest = run.boot()?;
-    asserts::settled(&run, &mut guest)?;
-    guest.wait("the founder's phase", BOOT, |_| {
+    asserts::wait_until_done(&run, &mut guest)?;
+    guest.wait_until("the founder's phase", BOOT_TIMEOUT, |_| {
         Ok(check_is_founder().is_ok().then_some(()))
     })
 }

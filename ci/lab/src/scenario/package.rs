@@ -10,17 +10,17 @@ use cias_builder::payload::node_package;
 use cias_host::runner::{Command, HostRunner, Output, Runner};
 
 use super::Lab;
-use crate::harness::unpack::unpack;
+use crate::harness::unpack::unpack_base_system;
 use crate::site;
 
 /// Exceptions for lintian, each with its reason.
-const EXCEPTIONS: &str = include_str!("../../lintian.txt");
+const LINTIAN_EXCEPTIONS: &str = include_str!("../../lintian.txt");
 
 /// Packages that ours needs and that the base system lacks, by the beginning of their file's name.
-const NEEDED: [&str; 4] = ["pve-cluster_", "pve-manager_", "vzctl_", "ifenslave"];
+const DEPENDENCY_PREFIXES: [&str; 4] = ["pve-cluster_", "pve-manager_", "vzctl_", "ifenslave"];
 
 /// Files of the package, and mode and owner as `stat -c '%a %U:%G'` shows them.
-const OWNED: [(&str, &str); 9] = [
+const MODES_AND_OWNERS: [(&str, &str); 9] = [
     ("/usr/sbin/cias-firstboot", "755 root:root"),
     ("/usr/sbin/dlll_cias-setup.sh", "777 root:root"),
     ("/etc/init.d/cias-identity", "755 root:root"),
@@ -33,9 +33,9 @@ const OWNED: [(&str, &str); 9] = [
 ];
 
 /// A base system in a directory.
-struct Root<'a>(&'a Path);
+struct Chroot<'a>(&'a Path);
 
-impl Root<'_> {
+impl Chroot<'_> {
     fn run(&self, program: &str, args: &[&str]) -> Result<Output> {
         let call = Command::new("chroot")
             .arg(self.0.display().to_string())
@@ -44,11 +44,11 @@ impl Root<'_> {
         HostRunner::unrestricted().run(
             &call
                 .env("DEBIAN_FRONTEND", "noninteractive")
-                .timeout(crate::wait::here(Duration::from_mins(5))),
+                .timeout(crate::wait::scaled(Duration::from_mins(5))),
         )
     }
 
-    fn says(&self, program: &str, args: &[&str], wanted: &str) -> Result<()> {
+    fn assert_prints(&self, program: &str, args: &[&str], wanted: &str) -> Result<()> {
         let found = self.run(program, args)?.stdout;
         ensure!(
             found.trim() == wanted,
@@ -58,7 +58,7 @@ impl Root<'_> {
     }
 
     /// Everything that bears our name, but for what this scenario put there.
-    fn traces(&self) -> Result<String> {
+    fn leftover_files(&self) -> Result<String> {
         let find = "find / -xdev -name '*cias*' -not -path '/tmp/*' -not -path '/proc/*' | sort";
         Ok(self.run("sh", &["-c", find])?.stdout)
     }
@@ -73,25 +73,27 @@ pub fn package(lab: &Lab) -> Result<()> {
 
     let root = directory.join("root");
     crate::cache::remove(&root)?;
-    let debs = unpack(&IsoImage::open(&iso)?, &root)?;
+    let debs = unpack_base_system(&IsoImage::open(&iso)?, &root)?;
     let our_package = debs
         .iter()
         .find(|name| name.starts_with("cias-firstboot_"))
         .context("finding our package")?;
     lint(&root.join("tmp").join(our_package))?;
 
-    let chroot = Root(&root);
+    let chroot = Chroot(&root);
     let inittab = ["-c", "grep -c . /etc/inittab; sha256sum </etc/inittab"];
     let init_before = chroot.run("sh", &inittab)?.stdout;
-    let before = chroot.traces()?;
+    let before = chroot.leftover_files()?;
     ensure!(
         before.is_empty(),
         "the base system has files of ours: {before}"
     );
 
-    let needed = debs
-        .iter()
-        .filter(|name| NEEDED.iter().any(|start| name.starts_with(start)));
+    let needed = debs.iter().filter(|name| {
+        DEPENDENCY_PREFIXES
+            .iter()
+            .any(|start| name.starts_with(start))
+    });
     let paths: Vec<String> = needed
         .chain([our_package])
         .map(|name| format!("/tmp/{name}"))
@@ -100,27 +102,27 @@ pub fn package(lab: &Lab) -> Result<()> {
     chroot.run("dpkg", &[&["-i"], paths.as_slice()].concat())?;
 
     let status = ["-W", "-f", "${Status} ${Version}", "cias-firstboot"];
-    chroot.says(
+    chroot.assert_prints(
         "dpkg-query",
         &status,
         &format!("install ok installed {}", env!("CARGO_PKG_VERSION")),
     )?;
-    for (path, wanted) in OWNED {
-        chroot.says("stat", &["-c", "%a %U:%G", path], wanted)?;
+    for (path, wanted) in MODES_AND_OWNERS {
+        chroot.assert_prints("stat", &["-c", "%a %U:%G", path], wanted)?;
     }
     let others = "dpkg-query -L cias-firstboot | xargs stat -c '%U:%G' | sort -u";
-    chroot.says("sh", &["-c", others], "root:root")?;
+    chroot.assert_prints("sh", &["-c", others], "root:root")?;
     let links = [
         "-c",
         "ls /etc/rcS.d /etc/rc2.d | grep -o 'S[0-9]*cias.*' | sed 's/S[0-9]*//' | sort",
     ];
-    chroot.says("sh", &links, "cias-identity\ncias-provision")?;
+    chroot.assert_prints("sh", &links, "cias-identity\ncias-provision")?;
 
     let entries = [
         "-c",
         "grep -c '^cias:2345:respawn:/usr/sbin/cias-firstboot agent$' /etc/inittab || true",
     ];
-    chroot.says("sh", &entries, "1")?;
+    chroot.assert_prints("sh", &entries, "1")?;
 
     // What an administrator changed, and the site, outlive an upgrade and a removal.
     std::fs::write(root.join("etc/cias/site.toml"), "secret").context("writing a site")?;
@@ -131,27 +133,29 @@ pub fn package(lab: &Lab) -> Result<()> {
     std::fs::write(root.join("tmp").join(newer.file_name()), newer.to_bytes()?)
         .context("writing a package")?;
     chroot.run("dpkg", &["-i", &format!("/tmp/{}", newer.file_name())])?;
-    chroot.says("dpkg-query", &status, "install ok installed 9.9.9")?;
-    chroot.says("tail", &["-n", "1", "/etc/init.d/cias-provision"], "# mine")?;
-    chroot.says("sh", &links, "cias-identity\ncias-provision")?;
-    chroot.says("sh", &entries, "1")?;
+    chroot.assert_prints("dpkg-query", &status, "install ok installed 9.9.9")?;
+    chroot.assert_prints("tail", &["-n", "1", "/etc/init.d/cias-provision"], "# mine")?;
+    chroot.assert_prints("sh", &links, "cias-identity\ncias-provision")?;
+    chroot.assert_prints("sh", &entries, "1")?;
 
     chroot.run("dpkg", &["-r", "cias-firstboot"])?;
     ensure!(
         !root.join("usr/sbin/cias-firstboot").exists(),
         "the program outlived its removal"
     );
-    chroot.says("cat", &["/etc/cias/site.toml"], "secret")?;
+    chroot.assert_prints("cat", &["/etc/cias/site.toml"], "secret")?;
 
     chroot.run("dpkg", &["-P", "cias-firstboot"])?;
-    chroot.says("sh", &inittab, init_before.trim())?;
-    let left = chroot.traces()?;
+    chroot.assert_prints("sh", &inittab, init_before.trim())?;
+    let left = chroot.leftover_files()?;
     ensure!(left.is_empty(), "a purge left: {left}");
     crate::cache::remove(&root)
 }
 
 fn lint(deb: &Path) -> Result<()> {
-    let rows = EXCEPTIONS.lines().filter(|line| !line.starts_with('#'));
+    let rows = LINTIAN_EXCEPTIONS
+        .lines()
+        .filter(|line| !line.starts_with('#'));
     let tags: Vec<&str> = rows
         .filter_map(|line| line.split_once('\t'))
         .map(|(tag, _)| tag)
@@ -167,7 +171,7 @@ fn lint(deb: &Path) -> Result<()> {
         ])
         .arg(deb.display().to_string());
     let output = HostRunner::unrestricted()
-        .output(&call.timeout(crate::wait::here(Duration::from_mins(5))))?;
+        .output(&call.timeout(crate::wait::scaled(Duration::from_mins(5))))?;
     ensure!(
         output.code == 0,
         "lintian:\n{}{}",

@@ -6,24 +6,24 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::asserts;
-use super::install_run::{self, BOOT, INSTALL, InstallRun};
-use crate::guest::{Guest, Start};
-use crate::machine::{Machine, Medium};
-use crate::site::{PASSWORD, SYSTEM};
+use super::install_run::{self, BOOT_TIMEOUT, INSTALL_TIMEOUT, InstallRun};
+use crate::guest::{BootSource, QemuGuest};
+use crate::machine::{BootMedia, ServerHardware};
+use crate::site::{ROOT_PASSWORD, SYSTEM_DISK_SERIAL};
 
 /// What the stock X starter prints before the installer's pages.
-pub const AT_X: &str = "LAB vendor xinit started with: -- -dpi 96";
+pub const XINIT_STARTED: &str = "LAB vendor xinit started with: -- -dpi 96";
 
 /// What the console shows once the lab's key is let in.
-pub const LET_IN: &str = "KEY-42";
+pub const KEY_ACCEPTED: &str = "KEY-42";
 
 /// The system's disk, the second one of the bus.
-const DISK: &str = "/dev/vdb";
+const SYSTEM_DEVICE: &str = "/dev/vdb";
 
 /// A server that is installed by hand.
-pub struct ByHand {
+pub struct ManualInstall {
     /// The server's hardware.
-    pub machine: Machine,
+    pub machine: ServerHardware,
     /// The address that the person enters.
     pub address: &'static str,
     /// The host name that the person enters.
@@ -31,7 +31,7 @@ pub struct ByHand {
     directory: PathBuf,
 }
 
-impl ByHand {
+impl ManualInstall {
     /// The server of the installation.
     pub fn first(run: &InstallRun, name: &'static str, address: &'static str) -> Self {
         Self {
@@ -49,9 +49,9 @@ impl ByHand {
             .with_context(|| format!("making {}", directory.display()))?;
         let disks = [
             install_run::disk(&directory, "DATA3", 2, false)?,
-            install_run::disk(&directory, SYSTEM, 8, true)?,
+            install_run::disk(&directory, SYSTEM_DISK_SERIAL, 8, true)?,
         ];
-        let machine = Machine {
+        let machine = ServerHardware {
             name: "second".into(),
             serial: "LAB-SECOND".into(),
             disks: disks.into(),
@@ -67,26 +67,26 @@ impl ByHand {
     }
 
     /// Boots the image, and types the stock label.
-    pub fn types_the_label<'n>(&self, run: &'n InstallRun) -> Result<Guest<'n>> {
-        let how = Start::From(Medium::Cd(&run.iso));
-        let mut guest = Guest::start(
+    pub fn boot_stock_installer<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
+        let how = BootSource::Media(BootMedia::Cd(&run.iso));
+        let mut guest = QemuGuest::start(
             &run.net,
             &self.machine,
             how,
             &self.directory.join("install"),
         )?;
-        guest.wait_for("boot: ", BOOT)?;
+        guest.wait_for("boot: ", BOOT_TIMEOUT)?;
         guest.send("linux\r")?;
-        guest.wait_for(AT_X, BOOT)?;
+        guest.wait_for(XINIT_STARTED, BOOT_TIMEOUT)?;
         Ok(guest)
     }
 
     /// Fills the stock pages.
-    pub fn fills_the_pages(&self, guest: &mut Guest) -> Result<()> {
+    pub fn fill_installer_pages(&self, guest: &mut QemuGuest) -> Result<()> {
         let answers = json!({
-            "disk": DISK, "country": "Germany", "timezone": "Europe/Berlin", "keymap": "German",
-            "password": PASSWORD, "mail": "person@example.com", "fqdn": format!("{}.example.com", self.name),
-            "address": self.address, "netmask": "255.0.0.0", "gateway": crate::net::GATEWAY, "dns": crate::net::GATEWAY,
+            "disk": SYSTEM_DEVICE, "country": "Germany", "timezone": "Europe/Berlin", "keymap": "German",
+            "password": ROOT_PASSWORD, "mail": "person@example.com", "fqdn": format!("{}.example.com", self.name),
+            "address": self.address, "netmask": "255.0.0.0", "gateway": crate::net::LAB_ADDRESS, "dns": crate::net::LAB_ADDRESS,
             // An installation by hand has no late command.
             "late_command": "true",
         });
@@ -94,25 +94,25 @@ impl ByHand {
     }
 
     /// Waits until the stock installer is done and reboots.
-    pub fn is_installed(guest: &mut Guest) -> Result<()> {
-        guest.wait_for("cias: installation done", INSTALL)?;
-        guest.wait_for_end(BOOT)
+    pub fn wait_until_installed(guest: &mut QemuGuest) -> Result<()> {
+        guest.wait_for("cias: installation done", INSTALL_TIMEOUT)?;
+        guest.wait_for_exit(BOOT_TIMEOUT)
     }
 
     /// Boots the installed system.
-    pub fn starts<'n>(&self, run: &'n InstallRun) -> Result<Guest<'n>> {
-        Guest::start(
+    pub fn power_on<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
+        QemuGuest::start(
             &run.net,
             &self.machine,
-            Start::On,
+            BootSource::Disk,
             &self.directory.join("boot"),
         )
     }
 
     /// Boots the installed system; the person logs in at the console, and lets the lab's key in.
-    pub fn logs_in<'n>(&self, run: &'n InstallRun) -> Result<Guest<'n>> {
-        let mut guest = self.starts(run)?;
-        guest.wait_for_login(BOOT)?;
+    pub fn boot_and_log_in<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
+        let mut guest = self.power_on(run)?;
+        guest.wait_for_login(BOOT_TIMEOUT)?;
         asserts::password_login(&mut guest)?;
 
         let public = std::fs::read_to_string(run.site.key.with_extension("pub"))
@@ -121,17 +121,23 @@ impl ByHand {
             "mkdir -p -m 700 .ssh && echo '{}' >>.ssh/authorized_keys && echo KEY-$((6 * 7))\n",
             public.trim()
         ))?;
-        guest.wait_for(LET_IN, BOOT)?;
+        guest.wait_for(KEY_ACCEPTED, BOOT_TIMEOUT)?;
         Ok(guest)
     }
 
     /// Standard output of a command at the person's address, which must be `wanted`.
-    pub fn says(&self, run: &InstallRun, command: &str, wanted: &str) -> Result<()> {
-        self.takes(run, command, "", wanted)
+    pub fn assert_output(&self, run: &InstallRun, command: &str, wanted: &str) -> Result<()> {
+        self.assert_output_with_stdin(run, command, "", wanted)
     }
 
-    /// As [`ByHand::says`], with a standard input.
-    pub fn takes(&self, run: &InstallRun, command: &str, stdin: &str, wanted: &str) -> Result<()> {
+    /// As [`ManualInstall::assert_output`], with a standard input.
+    pub fn assert_output_with_stdin(
+        &self,
+        run: &InstallRun,
+        command: &str,
+        stdin: &str,
+        wanted: &str,
+    ) -> Result<()> {
         let output = run.net.ssh(self.address, &run.site.key, command, stdin)?;
         let found = output.stdout.trim();
         ensure!(

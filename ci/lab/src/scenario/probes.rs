@@ -5,30 +5,30 @@ use anyhow::Result;
 
 use super::Lab;
 use super::install_run::InstallRun;
-use crate::site::FOUNDER;
+use crate::site::FOUNDER_SERIAL;
 
 /// No DHCP server, and no cable in any NIC.
 pub fn no_network(lab: &Lab) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "no-network", FOUNDER, |_| ())?;
-    run.machine.link = false;
-    there_and_back(&run)
+    let mut run = InstallRun::prepare(lab, "no-network", FOUNDER_SERIAL, |_| ())?;
+    run.machine.has_link = false;
+    install_and_boot(&run)
 }
 
 /// No video card at all.
 pub fn no_video(lab: &Lab) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "no-video", FOUNDER, |_| ())?;
-    run.machine.video = false;
-    there_and_back(&run)
+    let mut run = InstallRun::prepare(lab, "no-video", FOUNDER_SERIAL, |_| ())?;
+    run.machine.has_video = false;
+    install_and_boot(&run)
 }
 
 /// The chosen disk is not the first that the firmware knows.
 pub fn two_disks(lab: &Lab) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "two-disks", FOUNDER, |_| ())?;
+    let mut run = InstallRun::prepare(lab, "two-disks", FOUNDER_SERIAL, |_| ())?;
     run.machine.disks.truncate(2);
-    there_and_back(&run)
+    install_and_boot(&run)
 }
 
-fn there_and_back(run: &InstallRun) -> Result<()> {
+fn install_and_boot(run: &InstallRun) -> Result<()> {
     run.install()?;
     run.boot()?;
     Ok(())

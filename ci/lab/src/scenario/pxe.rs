@@ -13,32 +13,32 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::Lab;
-use super::guard::FOUND;
-use super::install_run::{BOOT, INSTALL, InstallRun, disk};
-use crate::guest::{self, Guest, Start};
-use crate::net::Net;
-use crate::site::{FOUNDER, SYSTEM};
+use super::guard::INSTALLED_SYSTEM_FOUND;
+use super::install_run::{BOOT_TIMEOUT, INSTALL_TIMEOUT, InstallRun, disk};
+use crate::guest::{self, BootSource, QemuGuest};
+use crate::net::LabNetwork;
+use crate::site::{FOUNDER_SERIAL, SYSTEM_DISK_SERIAL};
 use crate::wait;
 
 /// The ports of DHCP and TFTP.
-const PORTS: [u16; 2] = [67, 69];
+const SERVER_PORTS: [u16; 2] = [67, 69];
 
 /// How long a program may take to begin or to end.
-const SOON: Duration = Duration::from_secs(30);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Two servers install from one directory and then start their disks, with the network first in the
 /// boot order all the time. One comes by plain PXE, the other one by the iPXE in its firmware.
 pub fn pxe(lab: &Lab) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "pxe", FOUNDER, |_| ())?;
+    let mut run = InstallRun::prepare(lab, "pxe", FOUNDER_SERIAL, |_| ())?;
     let directory = run.directory.join("net");
     crate::cache::remove(&directory)?;
-    let report = builder(
+    let report = run_builder(
         lab,
         &[
             "pxe",
-            &shown(&run.iso),
+            &path_arg(&run.iso),
             "--out",
-            &shown(&directory),
+            &path_arg(&directory),
             "--json",
         ],
     )?;
@@ -47,8 +47,8 @@ pub fn pxe(lab: &Lab) -> Result<()> {
     let memory = report["memory_mib"]
         .as_u64()
         .and_then(|memory| u32::try_from(memory).ok());
-    run.machine.memory = memory.context("reading the memory that is needed")?;
-    run.machine.disks.retain(|disk| disk.boot);
+    run.machine.memory_mib = memory.context("reading the memory that is needed")?;
+    run.machine.disks.retain(|disk| disk.is_bootable);
     run.machine.name = "plain".into();
 
     let mut other = run.machine.clone();
@@ -57,52 +57,52 @@ pub fn pxe(lab: &Lab) -> Result<()> {
     let other_directory = run.directory.join("other");
     std::fs::create_dir_all(&other_directory)
         .with_context(|| format!("making {}", other_directory.display()))?;
-    other.disks = vec![disk(&other_directory, SYSTEM, 8, true)?];
+    other.disks = vec![disk(&other_directory, SYSTEM_DISK_SERIAL, 8, true)?];
     let macs = [run.machine.nics[0].clone(), other.nics[0].clone()];
 
-    let dhcp = Dhcp::start(&run.net, &run.directory)?;
-    let serve = Serve::start(lab, &run, &directory, &macs)?;
+    let dhcp = DhcpServer::start(&run.net, &run.directory)?;
+    let serve = PxeServer::start(lab, &run, &directory, &macs)?;
     let start = Instant::now();
     let mut guests = Vec::new();
     for machine in [&run.machine, &other] {
-        guests.push(Guest::start(
+        guests.push(QemuGuest::start(
             &run.net,
             machine,
-            Start::Network,
+            BootSource::Network,
             &run.directory.join("boot"),
         )?);
     }
 
     let all_consoles_show = |text: &'static str| {
-        move |guests: &[Guest]| {
+        move |guests: &[QemuGuest]| {
             Ok(guests
                 .iter()
                 .all(|guest| guest.console().contains(text))
                 .then_some(()))
         }
     };
-    guest::all(
+    guest::wait_until_all(
         &mut guests,
         "end of both installations",
-        2 * INSTALL,
+        2 * INSTALL_TIMEOUT,
         all_consoles_show("cias: installation done"),
     )?;
     eprintln!("lab: both installed in {} s", start.elapsed().as_secs());
-    guest::all(
+    guest::wait_until_all(
         &mut guests,
         "start of both systems",
-        BOOT,
-        all_consoles_show(FOUND),
+        BOOT_TIMEOUT,
+        all_consoles_show(INSTALLED_SYSTEM_FOUND),
     )?;
-    guest::all(
+    guest::wait_until_all(
         &mut guests,
         "login prompts",
-        BOOT,
+        BOOT_TIMEOUT,
         all_consoles_show("login: "),
     )?;
     drop(guests);
 
-    let events = serve.end()?;
+    let events = serve.stop()?;
     for mac in &macs {
         let count = |kind: &str| {
             events
@@ -119,7 +119,7 @@ pub fn pxe(lab: &Lab) -> Result<()> {
     // The lab's own DHCP server is bound to another interface.
     let free = |port: &u16| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, *port)).is_ok();
     drop(dhcp);
-    let are_ports_free = run.net.enter(|| Ok(PORTS.iter().all(free)))?;
+    let are_ports_free = run.net.enter(|| Ok(SERVER_PORTS.iter().all(free)))?;
     ensure!(
         are_ports_free,
         "something still answers after the end of `pxe serve`"
@@ -127,25 +127,25 @@ pub fn pxe(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn shown(path: &Path) -> String {
+fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }
 
 /// Runs the builder, which prints JSON.
-fn builder(lab: &Lab, args: &[&str]) -> Result<Value> {
-    let call = Command::new(shown(&lab.programs.builder)).args(args.iter().copied());
-    let call = call.args(["--firstboot", &shown(&lab.programs.firstboot)]);
+fn run_builder(lab: &Lab, args: &[&str]) -> Result<Value> {
+    let call = Command::new(path_arg(&lab.programs.builder)).args(args.iter().copied());
+    let call = call.args(["--firstboot", &path_arg(&lab.programs.firstboot)]);
     let output =
-        HostRunner::unrestricted().run(&call.timeout(wait::here(Duration::from_mins(5))))?;
+        HostRunner::unrestricted().run(&call.timeout(wait::scaled(Duration::from_mins(5))))?;
     serde_json::from_str(&output.stdout).context("reading what the builder says")
 }
 
 /// The network's existing DHCP server, which knows nothing of network boots.
-struct Dhcp(Child);
+struct DhcpServer(Child);
 
-impl Dhcp {
+impl DhcpServer {
     /// Starts the server on a port of its own on the bridge.
-    fn start(net: &Net, directory: &Path) -> Result<Self> {
+    fn start(net: &LabNetwork, directory: &Path) -> Result<Self> {
         for line in [
             "link add dhcp type veth peer name dhcp-port",
             "link set dhcp-port master lan up",
@@ -157,7 +157,7 @@ impl Dhcp {
 
         let leases = directory.join("leases");
         crate::cache::remove(&leases)?;
-        let [first, rest @ ..] = net.inside();
+        let [first, rest @ ..] = net.command_prefix();
         let child = std::process::Command::new(first)
             .args(rest)
             .args([
@@ -192,7 +192,7 @@ impl Dhcp {
     }
 }
 
-impl Drop for Dhcp {
+impl Drop for DhcpServer {
     fn drop(&mut self) {
         // The server may have ended by itself, so errors are expected.
         let _ = self.0.kill();
@@ -201,25 +201,25 @@ impl Drop for Dhcp {
 }
 
 /// `cias-builder pxe serve`, at work in the lab's network.
-struct Serve {
+struct PxeServer {
     child: Child,
     events: PathBuf,
 }
 
-impl Serve {
+impl PxeServer {
     fn start(lab: &Lab, run: &InstallRun, directory: &Path, macs: &[String; 2]) -> Result<Self> {
         let events = run.directory.join("serve.events");
         let errors = run.directory.join("serve.errors");
         let create =
             |path: &Path| File::create(path).with_context(|| format!("making {}", path.display()));
-        let [first, rest @ ..] = run.net.inside();
+        let [first, rest @ ..] = run.net.command_prefix();
         let child = std::process::Command::new(first)
             .args(rest)
             .arg(&lab.programs.builder)
             .args([
                 "pxe",
                 "serve",
-                &shown(directory),
+                &path_arg(directory),
                 "--interface",
                 "lan",
                 "--json",
@@ -239,7 +239,7 @@ impl Serve {
             .context("starting `pxe serve`")?;
 
         let mut serve = Self { child, events };
-        let begun = wait::until(SOON, || {
+        let begun = wait::until(START_STOP_TIMEOUT, || {
             let stderr = std::fs::read_to_string(&errors).unwrap_or_default();
             ensure!(
                 serve.child.try_wait()?.is_none(),
@@ -256,9 +256,9 @@ impl Serve {
     }
 
     /// Stops the server as Ctrl-C does, and returns its events.
-    fn end(mut self) -> Result<Vec<Value>> {
+    fn stop(mut self) -> Result<Vec<Value>> {
         kill(Pid::from_raw(self.child.id().try_into()?), Signal::SIGINT)?;
-        let ended = wait::until(SOON, || Ok(self.child.try_wait()?))?;
+        let ended = wait::until(START_STOP_TIMEOUT, || Ok(self.child.try_wait()?))?;
         ensure!(
             ended.is_some_and(|status| status.success()),
             "`pxe serve` ended after Ctrl-C with {ended:?}"
@@ -270,7 +270,7 @@ impl Serve {
     }
 }
 
-impl Drop for Serve {
+impl Drop for PxeServer {
     fn drop(&mut self) {
         // The server has usually ended already, so errors are expected.
         let _ = self.child.kill();

@@ -8,19 +8,19 @@ use anyhow::{Context, Result, ensure};
 use toml_edit::DocumentMut;
 
 use super::services_snapshots::VIP;
-use super::workstation::{Workstation, script};
+use super::workstation::{Workstation, run_script};
 use super::{Lab, Scenario};
-use crate::base::Variant;
+use crate::base::ImageVariant;
 use crate::cache;
-use crate::net::Net;
+use crate::net::LabNetwork;
 use crate::rack::{self, Rack};
-use crate::site::{self, LabSite, PASSWORD};
+use crate::site::{self, LabSite, ROOT_PASSWORD};
 
 /// The scenario.
 pub const SCENARIO: Scenario = Scenario {
     name: "readme",
-    shows: "an ordinary user follows the README with the packaged tool; three nodes of that ISO share /mnt/mfs and outlive their Master",
-    image: Variant::Services,
+    description: "an ordinary user follows the README with the packaged tool; three nodes of that ISO share /mnt/mfs and outlive their Master",
+    image: ImageVariant::Services,
     run,
 };
 
@@ -32,7 +32,7 @@ pub const READ_AND_WRITE: &str =
     "seq 99999 | cmp - /mnt/mfs/a/kept && echo later | dd of=/mnt/mfs/a/$(hostname) conv=fsync";
 
 /// What the README's commands have made.
-pub struct Built {
+pub struct ReadmeResult {
     /// The image.
     pub iso: PathBuf,
     /// The site file, as `init` wrote it.
@@ -43,26 +43,26 @@ pub struct Built {
 
 /// Installs the .deb on a fresh Debian, and has its user type the README's commands. The results
 /// are moved to `directory`.
-pub fn follow_readme(lab: &Lab, directory: &Path) -> Result<Built> {
+pub fn follow_readme(lab: &Lab, directory: &Path) -> Result<ReadmeResult> {
     let readme = std::fs::read_to_string("README.md").context("reading README.md")?;
     let commands = commands_for_an_iso(&readme)
         .context("found no block of README.md that runs `cias-builder init`")?;
 
     cache::remove(directory)?;
-    script("ci/package", &[])?;
+    run_script("ci/package", &[])?;
     let root = directory.join("workstation");
     let workstation = Workstation::new(lab, &root)?;
     workstation.install_package()?;
 
-    let screen = workstation.user_at_terminal(commands, answer)?;
+    let screen = workstation.user_at_terminal(commands, answer_prompt)?;
     ensure!(
         !screen.contains("compiling"),
         "the package lacks the storage, which was compiled:\n{screen}"
     );
 
-    let built = Built {
+    let built = ReadmeResult {
         iso: directory.join("cluster.iso"),
-        site: LabSite::in_folder(directory),
+        site: LabSite::in_directory(directory),
         screen,
     };
     for (name, target) in [("cluster.iso", &built.iso), ("site.toml", &built.site.file)] {
@@ -83,10 +83,10 @@ fn commands_for_an_iso(readme: &str) -> Option<&str> {
 }
 
 /// The user takes every default, and answers only what has none.
-fn answer(screen: &str) -> Option<String> {
+fn answer_prompt(screen: &str) -> Option<String> {
     let answers = [
-        ("password for all nodes: ", PASSWORD),
-        ("Once more: ", PASSWORD),
+        ("password for all nodes: ", ROOT_PASSWORD),
+        ("Once more: ", ROOT_PASSWORD),
         ("mail address: ", "admin@example.com"),
         ("(yes/no) ", "yes"),
         ("]: ", ""),
@@ -105,22 +105,22 @@ fn run(lab: &Lab) -> Result<()> {
     let mut site: DocumentMut = std::fs::read_to_string(&built.site.file)?.parse()?;
     site::open_to_lab(&mut site, &built.site.key)?;
 
-    let net = Net::new()?;
+    let net = LabNetwork::new()?;
     let mut rack = Rack::with_site(lab, &net, SCENARIO.name, directory.clone(), site)?;
     for _ in 0..3 {
-        rack.add()?.power_on()?;
+        rack.add_server()?.power_on()?;
     }
-    rack.are_joined(3)?;
-    rack.on_each("dpkg-query --show cias-moosefs cias-keepalived")?;
+    rack.wait_until_joined(3)?;
+    rack.wait_on_each("dpkg-query --show cias-moosefs cias-keepalived")?;
     rack.note("a cluster of 3");
 
     let master = holder_of_vip(&rack)?;
-    rack.holds(master, WRITE_FILE)?;
-    rack.on_each("cias check-master")?;
+    rack.wait_on(master, WRITE_FILE)?;
+    rack.wait_on_each("cias check-master")?;
     rack.servers[master].power_off()?;
 
     let successor = holder_of_vip(&rack)?;
-    rack.on_each(READ_AND_WRITE)?;
+    rack.wait_on_each(READ_AND_WRITE)?;
     rack.note(&format!(
         "server {successor} has taken over from server {master}, and the file is whole"
     ));
@@ -131,7 +131,7 @@ fn run(lab: &Lab) -> Result<()> {
 
 /// Waits until exactly one running server has the VIP, and returns its index.
 fn holder_of_vip(rack: &Rack) -> Result<usize> {
-    rack.until(|| {
+    rack.retry(|| {
         let has_vip = |index: &usize| {
             rack.servers[*index]
                 .run(&format!("ip address | grep -F ' {VIP}/'"))

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-use super::install_run::{ADDRESS, BOOT};
+use super::install_run::{BOOT_TIMEOUT, FOUNDER_ADDRESS};
 use super::{Lab, snapshots};
 use crate::guest;
 
@@ -11,7 +11,7 @@ use crate::guest;
 pub fn saved_fleet(lab: &Lab) -> Result<()> {
     let mut before = None;
     for round in 0..2 {
-        let fleet = snapshots::elected(lab, "saved-fleet")?;
+        let fleet = snapshots::saved_elected_pair(lab, "saved-fleet")?;
         let start = std::time::Instant::now();
         let mut guests = fleet.start(0..2)?;
         eprintln!(
@@ -19,16 +19,16 @@ pub fn saved_fleet(lab: &Lab) -> Result<()> {
             start.elapsed().as_secs_f32()
         );
 
-        guest::all(&mut guests, "answer of the founder", BOOT, |_| {
-            Ok(fleet.net.answers(ADDRESS)?.then_some(()))
+        guest::wait_until_all(&mut guests, "answer of the founder", BOOT_TIMEOUT, |_| {
+            Ok(fleet.net.answers_ping(FOUNDER_ADDRESS)?.then_some(()))
         })?;
-        let node = fleet.node(ADDRESS);
-        let boot = node.ask(
+        let node = fleet.node(FOUNDER_ADDRESS);
+        let boot = node.run(
             "cat /proc/sys/kernel/random/boot_id; pgrep -x -f '/usr/sbin/cias-firstboot agent'",
         )?;
 
         let uptime: f64 = node
-            .ask("cut -d ' ' -f 1 /proc/uptime")?
+            .run("cut -d ' ' -f 1 /proc/uptime")?
             .parse()
             .context("reading the uptime")?;
         if let Some((old, up)) = before.replace((boot.clone(), uptime)) {
@@ -42,14 +42,19 @@ pub fn saved_fleet(lab: &Lab) -> Result<()> {
             );
         }
 
-        node.ask(&format!("touch /root/round-{round}"))?;
-        node.equals("ls /root/round-*", &format!("/root/round-{round}"))?;
+        node.run(&format!("touch /root/round-{round}"))?;
+        node.assert_output("ls /root/round-*", &format!("/root/round-{round}"))?;
         // The agent only counts servers that it heard in the last seconds.
-        guest::all(&mut guests, "hello of the other server", BOOT, |_| {
-            let status: serde_json::Value =
-                serde_json::from_str(&node.ask("cat /run/cias/agent.json")?)?;
-            Ok((status["phase"] == "founder" && status["heard"] == 1).then_some(()))
-        })?;
+        guest::wait_until_all(
+            &mut guests,
+            "hello of the other server",
+            BOOT_TIMEOUT,
+            |_| {
+                let status: serde_json::Value =
+                    serde_json::from_str(&node.run("cat /run/cias/agent.json")?)?;
+                Ok((status["phase"] == "founder" && status["heard"] == 1).then_some(()))
+            },
+        )?;
     }
     Ok(())
 }

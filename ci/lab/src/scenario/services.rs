@@ -4,41 +4,47 @@ use anyhow::Result;
 use cias_firstboot::services::backup::step::GATEWAY_BACKUP_CRON;
 
 use super::fleet::Fleet;
-use super::install_run::{BOOT, PHASES};
-use super::services_snapshots::{self, Environment, VIP};
-use super::snapshots::{self, NODES};
+use super::install_run::{BOOT_TIMEOUT, PHASES_FILE};
+use super::services_snapshots::{self, Surroundings, VIP};
+use super::snapshots::{self, NODE_ADDRESSES};
 use super::{Lab, services_alerts, services_checks};
-use crate::guest::{self, Guest};
-use crate::phases::Phases;
+use crate::guest::{self, QemuGuest};
+use crate::phases::PhaseTimes;
 
 /// The name of an archive of the gateway.
-const ARCHIVE: &str = "vzdump-qemu-100-2026_01_05-02_00_01.vma";
+const GATEWAY_ARCHIVE: &str = "vzdump-qemu-100-2026_01_05-02_00_01.vma";
 
 /// The archive of the gateway that each node keeps.
-const KEPT: &str = "/var/lib/vz/dump/zentyal.tar.vma";
+const LOCAL_GATEWAY_ARCHIVE: &str = "/var/lib/vz/dump/zentyal.tar.vma";
 
 /// Three servers have got all services without any help; how long each check took is printed.
 pub fn services(lab: &Lab) -> Result<()> {
-    let fleet = services_snapshots::three(lab, "services")?;
-    let environment = Environment::start(&fleet)?;
-    let mut phases = Phases::begin();
+    let fleet = services_snapshots::saved_three_nodes(lab, "services")?;
+    let environment = Surroundings::start(&fleet)?;
+    let mut phases = PhaseTimes::begin();
     let mut guests = fleet.start(0..3)?;
 
-    guest::all(&mut guests, "answer of the Master", BOOT, |_| {
-        Ok(fleet.net.answers(VIP)?.then_some(()))
+    guest::wait_until_all(&mut guests, "answer of the Master", BOOT_TIMEOUT, |_| {
+        Ok(fleet.net.answers_ping(VIP)?.then_some(()))
     })?;
-    snapshots::whole(&fleet, &NODES)?;
+    snapshots::assert_cluster_complete(&fleet, &NODE_ADDRESSES)?;
     phases.note("the cluster goes on");
-    serves(&fleet, &mut guests, &environment, (&NODES, 2), &mut phases)?;
-    services_checks::strangers_are_refused(&fleet, NODES[1])?;
+    check_services(
+        &fleet,
+        &mut guests,
+        &environment,
+        (&NODE_ADDRESSES, 2),
+        &mut phases,
+    )?;
+    services_checks::check_strangers_refused(&fleet, NODE_ADDRESSES[1])?;
     phases.note("a stranger is refused");
-    services_checks::what_was_killed_comes_back(&fleet, &mut guests, NODES[2])?;
+    services_checks::check_killed_daemons_return(&fleet, &mut guests, NODE_ADDRESSES[2])?;
     phases.note("what was killed is back");
-    cron(&fleet, &mut guests)?;
+    check_cron_jobs(&fleet, &mut guests)?;
     phases.note("jobs run");
-    services_alerts::arrives(lab, &fleet, &mut guests, &environment)?;
+    services_alerts::assert_notifications_arrive(lab, &fleet, &mut guests, &environment)?;
     phases.note("what happened is told");
-    phases.end(&fleet.directory.join(PHASES))
+    phases.print_and_save(&fleet.directory.join(PHASES_FILE))
 }
 
 /// A founder alone keeps one copy of all files, and has all services.
@@ -50,63 +56,68 @@ pub fn one_node(lab: &Lab) -> Result<()> {
         1,
     )?;
 
-    let mut environment = Environment::start(&fleet)?;
-    environment.nas.off()?;
+    let mut environment = Surroundings::start(&fleet)?;
+    environment.nas.power_off()?;
     let mut guests = fleet.start(0..1)?;
-    let mut phases = Phases::begin();
-    services_snapshots::up(&fleet, &mut guests, &NODES[..1], &mut phases)?;
-    services_checks::defined(&fleet, &mut guests, &NODES[..1], false)?;
+    let mut phases = PhaseTimes::begin();
+    services_snapshots::wait_until_services_up(
+        &fleet,
+        &mut guests,
+        &NODE_ADDRESSES[..1],
+        &mut phases,
+    )?;
+    services_checks::check_storages_defined(&fleet, &mut guests, &NODE_ADDRESSES[..1], false)?;
     phases.note("a NAS that is off stalls nothing");
-    environment.nas.on()?;
-    snapshots::serves(&fleet, &mut guests)?;
+    environment.nas.power_on()?;
+    snapshots::wait_until_founder_serves(&fleet, &mut guests)?;
 
     // insserv changes the boot order when scripts depend on each other, and only logs it.
     let loops = "grep -ci 'there is a loop' /var/log/cias/install.log || true";
-    fleet.node(NODES[0]).equals(loops, "0")?;
-    serves(
+    fleet.node(NODE_ADDRESSES[0]).assert_output(loops, "0")?;
+    check_services(
         &fleet,
         &mut guests,
         &environment,
-        (&NODES[..1], 1),
+        (&NODE_ADDRESSES[..1], 1),
         &mut phases,
     )?;
-    services_checks::what_was_killed_comes_back(&fleet, &mut guests, NODES[0])?;
+    services_checks::check_killed_daemons_return(&fleet, &mut guests, NODE_ADDRESSES[0])?;
     phases.note("what was killed is back");
-    phases.end(&fleet.directory.join(PHASES))?;
-    environment.has_told(&fleet, &mut guests, &NODES[..1])
+    phases.print_and_save(&fleet.directory.join(PHASES_FILE))?;
+    environment.wait_for_notifications(&fleet, &mut guests, &NODE_ADDRESSES[..1])
 }
 
 /// Checks the services that a cluster of any size has; new files get so many `copies`.
-fn serves(
+fn check_services(
     fleet: &Fleet,
-    guests: &mut [Guest],
-    environment: &Environment,
+    guests: &mut [QemuGuest],
+    environment: &Surroundings,
     (addresses, copies): (&[&str], usize),
-    phases: &mut Phases,
+    phases: &mut PhaseTimes,
 ) -> Result<()> {
-    services_checks::addresses(fleet, addresses)?;
+    services_checks::check_addresses(fleet, addresses)?;
     phases.note("addresses");
-    services_checks::moosefs(fleet, guests, addresses, copies)?;
+    services_checks::check_moosefs(fleet, guests, addresses, copies)?;
     phases.note("MooseFS");
-    services_checks::files(fleet, guests, addresses, copies)?;
+    services_checks::check_shared_files(fleet, guests, addresses, copies)?;
     phases.note("files");
-    services_checks::storages(fleet, guests, &environment.nas, addresses)?;
+    services_checks::check_storages(fleet, guests, &environment.nas, addresses)?;
     phases.note("storages");
-    services_checks::schedules(fleet, addresses)?;
+    services_checks::check_backup_schedules(fleet, addresses)?;
     phases.note("schedules");
-    services_checks::directories(fleet, addresses)?;
+    services_checks::check_management_directories(fleet, addresses)?;
     phases.note("management directories");
     Ok(())
 }
 
 /// Every node's cron runs the cluster's jobs, and our line that fetches the gateway's archive on
 /// Mondays at four. The lab's site has no gateway, so only this test writes that line.
-fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
+fn check_cron_jobs(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
     fleet
-        .node(NODES[0])
-        .ask("echo '* * * * * root touch /root/cron-was-here' >>/etc/pve/vzdump.cron")?;
-    for address in NODES {
-        snapshots::holds(
+        .node(NODE_ADDRESSES[0])
+        .run("echo '* * * * * root touch /root/cron-was-here' >>/etc/pve/vzdump.cron")?;
+    for address in NODE_ADDRESSES {
+        snapshots::wait_for_condition(
             fleet,
             guests,
             address,
@@ -115,36 +126,39 @@ fn cron(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
         )?;
     }
 
-    let node = fleet.node(NODES[2]);
-    let archive = format!("/mnt/mfs/backup/dump/{ARCHIVE}");
-    node.ask(&format!("[ ! -e {KEPT} ] && echo 'memory: 512' >/root/qemu-server.conf && vma create {archive} -c /root/qemu-server.conf"))?;
-    node.ask(&format!(
+    let node = fleet.node(NODE_ADDRESSES[2]);
+    let archive = format!("/mnt/mfs/backup/dump/{GATEWAY_ARCHIVE}");
+    node.run(&format!("[ ! -e {LOCAL_GATEWAY_ARCHIVE} ] && echo 'memory: 512' >/root/qemu-server.conf && vma create {archive} -c /root/qemu-server.conf"))?;
+    node.run(&format!(
         "echo '{}' >{}",
         GATEWAY_BACKUP_CRON.line, GATEWAY_BACKUP_CRON.path
     ))?;
-    node.ask("date -s \"$(date -d 'next monday' +%F) 03:59:30\"")?;
-    snapshots::holds(
+    node.run("date -s \"$(date -d 'next monday' +%F) 03:59:30\"")?;
+    snapshots::wait_for_condition(
         fleet,
         guests,
-        NODES[2],
-        &format!("cmp -s {KEPT} {archive}"),
+        NODE_ADDRESSES[2],
+        &format!("cmp -s {LOCAL_GATEWAY_ARCHIVE} {archive}"),
         "kept archive of the gateway",
     )?;
-    node.contains(
+    node.assert_output_contains(
         "cias backup-gateway",
-        &format!("{ARCHIVE}, the newest one, already"),
+        &format!("{GATEWAY_ARCHIVE}, the newest one, already"),
     )?;
 
     // Without a gateway, `cias run` does not copy the archive of VM 100.
-    fleet.node(NODES[1]).ask(&format!(
-        "cias run && [ ! -e /run/cias/backup-gateway.pid ] && [ ! -e {KEPT} ]"
+    fleet.node(NODE_ADDRESSES[1]).run(&format!(
+        "cias run && [ ! -e /run/cias/backup-gateway.pid ] && [ ! -e {LOCAL_GATEWAY_ARCHIVE} ]"
     ))?;
 
     // A broken or unfinished archive does not replace the kept one.
-    node.ask(&format!(
+    node.run(&format!(
         "echo rubbish >{}",
         archive.replace("2026", "2027")
     ))?;
-    node.contains("cias backup-gateway 2>&1; echo code-$?", "code-1")?;
-    node.equals(&format!("cmp {KEPT} {archive} && echo same"), "same")
+    node.assert_output_contains("cias backup-gateway 2>&1; echo code-$?", "code-1")?;
+    node.assert_output(
+        &format!("cmp {LOCAL_GATEWAY_ARCHIVE} {archive} && echo same"),
+        "same",
+    )
 }

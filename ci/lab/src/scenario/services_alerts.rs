@@ -5,27 +5,27 @@ use cias_firstboot::cluster::enrol::protocol::NodeMessage;
 
 use super::Lab;
 use super::fleet::Fleet;
-use super::install_run::BOOT;
-use super::intruder::{self, Keys};
-use super::services_snapshots::{Environment, is_posted};
-use super::snapshots::{CLUSTER, NODES};
-use crate::guest::{self, Guest};
+use super::install_run::BOOT_TIMEOUT;
+use super::intruder::{self, IntruderKeys};
+use super::services_snapshots::{Surroundings, is_post_of_event};
+use super::snapshots::{CLUSTER_NAME, NODE_ADDRESSES};
+use crate::guest::{self, QemuGuest};
 
 /// A cron table that a step of the provisioning reads.
-const TABLE: &str = "/etc/cron.d/cias";
+const CRON_TABLE: &str = "/etc/cron.d/cias";
 
 /// Causes a test message, a refused connection and a failed step. Each must arrive by mail and by
 /// webhook.
-pub fn arrives(
+pub fn assert_notifications_arrive(
     lab: &Lab,
     fleet: &Fleet,
-    guests: &mut [Guest],
-    environment: &Environment,
+    guests: &mut [QemuGuest],
+    environment: &Surroundings,
 ) -> Result<()> {
-    let master = fleet.node(NODES[0]);
-    let node = fleet.node(NODES[1]);
-    node.ask("cias notify test")?;
-    told(
+    let master = fleet.node(NODE_ADDRESSES[0]);
+    let node = fleet.node(NODE_ADDRESSES[1]);
+    node.run("cias notify test")?;
+    wait_for_notification(
         guests,
         environment,
         "test",
@@ -33,9 +33,10 @@ pub fn arrives(
         &["Next try  none"],
     )?;
 
-    let keys = Keys::make(lab, &fleet.directory)?;
+    let keys = IntruderKeys::make(lab, &fleet.directory)?;
     let early = serde_json::to_string(&NodeMessage::Joined).context("writing what a node says")?;
-    let answer = intruder::says(fleet, &keys, NODES[0], &format!("{early}\n"))?;
+    let answer =
+        intruder::send_to_enrolment(fleet, &keys, NODE_ADDRESSES[0], &format!("{early}\n"))?;
     ensure!(
         answer.contains("before it had asked for one"),
         "found {answer:?}, wanted a refusal"
@@ -45,40 +46,41 @@ pub fn arrives(
         "Next try  the server asks again",
         "Way out   `cias enrol list`",
     ];
-    told(
+    wait_for_notification(
         guests,
         environment,
         "refused",
         "a connection was refused (early)",
         &lines,
     )?;
-    master.contains("cat /var/log/cias/enrol.log", "refused (early)")?;
+    master.assert_output_contains("cat /var/log/cias/enrol.log", "refused (early)")?;
 
-    node.ask(&format!("rm -f {TABLE} && mkdir {TABLE}"))?;
-    node.contains("cias run 2>&1; echo code-$?", "code-1")?;
-    let name = node.ask("hostname -f")?;
+    node.run(&format!("rm -f {CRON_TABLE} && mkdir {CRON_TABLE}"))?;
+    node.assert_output_contains("cias run 2>&1; echo code-$?", "code-1")?;
+    let name = node.run("hostname -f")?;
     let subject = format!("{name}: keep the gateway's archive failed");
     let lines = [
         &format!("Node      {name} (node)"),
         "Step      keep the gateway's archive",
         "Next try  by the agent",
     ];
-    told(guests, environment, "step-failed", &subject, &lines)?;
-    node.ask(&format!("rmdir {TABLE} && cias run")).map(drop)
+    wait_for_notification(guests, environment, "step-failed", &subject, &lines)?;
+    node.run(&format!("rmdir {CRON_TABLE} && cias run"))
+        .map(drop)
 }
 
 /// Waits for a mail with this subject, in which `lines` begin lines, and for a post of the `event`.
-fn told(
-    guests: &mut [Guest],
-    environment: &Environment,
+fn wait_for_notification(
+    guests: &mut [QemuGuest],
+    environment: &Surroundings,
     event: &str,
     subject: &str,
     lines: &[&str],
 ) -> Result<()> {
-    let subject = format!("[{CLUSTER}] {subject}");
-    let mail = guest::all(guests, &format!("mail {subject:?}"), BOOT, |_| {
+    let subject = format!("[{CLUSTER_NAME}] {subject}");
+    let mail = guest::wait_until_all(guests, &format!("mail {subject:?}"), BOOT_TIMEOUT, |_| {
         let mut mails = environment.mails.received().into_iter();
-        Ok(mails.find(|mail| mail.head("Subject").as_ref() == Some(&subject)))
+        Ok(mails.find(|mail| mail.header("Subject").as_ref() == Some(&subject)))
     })?;
     for line in lines {
         ensure!(
@@ -86,12 +88,17 @@ fn told(
             "found {mail:?}, wanted a line {line:?}"
         );
     }
-    guest::all(guests, &format!("post of the event {event}"), BOOT, |_| {
-        Ok(environment
-            .posts
-            .received()
-            .iter()
-            .any(|post| is_posted(post, event))
-            .then_some(()))
-    })
+    guest::wait_until_all(
+        guests,
+        &format!("post of the event {event}"),
+        BOOT_TIMEOUT,
+        |_| {
+            Ok(environment
+                .posts
+                .received()
+                .iter()
+                .any(|post| is_post_of_event(post, event))
+                .then_some(()))
+        },
+    )
 }

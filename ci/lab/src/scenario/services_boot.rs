@@ -6,18 +6,18 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::fleet::Fleet;
-use super::install_run::{BOOT, PHASES};
-use super::services_snapshots::{self, Environment, VIP};
-use super::snapshots::{self, CLUSTER, NODES};
+use super::install_run::{BOOT_TIMEOUT, PHASES_FILE};
+use super::services_snapshots::{self, Surroundings, VIP};
+use super::snapshots::{self, CLUSTER_NAME, NODE_ADDRESSES};
 use super::{Lab, services_checks};
-use crate::guest::{self, Guest};
-use crate::phases::Phases;
+use crate::guest::{self, QemuGuest};
+use crate::phases::PhaseTimes;
 
 /// How a cluster goes off and on.
-struct Order {
+struct BootOrder {
     what: &'static str,
     /// The nodes are shut down cleanly; otherwise their power is cut.
-    is_told: bool,
+    is_clean_shutdown: bool,
     /// The nodes that are powered on first. The others follow when these have done all that they
     /// can alone.
     first: &'static [usize],
@@ -26,22 +26,22 @@ struct Order {
 }
 
 /// The Master is the first node.
-const ORDERS: [Order; 3] = [
-    Order {
+const BOOT_ORDERS: [BootOrder; 3] = [
+    BootOrder {
         what: "all at once",
-        is_told: true,
+        is_clean_shutdown: true,
         first: &[],
         has_nas: true,
     },
-    Order {
+    BootOrder {
         what: "Master first",
-        is_told: false,
+        is_clean_shutdown: false,
         first: &[0],
         has_nas: true,
     },
-    Order {
+    BootOrder {
         what: "Master last",
-        is_told: false,
+        is_clean_shutdown: false,
         first: &[1, 2],
         has_nas: false,
     },
@@ -49,62 +49,67 @@ const ORDERS: [Order; 3] = [
 
 /// Prints the names, checksums and chunks of all files, and when the file system was created.
 /// Files below `cias` are left out, because they are rewritten when they change.
-const FILES: &str = "cd /mnt/mfs && files=$(find . -path ./cias -prune -o -type f -print | sort) && find . | sort && sha256sum $files && \
+const PRINT_FILES: &str = "cd /mnt/mfs && files=$(find . -path ./cias -prune -o -type f -print | sort) && find . | sort && sha256sum $files && \
                      for file in $files; do mfsfileinfo $file | grep -o 'id:[0-9]*'; done; cat /etc/pve/priv/cias/moosefs-founded";
 
 /// In each order all nodes come up by themselves, and the files are what they were.
 pub fn cold_boot(lab: &Lab) -> Result<()> {
-    for order in &ORDERS {
+    for order in &BOOT_ORDERS {
         eprintln!("lab: services-cold-boot: {}", order.what);
-        let fleet = services_snapshots::three(lab, "services-cold-boot")?;
-        let mut environment = Environment::start(&fleet)?;
+        let fleet = services_snapshots::saved_three_nodes(lab, "services-cold-boot")?;
+        let mut environment = Surroundings::start(&fleet)?;
         let mut guests = fleet.start(0..3)?;
-        guest::all(&mut guests, "answer of the Master", BOOT, |_| {
-            Ok(fleet.net.answers(VIP)?.then_some(()))
+        guest::wait_until_all(&mut guests, "answer of the Master", BOOT_TIMEOUT, |_| {
+            Ok(fleet.net.answers_ping(VIP)?.then_some(()))
         })?;
-        services_checks::files(&fleet, &mut guests, &NODES, 2)?;
-        let before = fleet.node(NODES[1]).ask(FILES)?;
+        services_checks::check_shared_files(&fleet, &mut guests, &NODE_ADDRESSES, 2)?;
+        let before = fleet.node(NODE_ADDRESSES[1]).run(PRINT_FILES)?;
         ensure!(
             before.contains("./a/probe-2"),
             "found no probes in:\n{before}"
         );
 
         // The servers by address: which of them became the Master varies.
-        let servers = NODES
+        let servers = NODE_ADDRESSES
             .iter()
-            .map(|address| fleet.at(address))
+            .map(|address| fleet.index_of(address))
             .collect::<Result<Vec<_>>>()?;
-        off(&fleet, guests, order.is_told)?;
+        power_off_all(&fleet, guests, order.is_clean_shutdown)?;
         if !order.has_nas {
-            environment.nas.off()?;
+            environment.nas.power_off()?;
         }
 
-        let mut phases = Phases::begin();
+        let mut phases = PhaseTimes::begin();
         let mut guests = Vec::new();
         for index in order.first {
             guests.push(fleet.boot(servers[*index])?);
         }
-        first_are_up(&fleet, &mut guests, order)?;
-        for index in (0..NODES.len()).filter(|index| !order.first.contains(index)) {
+        wait_for_first_nodes(&fleet, &mut guests, order)?;
+        for index in (0..NODE_ADDRESSES.len()).filter(|index| !order.first.contains(index)) {
             guests.push(fleet.boot(servers[index])?);
         }
-        services_snapshots::up(&fleet, &mut guests, &NODES, &mut phases)?;
-        phases.end(&fleet.directory.join(PHASES))?;
-        snapshots::whole(&fleet, &NODES)?;
+        services_snapshots::wait_until_services_up(
+            &fleet,
+            &mut guests,
+            &NODE_ADDRESSES,
+            &mut phases,
+        )?;
+        phases.print_and_save(&fleet.directory.join(PHASES_FILE))?;
+        snapshots::assert_cluster_complete(&fleet, &NODE_ADDRESSES)?;
 
         // The role moves if the Master shuts down before the others, or comes late.
-        let master = fleet.at(VIP)?;
-        let mut master_first = NODES;
+        let master = fleet.index_of(VIP)?;
+        let mut master_first = NODE_ADDRESSES;
         master_first.rotate_left(
             servers
                 .iter()
                 .position(|server| *server == master)
                 .unwrap_or(0),
         );
-        services_checks::addresses(&fleet, &master_first)?;
-        services_checks::moosefs(&fleet, &mut guests, &master_first, 2)?;
-        for address in NODES {
-            let after = fleet.node(address).ask(FILES)?;
+        services_checks::check_addresses(&fleet, &master_first)?;
+        services_checks::check_moosefs(&fleet, &mut guests, &master_first, 2)?;
+        for address in NODE_ADDRESSES {
+            let after = fleet.node(address).run(PRINT_FILES)?;
             ensure!(
                 after == before,
                 "{}: {address}: found:\n{after}\nwanted:\n{before}",
@@ -112,19 +117,24 @@ pub fn cold_boot(lab: &Lab) -> Result<()> {
             );
         }
 
-        services_checks::files(&fleet, &mut guests, &NODES, 2)?;
-        services_checks::schedules(&fleet, &NODES)?;
-        services_checks::defined(&fleet, &mut guests, &NODES, order.has_nas)?;
+        services_checks::check_shared_files(&fleet, &mut guests, &NODE_ADDRESSES, 2)?;
+        services_checks::check_backup_schedules(&fleet, &NODE_ADDRESSES)?;
+        services_checks::check_storages_defined(
+            &fleet,
+            &mut guests,
+            &NODE_ADDRESSES,
+            order.has_nas,
+        )?;
     }
     Ok(())
 }
 
 /// Powers all servers off: by their power buttons, or by a power cut.
-fn off(fleet: &Fleet, mut guests: Vec<Guest>, is_clean_shutdown: bool) -> Result<()> {
+fn power_off_all(fleet: &Fleet, mut guests: Vec<QemuGuest>, is_clean_shutdown: bool) -> Result<()> {
     if !is_clean_shutdown {
-        for address in NODES {
+        for address in NODE_ADDRESSES {
             // Unwritten data is lost in a power cut, which is not what this tests.
-            fleet.node(address).ask("sync")?;
+            fleet.node(address).run("sync")?;
         }
         return Ok(());
     }
@@ -134,27 +144,30 @@ fn off(fleet: &Fleet, mut guests: Vec<Guest>, is_clean_shutdown: bool) -> Result
     }
     guests
         .iter_mut()
-        .try_for_each(|guest| guest.wait_for_end(BOOT + Duration::from_mins(4)))
+        .try_for_each(|guest| guest.wait_for_exit(BOOT_TIMEOUT + Duration::from_mins(4)))
 }
 
 /// Waits until those that were powered on first have done what they can without the others.
-fn first_are_up(fleet: &Fleet, guests: &mut [Guest], order: &Order) -> Result<()> {
+fn wait_for_first_nodes(fleet: &Fleet, guests: &mut [QemuGuest], order: &BootOrder) -> Result<()> {
     for index in order.first {
-        let address = NODES[*index];
-        guest::all(guests, &format!("answer of {address}"), BOOT, |_| {
-            Ok(fleet.net.answers(address)?.then_some(()))
-        })?;
+        let address = NODE_ADDRESSES[*index];
+        guest::wait_until_all(
+            guests,
+            &format!("answer of {address}"),
+            BOOT_TIMEOUT,
+            |_| Ok(fleet.net.answers_ping(address)?.then_some(())),
+        )?;
         // A majority has quorum. A single node also has its cluster file system, but nobody may
         // write there.
-        let is_majority = order.first.len() * 2 > NODES.len();
-        guest::all(
+        let is_majority = order.first.len() * 2 > NODE_ADDRESSES.len();
+        guest::wait_until_all(
             guests,
             &format!("cluster's file system on {address}"),
-            BOOT,
+            BOOT_TIMEOUT,
             |_| {
-                let members = snapshots::members(fleet, address)?;
-                let is_as_expected =
-                    members.is_some_and(|members| members.is_quorate_in(CLUSTER) == is_majority);
+                let members = snapshots::read_members(fleet, address)?;
+                let is_as_expected = members
+                    .is_some_and(|members| members.is_quorate_in(CLUSTER_NAME) == is_majority);
                 Ok(is_as_expected.then_some(()))
             },
         )?;
@@ -162,7 +175,7 @@ fn first_are_up(fleet: &Fleet, guests: &mut [Guest], order: &Order) -> Result<()
 
     if order.first.len() == 1 {
         ensure!(
-            !fleet.net.answers(VIP)?,
+            !fleet.net.answers_ping(VIP)?,
             "somebody has the VIP before a majority is there"
         );
     }

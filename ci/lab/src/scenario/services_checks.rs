@@ -3,18 +3,18 @@
 use anyhow::{Context, Result, ensure};
 
 use super::fleet::Fleet;
-use super::install_run::BOOT;
-use super::services_snapshots::{NAS, OUTSIDE, VIP};
+use super::install_run::BOOT_TIMEOUT;
+use super::services_snapshots::{NAS, VIP, WAN_ADDRESSES};
 use super::snapshots;
 use crate::cache::remove;
-use crate::guest::{self, Guest};
+use crate::guest::{self, QemuGuest};
 use crate::nas::Nas;
 
 /// A host that is only reachable through the upstream router.
-const FAR: &str = "198.51.100.7";
+const REMOTE_HOST: &str = "198.51.100.7";
 
 /// The port of the web view.
-const WEB: u16 = 9425;
+const WEB_VIEW_PORT: u16 = 9425;
 
 /// Commands by their names in the original plan, and how the help of each begins.
 const COMMANDS: [(&str, &str); 4] = [
@@ -31,14 +31,14 @@ const CONFIGURATIONS: [(&str, &str); 2] = [
 ];
 
 /// A stranger's address: in the LAN, and not of the cluster.
-const STRANGER: &str = "10.0.7.7";
+const STRANGER_ADDRESS: &str = "10.0.7.7";
 
 /// Only the Master, the first of `addresses`, has the VIP and the WAN address. Both answer, and
 /// replies from the WAN address go through the upstream router.
-pub fn addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+pub fn check_addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for (index, address) in addresses.iter().enumerate() {
-        let listing = fleet.node(address).ask("ip -4 -o addr show")?;
-        for wanted in [VIP, OUTSIDE.0] {
+        let listing = fleet.node(address).run("ip -4 -o addr show")?;
+        for wanted in [VIP, WAN_ADDRESSES.0] {
             let count = listing.matches(&format!(" {wanted}/")).count();
             ensure!(
                 count == usize::from(index == 0),
@@ -47,17 +47,20 @@ pub fn addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
         }
     }
 
-    for address in [VIP, OUTSIDE.0] {
-        ensure!(fleet.net.answers(address)?, "{address} does not answer");
+    for address in [VIP, WAN_ADDRESSES.0] {
+        ensure!(
+            fleet.net.answers_ping(address)?,
+            "{address} does not answer"
+        );
     }
 
     let master = fleet.node(addresses[0]);
-    let via_upstream = format!("via {} ", OUTSIDE.1);
-    master.contains(
-        &format!("ip route get {FAR} from {}", OUTSIDE.0),
+    let via_upstream = format!("via {} ", WAN_ADDRESSES.1);
+    master.assert_output_contains(
+        &format!("ip route get {REMOTE_HOST} from {}", WAN_ADDRESSES.0),
         &via_upstream,
     )?;
-    let own_route = master.ask(&format!("ip route get {FAR}"))?;
+    let own_route = master.run(&format!("ip route get {REMOTE_HOST}"))?;
     ensure!(
         !own_route.contains(&via_upstream),
         "{}: what it says itself leaves by the gateway outside: {own_route}",
@@ -67,54 +70,59 @@ pub fn addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for address in &addresses[1..] {
         fleet
             .node(address)
-            .equals("ip rule | grep -c 7322 || true", "0")?;
+            .assert_output("ip rule | grep -c 7322 || true", "0")?;
     }
     Ok(())
 }
 
 /// The metadata server runs on the Master alone and knows a metalogger and a chunkserver on every
 /// node; new files get so many `copies`.
-pub fn moosefs(
+pub fn check_moosefs(
     fleet: &Fleet,
-    guests: &mut [Guest],
+    guests: &mut [QemuGuest],
     addresses: &[&str],
     copies: usize,
 ) -> Result<()> {
     let master = fleet.node(addresses[0]);
     for (index, address) in addresses.iter().enumerate() {
         let node = fleet.node(address);
-        node.equals(
+        node.assert_output(
             "ss -Hltn 'sport = :9421' | wc -l",
             if index == 0 { "1" } else { "0" },
         )?;
-        node.equals(
+        node.assert_output(
             "pidof mfsmaster >/dev/null && echo runs || echo none",
             if index == 0 { "runs" } else { "none" },
         )?;
-        node.equals("pidof mfsmetalogger mfschunkserver mfsmount | wc -w", "3")?;
-        node.contains("grep ' /mnt/mfs fuse' /proc/mounts", "mfs")?;
+        node.assert_output("pidof mfsmetalogger mfschunkserver mfsmount | wc -w", "3")?;
+        node.assert_output_contains("grep ' /mnt/mfs fuse' /proc/mounts", "mfs")?;
     }
 
     for (what, section) in [("chunkservers", "-SCS"), ("metaloggers", "-SMB")] {
-        guest::all(guests, &format!("connection of all {what}"), BOOT, |_| {
-            let listing = master.ask(&format!("mfscli -H {VIP} -n -p {section}"))?;
-            Ok(addresses
-                .iter()
-                .all(|address| is_connected(&listing, address))
-                .then_some(()))
-        })?;
+        guest::wait_until_all(
+            guests,
+            &format!("connection of all {what}"),
+            BOOT_TIMEOUT,
+            |_| {
+                let listing = master.run(&format!("mfscli -H {VIP} -n -p {section}"))?;
+                Ok(addresses
+                    .iter()
+                    .all(|address| is_connected(&listing, address))
+                    .then_some(()))
+            },
+        )?;
     }
 
     for (index, address) in addresses.iter().enumerate() {
-        let listens = format!("ss -Hltn 'sport = :{WEB}' | wc -l");
+        let listens = format!("ss -Hltn 'sport = :{WEB_VIEW_PORT}' | wc -l");
         fleet
             .node(address)
-            .equals(&listens, if index == 0 { "1" } else { "0" })?;
+            .assert_output(&listens, if index == 0 { "1" } else { "0" })?;
     }
 
     // The page finds the metadata server without being told its name.
-    let page = master.ask(&format!(
-        "wget -qO- 'http://127.0.0.1:{WEB}/mfs.cgi?sections=CS'"
+    let page = master.run(&format!(
+        "wget -qO- 'http://127.0.0.1:{WEB_VIEW_PORT}/mfs.cgi?sections=CS'"
     ))?;
     for address in addresses {
         ensure!(
@@ -123,9 +131,9 @@ pub fn moosefs(
         );
     }
 
-    master.equals("mfsgetsclass /mnt/mfs", &format!("/mnt/mfs: {copies}CP"))?;
+    master.assert_output("mfsgetsclass /mnt/mfs", &format!("/mnt/mfs: {copies}CP"))?;
     // What `init` writes: an hour.
-    master.equals("mfsgettrashtime /mnt/mfs | tail -n 1", "/mnt/mfs: 3600")
+    master.assert_output("mfsgettrashtime /mnt/mfs | tail -n 1", "/mnt/mfs: 3600")
 }
 
 /// Whether a table of the metadata server lists `address` as connected.
@@ -139,49 +147,59 @@ fn is_connected(listing: &str, address: &str) -> bool {
 
 /// On every node, both management directories have the commands and links of the original plan, and
 /// the files that the Master keeps in them are the same everywhere.
-pub fn directories(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+pub fn check_management_directories(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     let print_checksums = "cd /data/cias && sha256sum cias-network.conf pve_master_vmid.conf";
-    fleet.node(addresses[0]).ask("cias export-vms")?;
-    let wanted = fleet.node(addresses[0]).ask(print_checksums)?;
+    fleet.node(addresses[0]).run("cias export-vms")?;
+    let wanted = fleet.node(addresses[0]).run(print_checksums)?;
 
     for address in addresses {
         let node = fleet.node(address);
         for directory in ["/data/cias", "/mnt/mfs/cias"] {
             for (name, usage) in COMMANDS {
-                node.contains(&format!("{directory}/{name} --help"), usage)?;
+                node.assert_output_contains(&format!("{directory}/{name} --help"), usage)?;
             }
             for (name, target) in CONFIGURATIONS {
-                node.equals(&format!("readlink {directory}/{name}"), target)?;
+                node.assert_output(&format!("readlink {directory}/{name}"), target)?;
             }
         }
-        node.equals(print_checksums, &wanted)?;
+        node.assert_output(print_checksums, &wanted)?;
     }
     fleet
         .node(addresses[0])
-        .equals(&print_checksums.replace("/data/", "/mnt/mfs/"), &wanted)
+        .assert_output(&print_checksums.replace("/data/", "/mnt/mfs/"), &wanted)
 }
 
 /// A file that one node writes is read by every other one, and has its copies.
-pub fn files(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: usize) -> Result<()> {
+pub fn check_shared_files(
+    fleet: &Fleet,
+    guests: &mut [QemuGuest],
+    addresses: &[&str],
+    copies: usize,
+) -> Result<()> {
     for (number, address) in addresses.iter().enumerate() {
         let path = format!("/mnt/mfs/a/probe-{number}");
         let node = fleet.node(address);
-        let checksum = node.ask(&format!(
+        let checksum = node.run(&format!(
             "head -c 300000 /dev/urandom >{path} && sync {path} && sha256sum <{path}"
         ))?;
         for other in addresses {
             fleet
                 .node(other)
-                .equals(&format!("sha256sum <{path}"), &checksum)?;
+                .assert_output(&format!("sha256sum <{path}"), &checksum)?;
         }
 
         let wanted = format!("{copies} full cop");
-        guest::all(guests, &format!("{copies} copies of {path}"), BOOT, |_| {
-            Ok(node
-                .ask(&format!("mfscheckfile {path}"))?
-                .contains(&wanted)
-                .then_some(()))
-        })?;
+        guest::wait_until_all(
+            guests,
+            &format!("{copies} copies of {path}"),
+            BOOT_TIMEOUT,
+            |_| {
+                Ok(node
+                    .run(&format!("mfscheckfile {path}"))?
+                    .contains(&wanted)
+                    .then_some(()))
+            },
+        )?;
     }
     Ok(())
 }
@@ -189,9 +207,9 @@ pub fn files(fleet: &Fleet, guests: &mut [Guest], addresses: &[&str], copies: us
 /// All storages are defined and active on each node, the NAS only if it is on. This is polled:
 /// Proxmox VE takes a NAS for off that needs more than two seconds to answer, as this one may on a
 /// busy machine.
-pub fn defined(
+pub fn check_storages_defined(
     fleet: &Fleet,
-    guests: &mut [Guest],
+    guests: &mut [QemuGuest],
     addresses: &[&str],
     has_nas: bool,
 ) -> Result<()> {
@@ -199,12 +217,12 @@ pub fn defined(
     let wanted = ["a_mfs dir 1", "local dir 1", "mfs-backup dir 1", &nas];
     for address in addresses {
         let mut listing = String::new();
-        let seen = guest::all(
+        let seen = guest::wait_until_all(
             guests,
             &format!("storages {wanted:?} on {address}"),
-            BOOT,
+            BOOT_TIMEOUT,
             |_| {
-                listing = fleet.node(address).ask("pvesm status")?;
+                listing = fleet.node(address).run("pvesm status")?;
                 let found = listing.lines().map(|line| {
                     line.split_whitespace()
                         .take(3)
@@ -222,18 +240,23 @@ pub fn defined(
 }
 
 /// All storages are active on each node, and all nodes share the one NAS.
-pub fn storages(fleet: &Fleet, guests: &mut [Guest], nas: &Nas, addresses: &[&str]) -> Result<()> {
-    defined(fleet, guests, addresses, true)?;
+pub fn check_storages(
+    fleet: &Fleet,
+    guests: &mut [QemuGuest],
+    nas: &Nas,
+    addresses: &[&str],
+) -> Result<()> {
+    check_storages_defined(fleet, guests, addresses, true)?;
     for address in addresses {
         let node = fleet.node(address);
         // An earlier scenario may have written the same.
         remove(&nas.export.join("dump").join(address))?;
-        node.contains(
+        node.assert_output_contains(
             &format!("grep ' /mnt/pve/{} ' /proc/mounts", NAS.0),
             &format!("{}:/{} /mnt/pve/{} nfs", NAS.1, NAS.0, NAS.0),
         )?;
-        node.equals("readlink /mnt/mfs/dump", "backup/dump")?;
-        node.ask(&format!(
+        node.assert_output("readlink /mnt/mfs/dump", "backup/dump")?;
+        node.run(&format!(
             "echo {address} >/mnt/pve/{}/dump/{address}",
             NAS.0
         ))?;
@@ -254,15 +277,15 @@ pub fn storages(fleet: &Fleet, guests: &mut [Guest], nas: &Nas, addresses: &[&st
 
 /// The schedules are in the cluster's shared table, which every node's cron reads. The gateway's
 /// own schedule is missing, because the lab has no gateway.
-pub fn schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+pub fn check_backup_schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for address in addresses {
         let node = fleet.node(address);
-        node.equals("readlink /etc/cron.d/vzdump", "/etc/pve/vzdump.cron")?;
-        node.equals("grep -c ' root vzdump ' /etc/pve/vzdump.cron", "1")?;
+        node.assert_output("readlink /etc/cron.d/vzdump", "/etc/pve/vzdump.cron")?;
+        node.assert_output("grep -c ' root vzdump ' /etc/pve/vzdump.cron", "1")?;
         let line = "0 2 * * 7           root vzdump --quiet 1 --mode snapshot --compress gzip --all 1 --storage a_mfs --mailto ";
-        node.equals(&format!("grep -cF '{line}' /etc/pve/vzdump.cron"), "1")?;
-        node.ask("! grep -s backup-gateway /etc/cron.d/cias")?;
-        node.ask("pidof cron")?;
+        node.assert_output(&format!("grep -cF '{line}' /etc/pve/vzdump.cron"), "1")?;
+        node.run("! grep -s backup-gateway /etc/cron.d/cias")?;
+        node.run("pidof cron")?;
     }
     Ok(())
 }
@@ -270,7 +293,7 @@ pub fn schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
 /// A mount that works for the node at `address` is refused for an address outside the cluster's
 /// network: by the Master's firewall, and on the Master itself, where the firewall passes
 /// everything, by the metadata server.
-pub fn strangers_are_refused(fleet: &Fleet, address: &str) -> Result<()> {
+pub fn check_strangers_refused(fleet: &Fleet, address: &str) -> Result<()> {
     let mount = |from: &str| {
         format!(
             "mkdir -p /root/probe && mfsmount /root/probe -o mfsmaster={VIP},mfsport=9421,mfsbind={from} 2>&1"
@@ -278,53 +301,53 @@ pub fn strangers_are_refused(fleet: &Fleet, address: &str) -> Result<()> {
     };
     for (address, wanted) in [
         (address, "can't connect to mfsmaster"),
-        (snapshots::NODES[0], "ermission denied"),
+        (snapshots::NODE_ADDRESSES[0], "ermission denied"),
     ] {
         let node = fleet.node(address);
-        node.ask(&format!(
-            "ip address add {STRANGER}/8 dev vmbr0 && {} && umount /root/probe",
+        node.run(&format!(
+            "ip address add {STRANGER_ADDRESS}/8 dev vmbr0 && {} && umount /root/probe",
             mount(address)
         ))?;
 
-        let refusal = node.ask(&format!("if {}; then exit 1; fi", mount(STRANGER)))?;
+        let refusal = node.run(&format!("if {}; then exit 1; fi", mount(STRANGER_ADDRESS)))?;
         ensure!(
             refusal.contains(wanted),
-            "a stranger at {STRANGER} on {address}: found {refusal:?}, wanted {wanted:?}"
+            "a stranger at {STRANGER_ADDRESS} on {address}: found {refusal:?}, wanted {wanted:?}"
         );
 
-        node.ask(&format!(
-            "ip address del {STRANGER}/8 dev vmbr0 && ! grep ' /root/probe ' /proc/mounts"
+        node.run(&format!(
+            "ip address del {STRANGER_ADDRESS}/8 dev vmbr0 && ! grep ' /root/probe ' /proc/mounts"
         ))?;
     }
     Ok(())
 }
 
 /// A killed mfsmount comes back by itself with its files, and so do the other daemons of a node.
-pub fn what_was_killed_comes_back(
+pub fn check_killed_daemons_return(
     fleet: &Fleet,
-    guests: &mut [Guest],
+    guests: &mut [QemuGuest],
     address: &str,
 ) -> Result<()> {
     let node = fleet.node(address);
-    let before = node.ask("ls /mnt/mfs/a; kill -KILL $(pidof mfsmount)")?;
-    node.ask("! ls /mnt/mfs/a 2>/dev/null")?;
+    let before = node.run("ls /mnt/mfs/a; kill -KILL $(pidof mfsmount)")?;
+    node.run("! ls /mnt/mfs/a 2>/dev/null")?;
     // Nobody may write to the bare mount point, which another mount of the same disk shows.
-    node.ask("mkdir -p /root/bare && mount --bind / /root/bare && ! touch /root/bare/mnt/mfs/lost && umount /root/bare")?;
+    node.run("mkdir -p /root/bare && mount --bind / /root/bare && ! touch /root/bare/mnt/mfs/lost && umount /root/bare")?;
 
     // Between the unmount and the new mount the bare point can be listed.
-    snapshots::holds(
+    snapshots::wait_for_condition(
         fleet,
         guests,
         address,
         "ls /mnt/mfs/a >/dev/null 2>&1",
         "return of a killed mount",
     )?;
-    node.equals("ls /mnt/mfs/a", &before)?;
-    node.equals("grep -c ' /mnt/mfs ' /proc/mounts", "1")?;
+    node.assert_output("ls /mnt/mfs/a", &before)?;
+    node.assert_output("grep -c ' /mnt/mfs ' /proc/mounts", "1")?;
 
-    node.ask("kill -KILL $(pidof mfschunkserver mfsmetalogger)")?;
+    node.run("kill -KILL $(pidof mfschunkserver mfsmetalogger)")?;
     let both = "[ $(pidof mfschunkserver mfsmetalogger | wc -w) = 2 ]";
-    snapshots::holds(fleet, guests, address, both, "return of killed daemons")
+    snapshots::wait_for_condition(fleet, guests, address, both, "return of killed daemons")
 }
 
 #[cfg(test)]
@@ -332,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_is_away_or_has_a_longer_address_is_not_connected() {
+    fn a_disconnected_server_or_a_longer_address_does_not_count() {
         let listing = "chunk servers: 10.254.1.1  9422  1  3.0.117\nchunk servers: 10.254.1.2  9422  2  disconnected\n";
         for (address, wanted) in [
             ("10.254.1.1", true),

@@ -6,73 +6,76 @@ use cias_host::runner::Command;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::Lab;
-use super::fleet::{Fleet, Template, unpin};
-use super::install_run::{self, BOOT, PHASES};
-use super::snapshots::{self, CLUSTER, NODES};
-use crate::guest::{self, Guest};
+use super::fleet::{DiskTemplate, Fleet, unpin_founder};
+use super::install_run::{self, BOOT_TIMEOUT, PHASES_FILE};
+use super::snapshots::{self, CLUSTER_NAME, NODE_ADDRESSES};
+use crate::guest::{self, QemuGuest};
 use crate::nas::Nas;
-use crate::net::{GATEWAY, Net};
-use crate::phases::Phases;
-use crate::sink::Sink;
-use crate::sink::http::{self, Post};
+use crate::net::{LAB_ADDRESS, LabNetwork};
+use crate::phases::PhaseTimes;
+use crate::sink::MessageSink;
+use crate::sink::http::{self, WebhookPost};
 use crate::sink::smtp::{self, Mail};
 
 /// The VIP, by the address plan.
 pub const VIP: &str = "10.254.0.254";
 
 /// The WAN address, and the upstream router.
-pub const OUTSIDE: (&str, &str) = ("192.168.56.101", "192.168.56.1");
+pub const WAN_ADDRESSES: (&str, &str) = ("192.168.56.101", "192.168.56.1");
 
 /// The site's NAS.
 pub const NAS: (&str, &str) = ("nas-1", "10.253.1.1");
 
 /// Path of the site's webhook.
-pub const HOOK: &str = "/hook/T0KEN";
+pub const WEBHOOK_PATH: &str = "/hook/T0KEN";
 
 /// The directory of the saved cluster of three.
-pub const THREE: &str = "saved-services";
+pub const SAVED_THREE_NODES: &str = "saved-services";
 
 /// Memory of a server in MiB: with less the metadata server is killed at the first mount.
-pub const MEMORY: u32 = 1280;
+pub const SERVICES_MEMORY_MIB: u32 = 1280;
 
 /// The site's mail address.
 const ADMINISTRATOR: &str = "admin@example.com";
 
 /// The lab's site with a NAS, a gateway outside and notifications, without a pinned founder.
-pub fn template(lab: &Lab) -> Result<Template> {
-    Ok(Template::changed(lab, "services-site", site)?.with_memory(MEMORY))
+pub fn template(lab: &Lab) -> Result<DiskTemplate> {
+    Ok(
+        DiskTemplate::with_site_change(lab, "services-site", add_services_to_site)?
+            .with_memory(SERVICES_MEMORY_MIB),
+    )
 }
 
-fn site(site: &mut DocumentMut) {
-    unpin(site);
-    site["network"]["wan_address"] = value(format!("{}/24", OUTSIDE.0));
-    site["network"]["wan_gateway"] = value(OUTSIDE.1);
+fn add_services_to_site(site: &mut DocumentMut) {
+    unpin_founder(site);
+    site["network"]["wan_address"] = value(format!("{}/24", WAN_ADDRESSES.0));
+    site["network"]["wan_gateway"] = value(WAN_ADDRESSES.1);
     let mut nas = Table::new();
     nas["name"] = value(NAS.0);
     nas["address"] = value(NAS.1);
     site["nas"] = Item::ArrayOfTables([nas].into_iter().collect::<ArrayOfTables>());
-    site["notify"]["relay"] = value(GATEWAY);
-    site["notify"]["webhook"] = value(format!("http://{GATEWAY}:{}{HOOK}", http::PORT));
+    site["notify"]["relay"] = value(LAB_ADDRESS);
+    site["notify"]["webhook"] = value(format!("http://{LAB_ADDRESS}:{}{WEBHOOK_PATH}", http::PORT));
 }
 
 /// What is beside the cluster on its segment.
-pub struct Environment<'n> {
+pub struct Surroundings<'n> {
     /// The NAS.
     pub nas: Nas<'n>,
     /// The relay.
-    pub mails: Sink<Mail>,
+    pub mails: MessageSink<Mail>,
     /// The webhook's service.
-    pub posts: Sink<Post>,
+    pub posts: MessageSink<WebhookPost>,
 }
 
-impl<'n> Environment<'n> {
+impl<'n> Surroundings<'n> {
     /// Starts the NAS, the relay and the webhook receiver.
     pub fn start(fleet: &'n Fleet) -> Result<Self> {
-        let net: &Net = &fleet.net;
+        let net: &LabNetwork = &fleet.net;
         net.run(&Command::new("ip").args([
             "address",
             "add",
-            &format!("{}/24", OUTSIDE.1),
+            &format!("{}/24", WAN_ADDRESSES.1),
             "dev",
             "lan",
         ]))?;
@@ -91,33 +94,43 @@ impl<'n> Environment<'n> {
 
     /// Waits until mail and webhook have told the administrator that the cluster was created and
     /// which nodes have joined.
-    pub fn has_told(&self, fleet: &Fleet, guests: &mut [Guest], addresses: &[&str]) -> Result<()> {
+    pub fn wait_for_notifications(
+        &self,
+        fleet: &Fleet,
+        guests: &mut [QemuGuest],
+        addresses: &[&str],
+    ) -> Result<()> {
         let mut wanted = vec![(
             "founded",
-            format!("[{CLUSTER}] the cluster {CLUSTER} was created"),
+            format!("[{CLUSTER_NAME}] the cluster {CLUSTER_NAME} was created"),
         )];
         for address in &addresses[1..] {
-            let name = fleet.node(address).ask("hostname")?;
-            wanted.push(("joined", format!("[{CLUSTER}] {name}")));
+            let name = fleet.node(address).run("hostname")?;
+            wanted.push(("joined", format!("[{CLUSTER_NAME}] {name}")));
         }
 
         for (event, subject) in wanted {
-            guest::all(guests, &format!("mail {subject:?}"), BOOT, |_| {
+            guest::wait_until_all(guests, &format!("mail {subject:?}"), BOOT_TIMEOUT, |_| {
                 Ok(self
                     .mails
                     .received()
                     .iter()
-                    .any(|mail| is_told(mail, &subject))
+                    .any(|mail| has_subject(mail, &subject))
                     .then_some(()))
             })?;
-            guest::all(guests, &format!("post of the event {event}"), BOOT, |_| {
-                Ok(self
-                    .posts
-                    .received()
-                    .iter()
-                    .any(|post| is_posted(post, event))
-                    .then_some(()))
-            })?;
+            guest::wait_until_all(
+                guests,
+                &format!("post of the event {event}"),
+                BOOT_TIMEOUT,
+                |_| {
+                    Ok(self
+                        .posts
+                        .received()
+                        .iter()
+                        .any(|post| is_post_of_event(post, event))
+                        .then_some(()))
+                },
+            )?;
         }
 
         for mail in self.mails.received() {
@@ -146,7 +159,7 @@ impl<'n> Environment<'n> {
             self.posts
                 .received()
                 .iter()
-                .filter(|post| is_posted(post, event))
+                .filter(|post| is_post_of_event(post, event))
                 .count()
         };
         ensure!(
@@ -159,69 +172,70 @@ impl<'n> Environment<'n> {
 }
 
 /// Does the mail have this subject, or one that begins with it and reports a join?
-fn is_told(mail: &Mail, subject: &str) -> bool {
-    mail.head("Subject").is_some_and(|found| {
+fn has_subject(mail: &Mail, subject: &str) -> bool {
+    mail.header("Subject").is_some_and(|found| {
         found == subject || (found.starts_with(subject) && found.ends_with(" has joined"))
     })
 }
 
 /// Whether `post` reports this event for the lab's cluster.
-pub fn is_posted(post: &Post, event: &str) -> bool {
+pub fn is_post_of_event(post: &WebhookPost, event: &str) -> bool {
     let json = post.json();
-    post.path == HOOK
-        && post.kind == "application/json"
+    post.path == WEBHOOK_PATH
+        && post.content_type == "application/json"
         && json["event"] == event
-        && json["cluster"] == CLUSTER
+        && json["cluster"] == CLUSTER_NAME
 }
 
 /// Three servers that were powered on together and have all services; the administrator was told of
 /// it.
-pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(
+pub fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
+    Fleet::from_saved_state(
         lab,
         &template(lab)?.in_slow_motion(),
         name,
-        (THREE, 3),
+        (SAVED_THREE_NODES, 3),
         |fleet, guests| {
             // The servers are copies of that installation and were just powered on: the phases go
             // on from it.
-            let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
-            let environment = Environment::start(fleet)?;
-            up(fleet, guests, &NODES, &mut phases)?;
-            phases.end(&fleet.directory.join(PHASES))?;
-            snapshots::whole(fleet, &NODES)?;
-            snapshots::holds(
+            let mut phases =
+                PhaseTimes::resume_from(&install_run::ensure_installation(lab)?.join(PHASES_FILE))?;
+            let environment = Surroundings::start(fleet)?;
+            wait_until_services_up(fleet, guests, &NODE_ADDRESSES, &mut phases)?;
+            phases.print_and_save(&fleet.directory.join(PHASES_FILE))?;
+            snapshots::assert_cluster_complete(fleet, &NODE_ADDRESSES)?;
+            snapshots::wait_for_condition(
                 fleet,
                 guests,
-                NODES[0],
+                NODE_ADDRESSES[0],
                 "grep -q '3 of 3 voters are heard' /etc/issue",
                 "vote of all nodes",
             )?;
-            environment.has_told(fleet, guests, &NODES)
+            environment.wait_for_notifications(fleet, guests, &NODE_ADDRESSES)
         },
     )
 }
 
 /// Waits until the nodes at `addresses` have all services and all is done, and notes when each got
 /// there.
-pub fn up(
+pub fn wait_until_services_up(
     fleet: &Fleet,
-    guests: &mut [Guest],
+    guests: &mut [QemuGuest],
     addresses: &[&str],
-    phases: &mut Phases,
+    phases: &mut PhaseTimes,
 ) -> Result<()> {
-    guest::all(guests, "services on all nodes", BOOT * 5, |_| {
+    guest::wait_until_all(guests, "services on all nodes", BOOT_TIMEOUT * 5, |_| {
         for address in addresses {
             let [settled, mounted, done] = ["identity settled", "storage mounted", "all done"]
                 .map(|what| format!("{what}: {address}"));
-            if !phases.has(&settled) && fleet.net.answers(address)? {
+            if !phases.has(&settled) && fleet.net.answers_ping(address)? {
                 phases.note(&settled);
             }
             let node = fleet.node(address);
             let is_next = phases.has(&settled) && !phases.has(&mounted);
             if is_next
                 && node
-                    .try_ask("grep -q ' /mnt/mfs fuse' /proc/mounts")?
+                    .try_run("grep -q ' /mnt/mfs fuse' /proc/mounts")?
                     .is_some()
             {
                 phases.note(&mounted);
@@ -231,7 +245,7 @@ pub fn up(
             }
         }
 
-        if !phases.has("VIP answers") && fleet.net.answers(VIP)? {
+        if !phases.has("VIP answers") && fleet.net.answers_ping(VIP)? {
             phases.note("VIP answers");
         }
         Ok(addresses
@@ -252,31 +266,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mail_and_a_post_are_told_from_others() {
+    fn mails_and_posts_are_recognized() {
         let mail = |subject: &str| Mail {
             text: format!("Subject: {subject}\n\nbody\n"),
             ..Mail::default()
         };
         let joined = "[DLLL-CIAS] pve-a-1-1";
-        assert!(is_told(
+        assert!(has_subject(
             &mail("[DLLL-CIAS] pve-a-1-1.example.com has joined"),
             joined
         ));
-        assert!(is_told(&mail("[DLLL-CIAS] pve-a-1-1 has joined"), joined));
-        assert!(!is_told(
+        assert!(has_subject(
+            &mail("[DLLL-CIAS] pve-a-1-1 has joined"),
+            joined
+        ));
+        assert!(!has_subject(
             &mail("[DLLL-CIAS] pve-a-1-1 has not joined"),
             joined
         ));
-        assert!(!is_told(&mail("[DLLL-CIAS] pve-a-1-2 has joined"), joined));
-        let post = |path: &str, event: &str| Post {
+        assert!(!has_subject(
+            &mail("[DLLL-CIAS] pve-a-1-2 has joined"),
+            joined
+        ));
+        let post = |path: &str, event: &str| WebhookPost {
             path: path.into(),
-            kind: "application/json".into(),
-            body: format!("{{\"event\":\"{event}\",\"cluster\":\"{CLUSTER}\"}}"),
+            content_type: "application/json".into(),
+            body: format!("{{\"event\":\"{event}\",\"cluster\":\"{CLUSTER_NAME}\"}}"),
         };
-        assert!(is_posted(&post(HOOK, "joined"), "joined"));
+        assert!(is_post_of_event(&post(WEBHOOK_PATH, "joined"), "joined"));
         assert!(
-            !is_posted(&post("/", "joined"), "joined")
-                && !is_posted(&post(HOOK, "refused"), "joined")
+            !is_post_of_event(&post("/", "joined"), "joined")
+                && !is_post_of_event(&post(WEBHOOK_PATH, "refused"), "joined")
         );
     }
 
@@ -286,7 +306,7 @@ mod tests {
             "[role]\nfounder = { serial = \"x\" }\n[network]\n[notify]\n"
                 .parse()
                 .unwrap();
-        site(&mut document);
+        add_services_to_site(&mut document);
         let text = document.to_string();
         assert!(
             text.contains("[[nas]]\nname = \"nas-1\"\naddress = \"10.253.1.1\"\n"),

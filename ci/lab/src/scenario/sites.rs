@@ -4,27 +4,27 @@ use anyhow::{Context, Result, ensure};
 use toml_edit::{DocumentMut, value};
 
 use super::Lab;
-use super::fleet::{Fleet, Template, unpin};
-use super::install_run::BOOT;
-use super::snapshots::{self, CLUSTER, NODES};
-use crate::guest::{self, Guest};
+use super::fleet::{DiskTemplate, Fleet, unpin_founder};
+use super::install_run::BOOT_TIMEOUT;
+use super::snapshots::{self, CLUSTER_NAME, NODE_ADDRESSES};
+use crate::guest::{self, QemuGuest};
 use crate::site;
 
 /// Founder, first node and cluster of each site.
 const SITES: [(&str, &str, &str); 2] = [
-    (NODES[0], NODES[1], CLUSTER),
+    (NODE_ADDRESSES[0], NODE_ADDRESSES[1], CLUSTER_NAME),
     ("10.253.0.1", "10.253.1.1", "OTHER"),
 ];
 
 /// Two sites with their own keys and pools form two clusters; with equal pools the second founder
 /// stops.
 pub fn two_sites(lab: &Lab) -> Result<()> {
-    apart(lab)?;
-    equal(lab)
+    with_separate_addresses(lab)?;
+    with_equal_addresses(lab)
 }
 
 /// Two sites that share nothing but the wire.
-fn apart(lab: &Lab) -> Result<()> {
+fn with_separate_addresses(lab: &Lab) -> Result<()> {
     let apart = |site: &mut DocumentMut| {
         let (founder, _, cluster) = SITES[1];
         site["site"]["cluster_name"] = value(cluster);
@@ -34,19 +34,19 @@ fn apart(lab: &Lab) -> Result<()> {
         site["network"]["vrid"] = value(52);
     };
 
-    let mut fleet = Fleet::new(lab, "two-sites", &Template::unpinned(lab)?, 2)?;
-    let other = other_site(lab, "other-site", apart)?;
+    let mut fleet = Fleet::new(lab, "two-sites", &DiskTemplate::unpinned(lab)?, 2)?;
+    let other = other_site_template(lab, "other-site", apart)?;
     fleet.add(&other)?;
     fleet.add(&other)?;
     let mut guests = fleet.start(0..4)?;
 
     for (founder, node, name) in SITES {
-        guest::all(
+        guest::wait_until_all(
             &mut guests,
             &format!("cluster {name} of two"),
-            BOOT * 3,
+            BOOT_TIMEOUT * 3,
             |_| {
-                let members = snapshots::members(&fleet, founder)?.unwrap_or_default();
+                let members = snapshots::read_members(&fleet, founder)?.unwrap_or_default();
                 let online = members
                     .nodes
                     .keys()
@@ -56,7 +56,7 @@ fn apart(lab: &Lab) -> Result<()> {
             },
         )?;
 
-        let members = snapshots::members(&fleet, founder)?.context("asking a founder")?;
+        let members = snapshots::read_members(&fleet, founder)?.context("asking a founder")?;
         let mut found: Vec<String> = members
             .nodes
             .values()
@@ -69,30 +69,37 @@ fn apart(lab: &Lab) -> Result<()> {
         );
 
         let there = fleet.node(node);
-        guest::all(&mut guests, &format!("done at {node}"), BOOT, |_| {
-            Ok(there.is_done()?.then_some(()))
-        })?;
+        guest::wait_until_all(
+            &mut guests,
+            &format!("done at {node}"),
+            BOOT_TIMEOUT,
+            |_| Ok(there.is_done()?.then_some(())),
+        )?;
     }
     Ok(())
 }
 
 /// Two sites that use the same addresses.
-fn equal(lab: &Lab) -> Result<()> {
-    let mut fleet = snapshots::founder(lab, "two-sites-equal")?;
-    fleet.add(&other_site(lab, "equal-site", |_| ())?)?;
+fn with_equal_addresses(lab: &Lab) -> Result<()> {
+    let mut fleet = snapshots::saved_founder(lab, "two-sites-equal")?;
+    fleet.add(&other_site_template(lab, "equal-site", |_| ())?)?;
     let mut guests = fleet.start(0..2)?;
     guests[1].wait_for(
         "answers for it: another site on this wire may use the same addresses",
-        BOOT,
+        BOOT_TIMEOUT,
     )?;
     // The first one's address did not move.
     fleet
-        .node(NODES[0])
-        .equals("cat /sys/class/dmi/id/product_serial", "LAB-A")
+        .node(NODE_ADDRESSES[0])
+        .assert_output("cat /sys/class/dmi/id/product_serial", "LAB-A")
 }
 
 /// The lab's site with keys of its own and what `change` does to it.
-fn other_site(lab: &Lab, name: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<Template> {
+fn other_site_template(
+    lab: &Lab,
+    name: &str,
+    change: impl FnOnce(&mut DocumentMut),
+) -> Result<DiskTemplate> {
     let made = site::make(
         &lab.programs,
         &lab.directory.join(format!("{name}-keys")),
@@ -100,8 +107,8 @@ fn other_site(lab: &Lab, name: &str, change: impl FnOnce(&mut DocumentMut)) -> R
     )?;
     let text = std::fs::read_to_string(&made.file).context("reading the other site")?;
     let other: DocumentMut = text.parse().context("parsing the other site")?;
-    Template::changed(lab, name, |document| {
-        unpin(document);
+    DiskTemplate::with_site_change(lab, name, |document| {
+        unpin_founder(document);
         document["site"]["secrets"] = other["site"]["secrets"].clone();
         change(document);
     })
@@ -110,15 +117,17 @@ fn other_site(lab: &Lab, name: &str, change: impl FnOnce(&mut DocumentMut)) -> R
 /// A switch that drops multicast is noticed before the join begins, and the message says what to
 /// do.
 pub fn multicast_dropped(lab: &Lab) -> Result<()> {
-    let mut fleet = snapshots::founder(lab, "multicast-dropped")?;
-    fleet.add(&Template::unpinned(lab)?)?;
+    let mut fleet = snapshots::saved_founder(lab, "multicast-dropped")?;
+    fleet.add(&DiskTemplate::unpinned(lab)?)?;
     let mut guests = fleet.start(0..2)?;
 
     fleet
         .net
-        .multicast(guests.iter().flat_map(Guest::ports), false)?;
-    guests[1].wait_for("IGMP querier", BOOT)?;
-    let conf = fleet.node(NODES[0]).ask("cat /etc/pve/cluster.conf")?;
+        .set_multicast(guests.iter().flat_map(QemuGuest::ports), false)?;
+    guests[1].wait_for("IGMP querier", BOOT_TIMEOUT)?;
+    let conf = fleet
+        .node(NODE_ADDRESSES[0])
+        .run("cat /etc/pve/cluster.conf")?;
     ensure!(
         conf.matches("<clusternode ").count() == 1,
         "found a second node in:\n{conf}"
@@ -126,11 +135,11 @@ pub fn multicast_dropped(lab: &Lab) -> Result<()> {
 
     fleet
         .net
-        .multicast(guests.iter().flat_map(Guest::ports), true)?;
-    snapshots::joined(
+        .set_multicast(guests.iter().flat_map(QemuGuest::ports), true)?;
+    snapshots::wait_until_joined(
         &fleet,
         &mut guests,
-        &NODES[..2],
-        &mut crate::phases::Phases::begin(),
+        &NODE_ADDRESSES[..2],
+        &mut crate::phases::PhaseTimes::begin(),
     )
 }

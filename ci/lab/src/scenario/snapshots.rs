@@ -5,81 +5,82 @@ use cias_election::founder::ledger::Ledger;
 use cias_platform::cluster::members::Members;
 
 use super::Lab;
-use super::fleet::{Fleet, Template};
-use super::install_run::{self, ADDRESS, BOOT, PHASES};
-use crate::guest::{self, Guest};
-use crate::phases::Phases;
+use super::fleet::{DiskTemplate, Fleet};
+use super::install_run::{self, BOOT_TIMEOUT, FOUNDER_ADDRESS, PHASES_FILE};
+use crate::guest::{self, QemuGuest};
+use crate::phases::PhaseTimes;
 
 /// The cluster's name, by the site.
-pub const CLUSTER: &str = "DLLL-CIAS";
+pub const CLUSTER_NAME: &str = "DLLL-CIAS";
 
 /// The addresses that the first nodes get, by the plan.
-pub const NODES: [&str; 3] = [ADDRESS, "10.254.1.1", "10.254.1.2"];
+pub const NODE_ADDRESSES: [&str; 3] = [FOUNDER_ADDRESS, "10.254.1.1", "10.254.1.2"];
 
 /// The directory of the saved cluster of three.
-const THREE: &str = "saved-three";
+const SAVED_THREE_NODES: &str = "saved-three";
 
 /// Two servers without a pinned founder, of which one was elected and has settled.
-pub fn elected(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(
+pub fn saved_elected_pair(lab: &Lab, name: &str) -> Result<Fleet> {
+    Fleet::from_saved_state(
         lab,
-        &Template::unpinned(lab)?,
+        &DiskTemplate::unpinned(lab)?,
         name,
         ("saved-elected", 2),
         |fleet, guests| {
-            answered(fleet, guests)?;
-            guest::all(guests, "founder that is done", BOOT, |_| {
-                Ok(fleet.node(ADDRESS).is_done()?.then_some(()))
+            wait_for_founder_ping(fleet, guests)?;
+            guest::wait_until_all(guests, "founder that is done", BOOT_TIMEOUT, |_| {
+                Ok(fleet.node(FOUNDER_ADDRESS).is_done()?.then_some(()))
             })
         },
     )
 }
 
 /// One server that was elected, has created its cluster and serves.
-pub fn founder(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(
+pub fn saved_founder(lab: &Lab, name: &str) -> Result<Fleet> {
+    Fleet::from_saved_state(
         lab,
-        &Template::unpinned(lab)?,
+        &DiskTemplate::unpinned(lab)?,
         name,
         ("saved-founder", 1),
         |fleet, guests| {
-            answered(fleet, guests)?;
-            serves(fleet, guests)
+            wait_for_founder_ping(fleet, guests)?;
+            wait_until_founder_serves(fleet, guests)
         },
     )
 }
 
 /// Three servers that were powered on together and are one cluster.
-pub fn three(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::saved(
+pub fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
+    Fleet::from_saved_state(
         lab,
-        &Template::unpinned(lab)?,
+        &DiskTemplate::unpinned(lab)?,
         name,
-        (THREE, 3),
+        (SAVED_THREE_NODES, 3),
         |fleet, guests| {
             // The servers are copies of that installation, so the phases continue from it.
-            let mut phases = Phases::after(&install_run::installation(lab)?.join(PHASES))?;
-            joined(fleet, guests, &NODES, &mut phases)?;
-            phases.end(&fleet.directory.join(PHASES))
+            let mut phases =
+                PhaseTimes::resume_from(&install_run::ensure_installation(lab)?.join(PHASES_FILE))?;
+            wait_until_joined(fleet, guests, &NODE_ADDRESSES, &mut phases)?;
+            phases.print_and_save(&fleet.directory.join(PHASES_FILE))
         },
     )
 }
 
 /// Waits until the founder's address answers.
-fn answered(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
-    guest::all(guests, "answer of a founder", BOOT, |_| {
-        Ok(fleet.net.answers(ADDRESS)?.then_some(()))
+fn wait_for_founder_ping(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
+    guest::wait_until_all(guests, "answer of a founder", BOOT_TIMEOUT, |_| {
+        Ok(fleet.net.answers_ping(FOUNDER_ADDRESS)?.then_some(()))
     })
 }
 
 /// Waits until the founder assigns addresses.
-pub fn serves(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
-    let node = fleet.node(ADDRESS);
-    guest::all(guests, "founder that serves", BOOT, |_| {
-        let quorate =
-            members(fleet, ADDRESS)?.is_some_and(|members| members.is_quorate_in(CLUSTER));
+pub fn wait_until_founder_serves(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
+    let node = fleet.node(FOUNDER_ADDRESS);
+    guest::wait_until_all(guests, "founder that serves", BOOT_TIMEOUT, |_| {
+        let quorate = read_members(fleet, FOUNDER_ADDRESS)?
+            .is_some_and(|members| members.is_quorate_in(CLUSTER_NAME));
         let agent_status = node
-            .try_ask("cat /run/cias/agent.json")?
+            .try_run("cat /run/cias/agent.json")?
             .unwrap_or_default();
         Ok((quorate && agent_status.contains("\"phase\": \"serving\"")).then_some(()))
     })
@@ -87,16 +88,16 @@ pub fn serves(fleet: &Fleet, guests: &mut [Guest]) -> Result<()> {
 
 /// Waits until the nodes at `addresses` form one cluster and all are done, and notes when each
 /// got there.
-pub fn joined(
+pub fn wait_until_joined(
     fleet: &Fleet,
-    guests: &mut [Guest],
+    guests: &mut [QemuGuest],
     addresses: &[&str],
-    phases: &mut Phases,
+    phases: &mut PhaseTimes,
 ) -> Result<()> {
-    guest::all(guests, "cluster of all", BOOT * 3, |_| {
+    guest::wait_until_all(guests, "cluster of all", BOOT_TIMEOUT * 3, |_| {
         for address in addresses {
             let name = format!("identity settled: {address}");
-            if !phases.has(&name) && fleet.net.answers(address)? {
+            if !phases.has(&name) && fleet.net.answers_ping(address)? {
                 phases.note(&name);
             }
         }
@@ -104,10 +105,10 @@ pub fn joined(
         if !phases.has(&format!("identity settled: {}", addresses[0])) {
             return Ok(None);
         }
-        let Some(members) = members(fleet, addresses[0])? else {
+        let Some(members) = read_members(fleet, addresses[0])? else {
             return Ok(None);
         };
-        if !members.is_quorate_in(CLUSTER) {
+        if !members.is_quorate_in(CLUSTER_NAME) {
             return Ok(None);
         }
         phases.note("quorum of the founder");
@@ -128,7 +129,7 @@ pub fn joined(
 
     for address in addresses {
         let node = fleet.node(address);
-        guest::all(guests, &format!("done at {address}"), BOOT, |_| {
+        guest::wait_until_all(guests, &format!("done at {address}"), BOOT_TIMEOUT, |_| {
             Ok(node.is_done()?.then_some(()))
         })?;
         phases.note(&format!("all done: {address}"));
@@ -138,21 +139,21 @@ pub fn joined(
 
 /// Waits until a shell condition holds on the node at `address`. The node itself polls it, because
 /// a short moment would be over before ssh gets there.
-pub fn holds(
+pub fn wait_for_condition(
     fleet: &Fleet,
-    guests: &mut [Guest],
+    guests: &mut [QemuGuest],
     address: &str,
     condition: &str,
     what: &str,
 ) -> Result<()> {
     // Each poll starts programs, which takes much of an emulated processor.
-    holds_within(fleet, guests, address, condition, what, 2.0)
+    wait_for_condition_every(fleet, guests, address, condition, what, 2.0)
 }
 
-/// Like [`holds`], with a poll every `seconds`.
-pub fn holds_within(
+/// Like [`wait_for_condition`], with a poll every `seconds`.
+pub fn wait_for_condition_every(
     fleet: &Fleet,
-    guests: &mut [Guest],
+    guests: &mut [QemuGuest],
     address: &str,
     condition: &str,
     what: &str,
@@ -161,26 +162,26 @@ pub fn holds_within(
     let poll_loop = format!(
         "while [ $SECONDS -lt 60 ]; do if {condition}; then exit 0; fi; sleep {seconds}; done; exit 1"
     );
-    guest::all(guests, what, BOOT, |_| {
-        Ok(fleet.node(address).try_ask(&poll_loop)?.map(drop))
+    guest::wait_until_all(guests, what, BOOT_TIMEOUT, |_| {
+        Ok(fleet.node(address).try_run(&poll_loop)?.map(drop))
     })
 }
 
 /// The cluster's members as the node at `address` sees them; `None` while the node or its cluster
 /// file system does not answer.
-pub fn members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
+pub fn read_members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
     let text = fleet
         .node(address)
-        .try_ask("test -L /etc/pve/local && cat /etc/pve/.members")?;
+        .try_run("test -L /etc/pve/local && cat /etc/pve/.members")?;
     text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {text:?}")))
         .transpose()
 }
 
 /// The ledger as the node at an address sees it.
-pub fn ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
+pub fn read_ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
     let text = fleet
         .node(address)
-        .ask("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
+        .run("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
     let mut ledger = Ledger::default();
     ledger.load_file("the ledger", &text)?;
     Ok(ledger)
@@ -188,24 +189,24 @@ pub fn ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
 
 /// Every node at `addresses` sees all of them in one quorate cluster, and the ledger has each of
 /// them once, as a member.
-pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+pub fn assert_cluster_complete(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for address in addresses {
-        let found =
-            members(fleet, address)?.with_context(|| format!("{address}: found no cluster"))?;
+        let found = read_members(fleet, address)?
+            .with_context(|| format!("{address}: found no cluster"))?;
         let online = found
             .nodes
             .keys()
             .filter(|name| found.is_online(name))
             .count();
         ensure!(
-            found.is_quorate_in(CLUSTER)
+            found.is_quorate_in(CLUSTER_NAME)
                 && online == addresses.len()
                 && found.nodes.len() == online,
-            "{address}: found {found:?}, wanted {CLUSTER} with {} nodes, quorate, all online",
+            "{address}: found {found:?}, wanted {CLUSTER_NAME} with {} nodes, quorate, all online",
             addresses.len()
         );
 
-        let ledger = ledger(fleet, address)?;
+        let ledger = read_ledger(fleet, address)?;
         let entries: Vec<_> = ledger.entries().collect();
         for wanted in addresses {
             let has_address = |entry: &&&cias_election::founder::ledger::LedgerEntry| {
@@ -221,14 +222,14 @@ pub fn whole(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
             );
             fleet
                 .node(wanted)
-                .equals("hostname", &entry.identity.name)?;
+                .assert_output("hostname", &entry.identity.name)?;
         }
         ensure!(
             entries.len() == addresses.len(),
             "{address}: found {entries:?}, wanted one entry for each node"
         );
 
-        let conf = fleet.node(address).ask("cat /etc/pve/cluster.conf")?;
+        let conf = fleet.node(address).run("cat /etc/pve/cluster.conf")?;
         let count = conf.matches("<clusternode ").count();
         ensure!(
             count == addresses.len(),

@@ -3,24 +3,24 @@
 
 use anyhow::{Context, Result, ensure};
 
-use super::intruder::{self, Keys};
-use super::snapshots::{self, NODES};
+use super::intruder::{self, IntruderKeys};
+use super::snapshots::{self, NODE_ADDRESSES};
 use super::{Lab, services_snapshots};
 use crate::cache;
 
 /// Nobody is pinned: one server creates the cluster, two join, and nobody else gets in.
 pub fn three_nodes(lab: &Lab) -> Result<()> {
     // The cluster is formed again: a saved one would show nothing about this run.
-    cache::remove(&lab.directory.join(services_snapshots::THREE))?;
-    let fleet = services_snapshots::three(lab, "three-nodes")?;
+    cache::remove(&lab.directory.join(services_snapshots::SAVED_THREE_NODES))?;
+    let fleet = services_snapshots::saved_three_nodes(lab, "three-nodes")?;
     let _guests = fleet.start(0..3)?;
 
-    let serials: Vec<String> = NODES
+    let serials: Vec<String> = NODE_ADDRESSES
         .iter()
         .map(|address| {
             fleet
                 .node(address)
-                .ask("cat /sys/class/dmi/id/product_serial")
+                .run("cat /sys/class/dmi/id/product_serial")
         })
         .collect::<Result<_>>()?;
     ensure!(
@@ -29,41 +29,45 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
             .all(|serial| serials.iter().filter(|other| *other == serial).count() == 1),
         "found the serial numbers {serials:?}, wanted three servers"
     );
-    snapshots::whole(&fleet, &NODES)?;
+    snapshots::assert_cluster_complete(&fleet, &NODE_ADDRESSES)?;
 
     let elected = |address: &&str| {
         fleet
             .node(address)
-            .ask("grep -c '\"elected\": true' /var/lib/cias/agent.json || true")
+            .run("grep -c '\"elected\": true' /var/lib/cias/agent.json || true")
     };
-    let elected: Vec<String> = NODES.iter().map(elected).collect::<Result<_>>()?;
+    let elected: Vec<String> = NODE_ADDRESSES.iter().map(elected).collect::<Result<_>>()?;
     ensure!(
         elected == ["1", "0", "0"],
         "found the elected servers {elected:?}, wanted the one at {} alone",
-        NODES[0]
+        NODE_ADDRESSES[0]
     );
 
-    for (address, phase) in NODES.iter().zip(["serving", "member", "member"]) {
+    for (address, phase) in NODE_ADDRESSES.iter().zip(["serving", "member", "member"]) {
         let node = fleet.node(address);
-        node.contains(
+        node.assert_output_contains(
             "cat /run/cias/agent.json",
             &format!("\"phase\": \"{phase}\""),
         )?;
-        no_join_key(lab, &fleet, address)?;
+        assert_no_join_key(lab, &fleet, address)?;
         // All nodes can read what one writes.
-        node.ask(&format!("echo {address} >/etc/pve/{address}"))?;
+        node.run(&format!("echo {address} >/etc/pve/{address}"))?;
     }
 
-    for address in NODES {
+    for address in NODE_ADDRESSES {
         fleet
             .node(address)
-            .equals("cat /etc/pve/10.254.*", &NODES.join("\n"))?;
+            .assert_output("cat /etc/pve/10.254.*", &NODE_ADDRESSES.join("\n"))?;
     }
-    intruder::is_kept_out(&fleet, &Keys::make(lab, &fleet.directory)?, NODES[0])
+    intruder::assert_kept_out(
+        &fleet,
+        &IntruderKeys::make(lab, &fleet.directory)?,
+        NODE_ADDRESSES[0],
+    )
 }
 
 /// A stolen disk of a node must not contain the join key.
-fn no_join_key(lab: &Lab, fleet: &super::fleet::Fleet, address: &str) -> Result<()> {
+fn assert_no_join_key(lab: &Lab, fleet: &super::fleet::Fleet, address: &str) -> Result<()> {
     let key = intruder::join_key(lab)?;
     let line = key
         .lines()
@@ -72,7 +76,7 @@ fn no_join_key(lab: &Lab, fleet: &super::fleet::Fleet, address: &str) -> Result<
     // The key goes over standard input, because command lines are visible to others.
     let found = fleet
         .node(address)
-        .told("grep -rlF -f - /etc /root /var/lib/cias || true", line)?;
+        .run_with_stdin("grep -rlF -f - /etc /root /var/lib/cias || true", line)?;
     ensure!(
         found.is_empty(),
         "{address}: found the join key in {found}, wanted it gone"

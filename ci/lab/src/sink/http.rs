@@ -5,26 +5,26 @@ use std::net::TcpStream;
 
 use anyhow::Result;
 
-use super::Sink;
-use crate::net::Net;
+use super::MessageSink;
+use crate::net::LabNetwork;
 
 /// The TCP port of the service.
 pub const PORT: u16 = 8008;
 
 /// Longest body that is taken, in bytes.
-const MOST: usize = 1 << 20;
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// A POST request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Post {
+pub struct WebhookPost {
     /// The path of the request.
     pub path: String,
     /// The `Content-Type` of the body.
-    pub kind: String,
+    pub content_type: String,
     pub body: String,
 }
 
-impl Post {
+impl WebhookPost {
     /// The body as JSON; `Null` if it is something else.
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.body).unwrap_or_default()
@@ -32,12 +32,12 @@ impl Post {
 }
 
 /// Begins to listen on the segment.
-pub fn listen(net: &Net) -> Result<Sink<Post>> {
-    Sink::on_segment(net, PORT, talk)
+pub fn listen(net: &LabNetwork) -> Result<MessageSink<WebhookPost>> {
+    MessageSink::on_segment(net, PORT, serve_client)
 }
 
-fn talk(mut client: &TcpStream, keep: &mut dyn FnMut(Post)) -> std::io::Result<()> {
-    let answer = match read(&mut BufReader::new(client))? {
+fn serve_client(mut client: &TcpStream, keep: &mut dyn FnMut(WebhookPost)) -> std::io::Result<()> {
+    let answer = match read_post(&mut BufReader::new(client))? {
         Some(post) => {
             keep(post);
             "204 No Content"
@@ -48,7 +48,7 @@ fn talk(mut client: &TcpStream, keep: &mut dyn FnMut(Post)) -> std::io::Result<(
 }
 
 /// Reads a POST request; `None` for every other one.
-fn read(from: &mut impl BufRead) -> std::io::Result<Option<Post>> {
+fn read_post(from: &mut impl BufRead) -> std::io::Result<Option<WebhookPost>> {
     let mut head = Vec::new();
     loop {
         let mut line = String::new();
@@ -79,7 +79,7 @@ fn read(from: &mut impl BufRead) -> std::io::Result<Option<Post>> {
     };
     let length = field("Content-Length")
         .and_then(|text| text.parse().ok())
-        .filter(|length| *length <= MOST);
+        .filter(|length| *length <= MAX_BODY_BYTES);
     let (Some(length), true) = (length, version.starts_with("HTTP/1.")) else {
         return Ok(None);
     };
@@ -90,9 +90,9 @@ fn read(from: &mut impl BufRead) -> std::io::Result<Option<Post>> {
         return Ok(None);
     };
     let kind = field("Content-Type").unwrap_or_default().to_owned();
-    Ok(Some(Post {
+    Ok(Some(WebhookPost {
         path: (*path).to_owned(),
-        kind,
+        content_type: kind,
         body,
     }))
 }
@@ -103,11 +103,11 @@ mod tests {
 
     #[test]
     fn a_request_of_wget_is_kept_whole_and_others_are_refused() {
-        let of = |text: &str| read(&mut text.as_bytes()).unwrap();
+        let of = |text: &str| read_post(&mut text.as_bytes()).unwrap();
         let head = "POST /T0KEN HTTP/1.1\r\nUser-Agent: Wget/1.13.4 (linux-gnu)\r\nContent-Type: application/json\r\ncontent-length: 17\r\n\r\n";
         let post = of(&format!("{head}{{\"event\":\"test\"}}\nmore")).unwrap();
         assert_eq!(
-            (post.path.as_str(), post.kind.as_str()),
+            (post.path.as_str(), post.content_type.as_str()),
             ("/T0KEN", "application/json")
         );
         assert_eq!(
@@ -125,7 +125,7 @@ mod tests {
             assert_eq!(of(other), None, "{other:?}");
         }
         assert!(
-            read(&mut "POST / HTTP/1.1\r\nContent-Length: 5\r\n\r\nabc".as_bytes()).is_err(),
+            read_post(&mut "POST / HTTP/1.1\r\nContent-Length: 5\r\n\r\nabc".as_bytes()).is_err(),
             "cut off"
         );
         assert_eq!(

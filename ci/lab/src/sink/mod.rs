@@ -12,32 +12,32 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::sys::socket::{Shutdown, shutdown};
 
-use crate::net::{GATEWAY, Net};
+use crate::net::{LAB_ADDRESS, LabNetwork};
 
 /// How long a client may send nothing.
-const SILENCE: Duration = Duration::from_mins(5);
+const READ_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Serves one client, and hands over each message that it sent.
-type Talk<T> = fn(&TcpStream, &mut dyn FnMut(T)) -> std::io::Result<()>;
+type ClientHandler<T> = fn(&TcpStream, &mut dyn FnMut(T)) -> std::io::Result<()>;
 
 /// A server that collects messages until it is dropped.
-pub struct Sink<T> {
+pub struct MessageSink<T> {
     listener: Arc<TcpListener>,
     received: Arc<Mutex<Vec<T>>>,
 }
 
-impl<T: Clone + Send + 'static> Sink<T> {
+impl<T: Clone + Send + 'static> MessageSink<T> {
     /// Listens at a port of the lab's own address on the segment.
-    fn on_segment(net: &Net, port: u16, handler: Talk<T>) -> Result<Self> {
+    fn on_segment(net: &LabNetwork, port: u16, handler: ClientHandler<T>) -> Result<Self> {
         // A socket stays in the namespace where it was made, whichever thread uses it.
         let bind = || {
-            TcpListener::bind((GATEWAY, port))
-                .with_context(|| format!("listening at {GATEWAY}:{port}"))
+            TcpListener::bind((LAB_ADDRESS, port))
+                .with_context(|| format!("listening at {LAB_ADDRESS}:{port}"))
         };
-        Ok(Self::of(net.enter(bind)?, handler))
+        Ok(Self::with_listener(net.enter(bind)?, handler))
     }
 
-    fn of(listener: TcpListener, handler: Talk<T>) -> Self {
+    fn with_listener(listener: TcpListener, handler: ClientHandler<T>) -> Self {
         let listener = Arc::new(listener);
         let received = Arc::new(Mutex::new(Vec::new()));
         let source = Arc::clone(&listener);
@@ -53,7 +53,7 @@ impl<T: Clone + Send + 'static> Sink<T> {
                             .push(message);
                     };
                     let done = client
-                        .set_read_timeout(Some(SILENCE))
+                        .set_read_timeout(Some(READ_TIMEOUT))
                         .and_then(|()| handler(&client, &mut keep));
                     if let Err(error) = done {
                         eprintln!("lab: what {from} sent was not understood: {error}");
@@ -73,7 +73,7 @@ impl<T: Clone + Send + 'static> Sink<T> {
     }
 }
 
-impl<T> Drop for Sink<T> {
+impl<T> Drop for MessageSink<T> {
     fn drop(&mut self) {
         if let Err(error) = shutdown(self.listener.as_raw_fd(), Shutdown::Both) {
             eprintln!("lab: shutting a listener down: {error}");
@@ -88,10 +88,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_keeps_what_several_clients_bring_and_stops_when_it_is_dropped() {
+    fn a_sink_collects_from_several_clients_and_stops_when_dropped() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let sink: Sink<String> = Sink::of(listener, |mut client, keep| {
+        let sink: MessageSink<String> = MessageSink::with_listener(listener, |mut client, keep| {
             let mut text = String::new();
             client.read_to_string(&mut text)?;
             keep(text);

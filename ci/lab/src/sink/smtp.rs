@@ -6,8 +6,8 @@ use std::net::TcpStream;
 
 use anyhow::Result;
 
-use super::Sink;
-use crate::net::Net;
+use super::MessageSink;
+use crate::net::LabNetwork;
 
 /// The TCP port of the relay.
 pub const PORT: u16 = 25;
@@ -25,7 +25,7 @@ pub struct Mail {
 
 impl Mail {
     /// The value of a header field; folded lines are joined.
-    pub fn head(&self, name: &str) -> Option<String> {
+    pub fn header(&self, name: &str) -> Option<String> {
         let head = self.text.split("\n\n").next().unwrap_or_default();
         let plain = head.replace("\n ", " ").replace("\n\t", " ");
         plain.lines().find_map(|line| {
@@ -38,18 +38,22 @@ impl Mail {
 }
 
 /// Begins to listen on the segment.
-pub fn listen(net: &Net) -> Result<Sink<Mail>> {
-    Sink::on_segment(net, PORT, talk)
+pub fn listen(net: &LabNetwork) -> Result<MessageSink<Mail>> {
+    MessageSink::on_segment(net, PORT, serve_client)
 }
 
-fn talk(mut client: &TcpStream, keep: &mut dyn FnMut(Mail)) -> std::io::Result<()> {
-    let mut session = Session::default();
+fn serve_client(mut client: &TcpStream, keep: &mut dyn FnMut(Mail)) -> std::io::Result<()> {
+    let mut session = SmtpSession::default();
     client.write_all(b"220 lab ESMTP\r\n")?;
     let mut reader = BufReader::new(client);
     let mut line = Vec::new();
     while reader.read_until(b'\n', &mut line)? > 0 {
         let text = String::from_utf8_lossy(&line);
-        let Answer { text, mail, ends } = session.line(text.trim_end_matches(['\r', '\n']));
+        let SmtpReply {
+            text,
+            mail,
+            ends_session: ends,
+        } = session.handle_line(text.trim_end_matches(['\r', '\n']));
         // The mail is kept before the client gets the answer, so that whoever looks after that
         // finds it.
         if let Some(mail) = mail {
@@ -66,28 +70,28 @@ fn talk(mut client: &TcpStream, keep: &mut dyn FnMut(Mail)) -> std::io::Result<(
 
 /// The server's reaction to a line.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Answer {
+struct SmtpReply {
     text: String,
     mail: Option<Mail>,
-    ends: bool,
+    ends_session: bool,
 }
 
 /// The state of a client's session.
 #[derive(Debug, Default)]
-struct Session {
+struct SmtpSession {
     mail: Option<Mail>,
-    is_text: bool,
+    is_in_data: bool,
 }
 
-impl Session {
-    fn line(&mut self, line: &str) -> Answer {
-        if self.is_text {
-            return self.text(line);
+impl SmtpSession {
+    fn handle_line(&mut self, line: &str) -> SmtpReply {
+        if self.is_in_data {
+            return self.handle_data_line(line);
         }
 
-        let reply = |text: &str| Answer {
+        let reply = |text: &str| SmtpReply {
             text: format!("{text}\r\n"),
-            ..Answer::default()
+            ..SmtpReply::default()
         };
         let upper = line.to_ascii_uppercase();
         if upper.starts_with("EHLO") {
@@ -98,7 +102,7 @@ impl Session {
             self.mail = None;
             return reply("250 lab");
         }
-        if let Some(from) = path(line, &upper, "MAIL FROM:") {
+        if let Some(from) = envelope_address(line, &upper, "MAIL FROM:") {
             self.mail = Some(Mail {
                 from,
                 ..Mail::default()
@@ -106,7 +110,7 @@ impl Session {
             return reply("250 sender taken");
         }
 
-        match (&mut self.mail, path(line, &upper, "RCPT TO:")) {
+        match (&mut self.mail, envelope_address(line, &upper, "RCPT TO:")) {
             (Some(mail), Some(to)) => {
                 mail.to.push(to);
                 return reply("250 recipient taken");
@@ -116,26 +120,26 @@ impl Session {
         }
         match upper.as_str() {
             "DATA" if self.mail.as_ref().is_some_and(|mail| !mail.to.is_empty()) => {
-                self.is_text = true;
+                self.is_in_data = true;
                 reply("354 end with a dot")
             }
             "DATA" => reply("503 MAIL and RCPT come first"),
             "NOOP" => reply("250 nothing"),
-            "QUIT" => Answer {
-                ends: true,
+            "QUIT" => SmtpReply {
+                ends_session: true,
                 ..reply("221 bye")
             },
             _ => reply("502 not known here"),
         }
     }
 
-    fn text(&mut self, line: &str) -> Answer {
+    fn handle_data_line(&mut self, line: &str) -> SmtpReply {
         if line == "." {
-            self.is_text = false;
-            return Answer {
+            self.is_in_data = false;
+            return SmtpReply {
                 text: "250 mail taken\r\n".into(),
                 mail: self.mail.take(),
-                ends: false,
+                ends_session: false,
             };
         }
         if let Some(mail) = &mut self.mail {
@@ -143,12 +147,12 @@ impl Session {
             mail.text.push_str(line.strip_prefix('.').unwrap_or(line));
             mail.text.push('\n');
         }
-        Answer::default()
+        SmtpReply::default()
     }
 }
 
 /// The address in `MAIL FROM:<address> ...`.
-fn path(line: &str, upper: &str, command: &str) -> Option<String> {
+fn envelope_address(line: &str, upper: &str, command: &str) -> Option<String> {
     if !upper.starts_with(command) {
         return None;
     }
@@ -162,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_session_of_postfix() {
-        let mut session = Session::default();
+        let mut session = SmtpSession::default();
         let mut codes = Vec::new();
         let mut mails = Vec::new();
         for line in "EHLO n.example.com|MAIL FROM:<root@n.example.com> SIZE=330 BODY=8BITMIME|RCPT TO:<admin@example.com> ORCPT=rfc822;x|\
@@ -170,10 +174,10 @@ mod tests {
             .split('|')
             .flat_map(|line| line.strip_suffix('\n').unwrap_or(line).split('\n'))
         {
-            let answer = session.line(line);
+            let answer = session.handle_line(line);
             codes.extend(answer.text.get(..3).map(str::to_owned));
             mails.extend(answer.mail);
-            assert_eq!(answer.ends, line == "QUIT");
+            assert_eq!(answer.ends_session, line == "QUIT");
         }
         assert_eq!(
             codes,
@@ -190,16 +194,16 @@ mod tests {
             mail.text,
             "Subject: [X] a\n  long one\nFrom: CIAS\nEmpty:\n\n.dot\nü\n"
         );
-        assert_eq!(mail.head("subject").as_deref(), Some("[X] a  long one"));
+        assert_eq!(mail.header("subject").as_deref(), Some("[X] a  long one"));
         assert_eq!(
-            (mail.head("from").as_deref(), mail.head("dot")),
+            (mail.header("from").as_deref(), mail.header("dot")),
             (Some("CIAS"), None)
         );
     }
 
     #[test]
     fn what_comes_too_early_or_is_not_known_is_refused() {
-        let mut session = Session::default();
+        let mut session = SmtpSession::default();
         for (line, code) in [
             ("DATA", "503"),
             ("RCPT TO:<a@b>", "503"),
@@ -210,7 +214,11 @@ mod tests {
             ("HELO x", "250"),
             ("RCPT TO:<a@b>", "503"),
         ] {
-            assert_eq!(session.line(line).text.get(..3), Some(code), "{line}");
+            assert_eq!(
+                session.handle_line(line).text.get(..3),
+                Some(code),
+                "{line}"
+            );
         }
     }
 }

@@ -7,293 +7,293 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cias_election::master::state::ElectorPhase;
 
-use super::round::Round;
+use super::round::SoakRound;
 use super::{guests, handover, histories, metadata};
-use crate::node_shell::{GUARD, STEWARD, process};
+use crate::node_shell::{ELECTOR_PID, FAILOVER_MANAGER_PID, moosefs_pid};
 
 /// One kind of round.
-pub struct Fault {
+pub struct SoakFault {
     /// The name on the command line.
     pub name: &'static str,
     /// How many nodes the cluster has.
     pub nodes: u8,
     /// Causes the fault, and waits for what must follow.
-    pub run: fn(&mut Round) -> Result<()>,
+    pub run: fn(&mut SoakRound) -> Result<()>,
 }
 
 /// All faults.
-pub const ALL: &[Fault] = &[
-    Fault {
+pub const ALL_FAULTS: &[SoakFault] = &[
+    SoakFault {
         name: "killed",
         nodes: 3,
         run: killed,
     },
-    Fault {
+    SoakFault {
         name: "isolated",
         nodes: 3,
         run: isolated,
     },
-    Fault {
+    SoakFault {
         name: "hung",
         nodes: 3,
         run: hung,
     },
-    Fault {
+    SoakFault {
         name: "by-hand",
         nodes: 3,
         run: by_hand,
     },
-    Fault {
+    SoakFault {
         name: "guard-stalls-2s",
         nodes: 3,
-        run: |round| keeps_its_reign(round, |round| stall(round, 2)),
+        run: |round| assert_term_unchanged(round, |round| stall_elector(round, 2)),
     },
-    Fault {
+    SoakFault {
         name: "guard-stalls-5s",
         nodes: 3,
-        run: |round| stall(round, 5),
+        run: |round| stall_elector(round, 5),
     },
-    Fault {
+    SoakFault {
         name: "guard-stalls-15s",
         nodes: 3,
         run: |round| {
-            stall(round, 15)?;
-            round.successor(0)?;
+            stall_elector(round, 15)?;
+            round.wait_for_successor(0)?;
             Ok(())
         },
     },
-    Fault {
+    SoakFault {
         name: "programs-hang",
         nodes: 3,
         run: programs_hang,
     },
-    Fault {
+    SoakFault {
         name: "guard-killed",
         nodes: 3,
-        run: |round| keeps_its_reign(round, guard_killed),
+        run: |round| assert_term_unchanged(round, elector_killed),
     },
-    Fault {
+    SoakFault {
         name: "keepalived-killed",
         nodes: 3,
         run: keepalived_killed,
     },
-    Fault {
+    SoakFault {
         name: "server-killed",
         nodes: 3,
         run: server_killed,
     },
-    Fault {
+    SoakFault {
         name: "killed-twice",
         nodes: 3,
         run: killed_twice,
     },
-    Fault {
+    SoakFault {
         name: "freshest-elsewhere",
         nodes: 3,
         run: freshest_elsewhere,
     },
-    Fault {
+    SoakFault {
         name: "other-node-dead",
         nodes: 3,
-        run: |round| keeps_its_reign(round, other_node_dead),
+        run: |round| assert_term_unchanged(round, other_node_dead),
     },
-    Fault {
+    SoakFault {
         name: "switch-off",
         nodes: 3,
         run: guests::switch_off,
     },
-    Fault {
+    SoakFault {
         name: "site-off",
         nodes: 3,
         run: site_off,
     },
-    Fault {
+    SoakFault {
         name: "witness",
         nodes: 2,
         run: witness,
     },
-    Fault {
+    SoakFault {
         name: "last-node",
         nodes: 2,
         run: last_node,
     },
-    Fault {
+    SoakFault {
         name: "shutdown",
         nodes: 2,
         run: shutdown,
     },
-    Fault {
+    SoakFault {
         name: "site-shutdown",
         nodes: 3,
         run: guests::election::site_shutdown,
     },
-    Fault {
+    SoakFault {
         name: "master-deaf",
         nodes: 3,
         run: guests::election::master_deaf,
     },
-    Fault {
+    SoakFault {
         name: "vote-kept",
         nodes: 3,
         run: guests::election::vote_kept,
     },
-    Fault {
+    SoakFault {
         name: "founder-boots-alone",
         nodes: 2,
         run: guests::election::founder_boots_alone,
     },
-    Fault {
+    SoakFault {
         name: "votes-read-only",
         nodes: 3,
         run: guests::election::votes_read_only,
     },
-    Fault {
+    SoakFault {
         name: "no-successor",
         nodes: 3,
         run: guests::election::no_successor,
     },
-    Fault {
+    SoakFault {
         name: "write-unfinished",
         nodes: 3,
         run: metadata::write_unfinished,
     },
-    Fault {
+    SoakFault {
         name: "file-unlogged",
         nodes: 3,
         run: metadata::file_unlogged,
     },
-    Fault {
+    SoakFault {
         name: "chunkserver-late",
         nodes: 3,
         run: metadata::chunkserver_late,
     },
-    Fault {
+    SoakFault {
         name: "old-history-longer",
         nodes: 3,
         run: metadata::old_history_longer,
     },
-    Fault {
+    SoakFault {
         name: "server-hangs",
         nodes: 3,
         run: handover::server_hangs,
     },
-    Fault {
+    SoakFault {
         name: "etc-pve-lost",
         nodes: 3,
         run: handover::etc_pve_lost,
     },
-    Fault {
+    SoakFault {
         name: "disk-full",
         nodes: 3,
         run: handover::disk_full,
     },
-    Fault {
+    SoakFault {
         name: "disk-read-only",
         nodes: 3,
         run: handover::disk_read_only,
     },
-    Fault {
+    SoakFault {
         name: "master-away",
         nodes: 3,
         run: handover::master_away,
     },
-    Fault {
+    SoakFault {
         name: "rival-history",
         nodes: 2,
         run: histories::rival_history,
     },
-    Fault {
+    SoakFault {
         name: "final-metadata",
         nodes: 3,
         run: histories::final_metadata,
     },
-    Fault {
+    SoakFault {
         name: "log-skipped",
         nodes: 3,
         run: histories::log_skipped,
     },
-    Fault {
+    SoakFault {
         name: "million-files",
         nodes: 3,
         run: histories::million_files,
     },
-    Fault {
+    SoakFault {
         name: "guests-killed",
         nodes: 3,
         run: guests::killed,
     },
-    Fault {
+    SoakFault {
         name: "guests-isolated",
         nodes: 3,
         run: guests::isolated,
     },
-    Fault {
+    SoakFault {
         name: "guests-guard-hangs",
         nodes: 3,
-        run: guests::guard_hangs,
+        run: guests::elector_hangs,
     },
-    Fault {
+    SoakFault {
         name: "guests-by-hand",
         nodes: 3,
         run: guests::by_hand,
     },
-    Fault {
+    SoakFault {
         name: "guests-left",
         nodes: 2,
         run: guests::left,
     },
-    Fault {
+    SoakFault {
         name: "guests-cable-pulled",
         nodes: 3,
         run: guests::leases::cable_pulled,
     },
-    Fault {
+    SoakFault {
         name: "guests-restored-late",
         nodes: 3,
         run: guests::leases::restored_late,
     },
-    Fault {
+    SoakFault {
         name: "guests-setting-changed",
         nodes: 3,
         run: guests::leases::setting_changed,
     },
-    Fault {
+    SoakFault {
         name: "guests-thawed-by-hand",
         nodes: 2,
         run: guests::leases::thawed_by_hand,
     },
-    Fault {
+    SoakFault {
         name: "guests-no-quorum",
         nodes: 3,
         run: guests::leases::no_quorum,
     },
-    Fault {
+    SoakFault {
         name: "guests-no-gateway",
         nodes: 3,
         run: guests::leases::no_gateway,
     },
-    Fault {
+    SoakFault {
         name: "guests-site-maintenance",
         nodes: 3,
         run: guests::leases::site_maintenance,
     },
-    Fault {
+    SoakFault {
         name: "guests-move-stuck",
         nodes: 3,
         run: guests::leases::move_stuck,
     },
-    Fault {
+    SoakFault {
         name: "guests-not-startable",
         nodes: 3,
         run: guests::leases::not_startable,
     },
-    Fault {
+    SoakFault {
         name: "switch-unanswered",
         nodes: 3,
         run: metadata::switch_unanswered,
     },
-    Fault {
-        name: CUT,
+    SoakFault {
+        name: TAKEOVER_CUT,
         nodes: 2,
         run: metadata::takeover_cut,
     },
@@ -301,55 +301,58 @@ pub const ALL: &[Fault] = &[
 
 /// The fault that runs only if it is named, because it takes long, and needs a program with
 /// failpoints.
-pub const CUT: &str = "takeover-cut";
+pub const TAKEOVER_CUT: &str = "takeover-cut";
 
-fn phase(round: &Round, index: usize) -> Option<ElectorPhase> {
+fn elector_phase(round: &SoakRound, index: usize) -> Option<ElectorPhase> {
     round.nodes[index].view().map(|view| view.status.phase)
 }
 
-fn keeps_its_reign(round: &mut Round, fault: fn(&mut Round) -> Result<()>) -> Result<()> {
+fn assert_term_unchanged(
+    round: &mut SoakRound,
+    fault: fn(&mut SoakRound) -> Result<()>,
+) -> Result<()> {
     fault(round)?;
-    round.whole(3)?;
-    ensure!(round.reign()? == 1, "the role has moved without need");
+    round.wait_until_healthy(3)?;
+    ensure!(round.term()? == 1, "the role has moved without need");
     Ok(())
 }
 
 /// A former Master is an ordinary node, and has kept its metadata.
-fn is_back(round: &Round, index: usize, voters: usize) -> Result<()> {
-    round.whole(voters)?;
+fn check_former_master(round: &SoakRound, index: usize, voters: usize) -> Result<()> {
+    round.wait_until_healthy(voters)?;
     round.nodes[index].run("! ss -Hltn | grep :9421 && cd /var/lib/mfs && ls before-reign-*/metadata.mfs* && ! ls metadata.mfs*").map(drop)
 }
 
-fn killed(round: &mut Round) -> Result<()> {
-    round.strike(|round| round.power_off(0))?;
-    let new = round.successor(0)?;
+fn killed(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    let new = round.wait_for_successor(0)?;
     for text in [
         "pve-rack-a-0-1 was last heard",
         "metadata restored from",
         "clients write again",
     ] {
-        round.mails(new, text)?;
+        round.wait_for_mail(new, text)?;
     }
     round.nodes[3 - new]
         .run("cias status | grep 'is the Master in term .*; 2 of 3 voters are heard'")?;
-    round.writers_go_on()?;
+    round.wait_for_writers()?;
 
     round.boot(0)?;
-    is_back(round, 0, 3)
+    check_former_master(round, 0, 3)
 }
 
-fn isolated(round: &mut Round) -> Result<()> {
-    round.strike(|round| round.nodes[0].connect(false))?;
+fn isolated(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
     round.nodes[0].run("mkdir /mnt/mfs/too-late")?;
-    round.successor(0)?;
+    round.wait_for_successor(0)?;
     round.nodes[0]
         .run("! timeout 1 bash -c ': </dev/tcp/10.254.0.1/9421'")
         .context("the former Master still answers")?;
-    round.writers_go_on()?;
+    round.wait_for_writers()?;
 
-    round.nodes[0].connect(true)?;
-    is_back(round, 0, 3)?;
-    round.mails(0, "its successor did not get")?;
+    round.nodes[0].set_connected(true)?;
+    check_former_master(round, 0, 3)?;
+    round.wait_for_mail(0, "its successor did not get")?;
     round.nodes[0]
         .run("grep too-late /var/log/cias/lost-before-reign-*.txt")
         .map(drop)
@@ -357,21 +360,21 @@ fn isolated(round: &mut Round) -> Result<()> {
 
 /// The whole machine hangs. Its keepalived, which has the highest priority, is the first program to
 /// go on.
-fn hung(round: &mut Round) -> Result<()> {
+fn hung(round: &mut SoakRound) -> Result<()> {
     const KEEPALIVED: &str = "$(cat /run/keepalived.pid /run/vrrp.pid)";
-    round.strike(|round| {
-        round.nodes[0].connect(false)?;
+    round.inject_lossy_fault(|round| {
+        round.nodes[0].set_connected(false)?;
         round.nodes[0].run("kill -STOP -1")?;
         Ok(())
     })?;
-    let new = round.successor(0)?;
-    round.writers_go_on()?;
-    let term = round.reign()?;
+    let new = round.wait_for_successor(0)?;
+    round.wait_for_writers()?;
+    let term = round.term()?;
 
-    round.nodes[0].connect(true)?;
+    round.nodes[0].set_connected(true)?;
     round.nodes[0].run(&format!("kill -CONT {KEEPALIVED}"))?;
     let woken = Instant::now();
-    round.until("some adverts", |round| {
+    round.wait_until("some adverts", |round| {
         round.master() != Some(new) || woken.elapsed() > Duration::from_secs(4)
     })?;
     ensure!(
@@ -379,14 +382,14 @@ fn hung(round: &mut Round) -> Result<()> {
         "the former Master's keepalived has taken the address from its successor"
     );
     round.nodes[0].run("kill -CONT -1")?;
-    is_back(round, 0, 3)?;
-    ensure!(round.reign()? == term, "the role has moved again");
+    check_former_master(round, 0, 3)?;
+    ensure!(round.term()? == term, "the role has moved again");
     Ok(())
 }
 
 /// Both spellings of the original plan's script, and the command for another node. Nothing may be
 /// lost.
-fn by_hand(round: &mut Round) -> Result<()> {
+fn by_hand(round: &mut SoakRound) -> Result<()> {
     ensure!(
         round.nodes[0].output("cias switch nobody")?.code == 3,
         "an unknown node is not refused"
@@ -404,12 +407,12 @@ fn by_hand(round: &mut Round) -> Result<()> {
             "found {:?} as the Master, wanted {to}",
             round.master()
         );
-        round.mails(to, "no change is missing")?;
-        round.writers_go_on()?;
-        round.whole(3)?;
+        round.wait_for_mail(to, "no change is missing")?;
+        round.wait_for_writers()?;
+        round.wait_until_healthy(3)?;
     }
 
-    let term = round.reign()?;
+    let term = round.term()?;
     round.nodes[2].run("cias status | grep 'by hand' && cias release && mfschunkserver stop")?;
     for node in &round.nodes {
         node.run("grep nopreempt /etc/keepalived/keepalived.conf")?;
@@ -420,135 +423,135 @@ fn by_hand(round: &mut Round) -> Result<()> {
         "found {refused:?}"
     );
     round.nodes[2].run("mfschunkserver start")?;
-    ensure!(round.reign()? == term, "the release has moved the role");
+    ensure!(round.term()? == term, "the release has moved the role");
     Ok(())
 }
 
-fn stall(round: &mut Round, seconds: u8) -> Result<()> {
+fn stall_elector(round: &mut SoakRound, seconds: u8) -> Result<()> {
     round.nodes[0].run(&format!(
-        "kill -STOP {GUARD} && sleep {seconds} && kill -CONT {GUARD}"
+        "kill -STOP {ELECTOR_PID} && sleep {seconds} && kill -CONT {ELECTOR_PID}"
     ))?;
-    round.whole(3)
+    round.wait_until_healthy(3)
 }
 
 /// Only the kernel is left to close the ports.
-fn programs_hang(round: &mut Round) -> Result<()> {
-    round.strike(|round| {
-        round.nodes[0].run(&format!("kill -STOP {GUARD} {STEWARD}"))?;
-        round.until("the end of the lease", |round| round.master().is_none())
+fn programs_hang(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| {
+        round.nodes[0].run(&format!("kill -STOP {ELECTOR_PID} {FAILOVER_MANAGER_PID}"))?;
+        round.wait_until("the end of the lease", |round| round.master().is_none())
     })?;
-    round.successor(0)?;
-    round.writers_go_on()?;
+    round.wait_for_successor(0)?;
+    round.wait_for_writers()?;
     round.nodes[0].run(&format!(
-        "ss -Hltn | grep :9421 && kill -CONT {GUARD} {STEWARD}"
+        "ss -Hltn | grep :9421 && kill -CONT {ELECTOR_PID} {FAILOVER_MANAGER_PID}"
     ))?;
-    is_back(round, 0, 3)
+    check_former_master(round, 0, 3)
 }
 
 /// The election daemon and the failover manager are killed, and somebody removes the kernel's
 /// rules.
-fn guard_killed(round: &mut Round) -> Result<()> {
+fn elector_killed(round: &mut SoakRound) -> Result<()> {
     for line in [
-        &format!("kill -KILL {GUARD} {STEWARD}"),
+        &format!("kill -KILL {ELECTOR_PID} {FAILOVER_MANAGER_PID}"),
         "iptables -F INPUT",
         "iptables -F",
     ] {
         round.nodes[0].run(line)?;
-        round.until("the rules", |round| {
+        round.wait_until("the rules", |round| {
             round.nodes[0]
                 .run("[ $(iptables -S | grep -c -- '-j cias-') = 2 ]")
                 .is_ok()
         })?;
-        round.writers_go_on()?;
+        round.wait_for_writers()?;
     }
     Ok(())
 }
 
-fn keepalived_killed(round: &mut Round) -> Result<()> {
+fn keepalived_killed(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run("kill -KILL $(cat /run/keepalived.pid /run/vrrp.pid)")?;
-    round.until("the address to go", |round| round.master() != Some(0))?;
-    round.whole(3)?;
-    round.until("keepalived", |round| {
+    round.wait_until("the address to go", |round| round.master() != Some(0))?;
+    round.wait_until_healthy(3)?;
+    round.wait_until("keepalived", |round| {
         round.nodes[0].run("kill -0 $(cat /run/vrrp.pid)").is_ok()
     })
 }
 
-fn server_killed(round: &mut Round) -> Result<()> {
-    round.strike(|round| {
+fn server_killed(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| {
         round.nodes[0]
-            .run(&format!("kill -KILL {}", process("mfsmaster")))
+            .run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))
             .map(drop)
     })?;
-    round.until("a new term", |round| {
-        round.reign().is_ok_and(|term| term > 1)
+    round.wait_until("a new term", |round| {
+        round.term().is_ok_and(|term| term > 1)
     })?;
-    round.whole(3)
+    round.wait_until_healthy(3)
 }
 
 /// The successor dies while it takes over, and the first Master comes back with its old history.
-fn killed_twice(round: &mut Round) -> Result<()> {
-    round.strike(|round| round.power_off(0))?;
-    let successor = |round: &Round| {
+fn killed_twice(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    let successor = |round: &SoakRound| {
         (1..3).find(|index| {
             matches!(
-                phase(round, *index),
+                elector_phase(round, *index),
                 Some(ElectorPhase::TakingOver | ElectorPhase::Master)
             )
         })
     };
-    round.until("a takeover", |round| successor(round).is_some())?;
+    round.wait_until("a takeover", |round| successor(round).is_some())?;
     let second = successor(round).context("finding the successor")?;
     sleep(Duration::from_millis(fastrand::u64(0..2500)));
-    round.strike(|round| round.power_off(second))?;
+    round.inject_lossy_fault(|round| round.power_off(second))?;
     round.boot(0)?;
-    round.successor(second)?;
+    round.wait_for_successor(second)?;
     round.boot(second)?;
-    round.whole(3)
+    round.wait_until_healthy(3)
 }
 
-fn freshest_elsewhere(round: &mut Round) -> Result<()> {
+fn freshest_elsewhere(round: &mut SoakRound) -> Result<()> {
     round.nodes[2].run("service keepalived stop")?;
     round.nodes[1].run(&format!(
         "kill -STOP {} && sleep 5",
-        process("mfsmetalogger")
+        moosefs_pid("mfsmetalogger")
     ))?;
-    round.strike(|round| round.power_off(0))?;
-    round.mails(1, "metadata restored from pve-rack-a-1-2")?;
-    round.writers_go_on()?;
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    round.wait_for_mail(1, "metadata restored from pve-rack-a-1-2")?;
+    round.wait_for_writers()?;
 
     round.boot(0)?;
-    round.whole(3)
+    round.wait_until_healthy(3)
 }
 
-fn other_node_dead(round: &mut Round) -> Result<()> {
+fn other_node_dead(round: &mut SoakRound) -> Result<()> {
     round.power_off(2)?;
-    round.until("a warning", |round| {
+    round.wait_until("a warning", |round| {
         round.nodes[0]
             .run("cias status | grep 'no node takes over'")
             .is_ok()
     })?;
-    round.writers_go_on()?;
+    round.wait_for_writers()?;
     round.boot(2)
 }
 
-fn site_off(round: &mut Round) -> Result<()> {
-    round.strike(|round| (0..3).try_for_each(|index| round.power_off(index)))?;
+fn site_off(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| (0..3).try_for_each(|index| round.power_off(index)))?;
     (0..3).rev().try_for_each(|index| round.boot(index))?;
-    round.whole(3)?;
+    round.wait_until_healthy(3)?;
     ensure!(
         round.master() == Some(0),
         "the last Master was not waited for"
     );
-    round.write_on(1)
+    round.start_writers_on(1)
 }
 
-fn witness(round: &mut Round) -> Result<()> {
+fn witness(round: &mut SoakRound) -> Result<()> {
     let founder = &round.nodes[0];
     founder.run(
         "cias status | grep 'witness .* is unreachable, and has no vote' && cias witness --print-key >/mnt/key",
     )?;
 
-    let [first, rest @ ..] = round.net.inside();
+    let [first, rest @ ..] = round.net.command_prefix();
     let mut witness = process::Command::new(first)
         .args(rest)
         .arg(founder.directory.join("usr/sbin/cias"))
@@ -558,12 +561,12 @@ fn witness(round: &mut Round) -> Result<()> {
         .spawn()?;
 
     let mut fail_over = || {
-        round.whole(3)?;
-        round.strike(|round| round.power_off(0))?;
-        round.successor(0)?;
-        round.writers_go_on()?;
+        round.wait_until_healthy(3)?;
+        round.inject_lossy_fault(|round| round.power_off(0))?;
+        round.wait_for_successor(0)?;
+        round.wait_for_writers()?;
         round.boot(0)?;
-        is_back(round, 0, 3)
+        check_former_master(round, 0, 3)
     };
     let result = fail_over();
     witness.kill()?;
@@ -572,8 +575,8 @@ fn witness(round: &mut Round) -> Result<()> {
 }
 
 /// Of two nodes without a witness the second one takes over only on the administrator's command.
-fn last_node(round: &mut Round) -> Result<()> {
-    let promote_alone = |round: &Round, typed: &str| {
+fn last_node(round: &mut SoakRound) -> Result<()> {
+    let promote_alone = |round: &SoakRound, typed: &str| {
         Ok::<_, anyhow::Error>(
             round.nodes[1]
                 .output(&format!("echo {typed} | cias promote --alone"))?
@@ -584,8 +587,8 @@ fn last_node(round: &mut Round) -> Result<()> {
         promote_alone(round, "DLLL-CIAS")? == 5,
         "it goes on alone beside a Master"
     );
-    round.strike(|round| round.power_off(0))?;
-    round.until("a node that has given up", |round| {
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    round.wait_until("a node that has given up", |round| {
         round.nodes[1]
             .run("cias status | grep 'no majority is heard' && ! cias check-master")
             .is_ok()
@@ -598,20 +601,20 @@ fn last_node(round: &mut Round) -> Result<()> {
         promote_alone(round, "DLLL-CIAS")? == 0,
         "it does not go on alone"
     );
-    round.writers_go_on()?;
+    round.wait_for_writers()?;
 
     round.boot(0)?;
-    is_back(round, 0, 2)
+    check_former_master(round, 0, 2)
 }
 
 /// The founder of two, which counts twice, hands over and gives its votes back. Nothing may be
 /// lost.
-fn shutdown(round: &mut Round) -> Result<()> {
+fn shutdown(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run("cias end-services")?;
     round.power_off(0)?;
-    round.whole(1)?;
-    round.writers_go_on()?;
+    round.wait_until_healthy(1)?;
+    round.wait_for_writers()?;
 
     round.boot(0)?;
-    is_back(round, 0, 2)
+    check_former_master(round, 0, 2)
 }

@@ -6,44 +6,44 @@ use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::elector::shutdown;
 use cias_firstboot::services::moosefs::history;
 
-use super::round::Round;
-use crate::net::GATEWAY;
+use super::round::SoakRound;
+use crate::net::LAB_ADDRESS;
 
 /// Succeeds if a node's chunkserver runs.
 const CHUNKSERVER_RUNS: &str = "mfschunkserver test 2>&1 | grep pid:";
 
 /// The founder of two is only cut off when the other node goes on alone, and both write to one
 /// chunk.
-pub fn rival_history(round: &mut Round) -> Result<()> {
+pub fn rival_history(round: &mut SoakRound) -> Result<()> {
     let write = |text: &str| format!("echo {text} | dd of=/mnt/mfs/disk conv=fsync,notrunc");
     round.nodes[0].run(&format!(
         "{} && mfsfileinfo /mnt/mfs/disk | grep 'copy 2'",
         write("before")
     ))?;
-    round.strike(|round| round.nodes[0].connect(false))?;
+    round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
     // Two Masters are this fault's premise, so the probe must not find the founder when it is back.
     round.nodes[0].run(&format!(
-        "iptables -t raw -I PREROUTING -s {GATEWAY} -p tcp --dport 9421 -j DROP"
+        "iptables -t raw -I PREROUTING -s {LAB_ADDRESS} -p tcp --dport 9421 -j DROP"
     ))?;
-    round.until("a node that has given up", |round| {
+    round.wait_until("a node that has given up", |round| {
         round.nodes[1].run("! cias check-master").is_ok()
     })?;
     round.nodes[1].run("echo DLLL-CIAS | cias promote --alone")?;
     round.nodes[1].run(&write("winner"))?;
-    round.pass(Duration::from_secs(10))?;
+    round.let_time_pass(Duration::from_secs(10))?;
     round.nodes[0].run(&write("losers"))?;
 
-    round.nodes[0].connect(true)?;
-    round.whole(2)?;
-    round.mails(0, "keeps its chunkserver out")?;
+    round.nodes[0].set_connected(true)?;
+    round.wait_until_healthy(2)?;
+    round.wait_for_mail(0, "keeps its chunkserver out")?;
     round.nodes[0].run(&format!("! {CHUNKSERVER_RUNS}"))?;
     // The chunkserver stays out after a boot, too.
     round.power_off(0)?;
     round.boot(0)?;
-    round.until("the chunkserver's end", |round| {
+    round.wait_until("the chunkserver's end", |round| {
         round.nodes[0].run(CHUNKSERVER_RUNS).is_err()
     })?;
-    round.whole(2)?;
+    round.wait_until_healthy(2)?;
 
     round.nodes[0].run("cias rival-chunks | grep 'no copy of 0 chunks'")?;
     ensure!(
@@ -59,7 +59,7 @@ pub fn rival_history(round: &mut Round) -> Result<()> {
     round.nodes[0]
         .run("grep -r -l losers /mnt/disk/rival-* && ls /var/lib/mfs/rival-*/metadata.mfs*")?;
     round.nodes[0].run("! grep -r -l losers /mnt/disk/??")?;
-    round.until("the chunkserver", |round| {
+    round.wait_until("the chunkserver", |round| {
         round.nodes[0]
             .run("ss -Htn state established '( dport = :9420 )' | grep .")
             .is_ok()
@@ -70,9 +70,9 @@ pub fn rival_history(round: &mut Round) -> Result<()> {
 
 /// The whole site shuts down, the Master last and after one more change. The other two start it
 /// again.
-pub fn final_metadata(round: &mut Round) -> Result<()> {
+pub fn final_metadata(round: &mut SoakRound) -> Result<()> {
     shutdown::announce_site_shutdown(&round.nodes[0].root()?)?;
-    round.until("the announcement", |round| {
+    round.wait_until("the announcement", |round| {
         round
             .nodes
             .iter()
@@ -81,7 +81,7 @@ pub fn final_metadata(round: &mut Round) -> Result<()> {
     for node in &round.nodes[1..] {
         node.run("(cias end-services; : >/run/ended) >/dev/null 2>&1 &")?;
     }
-    round.until("the end of the other metaloggers", |round| {
+    round.wait_until("the end of the other metaloggers", |round| {
         round.nodes[1..]
             .iter()
             .all(|node| node.run("mfsmetalogger test 2>&1 | grep pid:").is_err())
@@ -89,7 +89,7 @@ pub fn final_metadata(round: &mut Round) -> Result<()> {
     round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services")?;
     round.power_off(0)?;
     for index in 1..3 {
-        round.until("the end of the services", |round| {
+        round.wait_until("the end of the services", |round| {
             round.nodes[index].run("[ -e /run/ended ]").is_ok()
         })?;
         round.power_off(index)?;
@@ -98,38 +98,38 @@ pub fn final_metadata(round: &mut Round) -> Result<()> {
     round.boot(1)?;
     round.boot(2)?;
     // They wait two minutes for the last Master.
-    round.pass(Duration::from_secs(90))?;
-    round.successor(0)?;
-    round.write_on(1)?;
+    round.let_time_pass(Duration::from_secs(90))?;
+    round.wait_for_successor(0)?;
+    round.start_writers_on(1)?;
     round.nodes[1].run("ls -d /mnt/mfs/last-change").map(drop)
 }
 
 /// The new metadata server skips its change log without an error. The takeover must notice, and
 /// restore first.
-pub fn log_skipped(round: &mut Round) -> Result<()> {
+pub fn log_skipped(round: &mut SoakRound) -> Result<()> {
     const SPOILER: &str = "#!/bin/sh\n# A stand-in for a metadata server that cannot read its log.\n\
         [ \"$1\" != -a ] || printf x 1<>/var/lib/mfs/changelog.0.mfs\nexec /usr/sbin/real/mfsmaster \"$@\"\n";
     for node in &round.nodes[1..] {
         node.run("mkdir /usr/sbin/real && mv /usr/sbin/mfsmaster /usr/sbin/real")?;
-        crate::base::put(&node.directory, "/usr/sbin/mfsmaster", 0o755, SPOILER)?;
+        crate::base::write_file(&node.directory, "/usr/sbin/mfsmaster", 0o755, SPOILER)?;
     }
 
-    round.strike(|round| round.power_off(0))?;
-    let new = round.successor(0)?;
-    round.mails(
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    let new = round.wait_for_successor(0)?;
+    round.wait_for_mail(
         new,
         "restored before it is loaded: the metadata server has loaded version",
     )?;
     round.boot(0)?;
-    round.whole(3)
+    round.wait_until_healthy(3)
 }
 
 /// Prints the most memory that the metadata server and each of our daemons has had.
-const PEAK_MEMORY: &str = "for process in $(pgrep -ox mfsmaster) $(pgrep -x cias-firstboot); do \
+const PRINT_PEAK_MEMORY: &str = "for process in $(pgrep -ox mfsmaster) $(pgrep -x cias-firstboot); do \
     grep -shE '^(Name|VmHWM)' /proc/$process/status | paste - -; done";
 
 /// The Master of a million files loses power. Prints how long each phase of the takeover has taken.
-pub fn million_files(round: &mut Round) -> Result<()> {
+pub fn million_files(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run(
         "mkdir -p /mnt/mfs/many/0/0 && cd /mnt/mfs/many/0/0 && seq -f file-%g 1000 | xargs touch",
     )?;
@@ -139,24 +139,24 @@ pub fn million_files(round: &mut Round) -> Result<()> {
         .run("cd /mnt/mfs/many && for copy in $(seq 99); do mfsmakesnapshot 0 $copy; done")?;
     // A switch saves the metadata, as the server does every hour.
     round.nodes[1].run("cias switch && cias release")?;
-    round.whole(3)?;
+    round.wait_until_healthy(3)?;
     for node in &round.nodes {
         let size = history::base_size(&node.root()?);
         ensure!(
             size > 60 << 20,
             "found {size} bytes of metadata, wanted those of a million files"
         );
-        round.until("the metalogger's download", |_| {
+        round.wait_until("the metalogger's download", |_| {
             node.run("ls /var/lib/mfs/changelog_ml_back.1.mfs").is_ok()
         })?;
     }
-    round.writers_go_on()?;
+    round.wait_for_writers()?;
 
     round.measure_from_now();
     let died = SystemTime::now();
-    round.strike(|round| round.power_off(1))?;
-    let new = round.successor(1)?;
-    round.mails(new, "clients write again")?;
+    round.inject_lossy_fault(|round| round.power_off(1))?;
+    let new = round.wait_for_successor(1)?;
+    round.wait_for_mail(new, "clients write again")?;
     let log = round.nodes[new].run("cat /var/log/cias/master.log")?;
     print_phases(&log, died)?;
     ensure!(
@@ -165,7 +165,7 @@ pub fn million_files(round: &mut Round) -> Result<()> {
     );
     eprintln!(
         "lab: soak: the new Master's peak memory:\n{}",
-        round.nodes[new].run(PEAK_MEMORY)?
+        round.nodes[new].run(PRINT_PEAK_MEMORY)?
     );
     Ok(())
 }

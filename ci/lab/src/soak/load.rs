@@ -14,17 +14,17 @@ use anyhow::{Result, ensure};
 use cias_firstboot::services::moosefs::protocol::MASTER_CLIENT_PORT;
 use nix::sched::{CloneFlags, unshare};
 
-use crate::net::Net;
+use crate::net::LabNetwork;
 
 /// The pause of a writer after each file, which leaves processors for the nodes.
-const PACE: Duration = Duration::from_millis(20);
+const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
 /// How often the probe tries all nodes.
-const PROBE: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A file whose `fsync` has returned.
 #[derive(Clone, Debug)]
-pub struct Written {
+pub struct WrittenFile {
     /// The file's name.
     pub name: String,
     /// When the file was created.
@@ -38,7 +38,7 @@ fn content(name: &str) -> String {
     format!("{name}\n").repeat(100 + name.bytes().map(usize::from).sum::<usize>())
 }
 
-impl Written {
+impl WrittenFile {
     /// Whether the file is intact in the file system that is mounted at `point`?
     pub fn is_in(&self, point: &Path) -> bool {
         fs::read_to_string(point.join(&self.name)).is_ok_and(|found| found == content(&self.name))
@@ -46,9 +46,9 @@ impl Written {
 }
 
 /// A thread that writes one file after the other, until this is dropped.
-pub struct Writer(Arc<Mutex<Vec<Written>>>);
+pub struct FileWriter(Arc<Mutex<Vec<WrittenFile>>>);
 
-impl Writer {
+impl FileWriter {
     /// Writes files whose names begin with `prefix` below `point`.
     pub fn start(point: PathBuf, prefix: String) -> Result<Self> {
         let all = Arc::new(Mutex::new(Vec::new()));
@@ -68,7 +68,7 @@ impl Writer {
                 let is_written = File::create(point.join(&name)).and_then(write).is_ok();
                 let Some(noted) = noted.upgrade() else { return };
                 if is_written {
-                    let written = Written {
+                    let written = WrittenFile {
                         name,
                         begun,
                         acknowledged: Instant::now(),
@@ -78,7 +78,7 @@ impl Writer {
                         .unwrap_or_else(PoisonError::into_inner)
                         .push(written);
                 }
-                thread::sleep(PACE);
+                thread::sleep(WRITE_PAUSE);
             }
         });
         receiver.recv()??;
@@ -86,7 +86,7 @@ impl Writer {
     }
 
     /// The files written so far.
-    pub fn written(&self) -> Vec<Written> {
+    pub fn written(&self) -> Vec<WrittenFile> {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -95,19 +95,20 @@ impl Writer {
 }
 
 /// Tries the clients' port of all nodes, again and again.
-pub struct Probe {
+pub struct SplitBrainProbe {
     is_over: Arc<AtomicBool>,
     thread: JoinHandle<Result<()>>,
 }
 
-impl Probe {
+impl SplitBrainProbe {
     /// Begins with the nodes at these addresses.
-    pub fn start(net: &Net, addresses: Vec<Ipv4Addr>) -> Result<Self> {
+    pub fn start(net: &LabNetwork, addresses: Vec<Ipv4Addr>) -> Result<Self> {
         let is_over = Arc::new(AtomicBool::new(false));
         let flag = Arc::downgrade(&is_over);
         let watch = move || {
             let answers = |address: &&Ipv4Addr| {
-                TcpStream::connect_timeout(&(**address, MASTER_CLIENT_PORT).into(), PROBE).is_ok()
+                TcpStream::connect_timeout(&(**address, MASTER_CLIENT_PORT).into(), PROBE_INTERVAL)
+                    .is_ok()
             };
             let mut was_answered = false;
             while flag
@@ -122,7 +123,7 @@ impl Probe {
                     "found two Masters: {open:?} answer at once"
                 );
                 was_answered |= !open.is_empty();
-                thread::sleep(PROBE.saturating_sub(begin.elapsed()));
+                thread::sleep(PROBE_INTERVAL.saturating_sub(begin.elapsed()));
             }
             ensure!(was_answered, "the probe never reached a metadata server");
             Ok(())
@@ -135,7 +136,7 @@ impl Probe {
     }
 
     /// Fails if two nodes ever answered at once.
-    pub fn end(self) -> Result<()> {
+    pub fn finish(self) -> Result<()> {
         self.is_over.store(true, Ordering::Relaxed);
         self.thread
             .join()

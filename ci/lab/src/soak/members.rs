@@ -4,24 +4,24 @@ use anyhow::Result;
 use cias_host::files;
 use serde_json::json;
 
-use super::node::Node;
+use super::node::SoakNode;
 
 /// Writes `.members` of each node that is on.
-pub fn tell_members(nodes: &[Node]) -> Result<()> {
+pub fn write_members_files(nodes: &[SoakNode]) -> Result<()> {
     for node in nodes {
         let Ok(root) = node.root() else { continue };
-        let sees = |other: &&Node| {
-            other.place == node.place
-                || (node.is_reached() && other.is_reached() && !root.exists("/run/no-corosync"))
+        let sees = |other: &&SoakNode| {
+            other.identity == node.identity
+                || (node.is_reachable() && other.is_reachable() && !root.exists("/run/no-corosync"))
         };
         let is_quorate =
             nodes.iter().filter(sees).count() * 2 > nodes.len() || root.exists("/run/expects-one");
-        let entry = |other| json!({"online": u8::from(sees(&other)), "ip": other.place.address});
+        let entry = |other| json!({"online": u8::from(sees(&other)), "ip": other.identity.address});
         let list: serde_json::Map<_, _> = nodes
             .iter()
-            .map(|other| (other.place.name.clone(), entry(other)))
+            .map(|other| (other.identity.name.clone(), entry(other)))
             .collect();
-        let members = json!({"nodename": node.place.name, "cluster": {"name": "DLLL-CIAS", "quorate": u8::from(is_quorate)}, "nodelist": list});
+        let members = json!({"nodename": node.identity.name, "cluster": {"name": "DLLL-CIAS", "quorate": u8::from(is_quorate)}, "nodelist": list});
         files::write_if_changed(
             &node.directory.join("etc/pve/.members"),
             members.to_string(),

@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::round::Round;
-use crate::node_shell::{STEWARD, process};
+use super::round::SoakRound;
+use crate::node_shell::{FAILOVER_MANAGER_PID, moosefs_pid};
 
 /// Keeps the Master's further changes from its metaloggers.
-const UNLOGGED: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP";
+const BLOCK_METALOGGERS: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP";
 
 /// The end of a write reaches no metalogger, so that its chunk is locked in their copies.
-pub fn write_unfinished(round: &mut Round) -> Result<()> {
+pub fn write_unfinished(round: &mut SoakRound) -> Result<()> {
     const WRITE: &str = "echo line | timeout -s KILL 60 dd of=/mnt/mfs/locked conv=fsync,notrunc";
-    let chunkservers = |round: &Round, signal: &str| {
-        let mut on = round.nodes.iter().filter(|node| node.is_reached());
+    let chunkservers = |round: &SoakRound, signal: &str| {
+        let mut on = round.nodes.iter().filter(|node| node.is_reachable());
         on.try_for_each(|node| {
-            node.run(&format!("kill -{signal} {}", process("mfschunkserver")))
+            node.run(&format!("kill -{signal} {}", moosefs_pid("mfschunkserver")))
                 .map(drop)
         })
     };
     round.nodes[0].run(WRITE)?;
-    round.strike(|round| {
+    round.inject_lossy_fault(|round| {
         chunkservers(round, "STOP")?;
         let number = round.nodes[0].run(&format!(
             "stat -c %i /mnt/mfs/locked; ({WRITE}) >/dev/null 2>&1 &"
@@ -31,65 +31,65 @@ pub fn write_unfinished(round: &mut Round) -> Result<()> {
             "[ $(grep -c '|WRITE({},' /var/lib/mfs/changelog_ml.0.mfs) -ge 2 ]",
             number.trim()
         );
-        round.until("the write's beginning", |round| {
+        round.wait_until("the write's beginning", |round| {
             round.nodes[1].run(&is_logged).is_ok()
         })?;
         round.power_off(0)?;
         chunkservers(round, "CONT")
     })?;
     round.nodes[1].run(&format!("({WRITE} && : >/run/written) >/dev/null 2>&1 &"))?;
-    round.until("a write to the chunk that was locked", |round| {
+    round.wait_until("a write to the chunk that was locked", |round| {
         round.nodes[1].run("[ -e /run/written ]").is_ok()
     })
 }
 
 /// The role is moved by hand while the Master waits for one of the two chunkservers of new chunks.
-pub fn switch_unanswered(round: &mut Round) -> Result<()> {
+pub fn switch_unanswered(round: &mut SoakRound) -> Result<()> {
     round.nodes[0]
         .run("iptables -t raw -I PREROUTING -s 10.254.1.2 -p tcp --dport 9420 -j DROP")?;
-    round.pass(Duration::from_secs(1))?;
+    round.let_time_pass(Duration::from_secs(1))?;
     round.nodes[1].run("cias switch")?;
-    round.mails(1, "no change is missing")?;
-    round.whole(3)
+    round.wait_for_mail(1, "no change is missing")?;
+    round.wait_until_healthy(3)
 }
 
 /// A client goes on writing to a file whose creation no metalogger has got.
-pub fn file_unlogged(round: &mut Round) -> Result<()> {
-    round.strike(|round| {
+pub fn file_unlogged(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| {
         round.is_unlogged = true;
-        round.nodes[0].run(UNLOGGED)?;
+        round.nodes[0].run(BLOCK_METALOGGERS)?;
         round.nodes[1].run(
             "mkfifo /run/opened /run/go; (exec 3>/mnt/mfs/one 4>/mnt/mfs/two 5>/mnt/mfs/three; : >/run/opened; cat /run/go; \
              for file in 3 4 5; do echo rubbish | dd conv=fsync >&$file; done; : >/run/written) >/dev/null 2>&1 & cat /run/opened",
         )?;
         round.power_off(0)
     })?;
-    round.successor(0)?;
-    round.writers_go_on()?;
+    round.wait_for_successor(0)?;
+    round.wait_for_writers()?;
     round.nodes[1].run(": >/run/go")?;
-    round.until("the late writes", |round| {
+    round.wait_until("the late writes", |round| {
         round.nodes[1].run("[ -e /run/written ]").is_ok()
     })
 }
 
 /// The only living chunkserver that has the chunks of the Master's last moment comes late.
-pub fn chunkserver_late(round: &mut Round) -> Result<()> {
+pub fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     const LATE: &str = "OUTPUT -p tcp --dport 9420 -j REJECT --reject-with tcp-reset";
     // A chunk that is being written there keeps one copy, which may be on the Master's node.
-    round.strike(|round| round.nodes[1].run("mfschunkserver stop").map(drop))?;
-    round.writers_go_on()?;
-    round.strike(|round| {
+    round.inject_lossy_fault(|round| round.nodes[1].run("mfschunkserver stop").map(drop))?;
+    round.wait_for_writers()?;
+    round.inject_lossy_fault(|round| {
         round.is_unlogged = true;
-        round.nodes[0].run(UNLOGGED)?;
-        round.writers_go_on()?;
+        round.nodes[0].run(BLOCK_METALOGGERS)?;
+        round.wait_for_writers()?;
         round.power_off(0)
     })?;
     round.nodes[2].run(&format!("iptables -I {LATE}"))?;
     round.nodes[1].run("mfschunkserver start")?;
-    round.pass(Duration::from_secs(25))?;
+    round.let_time_pass(Duration::from_secs(25))?;
     round.nodes[2].run(&format!("iptables -D {LATE}"))?;
-    round.successor(0)?;
-    round.until("the chunkserver", |round| {
+    round.wait_for_successor(0)?;
+    round.wait_until("the chunkserver", |round| {
         round.nodes[2]
             .run("ss -Htn state established '( dport = :9420 )' | grep .")
             .is_ok()
@@ -98,52 +98,54 @@ pub fn chunkserver_late(round: &mut Round) -> Result<()> {
 
 /// A Master that is cut off makes more changes than its successor, and is back when that one has
 /// died.
-pub fn old_history_longer(round: &mut Round) -> Result<()> {
-    round.strike(|round| round.nodes[0].connect(false))?;
+pub fn old_history_longer(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
     // By this address its lease does not end the changes, as if the machine were quicker.
     round.nodes[0].run(
         "mfsmount /mnt/guests -o mfsmaster=127.0.0.1,mfsbind=10.254.0.1 && cd /mnt/guests && seq 30000 | xargs -P 4 -n 2500 mkdir",
     )?;
     round.power_off(0)?;
-    let second = round.successor(0)?;
-    round.writers_go_on()?;
-    round.pass(Duration::from_secs(2))?;
-    round.strike(|round| round.power_off(second))?;
+    let second = round.wait_for_successor(0)?;
+    round.wait_for_writers()?;
+    round.let_time_pass(Duration::from_secs(2))?;
+    round.inject_lossy_fault(|round| round.power_off(second))?;
     round.boot(0)?;
-    round.successor(second)?;
+    round.wait_for_successor(second)?;
     round.boot(second)?;
-    round.whole(3)
+    round.wait_until_healthy(3)
 }
 
 /// The failover manager is killed after each write and each command of a takeover, one after the
 /// other.
-pub fn takeover_cut(round: &mut Round) -> Result<()> {
+pub fn takeover_cut(round: &mut SoakRound) -> Result<()> {
     // The next failover manager starts with these variables, and takes over when the metadata
     // server is killed. Returns whether that manager has died meanwhile.
-    let takeover = |round: &mut Round, variables: &str| {
-        let term = round.reign()?;
+    let takeover = |round: &mut SoakRound, variables: &str| {
+        let term = round.term()?;
         std::fs::write(
             round.nodes[0].root()?.path("/run/steward-variables"),
             variables,
         )?;
-        let old = round.nodes[0].run(&format!("echo {STEWARD}; kill -KILL {STEWARD}"))?;
-        let is_another = |round: &Round, old: &str| {
+        let old = round.nodes[0].run(&format!(
+            "echo {FAILOVER_MANAGER_PID}; kill -KILL {FAILOVER_MANAGER_PID}"
+        ))?;
+        let is_another = |round: &SoakRound, old: &str| {
             round.nodes[0]
-                .run(&format!("[ {STEWARD} != {} ]", old.trim()))
+                .run(&format!("[ {FAILOVER_MANAGER_PID} != {} ]", old.trim()))
                 .is_ok()
         };
-        round.until("a new failover manager", |round| is_another(round, &old))?;
-        let new = round.nodes[0].run(&format!("echo {STEWARD}"))?;
-        round.strike(|round| {
+        round.wait_until("a new failover manager", |round| is_another(round, &old))?;
+        let new = round.nodes[0].run(&format!("echo {FAILOVER_MANAGER_PID}"))?;
+        round.inject_lossy_fault(|round| {
             round.nodes[0]
-                .run(&format!("kill -KILL {}", process("mfsmaster")))
+                .run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))
                 .map(drop)
         })?;
-        round.until("a new term", |round| {
-            round.reign().is_ok_and(|new| new > term)
+        round.wait_until("a new term", |round| {
+            round.term().is_ok_and(|new| new > term)
         })?;
-        round.whole(2)?;
-        round.writers_go_on()?;
+        round.wait_until_healthy(2)?;
+        round.wait_for_writers()?;
         anyhow::Ok(is_another(round, &new))
     };
 
@@ -153,7 +155,7 @@ pub fn takeover_cut(round: &mut Round) -> Result<()> {
     let list = round.nodes[0]
         .run("cat /run/points")
         .context("the program has no failpoints: see `--firstboot`")?;
-    let listed = format!("reign-{}", round.reign()?);
+    let listed = format!("reign-{}", round.term()?);
     let points: BTreeSet<&str> = list
         .lines()
         .filter(|point| point.contains("mfs") && point.ends_with(" after"))
@@ -161,7 +163,7 @@ pub fn takeover_cut(round: &mut Round) -> Result<()> {
 
     let mut cuts = 0;
     for point in &points {
-        let point = point.replace(&listed, &format!("reign-{}", round.reign()? + 1));
+        let point = point.replace(&listed, &format!("reign-{}", round.term()? + 1));
         cuts += usize::from(takeover(round, &format!("CIAS_FAILPOINT={point}")).context(point)?);
     }
     eprintln!(

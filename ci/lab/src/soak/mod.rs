@@ -22,23 +22,23 @@ use anyhow::{Context, Result};
 use clap::builder::PossibleValuesParser;
 use serde::{Deserialize, Serialize};
 
-use self::faults::{ALL, CUT, Fault};
-use self::load::Probe;
-use self::node::Recipe;
-use self::round::{Figures, Round};
-use self::storage::Storage;
+use self::faults::{ALL_FAULTS, SoakFault, TAKEOVER_CUT};
+use self::load::SplitBrainProbe;
+use self::node::NodeRecipe;
+use self::round::{RoundFigures, SoakRound};
+use self::storage::StoragePrograms;
 use crate::cache;
-use crate::net::{GATEWAY, Net};
+use crate::net::{LAB_ADDRESS, LabNetwork};
 
 /// How long the writers work before a fault, in milliseconds. Each keepalived has seen its node fit
 /// by then.
-const BEFORE: std::ops::Range<u64> = 5000..7000;
+const WARM_UP_MILLIS: std::ops::Range<u64> = 5000..7000;
 
 /// What to run.
 #[derive(Debug, clap::Args)]
-pub struct Options {
+pub struct SoakOptions {
     /// The faults, in rotation; by default all but takeover-cut
-    #[arg(value_parser = PossibleValuesParser::new(ALL.iter().map(|fault| fault.name)))]
+    #[arg(value_parser = PossibleValuesParser::new(ALL_FAULTS.iter().map(|fault| fault.name)))]
     faults: Vec<String>,
     /// How many rounds; by default one for each fault
     #[arg(long)]
@@ -69,24 +69,24 @@ pub struct Options {
 
 /// A line of the file of results.
 #[derive(Debug, Serialize, Deserialize)]
-struct Passed {
+struct PassedRound {
     fault: String,
     seed: u64,
     #[serde(flatten)]
-    figures: Figures,
+    figures: RoundFigures,
 }
 
 /// Runs the rounds below `work`, up to the first that fails, and prints a table of all results.
-pub fn run(options: &Options, work: &Path) -> Result<()> {
-    let is_chosen = |fault: &&Fault| {
-        (options.faults.is_empty() && fault.name != CUT)
+pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
+    let is_chosen = |fault: &&SoakFault| {
+        (options.faults.is_empty() && fault.name != TAKEOVER_CUT)
             || options.faults.iter().any(|name| name == fault.name)
     };
-    let chosen: Vec<&Fault> = ALL.iter().filter(is_chosen).collect();
+    let chosen: Vec<&SoakFault> = ALL_FAULTS.iter().filter(is_chosen).collect();
     let storage = match &options.old_moosefs {
-        Some(directory) => Storage::Old(directory.clone()),
-        None if options.host_moosefs => Storage::Host,
-        None => Storage::Shipped(crate::base::shipped::tree(work)?),
+        Some(directory) => StoragePrograms::Old(directory.clone()),
+        None if options.host_moosefs => StoragePrograms::Host,
+        None => StoragePrograms::Shipped(crate::base::shipped::tree(work)?),
     };
 
     // The file does not exist before the first run, and its last line may be cut off.
@@ -95,7 +95,7 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
         .as_ref()
         .and_then(|file| fs::read_to_string(file).ok())
         .unwrap_or_default();
-    let mut all: Vec<Passed> = earlier
+    let mut all: Vec<PassedRound> = earlier
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok())
         .collect();
@@ -113,7 +113,7 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
 
         let directory = std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?;
         let begin = Instant::now();
-        let figures = one(fault, seed, &directory, &storage, options).with_context(|| {
+        let figures = run_round(fault, seed, &directory, &storage, options).with_context(|| {
             format!(
                 "`lab soak {} --seed {seed}`, whose nodes are below {}",
                 fault.name,
@@ -126,7 +126,7 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
             begin.elapsed().as_secs()
         );
 
-        let passed = Passed {
+        let passed = PassedRound {
             fault: fault.name.to_owned(),
             seed,
             figures,
@@ -144,41 +144,45 @@ pub fn run(options: &Options, work: &Path) -> Result<()> {
     Ok(())
 }
 
-fn one(
-    fault: &Fault,
+fn run_round(
+    fault: &SoakFault,
     seed: u64,
     directory: &Path,
-    storage: &Storage,
-    options: &Options,
-) -> Result<Figures> {
+    storage: &StoragePrograms,
+    options: &SoakOptions,
+) -> Result<RoundFigures> {
     fastrand::seed(seed);
     cache::remove(directory)?;
-    let net = Net::new()?;
+    let net = LabNetwork::new()?;
     let site = include_str!("../../../../firstboot/tests/support/site.toml");
     let site = format!(
-        "{site}[role]\npriority = 50\n[network]\ngateway = \"10.0.0.1\"\nwitness = \"{GATEWAY}\"\n"
+        "{site}[role]\npriority = 50\n[network]\ngateway = \"10.0.0.1\"\nwitness = \"{LAB_ADDRESS}\"\n"
     );
     let firstboot = &std::path::absolute(&options.firstboot)?;
-    let mut round = Round::form(
+    let mut round = SoakRound::form(
         &net,
-        &Recipe {
+        &NodeRecipe {
             directory,
             firstboot,
             storage,
-            without: options.without.as_deref().unwrap_or_default(),
+            omitted_precaution: options.without.as_deref().unwrap_or_default(),
             site,
             count: fault.nodes,
         },
     )?;
 
-    let probe = Probe::start(
+    let probe = SplitBrainProbe::start(
         &net,
-        round.nodes.iter().map(|node| node.place.address).collect(),
+        round
+            .nodes
+            .iter()
+            .map(|node| node.identity.address)
+            .collect(),
     )?;
-    std::thread::sleep(Duration::from_millis(fastrand::u64(BEFORE)));
+    std::thread::sleep(Duration::from_millis(fastrand::u64(WARM_UP_MILLIS)));
     let begin = Instant::now();
-    let figures = (fault.run)(&mut round).and_then(|()| round.judge(begin));
-    let figures = probe.end().and(figures)?;
+    let figures = (fault.run)(&mut round).and_then(|()| round.verify_files(begin));
+    let figures = probe.finish().and(figures)?;
 
     // The logs stay.
     for (node, part) in
@@ -189,12 +193,12 @@ fn one(
     Ok(figures)
 }
 
-fn print_table(all: &[Passed]) {
+fn print_table(all: &[PassedRound]) {
     println!(
         "| fault | rounds | quickest writer, median | slowest writer, most | files | lost | guests, most |\n|---|--:|--:|--:|--:|--:|--:|"
     );
-    for Fault { name, .. } in ALL {
-        let mut rounds: Vec<Figures> = all
+    for SoakFault { name, .. } in ALL_FAULTS {
+        let mut rounds: Vec<RoundFigures> = all
             .iter()
             .filter(|passed| passed.fault == *name)
             .map(|passed| passed.figures)

@@ -25,21 +25,21 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::pve;
-use super::storage::Storage;
+use super::storage::StoragePrograms;
 use crate::backends::container::{Container, ContainerKind};
-use crate::net::Net;
+use crate::net::LabNetwork;
 use crate::wait;
 
 /// What the nodes of a round are made from.
-pub struct Recipe<'a> {
+pub struct NodeRecipe<'a> {
     /// Where their directories are.
     pub directory: &'a Path,
     /// The program under test.
     pub firstboot: &'a Path,
     /// Their `MooseFS` and keepalived.
-    pub storage: &'a Storage,
+    pub storage: &'a StoragePrograms,
     /// The precaution that their program leaves out; mostly empty.
-    pub without: &'a str,
+    pub omitted_precaution: &'a str,
     /// The text of the site file.
     pub site: String,
     /// How many there are.
@@ -47,11 +47,11 @@ pub struct Recipe<'a> {
 }
 
 /// Makes a node's directory `$1` from this machine's files and the program `$2`.
-const COPY: &str = "mkdir -p \"$1\" && cd \"$1\" && mkdir -p usr var/lib/dpkg var/lib/mfs var/log mnt/mfs mnt/new mnt/guests mnt/disk \
+const COPY_HOST_FILES: &str = "mkdir -p \"$1\" && cd \"$1\" && mkdir -p usr var/lib/dpkg var/lib/mfs var/log mnt/mfs mnt/new mnt/guests mnt/disk \
     && cp -a /etc . && cp -a /usr/sbin usr && cp /var/lib/dpkg/status var/lib/dpkg && cp \"$2\" usr/sbin/cias-firstboot \
     && ln -s cias-firstboot usr/sbin/cias && chown mfs:mfs var/lib/mfs mnt/disk";
 
-const PATH: &str = "/usr/sbin:/usr/bin";
+const SEARCH_PATH: &str = "/usr/sbin:/usr/bin";
 
 /// A soak node runs the host's programs, with its own directories mounted over the host's.
 const CONTAINER_KIND: ContainerKind = ContainerKind {
@@ -61,20 +61,20 @@ const CONTAINER_KIND: ContainerKind = ContainerKind {
 };
 
 /// A node of a soak round. Dropping it cuts the power.
-pub struct Node<'n> {
-    net: &'n Net,
+pub struct SoakNode<'n> {
+    net: &'n LabNetwork,
     number: u8,
     /// The node's name and address.
-    pub place: NodeIdentity,
+    pub identity: NodeIdentity,
     /// The directory that stands in for the node's disk.
     pub directory: PathBuf,
     /// The container and its first process, while the node is on.
     running: Option<(Container, Pid)>,
     is_connected: Cell<bool>,
-    without: String,
+    omitted_precaution: String,
 }
 
-fn place(number: u8) -> NodeIdentity {
+fn planned_identity(number: u8) -> NodeIdentity {
     let (row, position) = if number == 0 { (0, 1) } else { (1, number) };
     let name = format!("pve-rack-a-{row}-{position}");
     NodeIdentity {
@@ -84,17 +84,22 @@ fn place(number: u8) -> NodeIdentity {
     }
 }
 
-impl<'n> Node<'n> {
+impl<'n> SoakNode<'n> {
     /// A node with the files that `cias run` leaves on a member of the cluster; number 0 is the
     /// founder.
-    pub fn install(net: &'n Net, recipe: &Recipe, number: u8) -> Result<Self> {
-        let own = place(number);
+    pub fn install(net: &'n LabNetwork, recipe: &NodeRecipe, number: u8) -> Result<Self> {
+        let own = planned_identity(number);
         let directory = recipe.directory.join(format!("node-{number}"));
         let paths = [&directory, recipe.firstboot].map(|path| path.display().to_string());
-        HostRunner::unrestricted().run(&Command::new("sh").args(["-c", COPY, "sh"]).args(paths))?;
+        HostRunner::unrestricted().run(
+            &Command::new("sh")
+                .args(["-c", COPY_HOST_FILES, "sh"])
+                .args(paths),
+        )?;
 
         let root = Sysroot::new(&directory);
-        let put = |path: &str, mode, text: &str| crate::base::put(&directory, path, mode, text);
+        let put =
+            |path: &str, mode, text: &str| crate::base::write_file(&directory, path, mode, text);
         put(cias_site::installed::SITE_FILE, 0o600, &recipe.site)?;
         let site = cias_site::installed::load(&root)?;
         pve::install(&directory, &own.name, &own.address.to_string())?;
@@ -124,7 +129,7 @@ impl<'n> Node<'n> {
         let disks = [cias_firstboot::services::moosefs::data_disks::DataDisk {
             mount_point: "/mnt/disk".to_owned(),
             size: 0,
-            state: cias_firstboot::services::moosefs::data_disks::DiskAccess::ReadWrite,
+            access: cias_firstboot::services::moosefs::data_disks::DiskAccess::ReadWrite,
         }];
         for file in cias_firstboot::services::moosefs::config_file::ConfigFile::ALL {
             let requires_auth = true;
@@ -141,10 +146,13 @@ impl<'n> Node<'n> {
             ledger.insert(LedgerEntry {
                 machine: MachineId([other; 16]),
                 state: LedgerState::Member,
-                identity: place(other),
+                identity: planned_identity(other),
                 serial: None,
             })?;
-            nodes.push(format!("<clusternode name=\"{}\"/>\n", place(other).name));
+            nodes.push(format!(
+                "<clusternode name=\"{}\"/>\n",
+                planned_identity(other).name
+            ));
         }
         put("/etc/pve/cluster.conf", 0o644, &nodes.concat())?;
         for (row, text) in ledger.to_files()? {
@@ -172,11 +180,11 @@ impl<'n> Node<'n> {
         Ok(Self {
             net,
             number,
-            place: own,
+            identity: own,
             directory,
             running: None,
             is_connected: Cell::default(),
-            without: recipe.without.to_owned(),
+            omitted_precaution: recipe.omitted_precaution.to_owned(),
         })
     }
 
@@ -188,10 +196,10 @@ impl<'n> Node<'n> {
     pub fn power_on(&mut self) -> Result<()> {
         let mut boot_command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
         boot_command
-            .env("PATH", PATH)
-            .env("CIAS_WITHOUT", &self.without)
+            .env("PATH", SEARCH_PATH)
+            .env("CIAS_WITHOUT", &self.omitted_precaution)
             .arg(&self.directory)
-            .arg(self.place.address.to_string())
+            .arg(self.identity.address.to_string())
             .stdin(Stdio::piped());
         let mut container = Container::start(&mut boot_command)?;
         let boot_input = container.take_stdin();
@@ -205,8 +213,8 @@ impl<'n> Node<'n> {
             "link add {port} type veth peer name bond0 address 52:54:00:cc:00:{number:02x} netns {first}"
         );
         self.net.run(&Command::new("ip").args(add.split(' ')))?;
-        self.net.link(&port, true)?;
-        self.connect(true)?;
+        self.net.set_link(&port, true)?;
+        self.set_connected(true)?;
         // The boot script waits for this line before it sets up the network.
         writeln!(boot_input.context("finding the node's input")?)?;
 
@@ -227,20 +235,20 @@ impl<'n> Node<'n> {
         let Some((container, first)) = self.running.take() else {
             return Ok(());
         };
-        let unplugged = self.net.untap(&self.port());
+        let unplugged = self.net.remove_port(&self.port());
         kill(first, Signal::SIGKILL)?;
         container.wait_for_exit()?;
         unplugged
     }
 
     /// Makes the node's switch port pass everything or nothing. The link stays up.
-    pub fn connect(&self, is_connected: bool) -> Result<()> {
+    pub fn set_connected(&self, is_connected: bool) -> Result<()> {
         self.is_connected.set(is_connected);
-        self.net.connect(&self.port(), is_connected)
+        self.net.set_connected(&self.port(), is_connected)
     }
 
     /// Whether the node is on and connected.
-    pub fn is_reached(&self) -> bool {
+    pub fn is_reachable(&self) -> bool {
         self.running.is_some() && self.is_connected.get()
     }
 
@@ -249,16 +257,19 @@ impl<'n> Node<'n> {
         self.root().is_ok_and(|root| root.exists("/run/reset"))
     }
 
-    fn first(&self) -> Result<Pid> {
+    fn first_process(&self) -> Result<Pid> {
         self.running
             .as_ref()
             .map(|(_, first)| *first)
-            .with_context(|| format!("{} is off", self.place.name))
+            .with_context(|| format!("{} is off", self.identity.name))
     }
 
     /// The node's files as its own programs see them.
     pub fn root(&self) -> Result<Sysroot> {
-        Ok(Sysroot::new(format!("/proc/{}/root", self.first()?)))
+        Ok(Sysroot::new(format!(
+            "/proc/{}/root",
+            self.first_process()?
+        )))
     }
 
     /// What the node's election daemon reports now.
@@ -266,28 +277,30 @@ impl<'n> Node<'n> {
         ElectorView::read_fresh(&self.root().ok()?)
     }
 
-    fn inside(&self, line: &str) -> Result<Command> {
+    fn shell_command(&self, line: &str) -> Result<Command> {
         Ok(CONTAINER_KIND
-            .enter_command(self.first()?)
+            .enter_command(self.first_process()?)
             .args(["sh", "-c", line])
-            .env("PATH", PATH)
-            .timeout(wait::here(Duration::from_mins(2))))
+            .env("PATH", SEARCH_PATH)
+            .timeout(wait::scaled(Duration::from_mins(2))))
     }
 
     /// The output of a line that must succeed there.
     pub fn run(&self, line: &str) -> Result<String> {
-        Ok(HostRunner::unrestricted().run(&self.inside(line)?)?.stdout)
+        Ok(HostRunner::unrestricted()
+            .run(&self.shell_command(line)?)?
+            .stdout)
     }
 
     /// Runs a line there, whatever its exit code.
     pub fn output(&self, line: &str) -> Result<Output> {
-        HostRunner::unrestricted().output(&self.inside(line)?)
+        HostRunner::unrestricted().output(&self.shell_command(line)?)
     }
 
     /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets
     /// it.
     pub fn mount(&self, point: &str) -> Result<()> {
-        let address = self.place.address;
+        let address = self.identity.address;
         let line = format!(
             "mfsmount -o {RETRY_FOREVER} {point} -o mfsmaster=cias-pve-master,mfsbind={address}"
         );
@@ -303,7 +316,7 @@ impl<'n> Node<'n> {
     }
 }
 
-impl Drop for Node<'_> {
+impl Drop for SoakNode<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.power_off() {
             eprintln!("lab: {error:#}");

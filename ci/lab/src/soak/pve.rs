@@ -9,15 +9,15 @@ use anyhow::{Context, Result};
 use cias_host::files;
 
 use crate::backends::container::WATCHDOG_SCRIPT;
-use crate::base::put;
+use crate::base::write_file;
 
 /// `qm` and the other programs of the lab's images, as `ci/build standins` makes them.
-const STANDINS: &str = "target/x86_64-unknown-linux-musl/release/pve-standins";
+const STANDINS_PROGRAM: &str = "target/x86_64-unknown-linux-musl/release/pve-standins";
 
-const STORAGES: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images\n\ndir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n\tcontent images,backup\n";
+const STORAGE_CFG: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images\n\ndir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n\tcontent images,backup\n";
 
 /// Programs that must not reach this machine, or have no other end here.
-const SCRIPTS: [(&str, &str); 6] = [
+const STUB_SCRIPTS: [(&str, &str); 6] = [
     ("sendmail", "cat >>/var/log/mails"),
     ("reboot", ": >/run/reset"),
     ("modprobe", "exit 1"),
@@ -49,21 +49,21 @@ pub fn install(directory: &Path, name: &str, address: &str) -> Result<()> {
     }
     symlink(format!("nodes/{name}"), directory.join("etc/pve/local"))?;
     symlink(directory, directory.join("..").join(address))?;
-    put(directory, "/etc/pve/storage.cfg", 0o644, STORAGES)?;
-    put(directory, "/var/lib/pve-cluster/config.db", 0o600, "")?;
+    write_file(directory, "/etc/pve/storage.cfg", 0o644, STORAGE_CFG)?;
+    write_file(directory, "/var/lib/pve-cluster/config.db", 0o600, "")?;
 
     // The file that is there may be a link to a program of this machine.
     let clear_program = |name: &str| {
         files::remove(&directory.join("usr/sbin").join(name)).map(|()| format!("usr/sbin/{name}"))
     };
-    put(
+    write_file(
         directory,
         &clear_program("watchdog")?,
         0o755,
         WATCHDOG_SCRIPT,
     )?;
-    for (name, line) in SCRIPTS {
-        put(
+    for (name, line) in STUB_SCRIPTS {
+        write_file(
             directory,
             &clear_program(name)?,
             0o755,
@@ -71,8 +71,8 @@ pub fn install(directory: &Path, name: &str, address: &str) -> Result<()> {
         )?;
     }
 
-    let standins = fs::canonicalize(STANDINS)
-        .with_context(|| format!("finding {STANDINS}: run `ci/build standins`"))?;
+    let standins = fs::canonicalize(STANDINS_PROGRAM)
+        .with_context(|| format!("finding {STANDINS_PROGRAM}: run `ci/build standins`"))?;
     ["qm", "qmrestore", "vma"]
         .iter()
         .try_for_each(|name| Ok(symlink(&standins, directory.join(clear_program(name)?))?))

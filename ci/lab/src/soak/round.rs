@@ -10,30 +10,30 @@ use cias_firstboot::services::moosefs::metadata;
 use cias_site::installed;
 use serde::{Deserialize, Serialize};
 
-use super::load::{Writer, Written};
+use super::load::{FileWriter, WrittenFile};
 use super::members;
-use super::node::{Node, Recipe};
-use crate::net::Net;
-use crate::node_shell::set_copies;
+use super::node::{NodeRecipe, SoakNode};
+use crate::net::LabNetwork;
+use crate::node_shell::set_copies_command;
 use crate::wait;
 
 /// The longest that anything may take. A writer that waits for the lock of a chunk takes longer.
-const LIMIT: Duration = Duration::from_secs(100);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// What was acknowledged within this time before a fault may be lost.
 const LAST_SECOND: Duration = Duration::from_secs(1);
 
 /// The most files that may be lost so: what was on its way to the metaloggers.
-const MOST_LOST: usize = 20;
+const MAX_LOST_FILES: usize = 20;
 
 /// Starts the daemons of a node, as `cias run` does at a boot. The failover manager may be starting
 /// the metalogger, too.
-const DAEMONS: &str = "service keepalived start && mfschunkserver start \
+const START_DAEMONS: &str = "service keepalived start && mfschunkserver start \
     && { [ -e /run/cias/mfsmetalogger-held ] || mfsmetalogger start || true; }";
 
 /// What a round has measured.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Figures {
+pub struct RoundFigures {
     /// The longest pause of the quickest writer, in seconds.
     pub quickest: f64,
     /// The longest pause of the slowest writer, in seconds.
@@ -47,37 +47,37 @@ pub struct Figures {
 }
 
 /// A cluster under load.
-pub struct Round<'n> {
+pub struct SoakRound<'n> {
     /// The cluster's network.
-    pub net: &'n Net,
+    pub net: &'n LabNetwork,
     /// The nodes; the founder is the first.
-    pub nodes: Vec<Node<'n>>,
+    pub nodes: Vec<SoakNode<'n>>,
     /// How long after the fault guests wrote on their new nodes.
-    pub guests: Option<Duration>,
+    pub guest_recovery_time: Option<Duration>,
     /// The fault keeps the whole last second from the metaloggers.
     pub is_unlogged: bool,
     /// The writers of each node that is on.
-    writers: Vec<(usize, Writer)>,
+    writers: Vec<(usize, FileWriter)>,
     /// The files of writers that have ended.
-    written: Vec<Written>,
+    written: Vec<WrittenFile>,
     /// The start and end of each fault in which the Master may lose its last changes.
     faults: Vec<(Instant, Instant)>,
     /// From when on pauses count, if a fault needs preparations that interrupt the writers.
     measured_from: Option<Instant>,
 }
 
-impl<'n> Round<'n> {
+impl<'n> SoakRound<'n> {
     /// Forms a cluster without election daemons, as earlier versions did, with writers on all nodes
     /// but the founder. Then the nodes get theirs one by one.
-    pub fn form(net: &'n Net, recipe: &Recipe) -> Result<Self> {
+    pub fn form(net: &'n LabNetwork, recipe: &NodeRecipe) -> Result<Self> {
         let mut nodes: Vec<_> = (0..recipe.count)
-            .map(|number| Node::install(net, recipe, number))
+            .map(|number| SoakNode::install(net, recipe, number))
             .collect::<Result<_>>()?;
-        nodes.iter_mut().try_for_each(Node::power_on)?;
+        nodes.iter_mut().try_for_each(SoakNode::power_on)?;
         let mut round = Self {
             net,
             nodes,
-            guests: None,
+            guest_recovery_time: None,
             is_unlogged: false,
             writers: Vec::new(),
             written: Vec::new(),
@@ -87,41 +87,41 @@ impl<'n> Round<'n> {
 
         let founder = &round.nodes[0];
         founder.run("mkdir -p /run/cias")?;
-        round.until("the founder's verdict", |_| true)?;
+        round.wait_until("the founder's verdict", |_| true)?;
         founder.run("service keepalived start")?;
-        round.until("the founder's address", |_| {
+        round.wait_until("the founder's address", |_| {
             founder.run("ip address | grep vmbr0:m").is_ok()
         })?;
         founder.run(
             "printf 'MFSM NEW' >/var/lib/mfs/metadata.mfs && chown mfs /var/lib/mfs/* && mfsmaster start",
         )?;
         founder.mount("/mnt/mfs")?;
-        founder.run(&set_copies(2, "/mnt/mfs"))?;
+        founder.run(&set_copies_command(2, "/mnt/mfs"))?;
         // A metadata file without changes is no base for a restore.
         founder.run(
             "mkdir /mnt/mfs/backup && mkdir /mnt/mfs/a && mfsmaster stop && mfsmaster start",
         )?;
 
         for node in &round.nodes {
-            node.run(DAEMONS)?;
+            node.run(START_DAEMONS)?;
         }
         // What is written before has one copy, and goes with that node.
         let has_all_copies = format!(
             "cd /mnt/mfs && rm -f probe && {} && echo >probe && {} && [ $(mfsfileinfo probe | grep -c 'copy ') = {} ]",
-            set_copies(round.nodes.len(), "."),
-            set_copies(2, "."),
+            set_copies_command(round.nodes.len(), "."),
+            set_copies_command(2, "."),
             round.nodes.len()
         );
-        round.until("all chunkservers", |_| founder.run(&has_all_copies).is_ok())?;
+        round.wait_until("all chunkservers", |_| founder.run(&has_all_copies).is_ok())?;
         round.check_counters()?;
         for index in 1..round.nodes.len() {
-            round.write_on(index)?;
+            round.start_writers_on(index)?;
         }
-        round.writers_go_on()?;
+        round.wait_for_writers()?;
 
         for node in &round.nodes {
             let root = node.root()?;
-            round.until("a copy of the metadata", |_| {
+            round.wait_until("a copy of the metadata", |_| {
                 metadata::file_version(&root, metadata::METALOGGER_FILE)
                     .is_ok_and(metadata::is_restorable)
             })?;
@@ -130,11 +130,11 @@ impl<'n> Round<'n> {
                 "the nodes vote before all have an election daemon"
             );
             node.run("rm /etc/no-guard")?;
-            round.until("an election daemon", |_| node.view().is_some())?;
+            round.wait_until("an election daemon", |_| node.view().is_some())?;
         }
-        round.whole(round.nodes.len())?;
+        round.wait_until_healthy(round.nodes.len())?;
         ensure!(
-            round.reign()? == 1,
+            round.term()? == 1,
             "the Master changed when the nodes began to vote"
         );
         Ok(round)
@@ -157,14 +157,16 @@ impl<'n> Round<'n> {
             "found the chunkservers {usage:?}, wanted {count} with space"
         );
 
-        founder.run(&set_copies(count + 1, "/mnt/mfs/probe"))?;
-        self.until("a chunk with too few copies to be counted", |round| {
+        founder.run(&set_copies_command(count + 1, "/mnt/mfs/probe"))?;
+        self.wait_until("a chunk with too few copies to be counted", |round| {
             let matrix = round.net.enter(|| server.chunk_matrix(true));
             matrix.is_ok_and(|matrix| {
                 matrix.under_replicated(usize::MAX) > 0 && matrix.missing() == 0
             })
         })?;
-        founder.run(&set_copies(2, "/mnt/mfs/probe")).map(drop)
+        founder
+            .run(&set_copies_command(2, "/mnt/mfs/probe"))
+            .map(drop)
     }
 
     fn views(&self) -> impl Iterator<Item = (usize, ElectorView)> {
@@ -176,21 +178,21 @@ impl<'n> Round<'n> {
 
     /// Waits for a condition. Until the nodes vote it keeps the founder's verdict fresh, as its
     /// agent would.
-    pub fn until(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) -> Result<()> {
+    pub fn wait_until(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) -> Result<()> {
         let poll = || {
             if !self.nodes[0].directory.join("var/lib/cias/votes").exists() {
                 verdict::write(&self.nodes[0].root()?, &UptimeInstant::now()?, None)?;
             }
-            members::tell_members(&self.nodes)?;
+            members::write_members_files(&self.nodes)?;
             Ok(condition(self).then_some(()))
         };
-        wait::until(LIMIT, poll)?.with_context(|| format!("timed out waiting for {what}"))
+        wait::until(WAIT_TIMEOUT, poll)?.with_context(|| format!("timed out waiting for {what}"))
     }
 
     /// Lets a fault last for so long.
-    pub fn pass(&self, time: Duration) -> Result<()> {
+    pub fn let_time_pass(&self, time: Duration) -> Result<()> {
         let begin = Instant::now();
-        self.until("the time to pass", |_| begin.elapsed() >= time)
+        self.wait_until("the time to pass", |_| begin.elapsed() >= time)
     }
 
     /// The node that says that it is the Master.
@@ -201,7 +203,7 @@ impl<'n> Round<'n> {
     }
 
     /// The Master's term.
-    pub fn reign(&self) -> Result<u64> {
+    pub fn term(&self) -> Result<u64> {
         self.views()
             .find(|(_, view)| view.is_master)
             .and_then(|(_, view)| view.serving_term)
@@ -209,8 +211,8 @@ impl<'n> Round<'n> {
     }
 
     /// Waits until another node than `old` is the Master, and returns it.
-    pub fn successor(&self, old: usize) -> Result<usize> {
-        self.until("another Master", |round| {
+    pub fn wait_for_successor(&self, old: usize) -> Result<usize> {
+        self.wait_until("another Master", |round| {
             round.master().is_some_and(|new| new != old)
         })?;
         self.master().context("the new Master is gone")
@@ -218,8 +220,8 @@ impl<'n> Round<'n> {
 
     /// Waits until there are so many `voters` and a Master, and each node that is on could succeed
     /// it.
-    pub fn whole(&self, voters: usize) -> Result<()> {
-        self.until(&format!("a whole cluster of {voters} voters"), |round| {
+    pub fn wait_until_healthy(&self, voters: usize) -> Result<()> {
+        self.wait_until(&format!("a whole cluster of {voters} voters"), |round| {
             let is_ready = |view: ElectorView| {
                 let follows = view
                     .leader()
@@ -237,22 +239,22 @@ impl<'n> Round<'n> {
     }
 
     /// Mounts the file system on a node, and starts two writers there.
-    pub fn write_on(&mut self, index: usize) -> Result<()> {
+    pub fn start_writers_on(&mut self, index: usize) -> Result<()> {
         self.nodes[index].mount("/mnt/mfs")?;
         for number in 0..2 {
             let prefix = format!("{index}-{number}-{}", self.written.len());
             self.writers.push((
                 index,
-                Writer::start(self.nodes[index].root()?.path("/mnt/mfs/a"), prefix)?,
+                FileWriter::start(self.nodes[index].root()?.path("/mnt/mfs/a"), prefix)?,
             ));
         }
         Ok(())
     }
 
     /// Waits until each writer has written some more files.
-    pub fn writers_go_on(&self) -> Result<()> {
+    pub fn wait_for_writers(&self) -> Result<()> {
         let now = Instant::now();
-        let goes_on = |writer: &Writer| {
+        let goes_on = |writer: &FileWriter| {
             writer
                 .written()
                 .iter()
@@ -260,13 +262,16 @@ impl<'n> Round<'n> {
                 .count()
                 >= 10
         };
-        self.until("all writers", |round| {
+        self.wait_until("all writers", |round| {
             round.writers.iter().all(|(_, writer)| goes_on(writer))
         })
     }
 
     /// Makes a `fault` by which the Master's last changes may be lost.
-    pub fn strike(&mut self, fault: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+    pub fn inject_lossy_fault(
+        &mut self,
+        fault: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
         let begin = Instant::now();
         fault(self)?;
         self.faults.push((begin, Instant::now()));
@@ -290,20 +295,20 @@ impl<'n> Round<'n> {
     /// Powers a node on, with its daemons.
     pub fn boot(&mut self, index: usize) -> Result<()> {
         self.nodes[index].power_on()?;
-        self.nodes[index].run(DAEMONS).map(drop)
+        self.nodes[index].run(START_DAEMONS).map(drop)
     }
 
     /// Waits until a node has mailed this text.
-    pub fn mails(&self, index: usize, text: &str) -> Result<()> {
-        self.until(&format!("a mail with {text:?}"), |round| {
+    pub fn wait_for_mail(&self, index: usize, text: &str) -> Result<()> {
+        self.wait_until(&format!("a mail with {text:?}"), |round| {
             round.nodes[index].mails().contains(text)
         })
     }
 
     /// Reads all acknowledged files through a new mount. Pauses count from `begin` on.
-    pub fn judge(mut self, begin: Instant) -> Result<Figures> {
+    pub fn verify_files(mut self, begin: Instant) -> Result<RoundFigures> {
         let begin = self.measured_from.unwrap_or(begin);
-        self.writers_go_on()?;
+        self.wait_for_writers()?;
         let mut pauses = Vec::new();
         for (_, writer) in std::mem::take(&mut self.writers) {
             let written = writer.written();
@@ -320,13 +325,13 @@ impl<'n> Round<'n> {
         let node = self
             .nodes
             .iter()
-            .rfind(|node| node.is_reached())
+            .rfind(|node| node.is_reachable())
             .context("all nodes are off")?;
         // A read of a chunk that is lost would be repeated for minutes.
         node.mount("/mnt/new -o mfsioretries=8")?;
         let point = node.root()?.path("/mnt/new/a");
 
-        let is_excused = |file: &Written| {
+        let is_excused = |file: &WrittenFile| {
             self.faults
                 .iter()
                 .any(|(from, to)| file.acknowledged + LAST_SECOND > *from && file.begun < *to)
@@ -341,7 +346,7 @@ impl<'n> Round<'n> {
             lost += 1;
         }
         ensure!(
-            lost <= MOST_LOST || self.is_unlogged,
+            lost <= MAX_LOST_FILES || self.is_unlogged,
             "{lost} files of the last second are lost"
         );
 
@@ -352,12 +357,12 @@ impl<'n> Round<'n> {
         };
         let quickest = seconds(pauses.iter().min())?;
         let slowest = seconds(pauses.iter().max())?;
-        Ok(Figures {
+        Ok(RoundFigures {
             quickest,
             slowest,
             files: self.written.len(),
             lost,
-            guests: self.guests.map(|time| time.as_secs_f64()),
+            guests: self.guest_recovery_time.map(|time| time.as_secs_f64()),
         })
     }
 }

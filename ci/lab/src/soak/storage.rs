@@ -8,10 +8,10 @@ use anyhow::Result;
 use cias_firstboot::services::moosefs::dialect::{Dialect, V1_6, V4};
 use cias_host::runner::{Command, HostRunner, Runner};
 
-use crate::base::put;
+use crate::base::write_file;
 
 /// Where the programs come from.
-pub enum Storage {
+pub enum StoragePrograms {
     /// The packages that the builder ships, unpacked in this directory.
     Shipped(PathBuf),
     /// This machine's own packages: `MooseFS` 3.0 on Debian 12.
@@ -20,7 +20,7 @@ pub enum Storage {
     Old(PathBuf),
 }
 
-impl Storage {
+impl StoragePrograms {
     /// Puts the programs into the directory of a node, which begins as a copy of this machine's
     /// files.
     pub fn install(&self, node: &Path) -> Result<()> {
@@ -67,5 +67,5 @@ fn list_packages(node: &Path, dialect: &dyn Dialect, version: &str) -> Result<()
     let paragraph =
         |name| format!("Package: {name}\nStatus: install ok installed\nVersion: {version}\n\n");
     let paragraphs: Vec<String> = dialect.packages().iter().map(paragraph).collect();
-    put(node, "/var/lib/dpkg/status", 0o644, paragraphs.concat())
+    write_file(node, "/var/lib/dpkg/status", 0o644, paragraphs.concat())
 }

@@ -2,7 +2,7 @@
 
 use super::drift::root;
 
-pub struct Block {
+pub struct ShellBlock {
     /// The document and the line of the opening fence, as `path:line`.
     pub location: String,
     pub text: String,
@@ -11,7 +11,7 @@ pub struct Block {
 }
 
 /// Begins the line before a block that is not run.
-const MARKER: &str = "<!-- not run: ";
+const NOT_RUN_MARKER: &str = "<!-- not run: ";
 
 /// The kind of code block that a line is in.
 #[derive(Clone, Copy, PartialEq)]
@@ -21,7 +21,7 @@ enum Fence {
 }
 
 /// The path and the blocks of each document, sorted by path.
-pub fn of_all_documents() -> Vec<(String, Vec<Block>)> {
+pub fn parse_all_documents() -> Vec<(String, Vec<ShellBlock>)> {
     let mut paths = vec!["README.md".to_owned(), "CONTRIBUTING.md".to_owned()];
     for entry in std::fs::read_dir(root().join("docs")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
@@ -32,15 +32,15 @@ pub fn of_all_documents() -> Vec<(String, Vec<Block>)> {
     paths.sort();
 
     let read = |path: String| {
-        let blocks = of(&path, &std::fs::read_to_string(root().join(&path)).unwrap());
+        let blocks = parse_document(&path, &std::fs::read_to_string(root().join(&path)).unwrap());
         (path, blocks)
     };
     paths.into_iter().map(read).collect()
 }
 
 /// Parses one document. Panics at a fence that names another shell, and at a marker without a block.
-pub fn of(path: &str, text: &str) -> Vec<Block> {
-    let mut blocks: Vec<Block> = Vec::new();
+pub fn parse_document(path: &str, text: &str) -> Vec<ShellBlock> {
+    let mut blocks: Vec<ShellBlock> = Vec::new();
     let mut fence: Option<Fence> = None;
     let mut marker: Option<String> = None;
 
@@ -50,7 +50,7 @@ pub fn of(path: &str, text: &str) -> Vec<Block> {
             (Some(_), Some(_)) => fence = None,
             (Some("sh"), None) => {
                 fence = Some(Fence::Shell);
-                blocks.push(Block {
+                blocks.push(ShellBlock {
                     location,
                     text: String::new(),
                     skip_reason: marker.take(),
@@ -75,7 +75,7 @@ pub fn of(path: &str, text: &str) -> Vec<Block> {
                     "{location}: the marker above is not followed by a block fenced as sh"
                 );
                 let reason = line
-                    .strip_prefix(MARKER)
+                    .strip_prefix(NOT_RUN_MARKER)
                     .and_then(|rest| rest.strip_suffix(" -->"));
                 assert!(reason != Some(""), "{location}: the marker gives no reason");
                 marker = reason.map(ToOwned::to_owned);

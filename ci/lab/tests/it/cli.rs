@@ -56,7 +56,7 @@ const NOT_RUN: &[(&str, &str)] = &[
 ];
 
 /// `program` and all its subcommands, except the hidden ones.
-fn commands(program: &Command) -> Vec<&Command> {
+fn visible_commands(program: &Command) -> Vec<&Command> {
     let shown = program
         .get_subcommands()
         .filter(|command| !command.is_hide_set());
@@ -66,7 +66,7 @@ fn commands(program: &Command) -> Vec<&Command> {
 }
 
 /// Splits a command's long help into the text and the examples.
-fn parts(command: &Command) -> (String, Option<String>) {
+fn help_and_examples(command: &Command) -> (String, Option<String>) {
     let help = command.clone().render_long_help().to_string();
     let help = help
         .lines()
@@ -85,7 +85,7 @@ fn parts(command: &Command) -> (String, Option<String>) {
 }
 
 /// Splits clap's trailing text into the sections EXIT STATUS and EXAMPLES. Examples keep their line breaks.
-fn headed(page: &str) -> String {
+fn add_man_headings(page: &str) -> String {
     let page = page.replace(".SH EXTRA\nExit codes: ", ".SH \"EXIT STATUS\"\n");
     match page.split_once("\n\nExamples:\n") {
         None => page,
@@ -96,21 +96,21 @@ fn headed(page: &str) -> String {
 }
 
 #[test]
-fn the_reference_is_what_the_programs_say_themselves() {
+fn the_reference_matches_the_help() {
     let mut text = "# The command lines\n\n\
         This page and the [man pages](man) are generated from `--help`. `cias-builder` runs on your workstation, and `cias` on\n\
         a node, where `cias-firstboot` is the same program.\n"
         .to_owned();
 
     for (program, _) in programs() {
-        for command in commands(&program) {
+        for command in visible_commands(&program) {
             let name = command.get_bin_name().unwrap_or(command.get_name());
             let level = "#".repeat(2 + name.matches(' ').count());
             let reason = NOT_RUN.iter().find(|(prefix, _)| name.starts_with(prefix));
             let marker = reason.map_or(String::new(), |(_, reason)| {
                 format!("<!-- not run: {reason} -->\n")
             });
-            let (help, examples) = parts(command);
+            let (help, examples) = help_and_examples(command);
             let examples = examples.map_or(String::new(), |examples| {
                 format!("\n{marker}```sh\n{examples}```\n")
             });
@@ -122,14 +122,14 @@ fn the_reference_is_what_the_programs_say_themselves() {
         }
     }
 
-    drift::hold("docs/cli.md", &text);
+    drift::assert_up_to_date("docs/cli.md", &text);
 }
 
 #[test]
-fn the_man_pages_are_what_the_programs_say_themselves() {
+fn the_man_pages_match_the_help() {
     let mut pages = BTreeSet::new();
     for (program, section) in programs() {
-        for command in commands(&program) {
+        for command in visible_commands(&program) {
             let name = command
                 .get_bin_name()
                 .unwrap_or(command.get_name())
@@ -143,9 +143,9 @@ fn the_man_pages_are_what_the_programs_say_themselves() {
 
             let mut text = Vec::new();
             man.render(&mut text).unwrap();
-            drift::hold(
+            drift::assert_up_to_date(
                 &format!("docs/man/{page}"),
-                &headed(&String::from_utf8(text).unwrap()),
+                &add_man_headings(&String::from_utf8(text).unwrap()),
             );
             pages.insert(page);
         }
@@ -162,7 +162,7 @@ fn the_man_pages_are_what_the_programs_say_themselves() {
 }
 
 #[test]
-fn every_command_and_option_says_what_it_does_and_every_command_its_exit_codes_and_examples() {
+fn every_command_has_help_exit_codes_and_examples() {
     for (program, _) in programs() {
         assert!(
             program
@@ -170,9 +170,9 @@ fn every_command_and_option_says_what_it_does_and_every_command_its_exit_codes_a
                 .is_some_and(|text| text.to_string() == EXIT_CODES_HELP)
         );
 
-        for command in commands(&program) {
+        for command in visible_commands(&program) {
             let name = command.get_bin_name().unwrap_or(command.get_name());
-            let (help, examples) = parts(command);
+            let (help, examples) = help_and_examples(command);
             assert!(
                 command.get_about().is_some() && help.contains("\nExit codes: 0 "),
                 "{name}"

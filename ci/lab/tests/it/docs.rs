@@ -8,7 +8,7 @@ fn root() -> &'static Path {
 }
 
 /// The path and the content of every text file that may cite a fact.
-fn sources() -> Vec<(String, String)> {
+fn text_files() -> Vec<(String, String)> {
     let directories = ["builder", "firstboot", "ci", "overlay", "preseed", "docs"];
     let files = directories
         .iter()
@@ -26,7 +26,7 @@ fn sources() -> Vec<(String, String)> {
 }
 
 #[test]
-fn every_cited_fact_stands_in_the_facts() {
+fn every_cited_fact_exists() {
     let facts = std::fs::read_to_string(root().join("docs/facts.md")).unwrap();
     let sections: BTreeSet<&str> = facts
         .lines()
@@ -35,7 +35,7 @@ fn every_cited_fact_stands_in_the_facts() {
         .collect();
 
     let mut cited = 0;
-    for (path, text) in sources() {
+    for (path, text) in text_files() {
         for rest in text.split("docs/facts.md ").skip(1) {
             let section = rest
                 .split(|c: char| !c.is_ascii_digit() && c != '.')
@@ -60,8 +60,8 @@ fn every_cited_fact_stands_in_the_facts() {
 }
 
 #[test]
-fn no_document_names_a_path_of_one_machine() {
-    for (path, text) in sources() {
+fn no_file_names_a_path_of_a_developers_machine() {
+    for (path, text) in text_files() {
         assert!(
             !text.contains(concat!("../sha", "red")) && !text.contains(concat!("/wo", "rk/")),
             "{path}"

@@ -13,7 +13,7 @@ use cias_host::testing::Tree;
 use crate::{blocks, drift, look_alike, shell, standins};
 
 /// The programs that a block may call. The test runs as root, so any other needs the marker.
-const ALLOWED: [&str; 12] = [
+const ALLOWED_PROGRAMS: [&str; 12] = [
     "cargo",
     "cat",
     "cd",
@@ -29,7 +29,7 @@ const ALLOWED: [&str; 12] = [
 ];
 
 /// The end of each prompt of `init` and `openssl passwd`, with the answer.
-const ANSWERS: [(&str, &str); 11] = [
+const PROMPT_ANSWERS: [(&str, &str); 11] = [
     ("Password: ", "correct horse"),
     ("Root's password for all nodes: ", "correct horse"),
     ("Once more: ", "correct horse"),
@@ -44,34 +44,34 @@ const ANSWERS: [(&str, &str); 11] = [
 ];
 
 /// The slowest block builds the release.
-const LIMIT: &str = "600";
+const BLOCK_TIMEOUT_SECONDS: &str = "600";
 
 /// Appended to the node's site file, to make the simulated node the founder.
-const PIN: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
+const FOUNDER_SETTING: &str = "[role]\nfounder = { serial = \"LAB-0001\" }\n";
 
-fn commands(text: &str) -> usize {
-    shell::calls_of(text).len()
+fn count_commands(text: &str) -> usize {
+    shell::commands_in_text(text).len()
 }
 
 #[test]
-fn every_block_is_one_that_can_be_run_or_says_why_not() {
+fn every_block_can_be_run_or_says_why_not() {
     let mut checked = 0;
-    for block in blocks::of_all_documents()
+    for block in blocks::parse_all_documents()
         .into_iter()
         .flat_map(|(_, blocks)| blocks)
     {
         if block.skip_reason.is_some() {
             // Parsing checks the syntax of these blocks, too.
-            shell::calls_of(&block.text);
+            shell::commands_in_text(&block.text);
             continue;
         }
 
         let location = &block.location;
-        for argv in shell::calls_of(&block.text) {
+        for argv in shell::commands_in_text(&block.text) {
             checked += 1;
             let program = argv[0].as_str();
             assert!(
-                ALLOWED.contains(&program),
+                ALLOWED_PROGRAMS.contains(&program),
                 "{location}: {program}: mark the block as not run, or allow the program"
             );
 
@@ -90,9 +90,9 @@ fn every_block_is_one_that_can_be_run_or_says_why_not() {
 }
 
 #[test]
-fn blocks_and_markers_are_seen() {
+fn blocks_and_markers_are_parsed() {
     let text = "# A\n\n<!-- not run: formats a disk -->\n```sh\nmkfs /dev/x\n```\n```sh\nls\ncat a\n```\n```text\nls\n```\n";
-    let found = blocks::of("a.md", text);
+    let found = blocks::parse_document("a.md", text);
     let seen: Vec<_> = found
         .iter()
         .map(|block| (&*block.location, &*block.text, block.skip_reason.as_deref()))
@@ -111,7 +111,7 @@ fn blocks_and_markers_are_seen() {
         "```sh\n",
     ] {
         assert!(
-            std::panic::catch_unwind(|| blocks::of("a.md", malformed)).is_err(),
+            std::panic::catch_unwind(|| blocks::parse_document("a.md", malformed)).is_err(),
             "{malformed}"
         );
     }
@@ -119,16 +119,16 @@ fn blocks_and_markers_are_seen() {
 
 #[test]
 #[ignore = "builds the release; ci/test runs it after ci/build"]
-fn the_documented_commands_do_what_they_are_documented_for() {
+fn the_documented_commands_succeed() {
     let directory = tempfile::tempdir().unwrap();
     let iso = look_alike::live_root(directory.path());
     let mut executed = 0;
     let mut marked = Vec::new();
 
-    for (_, blocks) in blocks::of_all_documents() {
+    for (_, blocks) in blocks::parse_all_documents() {
         let workspace = ReaderWorkspace::new(&iso);
         for block in blocks {
-            let count = commands(&block.text);
+            let count = count_commands(&block.text);
             if let Some(reason) = &block.skip_reason {
                 marked.push(format!("{} ({count} commands): {reason}", block.location));
             } else {
@@ -162,7 +162,7 @@ impl ReaderWorkspace {
             node.path(),
             "etc/cias/site.toml",
             0o600,
-            [site, PIN].concat().as_bytes(),
+            [site, FOUNDER_SETTING].concat().as_bytes(),
         );
         fs::create_dir_all(node.path().join("root")).unwrap();
 
@@ -175,16 +175,16 @@ impl ReaderWorkspace {
         fs::create_dir_all(bin.join("node")).unwrap();
         standins::write(&bin.join("node"));
         fs::copy(iso, here.join("proxmox-ve_3.2.iso")).unwrap();
-        symlink(built(), here.join("target")).unwrap();
+        symlink(target_directory(), here.join("target")).unwrap();
         symlink(
-            built().join("release/cias-builder"),
+            target_directory().join("release/cias-builder"),
             bin.join("cias-builder"),
         )
         .unwrap();
 
         let absolute = |path: &Path| path.canonicalize().unwrap().display().to_string();
         // Cargo builds in the real repository.
-        workspace.script(
+        workspace.install_script(
             "cargo",
             &format!(
                 "cd {} && exec {} \"$@\"",
@@ -193,8 +193,8 @@ impl ReaderWorkspace {
             ),
         );
 
-        let program = built().join("x86_64-unknown-linux-musl/release/cias-firstboot");
-        workspace.script(
+        let program = target_directory().join("x86_64-unknown-linux-musl/release/cias-firstboot");
+        workspace.install_script(
             "cias",
             &format!(
                 "ROOT={root} PATH={} exec {} --root {root} \"$@\"",
@@ -206,14 +206,14 @@ impl ReaderWorkspace {
         workspace
     }
 
-    fn script(&self, name: &str, line: &str) {
+    fn install_script(&self, name: &str, line: &str) {
         let path = self.directory.path().join("bin").join(name);
         fs::write(&path, format!("#!/bin/sh\n{line}\n")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
     /// Runs a block in a pseudo-terminal of its own.
-    fn run(&self, block: &blocks::Block) {
+    fn run(&self, block: &blocks::ShellBlock) {
         let here = self.directory.path();
         let path = here.join("block.sh");
         fs::write(&path, &block.text).unwrap();
@@ -226,27 +226,33 @@ impl ReaderWorkspace {
 
         let mut command = Command::new("timeout");
         command
-            .args([LIMIT, "script", "--quiet", "--return", "--command"])
+            .args([
+                BLOCK_TIMEOUT_SECONDS,
+                "script",
+                "--quiet",
+                "--return",
+                "--command",
+            ])
             .arg(format!("bash -euo pipefail {}", path.display()))
             .arg("/dev/null")
             .current_dir(here)
             .env("PATH", search_path);
 
-        let (succeeded, output) = lab::terminal::converse(&mut command, answer).unwrap();
+        let (succeeded, output) = lab::terminal::converse(&mut command, answer_prompt).unwrap();
         assert!(succeeded, "{}:\n{}\n{output}", block.location, block.text);
     }
 }
 
 /// What the reader types if the screen ends with a known prompt.
-fn answer(screen: &str) -> Option<String> {
-    let (_, typed) = ANSWERS
+fn answer_prompt(screen: &str) -> Option<String> {
+    let (_, typed) = PROMPT_ANSWERS
         .iter()
         .find(|(question, _)| screen.ends_with(question))?;
     Some((*typed).to_owned())
 }
 
 /// Cargo's target directory.
-fn built() -> PathBuf {
+fn target_directory() -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_old-target"))
         .ancestors()
         .nth(2)

@@ -8,7 +8,7 @@ pub fn root() -> PathBuf {
 }
 
 /// Asserts that the file at `path` contains `wanted`, or rewrites the file if `CIAS_WRITE_DOCS` is set.
-pub fn hold(path: &str, wanted: &str) {
+pub fn assert_up_to_date(path: &str, wanted: &str) {
     let file = root().join(path);
     if std::env::var_os("CIAS_WRITE_DOCS").is_some() {
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -26,13 +26,13 @@ pub fn hold(path: &str, wanted: &str) {
 }
 
 /// Checks or rewrites only the part of a file between `<!-- generated: NAME -->` and `<!-- end -->`.
-pub fn hold_part(path: &str, name: &str, wanted: &str) {
+pub fn assert_section_up_to_date(path: &str, name: &str, wanted: &str) {
     let found = std::fs::read_to_string(root().join(path)).unwrap();
     let (before, rest) = found
         .split_once(&format!("<!-- generated: {name} -->\n"))
         .unwrap();
     let (_, after) = rest.split_once("<!-- end -->\n").unwrap();
-    hold(
+    assert_up_to_date(
         path,
         &format!("{before}<!-- generated: {name} -->\n{wanted}<!-- end -->\n{after}"),
     );

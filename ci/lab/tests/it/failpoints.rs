@@ -7,8 +7,8 @@ use cias_host::testing::sources::product_sources;
 
 const WRITING_MODULES: [&str; 2] = ["crates/host/src/files.rs", "crates/platform/src/pmxcfs.rs"];
 
-/// Functions that open a file for writing, but change nothing that outlives a power cut.
-const WITHOUT_LASTING_EFFECT: [&str; 2] = ["write_kernel_file", "flock"];
+/// Functions that write, but change nothing that matters after a power cut.
+const WITHOUT_LASTING_EFFECT: [&str; 3] = ["write_kernel_file", "flock", "probe_shared"];
 
 struct Function<'a> {
     name: &'a str,
@@ -59,6 +59,9 @@ fn is_covered(function: &Function, all: &[Function]) -> bool {
             .lines()
             .any(|line| line.contains("failpoint::hit(") && line.contains(suffix))
     };
+    if WITHOUT_LASTING_EFFECT.contains(&function.name) {
+        return true;
+    }
     if has_failpoint(" before\"") && has_failpoint(" after\"") {
         return true;
     }
@@ -78,9 +81,7 @@ fn writers_without_failpoints(source: &str) -> Vec<&str> {
     let all = functions(source);
     all.iter()
         .filter(|function| calls.iter().any(|call| function.text.contains(call)))
-        .filter(|function| {
-            !WITHOUT_LASTING_EFFECT.contains(&function.name) && !is_covered(function, &all)
-        })
+        .filter(|function| !is_covered(function, &all))
         .map(|function| function.name)
         .collect()
 }

@@ -5,10 +5,10 @@
 //! supports, and avoid the features that either shell gained later.
 
 use crate::drift;
-use crate::shell::{self, read_by};
+use crate::shell::{self, run_with_stdin};
 
 /// Syntax that an older shell rejects or misreads, each with the version that introduced it.
-const LATER: [(&str, &str); 28] = [
+const NEWER_SYNTAX: [(&str, &str); 28] = [
     ("LINENO", "dash 0.5.11"),
     ("pipefail", "dash 0.5.13"),
     ("local -", "bash 4.4"),
@@ -40,7 +40,7 @@ const LATER: [(&str, &str); 28] = [
 ];
 
 /// The first reason why a script would not run on the target.
-fn fault(text: &str) -> Option<String> {
+fn incompatibility(text: &str) -> Option<String> {
     if text.lines().next() != Some("#!/bin/sh") {
         return Some("its first line is not #!/bin/sh".into());
     }
@@ -55,7 +55,7 @@ fn fault(text: &str) -> Option<String> {
         ),
     ];
     for (program, args) in checks {
-        let output = read_by(program, args, text);
+        let output = run_with_stdin(program, args, text);
         if !output.status.success() {
             let report = [output.stdout, output.stderr].concat();
             return Some(format!("{program}: {}", String::from_utf8_lossy(&report)));
@@ -66,7 +66,7 @@ fn fault(text: &str) -> Option<String> {
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
     for line in code {
-        for (syntax, since) in LATER {
+        for (syntax, since) in NEWER_SYNTAX {
             if line.contains(syntax) {
                 return Some(format!("{syntax:?} came with {since}: {line}"));
             }
@@ -76,17 +76,17 @@ fn fault(text: &str) -> Option<String> {
 }
 
 #[test]
-fn every_script_of_the_target_is_in_the_grammar_of_its_shells() {
-    for script in shell::of_the_target() {
+fn every_script_suits_the_shells_of_the_target() {
+    for script in shell::target_scripts() {
         let text = std::fs::read_to_string(drift::root().join(&script)).unwrap();
-        if let Some(reason) = fault(&text) {
+        if let Some(reason) = incompatibility(&text) {
             panic!("{script}: {reason}");
         }
     }
 }
 
 #[test]
-fn what_the_target_does_not_read_is_seen() {
+fn unsupported_syntax_is_detected() {
     for (line, rejected_by) in [
         ("words=(one two)", "shfmt"),
         ("[[ -e /etc ]] || exit 1", "shellcheck"),
@@ -107,16 +107,16 @@ fn what_the_target_does_not_read_is_seen() {
         ("echo \"$LINENO\"", "\"LINENO\""),
         ("wait -f 1", "shellcheck"),
     ] {
-        let reason = fault(&format!("#!/bin/sh\n{line}\n")).unwrap_or_default();
+        let reason = incompatibility(&format!("#!/bin/sh\n{line}\n")).unwrap_or_default();
         assert!(
             reason.starts_with(rejected_by),
             "{line}: wanted {rejected_by}, found {reason:?}"
         );
     }
 
-    assert!(fault("#!/bin/bash\ntrue\n").is_some());
+    assert!(incompatibility("#!/bin/bash\ntrue\n").is_some());
     assert_eq!(
-        fault("#!/bin/sh\nset -eu\n# wait -f is newer\ntrue\n"),
+        incompatibility("#!/bin/sh\nset -eu\n# wait -f is newer\ntrue\n"),
         None
     );
 }

@@ -7,7 +7,7 @@ use crate::program;
 /// The errno of a system call that the kernel does not have.
 const ENOSYS: i32 = 38;
 
-fn under_the_filter(program: &str, args: &[&str]) -> Output {
+fn run_filtered(program: &str, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_old-target"))
         .arg(program)
         .args(args)
@@ -16,10 +16,10 @@ fn under_the_filter(program: &str, args: &[&str]) -> Output {
 }
 
 /// A Perl program that makes the system call with the given number and prints its errno.
-const CALL: &str = "$! = 0; syscall($ARGV[0], (0) x 5) == -1 or $! = 0; print $! + 0";
+const PERL_SYSCALL: &str = "$! = 0; syscall($ARGV[0], (0) x 5) == -1 or $! = 0; print $! + 0";
 
-fn errno(number: u32, run: fn(&str, &[&str]) -> Output) -> i32 {
-    let output = run("perl", &["-e", CALL, &number.to_string()]);
+fn errno_of_syscall(number: u32, run: fn(&str, &[&str]) -> Output) -> i32 {
+    let output = run("perl", &["-e", PERL_SYSCALL, &number.to_string()]);
     assert!(
         output.status.success(),
         "{}",
@@ -28,7 +28,7 @@ fn errno(number: u32, run: fn(&str, &[&str]) -> Output) -> i32 {
     String::from_utf8(output.stdout).unwrap().parse().unwrap()
 }
 
-fn unfiltered(program: &str, args: &[&str]) -> Output {
+fn run_unfiltered(program: &str, args: &[&str]) -> Output {
     Command::new(program).args(args).output().unwrap()
 }
 
@@ -36,27 +36,35 @@ fn unfiltered(program: &str, args: &[&str]) -> Output {
 fn calls_that_came_after_the_target_answer_enosys_and_older_ones_do_not() {
     // getpid, utimensat and perf_event_open, the last that 2.6.32 has.
     for number in [39, 280, 298] {
-        assert_ne!(errno(number, under_the_filter), ENOSYS, "call {number}");
+        assert_ne!(
+            errno_of_syscall(number, run_filtered),
+            ENOSYS,
+            "call {number}"
+        );
     }
 
     // recvmmsg, prlimit64, renameat2, getrandom, statx, openat2, and a number that no kernel has yet.
     for number in [299, 302, 316, 318, 332, 437, 0x3FFF_FFFF] {
-        assert_eq!(errno(number, under_the_filter), ENOSYS, "call {number}");
+        assert_eq!(
+            errno_of_syscall(number, run_filtered),
+            ENOSYS,
+            "call {number}"
+        );
     }
 
     // This kernel has statx, so the refusals come from the filter.
-    assert_ne!(errno(332, unfiltered), ENOSYS);
+    assert_ne!(errno_of_syscall(332, run_unfiltered), ENOSYS);
 }
 
 #[test]
 fn calls_of_x32_are_refused() {
     // getpid, with the bit that marks x32.
-    assert_eq!(errno(0x4000_0027, under_the_filter), ENOSYS);
+    assert_eq!(errno_of_syscall(0x4000_0027, run_filtered), ENOSYS);
 }
 
 /// A 64-bit ELF program with one segment. The code calls the 32-bit getuid and exits with the negated
 /// result: `mov eax, 199; int 0x80; neg eax; mov edi, eax; mov eax, 60; syscall`.
-fn by_int_0x80() -> Vec<u8> {
+fn int_0x80_program() -> Vec<u8> {
     const BASE: u64 = 0x40_0000;
     const HEADERS: u64 = 64 + 56;
     let code = [
@@ -86,10 +94,10 @@ fn by_int_0x80() -> Vec<u8> {
 fn calls_of_32_bit_programs_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let program = directory.path().join("int80");
-    program::write(&program, by_int_0x80());
+    program::write(&program, int_0x80_program());
     let program = program.to_str().unwrap();
 
-    let status = unfiltered(program, &[]).status;
+    let status = run_unfiltered(program, &[]).status;
     cias_host::needs!(
         status.code().is_some(),
         &format!("needs a kernel with 32-bit system calls ({status})")
@@ -100,13 +108,13 @@ fn calls_of_32_bit_programs_are_refused() {
         Some(ENOSYS),
         "the call must exist without the filter"
     );
-    assert_eq!(under_the_filter(program, &[]).status.code(), Some(ENOSYS));
+    assert_eq!(run_filtered(program, &[]).status.code(), Some(ENOSYS));
 }
 
 #[test]
-fn children_are_under_the_filter_too_and_the_exit_code_is_the_programs() {
-    let nested = format!("perl -e '{CALL}' 332; exit 7");
-    let output = under_the_filter("sh", &["-c", &nested]);
+fn children_inherit_the_filter_and_the_exit_code_is_passed_on() {
+    let nested = format!("perl -e '{PERL_SYSCALL}' 332; exit 7");
+    let output = run_filtered("sh", &["-c", &nested]);
     assert_eq!(
         (
             String::from_utf8(output.stdout).unwrap().as_str(),
@@ -117,8 +125,8 @@ fn children_are_under_the_filter_too_and_the_exit_code_is_the_programs() {
 }
 
 #[test]
-fn a_program_that_is_missing_is_named() {
-    let output = under_the_filter("/nowhere/at-all", &[]);
+fn a_missing_program_is_named_in_the_error() {
+    let output = run_filtered("/nowhere/at-all", &[]);
     assert_eq!(output.status.code(), Some(1));
     assert!(
         String::from_utf8(output.stderr)

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-fn packages() -> Vec<Value> {
+fn all_packages() -> Vec<Value> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--locked"])
         .output()
@@ -19,7 +19,7 @@ fn packages() -> Vec<Value> {
     metadata["packages"].as_array().unwrap().clone()
 }
 
-fn policy(key: &str) -> Vec<String> {
+fn policy_list(key: &str) -> Vec<String> {
     let text =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../deny.toml")).unwrap();
     let document: toml_edit::DocumentMut = text.parse().unwrap();
@@ -33,12 +33,12 @@ fn policy(key: &str) -> Vec<String> {
 
 #[test]
 fn every_licence_is_one_that_we_may_ship() {
-    let allowed: Vec<spdx::Licensee> = policy("licences")
+    let allowed: Vec<spdx::Licensee> = policy_list("licences")
         .iter()
         .map(|text| spdx::Licensee::parse(text).unwrap())
         .collect();
 
-    for package in packages() {
+    for package in all_packages() {
         let name = package["name"].as_str().unwrap();
         let licence = package["license"].as_str().unwrap_or("");
         let expression = spdx::Expression::parse_mode(licence, spdx::ParseMode::LAX)
@@ -53,8 +53,8 @@ fn every_licence_is_one_that_we_may_ship() {
 }
 
 #[test]
-fn everything_comes_from_the_registry_or_from_here() {
-    for package in packages() {
+fn every_package_comes_from_the_registry_or_the_workspace() {
+    for package in all_packages() {
         // The packages of this workspace have no source.
         let source = package["source"].as_str().unwrap_or("workspace");
         assert!(
@@ -67,8 +67,8 @@ fn everything_comes_from_the_registry_or_from_here() {
 
 #[test]
 fn nothing_banned_is_built() {
-    let bans = policy("bans");
-    for package in packages() {
+    let bans = policy_list("bans");
+    for package in all_packages() {
         let name = package["name"].as_str().unwrap();
         assert!(
             !bans.iter().any(|ban| ban == name),

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use crate::inputs;
 
-type Target = fn(&[u8]);
+type FuzzTarget = fn(&[u8]);
 
 /// Far more than any input needs.
-const LIMIT: Duration = Duration::from_mins(1);
+const MAX_TIME_PER_INPUT: Duration = Duration::from_mins(1);
 
-fn corpus(target: &str) -> Vec<PathBuf> {
+fn corpus_files(target: &str) -> Vec<PathBuf> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../fuzz-targets/corpus")
         .join(target);
@@ -25,15 +25,19 @@ fn corpus(target: &str) -> Vec<PathBuf> {
 }
 
 /// Feeds `bytes` to a target, which must neither panic nor be slow.
-fn feed(what: &str, bytes: &[u8], target: Target) {
+fn feed(what: &str, bytes: &[u8], target: FuzzTarget) {
     let start = Instant::now();
     target(bytes);
-    assert!(start.elapsed() < LIMIT, "{what} took {:?}", start.elapsed());
+    assert!(
+        start.elapsed() < MAX_TIME_PER_INPUT,
+        "{what} took {:?}",
+        start.elapsed()
+    );
 }
 
 #[test]
-fn every_input_of_the_corpora_is_met_without_a_panic() {
-    let targets: [(&str, Target); 6] = [
+fn no_input_of_the_corpora_causes_a_panic() {
+    let targets: [(&str, FuzzTarget); 6] = [
         ("iso", inputs::iso),
         ("deb", inputs::deb),
         ("hello", inputs::hello),
@@ -42,7 +46,7 @@ fn every_input_of_the_corpora_is_met_without_a_panic() {
         ("channel", inputs::channel::feed),
     ];
     for (name, target) in targets {
-        for file in corpus(name) {
+        for file in corpus_files(name) {
             feed(
                 &file.display().to_string(),
                 &std::fs::read(&file).unwrap(),
@@ -69,7 +73,7 @@ fn the_corpora_have_inputs_that_are_accepted() {
     ];
 
     for (name, is_accepted) in targets {
-        let accepted = corpus(name)
+        let accepted = corpus_files(name)
             .into_iter()
             .filter(|file| is_accepted(&std::fs::read(file).unwrap()))
             .count();
@@ -78,7 +82,7 @@ fn the_corpora_have_inputs_that_are_accepted() {
 }
 
 /// Xorshift with a fixed seed, so that a failure can be reproduced.
-fn roll(state: &mut u64) -> u64 {
+fn next_random(state: &mut u64) -> u64 {
     *state ^= *state << 13;
     *state ^= *state >> 7;
     *state ^= *state << 17;
@@ -87,7 +91,7 @@ fn roll(state: &mut u64) -> u64 {
 
 /// Feeds the target truncated copies of `intact`, and copies with flipped bits. Most of the flips
 /// fall into `metadata`.
-fn damage(intact: &[u8], metadata: std::ops::Range<usize>, target: Target) {
+fn feed_damaged_copies(intact: &[u8], metadata: std::ops::Range<usize>, target: FuzzTarget) {
     for length in (0..intact.len()).step_by(intact.len() / 64 + 1) {
         feed(&format!("truncated at {length}"), &intact[..length], target);
     }
@@ -95,21 +99,22 @@ fn damage(intact: &[u8], metadata: std::ops::Range<usize>, target: Target) {
     let mut state = 0x9e37_79b9_7f4a_7c15;
     for round in 0..400 {
         let mut bytes = intact.to_vec();
-        for _ in 0..=roll(&mut state) % 4 {
-            let range = if roll(&mut state).is_multiple_of(4) {
+        for _ in 0..=next_random(&mut state) % 4 {
+            let range = if next_random(&mut state).is_multiple_of(4) {
                 0..bytes.len()
             } else {
                 metadata.clone()
             };
-            let offset = range.start + usize::try_from(roll(&mut state)).unwrap() % range.len();
-            bytes[offset] ^= 1 << (roll(&mut state) % 8);
+            let offset =
+                range.start + usize::try_from(next_random(&mut state)).unwrap() % range.len();
+            bytes[offset] ^= 1 << (next_random(&mut state) % 8);
         }
         feed(&format!("round {round}"), &bytes, target);
     }
 }
 
 #[test]
-fn a_damaged_image_is_met_without_a_panic() {
+fn a_damaged_image_causes_no_panic() {
     let directory = tempfile::tempdir().unwrap();
     let tree = directory.path().join("tree");
     for name in [
@@ -141,11 +146,11 @@ fn a_damaged_image_is_met_without_a_panic() {
 
     let intact = std::fs::read(&image).unwrap();
     // Descriptors begin at 32 KiB; path tables, directories and System Use entries follow.
-    damage(&intact, (32 << 10)..intact.len(), inputs::iso);
+    feed_damaged_copies(&intact, (32 << 10)..intact.len(), inputs::iso);
 }
 
 #[test]
-fn a_damaged_package_is_met_without_a_panic() {
+fn a_damaged_package_causes_no_panic() {
     let fields = [
         ("Package", "a"),
         ("Version", "1"),
@@ -156,21 +161,21 @@ fn a_damaged_package_is_met_without_a_panic() {
     let intact = cias_builder::formats::deb::DebPackage::new(0, &fields)
         .to_bytes()
         .unwrap();
-    damage(&intact, 0..intact.len(), inputs::deb);
+    feed_damaged_copies(&intact, 0..intact.len(), inputs::deb);
 }
 
 #[test]
-fn a_damaged_frame_is_met_without_a_panic() {
+fn a_damaged_frame_causes_no_panic() {
     let key = "5a".repeat(32);
     let codec = cias_election::founder::frame::FrameCodec::new(&key).unwrap();
 
     let mut valid_frames = 0;
-    for file in corpus("hello") {
+    for file in corpus_files("hello") {
         let bytes = std::fs::read(file).unwrap();
         if codec.decode(&inputs::sign(&key, &bytes).unwrap()).is_ok() {
             valid_frames += 1;
         }
-        damage(&bytes, 0..bytes.len(), inputs::hello);
+        feed_damaged_copies(&bytes, 0..bytes.len(), inputs::hello);
     }
 
     assert!(

@@ -9,10 +9,10 @@ use serde_json::Value;
 use super::drift::root;
 
 /// The commands that are built into dash.
-pub const BUILTINS: [&str; 8] = ["[", "echo", "exit", "read", "set", "true", "shift", "cd"];
+pub const DASH_BUILTINS: [&str; 8] = ["[", "echo", "exit", "read", "set", "true", "shift", "cd"];
 
 /// The paths of the shell scripts that are installed on the target.
-pub fn of_the_target() -> Vec<String> {
+pub fn target_scripts() -> Vec<String> {
     let output = Command::new("git")
         // The gateway is Debian 12, not the target.
         .args(["ls-files", "overlay", "preseed", ":!overlay/gateway"])
@@ -38,23 +38,23 @@ pub fn of_the_target() -> Vec<String> {
 }
 
 /// The simple commands of the script at the path `script`.
-pub fn calls(script: &str) -> Vec<Vec<String>> {
-    calls_of(&std::fs::read_to_string(root().join(script)).unwrap())
+pub fn commands_in_file(script: &str) -> Vec<Vec<String>> {
+    commands_in_text(&std::fs::read_to_string(root().join(script)).unwrap())
 }
 
 /// The simple commands in `text`, each as its arguments. An expansion becomes `?`, and a leading
 /// `exec` is dropped.
-pub fn calls_of(text: &str) -> Vec<Vec<String>> {
+pub fn commands_in_text(text: &str) -> Vec<Vec<String>> {
     let mut found = Vec::new();
-    collect(&tree(text), &mut found);
+    collect_commands(&syntax_tree(text), &mut found);
     // The script's own functions are not programs, and their bodies have been searched.
     found.retain(|words| !text.contains(&format!("\n{}() {{", words[0])));
     found
 }
 
 /// Parses `text` as POSIX shell.
-fn tree(text: &str) -> Value {
-    let output = read_by("shfmt", &["-ln", "posix", "--to-json"], text);
+fn syntax_tree(text: &str) -> Value {
+    let output = run_with_stdin("shfmt", &["-ln", "posix", "--to-json"], text);
     assert!(
         output.status.success(),
         "{}",
@@ -64,7 +64,7 @@ fn tree(text: &str) -> Value {
 }
 
 /// Runs a program with `text` as its standard input.
-pub fn read_by(program: &str, args: &[&str], text: &str) -> Output {
+pub fn run_with_stdin(program: &str, args: &[&str], text: &str) -> Output {
     let mut input = tempfile::tempfile().unwrap();
     input.write_all(text.as_bytes()).unwrap();
     input.rewind().unwrap();
@@ -72,9 +72,9 @@ pub fn read_by(program: &str, args: &[&str], text: &str) -> Output {
     output.unwrap_or_else(|error| panic!("{program}: {error}: ci/setup installs it"))
 }
 
-fn collect(node: &Value, found: &mut Vec<Vec<String>>) {
+fn collect_commands(node: &Value, found: &mut Vec<Vec<String>>) {
     match node {
-        Value::Array(items) => items.iter().for_each(|item| collect(item, found)),
+        Value::Array(items) => items.iter().for_each(|item| collect_commands(item, found)),
         Value::Object(fields) => {
             if fields.get("Type").is_some_and(|kind| kind == "CallExpr") {
                 let words = fields
@@ -82,20 +82,24 @@ fn collect(node: &Value, found: &mut Vec<Vec<String>>) {
                     .and_then(Value::as_array)
                     .into_iter()
                     .flatten();
-                let words: Vec<String> =
-                    words.map(plain).skip_while(|word| word == "exec").collect();
+                let words: Vec<String> = words
+                    .map(literal_text)
+                    .skip_while(|word| word == "exec")
+                    .collect();
                 if !words.is_empty() {
                     found.push(words);
                 }
             }
-            fields.values().for_each(|field| collect(field, found));
+            fields
+                .values()
+                .for_each(|field| collect_commands(field, found));
         }
         _ => {}
     }
 }
 
 /// The text of a shell word, with `?` for each part that is not literal.
-fn plain(word: &Value) -> String {
+fn literal_text(word: &Value) -> String {
     let parts = word["Parts"].as_array().into_iter().flatten();
     parts
         .map(|part| part["Value"].as_str().unwrap_or("?"))

@@ -7,7 +7,7 @@ use crate::drift;
 
 /// Runs a shell script in a new directory. In the script, `old PROGRAM` runs a shipped program as on
 /// the old kernel, and `eventually COMMAND` waits up to two minutes for a command to succeed.
-fn run(lines: &str) {
+fn run_in_namespaces(lines: &str) {
     const PRELUDE: &str = r#"
         tree=$1 filter=$2
         old() { "$filter" "$tree/$@"; }
@@ -51,7 +51,8 @@ fn run(lines: &str) {
 
 #[test]
 fn moosefs_stores_a_file_and_gives_it_back_through_another_mount() {
-    run(r#"
+    run_in_namespaces(
+        r#"
         mkdir data disk first second
         printf 'MFSM NEW' >data/metadata.mfs
         echo '* / rw,alldirs,maproot=0' >exports
@@ -64,12 +65,14 @@ fn moosefs_stores_a_file_and_gives_it_back_through_another_mount() {
         old usr/bin/mfsmount -H 10.254.0.1 "$PWD/second"
         eventually 'seq 999999 | dd of=first/file conv=fsync'
         seq 999999 | cmp - second/file
-    "#);
+    "#,
+    );
 }
 
 #[test]
 fn a_copy_that_missed_a_write_because_its_chunkserver_stopped_is_outdated() {
-    run(r#"
+    run_in_namespaces(
+        r#"
         mkdir master mount
         printf 'MFSM NEW' >master/metadata.mfs
         echo '* / rw,alldirs,maproot=0' >exports
@@ -108,12 +111,14 @@ fn a_copy_that_missed_a_write_because_its_chunkserver_stopped_is_outdated() {
         missed=$(find 9502 -name 'chunk_*' -size -9k -printf %f)
         [ -n "$missed" ]
         [ -z "$(find 9501 -name "$missed")" ]
-    "#);
+    "#,
+    );
 }
 
 #[test]
 fn keepalived_takes_the_address_with_a_password_and_gives_it_up_when_it_ends() {
-    run(r#"
+    run_in_namespaces(
+        r#"
         printf '%s\n' 'vrrp_instance test {' 'interface wire' 'virtual_router_id 1' 'authentication {' 'auth_type PASS' 'auth_pass x' \
             '}' 'virtual_ipaddress {' 10.254.0.254 '}' '}' >keepalived.conf
         old usr/sbin/keepalived --use-file "$PWD/keepalived.conf"
@@ -121,15 +126,18 @@ fn keepalived_takes_the_address_with_a_password_and_gives_it_up_when_it_ends() {
         [ -s /run/vrrp.pid ]
         kill "$(cat /run/keepalived.pid)"
         eventually '! ip address | grep 10.254.0.254'
-    "#);
+    "#,
+    );
 }
 
 #[test]
 fn iptables_has_the_matches_and_targets_of_our_rules_built_in() {
-    run(r#"
+    run_in_namespaces(
+        r#"
         old sbin/iptables -m recent -m tcp -j REJECT --help >help
         for option in rcheck dport reject-with; do grep -e "--$option" help; done
         old sbin/iptables-restore --version
         old sbin/iptables-save --version
-    "#);
+    "#,
+    );
 }

@@ -6,7 +6,7 @@ use crate::{drift, program};
 
 /// Runs the stand-in `name`, and returns its exit code and output. The real program behind it is
 /// replaced by one that prints its arguments and exits with 7.
-fn ended(name: &str, line: &str) -> (i32, String) {
+fn run_standin(name: &str, line: &str) -> (i32, String) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join(name);
     program::write(
@@ -51,7 +51,7 @@ fn services_know_the_actions_and_exit_codes_of_the_target() {
         ("pve-manager.init", "status", 1, "Usage: "),
         ("pve-manager.init", "restart", 0, ""),
     ] {
-        let (code, output) = ended(name, line);
+        let (code, output) = run_standin(name, line);
         assert!(
             code == wanted_code && output.starts_with(wanted_prefix),
             "{name} {line}: exit code {code}, {output:?}"
@@ -76,7 +76,7 @@ fn ext3_is_not_mounted_without_its_journal() {
         } else {
             (7, format!("real: {line}\n"))
         };
-        let (code, output) = ended("mount", line);
+        let (code, output) = run_standin("mount", line);
         assert!(
             code == wanted_code && output.starts_with(&wanted_prefix),
             "{line}: exit code {code}, {output:?}"

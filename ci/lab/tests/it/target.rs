@@ -8,7 +8,7 @@ use cias_platform::programs::{NODE_PROGRAMS, SCRIPT_PROGRAMS};
 
 use crate::{drift, shell};
 
-fn table(title: &str, rows: &[ProgramSpec]) -> String {
+fn markdown_table(title: &str, rows: &[ProgramSpec]) -> String {
     let mut text = format!(
         "\n### {title}\n\n| program | package | version | options | source |\n|---|---|---|---|---|\n"
     );
@@ -50,26 +50,28 @@ fn the_document_has_every_program_and_option_with_version_and_source() {
         );
     }
 
-    let text = table("Started by the binary", NODE_PROGRAMS)
-        + &table(
+    let text = markdown_table("Started by the binary", NODE_PROGRAMS)
+        + &markdown_table(
             "Started by scripts, and the shell for a person",
             SCRIPT_PROGRAMS,
         )
         + "\n";
-    drift::hold_part("docs/target.md", "programs", &text);
+    drift::assert_section_up_to_date("docs/target.md", "programs", &text);
 }
 
 /// The programs of CIAS and of Proxmox's installer, which the table does not list.
-const OURS: [&str; 3] = ["cias-firstboot", "xinit.vendor", "proxinstall"];
+const UNLISTED_PROGRAMS: [&str; 3] = ["cias-firstboot", "xinit.vendor", "proxinstall"];
 
 #[test]
 fn scripts_of_the_target_start_just_what_the_table_lists() {
     let mut called = BTreeSet::from(["bash".to_owned()]);
-    for script in shell::of_the_target() {
-        for argv in shell::calls(&script) {
+    for script in shell::target_scripts() {
+        for argv in shell::commands_in_file(&script) {
             let (program, arguments) = argv.split_first().unwrap();
             let call = Command::new(program.clone()).args(arguments.to_vec());
-            if shell::BUILTINS.contains(&program.as_str()) || OURS.contains(&call.program()) {
+            if shell::DASH_BUILTINS.contains(&program.as_str())
+                || UNLISTED_PROGRAMS.contains(&call.program())
+            {
                 continue;
             }
             check_command(SCRIPT_PROGRAMS, &call)

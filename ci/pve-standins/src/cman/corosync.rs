@@ -10,28 +10,28 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use super::daemon::PORT;
-use crate::clusterconf::{ClusterConf, KEY, Node};
+use super::daemon::CMAN_PORT;
+use crate::clusterconf::{AUTHKEY_PATH, ClusterConf, ClusterNode};
 use crate::db::store;
 
-const CONF: &str = "/etc/corosync/corosync.conf";
-const PID: &str = "/var/run/corosync.pid";
-const TOKEN: u32 = 10_000;
-const END: Duration = Duration::from_secs(30);
+const COROSYNC_CONF: &str = "/etc/corosync/corosync.conf";
+const PID_FILE: &str = "/var/run/corosync.pid";
+const DEFAULT_TOKEN_MS: u32 = 10_000;
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a member's daemons listen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub struct Reach {
+pub struct PeerAddresses {
     pub cman: SocketAddr,
     pub pmxcfs: SocketAddr,
 }
 
 /// The source of the membership: corosync, or a fake in tests.
-pub trait Engine: Send {
+pub trait MembershipEngine: Send {
     /// Starts the engine with this configuration, or reloads it if it is already `running`.
     fn configure(&mut self, conf: &ClusterConf, running: bool) -> Result<()>;
     /// The members by node id; `None` if the engine is not running.
-    fn members(&mut self) -> Option<BTreeMap<u32, Reach>>;
+    fn members(&mut self) -> Option<BTreeMap<u32, PeerAddresses>>;
     fn stop(&mut self);
 }
 
@@ -42,11 +42,15 @@ pub struct Corosync {
     addresses: BTreeMap<u32, IpAddr>,
 }
 
-impl Engine for Corosync {
+impl MembershipEngine for Corosync {
     fn configure(&mut self, conf: &ClusterConf, running: bool) -> Result<()> {
         std::fs::create_dir_all("/etc/corosync").context("making /etc/corosync")?;
         std::fs::create_dir_all("/var/log/cluster").context("making /var/log/cluster")?;
-        store::replace(Path::new(CONF), text(conf)?.as_bytes(), 0o644)?;
+        store::write_atomically(
+            Path::new(COROSYNC_CONF),
+            render_corosync_conf(conf)?.as_bytes(),
+            0o644,
+        )?;
 
         let argv: &[&str] = if running {
             &["corosync-cfgtool", "-R"]
@@ -63,12 +67,12 @@ impl Engine for Corosync {
             .with_context(|| format!("running {}", argv[0]))?;
         anyhow::ensure!(status.success(), "{}: {status}", argv.join(" "));
 
-        let address = |node: &Node| Some((node.id, node.address.as_ref()?.parse().ok()?));
+        let address = |node: &ClusterNode| Some((node.id, node.address.as_ref()?.parse().ok()?));
         self.addresses = conf.nodes.iter().filter_map(address).collect();
         Ok(())
     }
 
-    fn members(&mut self) -> Option<BTreeMap<u32, Reach>> {
+    fn members(&mut self) -> Option<BTreeMap<u32, PeerAddresses>> {
         let output = Command::new("corosync-cmapctl")
             .arg("runtime.members.")
             .output()
@@ -76,14 +80,14 @@ impl Engine for Corosync {
         if !output.status.success() {
             return None;
         }
-        Some(members(
+        Some(parse_members(
             &String::from_utf8_lossy(&output.stdout),
             &self.addresses,
         ))
     }
 
     fn stop(&mut self) {
-        let pid = std::fs::read_to_string(PID).unwrap_or_default();
+        let pid = std::fs::read_to_string(PID_FILE).unwrap_or_default();
         let process = Path::new("/proc").join(pid.trim());
 
         // Ask corosync to halt. If it is not running, there is nothing to wait for.
@@ -92,7 +96,7 @@ impl Engine for Corosync {
             .stdout(Stdio::null())
             .status();
 
-        let deadline = Instant::now() + END;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         // corosync answers at once but takes a moment to exit, and no other one can start until then.
         while halt.is_ok() && !pid.is_empty() && process.exists() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(50));
@@ -101,7 +105,7 @@ impl Engine for Corosync {
 }
 
 /// The joined members in what `corosync-cmapctl runtime.members.` prints, at their `addresses` if known.
-fn members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, Reach> {
+fn parse_members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, PeerAddresses> {
     let value = |id: u32, key: &str| {
         let start = format!("runtime.members.{id}.{key} (str) = ");
         text.lines()
@@ -126,23 +130,23 @@ fn members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, Reach
                 .and_then(|text| text.split("ip(").nth(1)?.split(')').next()?.parse().ok())
         };
         if let Some(ip) = addresses.get(&id).copied().or_else(printed_address) {
-            let cman = SocketAddr::new(ip, PORT);
-            let pmxcfs = SocketAddr::new(ip, crate::wire::PORT);
-            joined.insert(id, Reach { cman, pmxcfs });
+            let cman = SocketAddr::new(ip, CMAN_PORT);
+            let pmxcfs = SocketAddr::new(ip, crate::wire::PMXCFS_PORT);
+            joined.insert(id, PeerAddresses { cman, pmxcfs });
         }
     }
     joined
 }
 
 /// corosync.conf for today's corosync. Its votequorum is only informative; cman's rules decide.
-fn text(conf: &ClusterConf) -> Result<String> {
+fn render_corosync_conf(conf: &ClusterConf) -> Result<String> {
     let name = &conf.name;
     let version = conf.version;
-    let token = conf.token.unwrap_or(TOKEN);
+    let token = conf.token_ms.unwrap_or(DEFAULT_TOKEN_MS);
     let mut text = format!(
         "# Written by a stand-in for cman from cluster.conf.\ntotem {{\n    version: 2\n    cluster_name: {name}\n    \
          config_version: {version}\n    transport: knet\n    token: {token}\n    crypto_cipher: aes256\n    \
-         crypto_hash: sha256\n    keyfile: {KEY}\n}}\nnodelist {{\n"
+         crypto_hash: sha256\n    keyfile: {AUTHKEY_PATH}\n}}\nnodelist {{\n"
     );
 
     for node in &conf.nodes {
@@ -174,12 +178,12 @@ fn text(conf: &ClusterConf) -> Result<String> {
 /// A fake for tests: a file with the members as JSON. Without the file, corosync has exited.
 pub struct FakeEngine(pub PathBuf);
 
-impl Engine for FakeEngine {
+impl MembershipEngine for FakeEngine {
     fn configure(&mut self, _: &ClusterConf, _: bool) -> Result<()> {
         Ok(())
     }
 
-    fn members(&mut self) -> Option<BTreeMap<u32, Reach>> {
+    fn members(&mut self) -> Option<BTreeMap<u32, PeerAddresses>> {
         serde_json::from_slice(&std::fs::read(&self.0).ok()?).ok()
     }
 
@@ -191,7 +195,7 @@ mod tests {
     use super::*;
 
     /// As corosync 3.1.7 prints it.
-    const PRINTED: &str = "runtime.members.1.config_version (u64) = 2
+    const CMAPCTL_OUTPUT: &str = "runtime.members.1.config_version (u64) = 2
 runtime.members.1.ip (str) = r(0) ip(10.77.0.1) \nruntime.members.1.join_count (u32) = 1
 runtime.members.1.status (str) = joined
 runtime.members.12.ip (str) = r(0) ip(10.77.0.2) r(1) ip(10.78.0.2)
@@ -201,10 +205,13 @@ runtime.members.3.ip (str) = r(0) ip(10.77.0.3) \nruntime.members.3.status (str)
 
     #[test]
     fn members_are_those_that_joined() {
-        let found = members(PRINTED, &BTreeMap::new());
+        let found = parse_members(CMAPCTL_OUTPUT, &BTreeMap::new());
         assert_eq!(found.keys().copied().collect::<Vec<_>>(), [1, 12]);
-        assert_eq!(found[&12].cman.to_string(), format!("10.77.0.2:{PORT}"));
-        let none = members(
+        assert_eq!(
+            found[&12].cman.to_string(),
+            format!("10.77.0.2:{CMAN_PORT}")
+        );
+        let none = parse_members(
             "Failed to initialize the cmap API.\nruntime.members.x",
             &BTreeMap::new(),
         );
@@ -212,15 +219,18 @@ runtime.members.3.ip (str) = r(0) ip(10.77.0.3) \nruntime.members.3.status (str)
     }
 
     #[test]
-    fn an_id_that_another_node_has_now_is_reached_at_that_ones_address() {
-        let found = members(PRINTED, &BTreeMap::from([(12, [10, 77, 0, 9].into())]));
+    fn a_reused_node_id_gets_the_new_nodes_address() {
+        let found = parse_members(
+            CMAPCTL_OUTPUT,
+            &BTreeMap::from([(12, [10, 77, 0, 9].into())]),
+        );
         assert_eq!(found[&12].pmxcfs.ip().to_string(), "10.77.0.9");
         assert_eq!(found[&1].pmxcfs.ip().to_string(), "10.77.0.1");
     }
 
     #[test]
     fn corosync_conf_needs_every_address() {
-        let node = |id: u32, address: Option<&str>| crate::clusterconf::Node {
+        let node = |id: u32, address: Option<&str>| crate::clusterconf::ClusterNode {
             name: format!("pve{id}"),
             votes: 1,
             id,
@@ -231,7 +241,7 @@ runtime.members.3.ip (str) = r(0) ip(10.77.0.3) \nruntime.members.3.status (str)
             &node(1, Some("10.0.0.1")),
         ))
         .unwrap();
-        let written = text(&conf).unwrap();
+        let written = render_corosync_conf(&conf).unwrap();
         assert!(
             written.contains("ring0_addr: 10.0.0.1\n") && written.contains("token: 10000\n"),
             "{written}"
@@ -243,6 +253,11 @@ runtime.members.3.ip (str) = r(0) ip(10.77.0.3) \nruntime.members.3.status (str)
             "{written}"
         );
         conf.nodes.push(node(2, None));
-        assert!(text(&conf).unwrap_err().to_string().contains("pve2"));
+        assert!(
+            render_corosync_conf(&conf)
+                .unwrap_err()
+                .to_string()
+                .contains("pve2")
+        );
     }
 }

@@ -10,40 +10,40 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::corosync::{Corosync, Engine, FakeEngine};
+use super::corosync::{Corosync, FakeEngine, MembershipEngine};
 use super::peers::Cman;
-use super::{Answer, CONF, Question, SOCKET};
+use super::{CmanReply, CmanRequest, LOCAL_CONF_PATH, SOCKET_PATH};
 use crate::args::Args;
-use crate::clusterconf::{ClusterConf, KEY};
+use crate::clusterconf::{AUTHKEY_PATH, ClusterConf};
 use crate::daemon;
-use crate::wire::Secret;
+use crate::wire::ChannelKey;
 
 /// The TCP port on which cman listens for its peers.
-pub const PORT: u16 = 5408;
+pub const CMAN_PORT: u16 = 5408;
 /// How long corosync may take to list this node as a member.
-const START: Duration = Duration::from_mins(1);
+const COROSYNC_START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs the daemon, in the background unless `-f`. The long options are for tests.
 pub fn run(mut args: Args) -> Result<u8> {
-    if !args.flag("-f") {
-        return daemon::background(&args, "-f");
+    if !args.take_flag("-f") {
+        return daemon::start_in_background(&args, "-f");
     }
 
-    let conf = args.take_path("--conf", CONF);
-    let key = args.take_path("--key", KEY);
-    let socket = args.take_path("--socket", SOCKET);
-    let name = args.value("--name").unwrap_or_else(crate::node_name);
+    let conf = args.take_path("--conf", LOCAL_CONF_PATH);
+    let key = args.take_path("--key", AUTHKEY_PATH);
+    let socket = args.take_path("--socket", SOCKET_PATH);
+    let name = args.take_value("--name").unwrap_or_else(crate::node_name);
     let listen = args
-        .value("--listen")
-        .map_or(Ok(SocketAddr::from(([0, 0, 0, 0], PORT))), |text| {
+        .take_value("--listen")
+        .map_or(Ok(SocketAddr::from(([0, 0, 0, 0], CMAN_PORT))), |text| {
             text.parse()
         });
     let listen = listen.context("--listen")?;
-    let (engine, poll_ms): (Box<dyn Engine>, _) = match args.value("--fake") {
+    let (engine, poll_ms): (Box<dyn MembershipEngine>, _) = match args.take_value("--fake") {
         Some(file) => (Box::new(FakeEngine(file.into())), 20),
         None => (Box::new(Corosync::default()), 500),
     };
-    args.end()?;
+    args.require_empty()?;
 
     let result = serve(
         conf,
@@ -71,13 +71,13 @@ fn serve(
     socket: &Path,
     name: &str,
     listen: SocketAddr,
-    mut engine: Box<dyn Engine>,
+    mut engine: Box<dyn MembershipEngine>,
     poll_interval: Duration,
 ) -> Result<()> {
     let text = std::fs::read_to_string(&conf_path)
         .with_context(|| format!("reading {}", conf_path.display()))?;
     let conf = ClusterConf::parse(&text)?;
-    if let Some(refusal) = conf.refusal() {
+    if let Some(refusal) = conf.reason_to_refuse() {
         anyhow::bail!("{refusal}");
     }
     let node = conf
@@ -93,7 +93,7 @@ fn serve(
         UnixListener::bind(socket).with_context(|| format!("listening at {}", socket.display()))?;
 
     engine.configure(&conf, false)?;
-    let deadline = Instant::now() + START;
+    let deadline = Instant::now() + COROSYNC_START_TIMEOUT;
     let members = loop {
         if let Some(members) = engine
             .members()
@@ -103,14 +103,19 @@ fn serve(
         }
         anyhow::ensure!(
             Instant::now() < deadline,
-            "corosync did not answer within {START:?}"
+            "corosync did not answer within {COROSYNC_START_TIMEOUT:?}"
         );
         std::thread::sleep(poll_interval);
     };
 
-    let cman = Arc::new(Cman::new(conf, conf_path, node, Secret::new(key, "cman")));
+    let cman = Arc::new(Cman::new(
+        conf,
+        conf_path,
+        node,
+        ChannelKey::new(key, "cman"),
+    ));
     cman.listen(listener);
-    cman.count(&members);
+    cman.update_members(&members);
 
     let for_clients = Arc::clone(&cman);
     std::thread::spawn(move || {
@@ -118,51 +123,51 @@ fn serve(
             let cman = Arc::clone(&for_clients);
             std::thread::spawn(move || {
                 // A client that has disconnected needs no reply.
-                let _ = one(&cman, &stream);
+                let _ = serve_client(&cman, &stream);
             });
         }
     });
 
     daemon::report_ready();
-    let signals = daemon::signals()?;
+    let signals = daemon::catch_stop_signals()?;
     let for_signals = Arc::clone(&cman);
     std::thread::spawn(move || {
         signals.wait();
         for_signals.leave();
     });
 
-    let result = cman.follow(engine.as_mut(), poll_interval);
+    let result = cman.follow_engine(engine.as_mut(), poll_interval);
     engine.stop();
     result
 }
 
-fn one(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
+fn serve_client(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
     let answer = match serde_json::from_str(&line)? {
-        Question::Watch => return watch(cman, stream),
-        Question::Status => Answer::Status(Box::new(cman.status())),
-        Question::Expected(votes) if cman.expected(votes) => Answer::Fine,
-        Question::Expected(_) => Answer::Invalid,
-        Question::Leave(remove) => {
+        CmanRequest::Watch => return stream_views(cman, stream),
+        CmanRequest::Status => CmanReply::Status(Box::new(cman.status())),
+        CmanRequest::SetExpected(votes) if cman.set_expected_votes(votes) => CmanReply::Accepted,
+        CmanRequest::SetExpected(_) => CmanReply::Invalid,
+        CmanRequest::Leave(remove) => {
             if remove {
-                cman.announce();
+                cman.announce_removal();
             }
-            writeln!(stream, "{}", serde_json::to_string(&Answer::Fine)?)?;
+            writeln!(stream, "{}", serde_json::to_string(&CmanReply::Accepted)?)?;
             // The process is about to exit, so the reply was sent first.
             cman.leave();
             return Ok(());
         }
-        Question::Reread => {
-            cman.reread();
-            Answer::Fine
+        CmanRequest::Reread => {
+            cman.reload_conf();
+            CmanReply::Accepted
         }
     };
     writeln!(stream, "{}", serde_json::to_string(&answer)?)
 }
 
 /// Sends the view, and then each change of it, until the client disconnects.
-fn watch(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
+fn stream_views(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
     let mut last_sent = None;
     loop {
         let view = cman.view();
@@ -170,6 +175,6 @@ fn watch(cman: &Cman, mut stream: &UnixStream) -> std::io::Result<()> {
             writeln!(stream, "{}", serde_json::to_string(&view)?)?;
             last_sent = Some(view);
         }
-        cman.wait(Duration::from_secs(1));
+        cman.wait_for_change(Duration::from_secs(1));
     }
 }

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::{Question, ask};
+use super::{CmanRequest, send_request};
 use crate::args::Args;
 use crate::host::Host;
 
-const DEFAULTS: &str = "/etc/default/redhat-cluster-pve";
+const DEFAULTS_FILE: &str = "/etc/default/redhat-cluster-pve";
 
 /// start, stop, restart, status; `stop remove` lets the others lower the quorum.
 pub fn run(mut args: Args) -> u8 {
     let host = Host::new();
-    let command = args.next().unwrap_or_default();
-    let remove = args.flag("remove");
+    let command = args.take_first().unwrap_or_default();
+    let remove = args.take_flag("remove");
     match command.as_str() {
         // Without cluster.conf the real script does nothing and prints nothing.
-        "start" | "stop" | "restart" if !host.path(super::CONF).exists() => 0,
+        "start" | "stop" | "restart" if !host.path(super::LOCAL_CONF_PATH).exists() => 0,
         "start" => start(&host),
         "stop" => stop(&host, remove),
         "restart" => {
@@ -26,7 +26,7 @@ pub fn run(mut args: Args) -> u8 {
             start(&host)
         }
         "status" => {
-            if running(&host) {
+            if is_running(&host) {
                 println!("cluster is running.");
                 0
             } else {
@@ -41,12 +41,12 @@ pub fn run(mut args: Args) -> u8 {
     }
 }
 
-fn running(host: &Host) -> bool {
-    ask(&host.path(super::SOCKET), &Question::Status).is_ok()
+fn is_running(host: &Host) -> bool {
+    send_request(&host.path(super::SOCKET_PATH), &CmanRequest::Status).is_ok()
 }
 
 /// Runs a step and prints its line; returns whether it succeeded.
-fn step(name: &str, work: impl FnOnce() -> Result<()>) -> bool {
+fn run_step(name: &str, work: impl FnOnce() -> Result<()>) -> bool {
     print!("   {name}... ");
     let result = work();
     if let Err(error) = &result {
@@ -60,7 +60,7 @@ fn step(name: &str, work: impl FnOnce() -> Result<()>) -> bool {
 
 /// A number of seconds from the defaults file.
 fn configured_seconds(host: &Host, name: &str) -> Option<u64> {
-    let text = std::fs::read_to_string(host.path(DEFAULTS)).ok()?;
+    let text = std::fs::read_to_string(host.path(DEFAULTS_FILE)).ok()?;
     let value = text
         .lines()
         .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='))?;
@@ -92,22 +92,24 @@ fn start(host: &Host) -> u8 {
     let no_op = || Ok(());
     let check_boot = require_enabled_at_boot;
     let check_network = || require_no_network_manager(host);
-    let succeeded = step("Checking if cluster has been disabled at boot", check_boot)
-        && step("Checking Network Manager", check_network)
-        && step("Global setup", no_op)
-        && step("Loading kernel modules", no_op)
-        && step("Mounting configfs", no_op)
-        && step("Starting cman", || join(host))
-        && step("Waiting for quorum", || wait(host, quorum_timeout))
-        && step("Starting fenced", no_op)
-        && step("Starting dlm_controld", no_op)
-        && step("Tuning DLM kernel config", no_op)
-        && step("Unfencing self", no_op);
+    let succeeded = run_step("Checking if cluster has been disabled at boot", check_boot)
+        && run_step("Checking Network Manager", check_network)
+        && run_step("Global setup", no_op)
+        && run_step("Loading kernel modules", no_op)
+        && run_step("Mounting configfs", no_op)
+        && run_step("Starting cman", || join_cluster(host))
+        && run_step("Waiting for quorum", || {
+            wait_for_quorum(host, quorum_timeout)
+        })
+        && run_step("Starting fenced", no_op)
+        && run_step("Starting dlm_controld", no_op)
+        && run_step("Tuning DLM kernel config", no_op)
+        && run_step("Unfencing self", no_op);
     u8::from(!succeeded)
 }
 
-fn join(host: &Host) -> Result<()> {
-    if running(host) {
+fn join_cluster(host: &Host) -> Result<()> {
+    if is_running(host) {
         return Ok(());
     }
 
@@ -122,7 +124,7 @@ fn join(host: &Host) -> Result<()> {
     Ok(())
 }
 
-fn wait(host: &Host, seconds: u64) -> Result<()> {
+fn wait_for_quorum(host: &Host, seconds: u64) -> Result<()> {
     let mut command: Command = host.command("cman_tool");
     let output = command
         .args(["wait", "-q", "-t", &seconds.to_string()])
@@ -139,13 +141,13 @@ fn wait(host: &Host, seconds: u64) -> Result<()> {
 
 fn stop(host: &Host, remove: bool) -> u8 {
     println!("Stopping cluster: ");
-    let was_running = running(host);
+    let was_running = is_running(host);
     let leave = || {
         if !was_running {
             return Ok(());
         }
-        let socket = host.path(super::SOCKET);
-        ask(&socket, &Question::Leave(remove)).context("asking cman to leave")?;
+        let socket = host.path(super::SOCKET_PATH);
+        send_request(&socket, &CmanRequest::Leave(remove)).context("asking cman to leave")?;
         for _ in 0..300 {
             if !socket.exists() {
                 return Ok(());
@@ -156,9 +158,9 @@ fn stop(host: &Host, remove: bool) -> u8 {
     };
 
     let no_op = || Ok(());
-    let stopped = step("Stopping dlm_controld", no_op)
-        && step("Stopping fenced", no_op)
-        && step("Stopping cman", leave);
+    let stopped = run_step("Stopping dlm_controld", no_op)
+        && run_step("Stopping fenced", no_op)
+        && run_step("Stopping cman", leave);
     if !stopped {
         return 1;
     }
@@ -166,6 +168,7 @@ fn stop(host: &Host, remove: bool) -> u8 {
     if was_running {
         println!("   Waiting for corosync to shutdown:.[  OK  ]");
     }
-    let succeeded = step("Unloading kernel modules", no_op) && step("Unmounting configfs", no_op);
+    let succeeded =
+        run_step("Unloading kernel modules", no_op) && run_step("Unmounting configfs", no_op);
     u8::from(!succeeded)
 }

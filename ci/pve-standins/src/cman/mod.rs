@@ -15,19 +15,20 @@ pub use init::run as init;
 use serde::{Deserialize, Serialize};
 
 /// The socket on which cman answers local clients.
-pub const SOCKET: &str = "/var/run/cman_standin.sock";
+pub const SOCKET_PATH: &str = "/var/run/cman_standin.sock";
 /// cman's copy of cluster.conf, which pmxcfs writes.
-pub const CONF: &str = "/etc/cluster/cluster.conf";
+pub const LOCAL_CONF_PATH: &str = "/etc/cluster/cluster.conf";
 
 /// A request from a local client.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Question {
+pub enum CmanRequest {
     Status,
     /// A line for each change, for pmxcfs.
     Watch,
     /// `cman_tool expected -e`.
-    Expected(u32),
+    #[serde(rename = "expected")]
+    SetExpected(u32),
     /// `cman_tool leave`, and whether the other members should lower the quorum.
     Leave(bool),
     /// `cman_tool version -r`: reload cluster.conf now.
@@ -36,22 +37,25 @@ pub enum Question {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Answer {
-    Fine,
+pub enum CmanReply {
+    #[serde(rename = "fine")]
+    Accepted,
     /// EINVAL.
     Invalid,
-    Status(Box<Status>),
+    Status(Box<CmanStatus>),
 }
 
 /// What `cman_tool status` and `nodes` show.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
+pub struct CmanStatus {
     pub config_version: u32,
     pub cluster: String,
     pub cluster_id: u16,
     pub generation: u64,
-    pub expected: u32,
-    pub total: u32,
+    #[serde(rename = "expected")]
+    pub expected_votes: u32,
+    #[serde(rename = "total")]
+    pub total_votes: u32,
     pub votes: u32,
     pub quorum: u32,
     pub quorate: bool,
@@ -69,14 +73,16 @@ pub struct Status {
 pub struct NodeStatus {
     pub id: u32,
     pub name: String,
-    pub member: bool,
+    #[serde(rename = "member")]
+    pub is_member: bool,
     pub incarnation: u64,
     /// Seconds since 1970; 0 if it never joined.
-    pub joined: u64,
+    #[serde(rename = "joined")]
+    pub joined_at: u64,
 }
 
 /// Sends a request to this node's cman and reads the reply.
-pub fn ask(socket: &Path, request: &Question) -> io::Result<Answer> {
+pub fn send_request(socket: &Path, request: &CmanRequest) -> io::Result<CmanReply> {
     let mut stream = UnixStream::connect(socket)?;
     writeln!(stream, "{}", serde_json::to_string(request)?)?;
     let mut line = String::new();

@@ -11,68 +11,69 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::corosync::{Engine, Reach};
-use super::{NodeStatus, Status};
+use super::corosync::{MembershipEngine, PeerAddresses};
+use super::{CmanStatus, NodeStatus};
 use crate::clock;
-use crate::clusterconf::{ClusterConf, Node};
-use crate::group::view::View;
-use crate::quorum::{Ballot, Quorum};
-use crate::wire::{self, PATIENCE, Secret};
+use crate::clusterconf::{ClusterConf, ClusterNode};
+use crate::group::view::MembershipView;
+use crate::quorum::{MemberVotes, Quorum};
+use crate::wire::{self, ChannelKey, PEER_TIMEOUT};
 
 /// How long this node's cluster.conf may be older than another member's before the daemon gives up.
-const OLD_CONF: Duration = Duration::from_secs(20);
+const OUTDATED_CONF_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Serialize, Deserialize)]
-enum Word {
+enum PeerMessage {
     Hello,
-    Expected(u32),
+    #[serde(rename = "Expected")]
+    SetExpected(u32),
     Removed(u32),
 }
 
 #[derive(Serialize, Deserialize)]
-struct Hello {
+struct HelloReply {
     votes: u32,
     expected: u32,
     version: u32,
 }
 
-struct State {
+struct CmanState {
     conf: ClusterConf,
     quorum: Quorum,
-    reach: BTreeMap<u32, Reach>,
+    addresses: BTreeMap<u32, PeerAddresses>,
     /// By node id: the generation in which the node joined, and the time.
     joined: BTreeMap<u32, (u64, u64)>,
     /// Nodes that left with `remove`, until corosync no longer sees them.
     removed: BTreeSet<u32>,
     generation: u64,
     /// The highest `config_version` that any member has reported.
-    newest: u32,
+    newest_version: u32,
     leaving: bool,
 }
 
 /// This node's cman.
 pub struct Cman {
-    path: PathBuf,
-    node: Node,
-    secret: Secret,
-    state: Mutex<State>,
+    conf_path: PathBuf,
+    node: ClusterNode,
+    secret: ChannelKey,
+    state: Mutex<CmanState>,
     changed: Condvar,
 }
 
 impl Cman {
-    pub fn new(conf: ClusterConf, path: PathBuf, node: Node, secret: Secret) -> Self {
-        let state = State {
-            quorum: Quorum::start(node.id, node.votes, conf.settings()),
-            newest: conf.version,
+    pub fn new(conf: ClusterConf, path: PathBuf, node: ClusterNode, secret: ChannelKey) -> Self {
+        let state = CmanState {
+            quorum: Quorum::start(node.id, node.votes, conf.quorum_settings()),
+            newest_version: conf.version,
             conf,
-            reach: BTreeMap::new(),
+            addresses: BTreeMap::new(),
             joined: BTreeMap::from([(node.id, (1, clock::unix_now()))]),
             removed: BTreeSet::new(),
             generation: 1,
             leaving: false,
         };
         Self {
-            path,
+            conf_path: path,
             node,
             secret,
             state: Mutex::new(state),
@@ -80,30 +81,32 @@ impl Cman {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, CmanState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn listen(self: &Arc<Self>, listener: TcpListener) {
         let cman = Arc::clone(self);
-        wire::serve(listener, self.secret.clone(), move |_, message: Word| {
-            cman.hear(&message)
-        });
+        wire::serve(
+            listener,
+            self.secret.clone(),
+            move |_, message: PeerMessage| cman.handle_message(&message),
+        );
     }
 
-    fn hear(&self, message: &Word) -> Hello {
+    fn handle_message(&self, message: &PeerMessage) -> HelloReply {
         let mut state = self.lock();
         match message {
-            Word::Hello => {}
-            Word::Expected(votes) => _ = state.quorum.set_expected(*votes),
-            Word::Removed(id) => {
+            PeerMessage::Hello => {}
+            PeerMessage::SetExpected(votes) => _ = state.quorum.set_expected(*votes),
+            PeerMessage::Removed(id) => {
                 state.removed.insert(*id);
                 state.quorum.leave_removed(*id);
             }
         }
 
-        let Ballot { votes, expected } = state.quorum.own();
-        let hello = Hello {
+        let MemberVotes { votes, expected } = state.quorum.own_votes();
+        let hello = HelloReply {
             votes,
             expected,
             version: state.conf.version,
@@ -113,12 +116,12 @@ impl Cman {
         hello
     }
 
-    fn tell(&self, message: &Word) {
+    fn broadcast(&self, message: &PeerMessage) {
         let (addresses, members) = {
             let state = self.lock();
             (
-                state.reach.clone(),
-                state.quorum.members().collect::<Vec<_>>(),
+                state.addresses.clone(),
+                state.quorum.member_ids().collect::<Vec<_>>(),
             )
         };
 
@@ -127,23 +130,23 @@ impl Cman {
                 continue;
             }
             // A member that can't be reached is about to leave the membership.
-            let _ = wire::call::<Hello>(peer.cman, &self.secret, message, PATIENCE);
+            let _ = wire::call::<HelloReply>(peer.cman, &self.secret, message, PEER_TIMEOUT);
         }
     }
 
     /// Sets the expected votes on all members. Returns false where cman answers EINVAL.
-    pub fn expected(&self, votes: u32) -> bool {
+    pub fn set_expected_votes(&self, votes: u32) -> bool {
         let accepted = self.lock().quorum.set_expected(votes);
         if accepted {
-            self.tell(&Word::Expected(votes));
+            self.broadcast(&PeerMessage::SetExpected(votes));
             self.changed.notify_all();
         }
         accepted
     }
 
     /// Tells the other members to lower the quorum, because this node leaves with `remove`.
-    pub fn announce(&self) {
-        self.tell(&Word::Removed(self.node.id));
+    pub fn announce_removal(&self) {
+        self.broadcast(&PeerMessage::Removed(self.node.id));
     }
 
     /// Makes the daemon exit.
@@ -154,18 +157,18 @@ impl Cman {
 
     /// Reloads cluster.conf if it is newer. The real cman does so only on `cman_tool version -r`;
     /// the stand-in also polls the file.
-    pub fn reread(&self) {
-        let text = std::fs::read_to_string(&self.path).unwrap_or_default();
+    pub fn reload_conf(&self) {
+        let text = std::fs::read_to_string(&self.conf_path).unwrap_or_default();
         let Ok(conf) = ClusterConf::parse(&text) else {
             return;
         };
 
         let mut state = self.lock();
-        if conf.version <= state.conf.version || conf.refusal().is_some() {
+        if conf.version <= state.conf.version || conf.reason_to_refuse().is_some() {
             return;
         }
 
-        state.quorum.reload(conf.settings(), &conf.votes());
+        state.quorum.reload(conf.quorum_settings(), &conf.votes());
         state.conf = conf;
         state.generation += 1;
         drop(state);
@@ -173,19 +176,23 @@ impl Cman {
     }
 
     /// Polls corosync until it exits or this node leaves.
-    pub fn follow(&self, engine: &mut dyn Engine, poll_interval: Duration) -> Result<()> {
+    pub fn follow_engine(
+        &self,
+        engine: &mut dyn MembershipEngine,
+        poll_interval: Duration,
+    ) -> Result<()> {
         let mut outdated_since = None;
         let mut configured_version = self.lock().conf.version;
         while !self.lock().leaving {
             let Some(members) = engine.members() else {
                 anyhow::bail!("corosync has ended")
             };
-            self.count(&members);
-            self.reread();
+            self.update_members(&members);
+            self.reload_conf();
 
             let (conf, newest) = {
                 let state = self.lock();
-                (state.conf.clone(), state.newest)
+                (state.conf.clone(), state.newest_version)
             };
             if conf.version != configured_version {
                 engine.configure(&conf, true)?;
@@ -196,49 +203,52 @@ impl Cman {
                 outdated_since = None;
             } else {
                 let since = *outdated_since.get_or_insert_with(Instant::now);
-                if since.elapsed() > OLD_CONF {
+                if since.elapsed() > OUTDATED_CONF_TIMEOUT {
                     anyhow::bail!("Failed to get an up-to-date config file, will not start");
                 }
             }
 
-            self.wait(poll_interval);
+            self.wait_for_change(poll_interval);
         }
         Ok(())
     }
 
     /// Drops the members that corosync no longer sees, and asks new ones for their votes.
-    pub fn count(&self, members: &BTreeMap<u32, Reach>) {
+    pub fn update_members(&self, members: &BTreeMap<u32, PeerAddresses>) {
         let known: BTreeSet<u32> = {
             let mut state = self.lock();
-            state.reach.clone_from(members);
+            state.addresses.clone_from(members);
             state.removed.retain(|id| members.contains_key(id));
-            let known: BTreeSet<u32> = state.quorum.members().collect();
+            let known: BTreeSet<u32> = state.quorum.member_ids().collect();
             for gone in known
                 .iter()
                 .filter(|id| !members.contains_key(id) && **id != self.node.id)
             {
-                state.quorum.die(*gone);
+                state.quorum.lose_member(*gone);
                 state.generation += 1;
             }
             known.union(&state.removed).copied().collect()
         };
 
         for (id, addresses) in members.iter().filter(|(id, _)| !known.contains(id)) {
-            let Ok(hello) =
-                wire::call::<Hello>(addresses.cman, &self.secret, &Word::Hello, PATIENCE)
-            else {
+            let Ok(hello) = wire::call::<HelloReply>(
+                addresses.cman,
+                &self.secret,
+                &PeerMessage::Hello,
+                PEER_TIMEOUT,
+            ) else {
                 continue;
             };
 
             let mut state = self.lock();
             state.quorum.join(
                 *id,
-                Ballot {
+                MemberVotes {
                     votes: hello.votes,
                     expected: hello.expected,
                 },
             );
-            state.newest = state.newest.max(hello.version);
+            state.newest_version = state.newest_version.max(hello.version);
             state.generation += 1;
             let generation = state.generation;
             state.joined.insert(*id, (generation, clock::unix_now()));
@@ -247,39 +257,39 @@ impl Cman {
     }
 
     /// Waits for a change, for at most `limit`.
-    pub fn wait(&self, limit: Duration) {
+    pub fn wait_for_change(&self, limit: Duration) {
         let state = self.lock();
         drop(self.changed.wait_timeout(state, limit));
     }
 
     /// What pmxcfs sees.
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> MembershipView {
         let state = self.lock();
         if state.leaving {
-            return View::default();
+            return MembershipView::default();
         }
-        let members = state.quorum.members();
-        View {
+        let members = state.quorum.member_ids();
+        MembershipView {
             me: self.node.id,
-            quorate: state.quorum.quorate(),
+            quorate: state.quorum.is_quorate(),
             members: members
-                .filter_map(|id| Some((id, state.reach.get(&id)?.pmxcfs)))
+                .filter_map(|id| Some((id, state.addresses.get(&id)?.pmxcfs)))
                 .collect(),
         }
     }
 
     /// What `cman_tool` shows.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> CmanStatus {
         let state = self.lock();
-        let members: BTreeSet<u32> = state.quorum.members().collect();
-        let node = |node: &Node| {
+        let members: BTreeSet<u32> = state.quorum.member_ids().collect();
+        let node = |node: &ClusterNode| {
             let (incarnation, joined) = state.joined.get(&node.id).copied().unwrap_or_default();
             NodeStatus {
                 id: node.id,
                 name: node.name.clone(),
-                member: members.contains(&node.id),
+                is_member: members.contains(&node.id),
                 incarnation,
-                joined,
+                joined_at: joined,
             }
         };
 
@@ -290,7 +300,7 @@ impl Cman {
             .filter(|id| state.conf.nodes.iter().all(|node| node.id != **id))
         {
             let name = format!("Node{id}");
-            nodes.push(node(&Node {
+            nodes.push(node(&ClusterNode {
                 name,
                 votes: 1,
                 id: *id,
@@ -299,22 +309,22 @@ impl Cman {
         }
         nodes.sort_by_key(|node| node.id);
 
-        Status {
+        CmanStatus {
             config_version: state.conf.version,
             cluster: state.conf.name.clone(),
             cluster_id: state.conf.cluster_id(),
             generation: state.generation,
-            expected: state.quorum.expected(),
-            total: state.quorum.present(),
-            votes: state.quorum.own().votes,
+            expected_votes: state.quorum.expected_votes(),
+            total_votes: state.quorum.present_votes(),
+            votes: state.quorum.own_votes().votes,
             quorum: state.quorum.quorum(),
-            quorate: state.quorum.quorate(),
+            quorate: state.quorum.is_quorate(),
             two_node: state.quorum.two_node(),
-            config_error: state.newest > state.conf.version,
+            config_error: state.newest_version > state.conf.version,
             name: self.node.name.clone(),
             id: self.node.id,
             address: state
-                .reach
+                .addresses
                 .get(&self.node.id)
                 .map_or_else(String::new, |addresses| addresses.cman.ip().to_string()),
             nodes,

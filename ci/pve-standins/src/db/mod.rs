@@ -5,26 +5,26 @@ pub mod store;
 mod tree;
 pub mod vm;
 
-pub use ops::{Op, Stamp};
-pub use tree::{Entry, Mark, Tree};
+pub use ops::{Operation, WriteStamp};
+pub use tree::{FileTree, Revision, TreeEntry};
 
 /// The inode of the root.
-pub const ROOT: u64 = 0;
+pub const ROOT_INODE: u64 = 0;
 /// The size limit of one file (docs/facts.md 15).
-pub const MAX_FILE: usize = 128 * 1024;
+pub const MAX_FILE_SIZE: usize = 128 * 1024;
 /// The size limit of all files together.
-pub const MAX_BYTES: usize = 30 * 1024 * 1024;
+pub const MAX_TOTAL_SIZE: usize = 30 * 1024 * 1024;
 pub const MAX_INODES: usize = 10_000;
 /// The directory of the cluster-wide locks.
-pub const LOCKS: &str = "priv/lock";
+pub const LOCK_DIRECTORY: &str = "priv/lock";
 
 /// Splits `path` into its directory and its name. The root directory is the empty string.
-pub fn split(path: &str) -> (&str, &str) {
+pub fn split_path(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
 /// Whether only root may read `path`, as it is below `priv` of the cluster or of a node.
-pub fn private(path: &str) -> bool {
+pub fn is_private(path: &str) -> bool {
     let mut parts = path.split('/');
     match parts.next() {
         Some("priv") => true,

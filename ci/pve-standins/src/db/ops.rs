@@ -5,13 +5,15 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::tree::{Content, Entry, Tree};
-use super::{LOCKS, MAX_BYTES, MAX_FILE, MAX_INODES, ROOT, split, vm};
+use super::tree::{EntryContent, FileTree, TreeEntry};
+use super::{
+    LOCK_DIRECTORY, MAX_FILE_SIZE, MAX_INODES, MAX_TOTAL_SIZE, ROOT_INODE, split_path, vm,
+};
 
 /// A change, as it is sent to the other members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Op {
+pub enum Operation {
     /// A new empty file.
     Create(String),
     /// A new directory.
@@ -34,49 +36,52 @@ pub enum Op {
 
 /// Who makes a change, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct WriteStamp {
     /// The node id.
     pub writer: u32,
     /// Seconds since 1970.
     pub time: u64,
 }
 
-impl Tree {
+impl FileTree {
     /// Applies the change. After an error the tree is unchanged.
-    pub fn apply(&mut self, op: &Op, stamp: Stamp) -> Result<(), Errno> {
+    pub fn apply(&mut self, op: &Operation, stamp: WriteStamp) -> Result<(), Errno> {
         match op {
-            Op::Create(path) => self.create(path, Content::File(Arc::default()), stamp)?,
-            Op::Mkdir(path) => self.create(path, Content::Folder, stamp)?,
-            Op::Write(path, offset, data) => {
+            Operation::Create(path) => {
+                self.create(path, EntryContent::File(Arc::default()), stamp)?
+            }
+            Operation::Mkdir(path) => self.create(path, EntryContent::Directory, stamp)?,
+            Operation::Write(path, offset, data) => {
                 let offset = usize::try_from(*offset).map_err(|_| Errno::EFBIG)?;
                 let end = offset.checked_add(data.len()).ok_or(Errno::EFBIG)?;
-                self.change(path, stamp, |bytes| {
+                self.edit_file(path, stamp, |bytes| {
                     let length = bytes.len().max(end);
                     (length, move |bytes: &mut Vec<u8>| {
                         bytes[offset..end].copy_from_slice(data);
                     })
                 })?;
             }
-            Op::Truncate(path, size) => {
+            Operation::Truncate(path, size) => {
                 let size = usize::try_from(*size).map_err(|_| Errno::EFBIG)?;
-                self.change(path, stamp, |_| (size, |_: &mut Vec<u8>| ()))?;
+                self.edit_file(path, stamp, |_| (size, |_: &mut Vec<u8>| ()))?;
             }
-            Op::Touch(path, time) => self.touch(path, *time, stamp)?,
-            Op::Unlink(path) => self.unlink(path)?,
-            Op::Rmdir(path) => self.rmdir(path)?,
-            Op::Rename(from, to) => self.rename(from, to, stamp)?,
-            Op::Unlock(path) => self.unlock(path)?,
+            Operation::Touch(path, time) => self.touch(path, *time, stamp)?,
+            Operation::Unlink(path) => self.unlink(path)?,
+            Operation::Rmdir(path) => self.rmdir(path)?,
+            Operation::Rename(from, to) => self.rename(from, to, stamp)?,
+            Operation::Unlock(path) => self.unlock(path)?,
         }
 
         self.writer = stamp.writer;
         self.mtime = stamp.time;
-        self.advance(&serde_json::to_vec(&(op, stamp)).unwrap_or_default());
+        self.record_change(&serde_json::to_vec(&(op, stamp)).unwrap_or_default());
         Ok(())
     }
 
-    fn parent(&self, path: &str) -> Result<u64, Errno> {
-        let directory = self.folder_of(path).ok_or(Errno::ENOENT)?;
-        let is_directory = directory == ROOT || self.entry(directory).is_some_and(Entry::is_folder);
+    fn parent_directory(&self, path: &str) -> Result<u64, Errno> {
+        let directory = self.parent_inode(path).ok_or(Errno::ENOENT)?;
+        let is_directory =
+            directory == ROOT_INODE || self.entry(directory).is_some_and(TreeEntry::is_directory);
         if is_directory {
             Ok(directory)
         } else {
@@ -84,9 +89,14 @@ impl Tree {
         }
     }
 
-    fn create(&mut self, path: &str, content: Content, stamp: Stamp) -> Result<(), Errno> {
-        let parent = self.parent(path)?;
-        let name = split(path).1;
+    fn create(
+        &mut self,
+        path: &str,
+        content: EntryContent,
+        stamp: WriteStamp,
+    ) -> Result<(), Errno> {
+        let parent = self.parent_directory(path)?;
+        let name = split_path(path).1;
         if matches!(name, "" | "." | "..") {
             return Err(Errno::EACCES);
         }
@@ -97,10 +107,10 @@ impl Tree {
             return Err(Errno::EEXIST);
         }
 
-        let guest = if content == Content::Folder {
+        let guest = if content == EntryContent::Directory {
             None
         } else {
-            vm::of_path(path)
+            vm::guest_of_path(path)
         };
         if guest.is_some_and(|(id, node, kind)| self.vms.taken_by_another(id, node, kind)) {
             return Err(Errno::EEXIST);
@@ -110,7 +120,7 @@ impl Tree {
         }
 
         let inode = self.version + 1;
-        let entry = Entry {
+        let entry = TreeEntry {
             parent,
             name: name.to_owned(),
             version: inode,
@@ -121,33 +131,33 @@ impl Tree {
         self.names.insert((parent, entry.name.clone()), inode);
         self.entries.insert(inode, entry);
         if let Some((id, node, kind)) = guest {
-            self.vms.note(id, node, kind);
+            self.vms.register(id, node, kind);
         }
         Ok(())
     }
 
     /// Edits a file. `plan` gets the old content, and returns the new length and a function that
     /// edits the resized content.
-    fn change<F: FnOnce(&mut Vec<u8>)>(
+    fn edit_file<F: FnOnce(&mut Vec<u8>)>(
         &mut self,
         path: &str,
-        stamp: Stamp,
+        stamp: WriteStamp,
         plan: impl FnOnce(&[u8]) -> (usize, F),
     ) -> Result<(), Errno> {
         let inode = self.find(path).ok_or(Errno::ENOENT)?;
-        let total = self.bytes;
+        let total = self.total_size;
         let version = self.version + 1;
         let entry = self.entries.get_mut(&inode).ok_or(Errno::EISDIR)?;
-        let Content::File(bytes) = &mut entry.content else {
+        let EntryContent::File(bytes) = &mut entry.content else {
             return Err(Errno::EISDIR);
         };
 
         let (length, edit) = plan(bytes);
-        if length > MAX_FILE {
+        if length > MAX_FILE_SIZE {
             return Err(Errno::EFBIG);
         }
         let total = total - bytes.len() + length;
-        if total > MAX_BYTES {
+        if total > MAX_TOTAL_SIZE {
             return Err(Errno::ENOSPC);
         }
 
@@ -157,15 +167,15 @@ impl Tree {
         entry.version = version;
         entry.writer = stamp.writer;
         entry.mtime = stamp.time;
-        self.bytes = total;
+        self.total_size = total;
 
-        if let Some((id, node, kind)) = vm::of_path(path) {
-            self.vms.note(id, node, kind);
+        if let Some((id, node, kind)) = vm::guest_of_path(path) {
+            self.vms.register(id, node, kind);
         }
         Ok(())
     }
 
-    fn touch(&mut self, path: &str, time: u64, stamp: Stamp) -> Result<(), Errno> {
+    fn touch(&mut self, path: &str, time: u64, stamp: WriteStamp) -> Result<(), Errno> {
         let inode = self.find(path).ok_or(Errno::ENOENT)?;
         let version = self.version + 1;
         // The root's time is that of the last write.
@@ -179,12 +189,12 @@ impl Tree {
 
     fn unlink(&mut self, path: &str) -> Result<(), Errno> {
         let inode = self.find(path).ok_or(Errno::ENOENT)?;
-        if self.entry(inode).is_none_or(Entry::is_folder) {
+        if self.entry(inode).is_none_or(TreeEntry::is_directory) {
             return Err(Errno::EISDIR);
         }
         self.remove(inode);
-        if let Some((id, ..)) = vm::of_path(path) {
-            self.vms.drop(id);
+        if let Some((id, ..)) = vm::guest_of_path(path) {
+            self.vms.unregister(id);
         }
         Ok(())
     }
@@ -192,7 +202,7 @@ impl Tree {
     fn rmdir(&mut self, path: &str) -> Result<(), Errno> {
         let inode = self.find(path).ok_or(Errno::ENOENT)?;
         let entry = self.entry(inode).ok_or(Errno::EBUSY)?;
-        if !entry.is_folder() {
+        if !entry.is_directory() {
             return Err(Errno::ENOTDIR);
         }
         if self.list(inode).next().is_some() {
@@ -205,7 +215,7 @@ impl Tree {
 
     /// Removes a directory, which must be that of a lock.
     fn unlock(&mut self, path: &str) -> Result<(), Errno> {
-        if split(path).0 == LOCKS {
+        if split_path(path).0 == LOCK_DIRECTORY {
             self.rmdir(path)
         } else {
             Err(Errno::EACCES)
@@ -214,38 +224,42 @@ impl Tree {
 
     fn remove(&mut self, inode: u64) {
         if let Some(entry) = self.entries.remove(&inode) {
-            self.bytes -= entry.size();
+            self.total_size -= entry.size();
             self.names.remove(&(entry.parent, entry.name));
         }
     }
 
-    fn rename(&mut self, from: &str, to: &str, stamp: Stamp) -> Result<(), Errno> {
+    fn rename(&mut self, from: &str, to: &str, stamp: WriteStamp) -> Result<(), Errno> {
         let inode = self.find(from).ok_or(Errno::ENOENT)?;
         let entry = self.entry(inode).ok_or(Errno::EBUSY)?.clone();
-        if entry.is_folder() && self.list(inode).next().is_some() {
+        if entry.is_directory() && self.list(inode).next().is_some() {
             return Err(Errno::ENOTEMPTY);
         }
-        let parent = self.parent(to)?;
-        let name = split(to).1;
+        let parent = self.parent_directory(to)?;
+        let name = split_path(to).1;
         if parent == inode {
             return Err(Errno::EINVAL);
         }
 
         let target = self.child(parent, name);
         match target.and_then(|target| self.entry(target)) {
-            Some(found) if found.is_folder() && !entry.is_folder() => return Err(Errno::EISDIR),
-            Some(found) if !found.is_folder() && entry.is_folder() => return Err(Errno::ENOTDIR),
+            Some(found) if found.is_directory() && !entry.is_directory() => {
+                return Err(Errno::EISDIR);
+            }
+            Some(found) if !found.is_directory() && entry.is_directory() => {
+                return Err(Errno::ENOTDIR);
+            }
             Some(_) if target.is_some_and(|target| self.list(target).next().is_some()) => {
                 return Err(Errno::ENOTEMPTY);
             }
             _ => {}
         }
 
-        let old_vmid = vm::of_path(from).map(|(id, ..)| id);
-        let new_guest = if entry.is_folder() {
+        let old_vmid = vm::guest_of_path(from).map(|(id, ..)| id);
+        let new_guest = if entry.is_directory() {
             None
         } else {
-            vm::of_path(to)
+            vm::guest_of_path(to)
         };
         if let Some((id, node, kind)) = new_guest
             && old_vmid != Some(id)
@@ -259,13 +273,13 @@ impl Tree {
         }
 
         // As in the real pmxcfs, only the old name counts here, whatever its directory was.
-        if !entry.is_folder()
-            && let Some(id) = vm::number(split(from).1)
+        if !entry.is_directory()
+            && let Some(id) = vm::vmid_of_file_name(split_path(from).1)
         {
-            self.vms.drop(id);
+            self.vms.unregister(id);
         }
         if let Some((id, node, kind)) = new_guest {
-            self.vms.note(id, node, kind);
+            self.vms.register(id, node, kind);
         }
 
         self.names.remove(&(entry.parent, entry.name));

@@ -5,29 +5,35 @@ use nix::errno::Errno;
 use super::*;
 
 /// A name, earlier changes, the change, its result, and the node that owns the VMID afterwards.
-type Case<'a> = (&'a str, &'a [Op], Op, Result<(), Errno>, Option<&'a str>);
+type VmidCase<'a> = (
+    &'a str,
+    &'a [Operation],
+    Operation,
+    Result<(), Errno>,
+    Option<&'a str>,
+);
 
-const STAMP: Stamp = Stamp {
+const STAMP: WriteStamp = WriteStamp {
     writer: 1,
     time: 1000,
 };
 
-fn mkdir(path: &str) -> Op {
-    Op::Mkdir(path.to_owned())
+fn mkdir(path: &str) -> Operation {
+    Operation::Mkdir(path.to_owned())
 }
 
-fn create(path: &str) -> Op {
-    Op::Create(path.to_owned())
+fn create(path: &str) -> Operation {
+    Operation::Create(path.to_owned())
 }
 
-fn rename(from: &str, to: &str) -> Op {
-    Op::Rename(from.to_owned(), to.to_owned())
+fn rename(from: &str, to: &str) -> Operation {
+    Operation::Rename(from.to_owned(), to.to_owned())
 }
 
 /// `100.conf` belongs to the node `dead`.
-fn tree() -> Tree {
-    let mut tree = Tree::default();
-    let mut ops: Vec<Op> = ["priv", "priv/lock", "nodes"].map(mkdir).into();
+fn tree_with_guest() -> FileTree {
+    let mut tree = FileTree::default();
+    let mut ops: Vec<Operation> = ["priv", "priv/lock", "nodes"].map(mkdir).into();
     for node in ["dead", "pve1"] {
         ops.push(mkdir(&format!("nodes/{node}")));
         ops.extend(
@@ -41,16 +47,16 @@ fn tree() -> Tree {
     tree
 }
 
-fn owner(tree: &Tree) -> Option<&str> {
+fn owner(tree: &FileTree) -> Option<&str> {
     tree.vms.ids.get(&100).map(|vm| vm.node.as_str())
 }
 
 #[test]
-fn the_table_of_guests_numbers() {
+fn a_vmid_has_one_owner() {
     let dead = "nodes/dead/qemu-server/100.conf";
     let mine = "nodes/pve1/qemu-server/100.conf";
     let temporary = "nodes/pve1/qemu-server/100.conf.tmp.77";
-    let cases: [Case; 8] = [
+    let cases: [VmidCase; 8] = [
         (
             "create elsewhere",
             &[],
@@ -87,7 +93,13 @@ fn the_table_of_guests_numbers() {
             Err(Errno::ENOTEMPTY),
             Some("dead"),
         ),
-        ("delete", &[], Op::Unlink(dead.to_owned()), Ok(()), None),
+        (
+            "delete",
+            &[],
+            Operation::Unlink(dead.to_owned()),
+            Ok(()),
+            None,
+        ),
         (
             "the oddity: outside, a number is dropped",
             &[create("100.conf")],
@@ -97,16 +109,16 @@ fn the_table_of_guests_numbers() {
         ),
     ];
     for (what, before, op, wanted, owned) in cases {
-        let mut tree = tree();
+        let mut tree = tree_with_guest();
         for op in before {
             tree.apply(op, STAMP).unwrap();
         }
 
-        let old = tree.mark();
+        let old = tree.revision();
         assert_eq!(tree.apply(&op, STAMP), wanted, "{what}");
         assert_eq!(owner(&tree), owned, "{what}");
         assert_eq!(
-            tree.mark() == old,
+            tree.revision() == old,
             wanted.is_err(),
             "{what}: a failure changes nothing"
         );
@@ -118,13 +130,16 @@ fn the_table_of_guests_numbers() {
 
 #[test]
 fn an_own_file_is_replaced_by_rename() {
-    let mut tree = tree();
+    let mut tree = tree_with_guest();
     let temporary = "nodes/dead/qemu-server/100.conf.tmp.1";
     let file = "nodes/dead/qemu-server/100.conf";
 
     tree.apply(&create(temporary), STAMP).unwrap();
-    tree.apply(&Op::Write(temporary.to_owned(), 0, b"new".to_vec()), STAMP)
-        .unwrap();
+    tree.apply(
+        &Operation::Write(temporary.to_owned(), 0, b"new".to_vec()),
+        STAMP,
+    )
+    .unwrap();
     tree.apply(&rename(temporary, file), STAMP).unwrap();
     assert_eq!(
         (tree.read(file), owner(&tree)),
@@ -134,31 +149,37 @@ fn an_own_file_is_replaced_by_rename() {
 }
 
 #[test]
-fn limits() {
-    let mut tree = tree();
+fn size_and_inode_limits_are_enforced() {
+    let mut tree = tree_with_guest();
     tree.apply(&create("big"), STAMP).unwrap();
-    let write = |at: u64, length: usize| Op::Write("big".to_owned(), at, vec![1; length]);
-    tree.apply(&write(0, MAX_FILE), STAMP).unwrap();
+    let write = |at: u64, length: usize| Operation::Write("big".to_owned(), at, vec![1; length]);
+    tree.apply(&write(0, MAX_FILE_SIZE), STAMP).unwrap();
     assert_eq!(
-        tree.apply(&write(MAX_FILE as u64, 1), STAMP),
+        tree.apply(&write(MAX_FILE_SIZE as u64, 1), STAMP),
         Err(Errno::EFBIG)
     );
     assert_eq!(tree.apply(&write(u64::MAX, 1), STAMP), Err(Errno::EFBIG));
     assert_eq!(
-        tree.apply(&Op::Truncate("big".to_owned(), MAX_FILE as u64 + 1), STAMP),
+        tree.apply(
+            &Operation::Truncate("big".to_owned(), MAX_FILE_SIZE as u64 + 1),
+            STAMP
+        ),
         Err(Errno::EFBIG)
     );
 
     for number in 1.. {
         let name = format!("big{number}");
         tree.apply(&create(&name), STAMP).unwrap();
-        if let Err(error) = tree.apply(&Op::Write(name, 0, vec![1; MAX_FILE]), STAMP) {
-            assert_eq!((error, number), (Errno::ENOSPC, MAX_BYTES / MAX_FILE));
+        if let Err(error) = tree.apply(&Operation::Write(name, 0, vec![1; MAX_FILE_SIZE]), STAMP) {
+            assert_eq!(
+                (error, number),
+                (Errno::ENOSPC, MAX_TOTAL_SIZE / MAX_FILE_SIZE)
+            );
             break;
         }
     }
 
-    let mut tree = Tree::default();
+    let mut tree = FileTree::default();
     let failed = (1..).find_map(|number| {
         tree.apply(&create(&number.to_string()), STAMP)
             .err()
@@ -168,22 +189,25 @@ fn limits() {
 }
 
 #[test]
-fn other_errors() {
+fn invalid_operations_fail_with_the_right_errno() {
     for (op, wanted) in [
         (create("none/x"), Errno::ENOENT),
         (create("priv"), Errno::EEXIST),
         (mkdir("priv/lock"), Errno::EEXIST),
         (create("nodes/dead/qemu-server/100.conf/x"), Errno::ENOTDIR),
-        (Op::Rmdir("nodes/dead".to_owned()), Errno::ENOTEMPTY),
-        (Op::Rmdir("none".to_owned()), Errno::ENOENT),
+        (Operation::Rmdir("nodes/dead".to_owned()), Errno::ENOTEMPTY),
+        (Operation::Rmdir("none".to_owned()), Errno::ENOENT),
         (
-            Op::Rmdir("nodes/dead/qemu-server/100.conf".to_owned()),
+            Operation::Rmdir("nodes/dead/qemu-server/100.conf".to_owned()),
             Errno::ENOTDIR,
         ),
-        (Op::Unlink("priv".to_owned()), Errno::EISDIR),
-        (Op::Unlink("none".to_owned()), Errno::ENOENT),
-        (Op::Write("priv".to_owned(), 0, vec![1]), Errno::EISDIR),
-        (Op::Unlock("nodes".to_owned()), Errno::EACCES),
+        (Operation::Unlink("priv".to_owned()), Errno::EISDIR),
+        (Operation::Unlink("none".to_owned()), Errno::ENOENT),
+        (
+            Operation::Write("priv".to_owned(), 0, vec![1]),
+            Errno::EISDIR,
+        ),
+        (Operation::Unlock("nodes".to_owned()), Errno::EACCES),
         (rename("priv/lock", "priv/lock/x"), Errno::EINVAL),
         (
             rename("nodes/dead/qemu-server/100.conf", "priv"),
@@ -195,14 +219,14 @@ fn other_errors() {
         ),
         (rename("priv/lock", "nodes"), Errno::ENOTEMPTY),
     ] {
-        assert_eq!(tree().apply(&op, STAMP), Err(wanted), "{op:?}");
+        assert_eq!(tree_with_guest().apply(&op, STAMP), Err(wanted), "{op:?}");
     }
 }
 
 #[test]
-fn a_second_claim_of_a_number_is_seen() {
-    let mut tree = tree();
-    assert_eq!(tree.duplicate(), None);
+fn a_duplicate_vmid_is_detected() {
+    let mut tree = tree_with_guest();
+    assert_eq!(tree.duplicate_vmid(), None);
     let inode = tree.find("nodes/pve1/openvz").unwrap();
     let mut entry = tree
         .entry(tree.find("nodes/dead/qemu-server/100.conf").unwrap())
@@ -211,11 +235,11 @@ fn a_second_claim_of_a_number_is_seen() {
     entry.parent = inode;
     tree.entries.insert(9999, entry);
 
-    assert_eq!(tree.duplicate(), Some(100));
+    assert_eq!(tree.duplicate_vmid(), Some(100));
 }
 
 #[test]
-fn what_is_private() {
+fn paths_below_priv_are_private() {
     for (path, wanted) in [
         ("priv", true),
         ("priv/lock/x", true),
@@ -223,6 +247,6 @@ fn what_is_private() {
         ("nodes/priv", false),
         ("privy", false),
     ] {
-        assert_eq!(private(path), wanted, "{path}");
+        assert_eq!(is_private(path), wanted, "{path}");
     }
 }

@@ -11,42 +11,42 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::Tree;
+use super::FileTree;
 
-const TITLE: &str = "pve-standins pmxcfs database 1\n";
+const HEADER_LINE: &str = "pve-standins pmxcfs database 1\n";
 
 /// The journal size that triggers a checkpoint: 1000 pages of 4 KiB, as in `SQLite`.
-const LONG: u64 = 4_096_000;
+const CHECKPOINT_SIZE: u64 = 4_096_000;
 
-fn journal(path: &Path) -> std::path::PathBuf {
+fn journal_path(path: &Path) -> std::path::PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push("-wal");
     name.into()
 }
 
 /// Reads the database and replays its journal. `None` if there is no database.
-pub fn load(path: &Path) -> Result<Option<Tree>> {
+pub fn load(path: &Path) -> Result<Option<FileTree>> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("reading {}", path.display()))?,
     };
 
-    let body = text.strip_prefix(TITLE).with_context(|| {
+    let body = text.strip_prefix(HEADER_LINE).with_context(|| {
         format!(
             "{}: found no line {:?} at its beginning",
             path.display(),
-            TITLE.trim()
+            HEADER_LINE.trim()
         )
     })?;
-    let tree: Tree =
+    let tree: FileTree =
         serde_json::from_str(body).with_context(|| format!("parsing {}", path.display()))?;
-    Ok(Some(recover(path)?.unwrap_or(tree)))
+    Ok(Some(recover_journal(path)?.unwrap_or(tree)))
 }
 
 /// Returns the last complete entry of the journal. A torn entry after it is cut off, so that the
 /// next entry follows a complete one.
-fn recover(path: &Path) -> Result<Option<Tree>> {
-    let journal = journal(path);
+fn recover_journal(path: &Path) -> Result<Option<FileTree>> {
+    let journal = journal_path(path);
     let shown = journal.display();
     let bytes = match std::fs::read(&journal) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -59,7 +59,7 @@ fn recover(path: &Path) -> Result<Option<Tree>> {
         .split_inclusive(|byte| *byte == b'\n')
         .filter(|line| line.ends_with(b"\n"))
     {
-        let Ok(tree) = serde_json::from_slice::<Tree>(line) else {
+        let Ok(tree) = serde_json::from_slice::<FileTree>(line) else {
             break;
         };
         last = Some(tree);
@@ -73,8 +73,8 @@ fn recover(path: &Path) -> Result<Option<Tree>> {
 }
 
 /// Appends a change to the journal. It is not synced to the disk when this returns.
-pub fn keep(path: &Path, tree: &Tree) -> Result<()> {
-    let journal = journal(path);
+pub fn append_to_journal(path: &Path, tree: &FileTree) -> Result<()> {
+    let journal = journal_path(path);
     let mut entry = serde_json::to_vec(tree).context("writing the database as JSON")?;
     entry.push(b'\n');
 
@@ -89,7 +89,7 @@ pub fn keep(path: &Path, tree: &Tree) -> Result<()> {
     };
     let length = write().with_context(|| format!("writing {}", journal.display()))?;
 
-    if length > LONG {
+    if length > CHECKPOINT_SIZE {
         save(path, tree)
     } else {
         Ok(())
@@ -97,11 +97,15 @@ pub fn keep(path: &Path, tree: &Tree) -> Result<()> {
 }
 
 /// Replaces the database, synced to the disk, and removes its journal.
-pub fn save(path: &Path, tree: &Tree) -> Result<()> {
+pub fn save(path: &Path, tree: &FileTree) -> Result<()> {
     let body = serde_json::to_string(tree).context("writing the database as JSON")?;
-    replace(path, &[TITLE.as_bytes(), body.as_bytes()].concat(), 0o600)?;
+    write_atomically(
+        path,
+        &[HEADER_LINE.as_bytes(), body.as_bytes()].concat(),
+        0o600,
+    )?;
 
-    let journal = journal(path);
+    let journal = journal_path(path);
     match std::fs::remove_file(&journal) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("removing {}", journal.display()))
@@ -111,7 +115,7 @@ pub fn save(path: &Path, tree: &Tree) -> Result<()> {
 }
 
 /// Replaces any file atomically: writes a temporary file, syncs it, and renames it.
-pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
+pub fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!(".{name}.{}", std::process::id()));
     let write = || -> std::io::Result<()> {
@@ -132,16 +136,16 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Op, Stamp};
+    use super::super::{Operation, WriteStamp};
     use super::*;
 
     /// A tree with `count` directories.
-    fn grown(count: u64) -> Tree {
-        let mut tree = Tree::default();
+    fn tree_with_directories(count: u64) -> FileTree {
+        let mut tree = FileTree::default();
         for number in 0..count {
             tree.apply(
-                &Op::Mkdir(number.to_string()),
-                Stamp {
+                &Operation::Mkdir(number.to_string()),
+                WriteStamp {
                     writer: 1,
                     time: number,
                 },
@@ -152,18 +156,18 @@ mod tests {
     }
 
     #[test]
-    fn a_power_cut_takes_back_what_the_journal_has_not_on_the_disk() {
+    fn a_power_cut_loses_only_the_unsynced_end_of_the_journal() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.db");
-        save(&path, &grown(1)).unwrap();
+        save(&path, &tree_with_directories(1)).unwrap();
         for count in [2, 3] {
-            keep(&path, &grown(count)).unwrap();
+            append_to_journal(&path, &tree_with_directories(count)).unwrap();
         }
-        let count = || load(&path).unwrap().unwrap().count();
+        let count = || load(&path).unwrap().unwrap().entry_count();
         assert_eq!(count(), 3, "the daemon alone was killed");
 
         // The end of the journal did not reach the disk: it may be missing there, or zeroes.
-        let whole = std::fs::read(journal(&path)).unwrap();
+        let whole = std::fs::read(journal_path(&path)).unwrap();
         let first = whole.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         for (left, wanted) in [
             (&whole[..whole.len() - 1], 2),
@@ -171,38 +175,41 @@ mod tests {
             (&whole[..first - 1], 1),
             (b"", 1),
         ] {
-            std::fs::write(journal(&path), left).unwrap();
+            std::fs::write(journal_path(&path), left).unwrap();
             assert_eq!(count(), wanted);
-            keep(&path, &grown(5)).unwrap();
+            append_to_journal(&path, &tree_with_directories(5)).unwrap();
             assert_eq!(count(), 5, "what comes later is found");
         }
 
-        save(&path, &grown(6)).unwrap();
-        assert!(!journal(&path).exists() && count() == 6);
+        save(&path, &tree_with_directories(6)).unwrap();
+        assert!(!journal_path(&path).exists() && count() == 6);
     }
 
     #[test]
     fn a_long_journal_is_folded_into_the_database() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.db");
-        let mut tree = grown(1);
+        let mut tree = tree_with_directories(1);
 
         save(&path, &tree).unwrap();
-        tree.apply(&Op::Create("big".into()), Stamp { writer: 1, time: 1 })
-            .unwrap();
         tree.apply(
-            &Op::Write("big".into(), 0, vec![b'x'; 128 * 1024]),
-            Stamp { writer: 1, time: 1 },
+            &Operation::Create("big".into()),
+            WriteStamp { writer: 1, time: 1 },
+        )
+        .unwrap();
+        tree.apply(
+            &Operation::Write("big".into(), 0, vec![b'x'; 128 * 1024]),
+            WriteStamp { writer: 1, time: 1 },
         )
         .unwrap();
 
         let lengths = (0..60).map(|_| {
-            keep(&path, &tree).unwrap();
-            journal(&path).metadata().map_or(0, |file| file.len())
+            append_to_journal(&path, &tree).unwrap();
+            journal_path(&path).metadata().map_or(0, |file| file.len())
         });
         let lengths: Vec<u64> = lengths.collect();
         assert!(
-            lengths.contains(&0) && lengths.iter().all(|length| *length <= LONG),
+            lengths.contains(&0) && lengths.iter().all(|length| *length <= CHECKPOINT_SIZE),
             "{lengths:?}"
         );
     }
@@ -213,19 +220,19 @@ mod tests {
         let path = directory.path().join("config.db");
         assert!(load(&path).unwrap().is_none());
 
-        let mut tree = Tree::default();
-        let stamp = Stamp { writer: 1, time: 5 };
+        let mut tree = FileTree::default();
+        let stamp = WriteStamp { writer: 1, time: 5 };
         for name in ["nodes", "nodes/a", "nodes/a/qemu-server"] {
-            tree.apply(&Op::Mkdir(name.into()), stamp).unwrap();
+            tree.apply(&Operation::Mkdir(name.into()), stamp).unwrap();
         }
         let file = "nodes/a/qemu-server/100.conf";
-        tree.apply(&Op::Create(file.into()), stamp).unwrap();
-        tree.apply(&Op::Write(file.into(), 0, vec![0, 255, b'x']), stamp)
+        tree.apply(&Operation::Create(file.into()), stamp).unwrap();
+        tree.apply(&Operation::Write(file.into(), 0, vec![0, 255, b'x']), stamp)
             .unwrap();
 
         save(&path, &tree).unwrap();
         let again = load(&path).unwrap().unwrap();
-        assert_eq!(again.mark(), tree.mark());
+        assert_eq!(again.revision(), tree.revision());
         assert_eq!(again.read(file).unwrap(), [0, 255, b'x']);
         assert_eq!(again.vms.ids[&100].node, "a");
 

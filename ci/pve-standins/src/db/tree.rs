@@ -10,29 +10,29 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::{Digest, Sha256};
 
 use super::vm::{self, VmList};
-use super::{ROOT, split};
+use super::{ROOT_INODE, split_path};
 
 /// A directory, or a file with its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Content {
-    Folder,
+pub enum EntryContent {
+    Directory,
     File(Arc<Vec<u8>>),
 }
 
 // A directory is null in the file, a file its bytes in base64.
-impl Serialize for Content {
+impl Serialize for EntryContent {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self::Folder => serializer.serialize_none(),
+            Self::Directory => serializer.serialize_none(),
             Self::File(bytes) => serializer.serialize_some(&STANDARD.encode(bytes.as_slice())),
         }
     }
 }
 
-impl<'de> Deserialize<'de> for Content {
+impl<'de> Deserialize<'de> for EntryContent {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(text) = Option::<String>::deserialize(deserializer)? else {
-            return Ok(Self::Folder);
+            return Ok(Self::Directory);
         };
         STANDARD
             .decode(text)
@@ -43,7 +43,7 @@ impl<'de> Deserialize<'de> for Content {
 
 /// One file or directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct TreeEntry {
     /// The inode of its directory.
     pub parent: u64,
     pub name: String,
@@ -53,13 +53,13 @@ pub struct Entry {
     pub writer: u32,
     /// When, in seconds since 1970.
     pub mtime: u64,
-    pub content: Content,
+    pub content: EntryContent,
 }
 
 /// The whole database.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(from = "Stored", into = "Stored")]
-pub struct Tree {
+#[serde(from = "StoredTree", into = "StoredTree")]
+pub struct FileTree {
     /// Counts all writes.
     pub version: u64,
     /// The id of the node that wrote last.
@@ -70,25 +70,25 @@ pub struct Tree {
     pub digest: String,
     /// The guests; not kept in the file.
     pub vms: VmList,
-    pub(super) entries: BTreeMap<u64, Entry>,
+    pub(super) entries: BTreeMap<u64, TreeEntry>,
     /// Inodes by parent inode and name.
     pub(super) names: BTreeMap<(u64, String), u64>,
-    pub(super) bytes: usize,
+    pub(super) total_size: usize,
 }
 
-/// The fields of a [`Tree`] that are written to the file; the others are derived from them.
+/// The fields of a [`FileTree`] that are written to the file; the others are derived from them.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredTree {
     version: u64,
     writer: u32,
     mtime: u64,
     digest: String,
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, TreeEntry>,
 }
 
-impl From<Tree> for Stored {
-    fn from(tree: Tree) -> Self {
-        let Tree {
+impl From<FileTree> for StoredTree {
+    fn from(tree: FileTree) -> Self {
+        let FileTree {
             version,
             writer,
             mtime,
@@ -106,9 +106,9 @@ impl From<Tree> for Stored {
     }
 }
 
-impl From<Stored> for Tree {
-    fn from(stored: Stored) -> Self {
-        let Stored {
+impl From<StoredTree> for FileTree {
+    fn from(stored: StoredTree) -> Self {
+        let StoredTree {
             version,
             writer,
             mtime,
@@ -119,7 +119,7 @@ impl From<Stored> for Tree {
             .iter()
             .map(|(inode, entry)| ((entry.parent, entry.name.clone()), *inode));
         let names = names.collect();
-        let bytes = entries.values().map(Entry::size).sum();
+        let bytes = entries.values().map(TreeEntry::size).sum();
 
         let mut tree = Self {
             version,
@@ -129,23 +129,23 @@ impl From<Stored> for Tree {
             vms: VmList::default(),
             entries,
             names,
-            bytes,
+            total_size: bytes,
         };
 
         for path in tree.paths() {
-            if let Some((id, node, kind)) = vm::of_path(&path) {
-                tree.vms.note(id, node, kind);
+            if let Some((id, node, kind)) = vm::guest_of_path(&path) {
+                tree.vms.register(id, node, kind);
             }
         }
         tree
     }
 }
 
-impl Default for Tree {
+impl Default for FileTree {
     fn default() -> Self {
         let entries = BTreeMap::new();
         let digest = String::new();
-        Stored {
+        StoredTree {
             version: 0,
             writer: 0,
             mtime: 0,
@@ -156,7 +156,7 @@ impl Default for Tree {
     }
 }
 
-impl Entry {
+impl TreeEntry {
     /// The size of a file; 0 for a directory.
     pub fn size(&self) -> usize {
         self.bytes().map_or(0, |bytes| bytes.len())
@@ -165,22 +165,22 @@ impl Entry {
     /// The bytes, if it is a file.
     pub const fn bytes(&self) -> Option<&Arc<Vec<u8>>> {
         match &self.content {
-            Content::File(bytes) => Some(bytes),
-            Content::Folder => None,
+            EntryContent::File(bytes) => Some(bytes),
+            EntryContent::Directory => None,
         }
     }
 
-    pub const fn is_folder(&self) -> bool {
-        matches!(self.content, Content::Folder)
+    pub const fn is_directory(&self) -> bool {
+        matches!(self.content, EntryContent::Directory)
     }
 }
 
-impl Tree {
+impl FileTree {
     /// The inode at `path`; the root has an inode, but no entry.
     pub fn find(&self, path: &str) -> Option<u64> {
         path.split('/')
             .filter(|part| !part.is_empty())
-            .try_fold(ROOT, |inode, part| self.child(inode, part))
+            .try_fold(ROOT_INODE, |inode, part| self.child(inode, part))
     }
 
     /// The inode of `name` in the directory `parent`.
@@ -189,7 +189,7 @@ impl Tree {
     }
 
     /// The entry of an inode; none for the root.
-    pub fn entry(&self, inode: u64) -> Option<&Entry> {
+    pub fn entry(&self, inode: u64) -> Option<&TreeEntry> {
         self.entries.get(&inode)
     }
 
@@ -212,7 +212,7 @@ impl Tree {
 
     /// The path of an inode.
     pub fn path(&self, inode: u64) -> Option<String> {
-        if inode == ROOT {
+        if inode == ROOT_INODE {
             return Some(String::new());
         }
         let entry = self.entry(inode)?;
@@ -232,10 +232,10 @@ impl Tree {
     }
 
     /// A VMID that two files claim. The daemon must not start with such a database.
-    pub fn duplicate(&self) -> Option<u32> {
+    pub fn duplicate_vmid(&self) -> Option<u32> {
         let mut seen = std::collections::BTreeSet::new();
         for path in self.paths() {
-            let Some((id, ..)) = vm::of_path(&path) else {
+            let Some((id, ..)) = vm::guest_of_path(&path) else {
                 continue;
             };
             let is_new = seen.insert(id);
@@ -247,24 +247,24 @@ impl Tree {
     }
 
     /// Identifies the tree's history, to compare two databases.
-    pub fn mark(&self) -> Mark {
-        Mark {
+    pub fn revision(&self) -> Revision {
+        Revision {
             version: self.version,
             mtime: self.mtime,
             digest: self.digest.clone(),
         }
     }
 
-    pub const fn used(&self) -> usize {
-        self.bytes
+    pub const fn used_bytes(&self) -> usize {
+        self.total_size
     }
 
-    pub fn count(&self) -> usize {
+    pub fn entry_count(&self) -> usize {
         self.entries.len()
     }
 
     /// Counts a change and adds it to the digest.
-    pub(super) fn advance(&mut self, change: &[u8]) {
+    pub(super) fn record_change(&mut self, change: &[u8]) {
         self.version += 1;
         let hash = Sha256::new()
             .chain_update(&self.digest)
@@ -276,14 +276,14 @@ impl Tree {
             .fold(String::new(), |text, byte| text + &format!("{byte:02x}"));
     }
 
-    pub(super) fn folder_of(&self, path: &str) -> Option<u64> {
-        self.find(split(path).0)
+    pub(super) fn parent_inode(&self, path: &str) -> Option<u64> {
+        self.find(split_path(path).0)
     }
 }
 
 /// Version, time and digest of a database. The derived order is the merge rule (docs/facts.md 15).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Mark {
+pub struct Revision {
     /// Counts all writes; the highest wins.
     pub version: u64,
     /// The newest write wins between equal versions.

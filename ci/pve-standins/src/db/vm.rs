@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum GuestKind {
     /// A KVM guest.
     Qemu,
     /// A container.
@@ -15,11 +15,11 @@ pub enum Kind {
 
 /// The owner of a VMID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Vm {
+pub struct VmListEntry {
     /// The node in whose directory the file is.
     pub node: String,
     #[serde(rename = "type")]
-    pub kind: Kind,
+    pub kind: GuestKind,
     /// The list's version when the entry was made.
     pub version: u64,
 }
@@ -29,19 +29,19 @@ pub struct Vm {
 pub struct VmList {
     pub version: u64,
     /// Owners by VMID.
-    pub ids: BTreeMap<u32, Vm>,
+    pub ids: BTreeMap<u32, VmListEntry>,
 }
 
 impl VmList {
     /// Whether the VMID belongs to a guest on another node or of another kind.
-    pub fn taken_by_another(&self, id: u32, node: &str, kind: Kind) -> bool {
+    pub fn taken_by_another(&self, id: u32, node: &str, kind: GuestKind) -> bool {
         self.ids
             .get(&id)
             .is_some_and(|vm| vm.node != node || vm.kind != kind)
     }
 
     /// Adds a guest, or changes its owner.
-    pub fn note(&mut self, id: u32, node: &str, kind: Kind) {
+    pub fn register(&mut self, id: u32, node: &str, kind: GuestKind) {
         if self
             .ids
             .get(&id)
@@ -53,7 +53,7 @@ impl VmList {
         self.version += 1;
         self.ids.insert(
             id,
-            Vm {
+            VmListEntry {
                 node: node.to_owned(),
                 kind,
                 version: self.version,
@@ -61,7 +61,7 @@ impl VmList {
         );
     }
 
-    pub fn drop(&mut self, id: u32) {
+    pub fn unregister(&mut self, id: u32) {
         if self.ids.remove(&id).is_some() {
             self.version += 1;
         }
@@ -69,24 +69,24 @@ impl VmList {
 }
 
 /// The VMID in a file name such as `100.conf`.
-pub fn number(name: &str) -> Option<u32> {
+pub fn vmid_of_file_name(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(".conf")?;
     let plain = digits.bytes().all(|byte| byte.is_ascii_digit()) && !digits.starts_with('0');
     if plain { digits.parse().ok() } else { None }
 }
 
 /// VMID, node and kind of the guest whose configuration is at `path`.
-pub fn of_path(path: &str) -> Option<(u32, &str, Kind)> {
+pub fn guest_of_path(path: &str) -> Option<(u32, &str, GuestKind)> {
     let parts: Vec<&str> = path.split('/').collect();
     let ["nodes", node, directory, name] = parts[..] else {
         return None;
     };
     let kind = match directory {
-        "qemu-server" => Kind::Qemu,
-        "openvz" => Kind::OpenVz,
+        "qemu-server" => GuestKind::Qemu,
+        "openvz" => GuestKind::OpenVz,
         _ => return None,
     };
-    Some((number(name)?, node, kind))
+    Some((vmid_of_file_name(name)?, node, kind))
 }
 
 #[cfg(test)]
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_guests() {
+    fn only_guest_configurations_have_a_vmid() {
         for (name, wanted) in [
             ("100.conf", Some(100)),
             ("7.conf", Some(7)),
@@ -105,11 +105,11 @@ mod tests {
             ("1a.conf", None),
             ("99999999999.conf", None),
         ] {
-            assert_eq!(number(name), wanted, "{name}");
+            assert_eq!(vmid_of_file_name(name), wanted, "{name}");
         }
         assert_eq!(
-            of_path("nodes/a/openvz/101.conf"),
-            Some((101, "a", Kind::OpenVz))
+            guest_of_path("nodes/a/openvz/101.conf"),
+            Some((101, "a", GuestKind::OpenVz))
         );
         for path in [
             "nodes/a/101.conf",
@@ -117,7 +117,7 @@ mod tests {
             "nodes/a/priv/101.conf",
             "nodes/a/openvz/x/101.conf",
         ] {
-            assert_eq!(of_path(path), None, "{path}");
+            assert_eq!(guest_of_path(path), None, "{path}");
         }
     }
 }

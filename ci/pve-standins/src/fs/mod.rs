@@ -13,41 +13,41 @@ use std::time::{Duration, SystemTime};
 use fuser::{FileAttr, FileType, INodeNo};
 use nix::errno::Errno;
 
-use crate::db::{Entry, Op, ROOT, private};
-use crate::group::{Group, State};
-use synthetic::Synthetic;
+use crate::db::{Operation, ROOT_INODE, TreeEntry, is_private};
+use crate::group::{GroupState, ReplicationGroup};
+use synthetic::SyntheticEntry;
 
 /// Inodes of synthetic entries start here; the database's are shifted by one, because FUSE's root is 1.
-const SYNTHETIC: u64 = 1 << 60;
+const FIRST_SYNTHETIC_INODE: u64 = 1 << 60;
 /// The kernel may cache nothing: another member may change it at any time.
-const TTL: Duration = Duration::ZERO;
+const CACHE_TTL: Duration = Duration::ZERO;
 
 /// The file system of one node.
 #[derive(Clone)]
-pub struct Fs(Arc<Inner>);
+pub struct ClusterFs(Arc<SharedState>);
 
-struct Inner {
-    group: Arc<Group>,
-    me: String,
+struct SharedState {
+    group: Arc<ReplicationGroup>,
+    node_name: String,
     gid: u32,
     started: SystemTime,
     /// By file handle: the text that a synthetic file had when it was opened.
-    open: Mutex<HashMap<u64, Vec<u8>>>,
-    handles: AtomicU64,
+    open_files: Mutex<HashMap<u64, Vec<u8>>>,
+    next_handle: AtomicU64,
 }
 
 /// What a FUSE inode number refers to.
 enum Inode {
     Database(u64),
-    Synthetic(Synthetic),
+    Synthetic(SyntheticEntry),
 }
 
-fn inode(number: INodeNo) -> Result<Inode, Errno> {
-    match number.0.checked_sub(SYNTHETIC) {
+fn resolve_inode(number: INodeNo) -> Result<Inode, Errno> {
+    match number.0.checked_sub(FIRST_SYNTHETIC_INODE) {
         None => Ok(Inode::Database(number.0 - 1)),
         Some(index) => {
             let index = usize::try_from(index).map_err(|_| Errno::ENOENT)?;
-            synthetic::ALL
+            synthetic::SYNTHETIC_ENTRIES
                 .get(index)
                 .map(|(_, item)| Inode::Synthetic(*item))
                 .ok_or(Errno::ENOENT)
@@ -55,34 +55,39 @@ fn inode(number: INodeNo) -> Result<Inode, Errno> {
     }
 }
 
-fn text(name: &OsStr) -> Result<&str, Errno> {
+fn name_as_str(name: &OsStr) -> Result<&str, Errno> {
     name.to_str().ok_or(Errno::EINVAL)
 }
 
-impl Fs {
+impl ClusterFs {
     /// The file system of the node named `me`.
-    pub fn new(group: Arc<Group>, me: &str) -> Self {
+    pub fn new(group: Arc<ReplicationGroup>, me: &str) -> Self {
         let www = nix::unistd::Group::from_name("www-data").ok().flatten();
-        Self(Arc::new(Inner {
+        Self(Arc::new(SharedState {
             group,
-            me: me.to_owned(),
+            node_name: me.to_owned(),
             gid: www.map_or(0, |group| group.gid.as_raw()),
             started: SystemTime::now(),
-            open: Mutex::default(),
-            handles: AtomicU64::new(1),
+            open_files: Mutex::default(),
+            next_handle: AtomicU64::new(1),
         }))
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    fn state(&self) -> std::sync::MutexGuard<'_, GroupState> {
         self.0.group.lock()
     }
 
     /// The path of `name` in the directory `parent`. EACCES for synthetic entries, which are read-only.
-    fn path(&self, parent: INodeNo, name: &OsStr) -> Result<String, Errno> {
-        let (Inode::Database(directory), name) = (inode(parent)?, text(name)?) else {
+    fn writable_child_path(&self, parent: INodeNo, name: &OsStr) -> Result<String, Errno> {
+        let (Inode::Database(directory), name) = (resolve_inode(parent)?, name_as_str(name)?)
+        else {
             return Err(Errno::EACCES);
         };
-        if directory == ROOT && synthetic::ALL.iter().any(|(item, _)| *item == name) {
+        if directory == ROOT_INODE
+            && synthetic::SYNTHETIC_ENTRIES
+                .iter()
+                .any(|(item, _)| *item == name)
+        {
             return Err(Errno::EACCES);
         }
 
@@ -95,8 +100,8 @@ impl Fs {
     }
 
     /// The path of an inode. EACCES for synthetic entries.
-    fn own_path(&self, number: INodeNo) -> Result<String, Errno> {
-        match inode(number)? {
+    fn writable_path(&self, number: INodeNo) -> Result<String, Errno> {
+        match resolve_inode(number)? {
             Inode::Database(inode) => self.state().tree.path(inode).ok_or(Errno::ENOENT),
             Inode::Synthetic(_) => Err(Errno::EACCES),
         }
@@ -104,7 +109,7 @@ impl Fs {
 
     /// The attributes of an entry that was just created. If it is missing, another member's database
     /// has replaced ours meanwhile and the change is lost; the error is then the same as without quorum.
-    fn made(&self, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
+    fn attributes_of_created(&self, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
         self.lookup(parent, name).map_err(|error| {
             if error == Errno::ENOENT {
                 Errno::EACCES
@@ -115,15 +120,16 @@ impl Fs {
     }
 
     fn lookup(&self, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
-        let (Inode::Database(directory), name) = (inode(parent)?, text(name)?) else {
+        let (Inode::Database(directory), name) = (resolve_inode(parent)?, name_as_str(name)?)
+        else {
             return Err(Errno::ENOTDIR);
         };
 
-        let synthetic_index = synthetic::ALL
+        let synthetic_index = synthetic::SYNTHETIC_ENTRIES
             .iter()
             .position(|(synthetic_name, _)| *synthetic_name == name);
         let number = match synthetic_index {
-            Some(index) if directory == ROOT => SYNTHETIC + index as u64,
+            Some(index) if directory == ROOT_INODE => FIRST_SYNTHETIC_INODE + index as u64,
             _ => {
                 let child = self.state().tree.child(directory, name);
                 child.ok_or(Errno::ENOENT)? + 1
@@ -133,16 +139,16 @@ impl Fs {
     }
 
     fn attributes(&self, number: INodeNo) -> Result<FileAttr, Errno> {
-        let item = inode(number)?;
+        let item = resolve_inode(number)?;
         let state = self.state();
-        let writable = self.0.group.quorate(&state);
+        let writable = self.0.group.is_quorate(&state);
 
         let (kind, mode, size, time) = match item {
             Inode::Database(inode) => {
                 let path = state.tree.path(inode).ok_or(Errno::ENOENT)?;
                 let entry = state.tree.entry(inode);
-                let is_directory = entry.is_none_or(Entry::is_folder);
-                let mode: u16 = match (is_directory, private(&path)) {
+                let is_directory = entry.is_none_or(TreeEntry::is_directory);
+                let mode: u16 = match (is_directory, is_private(&path)) {
                     (true, false) => 0o750,
                     (true, true) => 0o700,
                     (false, false) => 0o640,
@@ -156,17 +162,19 @@ impl Fs {
                 (
                     kind,
                     mode,
-                    entry.map_or(0, Entry::size),
+                    entry.map_or(0, TreeEntry::size),
                     entry.map_or(state.tree.mtime, |e| e.mtime),
                 )
             }
             Inode::Synthetic(item) => {
-                let started = self.started();
-                if let Some(target) = item.target(&self.0.me) {
+                let started = self.start_time();
+                if let Some(target) = item.link_target(&self.0.node_name) {
                     (FileType::Symlink, 0o750, target.len(), started)
                 } else {
-                    let size = item.text(&self.0.group, &state, &self.0.me, started).len();
-                    let mode = if item == Synthetic::Debug {
+                    let size = item
+                        .text(&self.0.group, &state, &self.0.node_name, started)
+                        .len();
+                    let mode = if item == SyntheticEntry::Debug {
                         0o640
                     } else {
                         0o440
@@ -177,10 +185,10 @@ impl Fs {
         };
 
         let mode = if writable { mode } else { mode & !0o222 };
-        Ok(self.attribute(number, kind, mode, size as u64, time))
+        Ok(self.file_attr(number, kind, mode, size as u64, time))
     }
 
-    fn attribute(&self, ino: INodeNo, kind: FileType, perm: u16, size: u64, time: u64) -> FileAttr {
+    fn file_attr(&self, ino: INodeNo, kind: FileType, perm: u16, size: u64, time: u64) -> FileAttr {
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(time);
         FileAttr {
             ino,
@@ -201,7 +209,7 @@ impl Fs {
         }
     }
 
-    fn started(&self) -> u64 {
+    fn start_time(&self) -> u64 {
         self.0
             .started
             .duration_since(SystemTime::UNIX_EPOCH)
@@ -209,15 +217,15 @@ impl Fs {
     }
 
     /// The entries of a directory: inode, type and name.
-    fn list(&self, number: INodeNo) -> Result<Vec<(u64, FileType, String)>, Errno> {
-        let Inode::Database(directory) = inode(number)? else {
+    fn list_directory(&self, number: INodeNo) -> Result<Vec<(u64, FileType, String)>, Errno> {
+        let Inode::Database(directory) = resolve_inode(number)? else {
             return Err(Errno::ENOTDIR);
         };
         let state = self.state();
         let parent = state
             .tree
             .entry(directory)
-            .map_or(ROOT, |entry| entry.parent);
+            .map_or(ROOT_INODE, |entry| entry.parent);
 
         let mut entries = vec![
             (number.0, FileType::Directory, ".".to_owned()),
@@ -225,7 +233,7 @@ impl Fs {
         ];
 
         for (name, inode) in state.tree.list(directory) {
-            let is_directory = state.tree.entry(inode).is_some_and(Entry::is_folder);
+            let is_directory = state.tree.entry(inode).is_some_and(TreeEntry::is_directory);
             let kind = if is_directory {
                 FileType::Directory
             } else {
@@ -234,40 +242,52 @@ impl Fs {
             entries.push((inode + 1, kind, name.to_owned()));
         }
 
-        if directory != ROOT {
+        if directory != ROOT_INODE {
             return Ok(entries);
         }
 
-        for (index, (name, item)) in synthetic::ALL.iter().enumerate() {
-            let kind = if item.target("").is_some() {
+        for (index, (name, item)) in synthetic::SYNTHETIC_ENTRIES.iter().enumerate() {
+            let kind = if item.link_target("").is_some() {
                 FileType::Symlink
             } else {
                 FileType::RegularFile
             };
-            entries.push((SYNTHETIC + index as u64, kind, (*name).to_owned()));
+            entries.push((
+                FIRST_SYNTHETIC_INODE + index as u64,
+                kind,
+                (*name).to_owned(),
+            ));
         }
         Ok(entries)
     }
 
     /// Opens a file; a synthetic one gets a handle to its text.
-    fn opened(&self, number: INodeNo, to_write: bool) -> Result<Option<u64>, Errno> {
-        match inode(number)? {
+    fn open_file(&self, number: INodeNo, to_write: bool) -> Result<Option<u64>, Errno> {
+        match resolve_inode(number)? {
             Inode::Database(_) => Ok(None),
             Inode::Synthetic(_) if to_write => Err(Errno::EACCES),
             Inode::Synthetic(item) => {
-                let text = item.text(&self.0.group, &self.state(), &self.0.me, self.started());
-                let handle = self.0.handles.fetch_add(1, Ordering::Relaxed);
-                self.handles().insert(handle, text.into_bytes());
+                let text = item.text(
+                    &self.0.group,
+                    &self.state(),
+                    &self.0.node_name,
+                    self.start_time(),
+                );
+                let handle = self.0.next_handle.fetch_add(1, Ordering::Relaxed);
+                self.lock_open_files().insert(handle, text.into_bytes());
                 Ok(Some(handle))
             }
         }
     }
 
-    fn handles(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Vec<u8>>> {
-        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_open_files(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Vec<u8>>> {
+        self.0
+            .open_files
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn bytes(
+    fn read_range(
         &self,
         number: INodeNo,
         handle: u64,
@@ -281,14 +301,14 @@ impl Fs {
             bytes[from..bytes.len().min(from + size as usize)].to_vec()
         };
 
-        match inode(number)? {
+        match resolve_inode(number)? {
             Inode::Database(inode) => {
                 let state = self.state();
                 let entry = state.tree.entry(inode).ok_or(Errno::ENOENT)?;
                 entry.bytes().map(|bytes| part(bytes)).ok_or(Errno::EISDIR)
             }
             Inode::Synthetic(_) => self
-                .handles()
+                .lock_open_files()
                 .get(&handle)
                 .map(|bytes| part(bytes))
                 .ok_or(Errno::EBADF),
@@ -296,9 +316,9 @@ impl Fs {
     }
 
     /// Submits a change from a new thread, and calls `answer` with the result.
-    fn change(
+    fn submit_change(
         &self,
-        op: Result<Op, Errno>,
+        op: Result<Operation, Errno>,
         answer: impl FnOnce(&Self, Result<(), Errno>) + Send + 'static,
     ) {
         match op {

@@ -12,16 +12,16 @@ use fuser::{
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 
-use super::{Fs, Inode, TTL, inode};
-use crate::db::{LOCKS, MAX_BYTES, MAX_INODES, Op, split};
+use super::{CACHE_TTL, ClusterFs, Inode, resolve_inode};
+use crate::db::{LOCK_DIRECTORY, MAX_INODES, MAX_TOTAL_SIZE, Operation, split_path};
 
-const FIRST: Generation = Generation(0);
+const GENERATION: Generation = Generation(0);
 
-fn number(errno: Errno) -> fuser::Errno {
+fn to_fuse_errno(errno: Errno) -> fuser::Errno {
     fuser::Errno::from_i32(errno as i32)
 }
 
-fn seconds(time: TimeOrNow) -> u64 {
+fn to_unix_seconds(time: TimeOrNow) -> u64 {
     let time = match time {
         TimeOrNow::SpecificTime(time) => time,
         TimeOrNow::Now => SystemTime::now(),
@@ -32,26 +32,26 @@ fn seconds(time: TimeOrNow) -> u64 {
 
 fn answer_entry(reply: ReplyEntry, attributes: Result<fuser::FileAttr, Errno>) {
     match attributes {
-        Ok(attributes) => reply.entry(&TTL, &attributes, FIRST),
-        Err(errno) => reply.error(number(errno)),
+        Ok(attributes) => reply.entry(&CACHE_TTL, &attributes, GENERATION),
+        Err(errno) => reply.error(to_fuse_errno(errno)),
     }
 }
 
 fn answer_attributes(reply: ReplyAttr, attributes: Result<fuser::FileAttr, Errno>) {
     match attributes {
-        Ok(attributes) => reply.attr(&TTL, &attributes),
-        Err(errno) => reply.error(number(errno)),
+        Ok(attributes) => reply.attr(&CACHE_TTL, &attributes),
+        Err(errno) => reply.error(to_fuse_errno(errno)),
     }
 }
 
 fn answer_empty(reply: ReplyEmpty, result: Result<(), Errno>) {
     match result {
         Ok(()) => reply.ok(),
-        Err(errno) => reply.error(number(errno)),
+        Err(errno) => reply.error(to_fuse_errno(errno)),
     }
 }
 
-impl Filesystem for Fs {
+impl Filesystem for ClusterFs {
     /// Like the real daemon, this one exits when its file system is unmounted, but not at once: the
     /// recorded `pvecm add` unmounts it, and then still finds the daemon running.
     fn destroy(&mut self) {
@@ -93,17 +93,20 @@ impl Filesystem for Fs {
         }
 
         let op = self
-            .own_path(ino)
-            .map(|path| match (size, mtime.map(seconds)) {
-                (Some(size), _) => Op::Truncate(path, size),
-                (None, Some(0)) if split(&path).0 == LOCKS => Op::Unlock(path),
-                (None, time) => Op::Touch(path, time.unwrap_or_else(|| seconds(TimeOrNow::Now))),
+            .writable_path(ino)
+            .map(|path| match (size, mtime.map(to_unix_seconds)) {
+                (Some(size), _) => Operation::Truncate(path, size),
+                (None, Some(0)) if split_path(&path).0 == LOCK_DIRECTORY => Operation::Unlock(path),
+                (None, time) => Operation::Touch(
+                    path,
+                    time.unwrap_or_else(|| to_unix_seconds(TimeOrNow::Now)),
+                ),
             });
 
         let old = self.attributes(ino);
         // If a lock was just removed, the answer has its old attributes.
-        let is_unlock = matches!(op, Ok(Op::Unlock(_)));
-        self.change(op, move |fs, result| {
+        let is_unlock = matches!(op, Ok(Operation::Unlock(_)));
+        self.submit_change(op, move |fs, result| {
             let new = result.and_then(|()| fs.attributes(ino));
             answer_attributes(
                 reply,
@@ -117,8 +120,8 @@ impl Filesystem for Fs {
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        let target = match inode(ino) {
-            Ok(Inode::Synthetic(found)) => found.target(&self.0.me),
+        let target = match resolve_inode(ino) {
+            Ok(Inode::Synthetic(found)) => found.link_target(&self.0.node_name),
             _ => None,
         };
         match target {
@@ -129,24 +132,35 @@ impl Filesystem for Fs {
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
         let name = name.to_owned();
-        self.change(
-            self.path(parent, &name).map(Op::Mkdir),
+        self.submit_change(
+            self.writable_child_path(parent, &name)
+                .map(Operation::Mkdir),
             move |fs, result| {
-                answer_entry(reply, result.and_then(|()| Self::made(fs, parent, &name)));
+                answer_entry(
+                    reply,
+                    result.and_then(|()| Self::attributes_of_created(fs, parent, &name)),
+                );
             },
         );
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change(self.path(parent, name).map(Op::Unlink), |_, result| {
-            answer_empty(reply, result);
-        });
+        self.submit_change(
+            self.writable_child_path(parent, name)
+                .map(Operation::Unlink),
+            |_, result| {
+                answer_empty(reply, result);
+            },
+        );
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change(self.path(parent, name).map(Op::Rmdir), |_, result| {
-            answer_empty(reply, result);
-        });
+        self.submit_change(
+            self.writable_child_path(parent, name).map(Operation::Rmdir),
+            |_, result| {
+                answer_empty(reply, result);
+            },
+        );
     }
 
     fn symlink(&self, _: &Request, _: INodeNo, _: &OsStr, _: &Path, reply: ReplyEntry) {
@@ -168,11 +182,14 @@ impl Filesystem for Fs {
         }
 
         let paths = self
-            .path(parent, name)
-            .and_then(|from| Ok((from, self.path(newparent, newname)?)));
-        self.change(paths.map(|(from, to)| Op::Rename(from, to)), |_, result| {
-            answer_empty(reply, result);
-        });
+            .writable_child_path(parent, name)
+            .and_then(|from| Ok((from, self.writable_child_path(newparent, newname)?)));
+        self.submit_change(
+            paths.map(|(from, to)| Operation::Rename(from, to)),
+            |_, result| {
+                answer_empty(reply, result);
+            },
+        );
     }
 
     fn link(&self, _: &Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
@@ -180,10 +197,10 @@ impl Filesystem for Fs {
     }
 
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        match self.opened(ino, flags.acc_mode() != OpenAccMode::O_RDONLY) {
+        match self.open_file(ino, flags.acc_mode() != OpenAccMode::O_RDONLY) {
             Ok(None) => reply.opened(FileHandle(0), FopenFlags::empty()),
             Ok(Some(handle)) => reply.opened(FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO),
-            Err(errno) => reply.error(number(errno)),
+            Err(errno) => reply.error(to_fuse_errno(errno)),
         }
     }
 
@@ -198,9 +215,9 @@ impl Filesystem for Fs {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        match self.bytes(ino, fh.0, offset, size) {
+        match self.read_range(ino, fh.0, offset, size) {
             Ok(bytes) => reply.data(&bytes),
-            Err(errno) => reply.error(number(errno)),
+            Err(errno) => reply.error(to_fuse_errno(errno)),
         }
     }
 
@@ -218,11 +235,11 @@ impl Filesystem for Fs {
     ) {
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
         let op = self
-            .own_path(ino)
-            .map(|path| Op::Write(path, offset, data.to_vec()));
-        self.change(op, move |_, result| match result {
+            .writable_path(ino)
+            .map(|path| Operation::Write(path, offset, data.to_vec()));
+        self.submit_change(op, move |_, result| match result {
             Ok(()) => reply.written(length),
-            Err(errno) => reply.error(number(errno)),
+            Err(errno) => reply.error(to_fuse_errno(errno)),
         });
     }
 
@@ -240,7 +257,7 @@ impl Filesystem for Fs {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.handles().remove(&fh.0);
+        self.lock_open_files().remove(&fh.0);
         reply.ok();
     }
 
@@ -260,9 +277,9 @@ impl Filesystem for Fs {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let entries = match self.list(ino) {
+        let entries = match self.list_directory(ino) {
             Ok(entries) => entries,
-            Err(errno) => return reply.error(number(errno)),
+            Err(errno) => return reply.error(to_fuse_errno(errno)),
         };
 
         for (index, (inode, kind, name)) in (1..).zip(entries) {
@@ -276,10 +293,13 @@ impl Filesystem for Fs {
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         let (used, inodes) = {
             let state = self.state();
-            (state.tree.used() as u64, state.tree.count() as u64)
+            (
+                state.tree.used_bytes() as u64,
+                state.tree.entry_count() as u64,
+            )
         };
-        let blocks = MAX_BYTES as u64 / 4096;
-        let free = (MAX_BYTES as u64).saturating_sub(used) / 4096;
+        let blocks = MAX_TOTAL_SIZE as u64 / 4096;
+        let free = (MAX_TOTAL_SIZE as u64).saturating_sub(used) / 4096;
         let files = MAX_INODES as u64;
         let left = (MAX_INODES as u64).saturating_sub(inodes);
         reply.statfs(blocks, free, free, files, left, 4096, 255, 4096);
@@ -296,13 +316,22 @@ impl Filesystem for Fs {
         reply: ReplyCreate,
     ) {
         let name = name.to_owned();
-        self.change(
-            self.path(parent, &name).map(Op::Create),
-            move |fs, result| match result.and_then(|()| Self::made(fs, parent, &name)) {
+        self.submit_change(
+            self.writable_child_path(parent, &name)
+                .map(Operation::Create),
+            move |fs, result| match result
+                .and_then(|()| Self::attributes_of_created(fs, parent, &name))
+            {
                 Ok(attributes) => {
-                    reply.created(&TTL, &attributes, FIRST, FileHandle(0), FopenFlags::empty());
+                    reply.created(
+                        &CACHE_TTL,
+                        &attributes,
+                        GENERATION,
+                        FileHandle(0),
+                        FopenFlags::empty(),
+                    );
                 }
-                Err(errno) => reply.error(number(errno)),
+                Err(errno) => reply.error(to_fuse_errno(errno)),
             },
         );
     }

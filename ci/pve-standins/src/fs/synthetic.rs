@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::group::{Group, State};
+use crate::group::{GroupState, ReplicationGroup};
 
 /// What a name in the root stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Synthetic {
+pub enum SyntheticEntry {
     Local,
     QemuServer,
     OpenVz,
@@ -18,20 +18,20 @@ pub enum Synthetic {
     Debug,
 }
 
-pub const ALL: [(&str, Synthetic); 9] = [
-    ("local", Synthetic::Local),
-    ("qemu-server", Synthetic::QemuServer),
-    ("openvz", Synthetic::OpenVz),
-    (".members", Synthetic::Members),
-    (".vmlist", Synthetic::VmList),
-    (".version", Synthetic::Version),
-    (".clusterlog", Synthetic::ClusterLog),
-    (".rrd", Synthetic::Rrd),
-    (".debug", Synthetic::Debug),
+pub const SYNTHETIC_ENTRIES: [(&str, SyntheticEntry); 9] = [
+    ("local", SyntheticEntry::Local),
+    ("qemu-server", SyntheticEntry::QemuServer),
+    ("openvz", SyntheticEntry::OpenVz),
+    (".members", SyntheticEntry::Members),
+    (".vmlist", SyntheticEntry::VmList),
+    (".version", SyntheticEntry::Version),
+    (".clusterlog", SyntheticEntry::ClusterLog),
+    (".rrd", SyntheticEntry::Rrd),
+    (".debug", SyntheticEntry::Debug),
 ];
 
 /// Files whose versions `.version` shows.
-const KNOWN: [&str; 7] = [
+const VERSIONED_FILES: [&str; 7] = [
     "cluster.conf",
     "datacenter.cfg",
     "domains.cfg",
@@ -41,9 +41,9 @@ const KNOWN: [&str; 7] = [
     "vzdump.cron",
 ];
 
-impl Synthetic {
+impl SyntheticEntry {
     /// The target of a link on the node `me`; `None` for a file.
-    pub fn target(self, me: &str) -> Option<String> {
+    pub fn link_target(self, me: &str) -> Option<String> {
         match self {
             Self::Local => Some(format!("nodes/{me}")),
             Self::QemuServer => Some(format!("nodes/{me}/qemu-server")),
@@ -53,11 +53,17 @@ impl Synthetic {
     }
 
     /// The text of a file.
-    pub fn text(self, group: &Group, state: &State, me: &str, started: u64) -> String {
+    pub fn text(
+        self,
+        group: &ReplicationGroup,
+        state: &GroupState,
+        me: &str,
+        started: u64,
+    ) -> String {
         match self {
-            Self::Members => members(group, state, me),
-            Self::VmList => vmlist(state),
-            Self::Version => version(state, started),
+            Self::Members => render_members(group, state, me),
+            Self::VmList => render_vmlist(state),
+            Self::Version => render_version(state, started),
             Self::ClusterLog => "{\n\"data\": []\n}\n".to_owned(),
             Self::Debug => "0\n".to_owned(),
             Self::Local | Self::QemuServer | Self::OpenVz | Self::Rrd => String::new(),
@@ -69,9 +75,9 @@ fn pretty(value: &Value) -> String {
     serde_json::to_string_pretty(value).unwrap_or_default() + "\n"
 }
 
-fn members(group: &Group, state: &State, me: &str) -> String {
+fn render_members(group: &ReplicationGroup, state: &GroupState, me: &str) -> String {
     // Until cman has run once, nothing is known of the cluster.
-    let conf = if group.clustered() && state.view.me != 0 {
+    let conf = if group.is_clustered() && state.view.me != 0 {
         state.cluster_conf()
     } else {
         None
@@ -112,7 +118,7 @@ fn members(group: &Group, state: &State, me: &str) -> String {
     )
 }
 
-fn vmlist(state: &State) -> String {
+fn render_vmlist(state: &GroupState) -> String {
     let list = &state.tree.vms;
     let version = list.version + 1;
     if list.ids.is_empty() {
@@ -134,11 +140,11 @@ fn vmlist(state: &State) -> String {
     )
 }
 
-fn version(state: &State, started: u64) -> String {
+fn render_version(state: &GroupState, started: u64) -> String {
     let mut versions = json!({
         "starttime": started, "clinfo": state.generation + 1, "vmlist": state.tree.vms.version + 1
     });
-    for path in KNOWN {
+    for path in VERSIONED_FILES {
         let inode = state.tree.find(path);
         let entry = inode.and_then(|inode| state.tree.entry(inode));
         versions[path] = json!(entry.map_or(0, |entry| entry.version));

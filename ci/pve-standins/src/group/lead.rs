@@ -6,42 +6,45 @@ use std::net::SocketAddr;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
-use super::message::{Change, Id, Letter, Reply, Request, Whole};
-use super::view::View;
-use super::{Group, REACH, REMEMBERED};
+use super::message::{ChangeId, Envelope, GroupReply, GroupRequest, OrderedChange, Snapshot};
+use super::view::MembershipView;
+use super::{MAX_RECENT_CHANGES, REPLICATION_TIMEOUT, ReplicationGroup};
 use crate::clock::unix_now;
-use crate::db::{Mark, Op, Stamp};
-use crate::wire::{self, PATIENCE};
+use crate::db::{Operation, Revision, WriteStamp};
+use crate::wire::{self, PEER_TIMEOUT};
 
 /// The outcome of sending a request to a member.
-enum Sent {
-    Fine,
+enum Delivery {
+    Confirmed,
     /// No process listens there, so the node is not a member of the group.
-    Nobody,
+    NotListening,
     /// Unknown: retry until the member leaves the view.
-    Unsure,
+    Unknown,
 }
 
-impl Group {
-    pub(super) fn ask(
+impl ReplicationGroup {
+    pub(super) fn call_member(
         &self,
         to: SocketAddr,
-        body: Request,
+        body: GroupRequest,
         timeout: Duration,
-    ) -> io::Result<Reply> {
+    ) -> io::Result<GroupReply> {
         let secret = self
             .secret
             .as_ref()
             .ok_or_else(|| io::Error::other("standalone"))?;
         let from = self.lock().view.me;
-        wire::call(to, secret, &Letter { from, body }, timeout)
+        wire::call(to, secret, &Envelope { from, body }, timeout)
     }
 
     /// Makes a change as the leader. Returns its errno, 0 on success, or `None` if it must be retried.
-    pub(super) fn lead(&self, id: Id, op: &Op, writer: u32) -> Option<i32> {
-        let _leader_lock = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
-        let deadline = Instant::now() + REACH;
-        let stamp = Stamp {
+    pub(super) fn apply_as_leader(&self, id: ChangeId, op: &Operation, writer: u32) -> Option<i32> {
+        let _leader_lock = self
+            .leader_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let deadline = Instant::now() + REPLICATION_TIMEOUT;
+        let stamp = WriteStamp {
             writer,
             time: unix_now(),
         };
@@ -49,44 +52,44 @@ impl Group {
         while Instant::now() < deadline {
             let (view, online, snapshot) = {
                 let state = self.lock();
-                if !state.view.leads() || !state.view.quorate || !state.settled {
+                if !state.view.is_leader() || !state.view.quorate || !state.is_synchronised {
                     return None;
                 }
-                if state.recent.contains(&id) {
+                if state.recent_changes.contains(&id) {
                     return Some(0);
                 }
                 if self.is_premature_unlock(&state, op) {
                     return Some(0);
                 }
-                (state.view.clone(), state.online.clone(), state.whole())
+                (state.view.clone(), state.online.clone(), state.snapshot())
             };
 
             let mut trial = snapshot.tree.clone();
             if let Err(errno) = trial.apply(op, stamp) {
                 return Some(errno as i32);
             }
-            let change = Change {
+            let change = OrderedChange {
                 id,
                 op: op.clone(),
                 stamp,
-                base: snapshot.tree.mark(),
-                after: trial.mark(),
+                base: snapshot.tree.revision(),
+                after: trial.revision(),
             };
 
             let mut all_confirmed = true;
             for member in online.iter().filter(|member| **member != view.me) {
-                match self.pass_on(view.members[member], &change, &snapshot) {
-                    Sent::Fine => {}
-                    Sent::Nobody => self.offline(*member),
-                    Sent::Unsure => all_confirmed = false,
+                match self.replicate(view.members[member], &change, &snapshot) {
+                    Delivery::Confirmed => {}
+                    Delivery::NotListening => self.mark_offline(*member),
+                    Delivery::Unknown => all_confirmed = false,
                 }
             }
 
             let mut state = self.lock();
             // A change only counts once all current members have made it.
-            if all_confirmed && state.view == view && !state.frozen {
+            if all_confirmed && state.view == view && !state.is_frozen {
                 let result = self.commit(&mut state, trial);
-                state.remember(id);
+                state.remember_change(id);
                 return Some(result.err().map_or(0, |errno| errno as i32));
             }
             drop(self.changed.wait_timeout(state, Duration::from_millis(100)));
@@ -95,18 +98,28 @@ impl Group {
     }
 
     /// Sends a change to a member, preceded by the whole database if the member is behind.
-    fn pass_on(&self, to: SocketAddr, change: &Change, base: &Whole) -> Sent {
-        let apply = || self.ask(to, Request::Apply(Box::new(change.clone())), PATIENCE);
+    fn replicate(&self, to: SocketAddr, change: &OrderedChange, base: &Snapshot) -> Delivery {
+        let apply = || {
+            self.call_member(
+                to,
+                GroupRequest::Apply(Box::new(change.clone())),
+                PEER_TIMEOUT,
+            )
+        };
         let mut reply = apply();
-        if matches!(reply, Ok(Reply::Behind)) {
+        if matches!(reply, Ok(GroupReply::Behind)) {
             reply = self
-                .ask(to, Request::Replace(Box::new(base.clone())), PATIENCE)
+                .call_member(
+                    to,
+                    GroupRequest::Replace(Box::new(base.clone())),
+                    PEER_TIMEOUT,
+                )
                 .and_then(|_| apply());
         }
-        judged(&reply)
+        delivery_of(&reply)
     }
 
-    fn offline(&self, member: u32) {
+    fn mark_offline(&self, member: u32) {
         let mut state = self.lock();
         if state.online.remove(&member) {
             state.generation += 1;
@@ -114,76 +127,87 @@ impl Group {
     }
 
     /// Synchronises whenever that is needed; a follower asks its leader to do it.
-    pub(super) fn keep_settled(&self) {
+    pub(super) fn keep_synchronised(&self) {
         loop {
             let (view, is_due) = {
                 let state = self.lock();
-                (state.view.clone(), !state.settled && !state.frozen)
+                (
+                    state.view.clone(),
+                    !state.is_synchronised && !state.is_frozen,
+                )
             };
             let mut pause = Duration::from_secs(1);
-            if is_due && view.leads() {
-                let outcome = self.settle();
+            if is_due && view.is_leader() {
+                let outcome = self.synchronise();
                 if outcome.is_some() {
                     continue;
                 }
                 pause = Duration::from_millis(100);
             } else if is_due && let Some(leader) = view.leader() {
                 // The reply does not matter: the leader synchronises in its own time.
-                let _ = self.ask(view.members[&leader], Request::Join, PATIENCE);
+                let _ = self.call_member(view.members[&leader], GroupRequest::Join, PEER_TIMEOUT);
                 pause = Duration::from_millis(300);
             }
-            self.wait(pause);
+            self.wait_for_change(pause);
         }
     }
 
     /// Brings all members to the winning database. `None` if that must be retried.
-    fn settle(&self) -> Option<()> {
-        let _leader_lock = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
-        let (view, revision): (View, Mark) = {
+    fn synchronise(&self) -> Option<()> {
+        let _leader_lock = self
+            .leader_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (view, revision): (MembershipView, Revision) = {
             let state = self.lock();
-            (state.view.clone(), state.tree.mark())
+            (state.view.clone(), state.tree.revision())
         };
 
         let others = view.members.iter().filter(|(id, _)| **id != view.me);
         let mut revisions = BTreeMap::from([(view.me, revision)]);
         for (id, address) in others {
-            let reply = self.ask(*address, Request::State, PATIENCE);
-            match (judged(&reply), reply) {
-                (Sent::Fine, Ok(Reply::State(revision))) => _ = revisions.insert(*id, revision),
-                (Sent::Nobody, _) => {}
+            let reply = self.call_member(*address, GroupRequest::GetRevision, PEER_TIMEOUT);
+            match (delivery_of(&reply), reply) {
+                (Delivery::Confirmed, Ok(GroupReply::Revision(revision))) => {
+                    _ = revisions.insert(*id, revision)
+                }
+                (Delivery::NotListening, _) => {}
                 _ => return None,
             }
         }
 
         let (winner, best) = revisions.iter().max_by_key(|(_, revision)| *revision)?;
         if *best != revisions[&view.me] {
-            let Ok(Reply::Whole(snapshot)) =
-                self.ask(view.members[winner], Request::Fetch, PATIENCE)
+            let Ok(GroupReply::Snapshot(snapshot)) =
+                self.call_member(view.members[winner], GroupRequest::Fetch, PEER_TIMEOUT)
             else {
                 return None;
             };
             let mut state = self.lock();
-            if state.view.members != view.members || state.frozen {
+            if state.view.members != view.members || state.is_frozen {
                 return None;
             }
-            self.replace(&mut state, *snapshot).ok()?;
+            self.install_snapshot(&mut state, *snapshot).ok()?;
         }
 
-        let snapshot = self.lock().whole();
+        let snapshot = self.lock().snapshot();
         let online: BTreeSet<u32> = revisions.keys().copied().collect();
         for (id, revision) in revisions.iter().filter(|(id, _)| **id != view.me) {
             let address = view.members[id];
-            if *revision != snapshot.tree.mark() {
-                self.fine(address, Request::Replace(Box::new(snapshot.clone())))?;
+            if *revision != snapshot.tree.revision() {
+                self.call_expecting_success(
+                    address,
+                    GroupRequest::Replace(Box::new(snapshot.clone())),
+                )?;
             }
-            self.fine(address, Request::Settled(online.clone()))?;
+            self.call_expecting_success(address, GroupRequest::Synchronised(online.clone()))?;
         }
 
         let mut state = self.lock();
-        if state.view.members != view.members || state.frozen {
+        if state.view.members != view.members || state.is_frozen {
             return None;
         }
-        state.settled = true;
+        state.is_synchronised = true;
         state.online = online;
         state.generation += 1;
         drop(state);
@@ -191,31 +215,35 @@ impl Group {
         Some(())
     }
 
-    fn fine(&self, to: SocketAddr, body: Request) -> Option<()> {
-        matches!(self.ask(to, body, PATIENCE), Ok(Reply::Fine)).then_some(())
+    fn call_expecting_success(&self, to: SocketAddr, body: GroupRequest) -> Option<()> {
+        matches!(
+            self.call_member(to, body, PEER_TIMEOUT),
+            Ok(GroupReply::Accepted)
+        )
+        .then_some(())
     }
 }
 
-impl super::State {
-    pub(super) fn whole(&self) -> Whole {
-        Whole {
+impl super::GroupState {
+    pub(super) fn snapshot(&self) -> Snapshot {
+        Snapshot {
             tree: self.tree.clone(),
-            recent: self.recent.clone(),
+            recent_changes: self.recent_changes.clone(),
         }
     }
 
-    pub(super) fn remember(&mut self, id: Id) {
-        self.recent.push_back(id);
-        if self.recent.len() > REMEMBERED {
-            self.recent.pop_front();
+    pub(super) fn remember_change(&mut self, id: ChangeId) {
+        self.recent_changes.push_back(id);
+        if self.recent_changes.len() > MAX_RECENT_CHANGES {
+            self.recent_changes.pop_front();
         }
     }
 }
 
-fn judged(reply: &io::Result<Reply>) -> Sent {
+fn delivery_of(reply: &io::Result<GroupReply>) -> Delivery {
     match reply {
-        Ok(Reply::Fine | Reply::State(_)) => Sent::Fine,
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Sent::Nobody,
-        _ => Sent::Unsure,
+        Ok(GroupReply::Accepted | GroupReply::Revision(_)) => Delivery::Confirmed,
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Delivery::NotListening,
+        _ => Delivery::Unknown,
     }
 }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::db::{LOCKS, Tree};
+use crate::db::{FileTree, LOCK_DIRECTORY};
 
 /// How long a lock lasts unless it is renewed.
-pub const LIFETIME: Duration = Duration::from_mins(2);
+pub const LOCK_LIFETIME: Duration = Duration::from_mins(2);
 
 /// Locks by name.
 #[derive(Default)]
-pub struct Locks(BTreeMap<String, LockAge>);
+pub struct LockTimers(BTreeMap<String, LockAge>);
 
 struct LockAge {
     inode: u64,
@@ -19,11 +19,11 @@ struct LockAge {
     unchanged_since: Instant,
 }
 
-impl Locks {
+impl LockTimers {
     /// Reads the locks from the tree. The timer of a new or renewed lock starts at `now`.
-    pub fn look(&mut self, tree: &Tree, now: Instant) {
+    pub fn update(&mut self, tree: &FileTree, now: Instant) {
         let previous = std::mem::take(&mut self.0);
-        let Some(directory) = tree.find(LOCKS) else {
+        let Some(directory) = tree.find(LOCK_DIRECTORY) else {
             return;
         };
 
@@ -48,7 +48,7 @@ impl Locks {
     }
 
     /// Whether a lock is older than `lifetime`.
-    pub fn expired(&self, name: &str, lifetime: Duration, now: Instant) -> bool {
+    pub fn has_expired(&self, name: &str, lifetime: Duration, now: Instant) -> bool {
         self.0
             .get(name)
             .is_some_and(|lock| now.duration_since(lock.unchanged_since) > lifetime)
@@ -58,22 +58,22 @@ impl Locks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::{Op, Stamp};
+    use crate::db::{Operation, WriteStamp};
 
     #[test]
     fn a_lock_expires_when_nobody_renews_it() {
-        let mut tree = Tree::default();
-        let mut locks = Locks::default();
+        let mut tree = FileTree::default();
+        let mut locks = LockTimers::default();
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        for (time, op) in ["priv", LOCKS, "priv/lock/x"]
-            .map(|path| Op::Mkdir(path.into()))
+        for (time, op) in ["priv", LOCK_DIRECTORY, "priv/lock/x"]
+            .map(|path| Operation::Mkdir(path.into()))
             .iter()
             .enumerate()
         {
             tree.apply(
                 op,
-                Stamp {
+                WriteStamp {
                     writer: 1,
                     time: time as u64,
                 },
@@ -81,21 +81,27 @@ mod tests {
             .unwrap();
         }
 
-        locks.look(&tree, start);
-        assert!(!locks.expired("x", LIFETIME, after(120)));
-        assert!(locks.expired("x", LIFETIME, after(121)));
-        assert!(!locks.expired("y", LIFETIME, after(999)), "no such lock");
+        locks.update(&tree, start);
+        assert!(!locks.has_expired("x", LOCK_LIFETIME, after(120)));
+        assert!(locks.has_expired("x", LOCK_LIFETIME, after(121)));
+        assert!(
+            !locks.has_expired("y", LOCK_LIFETIME, after(999)),
+            "no such lock"
+        );
 
         tree.apply(
-            &Op::Touch("priv/lock/x".into(), 77),
-            Stamp {
+            &Operation::Touch("priv/lock/x".into(), 77),
+            WriteStamp {
                 writer: 1,
                 time: 77,
             },
         )
         .unwrap();
-        locks.look(&tree, after(100));
-        assert!(!locks.expired("x", LIFETIME, after(200)), "renewed");
-        assert!(locks.expired("x", LIFETIME, after(221)));
+        locks.update(&tree, after(100));
+        assert!(
+            !locks.has_expired("x", LOCK_LIFETIME, after(200)),
+            "renewed"
+        );
+        assert!(locks.has_expired("x", LOCK_LIFETIME, after(221)));
     }
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::db::{Mark, Op, Stamp, Tree};
+use crate::db::{FileTree, Operation, Revision, WriteStamp};
 
 /// Identifies a change, so that a repeated request is not applied twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Id {
+pub struct ChangeId {
     /// Random for each start of a daemon.
     pub run: u64,
     /// A sequence number within that run.
@@ -17,60 +17,66 @@ pub struct Id {
 
 /// A change with all that the leader decided about it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Change {
-    pub id: Id,
-    pub op: Op,
-    pub stamp: Stamp,
+pub struct OrderedChange {
+    pub id: ChangeId,
+    pub op: Operation,
+    pub stamp: WriteStamp,
     /// The database's revision before the change.
-    pub base: Mark,
+    pub base: Revision,
     /// The database's revision after the change.
-    pub after: Mark,
+    pub after: Revision,
 }
 
 /// A database with the ids of its latest changes. A member that takes over the database needs
 /// these too, or it would apply a repeated request twice.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Whole {
-    pub tree: Tree,
-    pub recent: VecDeque<Id>,
+pub struct Snapshot {
+    pub tree: FileTree,
+    #[serde(rename = "recent")]
+    pub recent_changes: VecDeque<ChangeId>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Letter {
+pub struct Envelope {
     /// The sender's node id.
     pub from: u32,
-    pub body: Request,
+    pub body: GroupRequest,
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum Request {
+pub enum GroupRequest {
     /// To the leader: make this change.
-    Submit(Id, Op),
+    Submit(ChangeId, Operation),
     /// To the leader: the sender is new or has lost touch, and needs to be synchronised.
     Join,
     /// From the leader: report the database's revision.
-    State,
+    #[serde(rename = "State")]
+    GetRevision,
     /// From the leader: send the database.
     Fetch,
     /// From the leader: replace the database with this one.
-    Replace(Box<Whole>),
+    Replace(Box<Snapshot>),
     /// From the leader: make this change.
-    Apply(Box<Change>),
+    Apply(Box<OrderedChange>),
     /// From the leader: these members have the same database now.
-    Settled(BTreeSet<u32>),
+    #[serde(rename = "Settled")]
+    Synchronised(BTreeSet<u32>),
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum Reply {
+pub enum GroupReply {
     /// The change was made, or failed with this error number.
     Done(i32),
     /// Ask again later, perhaps another leader.
     Retry,
-    State(Mark),
-    Whole(Box<Whole>),
+    #[serde(rename = "State")]
+    Revision(Revision),
+    #[serde(rename = "Whole")]
+    Snapshot(Box<Snapshot>),
     /// The change does not fit this database.
     Behind,
-    Fine,
+    #[serde(rename = "Fine")]
+    Accepted,
     /// The sender is not a member, or may not make this request.
     Refused,
 }

@@ -19,34 +19,34 @@ use nix::errno::Errno;
 
 use crate::clock::unix_now;
 use crate::clusterconf::ClusterConf;
-use crate::db::{Op, Stamp, Tree, store};
-use crate::wire::Secret;
-pub use locks::LIFETIME;
-use locks::Locks;
-use message::{Id, Whole};
-use view::{Membership, View};
+use crate::db::{FileTree, Operation, WriteStamp, store};
+use crate::wire::ChannelKey;
+pub use locks::LOCK_LIFETIME;
+use locks::LockTimers;
+use message::{ChangeId, Snapshot};
+use view::{MembershipSource, MembershipView};
 
 /// How long a change waits for a leader before it fails.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the leader retries a member that is still in the view. A dead one leaves the view sooner.
-const REACH: Duration = Duration::from_secs(20);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many changes are remembered to recognise a repetition.
-const REMEMBERED: usize = 256;
+const MAX_RECENT_CHANGES: usize = 256;
 
-pub struct Config {
+pub struct GroupConfig {
     /// The database's file.
     pub database: PathBuf,
     /// Where cluster.conf is copied to for cman.
     pub cluster_conf: PathBuf,
     /// How old a lock may get.
-    pub lifetime: Duration,
+    pub lock_lifetime: Duration,
 }
 
 /// What changes while the daemon runs.
-pub struct State {
-    pub tree: Tree,
+pub struct GroupState {
+    pub tree: FileTree,
     /// The members as cman sees them.
-    pub view: View,
+    pub view: MembershipView,
     /// Members whose pmxcfs has the same database.
     pub online: BTreeSet<u32>,
     /// Counts changes of the view and of `online`.
@@ -54,14 +54,14 @@ pub struct State {
     /// The last known address of each node, by name. A node that goes offline keeps it.
     pub addresses: BTreeMap<String, IpAddr>,
     /// cman has exited. Like the real pmxcfs of 3.2, the daemon then keeps its last view until cman is back.
-    frozen: bool,
+    is_frozen: bool,
     /// The leader has synchronised the members of the current view.
-    settled: bool,
-    recent: VecDeque<Id>,
-    locks: Locks,
+    is_synchronised: bool,
+    recent_changes: VecDeque<ChangeId>,
+    locks: LockTimers,
 }
 
-impl State {
+impl GroupState {
     /// The database's cluster.conf, if it has a valid one.
     pub fn cluster_conf(&self) -> Option<ClusterConf> {
         let text = std::str::from_utf8(self.tree.read("cluster.conf")?).ok()?;
@@ -82,33 +82,33 @@ impl State {
 }
 
 /// The database with its members.
-pub struct Group {
-    config: Config,
+pub struct ReplicationGroup {
+    config: GroupConfig,
     /// `None` if standalone or with `-l`: there is no cluster then.
-    secret: Option<Secret>,
-    state: Mutex<State>,
+    secret: Option<ChannelKey>,
+    state: Mutex<GroupState>,
     changed: Condvar,
     /// Held by the leader during each change and each synchronisation.
-    leading: Mutex<()>,
-    /// Random for each start of the daemon; see [`Id`].
-    run: u64,
-    count: AtomicU64,
+    leader_lock: Mutex<()>,
+    /// Random for each start of the daemon; see [`ChangeId`].
+    run_id: u64,
+    next_sequence: AtomicU64,
 }
 
-impl Group {
+impl ReplicationGroup {
     /// A group of which this database is a member, or a standalone one.
-    pub fn new(config: Config, tree: Tree, secret: Option<Secret>) -> Arc<Self> {
-        let mut locks = Locks::default();
-        locks.look(&tree, Instant::now());
-        let state = State {
+    pub fn new(config: GroupConfig, tree: FileTree, secret: Option<ChannelKey>) -> Arc<Self> {
+        let mut locks = LockTimers::default();
+        locks.update(&tree, Instant::now());
+        let state = GroupState {
             tree,
-            view: View::default(),
+            view: MembershipView::default(),
             online: BTreeSet::new(),
             generation: 0,
             addresses: BTreeMap::new(),
-            frozen: false,
-            settled: false,
-            recent: VecDeque::new(),
+            is_frozen: false,
+            is_synchronised: false,
+            recent_changes: VecDeque::new(),
             locks,
         };
 
@@ -125,11 +125,11 @@ impl Group {
             secret,
             state,
             changed: Condvar::new(),
-            leading: Mutex::new(()),
-            run,
-            count: AtomicU64::new(0),
+            leader_lock: Mutex::new(()),
+            run_id: run,
+            next_sequence: AtomicU64::new(0),
         });
-        group.publish(&group.lock());
+        group.copy_cluster_conf(&group.lock());
         group
     }
 
@@ -137,53 +137,53 @@ impl Group {
     pub fn join(
         self: &Arc<Self>,
         listener: std::net::TcpListener,
-        mut members: impl Membership + 'static,
+        mut members: impl MembershipSource + 'static,
     ) {
         self.listen(listener);
         let group = Arc::clone(self);
         std::thread::spawn(move || {
             loop {
-                let view = members.next();
-                group.see(view);
+                let view = members.next_view();
+                group.update_view(view);
             }
         });
         let group = Arc::clone(self);
-        std::thread::spawn(move || group.keep_settled());
+        std::thread::spawn(move || group.keep_synchronised());
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, State> {
+    pub fn lock(&self) -> MutexGuard<'_, GroupState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether this node belongs to a cluster.
-    pub const fn clustered(&self) -> bool {
+    pub const fn is_clustered(&self) -> bool {
         self.secret.is_some()
     }
 
     /// Whether anything may be written.
-    pub fn quorate(&self, state: &State) -> bool {
-        !self.clustered() || state.view.quorate
+    pub fn is_quorate(&self, state: &GroupState) -> bool {
+        !self.is_clustered() || state.view.quorate
     }
 
     /// Makes a change in the whole cluster. Fails with EACCES without quorum, with EPERM if quorum is lost
     /// while the change waits, and with EBUSY if it cannot be sent to the members.
-    pub fn submit(&self, op: &Op) -> Result<(), Errno> {
-        if !self.clustered() {
-            return self.submit_alone(op);
+    pub fn submit(&self, op: &Operation) -> Result<(), Errno> {
+        if !self.is_clustered() {
+            return self.submit_standalone(op);
         }
         if !self.lock().view.quorate {
             return Err(Errno::EACCES);
         }
 
-        let id = Id {
-            run: self.run,
-            count: self.count.fetch_add(1, Ordering::Relaxed),
+        let id = ChangeId {
+            run: self.run_id,
+            count: self.next_sequence.fetch_add(1, Ordering::Relaxed),
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + SUBMIT_TIMEOUT;
         loop {
             let (view, settled, frozen) = {
                 let state = self.lock();
-                (state.view.clone(), state.settled, state.frozen)
+                (state.view.clone(), state.is_synchronised, state.is_frozen)
             };
             if !view.quorate {
                 return Err(Errno::EPERM);
@@ -193,19 +193,21 @@ impl Group {
             }
 
             let result = match view.leader() {
-                Some(leader) if settled && leader == view.me => self.lead(id, op, view.me),
-                Some(leader) if settled => self.ask_leader(view.members[&leader], id, op),
+                Some(leader) if settled && leader == view.me => {
+                    self.apply_as_leader(id, op, view.me)
+                }
+                Some(leader) if settled => self.submit_to_leader(view.members[&leader], id, op),
                 _ => None,
             };
             match result {
                 Some(0) => return Ok(()),
                 Some(errno) => return Err(Errno::from_raw(errno)),
-                None => self.wait(Duration::from_millis(50)),
+                None => self.wait_for_change(Duration::from_millis(50)),
             }
         }
     }
 
-    fn submit_alone(&self, op: &Op) -> Result<(), Errno> {
+    fn submit_standalone(&self, op: &Operation) -> Result<(), Errno> {
         let mut state = self.lock();
         if self.is_premature_unlock(&state, op) {
             return Ok(());
@@ -214,7 +216,7 @@ impl Group {
         let mut trial = state.tree.clone();
         trial.apply(
             op,
-            Stamp {
+            WriteStamp {
                 writer: 0,
                 time: unix_now(),
             },
@@ -223,25 +225,25 @@ impl Group {
     }
 
     /// Whether `op` would remove a lock that has not expired. The lock then stays, without an error.
-    fn is_premature_unlock(&self, state: &State, op: &Op) -> bool {
-        let Op::Unlock(path) = op else {
+    fn is_premature_unlock(&self, state: &GroupState, op: &Operation) -> bool {
+        let Operation::Unlock(path) = op else {
             return false;
         };
-        let name = crate::db::split(path).1;
+        let name = crate::db::split_path(path).1;
         !state
             .locks
-            .expired(name, self.config.lifetime, Instant::now())
+            .has_expired(name, self.config.lock_lifetime, Instant::now())
     }
 
     /// Writes the new tree to the journal, and then makes it the current one.
-    fn commit(&self, state: &mut State, tree: Tree) -> Result<(), Errno> {
-        if let Err(error) = store::keep(&self.config.database, &tree) {
+    fn commit(&self, state: &mut GroupState, tree: FileTree) -> Result<(), Errno> {
+        if let Err(error) = store::append_to_journal(&self.config.database, &tree) {
             crate::log(&format!("{error:#}"));
             return Err(Errno::EIO);
         }
         state.tree = tree;
-        state.locks.look(&state.tree, Instant::now());
-        self.publish(state);
+        state.locks.update(&state.tree, Instant::now());
+        self.copy_cluster_conf(state);
         Ok(())
     }
 
@@ -254,30 +256,33 @@ impl Group {
     }
 
     /// Replaces the database with another member's.
-    fn replace(&self, state: &mut State, snapshot: Whole) -> Result<(), Errno> {
-        let Whole { mut tree, recent } = snapshot;
+    fn install_snapshot(&self, state: &mut GroupState, snapshot: Snapshot) -> Result<(), Errno> {
+        let Snapshot {
+            mut tree,
+            recent_changes: recent,
+        } = snapshot;
         // Readers compare versions, so a rebuilt list must not look like an old one.
         tree.vms.version += state.tree.vms.version + 1;
         self.commit(state, tree)?;
-        state.recent = recent;
+        state.recent_changes = recent;
         Ok(())
     }
 
-    fn see(&self, view: View) {
+    fn update_view(&self, view: MembershipView) {
         let mut state = self.lock();
         if view.me == 0 {
-            state.frozen = state.view.me != 0;
-            state.settled = false;
+            state.is_frozen = state.view.me != 0;
+            state.is_synchronised = false;
             return;
         }
-        if state.view == view && !state.frozen {
+        if state.view == view && !state.is_frozen {
             return;
         }
 
         state.remember_addresses();
-        state.frozen = false;
+        state.is_frozen = false;
         if state.view.members != view.members || state.view.me != view.me {
-            state.settled = false;
+            state.is_synchronised = false;
             state.online.retain(|id| view.members.contains_key(id));
         }
         state.view = view;
@@ -286,22 +291,26 @@ impl Group {
         self.changed.notify_all();
     }
 
-    fn wait(&self, limit: Duration) {
+    fn wait_for_change(&self, limit: Duration) {
         let state = self.lock();
         // The caller checks its condition again, whether this timed out or not.
         drop(self.changed.wait_timeout(state, limit));
     }
 
-    fn ask_leader(&self, address: SocketAddr, id: Id, op: &Op) -> Option<i32> {
-        match self.ask(address, message::Request::Submit(id, op.clone()), PATIENCE) {
-            Ok(message::Reply::Done(errno)) => Some(errno),
+    fn submit_to_leader(&self, address: SocketAddr, id: ChangeId, op: &Operation) -> Option<i32> {
+        match self.call_member(
+            address,
+            message::GroupRequest::Submit(id, op.clone()),
+            SUBMIT_TIMEOUT,
+        ) {
+            Ok(message::GroupReply::Done(errno)) => Some(errno),
             _ => None,
         }
     }
 
     /// Copies cluster.conf for cman, unless the copy is newer.
-    fn publish(&self, state: &State) {
-        if !self.clustered() {
+    fn copy_cluster_conf(&self, state: &GroupState) {
+        if !self.is_clustered() {
             return;
         }
         let Some(text) = state.tree.read("cluster.conf") else {
@@ -328,7 +337,7 @@ impl Group {
             // If this fails, so does the write below, which logs it.
             let _ = std::fs::create_dir_all(directory);
         }
-        if let Err(error) = store::replace(path, text, 0o640) {
+        if let Err(error) = store::write_atomically(path, text, 0o640) {
             crate::log(&format!("{error:#}"));
         }
     }

@@ -4,82 +4,85 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use super::message::{Change, Letter, Reply, Request};
-use super::{Group, State};
+use super::message::{Envelope, GroupReply, GroupRequest, OrderedChange};
+use super::{GroupState, ReplicationGroup};
 use crate::wire;
 
-impl Group {
+impl ReplicationGroup {
     pub(super) fn listen(self: &Arc<Self>, listener: TcpListener) {
         let Some(secret) = self.secret.clone() else {
             return;
         };
         let group = Arc::clone(self);
-        wire::serve(listener, secret, move |_, envelope: Letter| {
-            group.answer(envelope)
+        wire::serve(listener, secret, move |_, envelope: Envelope| {
+            group.handle_request(envelope)
         });
     }
 
-    fn answer(&self, envelope: Letter) -> Reply {
-        let Letter { from, body } = envelope;
+    fn handle_request(&self, envelope: Envelope) -> GroupReply {
+        let Envelope { from, body } = envelope;
         let mut state = self.lock();
-        if state.frozen || !state.view.members.contains_key(&from) {
-            return Reply::Refused;
+        if state.is_frozen || !state.view.members.contains_key(&from) {
+            return GroupReply::Refused;
         }
 
-        let is_leader = state.view.leads();
+        let is_leader = state.view.is_leader();
         let from_leader = state.view.leader() == Some(from);
         match body {
-            Request::Submit(id, op) if is_leader => {
+            GroupRequest::Submit(id, op) if is_leader => {
                 drop(state);
-                self.lead(id, &op, from).map_or(Reply::Retry, Reply::Done)
+                self.apply_as_leader(id, &op, from)
+                    .map_or(GroupReply::Retry, GroupReply::Done)
             }
-            Request::Join if is_leader => {
-                state.settled = false;
+            GroupRequest::Join if is_leader => {
+                state.is_synchronised = false;
                 drop(state);
                 self.changed.notify_all();
-                Reply::Fine
+                GroupReply::Accepted
             }
-            Request::State if from_leader => Reply::State(state.tree.mark()),
-            Request::Fetch if from_leader => Reply::Whole(Box::new(state.whole())),
-            Request::Replace(snapshot) if from_leader => self
-                .replace(&mut state, *snapshot)
-                .map_or(Reply::Retry, |()| Reply::Fine),
-            Request::Apply(change) if from_leader => self.follow(&mut state, &change),
-            Request::Settled(online) if from_leader => {
-                state.settled = true;
+            GroupRequest::GetRevision if from_leader => GroupReply::Revision(state.tree.revision()),
+            GroupRequest::Fetch if from_leader => GroupReply::Snapshot(Box::new(state.snapshot())),
+            GroupRequest::Replace(snapshot) if from_leader => self
+                .install_snapshot(&mut state, *snapshot)
+                .map_or(GroupReply::Retry, |()| GroupReply::Accepted),
+            GroupRequest::Apply(change) if from_leader => {
+                self.apply_as_follower(&mut state, &change)
+            }
+            GroupRequest::Synchronised(online) if from_leader => {
+                state.is_synchronised = true;
                 state.online = online;
                 state.generation += 1;
                 drop(state);
                 self.changed.notify_all();
-                Reply::Fine
+                GroupReply::Accepted
             }
-            Request::Submit(..) | Request::Join => Reply::Retry,
-            _ => Reply::Refused,
+            GroupRequest::Submit(..) | GroupRequest::Join => GroupReply::Retry,
+            _ => GroupReply::Refused,
         }
     }
 
-    fn follow(&self, state: &mut State, change: &Change) -> Reply {
-        let revision = state.tree.mark();
+    fn apply_as_follower(&self, state: &mut GroupState, change: &OrderedChange) -> GroupReply {
+        let revision = state.tree.revision();
         // The leader repeats a change when another member did not answer.
         if revision == change.after {
-            return Reply::Fine;
+            return GroupReply::Accepted;
         }
         if revision != change.base {
-            return Reply::Behind;
+            return GroupReply::Behind;
         }
 
         let mut tree = state.tree.clone();
         let applied = tree.apply(&change.op, change.stamp);
-        if applied.is_err() || tree.mark() != change.after {
-            return Reply::Behind;
+        if applied.is_err() || tree.revision() != change.after {
+            return GroupReply::Behind;
         }
 
         match self.commit(state, tree) {
             Ok(()) => {
-                state.remember(change.id);
-                Reply::Fine
+                state.remember_change(change.id);
+                GroupReply::Accepted
             }
-            Err(_) => Reply::Retry,
+            Err(_) => GroupReply::Retry,
         }
     }
 }

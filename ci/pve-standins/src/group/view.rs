@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The members as one node sees them. Without a running cman there are none, and no quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct View {
+pub struct MembershipView {
     /// This node's id; 0 if cman is not running.
     pub me: u32,
     /// Whether the cluster may write.
@@ -20,29 +20,29 @@ pub struct View {
     pub members: BTreeMap<u32, SocketAddr>,
 }
 
-impl View {
+impl MembershipView {
     /// The member that orders all writes: the one with the lowest id.
     pub fn leader(&self) -> Option<u32> {
         self.members.keys().next().copied()
     }
 
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.leader() == Some(self.me)
     }
 }
 
-pub trait Membership: Send {
+pub trait MembershipSource: Send {
     /// Waits until something may have changed, and returns the current view.
-    fn next(&mut self) -> View;
+    fn next_view(&mut self) -> MembershipView;
 }
 
 /// The real source: the cman stand-in, which counts corosync's members and sends one view per line.
-pub struct Cman {
+pub struct CmanMembership {
     socket: PathBuf,
     connection: Option<BufReader<UnixStream>>,
 }
 
-impl Cman {
+impl CmanMembership {
     pub const fn new(socket: PathBuf) -> Self {
         Self {
             socket,
@@ -50,7 +50,7 @@ impl Cman {
         }
     }
 
-    fn line(&mut self) -> Option<View> {
+    fn read_view(&mut self) -> Option<MembershipView> {
         if self.connection.is_none() {
             let mut stream = UnixStream::connect(&self.socket).ok()?;
             std::io::Write::write_all(&mut stream, b"\"watch\"\n").ok()?;
@@ -63,10 +63,10 @@ impl Cman {
     }
 }
 
-impl Membership for Cman {
-    fn next(&mut self) -> View {
+impl MembershipSource for CmanMembership {
+    fn next_view(&mut self) -> MembershipView {
         let was_disconnected = self.connection.is_none();
-        let view = self.line();
+        let view = self.read_view();
         if view.is_none() {
             // A lost connection is reported at once; a cman that does not run is asked again after a pause.
             self.connection = None;
@@ -79,10 +79,10 @@ impl Membership for Cman {
 }
 
 /// A fake for tests: a file with a view as JSON, polled often. Without the file, cman does not run.
-pub struct FakeFile(pub PathBuf);
+pub struct FakeMembership(pub PathBuf);
 
-impl Membership for FakeFile {
-    fn next(&mut self) -> View {
+impl MembershipSource for FakeMembership {
+    fn next_view(&mut self) -> MembershipView {
         std::thread::sleep(Duration::from_millis(20));
         let text = std::fs::read(&self.0).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()

@@ -44,7 +44,7 @@ impl VmConfig {
 
     /// The disks and CD drives, sorted by key.
     pub fn drives(&self) -> impl Iterator<Item = Drive<'_>> {
-        self.numbered(&["ide", "sata", "scsi", "virtio"])
+        self.numbered_settings(&["ide", "sata", "scsi", "virtio"])
             .map(|(key, value)| {
                 let (volume, options) = value.split_once(',').unwrap_or((value, ""));
                 Drive {
@@ -56,7 +56,10 @@ impl VmConfig {
     }
 
     /// The settings whose key is one of `names` followed by a number.
-    pub fn numbered<'a>(&'a self, names: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a str)> {
+    pub fn numbered_settings<'a>(
+        &'a self,
+        names: &'a [&str],
+    ) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.values
             .iter()
             .map(|(key, value)| (key.as_str(), value.as_str()))
@@ -122,7 +125,7 @@ impl Drive<'_> {
     }
 
     /// The option `size`, in GiB.
-    pub fn gibibytes(&self) -> Option<f64> {
+    pub fn size_in_gib(&self) -> Option<f64> {
         let size = self.option("size")?;
         let units = [("G", 0), ("M", 1), ("K", 2), ("", 3)];
         let (number, power) = units
@@ -132,7 +135,7 @@ impl Drive<'_> {
     }
 
     /// The drive's setting after a restore into `volume`, which has `size` bytes.
-    pub fn restored(&self, volume: &str, size: u64) -> String {
+    pub fn restored_setting(&self, volume: &str, size: u64) -> String {
         let mut value = format!("{volume},format=raw");
         for option in self.options.split(',') {
             if !["", "format", "size"].contains(&option.split('=').next().unwrap_or_default()) {

@@ -19,29 +19,30 @@ use crate::host::Host;
 use crate::pvesm;
 
 /// QEMU with its libraries and its BIOS, and the script `plug` for its tap devices.
-const FOLDER: &str = "/opt/qemu";
+const QEMU_DIRECTORY: &str = "/opt/qemu";
 
 impl Guest {
     /// The guest's disk, if QEMU runs the guest: the node has QEMU, and the disk is larger than 1 MiB.
-    pub(super) fn real_disk(&self, host: &Host) -> Option<PathBuf> {
-        let disk = pvesm::file_of(host, self.value("virtio0:").split(',').next()?).ok()?;
-        let is_emulated = host.path(FOLDER).exists() && disk.metadata().ok()?.len() > 1 << 20;
+    pub(super) fn emulated_disk(&self, host: &Host) -> Option<PathBuf> {
+        let disk = pvesm::volume_path(host, self.value("virtio0:").split(',').next()?).ok()?;
+        let is_emulated =
+            host.path(QEMU_DIRECTORY).exists() && disk.metadata().ok()?.len() > 1 << 20;
         is_emulated.then_some(disk)
     }
 
-    fn monitor(&self, host: &Host) -> PathBuf {
+    fn monitor_socket(&self, host: &Host) -> PathBuf {
         self.pid_file(host).with_extension("mon")
     }
 
     /// Starts the guest in QEMU, with its serial port going to a log.
-    pub(super) fn emulate(&self, host: &Host, disk: &std::path::Path) -> Result<()> {
+    pub(super) fn start_qemu(&self, host: &Host, disk: &std::path::Path) -> Result<()> {
         let mut options = format!(
-            "-accel tcg -cpu kvm64 -m {} -nodefaults -display none -L {FOLDER} -daemonize -pidfile {} \
+            "-accel tcg -cpu kvm64 -m {} -nodefaults -display none -L {QEMU_DIRECTORY} -daemonize -pidfile {} \
              -monitor unix:{},server=on,wait=off -serial file:/var/log/guest-{}.log \
              -drive file={},format=raw,if=none,id=disk -device virtio-blk-pci,drive=disk,disable-modern=on,addr=0xa",
             self.value("memory:"),
             self.pid_file(host).display(),
-            self.monitor(host).display(),
+            self.monitor_socket(host).display(),
             self.id,
             disk.display()
         );
@@ -53,7 +54,7 @@ impl Guest {
                 .context("finding a NIC")?;
             write!(
                 options,
-                " -netdev tap,id={nic},script={FOLDER}/plug,downscript=no"
+                " -netdev tap,id={nic},script={QEMU_DIRECTORY}/plug,downscript=no"
             )?;
             write!(
                 options,
@@ -61,11 +62,11 @@ impl Guest {
             )?;
         }
 
-        let mut command = Command::new(format!("{FOLDER}/qemu"));
+        let mut command = Command::new(format!("{QEMU_DIRECTORY}/qemu"));
         command
-            .arg0(self.process())
+            .arg0(self.process_name())
             .args(options.split(' '))
-            .env("LD_LIBRARY_PATH", FOLDER);
+            .env("LD_LIBRARY_PATH", QEMU_DIRECTORY);
         ensure!(
             command.stdin(Stdio::null()).status()?.success(),
             "start failed"
@@ -75,11 +76,11 @@ impl Guest {
 
     /// Presses the power button of a guest that QEMU runs, and waits at most `limit` until it is off.
     pub(super) fn shut_down(&self, host: &Host, limit: Duration) -> Result<()> {
-        if self.real_disk(host).is_none() || self.pid(host).is_none() {
+        if self.emulated_disk(host).is_none() || self.pid(host).is_none() {
             return Ok(());
         }
 
-        let mut monitor = UnixStream::connect(self.monitor(host))?;
+        let mut monitor = UnixStream::connect(self.monitor_socket(host))?;
         let started = Instant::now();
         monitor.write_all(b"system_powerdown\n")?;
         while self.pid(host).is_some() {
@@ -93,7 +94,11 @@ impl Guest {
     }
 
     /// Runs `work` while the guest is frozen, so that its disk is consistent.
-    pub(super) fn paused(&self, host: &Host, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub(super) fn while_frozen(
+        &self,
+        host: &Host,
+        work: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
         let send = |signal| {
             self.pid(host)
                 .map_or(Ok(()), |pid| kill(Pid::from_raw(pid), signal))

@@ -3,7 +3,7 @@
 //! With `-journal FILE` it appends numbered blocks to its disk, and records each in that file first.
 //! Two processes that run at once thus overwrite each other's blocks, and the journal shows it. With
 //! `-sibling ADDRESS:PORT` a real guest does the writing. With `-trace FILE` it writes to all its
-//! disks: see [`traced`]. With `-S` it does nothing until it gets the signal [`RESUME`].
+//! disks: see [`traced`]. With `-S` it does nothing until it gets the signal [`RESUME_SIGNAL`].
 
 mod qmp;
 mod sibling;
@@ -22,51 +22,51 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use crate::args::Args;
 
 /// Stands for the monitor's command `cont`.
-pub const RESUME: Signal = Signal::SIGUSR1;
+pub const RESUME_SIGNAL: Signal = Signal::SIGUSR1;
 
 /// The length of a block, which is one line.
-const BLOCK: u64 = 32;
+const BLOCK_SIZE: u64 = 32;
 
 /// The pause after each block.
-const PACE: Duration = Duration::from_millis(500);
+const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until it is killed. Prints an empty line once it holds the lock.
 pub fn run(mut args: Args) -> Result<u8> {
-    let pid_file = PathBuf::from(args.value("-pidfile").context("-pidfile is missing")?);
+    let pid_file = PathBuf::from(args.take_value("-pidfile").context("-pidfile is missing")?);
     let mut file = File::create(&pid_file)?;
     fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)
         .context("Could not acquire pid file")?;
     writeln!(file, "{}", std::process::id())?;
 
-    let resume = SigSet::from(RESUME);
+    let resume = SigSet::from(RESUME_SIGNAL);
     resume.thread_block()?;
     qmp::listen(&pid_file)?;
     println!();
-    if args.flag("-S") {
+    if args.take_flag("-S") {
         resume.wait()?;
     }
 
     let node = crate::host::Host::new().name();
-    if let Some(trace) = args.value("-trace") {
+    if let Some(trace) = args.take_value("-trace") {
         let guest = pid_file
             .file_stem()
             .context("-pidfile has no name")?
             .to_string_lossy();
-        let disks: Vec<String> = std::iter::from_fn(|| args.value("-drive")).collect();
+        let disks: Vec<String> = std::iter::from_fn(|| args.take_value("-drive")).collect();
         traced::run(&trace, &guest, &node, &disks)?;
         return Ok(0);
     }
 
-    if let Some(lab) = args.value("-sibling") {
+    if let Some(lab) = args.take_value("-sibling") {
         let disk = File::options()
             .read(true)
             .write(true)
-            .open(args.value("-drive").context("-drive is missing")?)?;
-        sibling::serve(&lab, &node, &disk)?;
+            .open(args.take_value("-drive").context("-drive is missing")?)?;
+        sibling::serve_disk(&lab, &node, &disk)?;
         return Ok(0);
     }
 
-    let Some((journal, disk)) = args.value("-journal").zip(args.value("-drive")) else {
+    let Some((journal, disk)) = args.take_value("-journal").zip(args.take_value("-drive")) else {
         loop {
             std::thread::park();
         }
@@ -74,12 +74,12 @@ pub fn run(mut args: Args) -> Result<u8> {
 
     let mut journal = File::options().create(true).append(true).open(journal)?;
     let disk = File::options().write(true).open(disk)?;
-    for number in disk.metadata()?.len() / BLOCK..u64::MAX {
+    for number in disk.metadata()?.len() / BLOCK_SIZE..u64::MAX {
         let block = format!("{number:08} {node:22.22}\n");
         journal.write_all(block.as_bytes())?;
-        disk.write_all_at(block.as_bytes(), number * BLOCK)?;
+        disk.write_all_at(block.as_bytes(), number * BLOCK_SIZE)?;
         disk.sync_all()?;
-        std::thread::sleep(PACE);
+        std::thread::sleep(WRITE_INTERVAL);
     }
     Ok(0)
 }

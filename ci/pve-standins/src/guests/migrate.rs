@@ -12,33 +12,33 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use super::config::VmConfig;
-use super::{Guest, find};
-use crate::db::vm::Kind;
+use super::{Guest, find_guest};
+use crate::db::vm::GuestKind;
 use crate::failure::{die, strerror};
 use crate::host::Host;
 use crate::{clock, etc_pve, pvesm};
 
 /// How long a guest has a process on both nodes during a live migration.
-const TRANSFER: Duration = Duration::from_secs(1);
+const TRANSFER_TIME: Duration = Duration::from_secs(1);
 
 struct Migration<'a> {
     host: &'a Host,
     guest: Guest,
     target: &'a str,
-    address: String,
+    target_address: String,
     is_live: bool,
 }
 
 /// Moves the guest `id` of this node to the node `target`.
-pub fn run(host: &Host, kind: Kind, id: &str, target: &str, is_online: bool) -> Result<()> {
+pub fn run(host: &Host, kind: GuestKind, id: &str, target: &str, is_online: bool) -> Result<()> {
     ensure!(target != host.name(), "target is local node.");
     etc_pve::require_quorum(host)?;
     let address = address_of(host, target)?;
-    let guest = find(host, kind, id)?;
+    let guest = find_guest(host, kind, id)?;
     guest.require_unlocked()?;
     let is_live = guest.pid(host).is_some();
     if is_live && !is_online {
-        let noun = if kind == Kind::Qemu {
+        let noun = if kind == GuestKind::Qemu {
             "VM"
         } else {
             "container"
@@ -54,14 +54,14 @@ pub fn run(host: &Host, kind: Kind, id: &str, target: &str, is_online: bool) -> 
         host,
         guest,
         target,
-        address,
+        target_address: address,
         is_live,
     };
     let result = match kind {
-        Kind::Qemu => migration.move_vm(),
-        Kind::OpenVz => migration.move_container(),
+        GuestKind::Qemu => migration.move_vm(),
+        GuestKind::OpenVz => migration.move_container(),
     };
-    let duration = clock::duration(started.elapsed());
+    let duration = clock::format_duration(started.elapsed());
     if let Err(error) = result {
         log(&format!(
             "ERROR: migration aborted (duration {duration}): {error:#}"
@@ -75,7 +75,7 @@ pub fn run(host: &Host, kind: Kind, id: &str, target: &str, is_online: bool) -> 
 }
 
 fn log(text: &str) {
-    println!("{} {text}", clock::log_stamp());
+    println!("{} {text}", clock::log_timestamp());
 }
 
 fn storage_of(volume: &str) -> &str {
@@ -110,7 +110,7 @@ fn address_of(host: &Host, target: &str) -> Result<String> {
     match node["ip"].as_str() {
         Some(address) => Ok(address.to_owned()),
         None => host
-            .address(target)
+            .resolve(target)
             .map_err(|error| die(11, error.to_string())),
     }
 }
@@ -119,7 +119,7 @@ impl Migration<'_> {
     fn move_vm(&self) -> Result<()> {
         let id = self.guest.id;
         let config = self.guest.config();
-        let mut devices = config.numbered(&["usb", "hostpci", "serial", "parallel"]);
+        let mut devices = config.numbered_settings(&["usb", "hostpci", "serial", "parallel"]);
         ensure!(
             devices.all(|(_, value)| value == "spice"),
             "can't migrate VM which uses local devices"
@@ -128,14 +128,14 @@ impl Migration<'_> {
         for volume in self.volumes().keys().filter(|volume| volume.contains(':')) {
             pvesm::require_on_both(self.host, storage_of(volume), &self.host.name())?;
             ensure!(
-                pvesm::file_of(self.host, volume)?.exists(),
+                pvesm::volume_path(self.host, volume)?.exists(),
                 "volume '{volume}' does not exist"
             );
         }
 
         log(&format!(
             "starting migration of VM {id} to node '{}' ({})",
-            self.target, self.address
+            self.target, self.target_address
         ));
         self.guest.set_lock(Some("migrate"))?;
         log("copying disk images");
@@ -153,7 +153,7 @@ impl Migration<'_> {
         let moved = self.move_config()?;
         if self.is_live {
             self.guest.stop(self.host)?;
-            self.on_target(&["qm", "resume", &id.to_string(), "--skiplock"])?;
+            self.run_on_target(&["qm", "resume", &id.to_string(), "--skiplock"])?;
         }
         moved.set_lock(None)
     }
@@ -171,7 +171,7 @@ impl Migration<'_> {
     /// The volumes of the guest and of its snapshots, and whether each is a CD.
     fn volumes(&self) -> BTreeMap<String, bool> {
         let mut volumes = BTreeMap::new();
-        for section in self.guest.text.split("\n[").map(VmConfig::parse) {
+        for section in self.guest.config_text.split("\n[").map(VmConfig::parse) {
             volumes.extend(
                 section
                     .drives()
@@ -221,14 +221,14 @@ impl Migration<'_> {
         );
 
         for volume in &local {
-            if let Some(parent) = backing_file(&pvesm::file_of(self.host, volume)?) {
+            if let Some(parent) = backing_file(&pvesm::volume_path(self.host, volume)?) {
                 bail!("can't migrate '{volume}' as it's a clone of '{parent}'");
             }
         }
 
         let mut files = Vec::new();
         for volume in &local {
-            let file = pvesm::file_of(self.host, volume)?;
+            let file = pvesm::volume_path(self.host, volume)?;
             println!("{}", file.file_name().unwrap_or_default().display());
             self.host.run(
                 "rsync",
@@ -246,7 +246,7 @@ impl Migration<'_> {
             "starting VM {id} on remote node '{}'",
             self.target
         ));
-        self.on_target(&[
+        self.run_on_target(&[
             "qm",
             "start",
             &id,
@@ -259,7 +259,7 @@ impl Migration<'_> {
         log("starting online/live migration on localhost:60000");
         log("migrate_set_speed: 8589934592");
         log("migrate_set_downtime: 0.1");
-        std::thread::sleep(TRANSFER);
+        std::thread::sleep(TRANSFER_TIME);
         log("migration status: completed");
         Ok(())
     }
@@ -280,7 +280,7 @@ impl Migration<'_> {
 
         log(&format!(
             "starting migration of CT {id} to node '{}' ({})",
-            self.target, self.address
+            self.target, self.target_address
         ));
 
         let mut copied = None;
@@ -317,14 +317,14 @@ impl Migration<'_> {
 
     /// Makes the target the guest's owner, and returns the guest as it is there.
     fn move_config(&self) -> Result<Guest> {
-        let directory = super::directory(self.host, self.target, self.guest.kind);
+        let directory = super::config_directory(self.host, self.target, self.guest.kind);
         let file = directory.join(
             self.guest
-                .file
+                .config_path
                 .file_name()
                 .context("a configuration has a name")?,
         );
-        fs::rename(&self.guest.file, &file).map_err(|error| {
+        fs::rename(&self.guest.config_path, &file).map_err(|error| {
             anyhow!(
                 "Failed to move config to node '{}' - rename failed: {}",
                 self.target,
@@ -332,19 +332,19 @@ impl Migration<'_> {
             )
         })?;
         Ok(Guest {
-            file,
+            config_path: file,
             ..self.guest.clone()
         })
     }
 
     fn target_root(&self) -> String {
-        format!("root@{}:/", self.address)
+        format!("root@{}:/", self.target_address)
     }
 
-    fn on_target(&self, argv: &[&str]) -> Result<()> {
+    fn run_on_target(&self, argv: &[&str]) -> Result<()> {
         self.host.run(
             "ssh",
-            &[&[self.address.as_str(), "-o", "BatchMode=yes"], argv].concat(),
+            &[&[self.target_address.as_str(), "-o", "BatchMode=yes"], argv].concat(),
         )
     }
 }

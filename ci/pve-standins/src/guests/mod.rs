@@ -20,7 +20,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::db::vm::{self, Kind};
+use crate::db::vm::{self, GuestKind};
 use crate::failure::die;
 use crate::host::Host;
 use crate::{etc_pve, pvesm};
@@ -30,39 +30,39 @@ use config::VmConfig;
 #[derive(Clone)]
 pub struct Guest {
     pub id: u32,
-    kind: Kind,
-    file: PathBuf,
-    text: String,
+    kind: GuestKind,
+    config_path: PathBuf,
+    config_text: String,
 }
 
 /// The directory with the configurations of a node's guests of this kind.
-fn directory(host: &Host, node: &str, kind: Kind) -> PathBuf {
+fn config_directory(host: &Host, node: &str, kind: GuestKind) -> PathBuf {
     let name = match kind {
-        Kind::Qemu => "qemu-server",
-        Kind::OpenVz => "openvz",
+        GuestKind::Qemu => "qemu-server",
+        GuestKind::OpenVz => "openvz",
     };
     host.path(&format!("/etc/pve/nodes/{node}/{name}"))
 }
 
 /// All guests of this kind on this node, sorted by VMID.
-pub fn all(host: &Host, kind: Kind) -> Vec<Guest> {
-    all_on(host, &host.name(), kind)
+pub fn local_guests(host: &Host, kind: GuestKind) -> Vec<Guest> {
+    guests_on(host, &host.name(), kind)
 }
 
-fn all_on(host: &Host, node: &str, kind: Kind) -> Vec<Guest> {
-    let entries = std::fs::read_dir(directory(host, node, kind))
+fn guests_on(host: &Host, node: &str, kind: GuestKind) -> Vec<Guest> {
+    let entries = std::fs::read_dir(config_directory(host, node, kind))
         .into_iter()
         .flatten()
         .flatten();
     let guest = |entry: std::fs::DirEntry| {
-        let id = vm::number(&entry.file_name().to_string_lossy())?;
+        let id = vm::vmid_of_file_name(&entry.file_name().to_string_lossy())?;
         let file = entry.path();
         let text = std::fs::read_to_string(&file).ok()?;
         Some(Guest {
             id,
             kind,
-            file,
-            text,
+            config_path: file,
+            config_text: text,
         })
     };
     let mut found: Vec<Guest> = entries.filter_map(guest).collect();
@@ -71,12 +71,12 @@ fn all_on(host: &Host, node: &str, kind: Kind) -> Vec<Guest> {
 }
 
 /// The guest of this kind with the VMID `id`.
-pub fn find(host: &Host, kind: Kind, id: &str) -> Result<Guest> {
-    find_on(host, &host.name(), kind, id)
+pub fn find_guest(host: &Host, kind: GuestKind, id: &str) -> Result<Guest> {
+    find_guest_on(host, &host.name(), kind, id)
 }
 
-fn find_on(host: &Host, node: &str, kind: Kind, id: &str) -> Result<Guest> {
-    let found = all_on(host, node, kind)
+fn find_guest_on(host: &Host, node: &str, kind: GuestKind, id: &str) -> Result<Guest> {
+    let found = guests_on(host, node, kind)
         .into_iter()
         .find(|guest| guest.id.to_string() == id);
     found.with_context(|| format!("no such VM ('{id}')"))
@@ -85,7 +85,10 @@ fn find_on(host: &Host, node: &str, kind: Kind, id: &str) -> Result<Guest> {
 impl Guest {
     /// The value of a key in the configuration, without its snapshots.
     pub fn value(&self, key: &str) -> &str {
-        let mut lines = self.text.lines().take_while(|line| !line.starts_with('['));
+        let mut lines = self
+            .config_text
+            .lines()
+            .take_while(|line| !line.starts_with('['));
         lines
             .find_map(|line| line.strip_prefix(key))
             .unwrap_or_default()
@@ -94,7 +97,7 @@ impl Guest {
     }
 
     fn pid_file(&self, host: &Host) -> PathBuf {
-        let directory_name = if self.kind == Kind::Qemu {
+        let directory_name = if self.kind == GuestKind::Qemu {
             "qemu-server"
         } else {
             "openvz"
@@ -103,7 +106,7 @@ impl Guest {
     }
 
     /// The `argv[0]` of the guest's process.
-    fn process(&self) -> String {
+    fn process_name(&self) -> String {
         format!("guest-{}/kvm", self.id)
     }
 
@@ -117,12 +120,12 @@ impl Guest {
         // Another process may have the id by now.
         let command_line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let program = command_line.split(|byte| *byte == 0).next()?;
-        (program == self.process().as_bytes()).then_some(pid)
+        (program == self.process_name().as_bytes()).then_some(pid)
     }
 
     /// The parsed configuration; only meaningful for a VM.
     fn config(&self) -> VmConfig {
-        VmConfig::parse(&self.text)
+        VmConfig::parse(&self.config_text)
     }
 
     /// Starts the guest if its disks exist. Quorum is not needed.
@@ -137,18 +140,20 @@ impl Guest {
     fn launch(&self, host: &Host, is_paused: bool) -> Result<()> {
         if self.pid(host).is_some() {
             match self.kind {
-                Kind::Qemu => bail!("VM {} already running", self.id),
-                Kind::OpenVz => return Err(die(25, format!("CT {} already running", self.id))),
+                GuestKind::Qemu => bail!("VM {} already running", self.id),
+                GuestKind::OpenVz => {
+                    return Err(die(25, format!("CT {} already running", self.id)));
+                }
             }
         }
 
         let config = self.config();
         for drive in config.drives().filter(config::Drive::has_file) {
             if let Some((storage, _)) = drive.volume.split_once(':') {
-                pvesm::make_path(host, storage)?;
+                pvesm::create_storage_path(host, storage)?;
             }
             ensure!(
-                pvesm::file_of(host, drive.volume)?.exists(),
+                pvesm::volume_path(host, drive.volume)?.exists(),
                 "volume '{}' does not exist",
                 drive.volume
             );
@@ -157,17 +162,17 @@ impl Guest {
         let file = self.pid_file(host);
         std::fs::create_dir_all(file.with_file_name(""))
             .context("making the pid file's directory")?;
-        if let Some(disk) = self.real_disk(host) {
+        if let Some(disk) = self.emulated_disk(host) {
             ensure!(
                 !is_paused,
                 "the stand-in of qm does not migrate a guest that QEMU runs"
             );
-            return self.emulate(host, &disk);
+            return self.start_qemu(host, &disk);
         }
 
         let mut command = Command::new(std::env::current_exe()?);
         command
-            .arg0(self.process())
+            .arg0(self.process_name())
             .arg("-pidfile")
             .arg(file)
             .args(self.value("args:").split_whitespace());
@@ -177,7 +182,7 @@ impl Guest {
         for drive in config.drives().filter(|drive| !drive.is_cdrom()) {
             command
                 .arg("-drive")
-                .arg(pvesm::file_of(host, drive.volume)?);
+                .arg(pvesm::volume_path(host, drive.volume)?);
         }
         command
             .process_group(0)
@@ -200,7 +205,7 @@ impl Guest {
         let pid = self
             .pid(host)
             .with_context(|| format!("VM {} not running", self.id))?;
-        kill(Pid::from_raw(pid), kvm::RESUME).context("resuming it")
+        kill(Pid::from_raw(pid), kvm::RESUME_SIGNAL).context("resuming it")
     }
 
     /// Kills the guest's process, if there is one.
@@ -222,16 +227,16 @@ impl Guest {
 
     /// Locks the guest for the given reason, or with `None` removes any lock.
     fn set_lock(&self, reason: Option<&str>) -> Result<()> {
-        self.set("lock", reason)
+        self.set_value("lock", reason)
     }
 
     /// Sets or removes a key. Writing to /etc/pve needs quorum.
-    fn set(&self, key: &str, value: Option<&str>) -> Result<()> {
+    fn set_value(&self, key: &str, value: Option<&str>) -> Result<()> {
         let mut config = self.config();
         match value {
             Some(value) => config.values.insert(key.to_owned(), value.to_owned()),
             None => config.values.remove(key),
         };
-        etc_pve::write(&self.file, config.to_string().as_bytes())
+        etc_pve::write(&self.config_path, config.to_string().as_bytes())
     }
 }

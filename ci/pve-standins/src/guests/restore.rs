@@ -13,23 +13,23 @@ use std::process::Stdio;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use super::config::VmConfig;
-use super::{Guest, find};
+use super::{Guest, find_guest};
 use crate::args::Args;
-use crate::db::vm::Kind;
+use crate::db::vm::GuestKind;
 use crate::failure::die;
 use crate::host::Host;
-use crate::vma::header::{GUEST_CONFIG, Header};
+use crate::vma::header::{GUEST_CONFIG_NAME, VmaHeader};
 use crate::vma::{self, extents};
 use crate::{clock, etc_pve, pvesm};
 
-struct Restore {
+struct RestoreJob {
     host: Host,
     id: u32,
     storage: Option<String>,
     /// The guest that `-force` replaces.
     replaced: Option<Guest>,
     /// The command line of the real program's unpacker, for the messages.
-    unpacker: String,
+    unpack_command: String,
 }
 
 /// A disk that is being restored.
@@ -43,21 +43,21 @@ struct NewDisk {
 /// Like the real program, notices only at the very end that another node has the VMID.
 pub fn run(mut args: Args) -> Result<u8> {
     let host = Host::new();
-    let storage = args.value("-storage");
-    let is_forced = args.value("-force").is_some();
-    let is_unique = args.value("-unique").is_some();
+    let storage = args.take_value("-storage");
+    let is_forced = args.take_value("-force").is_some();
+    let is_unique = args.take_value("-unique").is_some();
     let (archive, id) = args
-        .next()
-        .zip(args.next())
+        .take_first()
+        .zip(args.take_first())
         .context("400 not enough arguments")?;
-    args.end()?;
+    args.require_empty()?;
 
     etc_pve::require_quorum(&host)?;
     let path = host.path(&archive);
     if !path.is_file() {
         return Err(die(2, format!("can't find file '{archive}'")));
     }
-    let replaced = find(&host, Kind::Qemu, &id).ok();
+    let replaced = find_guest(&host, GuestKind::Qemu, &id).ok();
     if let Some(guest) = &replaced {
         if !is_forced {
             return Err(die(
@@ -80,22 +80,22 @@ pub fn run(mut args: Args) -> Result<u8> {
     };
     println!("restore vma archive: {unpacker}");
 
-    let restore = Restore {
+    let restore = RestoreJob {
         host,
         id: id.parse()?,
         storage,
         replaced,
-        unpacker,
+        unpack_command: unpacker,
     };
     let mut config = restore.unpack(&path, is_compressed)?;
     if is_unique {
         renew_mac_addresses(&mut config)?;
     }
-    restore.commit(config)?;
+    restore.write_config(config)?;
     Ok(0)
 }
 
-impl Restore {
+impl RestoreJob {
     /// Writes the disks, and returns the configuration that names them.
     fn unpack(&self, archive: &Path, is_compressed: bool) -> Result<VmConfig> {
         let mut reader = self
@@ -130,9 +130,9 @@ impl Restore {
         input: &mut impl Read,
         disks: &mut BTreeMap<String, NewDisk>,
     ) -> Result<VmConfig> {
-        let header = Header::read(input).map_err(|error| self.unpacker_died(&error))?;
-        let text = header.config(GUEST_CONFIG)?;
-        println!("CFG: size: {} name: {GUEST_CONFIG}", text.len());
+        let header = VmaHeader::read(input).map_err(|error| self.report_unpack_failure(&error))?;
+        let text = header.config(GUEST_CONFIG_NAME)?;
+        println!("CFG: size: {} name: {GUEST_CONFIG_NAME}", text.len());
         for device in &header.devices {
             println!(
                 "DEV: dev_id={} size: {} devname: {}",
@@ -141,7 +141,7 @@ impl Restore {
         }
         println!("CTIME: {}", clock::ctime(header.created));
 
-        let config = self.allocate(
+        let config = self.allocate_disks(
             &header,
             VmConfig::parse(&String::from_utf8_lossy(text)),
             disks,
@@ -157,7 +157,8 @@ impl Restore {
             written += block.len() as u64;
             Ok(files[&id].write_all_at(block, offset)?)
         });
-        extracted.map_err(|error| self.unpacker_died(&anyhow!("restore failed - {error:#}")))?;
+        extracted
+            .map_err(|error| self.report_unpack_failure(&anyhow!("restore failed - {error:#}")))?;
 
         for disk in disks.values() {
             disk.file.set_len(disk.size)?;
@@ -175,15 +176,15 @@ impl Restore {
         Ok(config)
     }
 
-    fn unpacker_died(&self, error: &anyhow::Error) -> anyhow::Error {
+    fn report_unpack_failure(&self, error: &anyhow::Error) -> anyhow::Error {
         println!("{}", vma::fatal_message(error));
-        anyhow!("command '{}' failed: got signal 5", self.unpacker)
+        anyhow!("command '{}' failed: got signal 5", self.unpack_command)
     }
 
     /// Makes an empty disk for each drive in the archive, and returns the configuration that names them.
-    fn allocate(
+    fn allocate_disks(
         &self,
-        header: &Header,
+        header: &VmaHeader,
         mut archived: VmConfig,
         disks: &mut BTreeMap<String, NewDisk>,
     ) -> Result<VmConfig> {
@@ -220,16 +221,18 @@ impl Restore {
                 .volume
                 .split_once(':')
                 .map_or("local", |(storage, _)| storage);
-            let disk = self.new_disk(self.storage.as_deref().unwrap_or(archived_storage), size)?;
+            let disk =
+                self.create_disk(self.storage.as_deref().unwrap_or(archived_storage), size)?;
 
             println!("new volume ID is '{}'", disk.volume);
             println!(
                 "map '{name}' to '{}' (write zeros = 0)",
                 disk.path.display()
             );
-            config
-                .values
-                .insert(drive.key.to_owned(), drive.restored(&disk.volume, size));
+            config.values.insert(
+                drive.key.to_owned(),
+                drive.restored_setting(&disk.volume, size),
+            );
             disks.insert(name, disk);
         }
 
@@ -256,16 +259,16 @@ impl Restore {
             .drives()
             .find(|drive| drive.key == key && !drive.is_cdrom())
         {
-            fs::remove_file(pvesm::file_of(&self.host, drive.volume)?)?;
+            fs::remove_file(pvesm::volume_path(&self.host, drive.volume)?)?;
         }
         Ok(())
     }
 
-    fn new_disk(&self, storage: &str, size: u64) -> Result<NewDisk> {
+    fn create_disk(&self, storage: &str, size: u64) -> Result<NewDisk> {
         let id = self.id;
         for number in 1..100 {
             let volume = format!("{storage}:{id}/vm-{id}-disk-{number}.raw");
-            let path = pvesm::file_of(&self.host, &volume)?;
+            let path = pvesm::volume_path(&self.host, &volume)?;
             if !path.exists() {
                 fs::create_dir_all(path.with_file_name(""))?;
                 return Ok(NewDisk {
@@ -281,14 +284,14 @@ impl Restore {
 
     /// Writes the configuration, with every other image of the VMID as an unused disk. If that fails, the
     /// new disks and the temporary file stay behind.
-    fn commit(&self, mut config: VmConfig) -> Result<()> {
+    fn write_config(&self, mut config: VmConfig) -> Result<()> {
         let mut unused = pvesm::volumes_of(&self.host, self.id);
         unused.retain(|volume| config.drives().all(|drive| drive.volume != volume));
         for (number, volume) in unused.into_iter().enumerate() {
             config.values.insert(format!("unused{number}"), volume);
         }
 
-        let file = super::directory(&self.host, &self.host.name(), Kind::Qemu)
+        let file = super::config_directory(&self.host, &self.host.name(), GuestKind::Qemu)
             .join(format!("{}.conf", self.id));
         let temporary = file.with_extension(format!("conf.{}.tmp", std::process::id()));
         fs::write(&temporary, config.to_string())
@@ -301,7 +304,7 @@ impl Restore {
 /// Gives each NIC, such as `net0: virtio=52:54:00:12:34:56,bridge=vmbr0`, a random address.
 fn renew_mac_addresses(config: &mut VmConfig) -> Result<()> {
     let mut renewed = Vec::new();
-    for (key, value) in config.numbered(&["net"]) {
+    for (key, value) in config.numbered_settings(&["net"]) {
         let Some(old) = value
             .split(['=', ','])
             .find(|word| word.matches(':').count() == 5)

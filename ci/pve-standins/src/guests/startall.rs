@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use super::{Guest, all};
+use super::{Guest, local_guests};
 use crate::args::Args;
-use crate::db::vm::Kind;
-use crate::etc_pve::{NO_QUORUM, is_quorate};
+use crate::db::vm::GuestKind;
+use crate::etc_pve::{NO_QUORUM_MESSAGE, is_quorate};
 use crate::host::Host;
 
-const QUORUM: Duration = Duration::from_secs(10);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Seconds to wait after the start of a virtual machine.
-const PAUSE: u64 = 3;
+const DEFAULT_DELAY_SECONDS: u64 = 3;
 
 /// A guest that is set to start at boot.
 struct BootEntry {
@@ -25,12 +25,12 @@ struct BootEntry {
 }
 
 pub fn run(args: &Args) -> Result<u8> {
-    args.end()?;
+    args.require_empty()?;
     let host = Host::new();
     let started = Instant::now();
     while !is_quorate(&host) {
-        if started.elapsed() >= QUORUM {
-            bail!(NO_QUORUM);
+        if started.elapsed() >= QUORUM_TIMEOUT {
+            bail!(NO_QUORUM_MESSAGE);
         }
         std::thread::sleep(Duration::from_millis(200));
     }
@@ -53,14 +53,14 @@ pub fn run(args: &Args) -> Result<u8> {
 /// The guests to start, sorted by their configured order and then by VMID.
 fn boot_sequence(host: &Host) -> Vec<BootEntry> {
     let mut entries = Vec::new();
-    for guest in all(host, Kind::Qemu) {
+    for guest in local_guests(host, GuestKind::Qemu) {
         if guest.value("onboot:") != "1" {
             continue;
         }
         let order = startup_number(&guest, "order=")
             .or_else(|| startup_number(&guest, ""))
             .unwrap_or(u64::MAX);
-        let delay_seconds = startup_number(&guest, "up=").unwrap_or(PAUSE);
+        let delay_seconds = startup_number(&guest, "up=").unwrap_or(DEFAULT_DELAY_SECONDS);
         entries.push(BootEntry {
             guest,
             order,
@@ -68,7 +68,7 @@ fn boot_sequence(host: &Host) -> Vec<BootEntry> {
         });
     }
 
-    for guest in all(host, Kind::OpenVz) {
+    for guest in local_guests(host, GuestKind::OpenVz) {
         if guest.value("ONBOOT=") != "yes" {
             continue;
         }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use super::{Guest, all, find, find_on, migrate};
+use super::{Guest, find_guest, find_guest_on, local_guests, migrate};
 use crate::args::Args;
-use crate::db::vm::Kind;
+use crate::db::vm::GuestKind;
 use crate::etc_pve;
 use crate::host::Host;
 
@@ -27,53 +27,53 @@ impl CommandOptions {
         let mut options = Self::default();
         match command {
             "migrate" => {
-                options.target = args.next().unwrap_or_default();
-                options.is_online = args.value("-online").is_some();
+                options.target = args.take_first().unwrap_or_default();
+                options.is_online = args.take_value("-online").is_some();
             }
             "shutdown" => {
-                options.timeout = args.value("-timeout");
-                options.force_stop = args.value("-forceStop").is_some();
+                options.timeout = args.take_value("-timeout");
+                options.force_stop = args.take_value("-forceStop").is_some();
             }
-            "set" => options.onboot = args.value("-onboot"),
-            "start" => options.migrated_from = args.value("--migratedfrom"),
+            "set" => options.onboot = args.take_value("-onboot"),
+            "start" => options.migrated_from = args.take_value("--migratedfrom"),
             _ => {}
         }
 
         // These two steps of a migration ignore the lock in any case.
         if options.migrated_from.is_some() || command == "resume" {
-            args.flag("--skiplock");
+            args.take_flag("--skiplock");
         }
         options
     }
 }
 
-pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
+pub fn run(mut args: Args, kind: GuestKind) -> Result<u8> {
     if !nix::unistd::geteuid().is_root() {
         bail!("please run as root");
     }
     let host = Host::new();
     etc_pve::warn_unless_mounted(&host);
 
-    let command = args.next().unwrap_or_default();
+    let command = args.take_first().unwrap_or_default();
     if command == "list" {
-        args.end()?;
-        list(&host, kind);
+        args.require_empty()?;
+        print_guest_list(&host, kind);
         return Ok(0);
     }
 
-    let Some(id) = args.next() else {
+    let Some(id) = args.take_first() else {
         bail!("400 not enough arguments")
     };
     let options = CommandOptions::take(&mut args, &command);
-    args.end()?;
+    args.require_empty()?;
 
-    let guest = || find(&host, kind, &id);
+    let guest = || find_guest(&host, kind, &id);
     match (command.as_str(), kind) {
         ("start", _) => match options.migrated_from {
-            Some(node) => find_on(&host, &node, kind, &id)?.launch(&host, true)?,
+            Some(node) => find_guest_on(&host, &node, kind, &id)?.launch(&host, true)?,
             None => guest()?.start(&host)?,
         },
-        ("resume", Kind::Qemu) => guest()?.resume(&host)?,
+        ("resume", GuestKind::Qemu) => guest()?.resume(&host)?,
         ("stop", _) => guest()?.stop(&host)?,
         ("shutdown", _) => {
             let guest = guest()?;
@@ -85,24 +85,24 @@ pub fn run(mut args: Args, kind: Kind) -> Result<u8> {
             }
             guest.stop(&host)?;
         }
-        ("set", Kind::Qemu) => {
+        ("set", GuestKind::Qemu) => {
             let guest = guest()?;
             let onboot = options.onboot.context("no options specified")?;
             guest.require_unlocked()?;
             println!("update VM {id}: -onboot {onboot}");
             if guest.value("onboot:") != onboot {
-                guest.set("onboot", Some(&onboot))?;
+                guest.set_value("onboot", Some(&onboot))?;
             }
         }
         ("migrate", _) => migrate::run(&host, kind, &id, &options.target, options.is_online)?,
-        ("status", Kind::Qemu) => println!("status: {}", status(&host, &guest()?)),
-        ("unlock", Kind::Qemu) => guest()?.set_lock(None)?,
+        ("status", GuestKind::Qemu) => println!("status: {}", run_state(&host, &guest()?)),
+        ("unlock", GuestKind::Qemu) => guest()?.set_lock(None)?,
         _ => bail!("ERROR: unknown command '{command}'"),
     }
     Ok(0)
 }
 
-fn status(host: &Host, guest: &Guest) -> &'static str {
+fn run_state(host: &Host, guest: &Guest) -> &'static str {
     if guest.pid(host).is_some() {
         "running"
     } else {
@@ -111,17 +111,17 @@ fn status(host: &Host, guest: &Guest) -> &'static str {
 }
 
 /// Prints the table of guests. Without guests even the header is left out.
-fn list(host: &Host, kind: Kind) {
-    let guests = all(host, kind);
+fn print_guest_list(host: &Host, kind: GuestKind) {
+    let guests = local_guests(host, kind);
     if guests.is_empty() {
         return;
     }
     match kind {
-        Kind::Qemu => println!(
+        GuestKind::Qemu => println!(
             "{:>10} {:<20} {:<10} {:<10} {:>12} {:<10}",
             "VMID", "NAME", "STATUS", "MEM(MB)", "BOOTDISK(GB)", "PID"
         ),
-        Kind::OpenVz => {
+        GuestKind::OpenVz => {
             println!(
                 "{:>10} {:<20} {:<10} {:<10} {:<12}",
                 "VMID", "NAME", "STATUS", "MEM(MB)", "DISK(GB)"
@@ -131,9 +131,9 @@ fn list(host: &Host, kind: Kind) {
 
     for guest in guests {
         let id = guest.id;
-        let status = status(host, &guest);
+        let status = run_state(host, &guest);
         match kind {
-            Kind::Qemu => {
+            GuestKind::Qemu => {
                 let name = match guest.value("name:") {
                     "" => format!("VM {id}"),
                     name => name.to_owned(),
@@ -145,11 +145,11 @@ fn list(host: &Host, kind: Kind) {
                     .drives()
                     .find(|drive| drive.key == guest.value("bootdisk:"));
                 let size = boot_disk
-                    .and_then(|drive| drive.gibibytes())
+                    .and_then(|drive| drive.size_in_gib())
                     .unwrap_or_default();
                 println!("{id:>10} {name:<20} {status:<10} {memory:<10} {size:>12.2} {pid:<10}");
             }
-            Kind::OpenVz => {
+            GuestKind::OpenVz => {
                 println!(
                     "{id:>10} {:<20} {status:<10} {:<10} {:<12}",
                     guest.value("HOSTNAME="),

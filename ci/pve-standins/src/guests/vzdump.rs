@@ -15,20 +15,20 @@ use anyhow::{Context, Result, bail};
 use nix::fcntl::{Flock, FlockArg};
 
 use super::vzrestore::SAVED_CONFIG;
-use super::{Guest, all, find};
+use super::{Guest, find_guest, local_guests};
 use crate::args::Args;
-use crate::db::vm::Kind;
+use crate::db::vm::GuestKind;
 use crate::failure::{die, exit_code};
 use crate::host::Host;
 use crate::vma::extents;
-use crate::vma::header::{self, Device, GUEST_CONFIG};
+use crate::vma::header::{self, GUEST_CONFIG_NAME, VmaDevice};
 use crate::{clock, pvesm};
 
 /// One vzdump at a time on a node.
-const LOCK: &str = "/var/run/vzdump.lock";
+const LOCK_FILE: &str = "/var/run/vzdump.lock";
 
 /// All options of 3.2; `mailnotification` came later.
-const OPTIONS: [&str; 19] = [
+const KNOWN_OPTIONS: [&str; 19] = [
     "all",
     "bwlimit",
     "compress",
@@ -51,7 +51,7 @@ const OPTIONS: [&str; 19] = [
 ];
 
 /// The backup of all guests of one command line.
-struct Job<'a> {
+struct BackupJob<'a> {
     host: &'a Host,
     directory: &'a Path,
     mode: &'a str,
@@ -67,7 +67,7 @@ pub fn run(args: &Args) -> Result<u8> {
     }
 
     let host = Host::new();
-    let (mut ids, options) = words(&args.words)?;
+    let (mut ids, options) = parse_args(&args.remaining)?;
     let named_ids = ids.clone();
     let is_on = |name: &str| options.get(name).is_some_and(|value| value == "1");
     if is_on("all") {
@@ -76,14 +76,17 @@ pub fn run(args: &Args) -> Result<u8> {
             .map_or("", String::as_str)
             .split(',')
             .collect();
-        ids = [all(&host, Kind::Qemu), all(&host, Kind::OpenVz)]
-            .iter()
-            .flatten()
-            .map(|guest| guest.id.to_string())
-            .collect();
+        ids = [
+            local_guests(&host, GuestKind::Qemu),
+            local_guests(&host, GuestKind::OpenVz),
+        ]
+        .iter()
+        .flatten()
+        .map(|guest| guest.id.to_string())
+        .collect();
         ids.retain(|id| !excluded.contains(&id.as_str()));
     } else {
-        ids.retain(|id| !is_elsewhere(&host, id));
+        ids.retain(|id| !is_on_another_node(&host, id));
         // Another node backs them up.
         if ids.is_empty() {
             return Ok(0);
@@ -92,16 +95,16 @@ pub fn run(args: &Args) -> Result<u8> {
 
     let option =
         |name: &str, default: &'static str| options.get(name).map_or(default, String::as_str);
-    let storage = pvesm::make_path(&host, option("storage", "local"))
+    let storage = pvesm::create_storage_path(&host, option("storage", "local"))
         .map_err(|error| die(1, error.to_string()))?;
     let directory = storage.join("dump");
     fs::create_dir_all(&directory).with_context(|| format!("mkdir {}", directory.display()))?;
 
-    let file = File::create(host.path(LOCK))
-        .with_context(|| format!("can't open lock on file '{LOCK}'"))?;
+    let file = File::create(host.path(LOCK_FILE))
+        .with_context(|| format!("can't open lock on file '{LOCK_FILE}'"))?;
     let _lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
 
-    let mut job = Job {
+    let mut job = BackupJob {
         host: &host,
         directory: &directory,
         mode: option("mode", "snapshot"),
@@ -137,7 +140,7 @@ pub fn run(args: &Args) -> Result<u8> {
     });
 
     if let Some(address) = options.get("mailto") {
-        mail(&host, address, succeeded, &report)?;
+        mail_report(&host, address, succeeded, &report)?;
     }
     if !succeeded && !job.is_quiet {
         eprintln!("job errors");
@@ -146,7 +149,7 @@ pub fn run(args: &Args) -> Result<u8> {
 }
 
 /// Splits the arguments into VMIDs and options with their values.
-fn words(args: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
+fn parse_args(args: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
     let mut ids = Vec::new();
     let mut options = BTreeMap::new();
     let mut args = args.iter().peekable();
@@ -155,7 +158,7 @@ fn words(args: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
             ids.extend(arg.split(',').map(str::to_owned));
             continue;
         };
-        if !OPTIONS.contains(&name) {
+        if !KNOWN_OPTIONS.contains(&name) {
             bail!("Unknown option: {name}\n400 unable to parse option");
         }
         let value = args
@@ -167,7 +170,7 @@ fn words(args: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
 }
 
 /// Whether the guest belongs to another node. An unknown guest counts as local.
-fn is_elsewhere(host: &Host, id: &str) -> bool {
+fn is_on_another_node(host: &Host, id: &str) -> bool {
     let text = std::fs::read_to_string(host.path("/etc/pve/.vmlist")).unwrap_or_default();
     let list: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     list["ids"][id]["node"]
@@ -175,7 +178,7 @@ fn is_elsewhere(host: &Host, id: &str) -> bool {
         .is_some_and(|node| node != host.name())
 }
 
-impl Job<'_> {
+impl BackupJob<'_> {
     fn print(&self, line: &str) {
         if !self.is_quiet {
             println!("{line}");
@@ -184,13 +187,13 @@ impl Job<'_> {
 
     fn log(&mut self, line: &str) {
         self.print(line);
-        let _ = writeln!(self.guest_log, "{} {line}", clock::log_stamp());
+        let _ = writeln!(self.guest_log, "{} {line}", clock::log_timestamp());
     }
 
     /// Writes the archive of one guest and its log, and returns whether the backup succeeded.
     fn back_up(&mut self, id: &str) -> Result<bool> {
-        let Ok(guest) =
-            find(self.host, Kind::Qemu, id).or_else(|_| find(self.host, Kind::OpenVz, id))
+        let Ok(guest) = find_guest(self.host, GuestKind::Qemu, id)
+            .or_else(|_| find_guest(self.host, GuestKind::OpenVz, id))
         else {
             self.log(&format!(
                 "ERROR: Backup of VM {id} failed - unable to find VM '{id}'"
@@ -198,21 +201,21 @@ impl Job<'_> {
             return Ok(false);
         };
 
-        let kind = if guest.kind == Kind::Qemu {
+        let kind = if guest.kind == GuestKind::Qemu {
             "qemu"
         } else {
             "openvz"
         };
         let started = Instant::now();
-        let name = format!("vzdump-{kind}-{id}-{}", clock::file_stamp());
+        let name = format!("vzdump-{kind}-{id}-{}", clock::file_timestamp());
         let result = match guest.kind {
-            Kind::Qemu => self.back_up_locked(&guest, &name),
-            Kind::OpenVz => self.back_up_container(&guest, &name),
+            GuestKind::Qemu => self.back_up_vm(&guest, &name),
+            GuestKind::OpenVz => self.back_up_container(&guest, &name),
         };
         self.log(&match &result {
             Ok(()) => format!(
                 "INFO: Finished Backup of VM {id} ({})",
-                clock::duration(started.elapsed())
+                clock::format_duration(started.elapsed())
             ),
             Err(error) => format!("ERROR: Backup of VM {id} failed - {error:#}"),
         });
@@ -221,7 +224,7 @@ impl Job<'_> {
         Ok(result.is_ok())
     }
 
-    fn back_up_locked(&mut self, guest: &Guest, name: &str) -> Result<()> {
+    fn back_up_vm(&mut self, guest: &Guest, name: &str) -> Result<()> {
         let id = guest.id;
         let is_running = guest.pid(self.host).is_some();
         self.log(&format!("INFO: Starting Backup of VM {id} (qemu)"));
@@ -261,7 +264,7 @@ impl Job<'_> {
         if !is_running {
             self.log("INFO: stopping kvm after backup task");
         }
-        find(self.host, Kind::Qemu, &id.to_string())?.set_lock(None)?;
+        find_guest(self.host, GuestKind::Qemu, &id.to_string())?.set_lock(None)?;
 
         written.with_context(|| format!("writing {}", archive.display()))?;
         self.log(&format!(
@@ -283,7 +286,7 @@ impl Job<'_> {
         let private = self.host.path(&private);
 
         fs::create_dir_all(private.join("etc/vzdump"))?;
-        fs::write(private.join(SAVED_CONFIG), &guest.text)?;
+        fs::write(private.join(SAVED_CONFIG), &guest.config_text)?;
 
         let (extension, action) = if self.is_compressed {
             ("tar.gz", "czpf")
@@ -311,10 +314,10 @@ impl Job<'_> {
     /// The archive gets its name only when it is complete.
     fn write_archive(&self, guest: &Guest, archive: &Path) -> Result<()> {
         let mut partial = archive.with_extension("dat");
-        if guest.real_disk(self.host).is_some() {
-            guest.paused(self.host, || pack(self.host, guest, &partial))?;
+        if guest.emulated_disk(self.host).is_some() {
+            guest.while_frozen(self.host, || write_vma(self.host, guest, &partial))?;
         } else {
-            pack(self.host, guest, &partial)?;
+            write_vma(self.host, guest, &partial)?;
         }
         if self.is_compressed {
             self.host.run("gzip", &["-1", &partial.to_string_lossy()])?;
@@ -325,7 +328,7 @@ impl Job<'_> {
 }
 
 /// Writes the guest's configuration and its disks into a new file.
-fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
+fn write_vma(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
     let config = guest.config().without_snapshots();
     let mut text = config.to_string();
     let mut devices = Vec::new();
@@ -334,7 +337,7 @@ fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
         .drives()
         .filter(|drive| !drive.is_cdrom() && !drive.is_excluded_from_backup())
     {
-        let disk = File::open(pvesm::file_of(host, drive.volume)?)
+        let disk = File::open(pvesm::volume_path(host, drive.volume)?)
             .with_context(|| format!("no such volume '{}'", drive.volume))?;
         let name = format!("drive-{}", drive.key);
         let storage = drive
@@ -342,7 +345,7 @@ fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
             .split_once(':')
             .map_or("", |(storage, _)| storage);
         writeln!(text, "#qmdump#map:{}:{name}:{storage}:raw:", drive.key)?;
-        devices.push(Device {
+        devices.push(VmaDevice {
             id: u8::try_from(devices.len() + 1)?,
             name,
             size: disk.metadata()?.len(),
@@ -352,7 +355,7 @@ fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
 
     let mut output = BufWriter::new(File::create(path)?);
     output.write_all(&header::encode(
-        &[(GUEST_CONFIG, text.as_bytes())],
+        &[(GUEST_CONFIG_NAME, text.as_bytes())],
         &devices,
     )?)?;
 
@@ -362,7 +365,7 @@ fn pack(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
     Ok(output.into_inner()?.sync_all()?)
 }
 
-fn mail(host: &Host, address: &str, succeeded: bool, report: &str) -> Result<()> {
+fn mail_report(host: &Host, address: &str, succeeded: bool, report: &str) -> Result<()> {
     let mut command = host.command("sendmail");
     let mut child = command
         .args(["-B", "8BITMIME", address])

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 use crate::args::Args;
-use crate::db::vm::Kind;
+use crate::db::vm::GuestKind;
 use crate::failure::die;
 use crate::host::Host;
 use crate::{etc_pve, pvesm};
@@ -18,19 +18,21 @@ pub(super) const SAVED_CONFIG: &str = "etc/vzdump/vps.conf";
 /// Like the real program, notices only at the very end that another node has the VMID.
 pub fn run(mut args: Args) -> Result<u8> {
     let host = Host::new();
-    let storage = args.value("-storage").unwrap_or_else(|| "local".to_owned());
+    let storage = args
+        .take_value("-storage")
+        .unwrap_or_else(|| "local".to_owned());
     let (archive, id) = args
-        .next()
-        .zip(args.next())
+        .take_first()
+        .zip(args.take_first())
         .context("400 not enough arguments")?;
-    args.end()?;
+    args.require_empty()?;
 
     let directory = pvesm::container_directory(&host, &storage)?;
     if !host.path(&archive).is_file() {
         return Err(die(2, format!("can't find file '{archive}'")));
     }
     let config_path =
-        super::directory(&host, &host.name(), Kind::OpenVz).join(format!("{id}.conf"));
+        super::config_directory(&host, &host.name(), GuestKind::OpenVz).join(format!("{id}.conf"));
     ensure!(!config_path.exists(), "CT {id} already exists");
     etc_pve::require_quorum(&host)?;
 

@@ -7,69 +7,74 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use nix::mount::{MntFlags, umount2};
 
-use super::{CONF, Run};
-use crate::clusterconf::KEY;
+use super::{CLUSTER_CONF_PATH, Pvecm};
+use crate::clusterconf::AUTHKEY_PATH;
 use crate::cman;
 use crate::db::store;
 use crate::etc_pve;
 use crate::failure::die;
 
-const DATABASE: &str = "/var/lib/pve-cluster/config.db";
-const BACKUP: &str = "/var/lib/pve-cluster/backup";
-const KEPT: usize = 10;
+const DATABASE_PATH: &str = "/var/lib/pve-cluster/config.db";
+const BACKUP_DIRECTORY: &str = "/var/lib/pve-cluster/backup";
+const MAX_BACKUPS: usize = 10;
 
-impl Run {
+impl Pvecm {
     pub(super) fn add(&self) -> Result<u8> {
-        self.host.address(&self.me)?;
-        if !self.given.force {
-            self.check()?;
+        self.host.resolve(&self.node_name)?;
+        if !self.args.force {
+            self.require_standalone()?;
         }
 
         self.prepare_ssh()?;
-        self.reach()?;
+        self.register_with_member()?;
         println!("copy corosync auth key");
-        let (key, conf) = self.fetch()?;
-        store::replace(&self.folder_of(cman::CONF)?, &conf, 0o640)?;
-        store::replace(&self.folder_of(KEY)?, &key, 0o400)?;
-        self.change_over()?;
+        let (key, conf) = self.fetch_key_and_conf()?;
+        store::write_atomically(&self.create_parent_of(cman::LOCAL_CONF_PATH)?, &conf, 0o640)?;
+        store::write_atomically(&self.create_parent_of(AUTHKEY_PATH)?, &key, 0o400)?;
+        self.switch_to_cluster_database()?;
 
         print!("waiting for quorum...");
         std::io::stdout().flush()?;
-        while !etc_pve::is_quorate(&self.host) || !self.host.path(CONF).exists() {
+        while !etc_pve::is_quorate(&self.host) || !self.host.path(CLUSTER_CONF_PATH).exists() {
             std::thread::sleep(Duration::from_secs(1));
         }
         println!("OK");
-        self.service_if_there("clvm", "start");
+        self.run_init_script_if_present("clvm", "start");
 
         println!("generating node certificates");
-        self.folders(&self.me)?;
-        self.merge_keys()?;
-        self.certificates(false)?;
+        self.create_node_directories(&self.node_name)?;
+        self.merge_authorized_keys()?;
+        self.create_certificates(false)?;
         println!("merge known_hosts file");
-        self.known_hosts()?;
+        self.merge_known_hosts()?;
         self.link_known_hosts()?;
 
         println!("restart services");
         for service in ["pvedaemon", "pveproxy"] {
-            self.service_if_there(service, "restart");
+            self.run_init_script_if_present(service, "restart");
         }
-        println!("successfully added node '{}' to cluster.", self.me);
+        println!("successfully added node '{}' to cluster.", self.node_name);
         Ok(0)
     }
 
-    fn check(&self) -> Result<()> {
+    fn require_standalone(&self) -> Result<()> {
         if self.key_exists() {
             return Err(die(17, "authentication key already exists"));
         }
-        if self.host.path(CONF).exists() {
-            bail!("cluster config '{CONF}' already exists");
+        if self.host.path(CLUSTER_CONF_PATH).exists() {
+            bail!("cluster config '{CLUSTER_CONF_PATH}' already exists");
         }
         let list = std::fs::read_to_string(self.host.path("/etc/pve/.vmlist")).unwrap_or_default();
         let list: serde_json::Value = serde_json::from_str(&list).unwrap_or_default();
         if list.get("ids").is_some() {
             bail!("this host already contains virtual machines - please remove the first");
         }
-        if cman::ask(&self.host.path(cman::SOCKET), &cman::Question::Status).is_ok() {
+        if cman::send_request(
+            &self.host.path(cman::SOCKET_PATH),
+            &cman::CmanRequest::Status,
+        )
+        .is_ok()
+        {
             bail!("cman is already running");
         }
         Ok(())
@@ -77,32 +82,29 @@ impl Run {
 
     /// Steps 2 and 3: copies this node's key to the member, and runs `pvecm addnode` there. Only
     /// ssh-copy-id may prompt at the terminal.
-    fn reach(&self) -> Result<()> {
-        let target = format!("root@{}", self.given.word);
+    fn register_with_member(&self) -> Result<()> {
+        let target = format!("root@{}", self.args.operand);
         let identity = self.host.path("/root/.ssh/id_rsa");
         let copied = self
             .host
-            .quietly("ssh-copy-id", &["-i", &identity.to_string_lossy(), &target]);
+            .run_quietly("ssh-copy-id", &["-i", &identity.to_string_lossy(), &target]);
         if copied.is_err() {
             return Err(die(2, "unable to copy ssh ID"));
         }
 
         let mut ssh_args: Vec<String> = [
-            &self.given.word,
+            &self.args.operand,
             "-o",
             "BatchMode=yes",
             "pvecm",
             "addnode",
-            &self.me,
+            &self.node_name,
             "--force",
             "1",
         ]
         .map(String::from)
         .into();
-        for (name, value) in [
-            ("--nodeid", self.given.nodeid),
-            ("--votes", self.given.votes),
-        ] {
+        for (name, value) in [("--nodeid", self.args.nodeid), ("--votes", self.args.votes)] {
             if let Some(value) = value {
                 ssh_args.extend([name.to_owned(), value.to_string()]);
             }
@@ -114,7 +116,7 @@ impl Run {
     }
 
     /// Fetches the cluster's key and cluster.conf from the member.
-    fn fetch(&self) -> Result<(Vec<u8>, Vec<u8>)> {
+    fn fetch_key_and_conf(&self) -> Result<(Vec<u8>, Vec<u8>)> {
         let directory = self
             .host
             .path(&format!("/tmp/pvecm-{}", std::process::id()));
@@ -122,11 +124,11 @@ impl Run {
             .with_context(|| format!("making {}", directory.display()))?;
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o700))?;
 
-        let host = &self.given.word;
+        let host = &self.args.operand;
         let shown = directory.to_string_lossy().into_owned();
         // The real one names both files in one argument, which today's rsync no longer splits.
-        let key = format!("{host}:{KEY}");
-        let conf = format!(":{CONF}");
+        let key = format!("{host}:{AUTHKEY_PATH}");
+        let conf = format!(":{CLUSTER_CONF_PATH}");
         let copied = self.host.run(
             "rsync",
             &[
@@ -148,7 +150,7 @@ impl Run {
     }
 
     /// Creates the directory that `path` is in, and returns the path on this node.
-    fn folder_of(&self, path: &str) -> Result<std::path::PathBuf> {
+    fn create_parent_of(&self, path: &str) -> Result<std::path::PathBuf> {
         let path = self.host.path(path);
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)
@@ -158,40 +160,40 @@ impl Run {
     }
 
     /// Replaces this node's own database by the cluster's.
-    fn change_over(&self) -> Result<()> {
+    fn switch_to_cluster_database(&self) -> Result<()> {
         println!("stopping pve-cluster service");
         // Every program with an open file there gets ENOTCONN. The real one ignores the result, too.
         let _ = umount2(&self.host.path("/etc/pve"), MntFlags::MNT_FORCE);
-        self.service("pve-cluster", "stop")
+        self.run_init_script("pve-cluster", "stop")
             .context("can't stop pve-cluster service")?;
 
         println!("backup old database");
-        let database = self.host.path(DATABASE);
+        let database = self.host.path(DATABASE_PATH);
         if database.exists() {
-            let directory = self.host.path(BACKUP);
+            let directory = self.host.path(BACKUP_DIRECTORY);
             std::fs::create_dir_all(&directory)
                 .with_context(|| format!("making {}", directory.display()))?;
             let now = crate::clock::unix_now();
             // The real backup is an SQL dump; this one is a copy of the stand-in's database.
             let copy = directory.join(format!("config-{now}.sql"));
-            store::replace(&copy, &std::fs::read(&database)?, 0o600)?;
+            store::write_atomically(&copy, &std::fs::read(&database)?, 0o600)?;
             self.host
-                .quietly("gzip", &["-f", &copy.to_string_lossy()])?;
+                .run_quietly("gzip", &["-f", &copy.to_string_lossy()])?;
 
             let mut backups: Vec<_> = std::fs::read_dir(&directory)?
                 .filter_map(Result::ok)
                 .map(|entry| entry.path())
                 .collect();
             backups.sort();
-            for old in backups.iter().rev().skip(KEPT) {
+            for old in backups.iter().rev().skip(MAX_BACKUPS) {
                 std::fs::remove_file(old).with_context(|| format!("removing {}", old.display()))?;
             }
             std::fs::remove_file(&database)
                 .with_context(|| format!("removing {}", database.display()))?;
         }
-        self.service("pve-cluster", "start")
+        self.run_init_script("pve-cluster", "start")
             .context("starting pve-cluster failed")?;
-        self.service_if_there("cman", "start");
+        self.run_init_script_if_present("cman", "start");
         Ok(())
     }
 }

@@ -7,38 +7,38 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::Run;
+use super::Pvecm;
 use crate::db::store;
 use crate::etc_pve;
 use crate::failure::die;
 
-const KEYS: &str = "/etc/pve/priv/authorized_keys";
-const HOSTS: &str = "/etc/pve/priv/known_hosts";
-const CRON: &str = "/etc/pve/vzdump.cron";
-const SCHEDULE: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\n\
+const SHARED_AUTHORIZED_KEYS: &str = "/etc/pve/priv/authorized_keys";
+const SHARED_KNOWN_HOSTS: &str = "/etc/pve/priv/known_hosts";
+const BACKUP_SCHEDULE_PATH: &str = "/etc/pve/vzdump.cron";
+const EMPTY_BACKUP_SCHEDULE: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\n\
                         PATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
 
 /// The real program takes seconds to generate a new database's keys, while /etc/pve is already mounted.
-const KEY_MAKING: Duration = Duration::from_secs(1);
+const KEY_GENERATION_TIME: Duration = Duration::from_secs(1);
 
-impl Run {
+impl Pvecm {
     pub(super) fn updatecerts(&self) -> Result<u8> {
-        self.prepare_client()?;
+        self.prepare_ssh_client()?;
         self.link_schedule()?;
         if !etc_pve::is_quorate(&self.host) {
-            if self.given.silent {
+            if self.args.silent {
                 return Ok(0);
             }
             return Err(die(2, "no quorum - unable to update files"));
         }
 
-        self.link_keys()?;
-        self.folders(&self.me)?;
-        self.merge_keys()?;
-        self.certificates(self.given.force)?;
-        self.known_hosts()?;
-        if !self.host.path(CRON).exists() {
-            self.write(CRON, SCHEDULE.as_bytes())?;
+        self.link_authorized_keys()?;
+        self.create_node_directories(&self.node_name)?;
+        self.merge_authorized_keys()?;
+        self.create_certificates(self.args.force)?;
+        self.merge_known_hosts()?;
+        if !self.host.path(BACKUP_SCHEDULE_PATH).exists() {
+            self.write(BACKUP_SCHEDULE_PATH, EMPTY_BACKUP_SCHEDULE.as_bytes())?;
         }
         self.link_schedule()?;
         Ok(0)
@@ -47,22 +47,22 @@ impl Run {
     /// cron gets its link only once the schedule exists, so a first start that is cut short leaves none.
     fn link_schedule(&self) -> Result<()> {
         let link = self.host.path("/etc/cron.d/vzdump");
-        if self.host.path(CRON).exists()
+        if self.host.path(BACKUP_SCHEDULE_PATH).exists()
             && !link.is_symlink()
             && link.parent().is_some_and(Path::exists)
         {
-            relink(Path::new(CRON), &link)?;
+            replace_with_symlink(Path::new(BACKUP_SCHEDULE_PATH), &link)?;
         }
         Ok(())
     }
 
     /// Step 1 of create and add.
     pub(super) fn prepare_ssh(&self) -> Result<()> {
-        self.prepare_client()?;
-        self.link_keys()
+        self.prepare_ssh_client()?;
+        self.link_authorized_keys()
     }
 
-    fn prepare_client(&self) -> Result<()> {
+    fn prepare_ssh_client(&self) -> Result<()> {
         let directory = self.host.path("/root/.ssh");
         let key = self.host.path("/root/.ssh/id_rsa");
         std::fs::create_dir_all(&directory).context("making /root/.ssh")?;
@@ -84,7 +84,7 @@ impl Run {
         let config = directory.join("config");
         if !config.exists() {
             // Today's ssh no longer supports the cipher list of 2014.
-            store::replace(
+            store::write_atomically(
                 &config,
                 b"Ciphers aes128-ctr,aes192-ctr,aes256-ctr\n",
                 0o600,
@@ -94,28 +94,28 @@ impl Run {
     }
 
     /// Turns `authorized_keys` into a link to the shared file, which receives its old content.
-    fn link_keys(&self) -> Result<()> {
+    fn link_authorized_keys(&self) -> Result<()> {
         let link = self.host.path("/root/.ssh/authorized_keys");
         if link.is_symlink() {
             return Ok(());
         }
-        self.make_folder("priv")?;
+        self.create_directory("priv")?;
         let old = std::fs::read_to_string(&link).unwrap_or_default();
-        self.add_lines(KEYS, &old)?;
-        relink(Path::new(KEYS), &link)
+        self.add_lines(SHARED_AUTHORIZED_KEYS, &old)?;
+        replace_with_symlink(Path::new(SHARED_AUTHORIZED_KEYS), &link)
     }
 
-    fn make_folder(&self, path: &str) -> Result<()> {
+    fn create_directory(&self, path: &str) -> Result<()> {
         etc_pve::require_mounted(&self.host)?;
         let directory = self.host.path(&format!("/etc/pve/{path}"));
         std::fs::create_dir_all(&directory)
             .with_context(|| format!("making {}", directory.display()))
     }
 
-    pub(super) fn folders(&self, node: &str) -> Result<()> {
-        self.make_folder("priv/lock")?;
+    pub(super) fn create_node_directories(&self, node: &str) -> Result<()> {
+        self.create_directory("priv/lock")?;
         for name in ["qemu-server", "openvz", "priv"] {
-            self.make_folder(&format!("nodes/{node}/{name}"))?;
+            self.create_directory(&format!("nodes/{node}/{name}"))?;
         }
         Ok(())
     }
@@ -140,43 +140,43 @@ impl Run {
     }
 
     /// Adds this node's key to the shared list.
-    pub(super) fn merge_keys(&self) -> Result<()> {
-        self.make_folder("priv")?;
+    pub(super) fn merge_authorized_keys(&self) -> Result<()> {
+        self.create_directory("priv")?;
         let own =
             std::fs::read_to_string(self.host.path("/root/.ssh/id_rsa.pub")).unwrap_or_default();
-        self.add_lines(KEYS, &own)
+        self.add_lines(SHARED_AUTHORIZED_KEYS, &own)
     }
 
     /// Puts this node's host key into the shared list, hashed, under its name and its address. ssh only reads
     /// that list through the link that create and add make.
-    pub(super) fn known_hosts(&self) -> Result<()> {
+    pub(super) fn merge_known_hosts(&self) -> Result<()> {
         let key = ["rsa", "ecdsa", "ed25519"].iter().find_map(|kind| {
             std::fs::read_to_string(self.host.path(&format!("/etc/ssh/ssh_host_{kind}_key.pub")))
                 .ok()
         });
         let key = key.context("found no host key in /etc/ssh")?;
         let key_fields: Vec<&str> = key.split_whitespace().take(2).collect();
-        let address = self.host.address(&self.me)?;
+        let address = self.host.resolve(&self.node_name)?;
 
         let temporary = self
             .host
             .path(&format!("/tmp/known_hosts.{}", std::process::id()));
         let file = temporary.to_string_lossy().into_owned();
         let hashed = || -> Result<Vec<u8>> {
-            let old = std::fs::read(self.host.path(HOSTS)).unwrap_or_default();
-            store::replace(&temporary, &old, 0o600)?;
+            let old = std::fs::read(self.host.path(SHARED_KNOWN_HOSTS)).unwrap_or_default();
+            store::write_atomically(&temporary, &old, 0o600)?;
             // Stale entries of this node go first: a hashed one can only be found by ssh-keygen.
-            for name in [&self.me, &address] {
+            for name in [&self.node_name, &address] {
                 self.host
-                    .quietly("ssh-keygen", &["-f", &file, "-R", name])?;
+                    .run_quietly("ssh-keygen", &["-f", &file, "-R", name])?;
             }
             let mut lines =
                 std::fs::read_to_string(&temporary).context("reading the kept host keys")?;
-            for name in [&address, &self.me] {
+            for name in [&address, &self.node_name] {
                 let _ = writeln!(lines, "{name} {}", key_fields.join(" "));
             }
-            store::replace(&temporary, lines.as_bytes(), 0o600)?;
-            self.host.quietly("ssh-keygen", &["-H", "-f", &file])?;
+            store::write_atomically(&temporary, lines.as_bytes(), 0o600)?;
+            self.host.run_quietly("ssh-keygen", &["-H", "-f", &file])?;
             std::fs::read(&temporary).context("reading hashed host keys")
         };
 
@@ -185,22 +185,22 @@ impl Run {
             // After an early error the file may not exist.
             let _ = std::fs::remove_file(leftover);
         }
-        self.write(HOSTS, &hashed?)
+        self.write(SHARED_KNOWN_HOSTS, &hashed?)
     }
 
     /// The last step of create, and the last of add before it restarts services.
     pub(super) fn link_known_hosts(&self) -> Result<()> {
-        relink(
-            Path::new(HOSTS),
+        replace_with_symlink(
+            Path::new(SHARED_KNOWN_HOSTS),
             &self.host.path("/etc/ssh/ssh_known_hosts"),
         )
     }
 
     /// Makes the cluster's certificate authority and this node's certificate, where they are missing.
-    pub(super) fn certificates(&self, force: bool) -> Result<()> {
+    pub(super) fn create_certificates(&self, force: bool) -> Result<()> {
         let at = |path: &str| self.host.path(&format!("/etc/pve/{path}"));
-        self.make_folder("priv")?;
-        let own = |name: &str| format!("nodes/{}/{name}", self.me);
+        self.create_directory("priv")?;
+        let own = |name: &str| format!("nodes/{}/{name}", self.node_name);
         let has_new_ticket_key = !at("priv/authkey.key").exists();
         for (path, name) in [
             ("priv/authkey.key".to_owned(), "tickets"),
@@ -231,7 +231,7 @@ impl Run {
         let ca_key = ca_key.to_string_lossy();
         let ca_certificate = ca.to_string_lossy();
         if !ca.exists() {
-            std::thread::sleep(KEY_MAKING);
+            std::thread::sleep(KEY_GENERATION_TIME);
             let subject = "/CN=Proxmox Virtual Environment/O=PVE Cluster Manager CA (stand-in)";
             let certificate = self.openssl(&[
                 "req", "-batch", "-new", "-x509", "-days", "3650", "-key", &ca_key, "-subj",
@@ -243,13 +243,13 @@ impl Run {
 
         let pem = own("pve-ssl.pem");
         if force || !at(&pem).exists() {
-            let address = self.host.address(&self.me)?;
+            let address = self.host.resolve(&self.node_name)?;
             let names = format!(
                 "subjectAltName=IP:127.0.0.1,DNS:localhost,IP:{address},DNS:{}",
-                self.me
+                self.node_name
             );
             let key = at(&own("pve-ssl.key"));
-            let subject = format!("/O=PVE Cluster Node/CN={}", self.me);
+            let subject = format!("/O=PVE Cluster Node/CN={}", self.node_name);
             let certificate = self.openssl(&[
                 "req",
                 "-batch",
@@ -292,7 +292,7 @@ impl Run {
 }
 
 /// Replaces whatever is at `link` with a symbolic link to `target`.
-fn relink(target: &Path, link: &Path) -> Result<()> {
+fn replace_with_symlink(target: &Path, link: &Path) -> Result<()> {
     if std::fs::read_link(link).is_ok_and(|found| found == target) {
         return Ok(());
     }

@@ -2,56 +2,62 @@
 
 use anyhow::Result;
 
-use super::{CONF, Run};
-use crate::clusterconf::{self, KEY, Node};
+use super::{CLUSTER_CONF_PATH, Pvecm};
+use crate::clusterconf::{self, AUTHKEY_PATH, ClusterNode};
 use crate::failure::die;
 
-impl Run {
+impl Pvecm {
     pub(super) fn create(&self) -> Result<u8> {
-        let name = &self.given.word;
-        if !fits(name) {
+        let name = &self.args.operand;
+        if !is_valid_cluster_name(name) {
             return Err(die(
                 2,
                 "400 Parameter verification failed.\nclustername: invalid format - value does not look like a valid \
                  node name\n\npvecm create <clustername> [OPTIONS]",
             ));
         }
-        let address = self.host.address(&self.me)?;
-        if self.host.path(CONF).exists() {
-            return Err(die(2, format!("cluster config '{CONF}' already exists")));
+        let address = self.host.resolve(&self.node_name)?;
+        if self.host.path(CLUSTER_CONF_PATH).exists() {
+            return Err(die(
+                2,
+                format!("cluster config '{CLUSTER_CONF_PATH}' already exists"),
+            ));
         }
 
         self.prepare_ssh()?;
         if !self.key_exists() {
-            Self::keygen(&self.host.path(KEY))?;
+            Self::keygen(&self.host.path(AUTHKEY_PATH))?;
         }
 
-        let id = self.given.nodeid.unwrap_or(1);
-        let votes = self.given.votes.unwrap_or(1);
-        let node = Node {
-            name: self.me.clone(),
+        let id = self.args.nodeid.unwrap_or(1);
+        let votes = self.args.votes.unwrap_or(1);
+        let node = ClusterNode {
+            name: self.node_name.clone(),
             votes,
             id,
             address: Some(address),
         };
-        self.write(CONF, clusterconf::first_version(name, &node).as_bytes())?;
+        self.write(
+            CLUSTER_CONF_PATH,
+            clusterconf::first_version(name, &node).as_bytes(),
+        )?;
 
-        self.folders(&self.me)?;
-        self.merge_keys()?;
-        self.certificates(false)?;
-        self.known_hosts()?;
+        self.create_node_directories(&self.node_name)?;
+        self.merge_authorized_keys()?;
+        self.create_certificates(false)?;
+        self.merge_known_hosts()?;
         self.link_known_hosts()?;
 
-        self.service("pve-cluster", "restart")?;
+        self.run_init_script("pve-cluster", "restart")?;
         // The real one ignores these results too: exit code 0 does not prove that the cluster runs.
-        self.service_if_there("cman", "start");
-        self.service_if_there("clvm", "start");
+        self.run_init_script_if_present("cman", "start");
+        self.run_init_script_if_present("clvm", "start");
         Ok(0)
     }
 }
 
 /// Letters, digits, inner hyphens, at most 15.
-fn fits(name: &str) -> bool {
+fn is_valid_cluster_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     name.len() <= 15
         && !name.is_empty()
@@ -62,10 +68,10 @@ fn fits(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::fits;
+    use super::is_valid_cluster_name;
 
     #[test]
-    fn names_of_clusters() {
+    fn cluster_names_are_validated() {
         for (name, wanted) in [
             ("DLLL-CIAS", true),
             ("a", true),
@@ -76,7 +82,7 @@ mod tests {
             ("a_b", false),
             ("", false),
         ] {
-            assert_eq!(fits(name), wanted, "{name}");
+            assert_eq!(is_valid_cluster_name(name), wanted, "{name}");
         }
     }
 }

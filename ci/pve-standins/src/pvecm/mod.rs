@@ -11,20 +11,20 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 
 use crate::args::Args;
-use crate::clusterconf::{ClusterConf, KEY};
+use crate::clusterconf::{AUTHKEY_PATH, ClusterConf};
 use crate::db::store;
 use crate::etc_pve;
 use crate::host::Host;
-use options::Given;
+use options::PvecmArgs;
 
 /// cluster.conf in the cluster file system.
-pub const CONF: &str = "/etc/pve/cluster.conf";
+pub const CLUSTER_CONF_PATH: &str = "/etc/pve/cluster.conf";
 
 /// One run of pvecm.
-pub struct Run {
+pub struct Pvecm {
     host: Host,
-    me: String,
-    given: Given,
+    node_name: String,
+    args: PvecmArgs,
 }
 
 pub fn run(mut args: Args) -> Result<u8> {
@@ -32,10 +32,10 @@ pub fn run(mut args: Args) -> Result<u8> {
         bail!("please run as root");
     }
 
-    let command = args.next().unwrap_or_default();
-    let Some(spec) = options::form(&command).filter(|spec| spec.name != "help") else {
+    let command = args.take_first().unwrap_or_default();
+    let Some(spec) = options::find_command(&command).filter(|spec| spec.name != "help") else {
         let is_help = "help".starts_with(&command) && !command.is_empty();
-        let lines: Vec<String> = options::FORMS.iter().map(options::usage).collect();
+        let lines: Vec<String> = options::COMMANDS.iter().map(options::usage).collect();
         let text = format!(
             "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n       {}",
             lines.join("\n       ")
@@ -47,15 +47,15 @@ pub fn run(mut args: Args) -> Result<u8> {
         bail!("ERROR: unknown command '{command}'\n{text}");
     };
 
-    let arguments = options::read(spec, &args.words)?;
+    let arguments = options::parse_args(spec, &args.remaining)?;
     let host = Host::new();
-    let pvecm = Run {
-        me: host.name(),
+    let pvecm = Pvecm {
+        node_name: host.name(),
         host,
-        given: arguments,
+        args: arguments,
     };
     if spec.name == "keygen" {
-        Run::keygen(Path::new(&pvecm.given.word))?;
+        Pvecm::keygen(Path::new(&pvecm.args.operand))?;
         return Ok(0);
     }
 
@@ -66,11 +66,11 @@ pub fn run(mut args: Args) -> Result<u8> {
         "addnode" => pvecm.addnode(),
         "delnode" => pvecm.delnode(),
         "expected" => {
-            let votes: Option<u32> = pvecm.given.word.parse().ok().filter(|votes| *votes > 0);
+            let votes: Option<u32> = pvecm.args.operand.parse().ok().filter(|votes| *votes > 0);
             let votes = votes.with_context(|| {
                 format!(
                     "400 Parameter verification failed.\nexpected: type check ('integer') failed - got '{}'",
-                    pvecm.given.word
+                    pvecm.args.operand
                 )
             })?;
             pvecm.cman_tool(&["expected", "-e", &votes.to_string()])
@@ -80,7 +80,7 @@ pub fn run(mut args: Args) -> Result<u8> {
     }
 }
 
-impl Run {
+impl Pvecm {
     fn cman_tool(&self, args: &[&str]) -> Result<u8> {
         let status = self
             .host
@@ -100,12 +100,13 @@ impl Run {
         getrandom::fill(&mut key)
             .ok()
             .context("no random numbers")?;
-        store::replace(path, &key, 0o400)
+        store::write_atomically(path, &key, 0o400)
     }
 
-    fn conf(&self) -> Result<ClusterConf> {
-        let path = self.host.path(CONF);
-        let text = std::fs::read_to_string(&path).with_context(|| format!("reading {CONF}"))?;
+    fn read_cluster_conf(&self) -> Result<ClusterConf> {
+        let path = self.host.path(CLUSTER_CONF_PATH);
+        let text = std::fs::read_to_string(&path)
+            .with_context(|| format!("reading {CLUSTER_CONF_PATH}"))?;
         ClusterConf::parse(&text)
     }
 
@@ -116,18 +117,18 @@ impl Run {
     }
 
     /// Runs a service's init script.
-    fn service(&self, name: &str, action: &str) -> Result<()> {
+    fn run_init_script(&self, name: &str, action: &str) -> Result<()> {
         self.host.run(&format!("/etc/init.d/{name}"), &[action])
     }
 
     /// Runs the init script of a service that may be missing. Like the real pvecm, ignores a failure.
-    fn service_if_there(&self, name: &str, action: &str) {
+    fn run_init_script_if_present(&self, name: &str, action: &str) {
         if self.host.path(&format!("/etc/init.d/{name}")).exists() {
-            let _ = self.service(name, action);
+            let _ = self.run_init_script(name, action);
         }
     }
 
     fn key_exists(&self) -> bool {
-        self.host.path(KEY).exists()
+        self.host.path(AUTHKEY_PATH).exists()
     }
 }

@@ -4,81 +4,81 @@
 use anyhow::{Context, Result, bail};
 
 /// The arguments that a command accepts.
-pub struct Form {
+pub struct CommandSpec {
     pub name: &'static str,
     /// The names of the positional arguments.
-    pub plain: &'static [&'static str],
-    pub numbers: &'static [&'static str],
-    pub booleans: &'static [&'static str],
+    pub positional: &'static [&'static str],
+    pub number_options: &'static [&'static str],
+    pub boolean_options: &'static [&'static str],
 }
 
-pub const FORMS: [Form; 10] = [
-    Form {
+pub const COMMANDS: [CommandSpec; 10] = [
+    CommandSpec {
         name: "create",
-        plain: &["clustername"],
-        numbers: &["nodeid", "votes"],
-        booleans: &[],
+        positional: &["clustername"],
+        number_options: &["nodeid", "votes"],
+        boolean_options: &[],
     },
-    Form {
+    CommandSpec {
         name: "add",
-        plain: &["hostname"],
-        numbers: &["nodeid", "votes"],
-        booleans: &["force"],
+        positional: &["hostname"],
+        number_options: &["nodeid", "votes"],
+        boolean_options: &["force"],
     },
-    Form {
+    CommandSpec {
         name: "addnode",
-        plain: &["node"],
-        numbers: &["nodeid", "votes"],
-        booleans: &["force"],
+        positional: &["node"],
+        number_options: &["nodeid", "votes"],
+        boolean_options: &["force"],
     },
-    Form {
+    CommandSpec {
         name: "delnode",
-        plain: &["node"],
-        numbers: &[],
-        booleans: &[],
+        positional: &["node"],
+        number_options: &[],
+        boolean_options: &[],
     },
-    Form {
+    CommandSpec {
         name: "expected",
-        plain: &["expected"],
-        numbers: &[],
-        booleans: &[],
+        positional: &["expected"],
+        number_options: &[],
+        boolean_options: &[],
     },
-    Form {
+    CommandSpec {
         name: "status",
-        plain: &[],
-        numbers: &[],
-        booleans: &[],
+        positional: &[],
+        number_options: &[],
+        boolean_options: &[],
     },
-    Form {
+    CommandSpec {
         name: "nodes",
-        plain: &[],
-        numbers: &[],
-        booleans: &[],
+        positional: &[],
+        number_options: &[],
+        boolean_options: &[],
     },
-    Form {
+    CommandSpec {
         name: "updatecerts",
-        plain: &[],
-        numbers: &[],
-        booleans: &["force", "silent"],
+        positional: &[],
+        number_options: &[],
+        boolean_options: &["force", "silent"],
     },
-    Form {
+    CommandSpec {
         name: "keygen",
-        plain: &["filename"],
-        numbers: &[],
-        booleans: &[],
+        positional: &["filename"],
+        number_options: &[],
+        boolean_options: &[],
     },
-    Form {
+    CommandSpec {
         name: "help",
-        plain: &[],
-        numbers: &[],
-        booleans: &[],
+        positional: &[],
+        number_options: &[],
+        boolean_options: &[],
     },
 ];
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct PvecmArgs {
     /// The positional argument; commands take at most one.
-    pub word: String,
+    pub operand: String,
     /// `-nodeid`.
     pub nodeid: Option<u32>,
     /// `-votes`; 0 is as if it were not given.
@@ -90,11 +90,11 @@ pub struct Given {
 }
 
 /// Finds a command by its name, or by an unambiguous prefix.
-pub fn form(arg: &str) -> Option<&'static Form> {
-    if let Some(command) = FORMS.iter().find(|command| command.name == arg) {
+pub fn find_command(arg: &str) -> Option<&'static CommandSpec> {
+    if let Some(command) = COMMANDS.iter().find(|command| command.name == arg) {
         return Some(command);
     }
-    let mut matches = FORMS
+    let mut matches = COMMANDS
         .iter()
         .filter(|command| !arg.is_empty() && command.name.starts_with(arg));
     let first = matches.next()?;
@@ -102,8 +102,8 @@ pub fn form(arg: &str) -> Option<&'static Form> {
     if is_ambiguous { None } else { Some(first) }
 }
 
-pub fn read(command: &Form, args: &[String]) -> Result<Given> {
-    let mut parsed = Given::default();
+pub fn parse_args(command: &CommandSpec, args: &[String]) -> Result<PvecmArgs> {
+    let mut parsed = PvecmArgs::default();
     let mut positional = Vec::new();
     let mut args = args.iter().peekable();
     while let Some(arg) = args.next() {
@@ -118,14 +118,15 @@ pub fn read(command: &Form, args: &[String]) -> Result<Given> {
         let (name, inline) = option
             .split_once('=')
             .map_or((option, None), |(name, value)| (name, Some(value)));
-        let known = command.numbers.contains(&name) || command.booleans.contains(&name);
+        let known =
+            command.number_options.contains(&name) || command.boolean_options.contains(&name);
         anyhow::ensure!(known, "Unknown option: {name}\n400 unable to parse option");
 
         // Numbers and booleans both take the next argument; only a boolean may go without one.
         let next = || args.next_if(|next| !next.starts_with('-')).cloned();
         let value = inline.map(str::to_owned).or_else(next);
-        if command.booleans.contains(&name) {
-            let value = boolean(value.as_deref().unwrap_or("1"))?;
+        if command.boolean_options.contains(&name) {
+            let value = parse_boolean(value.as_deref().unwrap_or("1"))?;
             if name == "force" {
                 parsed.force = value;
             } else {
@@ -151,17 +152,17 @@ pub fn read(command: &Form, args: &[String]) -> Result<Given> {
         }
     }
 
-    if positional.len() < command.plain.len() {
+    if positional.len() < command.positional.len() {
         bail!("400 not enough arguments\n{}", usage(command));
     }
-    if positional.len() > command.plain.len() {
+    if positional.len() > command.positional.len() {
         bail!("400 wrong number of arguments\n{}", usage(command));
     }
-    parsed.word = positional.pop().unwrap_or_default();
+    parsed.operand = positional.pop().unwrap_or_default();
     Ok(parsed)
 }
 
-fn boolean(text: &str) -> Result<bool> {
+fn parse_boolean(text: &str) -> Result<bool> {
     match text.to_lowercase().as_str() {
         "" | "1" | "on" | "yes" | "true" => Ok(true),
         "0" | "off" | "no" | "false" => Ok(false),
@@ -170,9 +171,9 @@ fn boolean(text: &str) -> Result<bool> {
 }
 
 /// One command's line of the usage.
-pub fn usage(command: &Form) -> String {
-    let positional = command.plain.iter().map(|arg| format!(" <{arg}>"));
-    let more = if command.numbers.is_empty() && command.booleans.is_empty() {
+pub fn usage(command: &CommandSpec) -> String {
+    let positional = command.positional.iter().map(|arg| format!(" <{arg}>"));
+    let more = if command.number_options.is_empty() && command.boolean_options.is_empty() {
         ""
     } else {
         " [OPTIONS]"
@@ -188,9 +189,9 @@ pub fn usage(command: &Form) -> String {
 mod tests {
     use super::*;
 
-    fn add(args: &[&str]) -> Result<Given> {
-        read(
-            form("add").unwrap(),
+    fn add(args: &[&str]) -> Result<PvecmArgs> {
+        parse_args(
+            find_command("add").unwrap(),
             &args.iter().map(|arg| (*arg).to_owned()).collect::<Vec<_>>(),
         )
     }
@@ -207,7 +208,7 @@ mod tests {
         ] {
             let parsed = add(args).unwrap();
             assert_eq!(
-                (parsed.word.as_str(), parsed.force),
+                (parsed.operand.as_str(), parsed.force),
                 ("10.0.0.1", true),
                 "{args:?}"
             );
@@ -241,11 +242,11 @@ mod tests {
         assert_eq!(add(&["a", "-votes", "0"]).unwrap().votes, None);
         assert_eq!(
             add(&["a", "-votes", "2", "-nodeid", "5"]).unwrap(),
-            Given {
-                word: "a".into(),
+            PvecmArgs {
+                operand: "a".into(),
                 nodeid: Some(5),
                 votes: Some(2),
-                ..Given::default()
+                ..PvecmArgs::default()
             }
         );
     }
@@ -260,7 +261,11 @@ mod tests {
             ("", None),
             ("x", None),
         ] {
-            assert_eq!(form(arg).map(|command| command.name), wanted, "{arg}");
+            assert_eq!(
+                find_command(arg).map(|command| command.name),
+                wanted,
+                "{arg}"
+            );
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::failure::strerror;
 use crate::host::Host;
 
 /// The subdirectory of a storage for each content type.
-const FOLDERS: [(&str, &str); 5] = [
+const CONTENT_DIRECTORIES: [(&str, &str); 5] = [
     ("images", "images"),
     ("rootdir", "private"),
     ("iso", "template/iso"),
@@ -22,12 +22,12 @@ const FOLDERS: [(&str, &str); 5] = [
     ("backup", "dump"),
 ];
 
-const LIMIT: Duration = Duration::from_secs(2);
+const PORTMAPPER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the storage is enabled on this node.
 pub fn is_enabled(host: &Host, storage: &Storage) -> bool {
-    let nodes = schema::words(storage.value("nodes"));
-    !storage.has("disable") && (nodes.is_empty() || nodes.contains(&host.name()))
+    let nodes = schema::split_list(storage.value("nodes"));
+    !storage.is_set("disable") && (nodes.is_empty() || nodes.contains(&host.name()))
 }
 
 /// Makes the storage usable: creates its directories, even if nothing is mounted there, and mounts an
@@ -35,15 +35,15 @@ pub fn is_enabled(host: &Host, storage: &Storage) -> bool {
 pub fn activate(host: &Host, storage: &Storage) -> Result<()> {
     let path = host.path(storage.value("path"));
     if storage.kind == "nfs" {
-        if !answers(host, storage.value("server"))? {
+        if !is_server_online(host, storage.value("server"))? {
             bail!("storage '{}' is not online", storage.id);
         }
         if !is_mounted(host, storage) {
-            folder(&path)?;
-            mount(host, storage)?;
+            create_directory(&path)?;
+            mount_nfs(host, storage)?;
         }
     } else {
-        folder(&path)?;
+        create_directory(&path)?;
     }
     if !path.is_dir() {
         bail!(
@@ -53,22 +53,23 @@ pub fn activate(host: &Host, storage: &Storage) -> Result<()> {
         );
     }
 
-    let mut content = schema::words(storage.value("content"));
+    let mut content = schema::split_list(storage.value("content"));
     if content.is_empty() {
-        let defaults = schema::kind(&storage.kind).map_or(&[][..], |kind| kind.content);
+        let defaults =
+            schema::find_storage_type(&storage.kind).map_or(&[][..], |kind| kind.default_content);
         content.extend(defaults.iter().map(|word| (*word).to_owned()));
     }
     let holds = |content_type: &str| content.iter().any(|word| word == content_type);
-    for (content_type, subdirectory) in FOLDERS {
+    for (content_type, subdirectory) in CONTENT_DIRECTORIES {
         if holds(content_type) || (content_type == "backup" && holds("rootdir")) {
-            folder(&path.join(subdirectory))?;
+            create_directory(&path.join(subdirectory))?;
         }
     }
     Ok(())
 }
 
 /// Total, used and available bytes; `None` if the storage is not active.
-pub fn space(host: &Host, storage: &Storage) -> Result<Option<[u64; 3]>> {
+pub fn disk_usage(host: &Host, storage: &Storage) -> Result<Option<[u64; 3]>> {
     if storage.kind == "nfs" && !is_mounted(host, storage) {
         return Ok(None);
     }
@@ -85,7 +86,7 @@ pub fn space(host: &Host, storage: &Storage) -> Result<Option<[u64; 3]>> {
 }
 
 /// Makes a directory and its parents.
-pub fn folder(path: &Path) -> Result<()> {
+pub fn create_directory(path: &Path) -> Result<()> {
     std::fs::create_dir_all(path).map_err(|error| {
         let path = path.display();
         let reason = strerror(&error);
@@ -94,7 +95,7 @@ pub fn folder(path: &Path) -> Result<()> {
 }
 
 /// Whether the server's portmapper answers in time. Nothing else is checked.
-fn answers(host: &Host, server: &str) -> Result<bool> {
+fn is_server_online(host: &Host, server: &str) -> Result<bool> {
     let mut command = host.command("/usr/bin/rpcinfo");
     let command = command
         .args(["-p", server])
@@ -104,7 +105,7 @@ fn answers(host: &Host, server: &str) -> Result<bool> {
     let mut child = command.spawn().context("running rpcinfo")?;
 
     let start = Instant::now();
-    while start.elapsed() < LIMIT {
+    while start.elapsed() < PORTMAPPER_TIMEOUT {
         if let Some(status) = child.try_wait()? {
             return Ok(status.success());
         }
@@ -129,11 +130,11 @@ fn is_mounted(host: &Host, storage: &Storage) -> bool {
     })
 }
 
-fn mount(host: &Host, storage: &Storage) -> Result<()> {
+fn mount_nfs(host: &Host, storage: &Storage) -> Result<()> {
     let source = format!("{}:{}", storage.value("server"), storage.value("export"));
     let mut command = host.command("/bin/mount");
     command.args(["-t", "nfs", &source, storage.value("path")]);
-    if storage.has("options") {
+    if storage.is_set("options") {
         command.args(["-o", storage.value("options")]);
     }
     let mut child = command

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Result, bail};
 
-use super::schema::{self, BOOLEANS, Kind};
+use super::schema::{self, BOOLEAN_PROPERTIES, StorageType};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
@@ -19,7 +19,7 @@ pub struct Storage {
 
 /// All storages in their order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Config(pub Vec<Storage>);
+pub struct StorageConfig(pub Vec<Storage>);
 
 impl Storage {
     /// The value of a property; empty if it is not set.
@@ -28,17 +28,17 @@ impl Storage {
     }
 
     /// Whether the property is set, and not to 0.
-    pub fn has(&self, name: &str) -> bool {
+    pub fn is_set(&self, name: &str) -> bool {
         !matches!(self.value(name), "" | "0")
     }
 
     /// Whether all nodes can reach the storage.
     pub fn is_shared(&self) -> bool {
-        self.kind == "nfs" || self.has("shared")
+        self.kind == "nfs" || self.is_set("shared")
     }
 
     /// A new storage with `values`, which the caller has validated.
-    pub fn new(id: &str, kind: &Kind, mut values: BTreeMap<String, String>) -> Result<Self> {
+    pub fn new(id: &str, kind: &StorageType, mut values: BTreeMap<String, String>) -> Result<Self> {
         if kind.name == "nfs" {
             values
                 .entry("path".into())
@@ -52,7 +52,7 @@ impl Storage {
         for (name, value) in &values {
             storage
                 .values
-                .insert(name.clone(), kind.decoded(name, value)?);
+                .insert(name.clone(), kind.decode_property(name, value)?);
         }
         if let Some(name) = kind.fixed.iter().find(|name| !values.contains_key(**name)) {
             bail!("missing value for required option '{name}'");
@@ -61,7 +61,7 @@ impl Storage {
     }
 }
 
-impl Config {
+impl StorageConfig {
     pub fn get(&self, id: &str) -> Option<&Storage> {
         self.0.iter().find(|storage| storage.id == id)
     }
@@ -80,7 +80,7 @@ impl Config {
             }
 
             let location = format!("file storage.cfg line {number}");
-            let Some((kind, id)) = header(line) else {
+            let Some((kind, id)) = parse_section_header(line) else {
                 warnings.push(format!("{location} - ignore config line: {line}"));
                 continue;
             };
@@ -89,13 +89,13 @@ impl Config {
                 .take_while(|(line, _)| !line.trim().is_empty())
                 .collect();
             let skipped = |why: &str| format!("{location} (skip section '{id}'): {why}");
-            if !schema::is_id(id) {
+            if !schema::is_valid_storage_id(id) {
                 warnings.push(skipped(&format!(
                     "storage ID '{id}' contains illegal characters"
                 )));
                 continue;
             }
-            let Some(kind) = schema::kind(&kind) else {
+            let Some(kind) = schema::find_storage_type(&kind) else {
                 warnings.push(skipped(&format!("unsupported type '{kind}'")));
                 continue;
             };
@@ -103,7 +103,7 @@ impl Config {
             let mut values = BTreeMap::new();
             for (line, number) in section {
                 let location = format!("file storage.cfg line {number} (section '{id}')");
-                match property(kind, line, &values) {
+                match parse_property(kind, line, &values) {
                     None => warnings.push(format!("{location} - ignore config line: {line}")),
                     Some((name, Err(why))) => {
                         warnings.push(format!(
@@ -125,12 +125,12 @@ impl Config {
             }
         }
 
-        config.with_local();
+        config.ensure_local();
         (config, warnings)
     }
 
     /// Makes sure that there is a usable `local`, and that it comes first.
-    fn with_local(&mut self) {
+    fn ensure_local(&mut self) {
         let path = "/var/lib/vz";
         let found = self.0.iter().position(|storage| storage.id == "local");
         let found = found.map(|at| self.0.remove(at));
@@ -150,7 +150,7 @@ impl Config {
                 }
             });
 
-        let mut content = schema::words(local.value("content"));
+        let mut content = schema::split_list(local.value("content"));
         for needed in ["rootdir", "vztmpl"] {
             if !content.iter().any(|word| word == needed) {
                 content.push(needed.to_owned());
@@ -164,14 +164,14 @@ impl Config {
     }
 
     /// The text of the file.
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         let mut out = String::new();
         for storage in &self.0 {
-            let Some(kind) = schema::kind(&storage.kind) else {
+            let Some(kind) = schema::find_storage_type(&storage.kind) else {
                 continue;
             };
             let _ = writeln!(out, "{}: {}", storage.kind, storage.id);
-            if storage.has("disable") {
+            if storage.is_set("disable") {
                 out.push_str("\tdisable\n");
             }
             let optional = kind
@@ -182,8 +182,8 @@ impl Config {
             for name in kind.fixed.iter().rev().chain(optional) {
                 match storage.values.get(*name).map(String::as_str) {
                     None | Some("") => {}
-                    Some("0") if BOOLEANS.contains(name) => {}
-                    Some(_) if BOOLEANS.contains(name) => _ = writeln!(out, "\t{name}"),
+                    Some("0") if BOOLEAN_PROPERTIES.contains(name) => {}
+                    Some(_) if BOOLEAN_PROPERTIES.contains(name) => _ = writeln!(out, "\t{name}"),
                     Some(value) => _ = writeln!(out, "\t{name} {value}"),
                 }
             }
@@ -194,7 +194,7 @@ impl Config {
 }
 
 /// Parses `TYPE: ID`, and returns the type in lower case.
-fn header(line: &str) -> Option<(String, &str)> {
+fn parse_section_header(line: &str) -> Option<(String, &str)> {
     let (kind, id) = line.split_once(':')?;
     let id = id.trim();
     let is_word = |text: &str| !text.is_empty() && !text.contains(char::is_whitespace);
@@ -202,8 +202,8 @@ fn header(line: &str) -> Option<(String, &str)> {
 }
 
 /// Parses a property's line: its name, and its value or what is wrong with it.
-fn property(
-    kind: &Kind,
+fn parse_property(
+    kind: &StorageType,
     line: &str,
     earlier_values: &BTreeMap<String, String>,
 ) -> Option<(String, Result<String, String>)> {
@@ -216,7 +216,7 @@ fn property(
         Err("duplicate attribute".to_owned())
     } else if !kind.fixed.contains(&name) && !kind.optional.contains(&name) {
         Err(format!("unexpected property '{name}'"))
-    } else if BOOLEANS.contains(&name) {
+    } else if BOOLEAN_PROPERTIES.contains(&name) {
         match value {
             "" | "1" => Ok("1".to_owned()),
             "0" => Ok("0".to_owned()),
@@ -225,7 +225,7 @@ fn property(
     } else if value.is_empty() {
         Err("got undefined value".to_owned())
     } else {
-        schema::against(name, value).map_or_else(|| Ok(value.to_owned()), Err)
+        schema::validation_error(name, value).map_or_else(|| Ok(value.to_owned()), Err)
     };
     Some((name.to_owned(), validated))
 }
@@ -235,15 +235,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_told_and_left_out() {
+    fn invalid_lines_are_skipped_with_a_warning() {
         let text = "# a comment\ndir: a_mfs\n\tpath /mnt/mfs/a\n\tcontent iso,images\n\tshared\n\tshared\n\tserver x\nno property\n\
                     \nlvm: x1\n\tvgname y\n\nrubbish\ndir: y-\n\tpath /y\n\nnfs: z1\n\tserver 10.1.1.1\n\nnfs: n1\n\tserver 10.1.1.1\n\texport /n\n\tmaxfiles -1\n";
-        let (config, warnings) = Config::parse(text);
+        let (config, warnings) = StorageConfig::parse(text);
         let ids: Vec<&str> = config.0.iter().map(|storage| storage.id.as_str()).collect();
         assert_eq!(ids, ["local", "a_mfs", "n1"]);
         let a = config.get("a_mfs").unwrap();
         assert!(
-            a.has("shared") && a.value("content") == "iso,images" && !a.has("server"),
+            a.is_set("shared") && a.value("content") == "iso,images" && !a.is_set("server"),
             "{a:?}"
         );
         assert_eq!(config.get("n1").unwrap().value("path"), "/mnt/pve/n1");
@@ -261,29 +261,29 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_written_as_the_vendor_writes_it_and_read_back() {
+    fn the_file_is_written_in_proxmox_format_and_read_back() {
         let text = "nfs: n1\n\tdisable 1\n\tserver 10.1.1.1\n\texport /n\n\tcontent backup,iso\n\ndir: b1\n\tpath /b\n\tshared 0\n";
-        let (config, _) = Config::parse(text);
+        let (config, _) = StorageConfig::parse(text);
         let wanted = "dir: local\n\tpath /var/lib/vz\n\tcontent vztmpl,rootdir,iso,images\n\tmaxfiles 0\n\n\
                       nfs: n1\n\tdisable\n\texport /n\n\tserver 10.1.1.1\n\tpath /mnt/pve/n1\n\tcontent iso,backup\n\n\
                       dir: b1\n\tpath /b\n\n";
-        assert_eq!(config.text(), wanted);
-        let (again, warnings) = Config::parse(&config.text());
-        assert_eq!((again.text(), warnings), (wanted.to_owned(), Vec::new()));
+        assert_eq!(config.render(), wanted);
+        let (again, warnings) = StorageConfig::parse(&config.render());
+        assert_eq!((again.render(), warnings), (wanted.to_owned(), Vec::new()));
     }
 
     #[test]
-    fn local_is_always_there_and_in_use() {
+    fn the_storage_local_always_exists_and_is_enabled() {
         for text in [
             "",
             "dir: local\n\tpath /elsewhere\n",
             "dir: local\n\tpath /var/lib/vz\n\tdisable\n\tnodes a\n",
         ] {
-            let (config, _) = Config::parse(text);
+            let (config, _) = StorageConfig::parse(text);
             let local = config.get("local").unwrap();
             assert!(
-                !local.has("disable")
-                    && !local.has("nodes")
+                !local.is_set("disable")
+                    && !local.is_set("nodes")
                     && local.value("path") == "/var/lib/vz"
             );
             assert!(local.value("content").contains("rootdir"), "{local:?}");

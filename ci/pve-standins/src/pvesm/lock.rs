@@ -5,21 +5,21 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow};
 
-use crate::etc_pve::{NO_QUORUM, is_quorate};
+use crate::etc_pve::{NO_QUORUM_MESSAGE, is_quorate};
 use crate::failure::die;
 use crate::host::Host;
 
-const LOCKS: &str = "/etc/pve/priv/lock";
-const NAME: &str = "file-storage_cfg";
+const LOCK_DIRECTORY: &str = "/etc/pve/priv/lock";
+const LOCK_NAME: &str = "file-storage_cfg";
 
-const LIMIT: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs `job` under the lock, and returns its result or why the lock could not be taken. The outer
 /// error is the lack of quorum, on which the real program dies before its caller can add to the message.
-pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>> {
-    let directory = host.path(LOCKS);
-    let lock = host.path(&format!("{LOCKS}/{NAME}"));
-    let message = format!("can't aquire cfs lock '{NAME}'");
+pub fn with_storage_lock(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>> {
+    let directory = host.path(LOCK_DIRECTORY);
+    let lock = host.path(&format!("{LOCK_DIRECTORY}/{LOCK_NAME}"));
+    let message = format!("can't aquire cfs lock '{LOCK_NAME}'");
     // Fails if the directory exists, as it does after the first lock.
     let _ = std::fs::create_dir(&directory);
     if !directory.is_dir() {
@@ -33,11 +33,11 @@ pub fn held(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>>
     while std::fs::create_dir(&lock).is_err() {
         if !is_waiting {
             is_waiting = true;
-            eprint!("trying to aquire cfs lock '{NAME}' ...");
+            eprint!("trying to aquire cfs lock '{LOCK_NAME}' ...");
         }
-        if start.elapsed() >= LIMIT {
+        if start.elapsed() >= LOCK_TIMEOUT {
             if !is_quorate(host) {
-                return Err(die(4, NO_QUORUM));
+                return Err(die(4, NO_QUORUM_MESSAGE));
             }
             // Like the real program, remove the lock even if somebody still holds it.
             let _ = std::fs::remove_dir(&lock);

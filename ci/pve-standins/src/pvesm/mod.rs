@@ -15,47 +15,47 @@ use crate::args::Args;
 use crate::etc_pve;
 use crate::failure::die;
 use crate::host::Host;
-use config::{Config, Storage};
+use config::{Storage, StorageConfig};
 
-const CONFIG: &str = "/etc/pve/storage.cfg";
+const STORAGE_CFG_PATH: &str = "/etc/pve/storage.cfg";
 
 pub fn run(mut args: Args) -> Result<u8> {
     if !nix::unistd::geteuid().is_root() {
         bail!("please run as root");
     }
 
-    let command = args.next().unwrap_or_default();
+    let command = args.take_first().unwrap_or_default();
     if command == "help" {
         println!("{}", words::help());
         return Ok(0);
     }
-    let Some(spec) = words::form(&command) else {
+    let Some(spec) = words::find_command(&command) else {
         bail!("ERROR: unknown command '{command}'\n{}", words::help());
     };
-    let (id, values) = words::read(spec, &args.words)?;
+    let (id, values) = words::parse_args(spec, &args.remaining)?;
 
     let host = Host::new();
     etc_pve::warn_unless_mounted(&host);
     if spec.name == "status" {
-        status(&host);
+        print_status(&host);
         return Ok(0);
     }
 
     // A new storage is checked before anybody has to wait for the lock.
     let added = if spec.name == "add" {
-        Some(new(&id, values.clone())?)
+        Some(new_storage(&id, values.clone())?)
     } else {
         None
     };
-    let edited = lock::held(&host, || {
-        let mut config = read(&host);
+    let edited = lock::with_storage_lock(&host, || {
+        let mut config = read_config(&host);
         match added {
-            Some(storage) => add(&host, &mut config, storage)?,
-            None if spec.name == "set" => set(&mut config, &id, values)?,
+            Some(storage) => add_storage(&host, &mut config, storage)?,
+            None if spec.name == "set" => update_storage(&mut config, &id, values)?,
             // Removing a storage that does not exist is no error.
             None => config.0.retain(|storage| storage.id != id),
         }
-        etc_pve::write(&host.path(CONFIG), config.text().as_bytes())
+        etc_pve::write(&host.path(STORAGE_CFG_PATH), config.render().as_bytes())
     })?;
 
     let action = match spec.name {
@@ -68,14 +68,14 @@ pub fn run(mut args: Args) -> Result<u8> {
 }
 
 /// A new storage from the options of `add`.
-fn new(id: &str, mut values: BTreeMap<String, String>) -> Result<Storage> {
+fn new_storage(id: &str, mut values: BTreeMap<String, String>) -> Result<Storage> {
     let name = values.remove("type").unwrap_or_default();
-    let kind =
-        schema::kind(&name).with_context(|| format!("the stand-in of pvesm has no type {name}"))?;
+    let kind = schema::find_storage_type(&name)
+        .with_context(|| format!("the stand-in of pvesm has no type {name}"))?;
     Storage::new(id, kind, values)
 }
 
-fn add(host: &Host, config: &mut Config, storage: Storage) -> Result<()> {
+fn add_storage(host: &Host, config: &mut StorageConfig, storage: Storage) -> Result<()> {
     if config.get(&storage.id).is_some() {
         return Err(die(
             17,
@@ -90,23 +90,27 @@ fn add(host: &Host, config: &mut Config, storage: Storage) -> Result<()> {
     Ok(())
 }
 
-fn set(config: &mut Config, id: &str, values: BTreeMap<String, String>) -> Result<()> {
+fn update_storage(
+    config: &mut StorageConfig,
+    id: &str,
+    values: BTreeMap<String, String>,
+) -> Result<()> {
     let found = config.0.iter_mut().find(|storage| storage.id == id);
     let storage = found.ok_or_else(|| die(17, format!("storage '{id}' does not exists")))?;
-    let kind = schema::kind(&storage.kind).context("a storage has a type")?;
+    let kind = schema::find_storage_type(&storage.kind).context("a storage has a type")?;
     for (name, value) in values {
         if kind.fixed.contains(&name.as_str()) {
             bail!("can't change value of fixed parameter '{name}'");
         }
-        let value = kind.decoded(&name, &value)?;
+        let value = kind.decode_property(&name, &value)?;
         storage.values.insert(name, value);
     }
     Ok(())
 }
 
 /// One line for each storage that this node uses, in the order of their ids; each is activated first.
-fn status(host: &Host) {
-    let config = read(host);
+fn print_status(host: &Host) {
+    let config = read_config(host);
     let mut enabled: Vec<&Storage> = config
         .0
         .iter()
@@ -121,12 +125,13 @@ fn status(host: &Host) {
         + 1;
 
     for storage in enabled {
-        let usage = activate::activate(host, storage).and_then(|()| activate::space(host, storage));
+        let usage =
+            activate::activate(host, storage).and_then(|()| activate::disk_usage(host, storage));
         let space = usage.unwrap_or_else(|error| {
             eprintln!("{error}");
             None
         });
-        println!("{}", line(storage, space, width));
+        println!("{}", status_line(storage, space, width));
     }
 }
 
@@ -135,7 +140,7 @@ fn status(host: &Host) {
     clippy::cast_precision_loss,
     reason = "a percentage, computed as Proxmox does"
 )]
-fn line(storage: &Storage, space: Option<[u64; 3]>, width: usize) -> String {
+fn status_line(storage: &Storage, space: Option<[u64; 3]>, width: usize) -> String {
     let [total, used, free] = space.unwrap_or_default();
     let percent = if used + free == 0 {
         100.0
@@ -154,8 +159,8 @@ fn line(storage: &Storage, space: Option<[u64; 3]>, width: usize) -> String {
 }
 
 /// The directory of a storage.
-fn path_of(host: &Host, id: &str) -> Result<PathBuf> {
-    let config = read(host);
+fn storage_path(host: &Host, id: &str) -> Result<PathBuf> {
+    let config = read_config(host);
     let storage = config
         .get(id)
         .with_context(|| format!("storage '{id}' does not exists"))?;
@@ -163,15 +168,15 @@ fn path_of(host: &Host, id: &str) -> Result<PathBuf> {
 }
 
 /// Creates a storage's directory, even if nothing is mounted there, and returns it.
-pub fn make_path(host: &Host, id: &str) -> Result<PathBuf> {
-    let path = path_of(host, id)?;
-    activate::folder(&path)?;
+pub fn create_storage_path(host: &Host, id: &str) -> Result<PathBuf> {
+    let path = storage_path(host, id)?;
+    activate::create_directory(&path)?;
     Ok(path)
 }
 
 /// The directory in which a storage keeps the private directories of containers.
 pub fn container_directory(host: &Host, id: &str) -> Result<String> {
-    let config = read(host);
+    let config = read_config(host);
     let storage = config
         .get(id)
         .with_context(|| format!("storage '{id}' does not exists"))?;
@@ -190,7 +195,7 @@ pub fn is_shared(host: &Host, volume: &str) -> Result<bool> {
     let (id, _) = volume
         .split_once(':')
         .with_context(|| format!("unable to parse volume ID '{volume}'"))?;
-    Ok(read(host)
+    Ok(read_config(host)
         .get(id)
         .with_context(|| format!("storage '{id}' does not exists"))?
         .is_shared())
@@ -201,7 +206,7 @@ pub fn storage_of_container(host: &Host, directory: &Path) -> Option<(String, bo
     let contains_directory = |storage: &Storage| {
         directory.parent() == Some(&Path::new(storage.value("path")).join("private"))
     };
-    read(host)
+    read_config(host)
         .0
         .into_iter()
         .find(contains_directory)
@@ -210,15 +215,15 @@ pub fn storage_of_container(host: &Host, directory: &Path) -> Option<(String, bo
 
 /// Fails unless this node can use the storage, and `target` has it too.
 pub fn require_on_both(host: &Host, id: &str, target: &str) -> Result<()> {
-    let config = read(host);
+    let config = read_config(host);
     let storage = config
         .get(id)
         .with_context(|| format!("storage '{id}' does not exists"))?;
-    if storage.has("disable") {
+    if storage.is_set("disable") {
         bail!("storage '{id}' is disabled");
     }
 
-    let nodes = schema::words(storage.value("nodes"));
+    let nodes = schema::split_list(storage.value("nodes"));
     for node in [host.name(), target.to_owned()] {
         if !nodes.is_empty() && !nodes.contains(&node) {
             bail!("storage '{id}' is not available on node '{node}'");
@@ -239,7 +244,7 @@ pub fn local_volumes_of(host: &Host, guest: u32) -> Vec<String> {
 
 fn volumes_on(host: &Host, guest: u32, is_wanted: fn(&Storage) -> bool) -> Vec<String> {
     let mut volumes = Vec::new();
-    for storage in read(host)
+    for storage in read_config(host)
         .0
         .iter()
         .filter(|storage| activate::is_enabled(host, storage) && is_wanted(storage))
@@ -266,7 +271,7 @@ fn volumes_on(host: &Host, guest: u32, is_wanted: fn(&Storage) -> bool) -> Vec<S
 }
 
 /// The file of a volume, as `a_mfs:100/vm-100-disk-1.raw`, or of a path.
-pub fn file_of(host: &Host, volume: &str) -> Result<PathBuf> {
+pub fn volume_path(host: &Host, volume: &str) -> Result<PathBuf> {
     let Some((id, name)) = volume.split_once(':') else {
         return Ok(host.path(volume));
     };
@@ -275,13 +280,14 @@ pub fn file_of(host: &Host, volume: &str) -> Result<PathBuf> {
     } else {
         "images"
     };
-    Ok(path_of(host, id)?.join(subdirectory).join(name))
+    Ok(storage_path(host, id)?.join(subdirectory).join(name))
 }
 
 /// Reads the file; a missing one counts as empty. Warnings go to standard error.
-fn read(host: &Host) -> Config {
-    let (config, warnings) =
-        Config::parse(&std::fs::read_to_string(host.path(CONFIG)).unwrap_or_default());
+fn read_config(host: &Host) -> StorageConfig {
+    let (config, warnings) = StorageConfig::parse(
+        &std::fs::read_to_string(host.path(STORAGE_CFG_PATH)).unwrap_or_default(),
+    );
     for warning in warnings {
         eprintln!("{warning}");
     }
@@ -293,8 +299,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_the_status() {
-        let storage = new(
+    fn status_lines_have_proxmox_format() {
+        let storage = new_storage(
             "a_mfs",
             [("type", "dir"), ("path", "/a")]
                 .map(|(n, v)| (n.into(), v.into()))
@@ -303,11 +309,11 @@ mod tests {
         .unwrap();
         let space = Some([4_096_000, 1_024_000, 3_072_000]);
         assert_eq!(
-            line(&storage, space, 7),
+            status_line(&storage, space, 7),
             "a_mfs     dir 1            4000            1000            3000 25.50%"
         );
         assert_eq!(
-            line(&storage, None, 7),
+            status_line(&storage, None, 7),
             "a_mfs     dir 0               0               0               0 100.00%"
         );
     }

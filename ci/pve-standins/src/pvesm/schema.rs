@@ -3,39 +3,39 @@
 
 use anyhow::{Result, bail};
 
-pub struct Kind {
+pub struct StorageType {
     pub name: &'static str,
     /// Required properties, which cannot be changed.
     pub fixed: &'static [&'static str],
     pub optional: &'static [&'static str],
-    contents: &'static [&'static str],
-    pub content: &'static [&'static str],
+    allowed_content: &'static [&'static str],
+    pub default_content: &'static [&'static str],
 }
 
 /// The types that the stand-in has.
-const KINDS: [Kind; 2] = [
-    Kind {
+const STORAGE_TYPES: [StorageType; 2] = [
+    StorageType {
         name: "dir",
         fixed: &["path"],
         optional: &[
             "nodes", "shared", "disable", "maxfiles", "content", "format",
         ],
-        contents: &["images", "rootdir", "vztmpl", "iso", "backup", "none"],
-        content: &["images", "rootdir"],
+        allowed_content: &["images", "rootdir", "vztmpl", "iso", "backup", "none"],
+        default_content: &["images", "rootdir"],
     },
-    Kind {
+    StorageType {
         name: "nfs",
         fixed: &["path", "server", "export"],
         optional: &[
             "nodes", "disable", "maxfiles", "options", "content", "format",
         ],
-        contents: &["images", "rootdir", "vztmpl", "iso", "backup"],
-        content: &["images"],
+        allowed_content: &["images", "rootdir", "vztmpl", "iso", "backup"],
+        default_content: &["images"],
     },
 ];
 
 /// Proxmox's types that the stand-in lacks.
-const OTHERS: [&str; 7] = [
+const UNSUPPORTED_TYPES: [&str; 7] = [
     "lvm",
     "iscsi",
     "iscsidirect",
@@ -46,30 +46,30 @@ const OTHERS: [&str; 7] = [
 ];
 
 /// The options of `add`.
-pub const ADD: [&str; 10] = [
+pub const ADD_OPTIONS: [&str; 10] = [
     "type", "path", "server", "export", "options", "nodes", "content", "disable", "maxfiles",
     "format",
 ];
 
 /// The options of `set`: whatever can be changed in any of Proxmox's types, as `server` can in glusterfs.
-pub const SET: [&str; 7] = [
+pub const SET_OPTIONS: [&str; 7] = [
     "server", "options", "nodes", "content", "disable", "maxfiles", "format",
 ];
 
 /// The options of both `add` and `set`.
-pub const BOTH: [&str; 1] = ["shared"];
+pub const COMMON_OPTIONS: [&str; 1] = ["shared"];
 
 /// Properties that are on or off.
-pub const BOOLEANS: [&str; 2] = ["disable", "shared"];
+pub const BOOLEAN_PROPERTIES: [&str; 2] = ["disable", "shared"];
 
 /// Properties that are lists, of which several may be given.
-pub const LISTS: [&str; 2] = ["content", "nodes"];
+pub const LIST_PROPERTIES: [&str; 2] = ["content", "nodes"];
 
-pub fn kind(name: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|kind| kind.name == name)
+pub fn find_storage_type(name: &str) -> Option<&'static StorageType> {
+    STORAGE_TYPES.iter().find(|kind| kind.name == name)
 }
 
-pub fn is_id(name: &str) -> bool {
+pub fn is_valid_storage_id(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     name.len() > 1
         && name.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -78,17 +78,21 @@ pub fn is_id(name: &str) -> bool {
 }
 
 /// What is wrong with a value, in the wording of Proxmox's schema.
-pub fn against(name: &str, value: &str) -> Option<String> {
+pub fn validation_error(name: &str, value: &str) -> Option<String> {
     let is_host_character = |c: char| c.is_ascii_alphanumeric() || "-.".contains(c);
     match name {
-        "type" if kind(value).is_none() && !OTHERS.contains(&value) => {
-            let known: Vec<&str> = KINDS.iter().map(|kind| kind.name).chain(OTHERS).collect();
+        "type" if find_storage_type(value).is_none() && !UNSUPPORTED_TYPES.contains(&value) => {
+            let known: Vec<&str> = STORAGE_TYPES
+                .iter()
+                .map(|kind| kind.name)
+                .chain(UNSUPPORTED_TYPES)
+                .collect();
             Some(format!(
                 "value '{value}' does not have a value in the enumeration '{}'",
                 known.join(", ")
             ))
         }
-        "storage" if !is_id(value) => Some(format!(
+        "storage" if !is_valid_storage_id(value) => Some(format!(
             "invalid format - storage ID '{value}' contains illegal characters"
         )),
         "path" | "export"
@@ -116,26 +120,26 @@ pub fn against(name: &str, value: &str) -> Option<String> {
             Ok(_) => None,
         },
         "content" => {
-            let dir = &KINDS[0];
-            let wrong = words(value)
+            let dir = &STORAGE_TYPES[0];
+            let wrong = split_list(value)
                 .into_iter()
-                .find(|word| !dir.contents.contains(&word.as_str()))?;
+                .find(|word| !dir.allowed_content.contains(&word.as_str()))?;
             Some(format!("invalid format - invalid content type '{wrong}'"))
         }
         _ => None,
     }
 }
 
-pub fn words(text: &str) -> Vec<String> {
+pub fn split_list(text: &str) -> Vec<String> {
     text.split([',', ';', ' '])
         .filter(|word| !word.is_empty())
         .map(str::to_owned)
         .collect()
 }
 
-impl Kind {
+impl StorageType {
     /// Validates a property for this type, and returns the value as it is stored.
-    pub fn decoded(&self, name: &str, value: &str) -> Result<String> {
+    pub fn decode_property(&self, name: &str, value: &str) -> Result<String> {
         if !self.fixed.contains(&name) && !self.optional.contains(&name) {
             bail!("unexpected property '{name}'");
         }
@@ -143,10 +147,10 @@ impl Kind {
             return Ok(value.to_owned());
         }
 
-        let mut words = words(value);
+        let mut words = split_list(value);
         if let Some(wrong) = words
             .iter()
-            .find(|word| !self.contents.contains(&word.as_str()))
+            .find(|word| !self.allowed_content.contains(&word.as_str()))
         {
             bail!("storage does not support content type '{wrong}'");
         }

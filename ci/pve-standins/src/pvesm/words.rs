@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 
-use super::schema::{self, ADD, BOOLEANS, BOTH, LISTS, SET};
+use super::schema::{
+    self, ADD_OPTIONS, BOOLEAN_PROPERTIES, COMMON_OPTIONS, LIST_PROPERTIES, SET_OPTIONS,
+};
 use crate::failure::die;
 
 /// The arguments that a command accepts.
-pub struct Form {
+pub struct CommandSpec {
     pub name: &'static str,
     /// Whether the command takes a storage's id.
     pub has_id: bool,
@@ -17,23 +19,23 @@ pub struct Form {
 }
 
 /// The commands that the stand-in has.
-const FORMS: [Form; 4] = [
-    Form {
+const COMMANDS: [CommandSpec; 4] = [
+    CommandSpec {
         name: "add",
         has_id: true,
-        options: &ADD,
+        options: &ADD_OPTIONS,
     },
-    Form {
+    CommandSpec {
         name: "set",
         has_id: true,
-        options: &SET,
+        options: &SET_OPTIONS,
     },
-    Form {
+    CommandSpec {
         name: "remove",
         has_id: true,
         options: &[],
     },
-    Form {
+    CommandSpec {
         name: "status",
         has_id: false,
         options: &["storage", "content", "enabled", "target"],
@@ -41,11 +43,11 @@ const FORMS: [Form; 4] = [
 ];
 
 /// The storage's id, and the options.
-pub type Given = (String, BTreeMap<String, String>);
+pub type PvesmArgs = (String, BTreeMap<String, String>);
 
 /// Finds a command by an unambiguous prefix of its name.
-pub fn form(arg: &str) -> Option<&'static Form> {
-    let mut matches = FORMS
+pub fn find_command(arg: &str) -> Option<&'static CommandSpec> {
+    let mut matches = COMMANDS
         .iter()
         .filter(|command| !arg.is_empty() && command.name.starts_with(arg));
     let first = matches.next()?;
@@ -53,7 +55,7 @@ pub fn form(arg: &str) -> Option<&'static Form> {
     if is_ambiguous { None } else { Some(first) }
 }
 
-pub fn read(command: &Form, args: &[String]) -> Result<Given> {
+pub fn parse_args(command: &CommandSpec, args: &[String]) -> Result<PvesmArgs> {
     let mut positional = Vec::new();
     let mut values = BTreeMap::<String, String>::new();
     let mut args = args.iter().peekable();
@@ -67,7 +69,7 @@ pub fn read(command: &Form, args: &[String]) -> Result<Given> {
             .split_once('=')
             .map_or((option, None), |(n, v)| (n, Some(v.to_owned())));
         let is_known = command.options.contains(&name)
-            || (!command.options.is_empty() && command.has_id && BOTH.contains(&name));
+            || (!command.options.is_empty() && command.has_id && COMMON_OPTIONS.contains(&name));
         if !is_known {
             bail!("Unknown option: {name}\n400 unable to parse option");
         }
@@ -75,15 +77,15 @@ pub fn read(command: &Form, args: &[String]) -> Result<Given> {
         // A boolean may go without a value, but takes the next argument if there is one.
         let value = inline.or_else(|| args.next_if(|next| !next.starts_with('-')).cloned());
         let value = match value {
-            Some(value) if BOOLEANS.contains(&name) => boolean(&value)?.to_owned(),
-            None if BOOLEANS.contains(&name) => "1".to_owned(),
+            Some(value) if BOOLEAN_PROPERTIES.contains(&name) => parse_boolean(&value)?.to_owned(),
+            None if BOOLEAN_PROPERTIES.contains(&name) => "1".to_owned(),
             Some(value) => value,
             None => bail!("Option {name} requires an argument\n400 unable to parse option"),
         };
         values
             .entry(name.to_owned())
             .and_modify(|old| {
-                *old = if LISTS.contains(&name) {
+                *old = if LIST_PROPERTIES.contains(&name) {
                     format!("{old},{value}")
                 } else {
                     value.clone()
@@ -101,7 +103,12 @@ pub fn read(command: &Form, args: &[String]) -> Result<Given> {
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()))
         .chain(command.has_id.then_some(("storage", id.as_str())))
-        .filter_map(|(name, value)| Some(format!("{name}: {}", schema::against(name, value)?)))
+        .filter_map(|(name, value)| {
+            Some(format!(
+                "{name}: {}",
+                schema::validation_error(name, value)?
+            ))
+        })
         .collect();
     if command.name == "add" && !values.contains_key("type") {
         errors.push("type: property is missing and it is not optional".into());
@@ -117,7 +124,7 @@ pub fn read(command: &Form, args: &[String]) -> Result<Given> {
     Ok((id, values))
 }
 
-fn boolean(text: &str) -> Result<&'static str> {
+fn parse_boolean(text: &str) -> Result<&'static str> {
     match text.to_lowercase().as_str() {
         "" | "1" | "true" | "yes" | "on" => Ok("1"),
         "0" | "false" | "no" | "off" => Ok("0"),
@@ -126,7 +133,7 @@ fn boolean(text: &str) -> Result<&'static str> {
 }
 
 /// One command's line of the usage.
-fn usage(command: &Form) -> String {
+fn usage(command: &CommandSpec) -> String {
     let id = if command.has_id { " <storage>" } else { "" };
     let kind = if command.name == "add" {
         " -type <string>"
@@ -143,7 +150,7 @@ fn usage(command: &Form) -> String {
 
 /// The usage of all commands.
 pub fn help() -> String {
-    let lines: Vec<String> = FORMS.iter().map(usage).collect();
+    let lines: Vec<String> = COMMANDS.iter().map(usage).collect();
     format!(
         "USAGE: pvesm <COMMAND> [ARGS] [OPTIONS]\n       {}",
         lines.join("\n       ")
@@ -154,15 +161,15 @@ pub fn help() -> String {
 mod tests {
     use super::*;
 
-    fn given(line: &str) -> Result<Given> {
+    fn parse(line: &str) -> Result<PvesmArgs> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        read(form(&words[0]).unwrap(), &words[1..])
+        parse_args(find_command(&words[0]).unwrap(), &words[1..])
     }
 
     #[test]
     fn the_type_is_an_option_in_3_2() {
         let (id, values) =
-            given("add a_mfs -type dir --path /mnt/mfs/a -content images -content=iso -shared 1")
+            parse("add a_mfs -type dir --path /mnt/mfs/a -content images -content=iso -shared 1")
                 .unwrap();
         assert_eq!(
             (
@@ -217,7 +224,7 @@ mod tests {
             ("remove", "400 wrong number of arguments"),
             ("status x", "400 wrong number of arguments"),
         ] {
-            let error = given(line).unwrap_err().to_string();
+            let error = parse(line).unwrap_err().to_string();
             assert!(error.contains(wanted), "{line}: {error}");
         }
     }
@@ -231,9 +238,9 @@ mod tests {
             ("st", Some("status")),
             ("", None),
         ] {
-            assert_eq!(form(word).map(|form| form.name), wanted, "{word}");
+            assert_eq!(find_command(word).map(|form| form.name), wanted, "{word}");
         }
-        assert_eq!(given("set x1 -shared").unwrap().1["shared"], "1");
-        assert_eq!(given("set x1 -disable 0").unwrap().1["disable"], "0");
+        assert_eq!(parse("set x1 -shared").unwrap().1["shared"], "1");
+        assert_eq!(parse("set x1 -disable 0").unwrap().1["disable"], "0");
     }
 }

@@ -10,31 +10,31 @@ use anyhow::{Context, Result, bail, ensure};
 use md5::{Digest, Md5};
 use rustix::fs::{SeekFrom, seek};
 
-use super::header::{Device, Header, UUID, big_endian};
+use super::header::{ARCHIVE_UUID, VmaDevice, VmaHeader, big_endian};
 
-const BLOCK: usize = 4096;
-const CLUSTER: u64 = 65536;
+const BLOCK_SIZE: usize = 4096;
+const CLUSTER_SIZE: u64 = 65536;
 /// The size of an extent's header, and how many clusters it can list.
-const HEAD: usize = 512;
-const CLUSTERS: usize = 59;
+const EXTENT_HEADER_SIZE: usize = 512;
+const CLUSTERS_PER_EXTENT: usize = 59;
 
 /// Reads all that follows the header. `store` gets the disk's id, the offset and the data of each block that is
 /// not empty.
 pub fn read(
     input: &mut impl Read,
-    header: &Header,
+    header: &VmaHeader,
     mut store: impl FnMut(u8, u64, &[u8]) -> Result<()>,
 ) -> Result<()> {
     let mut seen = BTreeMap::new();
     for device in &header.devices {
         seen.insert(
             device.id,
-            vec![false; usize::try_from(device.size.div_ceil(CLUSTER))?],
+            vec![false; usize::try_from(device.size.div_ceil(CLUSTER_SIZE))?],
         );
     }
 
     while let Some((head, data)) = next_extent(input, header)? {
-        let mut blocks = data.chunks(BLOCK);
+        let mut blocks = data.chunks(BLOCK_SIZE);
         for entry in head[40..].chunks(8).filter(|entry| entry[3] != 0) {
             let mask = big_endian(&entry[..2]);
             let id = entry[3];
@@ -52,7 +52,7 @@ pub fn read(
                 let block = blocks
                     .next()
                     .context("short vma extent - too many blocks")?;
-                store(id, cluster * CLUSTER + bit * BLOCK as u64, block)?;
+                store(id, cluster * CLUSTER_SIZE + bit * BLOCK_SIZE as u64, block)?;
             }
         }
         ensure!(blocks.next().is_none(), "vma extent error - missing blocks");
@@ -70,13 +70,13 @@ pub fn read(
 }
 
 /// The head and the data of the next extent, or `None` at the end of the archive.
-fn next_extent(input: &mut impl Read, header: &Header) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
-    let mut head = read_at_most(input, HEAD)?;
+fn next_extent(input: &mut impl Read, header: &VmaHeader) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+    let mut head = read_at_most(input, EXTENT_HEADER_SIZE)?;
     if head.is_empty() {
         return Ok(None);
     }
     ensure!(
-        head.len() == HEAD,
+        head.len() == EXTENT_HEADER_SIZE,
         "read short extent ({} bytes)",
         head.len()
     );
@@ -92,13 +92,13 @@ fn next_extent(input: &mut impl Read, header: &Header) -> Result<Option<(Vec<u8>
         "wrong vma extent header"
     );
 
-    let size = usize::try_from(big_endian(&head[6..8]))? * BLOCK;
+    let size = usize::try_from(big_endian(&head[6..8]))? * BLOCK_SIZE;
     let data = read_at_most(input, size)?;
     ensure!(
         data.len() == size,
         "short vma extent ({} < {})",
-        HEAD + data.len(),
-        HEAD + size
+        EXTENT_HEADER_SIZE + data.len(),
+        EXTENT_HEADER_SIZE + size
     );
     Ok(Some((head, data)))
 }
@@ -113,19 +113,19 @@ fn read_at_most(input: &mut impl Read, size: usize) -> Result<Vec<u8>> {
 }
 
 /// Writes the extents of one disk.
-pub fn write(output: &mut impl Write, device: &Device, disk: &File) -> Result<()> {
-    let clusters: Vec<u64> = (0..device.size.div_ceil(CLUSTER)).collect();
-    for clusters in clusters.chunks(CLUSTERS) {
+pub fn write(output: &mut impl Write, device: &VmaDevice, disk: &File) -> Result<()> {
+    let clusters: Vec<u64> = (0..device.size.div_ceil(CLUSTER_SIZE)).collect();
+    for clusters in clusters.chunks(CLUSTERS_PER_EXTENT) {
         let mut entries = Vec::new();
         let mut data = Vec::new();
         for cluster in clusters {
-            let mask = append_blocks(&mut data, disk, cluster * CLUSTER, device.size)?;
+            let mask = append_blocks(&mut data, disk, cluster * CLUSTER_SIZE, device.size)?;
             entries.extend(((mask << 48) | (u64::from(device.id) << 32) | cluster).to_be_bytes());
         }
 
-        let blocks = u16::try_from(data.len() / BLOCK)?.to_be_bytes();
-        let mut head = [&b"VMAE\0\0"[..], &blocks, &UUID, &[0; 16], &entries].concat();
-        head.resize(HEAD, 0);
+        let blocks = u16::try_from(data.len() / BLOCK_SIZE)?.to_be_bytes();
+        let mut head = [&b"VMAE\0\0"[..], &blocks, &ARCHIVE_UUID, &[0; 16], &entries].concat();
+        head.resize(EXTENT_HEADER_SIZE, 0);
         let checksum = Md5::digest(&head);
         head[24..40].copy_from_slice(&checksum);
         output.write_all(&[head, data].concat())?;
@@ -135,20 +135,21 @@ pub fn write(output: &mut impl Write, device: &Device, disk: &File) -> Result<()
 
 /// Appends those blocks of the cluster at `offset` that are not empty, and returns a bit for each of them.
 fn append_blocks(data: &mut Vec<u8>, disk: &File, offset: u64, disk_size: u64) -> Result<u64> {
-    let is_hole = !seek(disk, SeekFrom::Data(offset)).is_ok_and(|next| next < offset + CLUSTER);
+    let is_hole =
+        !seek(disk, SeekFrom::Data(offset)).is_ok_and(|next| next < offset + CLUSTER_SIZE);
     if is_hole {
         return Ok(0);
     }
 
-    let mut cluster = vec![0; usize::try_from(CLUSTER)?];
-    let length = usize::try_from(CLUSTER.min(disk_size - offset))?;
+    let mut cluster = vec![0; usize::try_from(CLUSTER_SIZE)?];
+    let length = usize::try_from(CLUSTER_SIZE.min(disk_size - offset))?;
     disk.read_exact_at(&mut cluster[..length], offset)?;
 
     let mut mask = 0;
     for (bit, block) in cluster
-        .chunks(BLOCK)
+        .chunks(BLOCK_SIZE)
         .enumerate()
-        .filter(|(_, block)| *block != [0; BLOCK])
+        .filter(|(_, block)| *block != [0; BLOCK_SIZE])
     {
         mask |= 1 << bit;
         data.extend_from_slice(block);
@@ -165,7 +166,7 @@ mod tests {
     fn archive(content: &[u8]) -> Vec<u8> {
         let disk = tempfile::tempfile().unwrap();
         disk.write_all_at(content, 0).unwrap();
-        let device = Device {
+        let device = VmaDevice {
             id: 1,
             name: "drive-virtio0".to_owned(),
             size: content.len() as u64,
@@ -177,7 +178,7 @@ mod tests {
     }
 
     fn unpack(mut archive: &[u8]) -> Result<Vec<u8>> {
-        let header = Header::read(&mut archive)?;
+        let header = VmaHeader::read(&mut archive)?;
         let mut disk = Vec::new();
         read(&mut archive, &header, |_, offset, block| {
             disk.resize(usize::try_from(offset)?, 0);

@@ -6,32 +6,32 @@ use anyhow::{Context, Result, bail, ensure};
 use md5::{Digest, Md5};
 
 /// Bytes of the header before the blobs.
-const HEADER: usize = 12288;
+const FIXED_HEADER_SIZE: usize = 12288;
 /// The most configurations in one archive.
-const MOST: usize = 256;
+const MAX_CONFIGS: usize = 256;
 /// Offsets in the header: the checksum, the blobs' offset and size, and the header's size.
-const SUM: std::ops::Range<usize> = 32..48;
-const BLOBS_AT: usize = 48;
-const BLOBS_SIZE: usize = 52;
-const SIZE: usize = 56;
+const CHECKSUM_RANGE: std::ops::Range<usize> = 32..48;
+const BLOBS_OFFSET_FIELD: usize = 48;
+const BLOBS_SIZE_FIELD: usize = 52;
+const HEADER_SIZE_FIELD: usize = 56;
 /// Offsets of the tables that say where the configurations' names and texts are.
-const NAMES: usize = 2044;
-const DATA: usize = 3068;
+const CONFIG_NAMES_TABLE: usize = 2044;
+const CONFIG_DATA_TABLE: usize = 3068;
 /// The sizes of header and blobs are multiples of this.
-const STEP: usize = 512;
+const SECTOR_SIZE: usize = 512;
 
 /// Offset of the table of disks, and the size of an entry. Entry 0 is unused.
-const DEVICES: usize = 4096;
-const DEVICE: usize = 32;
+const DEVICE_TABLE: usize = 4096;
+const DEVICE_ENTRY_SIZE: usize = 32;
 
 /// The name of a guest's own configuration in an archive.
-pub const GUEST_CONFIG: &str = "qemu-server.conf";
+pub const GUEST_CONFIG_NAME: &str = "qemu-server.conf";
 /// The UUID of every archive that the stand-ins write.
-pub const UUID: [u8; 16] = *b"lab archive only";
+pub const ARCHIVE_UUID: [u8; 16] = *b"lab archive only";
 
 /// A disk in an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Device {
+pub struct VmaDevice {
     /// The disk's number in the extents, from 1.
     pub id: u8,
     /// Such as `drive-virtio0`.
@@ -42,20 +42,20 @@ pub struct Device {
 
 /// What a valid header says.
 #[derive(Debug)]
-pub struct Header {
+pub struct VmaHeader {
     /// Repeated in every extent.
     pub uuid: Vec<u8>,
     /// When the archive was made, in seconds since 1970.
     pub created: u64,
     /// Names and contents.
     pub configs: Vec<(String, Vec<u8>)>,
-    pub devices: Vec<Device>,
+    pub devices: Vec<VmaDevice>,
 }
 
-impl Header {
+impl VmaHeader {
     /// Reads the header of an archive, and nothing beyond it.
     pub fn read(input: &mut impl Read) -> Result<Self> {
-        let mut bytes = vec![0; HEADER];
+        let mut bytes = vec![0; FIXED_HEADER_SIZE];
         input
             .read_exact(&mut bytes)
             .ok()
@@ -64,14 +64,14 @@ impl Header {
             bail!("not a vma file - wrong magic number");
         }
 
-        let size = number(&bytes, SIZE)?;
+        let size = read_u32(&bytes, HEADER_SIZE_FIELD)?;
         ensure!(
-            size > HEADER && size.is_multiple_of(STEP),
+            size > FIXED_HEADER_SIZE && size.is_multiple_of(SECTOR_SIZE),
             "wrong vma header size {size}"
         );
         bytes.resize(size, 0);
         input
-            .read_exact(&mut bytes[HEADER..])
+            .read_exact(&mut bytes[FIXED_HEADER_SIZE..])
             .ok()
             .context("can't read vma header data - got EOF")?;
 
@@ -79,8 +79,8 @@ impl Header {
         Ok(Self {
             uuid: bytes[8..24].to_vec(),
             created: big_endian(&bytes[24..32]),
-            configs: configs(&bytes, blobs)?,
-            devices: devices(&bytes, blobs)?,
+            configs: parse_configs(&bytes, blobs)?,
+            devices: parse_devices(&bytes, blobs)?,
         })
     }
 
@@ -103,20 +103,23 @@ pub fn big_endian(bytes: &[u8]) -> u64 {
 /// Validates a header, and returns the part that holds all names and texts.
 fn checked_blobs(header: &[u8]) -> Result<&[u8]> {
     let mut without_checksum = header.to_vec();
-    without_checksum[SUM].fill(0);
+    without_checksum[CHECKSUM_RANGE].fill(0);
     ensure!(
-        header[SUM] == Md5::digest(&without_checksum)[..],
+        header[CHECKSUM_RANGE] == Md5::digest(&without_checksum)[..],
         "wrong vma header chechsum"
     );
     ensure!(
-        number(header, 4)? == 1,
+        read_u32(header, 4)? == 1,
         "wrong vma version {}",
-        number(header, 4)?
+        read_u32(header, 4)?
     );
 
-    let offset = number(header, BLOBS_AT)?;
-    let size = number(header, BLOBS_SIZE)?;
-    ensure!(offset >= HEADER, "wrong vma blob buffer offset {offset}");
+    let offset = read_u32(header, BLOBS_OFFSET_FIELD)?;
+    let size = read_u32(header, BLOBS_SIZE_FIELD)?;
+    ensure!(
+        offset >= FIXED_HEADER_SIZE,
+        "wrong vma blob buffer offset {offset}"
+    );
     ensure!(
         offset + size <= header.len(),
         "wrong vma blob buffer size {offset}/{size}"
@@ -124,11 +127,11 @@ fn checked_blobs(header: &[u8]) -> Result<&[u8]> {
     Ok(&header[offset..offset + size])
 }
 
-fn configs(header: &[u8], blobs: &[u8]) -> Result<Vec<(String, Vec<u8>)>> {
+fn parse_configs(header: &[u8], blobs: &[u8]) -> Result<Vec<(String, Vec<u8>)>> {
     let mut found = Vec::new();
-    for index in 0..MOST {
-        let name = number(header, NAMES + 4 * index)?;
-        let data = number(header, DATA + 4 * index)?;
+    for index in 0..MAX_CONFIGS {
+        let name = read_u32(header, CONFIG_NAMES_TABLE + 4 * index)?;
+        let data = read_u32(header, CONFIG_DATA_TABLE + 4 * index)?;
         if name == 0 || data == 0 {
             continue;
         }
@@ -138,13 +141,13 @@ fn configs(header: &[u8], blobs: &[u8]) -> Result<Vec<(String, Vec<u8>)>> {
     Ok(found)
 }
 
-fn devices(header: &[u8], blobs: &[u8]) -> Result<Vec<Device>> {
+fn parse_devices(header: &[u8], blobs: &[u8]) -> Result<Vec<VmaDevice>> {
     let mut found = Vec::new();
     for id in 1..=u8::MAX {
-        let entry = DEVICES + DEVICE * usize::from(id);
-        let name = number(header, entry)?;
+        let entry = DEVICE_TABLE + DEVICE_ENTRY_SIZE * usize::from(id);
+        let name = read_u32(header, entry)?;
         if name != 0 {
-            found.push(Device {
+            found.push(VmaDevice {
                 id,
                 name: text_blob(blobs, name)?,
                 size: big_endian(&header[entry + 8..][..8]),
@@ -165,7 +168,7 @@ fn blob(blobs: &[u8], offset: usize) -> Option<&[u8]> {
     blobs.get(offset + 2..offset + 2 + usize::from(size))
 }
 
-fn number(bytes: &[u8], offset: usize) -> Result<usize> {
+fn read_u32(bytes: &[u8], offset: usize) -> Result<usize> {
     let four = bytes
         .get(offset..offset + 4)
         .and_then(|four| four.try_into().ok())
@@ -174,10 +177,10 @@ fn number(bytes: &[u8], offset: usize) -> Result<usize> {
 }
 
 /// The header of an archive. Without disks it is the whole archive.
-pub fn encode(configs: &[(&str, &[u8])], devices: &[Device]) -> Result<Vec<u8>> {
+pub fn encode(configs: &[(&str, &[u8])], devices: &[VmaDevice]) -> Result<Vec<u8>> {
     // An offset of 0 means "none", so the first byte is unused.
     let mut blobs = vec![0];
-    let mut header = vec![0; HEADER];
+    let mut header = vec![0; FIXED_HEADER_SIZE];
     let mut add = |bytes: &[u8]| -> Result<[u8; 4]> {
         let offset = u32::try_from(blobs.len())?;
         blobs.extend(
@@ -192,30 +195,30 @@ pub fn encode(configs: &[(&str, &[u8])], devices: &[Device]) -> Result<Vec<u8>> 
     for (index, (name, data)) in configs.iter().enumerate() {
         let name = add(&[name.as_bytes(), b"\0"].concat())?;
         let data = add(data)?;
-        header[NAMES + 4 * index..][..4].copy_from_slice(&name);
-        header[DATA + 4 * index..][..4].copy_from_slice(&data);
+        header[CONFIG_NAMES_TABLE + 4 * index..][..4].copy_from_slice(&name);
+        header[CONFIG_DATA_TABLE + 4 * index..][..4].copy_from_slice(&data);
     }
     for device in devices {
-        let entry = DEVICES + DEVICE * usize::from(device.id);
+        let entry = DEVICE_TABLE + DEVICE_ENTRY_SIZE * usize::from(device.id);
         header[entry..][..4].copy_from_slice(&add(&[device.name.as_bytes(), b"\0"].concat())?);
         header[entry + 8..][..8].copy_from_slice(&device.size.to_be_bytes());
     }
 
-    blobs.resize(blobs.len().next_multiple_of(STEP), 0);
+    blobs.resize(blobs.len().next_multiple_of(SECTOR_SIZE), 0);
     header[..4].copy_from_slice(b"VMA\0");
-    header[8..24].copy_from_slice(&UUID);
+    header[8..24].copy_from_slice(&ARCHIVE_UUID);
     for (offset, value) in [
         (4, 1),
-        (BLOBS_AT, HEADER),
-        (BLOBS_SIZE, blobs.len()),
-        (SIZE, HEADER + blobs.len()),
+        (BLOBS_OFFSET_FIELD, FIXED_HEADER_SIZE),
+        (BLOBS_SIZE_FIELD, blobs.len()),
+        (HEADER_SIZE_FIELD, FIXED_HEADER_SIZE + blobs.len()),
     ] {
         header[offset..offset + 4].copy_from_slice(&u32::try_from(value)?.to_be_bytes());
     }
 
     header.extend(blobs);
     let checksum = Md5::digest(&header);
-    header[SUM].copy_from_slice(&checksum);
+    header[CHECKSUM_RANGE].copy_from_slice(&checksum);
     Ok(header)
 }
 
@@ -226,7 +229,7 @@ mod tests {
     #[test]
     fn an_archive_shows_its_configurations() {
         let long = vec![b'x'; 5000];
-        let disks = [Device {
+        let disks = [VmaDevice {
             id: 1,
             name: "drive-virtio0".to_owned(),
             size: 5 << 30,
@@ -238,11 +241,14 @@ mod tests {
         .unwrap();
         // The specification wants big-endian numbers, whole sectors, and the checksum's own bytes as zeroes.
         assert_eq!(
-            (&bytes[..8], bytes.len() % STEP),
+            (&bytes[..8], bytes.len() % SECTOR_SIZE),
             (&b"VMA\0\0\0\0\x01"[..], 0)
         );
-        assert_eq!(bytes[HEADER..HEADER + 4], [0, 17, 0, b'q']);
-        let found = Header::read(&mut [bytes.as_slice(), b"VMAE"].concat().as_slice()).unwrap();
+        assert_eq!(
+            bytes[FIXED_HEADER_SIZE..FIXED_HEADER_SIZE + 4],
+            [0, 17, 0, b'q']
+        );
+        let found = VmaHeader::read(&mut [bytes.as_slice(), b"VMAE"].concat().as_slice()).unwrap();
         let wanted = [
             ("qemu-server.conf".to_owned(), b"memory: 512\n".to_vec()),
             ("other".to_owned(), long),
@@ -254,11 +260,11 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_or_short_one_is_refused() {
+    fn a_damaged_or_short_header_is_refused() {
         let good = encode(&[("qemu-server.conf", b"memory: 512\n")], &[]).unwrap();
-        let refused = |mut bytes: &[u8]| format!("{:#}", Header::read(&mut bytes).unwrap_err());
+        let refused = |mut bytes: &[u8]| format!("{:#}", VmaHeader::read(&mut bytes).unwrap_err());
         for (offset, wanted) in [
-            (HEADER + 5, "chechsum"),
+            (FIXED_HEADER_SIZE + 5, "chechsum"),
             (0, "wrong magic number"),
             (2043 + 4, "chechsum"),
         ] {
@@ -270,7 +276,7 @@ mod tests {
                 refused(&bad)
             );
         }
-        for length in [0, 100, HEADER, good.len() - 1] {
+        for length in [0, 100, FIXED_HEADER_SIZE, good.len() - 1] {
             assert!(refused(&good[..length]).contains("got EOF"), "{length}");
         }
     }

@@ -12,27 +12,27 @@ use nix::sys::signal::{Signal, raise};
 
 use crate::args::Args;
 use crate::clock;
-use header::{GUEST_CONFIG, Header};
+use header::{GUEST_CONFIG_NAME, VmaHeader};
 
 pub fn run(mut args: Args) -> Result<u8> {
-    let command = args.next().unwrap_or_default();
-    let config = args.value("-c");
-    let Some(file) = args.next() else {
-        return Ok(help());
+    let command = args.take_first().unwrap_or_default();
+    let config = args.take_value("-c");
+    let Some(file) = args.take_first() else {
+        return Ok(print_help());
     };
-    if !args.words.is_empty() {
-        return Ok(help());
+    if !args.remaining.is_empty() {
+        return Ok(print_help());
     }
 
     match command.as_str() {
-        "config" => show(&file, config.as_deref().unwrap_or(GUEST_CONFIG)),
+        "config" => print_config(&file, config.as_deref().unwrap_or(GUEST_CONFIG_NAME)),
         "verify" => verify(&file).map_or_else(|error| abort(&error), |()| Ok(0)),
         "create" => create(&file, config.as_deref()),
-        _ => Ok(help()),
+        _ => Ok(print_help()),
     }
 }
 
-fn help() -> u8 {
+fn print_help() -> u8 {
     println!("usage: vma command [command options]\n");
     println!(
         "vma config <filename> [-c <config>]\nvma create <filename> [-c <config>]\nvma verify <filename>"
@@ -66,8 +66,8 @@ fn open(file: &str) -> Result<Box<dyn Read>> {
 }
 
 /// Reads only the header, so it does not notice that an archive is truncated.
-fn show(file: &str, name: &str) -> Result<u8> {
-    let header = match open(file).and_then(|mut input| Header::read(&mut input)) {
+fn print_config(file: &str, name: &str) -> Result<u8> {
+    let header = match open(file).and_then(|mut input| VmaHeader::read(&mut input)) {
         Ok(header) => header,
         Err(error) => return abort(&error),
     };
@@ -79,7 +79,7 @@ fn show(file: &str, name: &str) -> Result<u8> {
 
 fn verify(file: &str) -> Result<()> {
     let mut input = open(file)?;
-    let header = Header::read(&mut input)?;
+    let header = VmaHeader::read(&mut input)?;
     extents::read(&mut input, &header, |_, _, _| Ok(()))
         .map_err(|error| anyhow!("verify failed - {error:#}"))
 }

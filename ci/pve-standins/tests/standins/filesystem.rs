@@ -4,49 +4,52 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::support::{Node, conf, errno, needs_fuse, wait};
+use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
 use nix::libc::{EACCES, EEXIST, EFBIG, EINVAL, ENOSYS, ENOTEMPTY, EPERM};
 
 /// A standalone node with the directories of two nodes, as `pvecm updatecerts` makes them.
-fn standalone() -> Node {
-    let mut node = Node::new(1, None);
+fn standalone() -> PmxcfsNode {
+    let mut node = PmxcfsNode::new(1, None);
     node.start(&["--lock-seconds", "1"]);
-    folders(&node);
+    create_directories(&node);
     node
 }
 
-fn folders(node: &Node) {
+fn create_directories(node: &PmxcfsNode) {
     for name in ["dead", "pve1"] {
         for directory in ["qemu-server", "openvz", "priv"] {
-            fs::create_dir_all(node.pve(&format!("nodes/{name}/{directory}"))).unwrap();
+            fs::create_dir_all(node.pve_path(&format!("nodes/{name}/{directory}"))).unwrap();
         }
     }
-    fs::create_dir_all(node.pve("priv/lock")).unwrap();
+    fs::create_dir_all(node.pve_path("priv/lock")).unwrap();
 }
 
-fn owner(node: &Node) -> serde_json::Value {
+fn owner(node: &PmxcfsNode) -> serde_json::Value {
     node.json(".vmlist")["ids"]["100"]["node"].clone()
 }
 
 #[test]
-fn the_number_of_a_guest_has_one_owner() {
+fn a_vmid_has_one_owner() {
     needs_fuse!();
     let node = standalone();
-    let dead = node.pve("nodes/dead/qemu-server/100.conf");
-    let mine = node.pve("nodes/pve1/qemu-server/100.conf");
+    let dead = node.pve_path("nodes/dead/qemu-server/100.conf");
+    let mine = node.pve_path("nodes/pve1/qemu-server/100.conf");
     fs::write(&dead, "memory: 512\n").unwrap();
     assert_eq!(errno(fs::write(&mine, "x")), Some(EEXIST));
     assert_eq!(
-        errno(fs::write(node.pve("nodes/pve1/openvz/100.conf"), "x")),
+        errno(fs::write(node.pve_path("nodes/pve1/openvz/100.conf"), "x")),
         Some(EEXIST)
     );
-    let temporary = node.pve("nodes/pve1/qemu-server/100.conf.tmp.77");
+    let temporary = node.pve_path("nodes/pve1/qemu-server/100.conf.tmp.77");
     fs::write(&temporary, "x").unwrap();
     assert_eq!(errno(fs::rename(&temporary, &mine)), Some(EEXIST));
     assert!(temporary.exists(), "the temporary file stays");
 
     assert_eq!(
-        errno(fs::rename(node.pve("nodes/dead"), node.pve("nodes/x"))),
+        errno(fs::rename(
+            node.pve_path("nodes/dead"),
+            node.pve_path("nodes/x")
+        )),
         Some(ENOTEMPTY)
     );
     assert_eq!(owner(&node), "dead");
@@ -54,20 +57,20 @@ fn the_number_of_a_guest_has_one_owner() {
     fs::rename(&dead, &mine).unwrap();
     assert_eq!(owner(&node), "pve1");
     assert_eq!(node.read("qemu-server/100.conf"), "memory: 512\n");
-    fs::rename(&mine, node.pve("local/qemu-server/100.conf.dead")).unwrap();
+    fs::rename(&mine, node.pve_path("local/qemu-server/100.conf.dead")).unwrap();
     assert!(node.json(".vmlist").get("ids").is_none());
 
     fs::write(&dead, "again").unwrap();
-    fs::remove_dir_all(node.pve("nodes/dead")).unwrap();
+    fs::remove_dir_all(node.pve_path("nodes/dead")).unwrap();
     fs::write(&mine, "free now").unwrap();
     assert_eq!(node.json(".vmlist")["ids"]["100"]["type"], "qemu");
 }
 
 #[test]
-fn what_is_not_posix() {
+fn deviations_from_posix_match_the_real_pmxcfs() {
     needs_fuse!();
     let node = standalone();
-    let file = node.pve("storage.cfg");
+    let file = node.pve_path("storage.cfg");
     fs::write(&file, "dir: local\n").unwrap();
     assert_eq!(
         errno(fs::set_permissions(
@@ -80,29 +83,32 @@ fn what_is_not_posix() {
         errno(std::os::unix::fs::chown(&file, Some(0), Some(0))),
         Some(ENOSYS)
     );
-    assert_eq!(errno(fs::hard_link(&file, node.pve("link"))), Some(EPERM));
-    assert_eq!(errno(symlink("x", node.pve("link"))), Some(ENOSYS));
-    let fifo = nix::unistd::mkfifo(&node.pve("pipe"), nix::sys::stat::Mode::S_IRUSR);
+    assert_eq!(
+        errno(fs::hard_link(&file, node.pve_path("link"))),
+        Some(EPERM)
+    );
+    assert_eq!(errno(symlink("x", node.pve_path("link"))), Some(ENOSYS));
+    let fifo = nix::unistd::mkfifo(&node.pve_path("pipe"), nix::sys::stat::Mode::S_IRUSR);
     assert_eq!(fifo, Err(nix::errno::Errno::ENOSYS));
     fs::File::open(&file).unwrap().sync_all().unwrap();
 
     let big = vec![b'x'; 128 * 1024];
-    fs::write(node.pve("big"), &big).unwrap();
-    assert_eq!(fs::read(node.pve("big")).unwrap(), big);
+    fs::write(node.pve_path("big"), &big).unwrap();
+    assert_eq!(fs::read(node.pve_path("big")).unwrap(), big);
     assert_eq!(
         errno(fs::write(
-            node.pve("bigger"),
+            node.pve_path("bigger"),
             [big.as_slice(), b"x"].concat()
         )),
         Some(EFBIG)
     );
 
     // The safe way to write, as PVE does it.
-    fs::write(node.pve("storage.cfg.tmp.1"), "dir: other\n").unwrap();
-    fs::rename(node.pve("storage.cfg.tmp.1"), &file).unwrap();
+    fs::write(node.pve_path("storage.cfg.tmp.1"), "dir: other\n").unwrap();
+    fs::rename(node.pve_path("storage.cfg.tmp.1"), &file).unwrap();
     assert_eq!(node.read("storage.cfg"), "dir: other\n");
 
-    let mut names: Vec<_> = fs::read_dir(node.pve(""))
+    let mut names: Vec<_> = fs::read_dir(node.pve_path(""))
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
@@ -133,13 +139,16 @@ fn what_is_not_posix() {
 
     for name in synthetic {
         assert_eq!(
-            errno(fs::write(node.pve(name), "x")),
+            errno(fs::write(node.pve_path(name), "x")),
             Some(EACCES),
             "{name}"
         );
     }
-    assert_eq!(errno(fs::remove_file(node.pve("local"))), Some(EACCES));
-    assert_eq!(errno(fs::read_link(node.pve("storage.cfg"))), Some(EINVAL));
+    assert_eq!(errno(fs::remove_file(node.pve_path("local"))), Some(EACCES));
+    assert_eq!(
+        errno(fs::read_link(node.pve_path("storage.cfg"))),
+        Some(EINVAL)
+    );
 }
 
 #[test]
@@ -153,11 +162,11 @@ fn a_standalone_node_knows_no_cluster() {
         "{members}"
     );
     assert_eq!(
-        fs::read_link(node.pve("local")).unwrap().to_str(),
+        fs::read_link(node.pve_path("local")).unwrap().to_str(),
         Some("nodes/pve1")
     );
     assert_eq!(
-        fs::read_link(node.pve("openvz")).unwrap().to_str(),
+        fs::read_link(node.pve_path("openvz")).unwrap().to_str(),
         Some("nodes/pve1/openvz")
     );
     assert!(
@@ -166,10 +175,10 @@ fn a_standalone_node_knows_no_cluster() {
 }
 
 #[test]
-fn a_lock_is_taken_over_once_it_is_old() {
+fn an_expired_lock_can_be_taken_over() {
     needs_fuse!();
     let node = standalone();
-    let lock = node.pve("priv/lock/file-storage_cfg");
+    let lock = node.pve_path("priv/lock/file-storage_cfg");
     let unlock =
         || fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
     fs::create_dir(&lock).unwrap();
@@ -181,7 +190,7 @@ fn a_lock_is_taken_over_once_it_is_old() {
         lock.exists() || start.elapsed() > Duration::from_secs(1),
         "a young lock stays"
     );
-    wait("the lock to expire", || {
+    wait_until("the lock to expire", || {
         unlock().is_err() || fs::create_dir(&lock).is_ok()
     });
     assert!(start.elapsed() > Duration::from_secs(1));
@@ -190,36 +199,36 @@ fn a_lock_is_taken_over_once_it_is_old() {
 #[test]
 fn without_quorum_all_writes_fail_and_reads_work() {
     needs_fuse!();
-    let mut node = Node::new(1, Some(&conf(1)));
+    let mut node = PmxcfsNode::new(1, Some(&cluster_conf(1)));
     node.start(&[]);
     assert!(
         node.json(".members").get("cluster").is_none(),
         "cman does not run yet"
     );
-    assert_eq!(errno(fs::create_dir(node.pve("nodes"))), Some(EACCES));
+    assert_eq!(errno(fs::create_dir(node.pve_path("nodes"))), Some(EACCES));
 
-    node.sees(&[&node], true);
-    wait("quorum", || node.mode("local") == 0o750);
-    folders(&node);
-    fs::write(node.pve("user.cfg"), "user").unwrap();
-    fs::write(node.pve("priv/shadow.cfg"), "secret").unwrap();
-    let modes = |node: &Node| {
+    node.set_view(&[&node], true);
+    wait_until("quorum", || node.mode("local") == 0o750);
+    create_directories(&node);
+    fs::write(node.pve_path("user.cfg"), "user").unwrap();
+    fs::write(node.pve_path("priv/shadow.cfg"), "secret").unwrap();
+    let modes = |node: &PmxcfsNode| {
         ["user.cfg", "priv/shadow.cfg", "nodes", "priv", "local"].map(|path| node.mode(path))
     };
     assert_eq!(modes(&node), [0o640, 0o600, 0o750, 0o700, 0o750]);
 
-    node.sees(&[&node], false);
-    wait("the loss of quorum", || node.mode("local") == 0o550);
+    node.set_view(&[&node], false);
+    wait_until("the loss of quorum", || node.mode("local") == 0o550);
     assert_eq!(modes(&node), [0o440, 0o400, 0o550, 0o500, 0o550]);
 
-    let user = node.pve("user.cfg");
+    let user = node.pve_path("user.cfg");
     for (what, result) in [
-        ("create", fs::write(node.pve("new"), "x")),
+        ("create", fs::write(node.pve_path("new"), "x")),
         ("write", fs::write(&user, "x")),
         ("unlink", fs::remove_file(&user)),
-        ("rename", fs::rename(&user, node.pve("other"))),
-        ("mkdir", fs::create_dir(node.pve("folder"))),
-        ("rmdir", fs::remove_dir(node.pve("priv/lock"))),
+        ("rename", fs::rename(&user, node.pve_path("other"))),
+        ("mkdir", fs::create_dir(node.pve_path("folder"))),
+        ("rmdir", fs::remove_dir(node.pve_path("priv/lock"))),
         (
             "utime",
             fs::File::open(&user)
@@ -240,58 +249,72 @@ fn without_quorum_all_writes_fail_and_reads_work() {
 #[test]
 fn the_state_freezes_when_cman_ends_until_it_is_back() {
     needs_fuse!();
-    let mut node = Node::new(1, Some(&conf(1)));
+    let mut node = PmxcfsNode::new(1, Some(&cluster_conf(1)));
     node.start(&[]);
-    node.sees(&[&node], true);
-    wait("quorum", || {
-        fs::create_dir_all(node.pve("full/inner")).is_ok()
+    node.set_view(&[&node], true);
+    wait_until("quorum", || {
+        fs::create_dir_all(node.pve_path("full/inner")).is_ok()
     });
     let members = node.read(".members");
     assert_eq!(
-        errno(fs::remove_dir(node.pve("full"))),
+        errno(fs::remove_dir(node.pve_path("full"))),
         Some(nix::libc::ENOTEMPTY)
     );
 
-    fs::remove_file(node.at("view")).unwrap();
-    wait("EBUSY", || {
-        errno(fs::remove_dir(node.pve("full"))) == Some(nix::libc::EBUSY)
+    fs::remove_file(node.path("view")).unwrap();
+    wait_until("EBUSY", || {
+        errno(fs::remove_dir(node.pve_path("full"))) == Some(nix::libc::EBUSY)
     });
-    assert_eq!(errno(fs::write(node.pve("x"), "x")), Some(nix::libc::EBUSY));
+    assert_eq!(
+        errno(fs::write(node.pve_path("x"), "x")),
+        Some(nix::libc::EBUSY)
+    );
     assert_eq!(
         (node.read(".members"), node.mode("local")),
         (members, 0o750)
     );
 
-    node.sees(&[&node], true);
-    wait("a write", || fs::write(node.pve("x"), "x").is_ok());
+    node.set_view(&[&node], true);
+    wait_until("a write", || fs::write(node.pve_path("x"), "x").is_ok());
 }
 
 #[test]
 fn the_database_outlives_the_daemon_and_its_death() {
     needs_fuse!();
     let mut node = standalone();
-    fs::write(node.pve("nodes/pve1/qemu-server/100.conf"), "memory: 1\n").unwrap();
+    fs::write(
+        node.pve_path("nodes/pve1/qemu-server/100.conf"),
+        "memory: 1\n",
+    )
+    .unwrap();
     node.stop();
     assert_eq!(
-        fs::read_dir(node.pve("")).unwrap().count(),
+        fs::read_dir(node.pve_path("")).unwrap().count(),
         0,
         "not mounted: an empty folder"
     );
     node.start(&[]);
     assert_eq!(owner(&node), "pve1");
-    fs::write(node.pve("nodes/pve1/qemu-server/101.conf"), "memory: 2\n").unwrap();
+    fs::write(
+        node.pve_path("nodes/pve1/qemu-server/101.conf"),
+        "memory: 2\n",
+    )
+    .unwrap();
     node.kill();
     node.start(&[]);
     assert_eq!(node.read("qemu-server/101.conf"), "memory: 2\n");
 }
 
 #[test]
-fn options_and_fatal_errors() {
+fn local_mode_works_and_startup_errors_are_fatal() {
     needs_fuse!();
-    let mut node = Node::new(1, Some(&conf(2)));
+    let mut node = PmxcfsNode::new(1, Some(&cluster_conf(2)));
     node.start(&["-l"]);
     assert_eq!(node.mode("local"), 0o750, "-l forces quorum");
-    assert!(!node.pve("cluster.conf").exists(), "-l imports nothing");
+    assert!(
+        !node.pve_path("cluster.conf").exists(),
+        "-l imports nothing"
+    );
 
     let second = node.command(&[]).output().unwrap();
     assert_eq!(second.status.code(), Some(255));
@@ -301,19 +324,19 @@ fn options_and_fatal_errors() {
     );
 
     node.stop();
-    fs::remove_file(node.at("lib/config.db")).unwrap();
+    fs::remove_file(node.path("lib/config.db")).unwrap();
     node.start(&[]);
     assert_eq!(
         node.read("cluster.conf"),
-        conf(2),
+        cluster_conf(2),
         "a missing database begins with cluster.conf"
     );
 
     node.stop();
-    let mut without_address = std::process::Command::new(crate::support::PROGRAM);
+    let mut without_address = std::process::Command::new(crate::support::STANDINS_PROGRAM);
     without_address
         .args(["pmxcfs", "-f", "--name", "localhost", "--folder"])
-        .arg(node.at("lib"));
+        .arg(node.path("lib"));
     let without_address = without_address.output().unwrap();
     assert_eq!(without_address.status.code(), Some(255));
     assert!(
@@ -323,7 +346,7 @@ fn options_and_fatal_errors() {
 }
 
 #[test]
-fn the_installers_database() {
+fn create_pmxcfs_db_imports_the_installers_files() {
     let directory = tempfile::tempdir().unwrap();
     let files = directory.path().join("files");
     let database = directory.path().join("lib/config.db");
@@ -336,7 +359,7 @@ fn the_installers_database() {
     .unwrap();
 
     let run = |args: &[&std::path::Path]| {
-        let output = std::process::Command::new(crate::support::PROGRAM)
+        let output = std::process::Command::new(crate::support::STANDINS_PROGRAM)
             .arg("create_pmxcfs_db")
             .args(args)
             .output();
@@ -361,9 +384,9 @@ fn the_installers_database() {
     assert_eq!(run(&[&files]).0, Some(255));
 
     needs_fuse!();
-    let mut node = Node::new(1, None);
-    fs::copy(&database, node.at("lib/config.db")).unwrap();
+    let mut node = PmxcfsNode::new(1, None);
+    fs::copy(&database, node.path("lib/config.db")).unwrap();
     node.start(&[]);
     assert_eq!(node.read("datacenter.cfg"), "keyboard: de\n");
-    assert!(!node.pve("folder").exists());
+    assert!(!node.pve_path("folder").exists());
 }

@@ -7,11 +7,11 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::program;
-use crate::support::PROGRAM;
+use crate::support::STANDINS_PROGRAM;
 
-struct Root(tempfile::TempDir);
+struct GuestNode(tempfile::TempDir);
 
-impl Root {
+impl GuestNode {
     /// A node with a container and two VMs, one of which lacks its disk.
     fn new() -> Self {
         let root = Self(tempfile::tempdir().unwrap());
@@ -22,9 +22,9 @@ impl Root {
             "var/lib/vz/dump",
             "bin",
         ] {
-            fs::create_dir_all(root.at(directory)).unwrap();
+            fs::create_dir_all(root.path(directory)).unwrap();
         }
-        symlink("nodes/pve1", root.at("etc/pve/local")).unwrap();
+        symlink("nodes/pve1", root.path("etc/pve/local")).unwrap();
         for (path, text) in [
             ("etc/hostname", "pve1\n"),
             (
@@ -44,22 +44,22 @@ impl Root {
                 "ONBOOT=\"yes\"\nHOSTNAME=\"web\"\n",
             ),
         ] {
-            fs::write(root.at(path), text).unwrap();
+            fs::write(root.path(path), text).unwrap();
         }
         program::write(
-            &root.at("bin/sendmail"),
+            &root.path("bin/sendmail"),
             "#!/bin/sh\n# A fake of a test.\necho \"$@\" >>\"$PVE_STANDINS_ROOT/mails\"\ncat >>\"$PVE_STANDINS_ROOT/mails\"\n",
         );
         root
     }
 
-    fn at(&self, path: &str) -> PathBuf {
+    fn path(&self, path: &str) -> PathBuf {
         self.0.path().join(path)
     }
 
     fn run(&self, line: &str) -> Output {
-        let path = format!("{}:/usr/bin:/bin", self.at("bin").display());
-        let mut command = Command::new(PROGRAM);
+        let path = format!("{}:/usr/bin:/bin", self.path("bin").display());
+        let mut command = Command::new(STANDINS_PROGRAM);
         command
             .args(line.split(' '))
             .env("PVE_STANDINS_ROOT", self.0.path())
@@ -67,7 +67,7 @@ impl Root {
         command.output().unwrap()
     }
 
-    fn says(&self, line: &str) -> String {
+    fn stdout_of(&self, line: &str) -> String {
         let output = self.run(line);
         assert!(
             output.status.success() && output.stderr.is_empty(),
@@ -76,7 +76,7 @@ impl Root {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn refuses(&self, line: &str, wanted: &str) {
+    fn assert_refuses(&self, line: &str, wanted: &str) {
         let output = self.run(line);
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(
@@ -87,8 +87,8 @@ impl Root {
 
     /// VMID and state of each guest, from `qm list` and `pvectl list`.
     fn states(&self) -> Vec<String> {
-        let lists = self.says("qm list") + &self.says("pvectl list");
-        let lines = lines_of(&lists)
+        let lists = self.stdout_of("qm list") + &self.stdout_of("pvectl list");
+        let lines = split_table(&lists)
             .into_iter()
             .filter(|words| words[0] != "VMID");
         lines
@@ -106,17 +106,17 @@ impl Root {
     }
 
     fn mails(&self) -> String {
-        fs::read_to_string(self.at("mails")).unwrap_or_default()
+        fs::read_to_string(self.path("mails")).unwrap_or_default()
     }
 }
 
-fn lines_of(text: &str) -> Vec<Vec<String>> {
+fn split_table(text: &str) -> Vec<Vec<String>> {
     text.lines()
         .map(|line| line.split_whitespace().map(str::to_owned).collect())
         .collect()
 }
 
-impl Drop for Root {
+impl Drop for GuestNode {
     fn drop(&mut self) {
         for line in ["qm stop 100", "qm stop 101", "pvectl stop 102"] {
             self.run(line);
@@ -127,16 +127,16 @@ impl Drop for Root {
 #[test]
 fn a_boot_starts_what_can_start_and_nothing_at_all_without_quorum() {
     cias_host::needs_root!();
-    let root = Root::new();
-    fs::remove_file(root.at("etc/pve/local")).unwrap();
+    let root = GuestNode::new();
+    fs::remove_file(root.path("etc/pve/local")).unwrap();
     let started = Instant::now();
-    root.refuses("startall", "cluster not ready - no quorum?");
+    root.assert_refuses("startall", "cluster not ready - no quorum?");
     assert!(
         started.elapsed() >= Duration::from_secs(10),
         "quorum is waited for"
     );
 
-    symlink("nodes/pve1", root.at("etc/pve/local")).unwrap();
+    symlink("nodes/pve1", root.path("etc/pve/local")).unwrap();
     assert_eq!(root.states(), ["100 stopped", "101 stopped", "102 stopped"]);
 
     let output = root.run("startall");
@@ -152,38 +152,38 @@ fn a_boot_starts_what_can_start_and_nothing_at_all_without_quorum() {
 #[test]
 fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
     cias_host::needs_root!();
-    let root = Root::new();
-    let path = root.at("etc/pve/local/qemu-server/100.conf");
+    let root = GuestNode::new();
+    let path = root.path("etc/pve/local/qemu-server/100.conf");
     let original = fs::read_to_string(&path).unwrap();
     fs::write(&path, format!("lock: backup\n{original}")).unwrap();
-    root.refuses("qm start 100", "VM is locked (backup)");
-    root.refuses("vzdump 100 --storage local", "job errors");
+    root.assert_refuses("qm start 100", "VM is locked (backup)");
+    root.assert_refuses("vzdump 100 --storage local", "job errors");
     let reason = String::from_utf8(root.run("vzdump 100 --storage local").stdout).unwrap();
     assert!(
         reason.contains("INFO: VM is locked (backup)\nERROR: Backup of VM 100 failed"),
         "{reason}"
     );
 
-    assert_eq!(root.says("qm unlock 100"), "");
+    assert_eq!(root.stdout_of("qm unlock 100"), "");
     assert_eq!(fs::read_to_string(&path).unwrap(), original);
-    assert_eq!(root.says("qm start 100"), "");
-    root.refuses("qm start 100", "VM 100 already running");
-    root.refuses("qm start 109", "no such VM ('109')");
-    assert_eq!(root.says("qm status 100"), "status: running\n");
+    assert_eq!(root.stdout_of("qm start 100"), "");
+    root.assert_refuses("qm start 100", "VM 100 already running");
+    root.assert_refuses("qm start 109", "no such VM ('109')");
+    assert_eq!(root.stdout_of("qm status 100"), "status: running\n");
 }
 
 #[test]
-fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
+fn vzdump_skips_guests_of_other_nodes_and_mails_only_with_an_address() {
     cias_host::needs_root!();
-    let root = Root::new();
+    let root = GuestNode::new();
     let archives = || {
-        let files = fs::read_dir(root.at("var/lib/vz/dump")).unwrap();
+        let files = fs::read_dir(root.path("var/lib/vz/dump")).unwrap();
         files
             .filter(|file| file.as_ref().unwrap().path().extension().unwrap() == "vma")
             .count()
     };
     assert_eq!(
-        root.says("vzdump 109 --quiet 1 --storage local --mailto me@example.com"),
+        root.stdout_of("vzdump 109 --quiet 1 --storage local --mailto me@example.com"),
         ""
     );
     assert_eq!(
@@ -193,7 +193,7 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
     );
 
     assert_eq!(
-        root.says("vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage local"),
+        root.stdout_of("vzdump 100 --quiet 1 --mode snapshot --compress 0 --storage local"),
         ""
     );
     assert_eq!((archives(), root.mails().as_str()), (1, ""));
@@ -208,15 +208,17 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
     );
     assert!(mails.contains("unable to find VM '108'"), "{mails}");
 
-    fs::create_dir_all(root.at("var/lib/vz/images/101")).unwrap();
-    fs::write(root.at("var/lib/vz/images/101/vm-101-disk-1.raw"), "data").unwrap();
-    root.says("vzdump --all 1 --exclude 100 --quiet 1 --storage local --mailto me@example.com");
+    fs::create_dir_all(root.path("var/lib/vz/images/101")).unwrap();
+    fs::write(root.path("var/lib/vz/images/101/vm-101-disk-1.raw"), "data").unwrap();
+    root.stdout_of(
+        "vzdump --all 1 --exclude 100 --quiet 1 --storage local --mailto me@example.com",
+    );
     assert!(
         root.mails().contains(": backup successful\n"),
         "also where all went well"
     );
 
-    root.refuses(
+    root.assert_refuses(
         "vzdump 100 --mailnotification failure",
         "Unknown option: mailnotification",
     );
@@ -225,9 +227,9 @@ fn a_job_is_done_where_its_guest_is_and_mailed_only_with_an_address() {
 #[test]
 fn a_container_comes_back_from_its_archive_but_never_into_an_existing_directory() {
     cias_host::needs_root!();
-    let root = Root::new();
-    let config = root.at("etc/pve/local/openvz/102.conf");
-    let private = root.at("var/lib/vz/private/102");
+    let root = GuestNode::new();
+    let config = root.path("etc/pve/local/openvz/102.conf");
+    let private = root.path("var/lib/vz/private/102");
     fs::write(
         &config,
         "HOSTNAME=\"web\"\nVE_PRIVATE=\"/var/lib/vz/private/$VEID\"\n",
@@ -235,8 +237,8 @@ fn a_container_comes_back_from_its_archive_but_never_into_an_existing_directory(
     .unwrap();
     fs::create_dir_all(&private).unwrap();
     fs::write(private.join("state"), "data").unwrap();
-    root.says("vzdump 102 --compress gzip --storage local");
-    let names = fs::read_dir(root.at("var/lib/vz/dump"))
+    root.stdout_of("vzdump 102 --compress gzip --storage local");
+    let names = fs::read_dir(root.path("var/lib/vz/dump"))
         .unwrap()
         .map(|entry| entry.unwrap().file_name());
     let name = names
@@ -245,14 +247,14 @@ fn a_container_comes_back_from_its_archive_but_never_into_an_existing_directory(
         .unwrap();
     let restore = format!("vzrestore /var/lib/vz/dump/{name} 102");
 
-    root.refuses(&restore, "CT 102 already exists");
+    root.assert_refuses(&restore, "CT 102 already exists");
     fs::remove_file(&config).unwrap();
-    root.refuses(
+    root.assert_refuses(
         &restore,
         "directory '/var/lib/vz/private/102' already exists",
     );
     fs::remove_dir_all(&private).unwrap();
-    root.says(&restore);
+    root.stdout_of(&restore);
     assert_eq!(fs::read_to_string(private.join("state")).unwrap(), "data");
     assert!(
         fs::read_to_string(&config)

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use crate::program;
-use crate::support::{PROGRAM, place};
+use crate::support::{STANDINS_PROGRAM, unique_listen_address};
 
 /// The programs that need no options to run on a test's node.
-const PLAIN: [&str; 8] = [
+const PLAIN_PROGRAMS: [&str; 8] = [
     "create_pmxcfs_db",
     "pvecm",
     "pvectl",
@@ -21,19 +21,19 @@ const PLAIN: [&str; 8] = [
     "vzdump",
 ];
 
-const SSH: &str = r#"host=$1; [ "$2 $3" = '-o BatchMode=yes' ] || exit 99; shift 3
+const FAKE_SSH: &str = r#"host=$1; [ "$2 $3" = '-o BatchMode=yes' ] || exit 99; shift 3
 root=$(realpath -e "$PVE_STANDINS_ROOT/../$host") && [ ! -e "$root/down" ] || exit 255
 export SSH_CONNECTION="$(cat "$PVE_STANDINS_ROOT/address") 1 $host 22" PVE_STANDINS_ROOT=$root PATH=$root/bin:/usr/bin:/bin
 exec "$@""#;
 
-const RSYNC: &str = r#"cd "$PVE_STANDINS_ROOT"
+const FAKE_RSYNC: &str = r#"cd "$PVE_STANDINS_ROOT"
 case $1 in
     '--rsh=ssh -l root -o BatchMode=yes') cp "../${3%%:*}${3#*:}" "../${3%%:*}${4#:}" "$5" ;;
     --relative) to=${3#root@}; cp --parents "${2#$PVE_STANDINS_ROOT/}" "../${to%:/}" ;;
     *) exit 99 ;;
 esac"#;
 
-const SSH_COPY_ID: &str = r#"[ "$1" = -i ] || exit 99; root=$PVE_STANDINS_ROOT/../${3#root@}
+const FAKE_SSH_COPY_ID: &str = r#"[ "$1" = -i ] || exit 99; root=$PVE_STANDINS_ROOT/../${3#root@}
 [ ! -e "$root/down" ] && cat "$2.pub" >>"$root/etc/pve/priv/authorized_keys""#;
 
 pub struct LabNode {
@@ -53,7 +53,13 @@ pub struct Lab {
 impl Lab {
     /// Nodes with these names and addresses, installed and never started. They share /mnt/mfs.
     pub fn new(nodes: &[(&'static str, &'static str)]) -> Self {
-        let loopback = || place().split(':').next().unwrap().to_owned();
+        let loopback = || {
+            unique_listen_address()
+                .split(':')
+                .next()
+                .unwrap()
+                .to_owned()
+        };
         let nodes = nodes.iter().map(|&(name, address)| LabNode {
             name,
             address,
@@ -69,7 +75,7 @@ impl Lab {
         for node in &lab.nodes {
             lab.install_files(node);
             lab.install_programs(node);
-            lab.sees(node.name, &names);
+            lab.set_members(node.name, &names);
         }
         lab
     }
@@ -86,19 +92,19 @@ impl Lab {
             "root",
             "tmp",
         ] {
-            fs::create_dir_all(self.at(name, path)).unwrap();
+            fs::create_dir_all(self.path(name, path)).unwrap();
         }
-        symlink("../../mfs", self.at(name, "mnt/mfs")).unwrap();
+        symlink("../../mfs", self.path(name, "mnt/mfs")).unwrap();
         for alias in [node.address, &node.loopback] {
             symlink(name, self.root(alias)).unwrap();
         }
 
-        self.put(name, "etc/hostname", name);
-        self.put(name, "address", node.address);
+        self.write(name, "etc/hostname", name);
+        self.write(name, "address", node.address);
         for other in &self.nodes {
-            self.put(name, &format!("test-address/{}", other.name), other.address);
+            self.write(name, &format!("test-address/{}", other.name), other.address);
         }
-        self.must(
+        self.must_run(
             name,
             "ssh-keygen -q -t ed25519 -N '' -f etc/ssh/ssh_host_ed25519_key",
         );
@@ -116,14 +122,14 @@ impl Lab {
         let socket = format!("{root}/var/run/cman_standin.sock");
         let conf = format!("{root}/etc/cluster/cluster.conf");
         let pmxcfs = format!(
-            "exec {PROGRAM} pmxcfs --name {name} --address {address} --mount {root}/etc/pve \
+            "exec {STANDINS_PROGRAM} pmxcfs --name {name} --address {address} --mount {root}/etc/pve \
              --folder {root}/var/lib/pve-cluster --cluster-conf {conf} --pid-file {root}/var/run/pve-cluster.pid \
              --listen {loopback}:5407 --cman {socket}"
         );
         let cman_tool = format!(
-            "[ \"$1\" = join ] && exec {PROGRAM} cmand --name {name} --conf {conf} --socket {socket} \
+            "[ \"$1\" = join ] && exec {STANDINS_PROGRAM} cmand --name {name} --conf {conf} --socket {socket} \
              --key {root}/var/lib/pve-cluster/corosync.authkey --fake {root}/corosync --listen {loopback}:5408\n\
-             exec {PROGRAM} cman_tool --socket {socket} \"$@\""
+             exec {STANDINS_PROGRAM} cman_tool --socket {socket} \"$@\""
         );
         for (path, text) in [
             ("bin/pmxcfs", pmxcfs.as_str()),
@@ -132,23 +138,23 @@ impl Lab {
                 "bin/service",
                 "name=$1; shift; exec \"$PVE_STANDINS_ROOT/etc/init.d/$name\" \"$@\"",
             ),
-            ("bin/ssh", SSH),
-            ("bin/rsync", RSYNC),
-            ("bin/ssh-copy-id", SSH_COPY_ID),
+            ("bin/ssh", FAKE_SSH),
+            ("bin/rsync", FAKE_RSYNC),
+            ("bin/ssh-copy-id", FAKE_SSH_COPY_ID),
             ("bin/sendmail", "cat >/dev/null"),
             ("usr/bin/rpcinfo", "exit 1"),
             (
                 "etc/init.d/cman",
-                &format!("exec {PROGRAM} cman-init \"$@\""),
+                &format!("exec {STANDINS_PROGRAM} cman-init \"$@\""),
             ),
         ] {
-            self.fake(name, path, text);
+            self.install_script(name, path, text);
         }
 
         let init_script = include_str!("../../../lab/standins/pve-cluster.init");
-        program::write(&self.at(name, "etc/init.d/pve-cluster"), init_script);
-        for program in PLAIN {
-            symlink(PROGRAM, self.at(name, "bin").join(program)).unwrap();
+        program::write(&self.path(name, "etc/init.d/pve-cluster"), init_script);
+        for program in PLAIN_PROGRAMS {
+            symlink(STANDINS_PROGRAM, self.path(name, "bin").join(program)).unwrap();
         }
     }
 
@@ -157,29 +163,29 @@ impl Lab {
         self.directory.path().join(node)
     }
 
-    pub fn at(&self, node: &str, path: &str) -> PathBuf {
+    pub fn path(&self, node: &str, path: &str) -> PathBuf {
         self.root(node).join(path)
     }
 
     pub fn read(&self, node: &str, path: &str) -> String {
-        fs::read_to_string(self.at(node, path)).unwrap_or_default()
+        fs::read_to_string(self.path(node, path)).unwrap_or_default()
     }
 
-    pub fn put(&self, node: &str, path: &str, text: &str) {
-        let path = self.at(node, path);
+    pub fn write(&self, node: &str, path: &str, text: &str) {
+        let path = self.path(node, path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 
     /// Installs a shell script.
-    pub fn fake(&self, node: &str, path: &str, text: &str) {
-        let path = self.at(node, path);
+    pub fn install_script(&self, node: &str, path: &str, text: &str) {
+        let path = self.path(node, path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         program::write(&path, format!("#!/bin/sh\n# A fake of a test.\n{text}\n"));
     }
 
     /// Sets the members that the fake corosync of a node reports.
-    pub fn sees(&self, node: &str, members: &[&str]) {
+    pub fn set_members(&self, node: &str, members: &[&str]) {
         let mut list = serde_json::Map::new();
         for (id, member) in (1..)
             .zip(&self.nodes)
@@ -191,12 +197,12 @@ impl Lab {
                 serde_json::json!({ "cman": cman, "pmxcfs": pmxcfs }),
             );
         }
-        self.put(
+        self.write(
             node,
             "corosync.new",
             &serde_json::Value::Object(list).to_string(),
         );
-        fs::rename(self.at(node, "corosync.new"), self.at(node, "corosync")).unwrap();
+        fs::rename(self.path(node, "corosync.new"), self.path(node, "corosync")).unwrap();
     }
 
     /// A program that runs on a node, in its root directory.
@@ -222,7 +228,7 @@ impl Lab {
     }
 
     /// Runs a shell command that must succeed.
-    pub fn must(&self, node: &str, line: &str) {
+    pub fn must_run(&self, node: &str, line: &str) {
         let output = self.shell(node, line);
         assert!(output.status.success(), "{node}: {line}: {output:?}");
     }
@@ -240,8 +246,10 @@ impl Drop for Lab {
         for LabNode { name, .. } in &self.nodes {
             // Each of these commands, and the unmount, may fail: the node may never have been started.
             self.shell(name, STOP);
-            let _ =
-                nix::mount::umount2(&self.at(name, "etc/pve"), nix::mount::MntFlags::MNT_DETACH);
+            let _ = nix::mount::umount2(
+                &self.path(name, "etc/pve"),
+                nix::mount::MntFlags::MNT_DETACH,
+            );
         }
     }
 }

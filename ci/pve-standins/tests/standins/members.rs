@@ -6,34 +6,34 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{Node, conf, errno, needs_fuse, wait};
+use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
 use nix::libc::{EACCES, EEXIST, EPERM};
 
 /// Nodes that all see each other and have the same database.
-fn cluster(count: u32) -> Vec<Node> {
-    let mut nodes: Vec<Node> = (1..=count)
-        .map(|id| Node::new(id, Some(&conf(count))))
+fn cluster(count: u32) -> Vec<PmxcfsNode> {
+    let mut nodes: Vec<PmxcfsNode> = (1..=count)
+        .map(|id| PmxcfsNode::new(id, Some(&cluster_conf(count))))
         .collect();
     for node in &mut nodes {
         node.start(&[]);
     }
-    meet(&nodes.iter().collect::<Vec<_>>());
+    connect_all(&nodes.iter().collect::<Vec<_>>());
     nodes
 }
 
 /// Lets the nodes see each other with quorum, and waits until they are synchronised.
-fn meet(nodes: &[&Node]) {
+fn connect_all(nodes: &[&PmxcfsNode]) {
     for node in nodes {
-        node.sees(nodes, true);
+        node.set_view(nodes, true);
     }
     for node in nodes {
-        wait(&format!("{} to settle", node.name), || {
-            online(node) == nodes.len()
+        wait_until(&format!("{} to settle", node.name), || {
+            online_count(node) == nodes.len()
         });
     }
 }
 
-fn online(node: &Node) -> usize {
+fn online_count(node: &PmxcfsNode) -> usize {
     let members = node.json(".members");
     let Some(list) = members.get("nodelist").and_then(|list| list.as_object()) else {
         return 0;
@@ -42,12 +42,12 @@ fn online(node: &Node) -> usize {
 }
 
 #[test]
-fn what_one_writes_all_read_at_once() {
+fn a_write_is_visible_on_all_nodes_at_once() {
     needs_fuse!();
     let nodes = cluster(3);
     for (round, writer) in nodes.iter().enumerate() {
         let name = format!("file{round}");
-        fs::write(writer.pve(&name), format!("by {}", writer.name)).unwrap();
+        fs::write(writer.pve_path(&name), format!("by {}", writer.name)).unwrap();
         for reader in &nodes {
             assert_eq!(
                 reader.read(&name),
@@ -58,16 +58,16 @@ fn what_one_writes_all_read_at_once() {
         }
     }
 
-    fs::create_dir_all(nodes[2].pve("nodes/pve3/qemu-server")).unwrap();
-    fs::create_dir_all(nodes[1].pve("nodes/pve2/qemu-server")).unwrap();
-    fs::write(nodes[2].pve("qemu-server/100.conf"), "memory: 1\n").unwrap();
+    fs::create_dir_all(nodes[2].pve_path("nodes/pve3/qemu-server")).unwrap();
+    fs::create_dir_all(nodes[1].pve_path("nodes/pve2/qemu-server")).unwrap();
+    fs::write(nodes[2].pve_path("qemu-server/100.conf"), "memory: 1\n").unwrap();
     assert_eq!(
-        errno(fs::write(nodes[1].pve("qemu-server/100.conf"), "x")),
+        errno(fs::write(nodes[1].pve_path("qemu-server/100.conf"), "x")),
         Some(EEXIST)
     );
     fs::rename(
-        nodes[1].pve("nodes/pve3/qemu-server/100.conf"),
-        nodes[1].pve("qemu-server/100.conf"),
+        nodes[1].pve_path("nodes/pve3/qemu-server/100.conf"),
+        nodes[1].pve_path("qemu-server/100.conf"),
     )
     .unwrap();
     for node in &nodes {
@@ -91,16 +91,16 @@ fn what_one_writes_all_read_at_once() {
 }
 
 #[test]
-fn exactly_one_gets_the_lock() {
+fn exactly_one_node_gets_the_lock() {
     needs_fuse!();
     let nodes = cluster(3);
-    fs::create_dir_all(nodes[0].pve("priv/lock")).unwrap();
+    fs::create_dir_all(nodes[0].pve_path("priv/lock")).unwrap();
     for round in 0..20 {
         let name = format!("priv/lock/{round}");
         let start = Barrier::new(nodes.len());
-        let race = |node: &Node| {
+        let race = |node: &PmxcfsNode| {
             start.wait();
-            errno(fs::create_dir(node.pve(&name)))
+            errno(fs::create_dir(node.pve_path(&name)))
         };
         let results: Vec<Option<i32>> = std::thread::scope(|scope| {
             let threads: Vec<_> = nodes
@@ -135,50 +135,56 @@ fn a_minority_only_reads_and_takes_over_what_the_others_wrote() {
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
-    fs::write(one.pve("before"), "all").unwrap();
+    fs::write(one.pve_path("before"), "all").unwrap();
 
     // The node that led is cut off.
-    one.sees(&[one], false);
-    two.sees(&[two, three], true);
-    three.sees(&[two, three], true);
-    wait("the loss of quorum", || one.mode("local") == 0o550);
-    assert_eq!(errno(fs::write(one.pve("lost"), "x")), Some(EACCES));
-    fs::write(three.pve("after"), "majority").unwrap();
+    one.set_view(&[one], false);
+    two.set_view(&[two, three], true);
+    three.set_view(&[two, three], true);
+    wait_until("the loss of quorum", || one.mode("local") == 0o550);
+    assert_eq!(errno(fs::write(one.pve_path("lost"), "x")), Some(EACCES));
+    fs::write(three.pve_path("after"), "majority").unwrap();
     assert_eq!(
         (two.read("after").as_str(), one.read("after").as_str()),
         ("majority", "")
     );
     assert_eq!(
-        (one.read("before").as_str(), online(one), online(two)),
+        (
+            one.read("before").as_str(),
+            online_count(one),
+            online_count(two)
+        ),
         ("all", 1, 2)
     );
 
-    meet(&[one, two, three]);
+    connect_all(&[one, two, three]);
     assert_eq!(one.read("after"), "majority");
-    fs::write(one.pve("again"), "together").unwrap();
+    fs::write(one.pve_path("again"), "together").unwrap();
     assert_eq!(three.read("again"), "together");
 }
 
 /// Both halves were written to. The one with more writes replaces the other, whatever its node id.
 #[test]
-fn the_highest_version_wins_whole() {
+fn the_database_with_the_highest_version_wins() {
     needs_fuse!();
     let nodes = cluster(2);
     let [one, two] = &nodes[..] else {
         panic!("two nodes")
     };
-    one.sees(&[one], true);
-    two.sees(&[two], true);
-    wait("the split", || online(one) == 1 && online(two) == 1);
-    fs::write(one.pve("one"), "x").unwrap();
+    one.set_view(&[one], true);
+    two.set_view(&[two], true);
+    wait_until("the split", || {
+        online_count(one) == 1 && online_count(two) == 1
+    });
+    fs::write(one.pve_path("one"), "x").unwrap();
     for name in ["two", "more"] {
-        fs::write(two.pve(name), "x").unwrap();
+        fs::write(two.pve_path(name), "x").unwrap();
     }
 
-    meet(&[one, two]);
+    connect_all(&[one, two]);
     for node in &nodes {
         assert!(
-            !node.pve("one").exists(),
+            !node.pve_path("one").exists(),
             "{}: the loser's file is gone",
             node.name
         );
@@ -193,26 +199,32 @@ fn the_highest_version_wins_whole() {
 fn a_joining_node_gets_everything() {
     needs_fuse!();
     let one = {
-        let mut one = Node::new(1, Some(&conf(2)));
+        let mut one = PmxcfsNode::new(1, Some(&cluster_conf(2)));
         one.start(&[]);
         one
     };
-    one.sees(&[&one], true);
-    wait("one node", || {
-        online(&one) == 1 && one.mode("local") == 0o750
+    one.set_view(&[&one], true);
+    wait_until("one node", || {
+        online_count(&one) == 1 && one.mode("local") == 0o750
     });
-    fs::create_dir_all(one.pve("nodes/pve2/qemu-server")).unwrap();
-    fs::write(one.pve("nodes/pve2/qemu-server/100.conf"), "memory: 1\n").unwrap();
+    fs::create_dir_all(one.pve_path("nodes/pve2/qemu-server")).unwrap();
+    fs::write(
+        one.pve_path("nodes/pve2/qemu-server/100.conf"),
+        "memory: 1\n",
+    )
+    .unwrap();
 
-    let mut two = Node::new(2, Some(&conf(2)));
+    let mut two = PmxcfsNode::new(2, Some(&cluster_conf(2)));
     // cman counts the node before its pmxcfs runs, which must not delay writes.
-    one.sees(&[&one, &two], true);
-    two.sees(&[&one, &two], true);
-    fs::write(one.pve("meanwhile"), "x").unwrap();
-    assert_eq!(online(&one), 1);
+    one.set_view(&[&one, &two], true);
+    two.set_view(&[&one, &two], true);
+    fs::write(one.pve_path("meanwhile"), "x").unwrap();
+    assert_eq!(online_count(&one), 1);
 
     two.start(&[]);
-    wait("both", || online(&one) == 2 && online(&two) == 2);
+    wait_until("both", || {
+        online_count(&one) == 2 && online_count(&two) == 2
+    });
     assert_eq!(
         (
             two.read("qemu-server/100.conf").as_str(),
@@ -222,10 +234,10 @@ fn a_joining_node_gets_everything() {
     );
 
     two.kill();
-    fs::write(one.pve("while it was dead"), "x").unwrap();
+    fs::write(one.pve_path("while it was dead"), "x").unwrap();
     two.start(&[]);
-    wait("its return", || two.read("while it was dead") == "x");
-    fs::write(two.pve("alive"), "x").unwrap();
+    wait_until("its return", || two.read("while it was dead") == "x");
+    fs::write(two.pve_path("alive"), "x").unwrap();
     assert_eq!(one.read("alive"), "x");
 }
 
@@ -238,18 +250,18 @@ fn a_dead_member_holds_writes_up_until_it_is_noticed() {
         panic!("three nodes")
     };
     // The third node refuses requests from nodes that it does not see.
-    three.sees(&[three], false);
-    wait("its view", || online(three) == 1);
+    three.set_view(&[three], false);
+    wait_until("its view", || online_count(three) == 1);
     let start = Instant::now();
     std::thread::scope(|scope| {
-        let write = scope.spawn(|| fs::write(two.pve("late"), "x"));
+        let write = scope.spawn(|| fs::write(two.pve_path("late"), "x"));
         std::thread::sleep(Duration::from_secs(1));
         assert!(
             !write.is_finished(),
             "found an answer, wanted it to wait for a member that is said to be there"
         );
-        one.sees(&[one, two], true);
-        two.sees(&[one, two], true);
+        one.set_view(&[one, two], true);
+        two.set_view(&[one, two], true);
         write.join().unwrap().unwrap();
     });
     assert!(start.elapsed() >= Duration::from_secs(1));
@@ -267,35 +279,35 @@ fn a_write_that_waits_when_quorum_is_lost_fails_with_eperm() {
     let [one, two] = &nodes[..] else {
         panic!("two nodes")
     };
-    one.sees(&[one], false);
-    wait("its view", || online(one) == 1);
+    one.set_view(&[one], false);
+    wait_until("its view", || online_count(one) == 1);
     std::thread::scope(|scope| {
-        let write = scope.spawn(|| fs::write(two.pve("late"), "x"));
+        let write = scope.spawn(|| fs::write(two.pve_path("late"), "x"));
         std::thread::sleep(Duration::from_secs(1));
         assert!(
             !write.is_finished(),
             "found an answer, wanted it to wait until cman notices"
         );
-        two.sees(&[two], false);
+        two.set_view(&[two], false);
         assert_eq!(errno(write.join().unwrap()), Some(EPERM));
     });
-    assert_eq!(errno(fs::write(two.pve("later"), "x")), Some(EACCES));
+    assert_eq!(errno(fs::write(two.pve_path("later"), "x")), Some(EACCES));
 }
 
 #[test]
-fn a_wrong_key_gets_nobody_in() {
+fn a_node_with_a_wrong_key_gets_no_data() {
     needs_fuse!();
-    let mut one = Node::new(1, Some(&conf(2)));
-    let mut two = Node::new(2, Some(&conf(2)));
-    fs::write(two.at("lib/corosync.authkey"), [8; 128]).unwrap();
+    let mut one = PmxcfsNode::new(1, Some(&cluster_conf(2)));
+    let mut two = PmxcfsNode::new(2, Some(&cluster_conf(2)));
+    fs::write(two.path("lib/corosync.authkey"), [8; 128]).unwrap();
     one.start(&[]);
     two.start(&[]);
-    one.sees(&[&one], true);
-    wait("one node", || one.mode("local") == 0o750);
-    fs::write(one.pve("secret"), "x").unwrap();
+    one.set_view(&[&one], true);
+    wait_until("one node", || one.mode("local") == 0o750);
+    fs::write(one.pve_path("secret"), "x").unwrap();
 
-    one.sees(&[&one, &two], true);
-    two.sees(&[&one, &two], true);
+    one.set_view(&[&one, &two], true);
+    two.set_view(&[&one, &two], true);
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(2) {
         assert_eq!(two.read("secret"), "");
@@ -309,51 +321,51 @@ fn cluster_conf_is_copied_unless_the_copy_is_newer() {
     needs_fuse!();
     let nodes = cluster(2);
     let write = |text: &str| {
-        fs::write(nodes[1].pve("cluster.conf.new"), text).unwrap();
+        fs::write(nodes[1].pve_path("cluster.conf.new"), text).unwrap();
         fs::rename(
-            nodes[1].pve("cluster.conf.new"),
-            nodes[1].pve("cluster.conf"),
+            nodes[1].pve_path("cluster.conf.new"),
+            nodes[1].pve_path("cluster.conf"),
         )
         .unwrap();
     };
-    write(&conf(5));
+    write(&cluster_conf(5));
     for node in &nodes {
         assert_eq!(
-            fs::read_to_string(node.at("cluster.conf")).unwrap(),
-            conf(5),
+            fs::read_to_string(node.path("cluster.conf")).unwrap(),
+            cluster_conf(5),
             "{}",
             node.name
         );
         assert_eq!(node.json(".members")["cluster"]["version"], 5);
     }
 
-    write(&conf(4));
+    write(&cluster_conf(4));
     for node in &nodes {
         assert_eq!(
-            fs::read_to_string(node.at("cluster.conf")).unwrap(),
-            conf(5),
+            fs::read_to_string(node.path("cluster.conf")).unwrap(),
+            cluster_conf(5),
             "{}",
             node.name
         );
-        let log = fs::read_to_string(node.at("log")).unwrap();
+        let log = fs::read_to_string(node.path("log")).unwrap();
         assert!(log.contains("local cluster.conf is newer"), "{log}");
     }
 }
 
 /// Each node in turn is cut off and returns while all write. In the end all have every acknowledged write.
 #[test]
-fn nothing_that_was_answered_is_lost() {
+fn no_acknowledged_write_is_lost() {
     needs_fuse!();
     let nodes = cluster(3);
     let done = AtomicBool::new(false);
-    let write = |node: &Node| {
+    let write = |node: &PmxcfsNode| {
         let mut written = Vec::new();
         for number in 0.. {
             let name = format!("{}-{number}", node.name);
             if done.load(Ordering::Relaxed) {
                 break;
             }
-            match fs::create_dir(node.pve(&name)) {
+            match fs::create_dir(node.pve_path(&name)) {
                 Ok(()) => written.push(name),
                 // Cut off. Anything else would be a wrong answer.
                 Err(error) => {
@@ -373,14 +385,14 @@ fn nothing_that_was_answered_is_lost() {
             .map(|node| scope.spawn(|| write(node)))
             .collect();
         for round in 0..6 {
-            let (cut, rest): (Vec<&Node>, Vec<&Node>) =
+            let (cut, rest): (Vec<&PmxcfsNode>, Vec<&PmxcfsNode>) =
                 nodes.iter().partition(|node| node.id == round % 3 + 1);
-            cut[0].sees(&cut, false);
+            cut[0].set_view(&cut, false);
             for node in &rest {
-                node.sees(&rest, true);
+                node.set_view(&rest, true);
             }
             std::thread::sleep(Duration::from_millis(300));
-            meet(&nodes.iter().collect::<Vec<_>>());
+            connect_all(&nodes.iter().collect::<Vec<_>>());
         }
         done.store(true, Ordering::Relaxed);
         writers
@@ -399,7 +411,7 @@ fn nothing_that_was_answered_is_lost() {
         .flat_map(|node| written.iter().map(move |name| (node, name)))
     {
         assert!(
-            node.pve(name).is_dir(),
+            node.pve_path(name).is_dir(),
             "{} lost {name} of {} writes",
             node.name,
             written.len()

@@ -6,40 +6,40 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 
 use crate::lab::Lab;
-use crate::support::{PROGRAM, errno, needs_fuse, wait};
+use crate::support::{STANDINS_PROGRAM, errno, needs_fuse, wait_until};
 
 /// Two standalone nodes as they are after the installation.
 fn two_nodes() -> Lab {
     let lab = Lab::new(&[("pve1", "10.0.0.1"), ("pve2", "10.0.0.2")]);
     for name in ["pve1", "pve2"] {
-        lab.must(name, "service pve-cluster start");
+        lab.must_run(name, "service pve-cluster start");
     }
     lab
 }
 
 impl Lab {
-    fn command(&self, node: &str, args: &[&str]) -> Command {
-        let mut command = self.program(node, PROGRAM);
+    fn pvecm_command(&self, node: &str, args: &[&str]) -> Command {
+        let mut command = self.program(node, STANDINS_PROGRAM);
         command.arg("pvecm").args(args);
         command
     }
 
     /// Runs pvecm. If it hangs, it is ended with exit code 124.
-    fn run(&self, node: &str, args: &[&str]) -> Output {
+    fn run_pvecm(&self, node: &str, args: &[&str]) -> Output {
         self.program(node, "timeout")
-            .args(["120", PROGRAM, "pvecm"])
+            .args(["120", STANDINS_PROGRAM, "pvecm"])
             .args(args)
             .output()
             .unwrap()
     }
 
     /// Runs pvecm, and returns its exit code, stdout and stderr.
-    fn said(&self, node: &str, args: &[&str]) -> (Option<i32>, String, String) {
+    fn pvecm_result(&self, node: &str, args: &[&str]) -> (Option<i32>, String, String) {
         let Output {
             status,
             stdout,
             stderr,
-        } = self.run(node, args);
+        } = self.run_pvecm(node, args);
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         (status.code(), text(stdout), text(stderr))
     }
@@ -59,26 +59,26 @@ fn from_two_standalone_nodes_to_a_cluster_and_back() {
 }
 
 fn create_cluster_on_first_node(lab: &Lab) {
-    fs::write(lab.at("pve1", "root/.ssh/other"), "x").unwrap();
-    let created = lab.run("pve1", &["create", "DLLL-CIAS"]);
+    fs::write(lab.path("pve1", "root/.ssh/other"), "x").unwrap();
+    let created = lab.run_pvecm("pve1", &["create", "DLLL-CIAS"]);
     assert!(created.status.success(), "{created:?}");
-    wait("the first node", || {
+    wait_until("the first node", || {
         lab.members("pve1")["cluster"]["quorate"] == 1
     });
     assert_eq!(lab.members("pve1")["cluster"]["name"], "DLLL-CIAS");
     assert_eq!(
-        fs::metadata(lab.at("pve1", "var/lib/pve-cluster/corosync.authkey"))
+        fs::metadata(lab.path("pve1", "var/lib/pve-cluster/corosync.authkey"))
             .unwrap()
             .len(),
         128
     );
     let exists = failed(2, "cluster config '/etc/pve/cluster.conf' already exists");
-    assert_eq!(lab.said("pve1", &["create", "OTHER"]), exists);
+    assert_eq!(lab.pvecm_result("pve1", &["create", "OTHER"]), exists);
 }
 
 fn add_second_node(lab: &Lab) {
-    let mut open_file = fs::File::open(lab.at("pve2", "etc/pve/.members")).unwrap();
-    let (code, output, errors) = lab.said("pve2", &["add", "pve1"]);
+    let mut open_file = fs::File::open(lab.path("pve2", "etc/pve/.members")).unwrap();
+    let (code, output, errors) = lab.pvecm_result("pve2", &["add", "pve1"]);
     assert_eq!(
         errno(open_file.read(&mut [0])),
         Some(nix::libc::ENOTCONN),
@@ -106,7 +106,7 @@ fn add_second_node(lab: &Lab) {
     assert_eq!(rest, "\n");
 
     for node in ["pve1", "pve2"] {
-        wait("both", || {
+        wait_until("both", || {
             let list = &lab.members(node)["nodelist"];
             list["pve1"]["online"] == 1 && list["pve2"]["online"] == 1
         });
@@ -124,58 +124,58 @@ fn add_second_node(lab: &Lab) {
         4,
         "{hosts}"
     );
-    assert!(lab.at("pve1", "etc/pve/nodes/pve2/pve-ssl.pem").exists());
+    assert!(lab.path("pve1", "etc/pve/nodes/pve2/pve-ssl.pem").exists());
     assert!(
-        fs::read_dir(lab.at("pve2", "var/lib/pve-cluster/backup"))
+        fs::read_dir(lab.path("pve2", "var/lib/pve-cluster/backup"))
             .unwrap()
             .count()
             == 1
     );
 
     assert_eq!(
-        lab.said("pve2", &["add", "pve1"]),
+        lab.pvecm_result("pve2", &["add", "pve1"]),
         failed(17, "authentication key already exists")
     );
 }
 
 /// The second node stops: the first loses quorum, and `expected 1` restores it without any output.
 fn stop_and_delete_second_node(lab: &Lab) {
-    lab.must("pve2", "service cman stop");
-    let local = lab.at("pve1", "etc/pve/local");
+    lab.must_run("pve2", "service cman stop");
+    let local = lab.path("pve1", "etc/pve/local");
     let writable = || local.symlink_metadata().unwrap().permissions().mode() & 0o200 != 0;
     // The fake corosync does not notice by itself.
-    lab.sees("pve1", &["pve1"]);
-    wait("the loss of quorum", || !writable());
+    lab.set_members("pve1", &["pve1"]);
+    wait_until("the loss of quorum", || !writable());
     assert_eq!(
-        lab.said("pve1", &["delnode", "pve2"]),
+        lab.pvecm_result("pve1", &["delnode", "pve2"]),
         failed(2, "cluster not ready - no quorum?")
     );
     assert_eq!(
-        lab.said("pve1", &["updatecerts"]),
+        lab.pvecm_result("pve1", &["updatecerts"]),
         failed(2, "no quorum - unable to update files")
     );
     assert_eq!(
-        lab.said("pve1", &["updatecerts", "-silent"]),
+        lab.pvecm_result("pve1", &["updatecerts", "-silent"]),
         (Some(0), String::new(), String::new())
     );
     let refused = "cman_tool: can't set expected votes: Invalid argument\n".to_owned();
     assert_eq!(
-        lab.said("pve1", &["expected", "2"]),
+        lab.pvecm_result("pve1", &["expected", "2"]),
         (Some(1), String::new(), refused)
     );
     assert_eq!(
-        lab.said("pve1", &["expected", "1"]),
+        lab.pvecm_result("pve1", &["expected", "1"]),
         (Some(0), String::new(), String::new())
     );
-    wait("quorum", writable);
+    wait_until("quorum", writable);
 
     let unknown = "node nobody does not exist in /etc/pve/cluster.conf\n".to_owned();
     assert_eq!(
-        lab.said("pve1", &["delnode", "nobody"]),
+        lab.pvecm_result("pve1", &["delnode", "nobody"]),
         (Some(1), String::new(), unknown)
     );
     assert_eq!(
-        lab.said("pve1", &["delnode", "pve2"]),
+        lab.pvecm_result("pve1", &["delnode", "pve2"]),
         (Some(0), String::new(), String::new())
     );
     assert!(
@@ -187,38 +187,42 @@ fn stop_and_delete_second_node(lab: &Lab) {
             .contains("config_version=\"2\"")
     );
     assert!(
-        lab.at("pve1", "etc/pve/nodes/pve2").exists(),
+        lab.path("pve1", "etc/pve/nodes/pve2").exists(),
         "delnode leaves the directory"
     );
     // Permanent: a restart keeps quorum.
-    lab.must("pve1", "service cman restart");
-    wait("quorum after a restart", writable);
+    lab.must_run("pve1", "service cman restart");
+    wait_until("quorum after a restart", writable);
 }
 
 #[test]
-fn add_waits_without_end_for_quorum() {
+fn add_waits_forever_for_quorum() {
     needs_fuse!();
     let lab = two_nodes();
-    assert!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.success());
-    wait("the first node", || {
+    assert!(
+        lab.run_pvecm("pve1", &["create", "DLLL-CIAS"])
+            .status
+            .success()
+    );
+    wait_until("the first node", || {
         lab.members("pve1")["cluster"]["quorate"] == 1
     });
 
     // As when multicast is cut off: the second node sees nobody but itself.
-    lab.sees("pve2", &["pve2"]);
-    lab.put(
+    lab.set_members("pve2", &["pve2"]);
+    lab.write(
         "pve2",
         "etc/default/redhat-cluster-pve",
         "CMAN_QUORUM_TIMEOUT=1\n",
     );
-    let output = fs::File::create(lab.at("pve2", "output")).unwrap();
+    let output = fs::File::create(lab.path("pve2", "output")).unwrap();
     let mut add = lab
-        .command("pve2", &["add", "pve1"])
+        .pvecm_command("pve2", &["add", "pve1"])
         .stdout(output)
         .spawn()
         .unwrap();
-    let printed = || fs::read_to_string(lab.at("pve2", "output")).unwrap();
-    wait("the wait", || printed().ends_with("waiting for quorum..."));
+    let printed = || fs::read_to_string(lab.path("pve2", "output")).unwrap();
+    wait_until("the wait", || printed().ends_with("waiting for quorum..."));
     assert!(
         printed().contains("Waiting for quorum... ") && printed().contains("[FAILED]"),
         "{}",
@@ -232,7 +236,7 @@ fn add_waits_without_end_for_quorum() {
     add.kill().unwrap();
     add.wait().unwrap();
     assert!(
-        lab.run("pve2", &["status"]).status.success(),
+        lab.run_pvecm("pve2", &["status"]).status.success(),
         "cman stays up without quorum"
     );
     assert!(
@@ -242,41 +246,45 @@ fn add_waits_without_end_for_quorum() {
 }
 
 #[test]
-fn what_add_did_not_come_to_is_made_by_updatecerts_but_for_the_link() {
+fn updatecerts_completes_an_interrupted_add_except_for_the_link() {
     needs_fuse!();
     let lab = two_nodes();
-    assert!(lab.run("pve1", &["create", "DLLL-CIAS"]).status.success());
-    wait("the first node", || {
+    assert!(
+        lab.run_pvecm("pve1", &["create", "DLLL-CIAS"])
+            .status
+            .success()
+    );
+    wait_until("the first node", || {
         lab.members("pve1")["cluster"]["quorate"] == 1
     });
     // The second node is interrupted while it creates its certificate.
-    lab.fake("pve2", "bin/openssl", "echo $$ >$0.pid; exec sleep 300");
+    lab.install_script("pve2", "bin/openssl", "echo $$ >$0.pid; exec sleep 300");
     let mut add = lab
-        .command("pve2", &["add", "pve1"])
+        .pvecm_command("pve2", &["add", "pve1"])
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
     let openssl = || lab.read("pve2", "bin/openssl.pid");
-    wait("the certificate", || openssl().ends_with('\n'));
+    wait_until("the certificate", || openssl().ends_with('\n'));
     add.kill().unwrap();
     add.wait().unwrap();
     let pid = nix::unistd::Pid::from_raw(openssl().trim().parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
-    fs::remove_file(lab.at("pve2", "bin/openssl")).unwrap();
+    fs::remove_file(lab.path("pve2", "bin/openssl")).unwrap();
 
     assert_eq!(
         lab.members("pve2")["cluster"]["quorate"],
         1,
         "it is a member"
     );
-    let pem = lab.at("pve2", "etc/pve/nodes/pve2/pve-ssl.pem");
+    let pem = lab.path("pve2", "etc/pve/nodes/pve2/pve-ssl.pem");
     let hosts = || lab.read("pve2", "etc/pve/priv/known_hosts").lines().count();
-    let link = lab.at("pve2", "etc/ssh/ssh_known_hosts");
+    let link = lab.path("pve2", "etc/ssh/ssh_known_hosts");
     assert_eq!(
         (pem.exists(), hosts(), link.is_symlink()),
         (false, 2, false)
     );
-    assert!(lab.run("pve2", &["updatecerts"]).status.success());
+    assert!(lab.run_pvecm("pve2", &["updatecerts"]).status.success());
     assert_eq!((pem.exists(), hosts(), link.is_symlink()), (true, 4, false));
 }
 
@@ -284,22 +292,22 @@ fn what_add_did_not_come_to_is_made_by_updatecerts_but_for_the_link() {
 fn a_first_start_that_is_cut_short_leaves_cron_without_the_schedule() {
     needs_fuse!();
     let lab = Lab::new(&[("pve1", "10.0.0.1")]);
-    let link = lab.at("pve1", "etc/cron.d/vzdump");
-    lab.fake("pve1", "bin/openssl", "exit 1");
-    lab.must("pve1", "service pve-cluster start");
-    fs::remove_file(lab.at("pve1", "bin/openssl")).unwrap();
-    lab.must("pve1", "service pve-cluster start");
+    let link = lab.path("pve1", "etc/cron.d/vzdump");
+    lab.install_script("pve1", "bin/openssl", "exit 1");
+    lab.must_run("pve1", "service pve-cluster start");
+    fs::remove_file(lab.path("pve1", "bin/openssl")).unwrap();
+    lab.must_run("pve1", "service pve-cluster start");
     assert!(
         !link.is_symlink(),
         "a start repairs nothing while pmxcfs runs"
     );
 
-    lab.must("pve1", "pvecm updatecerts");
+    lab.must_run("pve1", "pvecm updatecerts");
     assert!(link.is_symlink());
 }
 
 #[test]
-fn refusals_before_anything_happens() {
+fn pvecm_refuses_before_it_changes_anything() {
     needs_fuse!();
     let lab = two_nodes();
     for (args, text) in [
@@ -312,7 +320,7 @@ fn refusals_before_anything_happens() {
             "cman_tool: Cannot open connection to cman, is it running ?",
         ),
     ] {
-        let (code, output, errors) = lab.said("pve2", args);
+        let (code, output, errors) = lab.pvecm_result("pve2", args);
         assert!(code != Some(0) && output.is_empty(), "{args:?}");
         assert_eq!(errors, format!("{text}\n"), "{args:?}");
     }
@@ -323,16 +331,16 @@ fn refusals_before_anything_happens() {
         &["expected", "x"],
         &["delnode", "a", "b"],
     ] {
-        let (code, _, errors) = lab.said("pve2", args);
+        let (code, _, errors) = lab.pvecm_result("pve2", args);
         assert!(
             code != Some(0) && errors.starts_with("400 "),
             "{args:?}: {errors}"
         );
     }
 
-    fs::create_dir_all(lab.at("pve2", "etc/pve/nodes/pve2/qemu-server")).unwrap();
+    fs::create_dir_all(lab.path("pve2", "etc/pve/nodes/pve2/qemu-server")).unwrap();
     fs::write(
-        lab.at("pve2", "etc/pve/qemu-server/100.conf"),
+        lab.path("pve2", "etc/pve/qemu-server/100.conf"),
         "memory: 1\n",
     )
     .unwrap();
@@ -340,32 +348,34 @@ fn refusals_before_anything_happens() {
         255,
         "this host already contains virtual machines - please remove the first",
     );
-    assert_eq!(lab.said("pve2", &["add", "pve1"]), guests);
+    assert_eq!(lab.pvecm_result("pve2", &["add", "pve1"]), guests);
 
-    fs::remove_file(lab.at("pve2", "etc/pve/qemu-server/100.conf")).unwrap();
-    lab.put("pve1", "down", "");
+    fs::remove_file(lab.path("pve2", "etc/pve/qemu-server/100.conf")).unwrap();
+    lab.write("pve1", "down", "");
     assert_eq!(
-        lab.said("pve2", &["add", "pve1"]),
+        lab.pvecm_result("pve2", &["add", "pve1"]),
         failed(2, "unable to copy ssh ID")
     );
     assert!(
-        !lab.at("pve2", "var/lib/pve-cluster/corosync.authkey")
+        !lab.path("pve2", "var/lib/pve-cluster/corosync.authkey")
             .exists()
     );
 
     // cman's init script succeeds without cluster.conf.
-    lab.must("pve2", "service cman start");
+    lab.must_run("pve2", "service cman start");
     // `create` exits with 0 although cman does not start.
-    lab.fake("pve1", "bin/cman_tool", "exit 1");
+    lab.install_script("pve1", "bin/cman_tool", "exit 1");
     assert_eq!(
-        lab.run("pve1", &["create", "DLLL-CIAS"]).status.code(),
+        lab.run_pvecm("pve1", &["create", "DLLL-CIAS"])
+            .status
+            .code(),
         Some(0)
     );
     assert!(lab.members("pve1").get("cluster").is_none());
 
-    lab.must("pve2", "service pve-cluster stop");
+    lab.must_run("pve2", "service pve-cluster stop");
     assert_eq!(
-        lab.said("pve2", &["add", "pve1"]),
+        lab.pvecm_result("pve2", &["add", "pve1"]),
         failed(2, "pve configuration filesystem not mounted")
     );
 }

@@ -9,50 +9,50 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::program;
-use crate::support::{Node, PROGRAM, conf, needs_fuse, wait};
+use crate::support::{PmxcfsNode, STANDINS_PROGRAM, cluster_conf, needs_fuse, wait_until};
 
 /// A node's root directory.
-struct Root(tempfile::TempDir);
+struct StorageNode(tempfile::TempDir);
 
-impl Root {
+impl StorageNode {
     /// A node with a plain directory in place of pmxcfs, and fakes of rpcinfo and mount that succeed.
     fn new() -> Self {
         let root = Self(tempfile::tempdir().unwrap());
         for directory in ["etc/pve/priv/lock", "usr/bin", "bin", "proc"] {
-            fs::create_dir_all(root.at(directory)).unwrap();
+            fs::create_dir_all(root.path(directory)).unwrap();
         }
-        symlink("nodes/pve1", root.at("etc/pve/local")).unwrap();
-        fs::write(root.at("etc/hostname"), "pve1\n").unwrap();
-        root.server("echo asked >>$PVE_STANDINS_ROOT/asked");
-        root.script(
+        symlink("nodes/pve1", root.path("etc/pve/local")).unwrap();
+        fs::write(root.path("etc/hostname"), "pve1\n").unwrap();
+        root.fake_rpcinfo("echo asked >>$PVE_STANDINS_ROOT/asked");
+        root.install_script(
             "bin/mount",
             "[ \"$1 $2\" = '-t nfs' ] || exit 99; echo \"$3 $4 nfs4 rw 0 0\" >>$PVE_STANDINS_ROOT/proc/mounts",
         );
         root
     }
 
-    fn at(&self, path: &str) -> PathBuf {
+    fn path(&self, path: &str) -> PathBuf {
         self.0.path().join(path)
     }
 
-    fn script(&self, path: &str, text: &str) {
+    fn install_script(&self, path: &str, text: &str) {
         program::write(
-            &self.at(path),
+            &self.path(path),
             format!("#!/bin/sh\n# A fake of a test.\n{text}\n"),
         );
     }
 
     /// Sets the script that fakes rpcinfo.
-    fn server(&self, text: &str) {
-        self.script("usr/bin/rpcinfo", text);
+    fn fake_rpcinfo(&self, text: &str) {
+        self.install_script("usr/bin/rpcinfo", text);
     }
 
     fn config(&self) -> String {
-        fs::read_to_string(self.at("etc/pve/storage.cfg")).unwrap_or_default()
+        fs::read_to_string(self.path("etc/pve/storage.cfg")).unwrap_or_default()
     }
 
     fn run(&self, line: &str) -> Output {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(STANDINS_PROGRAM);
         command
             .arg("pvesm")
             .args(line.split(' '))
@@ -61,7 +61,7 @@ impl Root {
     }
 
     /// The command must succeed with an empty stderr.
-    fn does(&self, line: &str) {
+    fn assert_succeeds(&self, line: &str) {
         let output = self.run(line);
         assert!(
             output.status.success() && output.stderr.is_empty(),
@@ -70,7 +70,7 @@ impl Root {
     }
 
     /// The command must fail with `wanted` in its stderr, and leave storage.cfg unchanged.
-    fn refuses(&self, line: &str, wanted: &str) {
+    fn assert_refuses(&self, line: &str, wanted: &str) {
         let before = self.config();
         let output = self.run(line);
         let stderr = String::from_utf8(output.stderr).unwrap();
@@ -80,29 +80,32 @@ impl Root {
         );
         assert_eq!(self.config(), before, "{line}");
         assert!(
-            !self.at("etc/pve/priv/lock/file-storage_cfg").exists(),
+            !self.path("etc/pve/priv/lock/file-storage_cfg").exists(),
             "the lock is left"
         );
     }
 }
 
-const NAS: &str = "nas-1 -type nfs -server 10.1.1.1 -export /nas-1 -content backup,iso";
+const NAS_OPTIONS: &str = "nas-1 -type nfs -server 10.1.1.1 -export /nas-1 -content backup,iso";
 
 #[test]
 fn storages_are_defined_changed_shown_and_removed() {
     cias_host::needs_root!();
-    let root = Root::new();
-    root.does("add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup -maxfiles 1 -shared 1");
+    let root = StorageNode::new();
+    root.assert_succeeds("add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup -maxfiles 1 -shared 1");
     // The directories are created at once, even if nothing is mounted there.
     for directory in ["images", "template/iso", "template/cache", "dump"] {
-        assert!(root.at("mnt/mfs/a").join(directory).is_dir(), "{directory}");
+        assert!(
+            root.path("mnt/mfs/a").join(directory).is_dir(),
+            "{directory}"
+        );
     }
     let wanted = "dir: local\n\tpath /var/lib/vz\n\tcontent vztmpl,rootdir,iso,images\n\tmaxfiles 0\n\n\
                   dir: a_mfs\n\tpath /mnt/mfs/a\n\tcontent vztmpl,iso,images,backup\n\tmaxfiles 1\n\tshared\n\n";
     assert_eq!(root.config(), wanted);
 
-    root.does("set a_mfs -maxfiles 3");
-    root.does("set a_mfs -shared 0");
+    root.assert_succeeds("set a_mfs -maxfiles 3");
+    root.assert_succeeds("set a_mfs -shared 0");
     assert!(
         root.config()
             .ends_with("\tcontent vztmpl,iso,images,backup\n\tmaxfiles 3\n\n"),
@@ -110,19 +113,19 @@ fn storages_are_defined_changed_shown_and_removed() {
         root.config()
     );
 
-    root.refuses(
+    root.assert_refuses(
         "set other -maxfiles 3",
         "update storage failed: storage 'other' does not exists\n",
     );
-    root.refuses(
+    root.assert_refuses(
         "set a_mfs -server x",
         "update storage failed: unexpected property 'server'\n",
     );
-    root.refuses(
+    root.assert_refuses(
         "add a_mfs -type dir -path /x",
         "create storage failed: storage ID 'a_mfs' already defined\n",
     );
-    assert!(!root.at("x").exists());
+    assert!(!root.path("x").exists());
 
     let status = String::from_utf8(root.run("status").stdout).unwrap();
     let words: Vec<Vec<&str>> = status
@@ -135,15 +138,15 @@ fn storages_are_defined_changed_shown_and_removed() {
         ("a_mfs dir 1".into(), "local dir 1".into())
     );
 
-    root.does("remove a_mfs");
-    root.does("remove a_mfs");
-    assert!(!root.config().contains("a_mfs") && root.at("mnt/mfs/a/dump").is_dir());
+    root.assert_succeeds("remove a_mfs");
+    root.assert_succeeds("remove a_mfs");
+    assert!(!root.config().contains("a_mfs") && root.path("mnt/mfs/a/dump").is_dir());
 }
 
 #[test]
-fn what_the_vendors_refuses() {
+fn pvesm_refuses_what_the_real_one_refuses() {
     cias_host::needs_root!();
-    let root = Root::new();
+    let root = StorageNode::new();
     for (line, wanted) in [
         ("add dir ab -path /a", "400 wrong number of arguments\n"),
         (
@@ -176,25 +179,25 @@ fn what_the_vendors_refuses() {
         ),
         ("alloc ab 100 x 1G", "ERROR: unknown command 'alloc'\n"),
     ] {
-        root.refuses(line, wanted);
+        root.assert_refuses(line, wanted);
     }
-    assert!(!root.at("a").exists());
+    assert!(!root.path("a").exists());
 }
 
 #[test]
-fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
+fn an_nfs_server_is_probed_unless_the_storage_is_disabled() {
     cias_host::needs_root!();
-    let root = Root::new();
-    root.server("exit 1");
-    root.refuses(
-        &format!("add {NAS}"),
+    let root = StorageNode::new();
+    root.fake_rpcinfo("exit 1");
+    root.assert_refuses(
+        &format!("add {NAS_OPTIONS}"),
         "create storage failed: storage 'nas-1' is not online\n",
     );
 
-    root.server("sleep 60");
+    root.fake_rpcinfo("sleep 60");
     let start = Instant::now();
-    root.refuses(
-        &format!("add {NAS}"),
+    root.assert_refuses(
+        &format!("add {NAS_OPTIONS}"),
         "create storage failed: storage 'nas-1' is not online\n",
     );
     assert!(
@@ -202,7 +205,7 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
         "it waits for two seconds"
     );
 
-    root.does(&format!("add {NAS} -disable 1"));
+    root.assert_succeeds(&format!("add {NAS_OPTIONS} -disable 1"));
     assert!(
         root.config().contains("nfs: nas-1\n\tdisable\n"),
         "{}",
@@ -214,11 +217,11 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
             .contains("nas-1"),
         "it is not in use"
     );
-    root.refuses(
+    root.assert_refuses(
         "set nas-1 -server 10.2.2.2",
         "can't change value of fixed parameter 'server'\n",
     );
-    root.does("set nas-1 -disable 0");
+    root.assert_succeeds("set nas-1 -disable 0");
 
     let status = |wanted: &str| {
         let output = root.run("status");
@@ -236,18 +239,19 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
     assert_eq!(status("nas-1 nfs 0"), "storage 'nas-1' is not online\n");
 
     // The next `status` mounts the storage.
-    root.server("echo asked >>$PVE_STANDINS_ROOT/asked");
+    root.fake_rpcinfo("echo asked >>$PVE_STANDINS_ROOT/asked");
     assert_eq!(status("nas-1 nfs 1"), "");
-    let mounts = || fs::read_to_string(root.at("proc/mounts")).unwrap();
+    let mounts = || fs::read_to_string(root.path("proc/mounts")).unwrap();
     assert_eq!(mounts(), "10.1.1.1:/nas-1 /mnt/pve/nas-1 nfs4 rw 0 0\n");
     assert!(
-        root.at("mnt/pve/nas-1/template/iso").is_dir() && !root.at("mnt/pve/nas-1/images").exists()
+        root.path("mnt/pve/nas-1/template/iso").is_dir()
+            && !root.path("mnt/pve/nas-1/images").exists()
     );
     status("nas-1 nfs 1");
     assert_eq!(mounts().lines().count(), 1, "it is mounted once");
 
-    root.script("bin/mount", "echo 'access denied by server' >&2; exit 32");
-    fs::write(root.at("proc/mounts"), "").unwrap();
+    root.install_script("bin/mount", "echo 'access denied by server' >&2; exit 32");
+    fs::write(root.path("proc/mounts"), "").unwrap();
     assert_eq!(
         status("nas-1 nfs 0"),
         "mount error: access denied by server\n"
@@ -257,21 +261,21 @@ fn an_nfs_server_is_looked_at_unless_the_storage_is_disabled() {
 #[test]
 fn without_quorum_or_the_clusters_file_system_nothing_is_written() {
     needs_fuse!();
-    let mut node = Node::new(1, Some(&conf(2)));
+    let mut node = PmxcfsNode::new(1, Some(&cluster_conf(2)));
     node.start(&[]);
-    let root = Root::new();
-    fs::remove_dir_all(root.at("etc/pve")).unwrap();
-    symlink(node.at("mnt"), root.at("etc/pve")).unwrap();
-    node.sees(&[&node], true);
-    wait("quorum", || node.mode("local") & 0o200 != 0);
-    fs::create_dir_all(node.pve("priv/lock")).unwrap();
-    root.does("add a_mfs -type dir -path /mnt/mfs/a -shared 1");
+    let root = StorageNode::new();
+    fs::remove_dir_all(root.path("etc/pve")).unwrap();
+    symlink(node.path("mnt"), root.path("etc/pve")).unwrap();
+    node.set_view(&[&node], true);
+    wait_until("quorum", || node.mode("local") & 0o200 != 0);
+    fs::create_dir_all(node.pve_path("priv/lock")).unwrap();
+    root.assert_succeeds("add a_mfs -type dir -path /mnt/mfs/a -shared 1");
     assert!(node.read("storage.cfg").contains("dir: a_mfs\n"));
 
-    node.sees(&[&node], false);
-    wait("no quorum", || node.mode("local") & 0o200 == 0);
+    node.set_view(&[&node], false);
+    wait_until("no quorum", || node.mode("local") & 0o200 == 0);
     let start = Instant::now();
-    root.refuses(
+    root.assert_refuses(
         "set a_mfs -maxfiles 2",
         "trying to aquire cfs lock 'file-storage_cfg' ...cluster not ready - no quorum?\n",
     );
@@ -283,19 +287,19 @@ fn without_quorum_or_the_clusters_file_system_nothing_is_written() {
     assert!(root.run("status").status.success());
 
     node.stop();
-    root.refuses(
+    root.assert_refuses(
         "remove a_mfs",
         "can't aquire cfs lock 'file-storage_cfg': pve cluster filesystem not online.\n",
     );
 }
 
 #[test]
-fn a_lock_that_somebody_has_is_waited_for() {
+fn pvesm_waits_for_a_held_lock() {
     cias_host::needs_root!();
-    let root = Root::new();
-    let lock = root.at("etc/pve/priv/lock/file-storage_cfg");
+    let root = StorageNode::new();
+    let lock = root.path("etc/pve/priv/lock/file-storage_cfg");
     fs::create_dir(&lock).unwrap();
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(STANDINS_PROGRAM);
     command
         .args(["pvesm", "add", "ab", "-type", "dir", "-path", "/a"])
         .env("PVE_STANDINS_ROOT", root.0.path());
@@ -304,7 +308,7 @@ fn a_lock_that_somebody_has_is_waited_for() {
         .spawn()
         .unwrap();
     // pvesm asks for the lock by setting its time to 0.
-    wait("a request", || {
+    wait_until("a request", || {
         fs::metadata(&lock).unwrap().modified().unwrap() == std::time::SystemTime::UNIX_EPOCH
     });
     assert_eq!(root.config(), "");
@@ -320,7 +324,7 @@ fn a_lock_that_somebody_has_is_waited_for() {
 }
 
 fn vma(words: &[&str], directory: &Path) -> Output {
-    Command::new(PROGRAM)
+    Command::new(STANDINS_PROGRAM)
         .arg("vma")
         .args(words)
         .current_dir(directory)

@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_pve-standins");
+pub const STANDINS_PROGRAM: &str = env!("CARGO_BIN_EXE_pve-standins");
 /// How long a test waits for anything.
-const LIMIT: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Skips the test unless it can mount a FUSE file system.
 macro_rules! needs_fuse {
@@ -23,17 +23,20 @@ macro_rules! needs_fuse {
 pub(crate) use needs_fuse;
 
 /// Waits until `condition` holds.
-pub fn wait(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < LIMIT, "waited {LIMIT:?} for: {what}");
+        assert!(
+            start.elapsed() < WAIT_TIMEOUT,
+            "waited {WAIT_TIMEOUT:?} for: {what}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// A loopback address and port that is unique to this call and this test process. A free port from
 /// the kernel would be free only until the next process asks for one.
-pub fn place() -> String {
+pub fn unique_listen_address() -> String {
     static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
     let number = NEXT_HOST.fetch_add(1, Ordering::Relaxed);
@@ -46,46 +49,46 @@ pub fn place() -> String {
 }
 
 /// A node that runs only pmxcfs.
-pub struct Node {
+pub struct PmxcfsNode {
     pub id: u32,
     pub name: String,
-    folder: tempfile::TempDir,
-    place: String,
+    directory: tempfile::TempDir,
+    listen_address: String,
     child: Option<Child>,
 }
 
-impl Node {
+impl PmxcfsNode {
     /// A node that was never started. With `conf` it already has a cluster.conf and a key.
     pub fn new(id: u32, conf: Option<&str>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let node = Self {
             id,
             name: format!("pve{id}"),
-            folder: directory,
-            place: place(),
+            directory,
+            listen_address: unique_listen_address(),
             child: None,
         };
         for name in ["mnt", "lib"] {
-            std::fs::create_dir(node.at(name)).unwrap();
+            std::fs::create_dir(node.path(name)).unwrap();
         }
         if let Some(conf) = conf {
-            std::fs::write(node.at("cluster.conf"), conf).unwrap();
-            std::fs::write(node.at("lib/corosync.authkey"), [7; 128]).unwrap();
+            std::fs::write(node.path("cluster.conf"), conf).unwrap();
+            std::fs::write(node.path("lib/corosync.authkey"), [7; 128]).unwrap();
         }
         node
     }
 
-    pub fn at(&self, path: &str) -> PathBuf {
-        self.folder.path().join(path)
+    pub fn path(&self, path: &str) -> PathBuf {
+        self.directory.path().join(path)
     }
 
     /// A path below the mount point.
-    pub fn pve(&self, path: &str) -> PathBuf {
-        self.at("mnt").join(path)
+    pub fn pve_path(&self, path: &str) -> PathBuf {
+        self.path("mnt").join(path)
     }
 
     pub fn read(&self, path: &str) -> String {
-        std::fs::read_to_string(self.pve(path)).unwrap_or_default()
+        std::fs::read_to_string(self.pve_path(path)).unwrap_or_default()
     }
 
     pub fn json(&self, path: &str) -> serde_json::Value {
@@ -94,7 +97,7 @@ impl Node {
 
     /// The command that starts the daemon.
     pub fn command(&self, extra_args: &[&str]) -> Command {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(STANDINS_PROGRAM);
         command
             .args([
                 "pmxcfs",
@@ -105,16 +108,16 @@ impl Node {
                 &self.name,
             ])
             .arg("--mount")
-            .arg(self.at("mnt"))
+            .arg(self.path("mnt"))
             .arg("--folder")
-            .arg(self.at("lib"))
+            .arg(self.path("lib"))
             .arg("--cluster-conf")
-            .arg(self.at("cluster.conf"))
+            .arg(self.path("cluster.conf"))
             .arg("--pid-file")
-            .arg(self.at("pid"))
+            .arg(self.path("pid"))
             .arg("--membership")
-            .arg(self.at("view"))
-            .args(["--listen", &self.place])
+            .arg(self.path("view"))
+            .args(["--listen", &self.listen_address])
             .args(extra_args);
         command
     }
@@ -123,7 +126,7 @@ impl Node {
         let log = std::fs::OpenOptions::new()
             .create(true)
             .append(true)
-            .open(self.at("log"))
+            .open(self.path("log"))
             .unwrap();
         let child = self
             .command(extra_args)
@@ -132,8 +135,8 @@ impl Node {
             .spawn()
             .unwrap();
         self.child = Some(child);
-        let mounted = || self.pve("local").symlink_metadata().is_ok();
-        wait(&format!("{} to mount", self.name), mounted);
+        let mounted = || self.pve_path("local").symlink_metadata().is_ok();
+        wait_until(&format!("{} to mount", self.name), mounted);
     }
 
     /// Stops the daemon as the init script does.
@@ -154,19 +157,19 @@ impl Node {
     }
 
     /// What this node's cman sees from now on.
-    pub fn sees(&self, members: &[&Self], quorate: bool) {
+    pub fn set_view(&self, members: &[&Self], quorate: bool) {
         let members: serde_json::Map<String, serde_json::Value> = members
             .iter()
-            .map(|node| (node.id.to_string(), node.place.clone().into()))
+            .map(|node| (node.id.to_string(), node.listen_address.clone().into()))
             .collect();
         let view = serde_json::json!({ "me": self.id, "quorate": quorate, "members": members });
-        std::fs::write(self.at("view.new"), view.to_string()).unwrap();
-        std::fs::rename(self.at("view.new"), self.at("view")).unwrap();
+        std::fs::write(self.path("view.new"), view.to_string()).unwrap();
+        std::fs::rename(self.path("view.new"), self.path("view")).unwrap();
     }
 
     /// The mode of something below the mount point.
     pub fn mode(&self, path: &str) -> u32 {
-        self.pve(path)
+        self.pve_path(path)
             .symlink_metadata()
             .unwrap()
             .permissions()
@@ -175,23 +178,23 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for PmxcfsNode {
     fn drop(&mut self) {
         self.kill();
         // Fails if the daemon was never started or has unmounted cleanly.
-        let _ = nix::mount::umount2(&self.at("mnt"), nix::mount::MntFlags::MNT_DETACH);
+        let _ = nix::mount::umount2(&self.path("mnt"), nix::mount::MntFlags::MNT_DETACH);
         if std::thread::panicking() {
             eprintln!(
                 "{}: {}",
                 self.name,
-                std::fs::read_to_string(self.at("log")).unwrap_or_default()
+                std::fs::read_to_string(self.path("log")).unwrap_or_default()
             );
         }
     }
 }
 
 /// cluster.conf with `count` nodes of one vote each.
-pub fn conf(count: u32) -> String {
+pub fn cluster_conf(count: u32) -> String {
     let node = |id| format!("<clusternode name=\"pve{id}\" votes=\"1\" nodeid=\"{id}\"/>");
     let nodes: String = (1..=count).map(node).collect();
     format!(

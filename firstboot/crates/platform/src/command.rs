@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_went_wrong_stands_in_the_log() {
+    fn an_error_is_recorded_in_the_log() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let root = tree.root();
         let run =

@@ -43,7 +43,7 @@ fn invites_to_rejoin(refusal: &str) -> bool {
 }
 
 impl Agent<'_> {
-    pub(super) fn apply_outputs(&mut self, events: Vec<DiscoveryEvent>) -> Result<()> {
+    pub(super) fn apply_events(&mut self, events: Vec<DiscoveryEvent>) -> Result<()> {
         for event in events {
             match event {
                 DiscoveryEvent::Send(frame) => self.send(&frame)?,
@@ -364,7 +364,7 @@ impl Agent<'_> {
     }
 
     /// A job has set the hardware clock by now, if that was possible.
-    fn clear_clock_stepped(&mut self) {
+    fn clear_hardware_clock_pending(&mut self) {
         if !self.saved.hardware_clock_pending {
             return;
         }
@@ -396,7 +396,7 @@ impl Agent<'_> {
             return self.try_finish_yield();
         }
 
-        self.clear_clock_stepped();
+        self.clear_hardware_clock_pending();
         let message = match outcome {
             ActionOutcome::Left => {
                 "this node was removed from the cluster, and its services were ended".to_owned()

@@ -138,6 +138,6 @@ impl Agent<'_> {
         }
 
         let events = self.election.set_member(serves, now);
-        self.apply_outputs(events)
+        self.apply_events(events)
     }
 }

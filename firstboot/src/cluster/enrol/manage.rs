@@ -92,7 +92,8 @@ pub struct EnrolmentList {
     /// Until when the window is open, if it is, in Unix time.
     pub open_until: Option<u64>,
     /// Sorted by address.
-    pub machines: Vec<EnrolledServer>,
+    #[serde(rename = "machines")]
+    pub servers: Vec<EnrolledServer>,
 }
 
 /// A server that has an identity in the ledger.
@@ -124,7 +125,7 @@ pub fn list(root: &Sysroot) -> Result<EnrolmentList> {
     Ok(EnrolmentList {
         mode: site.enrol.mode,
         open_until,
-        machines: enrolled_servers(&ledger, &enrolment),
+        servers: enrolled_servers(&ledger, &enrolment),
     })
 }
 
@@ -137,7 +138,7 @@ impl fmt::Display for EnrolmentList {
             _ => writeln!(out)?,
         }
 
-        for server in &self.machines {
+        for server in &self.servers {
             let EnrolledServer {
                 id,
                 name,

@@ -72,7 +72,7 @@ pub enum PolicyVerdict {
     /// Refused, with a keyword for the reason and the message.
     Refused(&'static str, String),
     /// An administrator must approve the server first, so its request is to be stored.
-    Pends(String),
+    NeedsApproval(String),
 }
 
 /// Applies the enrolment policy to the server that the ledger knows under `name`.
@@ -119,7 +119,7 @@ pub fn apply_policy(
         // "approve". A mode that is unknown here would be treated the same, since asking an
         // administrator is safe.
         _ if approval == Some(Approval::Approved) => PolicyVerdict::Passes,
-        _ => PolicyVerdict::Pends(format!(
+        _ => PolicyVerdict::NeedsApproval(format!(
             "enrol.mode is \"approve\", and nobody has approved {name} yet: `cias enrol approve {name}` on the Master lets it in"
         )),
     })
@@ -207,7 +207,7 @@ mod tests {
             let found = match &verdict {
                 PolicyVerdict::Passes => "passes",
                 PolicyVerdict::Refused(kind, _) => kind,
-                PolicyVerdict::Pends(_) => "pends",
+                PolicyVerdict::NeedsApproval(_) => "pends",
             };
             assert_eq!(found, wanted, "{mode} {until} {approval:?} {verdict:?}");
         }

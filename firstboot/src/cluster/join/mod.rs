@@ -28,7 +28,7 @@ use crate::state::runtime::WAITING_FOR_FILE;
 use crate::state::step::{Step, StepFinding};
 
 /// How long `pvecm add` may take: by itself it waits for quorum for ever.
-pub const ADD: Duration = Duration::from_mins(5);
+pub const PVECM_ADD_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Checks whether multicast passes; tests replace it.
 type MulticastProbe = fn(&str, &str, Ipv4Addr) -> Result<ProbeOutcome>;
@@ -40,7 +40,7 @@ pub struct JoinClusterStep {
     site: Site,
     identity: NodeIdentity,
     probe: MulticastProbe,
-    prepare: PrepareStorage,
+    prepare_storage: PrepareStorage,
 }
 
 impl JoinClusterStep {
@@ -49,7 +49,7 @@ impl JoinClusterStep {
             site: site.clone(),
             identity: identity.clone(),
             probe: probe::probe,
-            prepare,
+            prepare_storage: prepare,
         }
     }
 
@@ -138,7 +138,7 @@ impl JoinClusterStep {
         // compared.
         let difference = mismatch::compare_with_master(system, &welcome.master, welcome.address)?;
         mismatch::record(&system.root, difference.as_ref())?;
-        (self.prepare)(system)?;
+        (self.prepare_storage)(system)?;
 
         self.require_multicast(welcome)?;
         if rollback::is_needed(&system.root) {
@@ -150,7 +150,7 @@ impl JoinClusterStep {
         // Without the Master, `pvecm add` would hang while it copies files, and a Master that is
         // back has already rolled this join back.
         let add = pvecm::join(welcome.address)
-            .timeout(ADD)
+            .timeout(PVECM_ADD_TIMEOUT)
             .cancelled_by(session_ended, "the session with the Master ended");
         let failure = pvecm::attempt(system.runner, &add)?;
 

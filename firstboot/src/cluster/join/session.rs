@@ -26,7 +26,7 @@ const HOST_KEY_ALIAS: &str = "cias-enrol";
 const SESSION_TIMEOUT: Duration = Duration::from_hours(2);
 
 pub struct JoinSession {
-    conversation: RunningCommand,
+    ssh: RunningCommand,
     master: Ipv4Addr,
     _key: TemporaryKeyFile,
 }
@@ -88,7 +88,7 @@ impl JoinSession {
             .current_dir("/")
             .timeout(SESSION_TIMEOUT);
         Ok(Self {
-            conversation: system.runner.converse(&ssh)?,
+            ssh: system.runner.converse(&ssh)?,
             master,
             _key: TemporaryKeyFile(key),
         })
@@ -134,11 +134,11 @@ impl JoinSession {
 
     /// A signal that is set once the session has ended.
     pub fn ended_signal(&self) -> CancelToken {
-        self.conversation.exit_token()
+        self.ssh.exit_token()
     }
 
     pub fn send(&mut self, message: &NodeMessage) -> Result<()> {
-        protocol::write_message(&mut self.conversation.input(), message)
+        protocol::write_message(&mut self.ssh.input(), message)
     }
 
     /// Tells the Master that this node has joined, and returns whether the Master confirms it. A
@@ -151,14 +151,14 @@ impl JoinSession {
     }
 
     fn receive(&mut self) -> Result<Option<MasterMessage>> {
-        protocol::read_message(&mut self.conversation.output())
+        protocol::read_message(&mut self.ssh.output())
             .with_context(|| format!("talking with the Master at {}", self.master))
     }
 
     /// The error for a session that the Master has ended.
     fn into_ended_error(self) -> anyhow::Error {
         let master = self.master;
-        match self.conversation.end() {
+        match self.ssh.end() {
             Ok(output) => ErrorClass::TryLater.error(format!(
                 "the Master at {master} ended the session (ssh's exit code {}: {}): it may be down or be another node by now, and it is tried again",
                 output.code,

@@ -26,7 +26,7 @@ const MULTICAST_BLOCKED: MulticastProbe = |_, _, _| {
 };
 
 /// How the command begins that asks the Master for its packages.
-const ASK_PACKAGES: &str = "ssh -o BatchMode=yes -o ConnectTimeout=30 root@10.254.0.1";
+const PACKAGE_QUERY: &str = "ssh -o BatchMode=yes -o ConnectTimeout=30 root@10.254.0.1";
 
 fn step(node: &TestNode) -> Box<dyn Step> {
     Box::new(JoinClusterStep {
@@ -43,7 +43,7 @@ fn with_master(commands: Fake, answers: Vec<MasterMessage>) -> (Fake, ReceivedMe
     let record = received.clone();
     let commands =
         commands
-            .prints(ASK_PACKAGES, "keepalived: no\n")
+            .prints(PACKAGE_QUERY, "keepalived: no\n")
             .speaks(move |mut stream: UnixStream| {
                 let mut input = BufReader::new(stream.try_clone().unwrap());
                 while let Ok(Some(message)) = read_message::<NodeMessage>(&mut input) {
@@ -212,7 +212,7 @@ fn another_sites_master_is_refused() {
 #[test]
 fn what_does_not_become_a_member_is_rolled_back_and_joins_the_next_time() {
     let node = TestNode::new();
-    node.world.set_others_reachable(false);
+    node.cluster.set_others_reachable(false);
     let (commands, received) = with_master(
         node.commands().fails("pvecm add", 1, "no luck"),
         vec![welcome("DLLL-CIAS")],
@@ -242,21 +242,21 @@ fn what_does_not_become_a_member_is_rolled_back_and_joins_the_next_time() {
         received.lock().unwrap().last(),
         Some(NodeMessage::Failed(_))
     ));
-    node.world.set_others_reachable(true);
+    node.cluster.set_others_reachable(true);
     assert_joins(&node, "the next time");
 }
 
 #[test]
 fn a_join_ends_with_its_session_and_is_tried_again() {
     let node = TestNode::new();
-    node.world.set_others_reachable(false);
+    node.cluster.set_others_reachable(false);
     // The Master's power goes after its welcome.
     let dying = |mut stream: UnixStream| {
         read_message::<NodeMessage>(&mut BufReader::new(stream.try_clone().unwrap())).unwrap();
         write_message(&mut stream, &welcome("DLLL-CIAS")).unwrap();
         stream.shutdown(std::net::Shutdown::Both).unwrap();
     };
-    let commands = node.commands().prints(ASK_PACKAGES, "keepalived: no\n");
+    let commands = node.commands().prints(PACKAGE_QUERY, "keepalived: no\n");
     assert_fails(
         node.run(
             step(&node).as_ref(),
@@ -269,7 +269,7 @@ fn a_join_ends_with_its_session_and_is_tried_again() {
         membership::classify(&ClusterObservation::read(&node.root()), "DLLL-CIAS"),
         MembershipState::Standalone
     );
-    node.world.set_others_reachable(true);
+    node.cluster.set_others_reachable(true);
     assert_joins(&node, "the next time");
 }
 
@@ -278,7 +278,7 @@ fn a_master_that_is_too_slow_to_let_root_in_is_asked_again() {
     let node = TestNode::new();
     let slow = "Connection timed out during banner exchange";
     let (commands, _) = with_master(
-        node.commands().fails(ASK_PACKAGES, 255, slow),
+        node.commands().fails(PACKAGE_QUERY, 255, slow),
         vec![welcome("DLLL-CIAS")],
     );
     assert_fails(
@@ -293,13 +293,13 @@ fn a_master_that_is_too_slow_to_let_root_in_is_asked_again() {
 fn a_half_joined_node_rolls_back_only_once_the_master_admits_it_again() {
     let node = TestNode::new();
     let half = || membership::classify(&ClusterObservation::read(&node.root()), "DLLL-CIAS");
-    node.world.set_others_reachable(false);
+    node.cluster.set_others_reachable(false);
     node.run(
         step(&node).as_ref(),
         &with_welcoming_master(&node).cut_after("pvecm add"),
     )
     .unwrap_err();
-    node.world.boot();
+    node.cluster.boot();
     assert_eq!(half(), MembershipState::HalfJoined);
     // The Master is not there.
     let (commands, _) = with_master(node.commands(), Vec::new());
@@ -312,7 +312,7 @@ fn a_half_joined_node_rolls_back_only_once_the_master_admits_it_again() {
         )
     );
     // The Master is back.
-    let world = node.world.clone();
+    let world = node.cluster.clone();
     let commands = with_welcoming_master(&node).does("service cman stop", move || {
         world.set_others_reachable(true);
     });
@@ -323,13 +323,13 @@ fn a_half_joined_node_rolls_back_only_once_the_master_admits_it_again() {
 #[test]
 fn an_interrupted_rollback_locks_no_administrator_out() {
     let node = TestNode::new();
-    node.world.set_others_reachable(false);
+    node.cluster.set_others_reachable(false);
     node.run(
         step(&node).as_ref(),
         &with_welcoming_master(&node).cut_after("service pve-cluster start"),
     )
     .unwrap_err();
-    node.world.boot();
+    node.cluster.boot();
     let shared = || {
         node.root()
             .read_text("/etc/pve/priv/authorized_keys")
@@ -350,8 +350,8 @@ fn a_member_never_rolls_back() {
     let node = TestNode::new();
     node.run(step(&node).as_ref(), &with_welcoming_master(&node))
         .unwrap();
-    node.world.set_others_reachable(false);
-    node.world.boot();
+    node.cluster.set_others_reachable(false);
+    node.cluster.boot();
     for _ in 0..3 {
         let commands = with_welcoming_master(&node);
         assert_fails(
@@ -361,20 +361,20 @@ fn a_member_never_rolls_back() {
         );
         assert_eq!(commands.lines(), ["service cman start"]);
     }
-    node.world.set_others_reachable(true);
+    node.cluster.set_others_reachable(true);
     assert_joins(&node, "again");
 }
 
 #[test]
 fn a_join_that_was_cut_off_after_quorum_gets_its_certificate_and_host_keys_at_the_next_run() {
     let node = TestNode::new();
-    node.world.make_pvecm_end_early();
+    node.cluster.make_pvecm_end_early();
     node.run(
         step(&node).as_ref(),
         &with_welcoming_master(&node).cut_after("pvecm add"),
     )
     .unwrap_err();
-    node.world.boot();
+    node.cluster.boot();
     let lacking = credentials::find_missing(&node.root()).unwrap();
     assert_eq!(lacking.len(), 4, "{lacking:?}");
     let commands = with_welcoming_master(&node);
@@ -390,7 +390,7 @@ fn a_package_mismatch_is_recorded_and_prepared_for_before_the_node_joins() {
     let packages =
         "Package: mfs-master\nStatus: install ok installed\nVersion: 1.6.27-5\n\nkeepalived: yes\n";
     let root = node.root();
-    let commands = node.commands().prints(ASK_PACKAGES, packages);
+    let commands = node.commands().prints(PACKAGE_QUERY, packages);
     let commands = commands.does("pvecm add", move || assert!(root.exists("/prepared")));
     let prepare: PrepareStorage = |system| {
         assert!(mismatch::misses_cluster_storage(&system.root));
@@ -416,7 +416,7 @@ fn a_package_mismatch_is_recorded_and_prepared_for_before_the_node_joins() {
 fn a_node_that_cannot_learn_the_masters_packages_waits_and_one_that_matches_drops_an_old_record() {
     let node = TestNode::new();
     let (commands, _) = with_master(
-        node.commands().prints(ASK_PACKAGES, ""),
+        node.commands().prints(PACKAGE_QUERY, ""),
         vec![welcome("DLLL-CIAS")],
     );
     assert_fails(

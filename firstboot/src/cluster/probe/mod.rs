@@ -20,7 +20,7 @@ use cias_platform::cluster::cman::multicast_group;
 use self::frame::{Nonce, ProbeFrame};
 
 /// cman has 5404 and 5405.
-pub const PROBE_PORT: u16 = 5406;
+pub const MULTICAST_PROBE_PORT: u16 = 5406;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -58,7 +58,7 @@ struct MulticastSockets {
 impl MulticastSockets {
     /// On the interface that has the address `own`.
     fn open(cluster: &str, own: Ipv4Addr, read_timeout: Duration) -> Result<Self> {
-        let group = SocketAddrV4::new(multicast_group(cluster), PROBE_PORT);
+        let group = SocketAddrV4::new(multicast_group(cluster), MULTICAST_PROBE_PORT);
         let context = || format!("opening the multicast group {group} on the interface with {own}");
 
         // Bound to the group, the socket receives nothing else.

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, ssh_keys};
-use cias_platform::cluster::database::{self, DATABASE};
+use cias_platform::cluster::database::{self, DATABASE_FILE};
 use cias_platform::init::{self, HELD_SERVICES_FILE, ServiceAction, is_enabled};
 use cias_platform::pmxcfs::{self, LOCAL_NODE_LINK, MOUNT_POINT};
 use cias_site::Site;
@@ -270,8 +270,8 @@ impl Step for ReplaceDatabaseStep {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let sentences = [
-            format!("rename {DATABASE} to {OLD_DATABASE}"),
-            format!("make {DATABASE} with what was kept"),
+            format!("rename {DATABASE_FILE} to {OLD_DATABASE}"),
+            format!("make {DATABASE_FILE} with what was kept"),
         ];
         let done = system.root.exists(DATABASE_REPLACED_MARKER);
         Ok(StepFinding {
@@ -301,15 +301,15 @@ impl Step for ReplaceDatabaseStep {
         // first.
         if !root.exists(OLD_DATABASE) {
             for suffix in ["-wal", "-shm", ""] {
-                if root.exists(&format!("{DATABASE}{suffix}")) {
+                if root.exists(&format!("{DATABASE_FILE}{suffix}")) {
                     files::rename(
-                        &root.path(&format!("{DATABASE}{suffix}")),
+                        &root.path(&format!("{DATABASE_FILE}{suffix}")),
                         &root.path(&format!("{OLD_DATABASE}{suffix}")),
                     )?;
                 }
             }
         }
-        files::rename(&new_database, &root.path(DATABASE))?;
+        files::rename(&new_database, &root.path(DATABASE_FILE))?;
         files::write(&root.path(DATABASE_REPLACED_MARKER), "", 0o644)?;
         Ok(Vec::new())
     }

@@ -294,7 +294,7 @@ fn repeat_address_check(state: &mut JournalState) {
         .iter_mut()
         .filter(|stage| stage.name == journal::PROVISION_STAGE);
     for step in stages.flat_map(|stage| &mut stage.steps) {
-        if step.name == address_conflict::STEP_NAME {
+        if step.name == address_conflict::ADDRESS_CHECK_STEP_NAME {
             step.progress = WorkProgress::Pending;
         }
     }

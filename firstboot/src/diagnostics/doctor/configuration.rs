@@ -1,5 +1,6 @@
 //! The checks of an `/etc/pve` that has quorum.
 
+use cias_platform::guests::BACKUP_PROGRAM;
 use std::ops::RangeInclusive;
 
 use anyhow::Result;
@@ -147,7 +148,7 @@ fn is_valid_cron_line(line: &str) -> bool {
                 .zip(&CRON_FIELDS)
                 .all(|(field, (numbers, names))| is_valid_cron_field(field, numbers, names));
             // `vzdump` in the user's column means that the user was forgotten.
-            columns.len() > 6 && has_valid_times && columns[5] != "vzdump"
+            columns.len() > 6 && has_valid_times && columns[5] != BACKUP_PROGRAM
         }
         _ => true,
     }
@@ -215,7 +216,7 @@ fn check_backup_schedule(system: &System, node: &CheckContext) -> Result<Vec<Fin
 fn may_hold_lock(argument: &str, id: u32) -> bool {
     let is_task = argument.starts_with("task UPID:");
     let concerns_guest = argument.contains(":vzdump:") || argument.contains(&format!(":{id}:"));
-    argument.ends_with("vzdump") || (is_task && concerns_guest)
+    argument.ends_with(BACKUP_PROGRAM) || (is_task && concerns_guest)
 }
 
 fn check_stale_locks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {

@@ -157,10 +157,10 @@ fn known_nodes(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
 /// Examines the cluster on behalf of the agent, which acts or mails on the result. Multicast is not
 /// tested, because a join at that moment needs the same port.
 pub fn examine(root: &Sysroot, site: &Site) -> Result<Vec<Finding>> {
-    examine_at(root, site, Pace::Patient, false)
+    examine_at_pace(root, site, Pace::Patient, false)
 }
 
-fn examine_at(
+fn examine_at_pace(
     root: &Sysroot,
     site: &Site,
     pace: Pace,
@@ -298,7 +298,7 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
 
         let mut diagnosis = Diagnosis {
             fixed: Vec::new(),
-            findings: examine_at(root, &site, pace, true)?,
+            findings: examine_at_pace(root, &site, pace, true)?,
         };
         if should_fix {
             fix_all(system, &site, pace, &mut diagnosis)?;
@@ -340,7 +340,7 @@ fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) 
         // A finding may outlast its fix for a moment, while daemons catch up.
         let fixed_at = clock::monotonic();
         loop {
-            diagnosis.findings = examine_at(root, site, pace, true)?;
+            diagnosis.findings = examine_at_pace(root, site, pace, true)?;
             let persists = diagnosis
                 .findings
                 .iter()

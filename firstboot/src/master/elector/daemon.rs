@@ -97,7 +97,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
 
     /// Has the daemon been told to end, and is the watchdog disarmed?
     pub(super) fn may_end(&self) -> bool {
-        self.environment.is_outdated() && !self.fencer.state.is_watchdog_armed
+        self.environment.must_exit() && !self.fencer.state.is_watchdog_armed
     }
 
     /// Does the periodic work, and returns the view that it has published.
@@ -216,7 +216,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
                 ))?;
         }
 
-        let is_staying = is_voting && !self.report.is_leaving && !self.environment.is_outdated();
+        let is_staying = is_voting && !self.report.is_leaving && !self.environment.must_exit();
         let wants_watchdog = is_staying && site.master.wants_watchdog();
         self.fencer
             .update_watchdog(&mut self.environment, wants_watchdog)?;

@@ -48,7 +48,7 @@ pub(super) trait DaemonEnvironment {
     fn next_nonce(&mut self) -> Nonce;
 
     /// Must the daemon exit, either to be restarted or because the machine is shutting down?
-    fn is_outdated(&self) -> bool;
+    fn must_exit(&self) -> bool;
 
     /// The failover manager's last report.
     fn failover_report(&self) -> FailoverReport;
@@ -154,7 +154,7 @@ impl DaemonEnvironment for RealMachine<'_> {
         (self.nonces)()
     }
 
-    fn is_outdated(&self) -> bool {
+    fn must_exit(&self) -> bool {
         self.node.must_exit()
     }
 

@@ -261,7 +261,8 @@ pub enum FencingCertainty {
     Unsure,
     /// No guest ran there, or the node's election daemon or watchdog stops them. Local guests are
     /// stopped only shortly before their restore.
-    Guarded,
+    #[serde(rename = "guarded")]
+    Fenced,
     /// The administrator has declared that the node is off.
     Declared,
 }

@@ -42,7 +42,7 @@ pub(super) struct GuestTakeover {
     /// The last term in which the gateway was on this node or was fetched. Afterwards the
     /// administrator may move it.
     gateway_settled_in: Term,
-    outbox: GuestMailQueue,
+    mail_queue: GuestMailQueue,
 }
 
 /// A guest that belongs to a lost node, or was on its way to one.
@@ -104,7 +104,7 @@ impl GuestTakeover {
         };
         moves::forget_taken(root, |name| has_caught_up(root, &view, name))?;
         let fetched = self.fetch_gateway(manager, &view);
-        self.outbox.send_if_due(manager, &view)?;
+        self.mail_queue.send_if_due(manager, &view)?;
         evacuated.and(fetched)
     }
 
@@ -118,7 +118,8 @@ impl GuestTakeover {
     ) {
         self.handled
             .retain(|name, (handled_as, _)| lost_nodes.get(name) == Some(handled_as));
-        self.outbox.forget_returned(|name| view.is_reachable(name));
+        self.mail_queue
+            .forget_returned(|name| view.is_reachable(name));
         lock(&manager.report).lost_nodes = self
             .handled
             .iter()
@@ -143,9 +144,9 @@ impl GuestTakeover {
             match self.evacuate(manager, view, &name, &lost) {
                 Ok(certainty) => {
                     if lost.local_guests == LocalGuestState::ToRestore {
-                        lock(&manager.absences).note_restore_begun(&name, view.written_at);
+                        lock(&manager.absences).record_restore_begun(&name, view.written_at);
                     }
-                    manager.note(&format!(
+                    manager.log_line(&format!(
                         "guests: has dealt with {name}, which {}",
                         lost.describe()
                     ));
@@ -172,7 +173,7 @@ impl GuestTakeover {
         let is_in_maintenance = root.exists(&peers::maintenance_marker(name));
         let restore_delay =
             automatic_restore_delay(site, conf::configured_nodes(root).len(), is_in_maintenance);
-        let mut capacity = capacity(root, view, &open_moves, site.gateway_vm());
+        let mut capacity = cluster_capacity(root, view, &open_moves, site.gateway_vm());
 
         let mut certainty = lost.certainty();
         let mut last_error = None;
@@ -200,7 +201,7 @@ impl GuestTakeover {
                     ) {
                         certainty = FencingCertainty::Unsure;
                     }
-                    self.outbox.add(name, id, &reason.explain(name));
+                    self.mail_queue.add(name, id, &reason.explain(name));
                 }
                 TakeoverDecision::Take => {
                     let newest_archive =
@@ -213,7 +214,7 @@ impl GuestTakeover {
                                 last_error = Some(error.context(format!("taking guest {id}")));
                             }
                         }
-                        Err(why) => self.outbox.add(name, id, &format!("STAYS DOWN: {why}")),
+                        Err(why) => self.mail_queue.add(name, id, &format!("STAYS DOWN: {why}")),
                     }
                 }
             }
@@ -245,7 +246,7 @@ impl GuestTakeover {
 
         if host != view.status.name && !conf::rgmanager_guests(root).contains(&id) {
             GuestMove::new(id, host, &view.status.name, MoveMethod::Migrate).write(root)?;
-            manager.note(&format!(
+            manager.log_line(&format!(
                 "guests: the gateway VM {id} is fetched from {host}, as it follows the Master"
             ));
         }
@@ -325,7 +326,7 @@ fn take_guest(
     new_move.take_guest(root, guest.config.disk_sharing)?;
     drop(ownership_lock);
 
-    manager.note(&format!(
+    manager.log_line(&format!(
         "guests: {} is given to {target}, because {name} {}",
         guest.id,
         lost.describe()
@@ -430,7 +431,7 @@ pub(super) fn will_report_guests(manager: &FailoverManager, view: &ElectorView) 
 }
 
 /// The nodes that can take guests, and their free memory. `gateway` is the id of the gateway VM.
-pub fn capacity(
+pub fn cluster_capacity(
     root: &Sysroot,
     view: &ElectorView,
     open_moves: &[GuestMove],

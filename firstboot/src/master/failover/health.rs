@@ -181,7 +181,7 @@ fn assess(
             report.defect = defect;
             report.steps_aside_for = steps_aside_for;
         })?;
-        manager.note(&describe_health(defect, steps_aside));
+        manager.log_line(&describe_health(defect, steps_aside));
     }
 
     kill_stuck_server(manager, view, probes, disk.is_some())

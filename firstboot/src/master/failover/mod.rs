@@ -37,7 +37,7 @@ use cias_host::{clock, files};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_platform::command;
-pub use guest_takeover::capacity;
+pub use guest_takeover::cluster_capacity;
 use nix::sys::signal::Signal;
 
 use self::stop_server::stop_metadata_server;
@@ -98,7 +98,7 @@ impl LastError {
         if message != self.0
             && let Some(message) = &message
         {
-            manager.note(message);
+            manager.log_line(message);
         }
         self.0 = message;
     }
@@ -180,7 +180,7 @@ impl FailoverManager {
     }
 
     /// Adds a line to the log, from a thread that does not have it open.
-    fn note(&self, line: &str) {
+    fn log_line(&self, line: &str) {
         // A log that cannot be opened, as on a full disk, must not hold up a failover.
         let _ = self.with_log(|_| {
             log::debug!("{line}");
@@ -270,7 +270,7 @@ impl FailoverManager {
         view::publish(&self.node.root, FAILOVER_REPORT_FILE, &*report)
     }
 
-    fn report_takeover_step(&self, term: Term, stage: TakeoverStage) -> Result<()> {
+    fn report_takeover_stage(&self, term: Term, stage: TakeoverStage) -> Result<()> {
         self.update_report(|report| report.takeover_stage = Some((term, stage)))
     }
 
@@ -333,8 +333,8 @@ impl FailoverManager {
                 self.with_log(|system| takeover::run(self, system, view, term))
             }
             None | Some(TakeoverStage::Ready) if !server_runs => {
-                self.report_takeover_step(term, TakeoverStage::Lost)?;
-                self.note(&format!(
+                self.report_takeover_stage(term, TakeoverStage::Lost)?;
+                self.log_line(&format!(
                     "metadata: term {term} is given up, because its server does not run"
                 ));
                 Ok(())

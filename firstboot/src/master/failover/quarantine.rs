@@ -178,7 +178,7 @@ pub(super) fn run(manager: &FailoverManager) {
         };
         let now_refused = refuse_absent_nodes(root, view, &reinstalled)?;
         if now_refused != refused.take().unwrap_or_default() {
-            manager.note(&format!(
+            manager.log_line(&format!(
                 "quarantine: refused for lack of this history: {now_refused:?}"
             ));
         }

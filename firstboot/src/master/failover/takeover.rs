@@ -89,10 +89,10 @@ pub(super) fn run(
     if takeover.ensure_still_elected().is_err() {
         // The takeover is no longer wanted, so its failure is nothing to report.
         log::debug!("takeover: given up: {reason}");
-        return manager.report_takeover_step(term, TakeoverStage::Lost);
+        return manager.report_takeover_stage(term, TakeoverStage::Lost);
     }
 
-    manager.report_takeover_step(term, TakeoverStage::Failed)?;
+    manager.report_takeover_stage(term, TakeoverStage::Failed)?;
     let here = notify::local_node(&system.root);
     manager.notify(
         notify::send_event_rate_limited,
@@ -118,8 +118,8 @@ impl MasterTakeover<'_> {
     fn run_steps(&mut self, view: &ElectorView) -> Result<()> {
         let manager = self.manager;
         let system = self.system;
-        manager.report_takeover_step(self.term, TakeoverStage::Begun)?;
-        self.note_election(view);
+        manager.report_takeover_stage(self.term, TakeoverStage::Begun)?;
+        self.record_election(view);
 
         stop_metadata_server(system, manager.dialect)?;
         // An interrupted takeover may have left its mount behind.
@@ -147,10 +147,10 @@ impl MasterTakeover<'_> {
     }
 
     /// Starts the timeline with the reasons for this takeover.
-    fn note_election(&mut self, view: &ElectorView) {
+    fn record_election(&mut self, view: &ElectorView) {
         for peer in view.peers.values() {
             if peer.status.phase == ElectorPhase::Master {
-                self.note_at(
+                self.add_to_timeline_at(
                     peer.last_heard,
                     &format!("{} was last heard as the Master", peer.status.name),
                 );
@@ -162,13 +162,13 @@ impl MasterTakeover<'_> {
             .filter(|(id, status)| view.is_voter(*id) && status.ballot == view.status.ballot)
             .map(|(_, status)| status.name.as_str())
             .collect();
-        self.note(&format!("votes of {}", voters.join(", ")));
+        self.add_to_timeline(&format!("votes of {}", voters.join(", ")));
 
         for (_, status) in view.reachable() {
             if !status.is_leaving
                 && let Some(defect) = status.defect
             {
-                self.note(&format!("{}: {defect}", status.name));
+                self.add_to_timeline(&format!("{}: {defect}", status.name));
             }
         }
     }
@@ -225,7 +225,7 @@ impl MasterTakeover<'_> {
             &BTreeSet::new(),
         )?;
         self.manager
-            .report_takeover_step(self.term, TakeoverStage::Started)?;
+            .report_takeover_stage(self.term, TakeoverStage::Started)?;
 
         if !was_mounted && let Some(directory) = skip_directory {
             self.mount()?;
@@ -281,7 +281,7 @@ impl MasterTakeover<'_> {
             "found too few nodes with the new metadata, wanted it in every majority"
         );
 
-        self.note("clients write again");
+        self.add_to_timeline("clients write again");
         Ok(())
     }
 
@@ -318,10 +318,10 @@ impl MasterTakeover<'_> {
         lacking: impl Fn(&ElectorView) -> Vec<String>,
     ) -> Result<()> {
         if self.wait_until(PEER_TIMEOUT, |view| lacking(view).is_empty())? {
-            self.note(&format!("all living nodes have {what}"));
+            self.add_to_timeline(&format!("all living nodes have {what}"));
         } else {
             let late_nodes = lacking(&self.ensure_still_elected()?).join(", ");
-            self.note(&format!("WARNING: without {what}: {late_nodes}"));
+            self.add_to_timeline(&format!("WARNING: without {what}: {late_nodes}"));
         }
         Ok(())
     }
@@ -383,7 +383,7 @@ impl MasterTakeover<'_> {
             }
         }
 
-        self.note(&format!("{SKIPPED_INODES} numbers of files skipped"));
+        self.add_to_timeline(&format!("{SKIPPED_INODES} numbers of files skipped"));
         Ok(())
     }
 
@@ -416,11 +416,11 @@ impl MasterTakeover<'_> {
     }
 
     /// Adds a line to the timeline and to the log.
-    fn note(&mut self, what: &str) {
-        self.note_at(clock::monotonic(), what);
+    fn add_to_timeline(&mut self, what: &str) {
+        self.add_to_timeline_at(clock::monotonic(), what);
     }
 
-    fn note_at(&mut self, at: Duration, what: &str) {
+    fn add_to_timeline_at(&mut self, at: Duration, what: &str) {
         let time = humantime::format_rfc3339_millis(SystemTime::now() - clock::since(at));
         let line = format!("{time} {what}");
         log::debug!("takeover: {line}");

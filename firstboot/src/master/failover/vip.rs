@@ -41,7 +41,7 @@ pub(super) fn run(manager: &FailoverManager) {
 
         let state = describe_election(view);
         if state != logged_state {
-            manager.note(&state);
+            manager.log_line(&state);
             logged_state = state;
         }
 

@@ -71,7 +71,7 @@ impl LostNode {
 
         let has_pinned = running.values().any(|class| *class == FencingClass::Pinned);
         if running.is_empty() || (self.is_fenced && !has_pinned) {
-            FencingCertainty::Guarded
+            FencingCertainty::Fenced
         } else {
             FencingCertainty::Unsure
         }
@@ -113,7 +113,7 @@ impl AbsenceTracker {
 
     /// The Master has recorded the moves for the node's local guests, or found that they cannot be
     /// restored.
-    pub fn note_restore_begun(&mut self, name: &str, now: Duration) {
+    pub fn record_restore_begun(&mut self, name: &str, now: Duration) {
         self.restore_begun.insert(name.to_owned(), now);
     }
 

@@ -49,7 +49,7 @@ pub enum OwnershipAction {
 
 /// Compares the guests on a node with the Master's reply. [`OwnershipAction::Wait`] is returned
 /// only if `may_wait`.
-pub fn compare(reply: &OwnershipReply, present: &PresentGuests, may_wait: bool) -> OwnershipAction {
+pub fn decide(reply: &OwnershipReply, present: &PresentGuests, may_wait: bool) -> OwnershipAction {
     let GuestOwnership {
         owned,
         taken,
@@ -123,12 +123,12 @@ mod tests {
 
         for present in [frozen(&[101, 102]), running, container] {
             assert_eq!(
-                compare(&taken, &present, true),
+                decide(&taken, &present, true),
                 OwnershipAction::Reset([101].into()),
                 "{present:?}"
             );
         }
-        let after_boot = compare(&taken, &PresentGuests::default(), true);
+        let after_boot = decide(&taken, &PresentGuests::default(), true);
         assert_eq!(
             after_boot,
             OwnershipAction::Resume {
@@ -147,15 +147,15 @@ mod tests {
         };
 
         assert_eq!(
-            compare(&starting, &frozen(&[101]), true),
+            decide(&starting, &frozen(&[101]), true),
             OwnershipAction::Wait([101].into())
         );
         assert_eq!(
-            compare(&starting, &frozen(&[101]), false),
+            decide(&starting, &frozen(&[101]), false),
             OwnershipAction::Reset([101].into())
         );
         assert_eq!(
-            compare(&starting, &running, true),
+            decide(&starting, &running, true),
             OwnershipAction::Reset([101].into())
         );
     }
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn the_original_of_a_restored_guest_is_not_killed() {
         let restored = answer(r#"{"owned":[101],"taken":[],"superseded":[102]}"#);
-        let action = compare(&restored, &frozen(&[101, 102, 103]), true);
+        let action = decide(&restored, &frozen(&[101, 102, 103]), true);
         assert_eq!(
             action,
             OwnershipAction::Resume {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::settings::{current_lines, setting};
+use cias_platform::guests::settings::{current_lines, parse_setting_line};
 use cias_platform::guests::volume::{Volume, VolumeRole};
 
 /// A restored VM's configuration.
@@ -35,7 +35,7 @@ pub fn merge_vm(
 
     // Keep the current settings, and replace each lost disk.
     for line in current_lines(text).filter(|line| !line.is_empty()) {
-        let key = setting(line).map_or("", |(key, _)| key);
+        let key = parse_setting_line(line).map_or("", |(key, _)| key);
         if ["lock", "parent", "template"].contains(&key) || key.starts_with("unused") {
             continue;
         }
@@ -190,7 +190,7 @@ pub fn eject(text: &str, drives: &[&Volume]) -> String {
     let current_count = current_lines(text).count();
     let mut lines = Vec::new();
     for (number, line) in text.lines().enumerate() {
-        let key = setting(line).map(|(key, _)| key);
+        let key = parse_setting_line(line).map(|(key, _)| key);
         match drives
             .iter()
             .find(|drive| number < current_count && key == Some(&drive.key))

@@ -139,7 +139,7 @@ pub fn retire_old_copy(
     };
     let has_disks =
         !moved.is_empty() || !set_aside::abandoned_volumes(root, own_name, &guest)?.is_empty();
-    if !has_disks && set_aside::unfinished(root, own_name, *id).is_none() {
+    if !has_disks && set_aside::unfinished_copy(root, own_name, *id).is_none() {
         files::remove(&root.path(file))?;
         return Ok(None);
     }

@@ -196,7 +196,7 @@ pub fn set_guest_aside(
     file: &str,
     moved: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
-    let mut copy = match unfinished(root, own_name, guest.id) {
+    let mut copy = match unfinished_copy(root, own_name, guest.id) {
         Some(copy) => copy,
         None => plan_copy(root, own_name, guest, root.read_text(file)?, moved)?,
     };
@@ -217,7 +217,7 @@ pub fn set_guest_aside(
 }
 
 /// The copy of the guest `id` on this node whose renaming was interrupted.
-pub fn unfinished(root: &Sysroot, own_name: &str, id: u32) -> Option<SetAsideCopy> {
+pub fn unfinished_copy(root: &Sysroot, own_name: &str, id: u32) -> Option<SetAsideCopy> {
     all(root)
         .into_iter()
         .find(|copy| copy.node == own_name && copy.id == id && !copy.is_complete)

@@ -42,7 +42,7 @@ fn target() -> ClusterPeer {
     }
 }
 
-fn settle(root: &Sysroot) -> Option<SetAsideCopy> {
+fn retire_leftover(root: &Sysroot) -> Option<SetAsideCopy> {
     let leftover = returned::leftovers(root, "a", &["old".to_owned()]).pop()?;
     returned::retire_old_copy(&Fake::default().on(root.clone()), "a", &leftover).unwrap()
 }
@@ -54,10 +54,10 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
     set_up_returning_node(&root);
     let guest_move = GuestMove::new(101, "a", "b", MoveMethod::Restore(String::new()));
     guest_move.write(&root).unwrap();
-    assert_eq!((settle(&root), root.exists(DISK)), (None, true));
+    assert_eq!((retire_leftover(&root), root.exists(DISK)), (None, true));
 
     guest_move.remove(&root).unwrap();
-    let copy = settle(&root).unwrap();
+    let copy = retire_leftover(&root).unwrap();
     assert_eq!(
         copy.files
             .iter()
@@ -85,7 +85,7 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
             .contains(&format!("`cias revert {}`", copy.name))
     );
     assert_eq!(
-        (settle(&root), set_aside::on_node(&root, "a")),
+        (retire_leftover(&root), set_aside::on_node(&root, "a")),
         (None, vec![copy])
     );
 }
@@ -95,7 +95,7 @@ fn a_renaming_that_was_cut_short_goes_on_under_the_same_name() {
     let tree = cluster();
     let root = tree.root();
     set_up_returning_node(&root);
-    let copy = settle(&root).unwrap();
+    let copy = retire_leftover(&root).unwrap();
     let record = serde_json::to_string(&SetAsideCopy {
         is_complete: false,
         ..copy.clone()
@@ -109,7 +109,7 @@ fn a_renaming_that_was_cut_short_goes_on_under_the_same_name() {
     put(&root, &config::set_aside_vm_file("a", 101), GUEST);
     std::fs::rename(root.path(&copy.files[1].kept), root.path(STATE)).unwrap();
 
-    assert_eq!(settle(&root), Some(copy));
+    assert_eq!(retire_leftover(&root), Some(copy));
     assert!(!root.exists(STATE));
 }
 
@@ -123,7 +123,7 @@ fn disks_that_a_guest_uses_or_that_are_arriving_keep_their_names() {
         std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
         put(&root, &config::vm_config_file(node, 101), text);
 
-        assert_eq!((settle(&root), root.exists(DISK)), (None, true));
+        assert_eq!((retire_leftover(&root), root.exists(DISK)), (None, true));
         assert_eq!(
             root.exists(&config::set_aside_vm_file("a", 101)),
             node == "b"
@@ -139,7 +139,7 @@ fn a_node_that_returns_while_its_removal_restores_a_guest_keeps_it() {
     std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
     put(&root, &moves::adoption_marker(GuestKind::Vm, "a", 101), "");
 
-    assert_eq!((settle(&root), root.exists(DISK)), (None, true));
+    assert_eq!((retire_leftover(&root), root.exists(DISK)), (None, true));
     assert_eq!(config::vm_owner(&root, 101).as_deref(), Some("a"));
 }
 
@@ -159,9 +159,12 @@ fn a_server_that_was_removed_and_has_joined_again_offers_the_disks_that_it_moved
     );
     put(&root, UNTOUCHED[0], "");
 
-    settle(&root).unwrap().reinstate(&root).unwrap();
+    retire_leftover(&root).unwrap().reinstate(&root).unwrap();
     assert_eq!(
-        (root.read_text(DISK).unwrap().as_str(), settle(&root)),
+        (
+            root.read_text(DISK).unwrap().as_str(),
+            retire_leftover(&root)
+        ),
         ("newest", None)
     );
 }
@@ -171,7 +174,7 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
     let tree = cluster();
     let root = tree.root();
     set_up_returning_node(&root);
-    let copy = settle(&root).unwrap();
+    let copy = retire_leftover(&root).unwrap();
     let refusal = || copy.reinstate(&root).unwrap_err().to_string();
     assert!(refusal().contains("belongs to b"));
 
@@ -192,7 +195,7 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
 }
 
 #[test]
-fn a_containers_directory_is_set_aside_and_forgotten_only_when_a_person_has_deleted_it() {
+fn a_containers_directory_is_set_aside_and_forgotten_only_once_it_is_deleted() {
     let tree = cluster();
     let root = tree.root();
     let file = config::set_aside_file(GuestKind::Container, "a", 110);

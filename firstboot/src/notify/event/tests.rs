@@ -24,7 +24,7 @@ fn a_failed_step_as_mail_and_as_webhook_body() {
     let wanted = format!(
         "{reason}\n\nNode      pve-a-1-1.example.com (node)\nStep      format the data disks\n\
              Next try  at the next boot, or by `cias run`\nWay out   {}\nTime      2026-11-29T04:00:00Z\n",
-        event.way_out
+        event.remedy
     );
     assert_eq!(event.mail_body(), wanted);
     let json: serde_json::Value = serde_json::from_slice(&event.webhook_body().unwrap()).unwrap();
@@ -156,7 +156,7 @@ fn each_event_has_a_remedy_and_says_whether_it_is_retried() {
         assert_eq!(event.subject, subject);
         assert_eq!(event.next_try.is_some(), tries, "{subject}");
         assert!(
-            !event.way_out.is_empty() && !event.node.is_empty() && !event.reason.is_empty(),
+            !event.remedy.is_empty() && !event.node.is_empty() && !event.reason.is_empty(),
             "{subject}"
         );
         let text = event.mail_body();

@@ -193,7 +193,7 @@ fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<Opera
     let mut done = OperationReport {
         steps: vec![format!(
             "the cluster was created again, and has the nodes {}",
-            names(&journal.members)
+            comma_separated_names(&journal.members)
         )],
         follow_ups: journal.creation_warnings.clone().unwrap_or_default(),
     };
@@ -213,7 +213,7 @@ fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<Opera
     Ok(done)
 }
 
-fn names(peers: &[ClusterPeer]) -> String {
+fn comma_separated_names(peers: &[ClusterPeer]) -> String {
     peers
         .iter()
         .map(|peer| &*peer.name)

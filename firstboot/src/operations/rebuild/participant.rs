@@ -14,7 +14,7 @@ use cias_platform::pmxcfs;
 
 use crate::cluster::database;
 use crate::cluster::enrol::protocol::JoinWelcome;
-use crate::cluster::join::{ADD, trust};
+use crate::cluster::join::{PVECM_ADD_TIMEOUT, trust};
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::master::bring_up;
 use crate::master::guests::processes;
@@ -167,7 +167,7 @@ pub fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> {
 
         let output = pvecm::attempt(
             local_node.system.runner,
-            &pvecm::join(founder.address).timeout(ADD),
+            &pvecm::join(founder.address).timeout(PVECM_ADD_TIMEOUT),
         )?;
         local_node.wait_for(
             &format!("the join ({output})"),

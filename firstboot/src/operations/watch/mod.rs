@@ -78,7 +78,7 @@ impl WatchPass<'_> {
 
     /// Logs a decision with its reason, and returns its text. Call this before acting on the
     /// decision, which may fail or power the node off.
-    fn decide(&self, decision: String) -> String {
+    fn log_decision(&self, decision: String) -> String {
         let level = if self.may_act {
             log::Level::Info
         } else {

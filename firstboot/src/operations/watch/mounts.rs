@@ -52,7 +52,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
             continue;
         }
         let Some(reader) = find_reader(local_node, point) else {
-            done.follow_ups.push(pass.decide(format!(
+            done.follow_ups.push(pass.log_decision(format!(
                 "{point} hangs, and no other node reads it: see to its server"
             )));
             continue;
@@ -69,13 +69,13 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
             .unwrap_or(pass.first_seen());
         if pass.now < since + REMOUNT_DELAY {
             hanging_now.insert(point.clone(), since);
-            done.steps.push(pass.decide(format!(
+            done.steps.push(pass.log_decision(format!(
                 "{point} hangs while {reader} reads it: the next check remounts it"
             )));
             continue;
         }
 
-        let decision = pass.decide(format!(
+        let decision = pass.log_decision(format!(
             "{point} hangs while {reader} reads it, and is remounted"
         ));
         if pass.may_act {

@@ -79,7 +79,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
                 "it is in maintenance"
             };
             done.steps
-                .push(pass.decide(format!("{name} is unreachable, and stays: {why}")));
+                .push(pass.log_decision(format!("{name} is unreachable, and stays: {why}")));
             continue;
         }
 
@@ -108,7 +108,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
             ));
         } else {
             let minutes = remaining.as_secs().div_ceil(60);
-            done.steps.push(pass.decide(format!(
+            done.steps.push(pass.log_decision(format!(
                 "{name} is unreachable, and has {minutes} more minutes"
             )));
         }
@@ -152,7 +152,7 @@ fn handle_expired_outage(
     };
 
     let remedy = format!("if it is off for good: `cias remove {name}`");
-    let steps = vec![pass.decide(format!(
+    let steps = vec![pass.log_decision(format!(
         "{name} is unreachable, and is not removed: {why:#}"
     ))];
     if pass.may_act && !outage.is_notified {
@@ -180,11 +180,11 @@ fn restore_or_remove(pass: &WatchPass, name: &str, outage: &mut Outage) -> Resul
     let local_guests = guests_with_local_disks(local_node.root, name)?;
 
     match next_step(is_moving, &local_guests, outage.has_restored) {
-        RemovalStep::Wait => Ok(OperationReport::from_steps([pass.decide(format!(
+        RemovalStep::Wait => Ok(OperationReport::from_steps([pass.log_decision(format!(
             "{name} is unreachable, and its guests are moving to other nodes"
         ))])),
         RemovalStep::Restore => {
-            let decision = pass.decide(format!(
+            let decision = pass.log_decision(format!(
                 "{name} is unreachable: its local guests are restored, and then it is removed"
             ));
             if pass.may_act {

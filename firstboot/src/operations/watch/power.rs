@@ -68,7 +68,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     pass.save_state(&PowerState { signs, off_since })?;
 
     let report = |is_news: bool, subject: &str, message: String| {
-        let done = OperationReport::from_steps([pass.decide(message)]);
+        let done = OperationReport::from_steps([pass.log_decision(message)]);
         if is_news && pass.may_act {
             let remedy = "if it is no power cut: power.minutes = 0 in /etc/cias/site.toml";
             local_node.notify(

@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_archive_does_not_replace_the_one_that_is_kept_and_is_not_copied_for_ever() {
+    fn a_truncated_archive_keeps_the_local_copy_and_is_not_copied_again() {
         let tree = node("memory: 512");
         let root = tree.root();
         std::fs::write(root.path(LOCAL_GATEWAY_ARCHIVE), "the old one").unwrap();

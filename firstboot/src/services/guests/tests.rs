@@ -360,7 +360,8 @@ fn the_lock_of_a_backup_that_was_cut_short_is_taken_off_once_after_a_boot() {
 #[test]
 fn a_backup_that_is_at_work_keeps_its_lock() {
     let node = node("/etc/pve/nodes/me/qemu-server/100.conf = onboot: 1\\nlock: backup\n");
-    let held = files::try_lock(&node.tree.root().path(local::BACKUP_LOCK), String::new).unwrap();
+    let held =
+        files::try_lock(&node.tree.root().path(local::VZDUMP_LOCK_FILE), String::new).unwrap();
     assert_eq!(
         node.run_expecting_retry("another backup is at work"),
         ["qm start 100"; 2]

@@ -121,7 +121,7 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
             Err(error) => {
                 let error = error.context(node.name.clone());
                 // Only for the log file: the caller shows all failures at the end.
-                log::debug!("warning: export-vms: {error:#}");
+                cias_host::logging::record_warning(&format!("export-vms: {error:#}"));
                 failures.push(Err(error));
             }
         }

@@ -43,7 +43,7 @@ fn template(file: ConfigFile) -> &'static str {
 /// The line for `disk` in `mfshdd.cfg`.
 fn disk_line(dialect: &dyn Dialect, disk: &DataDisk) -> String {
     // `*` makes MooseFS copy the disk's chunks to other disks.
-    let drain_flag = if disk.state == DiskAccess::ReadOnly {
+    let drain_flag = if disk.access == DiskAccess::ReadOnly {
         "*"
     } else {
         ""
@@ -122,7 +122,7 @@ mod tests {
         let disk = |name: &str, size| DataDisk {
             mount_point: format!("/data/{name}"),
             size,
-            state: DiskAccess::ReadWrite,
+            access: DiskAccess::ReadWrite,
         };
         let disks = [
             disk("disk1", 1 << 29),
@@ -235,7 +235,7 @@ mod tests {
         let disk = |name: &str, state| DataDisk {
             mount_point: format!("/data/{name}"),
             size: 1 << 37,
-            state,
+            access: state,
         };
         let disks = [
             disk("1", DiskAccess::ReadWrite),

@@ -15,13 +15,13 @@ pub struct DataDisk {
     pub mount_point: String,
     /// The size in bytes.
     pub size: u64,
-    pub state: DiskAccess,
+    pub access: DiskAccess,
 }
 
 impl DataDisk {
     /// Whether a chunkserver can at least read the disk.
     pub fn is_usable(&self) -> bool {
-        self.state != DiskAccess::Unreadable
+        self.access != DiskAccess::Unreadable
     }
 }
 
@@ -45,7 +45,7 @@ pub fn mounted_data_disks(system: &System) -> Result<Vec<DataDisk>> {
             data_disks.push(DataDisk {
                 mount_point: mount_point.clone(),
                 size: disk.size,
-                state: probe_access(&system.root, mount_point),
+                access: probe_access(&system.root, mount_point),
             });
         }
     }

@@ -3,6 +3,7 @@
 //! Every node runs every line, but only for its own guests, so a job still covers a guest that has
 //! migrated (docs/facts.md 19).
 
+use cias_platform::guests::BACKUP_PROGRAM;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cias_gateway::vm::GATEWAY_VM_ID;
@@ -40,7 +41,7 @@ impl BackupJob {
 fn parse_job(line: &str) -> Option<BackupJob> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (time, rest) = words.split_at_checked(5)?;
-    let ["root", "vzdump", rest @ ..] = rest else {
+    let ["root", BACKUP_PROGRAM, rest @ ..] = rest else {
         return None;
     };
     if time[0].starts_with('#') {

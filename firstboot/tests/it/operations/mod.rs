@@ -174,7 +174,7 @@ fn set_peers(node: &Node, others: &[PeerState]) {
                 if *state == PeerState::DiedUnfenced {
                     FencingCertainty::Unsure
                 } else {
-                    FencingCertainty::Guarded
+                    FencingCertainty::Fenced
                 },
             )
         });

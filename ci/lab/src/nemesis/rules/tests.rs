@@ -5,14 +5,14 @@ use super::*;
 const LOCAL: &str = "/var/lib/vz/images/101/disk";
 const SHARED: &str = "/mnt/mfs/a/images/101/disk";
 
-fn feed(rules: &mut Rules, node: usize, line: &str) -> Result<()> {
-    rules.record(&Record::parse(node, line).unwrap())
+fn feed(rules: &mut RuleChecker, node: usize, line: &str) -> Result<()> {
+    rules.record(&TraceRecord::parse(node, line).unwrap())
 }
 
 /// Three nodes. Guest 101 has started on node 1 at the time 10, and has written two blocks to each
 /// disk.
-fn running(disks: &[&str]) -> Rules {
-    let mut rules = Rules::new(3, 1.0);
+fn running(disks: &[&str]) -> RuleChecker {
+    let mut rules = RuleChecker::new(3, 1.0);
     for (disk, path) in disks.iter().enumerate() {
         for event in [
             format!("opened {disk} {path}"),
@@ -27,7 +27,7 @@ fn running(disks: &[&str]) -> Rules {
 
 /// [`running`], after `cias dead` and a restore on node 2 from an archive with only the first
 /// block.
-fn restored() -> Rules {
+fn restored() -> RuleChecker {
     let mut rules = running(&[LOCAL]);
     rules.excuses.declared_dead.insert(1);
     feed(&mut rules, 2, &format!("50 101 50 opened 0 {LOCAL} 10:1")).unwrap();

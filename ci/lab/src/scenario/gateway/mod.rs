@@ -13,35 +13,35 @@ use cias_host::runner::Command;
 use toml_edit::{Array, DocumentMut, value};
 
 use super::{Lab, Scenario};
-use crate::base::Variant;
-use crate::net::{GATEWAY, Net};
-use crate::rack::{INTERNET, NAMES, Rack, UPSTREAM};
+use crate::base::ImageVariant;
+use crate::net::{LAB_ADDRESS, LabNetwork};
+use crate::rack::{INTERNET_ADDRESS, NODE_NAMES, Rack, UPSTREAM_ROUTER};
 
 /// The WAN addresses for the nodes and for the guests.
-const NODES: &str = "192.168.56.102";
-const GUESTS: &str = "192.168.56.104";
+const NODES_WAN_ADDRESS: &str = "192.168.56.102";
+const GUESTS_WAN_ADDRESS: &str = "192.168.56.104";
 
-const PAGE: &str = "the page of the guest 101";
-const MOST_BYTES: u64 = 400 << 20;
+const GUEST_PAGE: &str = "the page of the guest 101";
+const MAX_IMAGE_BYTES: u64 = 400 << 20;
 
 /// Logs in to the gateway from a node. The source address and the target follow.
-const SSH: &str = "cd /etc/pve/priv/cias/gateway-machine; ssh -i key -o UserKnownHostsFile=known_hosts -o ConnectTimeout=15 -b";
-const ROLE: &str = "10.254.0.254 10.0.0.254";
+const SSH_FROM: &str = "cd /etc/pve/priv/cias/gateway-machine; ssh -i key -o UserKnownHostsFile=known_hosts -o ConnectTimeout=15 -b";
+const VIP_TO_GATEWAY: &str = "10.254.0.254 10.0.0.254";
 
 /// The scenario.
 pub const SCENARIO: Scenario = Scenario {
     name: "gateway",
-    shows: "the founder brings the gateway VM up, a client outside reaches a guest through it, and again after the Master's death",
-    image: Variant::Services,
+    description: "the founder brings the gateway VM up, a client outside reaches a guest through it, and again after the Master's death",
+    image: ImageVariant::Services,
     run: gateway,
 };
 
 fn gateway(lab: &Lab) -> Result<()> {
-    let net = Net::new()?;
+    let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "gateway")?;
-    let image = props::image(lab)?;
+    let image = props::build_gateway_image(lab)?;
     ensure!(
-        image.bytes <= MOST_BYTES,
+        image.bytes <= MAX_IMAGE_BYTES,
         "the image has {} bytes",
         image.bytes
     );
@@ -51,16 +51,16 @@ fn gateway(lab: &Lab) -> Result<()> {
     net.run(&Command::new("ip").args([
         "address",
         "delete",
-        &format!("{GATEWAY}/8"),
+        &format!("{LAB_ADDRESS}/8"),
         "dev",
         "lan",
     ]))?;
-    rack.address("add", INTERNET)?;
-    props::serve(
-        net.enter(|| Ok(TcpListener::bind((UPSTREAM, 80))?))?,
+    rack.change_lab_address("add", INTERNET_ADDRESS)?;
+    props::serve_http(
+        net.enter(|| Ok(TcpListener::bind((UPSTREAM_ROUTER, 80))?))?,
         archive.clone(),
     );
-    props::serve(props::guest(&net, "10.0.1.1")?, PAGE.into());
+    props::serve_http(props::listen_as_guest(&net, "10.0.1.1")?, GUEST_PAGE.into());
 
     let site = &mut rack.site;
     site["notify"]
@@ -68,27 +68,27 @@ fn gateway(lab: &Lab) -> Result<()> {
         .context("finding [notify]")?
         .remove("relay");
     add_gateway(site);
-    site["gateway"]["url"] = value(format!("http://{UPSTREAM}/gateway.vma.gz"));
+    site["gateway"]["url"] = value(format!("http://{UPSTREAM_ROUTER}/gateway.vma.gz"));
     site["gateway"]["sha256"] = value(&image.sha256);
 
-    found(&mut rack)?;
-    rotate(&rack)?;
-    publish(&rack)?;
+    create_cluster(&mut rack)?;
+    rotate_keys(&rack)?;
+    publish_guest(&rack)?;
     let master = outlive_the_master(&rack)?;
-    replace(&rack, master, &archive)?;
-    zentyal(&rack, master)
+    replace_image(&rack, master, &archive)?;
+    configure_as_zentyal(&rack, master)
 }
 
 /// Gives a site our appliance as its gateway.
 fn add_gateway(site: &mut DocumentMut) {
     site["site"]["secrets"]["gateway_password_hash"] = site["site"]["root_password_hash"].clone();
     site["gateway"]["kind"] = value("appliance");
-    site["gateway"]["proxmox_address"] = value(NODES);
-    site["gateway"]["vm_addresses"] = value(Array::from_iter([GUESTS]));
+    site["gateway"]["proxmox_address"] = value(NODES_WAN_ADDRESS);
+    site["gateway"]["vm_addresses"] = value(Array::from_iter([GUESTS_WAN_ADDRESS]));
 }
 
 /// The founder brings the gateway up by itself, and two nodes join.
-fn found(rack: &mut Rack) -> Result<()> {
+fn create_cluster(rack: &mut Rack) -> Result<()> {
     for (index, is_up) in [
         "[ -e /run/sshd.pid ]",
         "hostname | grep ^pve-",
@@ -97,49 +97,49 @@ fn found(rack: &mut Rack) -> Result<()> {
     .iter()
     .enumerate()
     {
-        let server = rack.add()?;
-        props::give_qemu(server)?;
+        let server = rack.add_server()?;
+        props::install_qemu(server)?;
         server.power_on()?;
-        rack.holds(index, is_up)?;
+        rack.wait_on(index, is_up)?;
     }
 
-    rack.holds(0, "qm status 100 | grep running")?;
+    rack.wait_on(0, "qm status 100 | grep running")?;
     rack.note("the guest 100 runs");
-    rack.are_joined(3)?;
+    rack.wait_until_joined(3)?;
     rack.servers[0].run("! cias status | grep -i 'warning.*\\(gateway\\|guest 100\\)'")?;
     rack.note("the founder is done");
-    rack.on_each(
+    rack.wait_on_each(
         "cmp /var/lib/vz/dump/zentyal.tar.vma /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma",
     )?;
-    rack.holds(0, "grep '^[^#].*vzdump 100 ' /etc/pve/vzdump.cron")?;
+    rack.wait_on(0, "grep '^[^#].*vzdump 100 ' /etc/pve/vzdump.cron")?;
 
     let accounts = rack.servers[0].run(&format!(
-        "{SSH} {ROLE} \"grep -F ':\\$' /etc/shadow | cut -d: -f1\""
+        "{SSH_FROM} {VIP_TO_GATEWAY} \"grep -F ':\\$' /etc/shadow | cut -d: -f1\""
     ))?;
     ensure!(
         accounts == "admin",
         "found passwords of {accounts:?}, wanted the administrator's alone"
     );
-    rack.servers[0].ends(
-        &format!("{SSH} 10.254.0.1 {GATEWAY} true"),
+    rack.servers[0].run_expecting(
+        &format!("{SSH_FROM} 10.254.0.1 {LAB_ADDRESS} true"),
         255,
         &["timed out"],
     )?;
-    rack.holds(
+    rack.wait_on(
         1,
         &format!(
-            "busybox nslookup {}.example.com {GATEWAY} | grep -F 10.254.1.2",
-            NAMES[2]
+            "busybox nslookup {}.example.com {LAB_ADDRESS} | grep -F 10.254.1.2",
+            NODE_NAMES[2]
         ),
     )
 }
 
 /// `cias rotate` gives the gateway new keys, and all nodes a backup that has them.
-fn rotate(rack: &Rack) -> Result<()> {
+fn rotate_keys(rack: &Rack) -> Result<()> {
     let keys =
         "cd /etc/pve/priv/cias; sha256sum gateway/key gateway-machine/key gateway-machine/host_key";
     let before = rack.servers[0].run(keys)?;
-    rack.show(1, "cias rotate --yes", &["old media are refused"])?;
+    rack.run_and_show(1, "cias rotate --yes", &["old media are refused"])?;
     let after = rack.servers[0].run(keys)?;
     ensure!(
         after.lines().all(|line| !before.contains(line)),
@@ -147,10 +147,10 @@ fn rotate(rack: &Rack) -> Result<()> {
     );
 
     rack.servers[0].run(&format!(
-        "{SSH} {ROLE} cat /etc/cias-router/key | cmp - ../gateway/key"
+        "{SSH_FROM} {VIP_TO_GATEWAY} cat /etc/cias-router/key | cmp - ../gateway/key"
     ))?;
-    rack.are_joined(3)?;
-    rack.on_each(&has_newest_backup(2))?;
+    rack.wait_until_joined(3)?;
+    rack.wait_on_each(&has_newest_backup(2))?;
     rack.note("the gateway has new keys");
     Ok(())
 }
@@ -174,57 +174,67 @@ fn fetch(rack: &Rack, host: &str, port: u16) -> Result<String> {
         "-w",
         " %{http_code}",
         "--interface",
-        INTERNET,
+        INTERNET_ADDRESS,
     ]);
     Ok(rack
         .net
         .output(&call.args([
             "-H",
             &format!("Host: {host}"),
-            &format!("http://{GUESTS}:{port}/"),
+            &format!("http://{GUESTS_WAN_ADDRESS}:{port}/"),
         ]))?
         .stdout)
 }
 
 /// Fails unless the guest is reachable by its name and by its port.
-fn is_open(rack: &Rack) -> Result<()> {
+fn ensure_guest_reachable(rack: &Rack) -> Result<()> {
     for port in [80, 10180] {
         let found = fetch(rack, "www.example.com", port)?;
         ensure!(
-            found == format!("{PAGE} 200"),
+            found == format!("{GUEST_PAGE} 200"),
             "port {port}: found {found:?}"
         );
     }
     Ok(())
 }
 
-fn publish(rack: &Rack) -> Result<()> {
+fn publish_guest(rack: &Rack) -> Result<()> {
     ensure!(
-        is_open(rack).is_err(),
+        ensure_guest_reachable(rack).is_err(),
         "the guest is reached before it is listed"
     );
-    rack.show(1, "cias gateway vm add 101 --domain www.example.com", &[])?;
-    rack.until(|| is_open(rack))?;
+    rack.run_and_show(1, "cias gateway vm add 101 --domain www.example.com", &[])?;
+    rack.retry(|| ensure_guest_reachable(rack))?;
 
     let dig = |name: &str| {
-        let call = Command::new("dig").args(["-b", INTERNET, &format!("@{NODES}"), name]);
+        let call = Command::new("dig").args([
+            "-b",
+            INTERNET_ADDRESS,
+            &format!("@{NODES_WAN_ADDRESS}"),
+            name,
+        ]);
         rack.net.run(&call).map(|output| output.stdout)
     };
     let own = dig("www.example.com")?;
     let foreign = dig("www.example.org")?;
     ensure!(
-        own.contains(GUESTS) && foreign.contains("REFUSED"),
+        own.contains(GUESTS_WAN_ADDRESS) && foreign.contains("REFUSED"),
         "{own}{foreign}"
     );
 
-    for (host, port, wanted) in [("other.example.com", 80, " 503"), (GUESTS, 10280, " 000")] {
+    for (host, port, wanted) in [
+        ("other.example.com", 80, " 503"),
+        (GUESTS_WAN_ADDRESS, 10280, " 000"),
+    ] {
         let found = fetch(rack, host, port)?;
         ensure!(
-            found.ends_with(wanted) && !found.contains(PAGE),
+            found.ends_with(wanted) && !found.contains(GUEST_PAGE),
             "{host}:{port}: found {found:?}"
         );
     }
-    let ssh = rack.net.ssh(NODES, "/dev/null".as_ref(), "true", "")?;
+    let ssh = rack
+        .net
+        .ssh(NODES_WAN_ADDRESS, "/dev/null".as_ref(), "true", "")?;
     ensure!(
         ssh.stderr.contains("timed out"),
         "its SSH is reached from outside: {}",
@@ -239,16 +249,19 @@ fn publish(rack: &Rack) -> Result<()> {
 fn outlive_the_master(rack: &Rack) -> Result<usize> {
     rack.servers[0].power_off()?;
     let begin = Instant::now();
-    ensure!(is_open(rack).is_err(), "the gateway has outlived its node");
+    ensure!(
+        ensure_guest_reachable(rack).is_err(),
+        "the gateway has outlived its node"
+    );
 
     let has = |line: &str| {
         (1..3)
             .find(|index| rack.servers[*index].run(line).is_ok())
             .context(line.to_owned())
     };
-    let master = rack.until(|| has("qm status 100 | grep running"))?;
+    let master = rack.retry(|| has("qm status 100 | grep running"))?;
     let started = begin.elapsed().as_secs();
-    rack.until(|| is_open(rack))?;
+    rack.retry(|| ensure_guest_reachable(rack))?;
     let open = begin.elapsed().as_secs();
     rack.note(&format!(
         "after the Master's death the gateway started in {started} s, and answered in {open} s"
@@ -259,47 +272,56 @@ fn outlive_the_master(rack: &Rack) -> Result<usize> {
 }
 
 /// A new image takes the place of the old one, by the commands of the manual.
-fn replace(rack: &Rack, master: usize, archive: &[u8]) -> Result<()> {
-    rack.on_each("cias status --json | grep '\"state\": \"done\"'")?;
+fn replace_image(rack: &Rack, master: usize, archive: &[u8]) -> Result<()> {
+    rack.wait_on_each("cias status --json | grep '\"state\": \"done\"'")?;
     let server = &rack.servers[master];
-    server.put("/root/gateway.vma.gz", 0o600, archive)?;
-    server.run(&format!("{SSH} {ROLE} touch /old"))?;
-    rack.show(
+    server.write_file("/root/gateway.vma.gz", 0o600, archive)?;
+    server.run(&format!("{SSH_FROM} {VIP_TO_GATEWAY} touch /old"))?;
+    rack.run_and_show(
         master,
         "qm shutdown 100 && qmrestore /root/gateway.vma.gz 100 -storage local -force 1 && cias run",
         &[],
     )?;
-    rack.until(|| is_open(rack))?;
-    server.run(&format!("{SSH} {ROLE} 'id admin && ! ls /old'"))?;
-    rack.on_each(&has_newest_backup(3))
+    rack.retry(|| ensure_guest_reachable(rack))?;
+    server.run(&format!(
+        "{SSH_FROM} {VIP_TO_GATEWAY} 'id admin && ! ls /old'"
+    ))?;
+    rack.wait_on_each(&has_newest_backup(3))
 }
 
 /// Turns the VM into a stand-in for Zentyal: it loses the marks of an appliance, and gets a shell
 /// that records its calls.
-fn zentyal(rack: &Rack, master: usize) -> Result<()> {
+fn configure_as_zentyal(rack: &Rack, master: usize) -> Result<()> {
     let server = &rack.servers[master];
-    server.put(
+    server.write_file(
         "/root/shell",
         0o755,
         "#!/bin/sh\necho \"$*\" >>/calls\necho cias-done\n",
     )?;
     let disguise = "rm -r /etc/cias-router/appliance /opt/cias && mkdir /usr/share/zentyal && cd /usr/share/zentyal && \
                     cat >shell && chmod +x shell && cp shell global-action";
-    server.run(&format!("{SSH} {ROLE} '{disguise}' </root/shell"))?;
+    server.run(&format!(
+        "{SSH_FROM} {VIP_TO_GATEWAY} '{disguise}' </root/shell"
+    ))?;
 
     server.run(
         "echo none | dd of=/var/lib/vz/images/100/vm-100-disk-1.raw bs=1M seek=1 conv=notrunc",
     )?;
     server
         .run("sed -i 's/^kind = .*/kind = \"zentyal3\"\\nadmin = \"ops\"/' /etc/cias/site.toml")?;
-    server.ends("cias run", 0, &["log in once from here"])?;
+    server.run_expecting("cias run", 0, &["log in once from here"])?;
     server.run(
         "cat /etc/pve/priv/cias/gateway-machine/known_hosts >>/root/.ssh/known_hosts && cias run",
     )?;
-    server.ends(
-        &format!("{SSH} {ROLE} 'id ops; cat /calls'"),
+    server.run_expecting(
+        &format!("{SSH_FROM} {VIP_TO_GATEWAY} 'id ops; cat /calls'"),
         0,
-        &["(sudo)", NODES, GUESTS, "saveAllModules"],
+        &[
+            "(sudo)",
+            NODES_WAN_ADDRESS,
+            GUESTS_WAN_ADDRESS,
+            "saveAllModules",
+        ],
     )?;
     rack.note("a stand-in for Zentyal has its scripts, addresses and administrator");
     Ok(())

@@ -5,26 +5,26 @@ use anyhow::Result;
 use toml_edit::value;
 
 use super::{add_gateway, props};
-use crate::base::Variant;
-use crate::rack::UPSTREAM;
-use crate::scenario::install_run::{BOOT, InstallRun};
-use crate::scenario::services_snapshots::MEMORY;
+use crate::base::ImageVariant;
+use crate::rack::UPSTREAM_ROUTER;
+use crate::scenario::install_run::{BOOT_TIMEOUT, InstallRun};
+use crate::scenario::services_snapshots::SERVICES_MEMORY_MIB;
 use crate::scenario::{Lab, Scenario};
-use crate::site::{self, FOUNDER, LabSite};
+use crate::site::{self, FOUNDER_SERIAL, LabSite};
 
 /// The scenario.
 pub const SCENARIO: Scenario = Scenario {
     name: "gateway-on-iso",
-    shows: "a server installs itself from an ISO with the gateway's image, keeps that, and imports it as the guest 100",
-    image: Variant::Services,
+    description: "a server installs itself from an ISO with the gateway's image, keeps that, and imports it as the guest 100",
+    image: ImageVariant::Services,
     run,
 };
 
 fn run(lab: &Lab) -> Result<()> {
-    let image = props::image(lab)?;
+    let image = props::build_gateway_image(lab)?;
     let site = site::make(&lab.programs, &lab.directory.join(SCENARIO.name), |site| {
         site["network"]["wan_address"] = value("192.168.56.101/24");
-        site["network"]["wan_gateway"] = value(UPSTREAM);
+        site["network"]["wan_gateway"] = value(UPSTREAM_ROUTER);
         add_gateway(site);
     })?;
     let site = LabSite {
@@ -32,19 +32,19 @@ fn run(lab: &Lab) -> Result<()> {
         ..site
     };
 
-    let mut run = InstallRun::of_site(lab, SCENARIO.name, FOUNDER, site)?;
-    run.machine.memory = MEMORY;
+    let mut run = InstallRun::from_site(lab, SCENARIO.name, FOUNDER_SERIAL, site)?;
+    run.machine.memory_mib = SERVICES_MEMORY_MIB;
     run.install()?;
     // The login prompt comes only when the founder has given up waiting for the machine.
     let mut guest = run.start()?;
-    guest.wait_for("gateway: starts the guest 100", BOOT)?;
+    guest.wait_for("gateway: starts the guest 100", BOOT_TIMEOUT)?;
     let node = run.node();
-    node.contains("cat /etc/pve/nodes/*/qemu-server/100.conf", "net1: virtio=")?;
-    node.contains(
+    node.assert_output_contains("cat /etc/pve/nodes/*/qemu-server/100.conf", "net1: virtio=")?;
+    node.assert_output_contains(
         "sha256sum /var/lib/vz/dump/cias-gateway.vma.gz",
         &image.sha256,
     )?;
-    node.equals(
+    node.assert_output(
         "stat -c %s /var/lib/vz/images/100/vm-100-disk-1.raw",
         &(4_u64 << 30).to_string(),
     )

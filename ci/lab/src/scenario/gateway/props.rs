@@ -16,30 +16,30 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::cache;
-use crate::net::{GATEWAY, Net};
-use crate::rack::Server;
+use crate::net::{LAB_ADDRESS, LabNetwork};
+use crate::rack::RackServer;
 use crate::scenario::Lab;
 
 const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 
 /// Puts a tap device on the node's bridge, whose address must not become that of the device.
-const PLUG: &str = "#!/bin/sh\nexec /usr/sbin/ip link set \"$1\" address \"fe:00:00:00:00:0${1#tap}\" master vmbr0 up\n";
+const PLUG_SCRIPT: &str = "#!/bin/sh\nexec /usr/sbin/ip link set \"$1\" address \"fe:00:00:00:00:0${1#tap}\" master vmbr0 up\n";
 
 /// The sources that determine the slow part of the image.
-const RECIPE: [&str; 2] = [
+const RECIPE_SOURCES: [&str; 2] = [
     include_str!("../../../../../builder/src/commands/gateway_image/debian.rs"),
     include_str!("../../../../../overlay/gateway/finish.sh"),
 ];
 
-fn said(program: &str, args: &[&str]) -> Result<String> {
+fn stdout_of(program: &str, args: &[&str]) -> Result<String> {
     Ok(HostRunner::unrestricted()
         .run(&Command::new(program).args(args.iter().copied()))?
         .stdout)
 }
 
 /// Makes the image with the program under test. Debian is installed once for each set of versions.
-pub fn image(lab: &Lab) -> Result<GatewayImageReport> {
-    let policy = said(
+pub fn build_gateway_image(lab: &Lab) -> Result<GatewayImageReport> {
+    let policy = stdout_of(
         "apt-cache",
         &[&["policy", "linux-image-cloud-amd64"], &DEBIAN_PACKAGES[..]].concat(),
     )?;
@@ -50,7 +50,7 @@ pub fn image(lab: &Lab) -> Result<GatewayImageReport> {
     let directory = lab.directory.join("gateway-image");
     cache::ensure(
         &directory,
-        &[RECIPE.concat().into(), versions.into()],
+        &[RECIPE_SOURCES.concat().into(), versions.into()],
         || Ok(()),
     )?;
 
@@ -58,7 +58,7 @@ pub fn image(lab: &Lab) -> Result<GatewayImageReport> {
     let lists = "grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list | head -n 1";
     let args = GatewayImageArgs {
         out: directory.join("gateway.vma.gz"),
-        sources: Some(said("sh", &["-c", lists])?.trim().into()),
+        sources: Some(stdout_of("sh", &["-c", lists])?.trim().into()),
         system: Some(directory.join("system")),
         force: true,
         json: false,
@@ -70,8 +70,8 @@ pub fn image(lab: &Lab) -> Result<GatewayImageReport> {
 }
 
 /// Gives a server this machine's QEMU, with which its stand-in for `qm` really runs guests.
-pub fn give_qemu(server: &Server) -> Result<()> {
-    let libraries = said("ldd", &[QEMU])?;
+pub fn install_qemu(server: &RackServer) -> Result<()> {
+    let libraries = stdout_of("ldd", &[QEMU])?;
     // The C library belongs to the loader, which is the node's own.
     let libraries = libraries
         .lines()
@@ -83,14 +83,14 @@ pub fn give_qemu(server: &Server) -> Result<()> {
     ];
     for path in libraries.chain(firmware).map(Path::new) {
         let to = PathBuf::from("/opt/qemu").join(path.file_name().context("a file has a name")?);
-        server.put(&to.to_string_lossy(), 0o644, fs::read(path)?)?;
+        server.write_file(&to.to_string_lossy(), 0o644, fs::read(path)?)?;
     }
-    server.put("/opt/qemu/qemu", 0o755, fs::read(QEMU)?)?;
-    server.put("/opt/qemu/plug", 0o755, PLUG)
+    server.write_file("/opt/qemu/qemu", 0o755, fs::read(QEMU)?)?;
+    server.write_file("/opt/qemu/plug", 0o755, PLUG_SCRIPT)
 }
 
 /// Answers each request with `body`, as long as the lab runs.
-pub fn serve(listener: TcpListener, body: Vec<u8>) {
+pub fn serve_http(listener: TcpListener, body: Vec<u8>) {
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             // Reads up to the end of the request's header, whose content does not matter.
@@ -109,14 +109,14 @@ pub fn serve(listener: TcpListener, body: Vec<u8>) {
 
 /// A stand-in for a guest at `address`: port 80 in a network namespace of its own, which lasts as
 /// long as the listener.
-pub fn guest(net: &Net, address: &str) -> Result<TcpListener> {
+pub fn listen_as_guest(net: &LabNetwork, address: &str) -> Result<TcpListener> {
     let lab = net.name();
     let lines = [
         format!("link add eth0 type veth peer name guest netns {lab}"),
         format!("-n {lab} link set guest master lan up"),
         format!("address add {address}/8 dev eth0"),
         "link set eth0 up".to_owned(),
-        format!("route add default via {GATEWAY}"),
+        format!("route add default via {LAB_ADDRESS}"),
     ];
 
     net.enter(|| {

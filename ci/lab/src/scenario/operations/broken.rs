@@ -3,52 +3,52 @@
 use anyhow::{Result, ensure};
 use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
 
-use super::findings::{cure, finds};
-use super::{guest, runs_on};
-use crate::rack::{NAMES, Rack, Server};
+use super::findings::{apply_remedy, wait_for_finding};
+use super::{assert_runs_on, start_guest};
+use crate::rack::{NODE_NAMES, Rack, RackServer};
 
-const DAMAGE: &str = "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && ! service pve-cluster start";
+const DAMAGE_DATABASE: &str = "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && ! service pve-cluster start";
 
 /// A NAS with the only archive of guest 103. A directory stands in for the mount, as containers
 /// have no NFS.
-const NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
+const MOVE_ARCHIVE_TO_NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
     && pvesm add nas -type dir -path /mnt/pve/nas -content backup && : >/mnt/pve/nas/dump/vzdump-qemu-103-2099_01_01-00_00_00.vma.dat";
 
 pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
     for (index, id, storage) in [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")] {
-        guest(rack, index, id, storage)?;
+        start_guest(rack, index, id, storage)?;
     }
     rack.servers[2].run(&format!(
-        "{NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"
+        "{MOVE_ARCHIVE_TO_NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"
     ))?;
 
     let process = || rack.servers[1].run("pgrep -f ^guest-101");
     let before = process()?;
-    rack.servers[1].run(DAMAGE)?;
-    cure(rack, 0, "pmxcfs-down", "")?;
+    rack.servers[1].run(DAMAGE_DATABASE)?;
+    apply_remedy(rack, 0, "pmxcfs-down", "")?;
     rack.servers[1].run("qm status 101 && grep rubbish /var/lib/cias/saved/*/config.db")?;
 
-    rack.on_each("grep -q /mnt/pve/nas /var/lib/cias/etc-pve.json")?;
+    rack.wait_on_each("grep -q /mnt/pve/nas /var/lib/cias/etc-pve.json")?;
     for server in &rack.servers {
-        server.run(DAMAGE)?;
+        server.run(DAMAGE_DATABASE)?;
     }
-    rack.show(
+    rack.run_and_show(
         1,
         "cias rebuild --dry-run && [ ! -e /etc/pve/local ]",
         &["guest 103 belongs to pve-rack-a-1-2"],
     )?;
-    rack.show(
+    rack.run_and_show(
         1,
         "echo DLLL-CIAS | cias rebuild",
         &["guest 103 is on pve-rack-a-1-2, RESTORED from /mnt/pve/nas"],
     )?;
-    rack.whole(3)?;
+    rack.wait_until_healthy(3)?;
     for id in [102, 103] {
-        runs_on(rack, id, 2)?;
+        assert_runs_on(rack, id, 2)?;
     }
     ensure!(process()? == before, "guest 101 did not run on");
-    rack.on_each("grep rubbish /var/lib/cias/saved/*-rebuild/config.db")?;
-    rack.mails(&["the cluster was rebuilt"])
+    rack.wait_on_each("grep rubbish /var/lib/cias/saved/*-rebuild/config.db")?;
+    rack.wait_for_mail(&["the cluster was rebuilt"])
 }
 
 /// Neither of two nodes has quorum without the other, and after a boot without databases nothing is
@@ -56,74 +56,74 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
 pub fn databases_of_two(rack: &mut Rack) -> Result<()> {
     let guests = [(0, 101, "a_mfs"), (1, 102, "local")];
     for (index, id, storage) in guests {
-        guest(rack, index, id, storage)?;
+        start_guest(rack, index, id, storage)?;
     }
-    rack.servers[1].run(&format!("service cman stop; {DAMAGE}"))?;
-    rack.holds(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
-    rack.show(
+    rack.servers[1].run(&format!("service cman stop; {DAMAGE_DATABASE}"))?;
+    rack.wait_on(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
+    rack.run_and_show(
         0,
         "cias doctor --fix",
         &["if that fails, keep the database"],
     )?;
-    rack.holds(0, "grep -q 102.conf /var/lib/cias/etc-pve.json")?;
+    rack.wait_on(0, "grep -q 102.conf /var/lib/cias/etc-pve.json")?;
 
     for server in &rack.servers {
-        server.run(DAMAGE)?;
+        server.run(DAMAGE_DATABASE)?;
     }
-    rack.servers.iter().try_for_each(Server::power_off)?;
-    rack.servers.iter().try_for_each(Server::power_on)?;
-    rack.on_each("[ -e /run/sshd.pid ]")?;
-    rack.servers[1].ends(
+    rack.servers.iter().try_for_each(RackServer::power_off)?;
+    rack.servers.iter().try_for_each(RackServer::power_on)?;
+    rack.wait_on_each("[ -e /run/sshd.pid ]")?;
+    rack.servers[1].run_expecting(
         "cias doctor --fix",
         1,
         &["if its database is damaged: `cias rebuild`"],
     )?;
-    rack.show(1, "cias rebuild --yes", &["the cluster was created again"])?;
-    rack.whole(2)?;
+    rack.run_and_show(1, "cias rebuild --yes", &["the cluster was created again"])?;
+    rack.wait_until_healthy(2)?;
     guests
         .into_iter()
-        .try_for_each(|(at, id, _)| runs_on(rack, id, at))
+        .try_for_each(|(at, id, _)| assert_runs_on(rack, id, at))
 }
 
 pub fn two_histories(rack: &mut Rack) -> Result<()> {
-    guest(rack, 1, 101, "a_mfs")?;
+    start_guest(rack, 1, 101, "a_mfs")?;
     rack.servers[2].run("service cman stop; service pve-cluster stop; pmxcfs -l")?;
-    rack.holds(0, "echo 'user:ann@pve:1:0::::::' >/etc/pve/user.cfg")?;
-    guest(rack, 0, 102, "local")?;
-    guest(rack, 2, 103, "local")?;
+    rack.wait_on(0, "echo 'user:ann@pve:1:0::::::' >/etc/pve/user.cfg")?;
+    start_guest(rack, 0, 102, "local")?;
+    start_guest(rack, 2, 103, "local")?;
     rack.servers[2].run(
         "qm stop 103 && echo 'name: renamed' >>/etc/pve/nodes/pve-rack-a-1-1/qemu-server/101.conf",
     )?;
 
-    finds(rack, 2, "two-histories")?;
-    rack.servers[0].ends("cias doctor --fix", 1, &["cias rebuild"])?;
+    wait_for_finding(rack, 2, "two-histories")?;
+    rack.servers[0].run_expecting("cias doctor --fix", 1, &["cias rebuild"])?;
     rack.servers[1].run("service ssh stop")?;
-    rack.servers[0].ends("cias rebuild --yes", 5, &["--without pve-rack-a-1-1"])?;
-    rack.servers[0].ends(
+    rack.servers[0].run_expecting("cias rebuild --yes", 5, &["--without pve-rack-a-1-1"])?;
+    rack.servers[0].run_expecting(
         "cias rebuild --yes --without pve-rack-a-1-1",
         5,
         &["is heard"],
     )?;
     rack.servers[1].run("service ssh start")?;
 
-    cure(rack, 0, "two-histories", "DLLL-CIAS")?;
-    rack.whole(3)?;
+    apply_remedy(rack, 0, "two-histories", "DLLL-CIAS")?;
+    rack.wait_until_healthy(3)?;
     for (id, index) in [(101, 1), (102, 0), (103, 2)] {
-        runs_on(rack, id, index)?;
+        assert_runs_on(rack, id, index)?;
     }
-    rack.on_each(
+    rack.wait_on_each(
         "grep ann /etc/pve/user.cfg && grep renamed /etc/pve/nodes/*/qemu-server/101.conf",
     )?;
-    rack.servers[0].ends(
+    rack.servers[0].run_expecting(
         "tar tf /var/lib/cias/saved/*/etc-pve.tar",
         0,
         &["pve-rack-a-1-2/cluster.conf"],
     )?;
-    rack.mails(&["guest 101 differs between the nodes"])
+    rack.wait_for_mail(&["guest 101 differs between the nodes"])
 }
 
 /// Holds while pmxcfs shows the quorum that it had, and takes no writes.
-const IS_FROZEN: &str =
+const IS_PMXCFS_FROZEN: &str =
     "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy";
 
 /// Makes a node freeze its local guests as soon as its lease ends.
@@ -134,7 +134,7 @@ const KILL_COROSYNC: &str = "kill -KILL $(cat /run/corosync.pid)";
 
 /// When cman ends, pmxcfs keeps its last state. Nothing may act on that state.
 pub fn cman_dead(rack: &mut Rack) -> Result<()> {
-    rack.on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
+    rack.wait_on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
     frozen_master_spares_a_guest_that_it_does_not_know(rack)?;
     fix_spares_the_only_live_database(rack)?;
     rebuild_ignores_a_frozen_database(rack)
@@ -142,50 +142,52 @@ pub fn cman_dead(rack: &mut Rack) -> Result<()> {
 
 fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()> {
     rack.servers[1].run(FREEZE_LOCAL_GUESTS)?;
-    rack.holds(
+    rack.wait_on(
         1,
         r#"grep '"local_grace":{"secs":0,' /run/cias/steward.json"#,
     )?;
 
     rack.servers[0].run("service cman stop")?;
-    rack.holds(0, IS_FROZEN)?;
+    rack.wait_on(0, IS_PMXCFS_FROZEN)?;
     for on in [0, 1] {
-        let blamed = finds(rack, on, "pmxcfs-behind")?.node;
+        let blamed = wait_for_finding(rack, on, "pmxcfs-behind")?.node;
         ensure!(
-            blamed == NAMES[0],
+            blamed == NODE_NAMES[0],
             "the doctor on server {on} blames {blamed}, wanted {}",
-            NAMES[0]
+            NODE_NAMES[0]
         );
     }
 
-    rack.holds(1, "touch /etc/pve/user.cfg")?;
-    guest(rack, 1, 120, "local")?;
+    rack.wait_on(1, "touch /etc/pve/user.cfg")?;
+    start_guest(rack, 1, 120, "local")?;
     let process = || rack.servers[1].run("pgrep -f ^guest-120/kvm");
     let before = process()?;
 
     // The node freezes its guest, and then asks the Master whether that is still its own.
-    rack.net.connect(&rack.servers[1].port(), false)?;
-    rack.holds(1, "pgrep -r T -f ^guest-120/kvm")?;
-    rack.net.connect(&rack.servers[1].port(), true)?;
-    rack.holds(
+    rack.net.set_connected(&rack.servers[1].port(), false)?;
+    rack.wait_on(1, "pgrep -r T -f ^guest-120/kvm")?;
+    rack.net.set_connected(&rack.servers[1].port(), true)?;
+    rack.wait_on(
         1,
         "grep 'takes no writes' /run/cias/steward.json || ! pgrep -r T -f ^guest-120/kvm",
     )?;
 
-    rack.servers[0].run(&format!("{IS_FROZEN} && rm {KEEP_CMAN_STOPPED_MARKER}"))?;
-    rack.mails(&["cman had ended, and was started again"])?;
-    runs_on(rack, 120, 1)?;
+    rack.servers[0].run(&format!(
+        "{IS_PMXCFS_FROZEN} && rm {KEEP_CMAN_STOPPED_MARKER}"
+    ))?;
+    rack.wait_for_mail(&["cman had ended, and was started again"])?;
+    assert_runs_on(rack, 120, 1)?;
     ensure!(process()? == before, "guest 120 did not run on");
-    rack.whole(3)
+    rack.wait_until_healthy(3)
 }
 
 fn fix_spares_the_only_live_database(rack: &Rack) -> Result<()> {
     for server in &rack.servers[1..] {
         server.run(KILL_COROSYNC)?;
     }
-    rack.holds(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
-    cure(rack, 0, "no-quorum", "")?;
-    rack.whole(3)?;
+    rack.wait_on(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
+    apply_remedy(rack, 0, "no-quorum", "")?;
+    rack.wait_until_healthy(3)?;
     for server in &rack.servers {
         server.run("! ls /var/lib/cias/saved/*-doctor")?;
     }
@@ -194,12 +196,12 @@ fn fix_spares_the_only_live_database(rack: &Rack) -> Result<()> {
 
 fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
     rack.servers[2].run("service cman stop")?;
-    rack.holds(2, IS_FROZEN)?;
+    rack.wait_on(2, IS_PMXCFS_FROZEN)?;
     rack.servers[1].run("qm stop 120")?;
-    rack.holds(1, "rm /etc/pve/local/qemu-server/120.conf")?;
+    rack.wait_on(1, "rm /etc/pve/local/qemu-server/120.conf")?;
     rack.servers[2].run(&format!(
         "[ -e /etc/pve/nodes/{}/qemu-server/120.conf ]",
-        NAMES[1]
+        NODE_NAMES[1]
     ))?;
 
     let plan = rack.servers[0].run("cias rebuild --dry-run")?;
@@ -207,56 +209,60 @@ fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
         !plan.contains("guest 120"),
         "the rebuild would bring a destroyed guest back:\n{plan}"
     );
-    cure(rack, 0, "pmxcfs-behind", "")?;
-    rack.whole(3)
+    apply_remedy(rack, 0, "pmxcfs-behind", "")?;
+    rack.wait_until_healthy(3)
 }
 
 pub fn one_left(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run("mfssetsclass -r 3CP /mnt/mfs/a")?;
     (0..3)
         .zip(101..)
-        .try_for_each(|(at, id)| guest(rack, at, id, "a_mfs"))?;
-    rack.servers[..2].iter().try_for_each(Server::power_off)?;
+        .try_for_each(|(at, id)| start_guest(rack, at, id, "a_mfs"))?;
+    rack.servers[..2]
+        .iter()
+        .try_for_each(RackServer::power_off)?;
 
-    cure(rack, 2, "no-master", "DLLL-CIAS")?;
-    cure(rack, 2, "no-quorum", NAMES[0])?;
-    rack.show(
+    apply_remedy(rack, 2, "no-master", "DLLL-CIAS")?;
+    apply_remedy(rack, 2, "no-quorum", NODE_NAMES[0])?;
+    rack.run_and_show(
         2,
         "cias watch nodes && cias watch nodes --later 30",
         &["several nodes were unreachable at once"],
     )?;
-    rack.show(
+    rack.run_and_show(
         2,
         &format!(
             "echo {} | {}",
-            NAMES[0],
-            finds(rack, 2, "silent")?.cure.unwrap_or_default()
+            NODE_NAMES[0],
+            wait_for_finding(rack, 2, "silent")?
+                .remedy
+                .unwrap_or_default()
         ),
         &[],
     )?;
-    rack.show(
+    rack.run_and_show(
         2,
         "cias rebuild --without pve-rack-a-1-1 --yes",
         &["pve-rack-a-1-1 is no member any more"],
     )?;
-    rack.whole(1)?;
-    (101..104).try_for_each(|id| runs_on(rack, id, 2))
+    rack.wait_until_healthy(1)?;
+    (101..104).try_for_each(|id| assert_runs_on(rack, id, 2))
 }
 
 pub fn half_joined(rack: &mut Rack) -> Result<()> {
     // The third server's join stops once it is in cluster.conf.
-    let third = rack.add()?;
-    third.put("/usr/sbin/rsync", 0o755, "#!/bin/sh\ncase $* in *corosync.authkey*) rm /usr/sbin/rsync; exec sleep 999 ;; esac\nexec /usr/bin/rsync \"$@\"\n")?;
+    let third = rack.add_server()?;
+    third.write_file("/usr/sbin/rsync", 0o755, "#!/bin/sh\ncase $* in *corosync.authkey*) rm /usr/sbin/rsync; exec sleep 999 ;; esac\nexec /usr/bin/rsync \"$@\"\n")?;
     third.power_on()?;
-    rack.holds(2, "[ ! -e /usr/sbin/rsync ]")?;
+    rack.wait_on(2, "[ ! -e /usr/sbin/rsync ]")?;
 
     [0, 2]
         .iter()
         .try_for_each(|at| rack.servers[*at].power_off())?;
     rack.servers[0].power_on()?;
-    cure(rack, 1, "half-joined", NAMES[2])?;
-    rack.whole(2)?;
+    apply_remedy(rack, 1, "half-joined", NODE_NAMES[2])?;
+    rack.wait_until_healthy(2)?;
     rack.servers[2].power_on()?;
-    rack.holds(2, "hostname | grep pve-rack-a-1-3")?;
-    rack.whole(3)
+    rack.wait_on(2, "hostname | grep pve-rack-a-1-3")?;
+    rack.wait_until_healthy(3)
 }

@@ -2,14 +2,16 @@
 
 use anyhow::{Result, ensure};
 
-use super::{day_two, guest, runs_on};
+use super::{assert_runs_on, day_two, start_guest};
 use crate::rack::Rack;
 
-const VARIABLE: &str = "CIAS_FAILPOINT_EACH=/run/cut";
+const FAILPOINT_VARIABLE: &str = "CIAS_FAILPOINT_EACH=/run/cut";
 
 /// Runs a line until it succeeds. Each run ends at the first write at which none has ended yet.
-pub(super) fn cut(rack: &Rack, index: usize, line: &str) -> Result<()> {
-    rack.on_each(&format!("echo {VARIABLE} >/etc/environment; : >/run/cut"))?;
+pub(super) fn run_with_kills(rack: &Rack, index: usize, line: &str) -> Result<()> {
+    rack.wait_on_each(&format!(
+        "echo {FAILPOINT_VARIABLE} >/etc/environment; : >/run/cut"
+    ))?;
     let count = || {
         rack.servers
             .iter()
@@ -18,7 +20,7 @@ pub(super) fn cut(rack: &Rack, index: usize, line: &str) -> Result<()> {
     };
 
     let mut cuts = 0;
-    while let Err(error) = rack.servers[index].run(&format!("{VARIABLE} {line}")) {
+    while let Err(error) = rack.servers[index].run(&format!("{FAILPOINT_VARIABLE} {line}")) {
         let previous_cuts = cuts;
         cuts = count();
         if cuts == previous_cuts {
@@ -29,28 +31,28 @@ pub(super) fn cut(rack: &Rack, index: usize, line: &str) -> Result<()> {
 
     ensure!(cuts > 0, "the program has no failpoints: see --unpacked");
     rack.note(&format!("`{line}` was killed {cuts} times"));
-    rack.on_each(": >/etc/environment")
+    rack.wait_on_each(": >/etc/environment")
 }
 
 pub fn rebuild(rack: &mut Rack) -> Result<()> {
     for (id, storage) in [(101, "a_mfs"), (102, "local")] {
-        guest(rack, 1, id, storage)?;
+        start_guest(rack, 1, id, storage)?;
     }
 
-    rack.servers[1].run(day_two::EDIT)?;
-    cut(rack, 1, "cias site apply /root/new.toml --yes")?;
-    rack.on_each(day_two::IS_EDITED)?;
+    rack.servers[1].run(day_two::WRITE_NEW_SITE)?;
+    run_with_kills(rack, 1, "cias site apply /root/new.toml --yes")?;
+    rack.wait_on_each(day_two::HAS_NEW_SITE)?;
 
-    cut(rack, 1, "cias rotate --yes --out /run/site-$$.toml")?;
+    run_with_kills(rack, 1, "cias rotate --yes --out /run/site-$$.toml")?;
     let key = rack.servers[1].run("grep '^key =' $(ls -t /run/site-*.toml | head -1)")?;
-    rack.on_each(&format!("grep -xF '{key}' /etc/cias/site.toml"))?;
-    rack.whole(2)?;
+    rack.wait_on_each(&format!("grep -xF '{key}' /etc/cias/site.toml"))?;
+    rack.wait_until_healthy(2)?;
 
     rack.servers[1]
         .run("vzdump 102 -storage a_mfs && qm stop 102 && rm /var/lib/vz/images/102/*")?;
-    cut(rack, 0, "cias rebuild --yes")?;
-    rack.whole(2)?;
+    run_with_kills(rack, 0, "cias rebuild --yes")?;
+    rack.wait_until_healthy(2)?;
     [101, 102]
         .into_iter()
-        .try_for_each(|id| runs_on(rack, id, 1))
+        .try_for_each(|id| assert_runs_on(rack, id, 1))
 }

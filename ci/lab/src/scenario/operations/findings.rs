@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
 use serde::Deserialize;
 
-use super::guest;
-use crate::rack::{NAMES, Rack};
+use super::start_guest;
+use crate::rack::{NODE_NAMES, Rack};
 
 /// The finding, the server, and what is done there to get it.
 const FAULTS: &[(&str, usize, &str)] = &[
@@ -94,7 +94,7 @@ const FAULTS: &[(&str, usize, &str)] = &[
 
 /// A stand-in for a server's own clock, as containers share the machine's: `date` is ahead by the
 /// seconds in a file.
-const DATE: &str = r#"#!/bin/sh
+const DATE_STANDIN: &str = r#"#!/bin/sh
 case $1 in
     +%s) echo $(($(/usr/bin/date +%s) + $(cat /run/ahead 2>/dev/null || echo 0))) ;;
     -s) echo $((${2#@} - $(/usr/bin/date +%s))) >/run/ahead ;;
@@ -108,10 +108,11 @@ pub struct Finding {
     kind: String,
     pub node: String,
     found: String,
-    pub cure: Option<String>,
+    #[serde(rename = "cure")]
+    pub remedy: Option<String>,
 }
 
-fn examine(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
+fn run_doctor(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
     let output = rack.servers[on].output("cias doctor --patient --json")?;
     let mut report: serde_json::Value = serde_json::from_str(&output.stdout)?;
     let findings: Vec<Finding> =
@@ -125,9 +126,9 @@ fn examine(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
 }
 
 /// Waits until the doctor `on` a server has a finding of this kind.
-pub fn finds(rack: &Rack, on: usize, kind: &str) -> Result<Finding> {
-    let finding = rack.until(|| {
-        let mut all = examine(rack, on)?;
+pub fn wait_for_finding(rack: &Rack, on: usize, kind: &str) -> Result<Finding> {
+    let finding = rack.retry(|| {
+        let mut all = run_doctor(rack, on)?;
         let at = all
             .iter()
             .position(|finding| finding.kind == kind)
@@ -138,9 +139,9 @@ pub fn finds(rack: &Rack, on: usize, kind: &str) -> Result<Finding> {
     Ok(finding)
 }
 
-fn is_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
-    rack.until(|| {
-        let all = examine(rack, on)?;
+fn wait_until_finding_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
+    rack.retry(|| {
+        let all = run_doctor(rack, on)?;
         // A node that was too slow to answer may still have it.
         let is_open = |finding: &Finding| {
             [kind, "slow"].contains(&&*finding.kind) || finding.found.contains("ssh fails")
@@ -152,52 +153,57 @@ fn is_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
 
 /// Waits for a finding, runs its remedy with this `answer` to its question, and waits until the
 /// finding is gone.
-pub fn cure(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
-    let Finding { node, cure, .. } = finds(rack, on, kind)?;
-    let at = NAMES.iter().position(|name| *name == node).context(node)?;
+pub fn apply_remedy(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
+    let Finding {
+        node, remedy: cure, ..
+    } = wait_for_finding(rack, on, kind)?;
+    let at = NODE_NAMES
+        .iter()
+        .position(|name| *name == node)
+        .context(node)?;
     // The remedy ends with 6 while the agent is at work, and `--fix` with 1 while anything else is
     // wrong.
     let cure = cure.context("the finding has no remedy")?;
     let line = format!(
         "while ({cure}) <<<'{answer}'; code=$?; [ $code = 6 ]; do sleep 1; done; [ $code -le 1 ]"
     );
-    rack.show(at, &line, &[])?;
-    is_gone(rack, on, kind)
+    rack.run_and_show(at, &line, &[])?;
+    wait_until_finding_gone(rack, on, kind)
 }
 
-pub fn each(rack: &mut Rack) -> Result<()> {
-    guest(rack, 1, 101, "local")?;
-    rack.servers[2].put("/usr/local/sbin/date", 0o755, DATE)?;
-    rack.servers[2].put("/usr/sbin/date", 0o755, DATE)?;
-    rack.until(|| rack.show(1, "cias doctor", &["nothing is wrong"]))?;
+pub fn every_finding(rack: &mut Rack) -> Result<()> {
+    start_guest(rack, 1, 101, "local")?;
+    rack.servers[2].write_file("/usr/local/sbin/date", 0o755, DATE_STANDIN)?;
+    rack.servers[2].write_file("/usr/sbin/date", 0o755, DATE_STANDIN)?;
+    rack.retry(|| rack.run_and_show(1, "cias doctor", &["nothing is wrong"]))?;
 
-    rack.address("add", "10.254.1.2")?;
-    finds(rack, 2, "stranger")?;
-    rack.address("delete", "10.254.1.2")?;
+    rack.change_lab_address("add", "10.254.1.2")?;
+    wait_for_finding(rack, 2, "stranger")?;
+    rack.change_lab_address("delete", "10.254.1.2")?;
 
     let multicast =
         |word| rack.servers[1].run(&format!("iptables {word} INPUT -d 239.192.0.0/16 -j DROP"));
     multicast("-I")?;
-    finds(rack, 0, "multicast")?;
+    wait_for_finding(rack, 0, "multicast")?;
     multicast("-D")?;
-    rack.whole(3)?;
+    rack.wait_until_healthy(3)?;
 
     rack.servers[0].run(
         "printf '# no end' >>/etc/pve/vzdump.cron; for look in 1 2 3; do cias watch health; done",
     )?;
-    rack.mails(&["NO BACKUP RUNS", "cias doctor --fix"])?;
+    rack.wait_for_mail(&["NO BACKUP RUNS", "cias doctor --fix"])?;
 
     // The agent must not be quicker than the doctor where cman is stopped.
-    rack.on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
+    rack.wait_on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
     for (kind, at, fault) in FAULTS {
         rack.servers[*at].run(fault)?;
-        cure(rack, 0, kind, "").context(*fault)?;
+        apply_remedy(rack, 0, kind, "").context(*fault)?;
     }
 
-    rack.mails(&["/mnt/mfs hung on pve-rack-a-1-2"])?;
+    rack.wait_for_mail(&["/mnt/mfs hung on pve-rack-a-1-2"])?;
     ensure!(
-        rack.count(&["its last line has no end"]) == 1,
+        rack.count_mails(&["its last line has no end"]) == 1,
         "one finding was mailed twice"
     );
-    rack.whole(3)
+    rack.wait_until_healthy(3)
 }

@@ -2,14 +2,14 @@
 
 use anyhow::{Result, ensure};
 
-use super::{guest, runs, runs_on};
-use crate::node_shell::set_copies;
-use crate::rack::{NAMES, Rack};
+use super::{assert_runs_on, start_guest, wait_for_guest_host};
+use crate::node_shell::set_copies_command;
+use crate::rack::{NODE_NAMES, Rack};
 
-const CONTAINER: &str = "echo 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' >/etc/pve/local/openvz/110.conf && echo 'ONBOOT=\"yes\"' >>/etc/pve/local/openvz/110.conf && pvectl start 110";
+const START_SHARED_CONTAINER: &str = "echo 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' >/etc/pve/local/openvz/110.conf && echo 'ONBOOT=\"yes\"' >>/etc/pve/local/openvz/110.conf && pvectl start 110";
 
 /// A container on the node's own disk, with 3 MB of files.
-const LOCAL_CONTAINER: &str = "mkdir -p /var/lib/vz/private/111/srv && head -c 3000000 /dev/zero >/var/lib/vz/private/111/srv/data \
+const START_LOCAL_CONTAINER: &str = "mkdir -p /var/lib/vz/private/111/srv && head -c 3000000 /dev/zero >/var/lib/vz/private/111/srv/data \
     && echo 'VE_PRIVATE=\"/var/lib/vz/private/$VEID\"' >/etc/pve/local/openvz/111.conf && pvectl start 111";
 
 /// Gives the site a gateway, so that VM 100 goes with the Master's role.
@@ -23,29 +23,29 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
         (102, "local"),
         (103, "local"),
     ] {
-        guest(rack, 0, id, storage)?;
+        start_guest(rack, 0, id, storage)?;
     }
-    rack.on_each(ADD_GATEWAY)?;
-    first.run(CONTAINER)?;
-    first.run(LOCAL_CONTAINER)?;
+    rack.wait_on_each(ADD_GATEWAY)?;
+    first.run(START_SHARED_CONTAINER)?;
+    first.run(START_LOCAL_CONTAINER)?;
     // Some of these have their only copy on each node.
     first.run(&format!(
         "qm stop 103 && mkdir /mnt/mfs/one && {}",
-        set_copies(1, "/mnt/mfs/one")
+        set_copies_command(1, "/mnt/mfs/one")
     ))?;
     first.run("for i in {1..12}; do echo $i >/mnt/mfs/one/$i; done")?;
 
-    first.ends(
+    first.run_expecting(
         "echo 'hostpci0: 01:00.0' >/etc/pve/local/qemu-server/104.conf; cias leave --yes",
         5,
         &["guest 104 cannot move"],
     )?;
-    first.ends(
+    first.run_expecting(
         "rm /etc/pve/local/qemu-server/104.conf; echo no | cias leave",
         5,
         &["found the answer \"no\""],
     )?;
-    rack.show(
+    rack.run_and_show(
         0,
         "cias leave --dry-run",
         &[
@@ -54,46 +54,46 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
             "guest 111 goes to pve-rack-a-1-2 and is SHUT DOWN meanwhile: 3 MB",
         ],
     )?;
-    runs_on(rack, 101, 0)?;
+    assert_runs_on(rack, 101, 0)?;
 
-    rack.show(
+    rack.run_and_show(
         0,
         "hostname | cias leave --mail night@example.com",
         &["has left the cluster"],
     )?;
-    rack.goes_off(0)?;
+    rack.wait_until_off(0)?;
     for to in ["To: night@", "To: admin@"] {
-        rack.mails(&[to, "pve-rack-a-0-1 has left", "guest 102 is on"])?;
+        rack.wait_for_mail(&[to, "pve-rack-a-0-1 has left", "guest 102 is on"])?;
     }
-    rack.whole(2)?;
+    rack.wait_until_healthy(2)?;
     for (id, index) in [(100, 1), (101, 2), (102, 2)] {
-        runs_on(rack, id, index)?;
+        assert_runs_on(rack, id, index)?;
     }
     rack.servers[2].run("qm status 103 | grep stopped && grep -q 0-1 /var/lib/vz/images/102/disk.raw && pvectl list | grep running")?;
     rack.servers[2]
         .run("pvectl list | grep '111.*running' && [ -s /var/lib/vz/private/111/srv/data ]")?;
-    rack.on_each(
+    rack.wait_on_each(
         "vma config /var/lib/vz/dump/zentyal.tar.vma && cat /mnt/mfs/one/{1..12} | cmp - <(seq 12)",
     )?;
 
     first.power_on()?;
-    rack.holds(0, "cias status | grep 'has left its cluster' && [ -e /etc/pve/local ] && ! pgrep 'corosync|keepalived|mfs'")?;
-    first.ends(
+    rack.wait_on(0, "cias status | grep 'has left its cluster' && [ -e /etc/pve/local ] && ! pgrep 'corosync|keepalived|mfs'")?;
+    first.run_expecting(
         "ssh -o BatchMode=yes -o StrictHostKeyChecking=no 10.254.1.1 true",
         255,
         &["Permission denied"],
     )?;
     first.power_off()?;
 
-    rack.show(
+    rack.run_and_show(
         2,
         "cias leave --stay --yes",
         &["chunks keep 1 of 2 copies", "runs on alone"],
     )?;
     rack.servers[2].run("touch /etc/pve/alone && ! pgrep 'corosync|keepalived'")?;
     rack.servers[2].power_off()?;
-    rack.whole(1)?;
-    rack.servers[1].ends(
+    rack.wait_until_healthy(1)?;
+    rack.servers[1].run_expecting(
         "cat /mnt/mfs/one/{1..12} | cmp - <(seq 12) && cias leave --yes",
         5,
         &["the only node"],
@@ -109,17 +109,17 @@ pub fn populate(rack: &Rack, index: usize) -> Result<()> {
         (103, "local"),
         (104, "a_mfs"),
     ] {
-        guest(rack, index, id, storage)?;
+        start_guest(rack, index, id, storage)?;
     }
-    rack.servers[index].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {CONTAINER}"))?;
-    rack.on_each("grep -F '\"guests\":[101]' /run/cias/guard.json | grep -F '\"local\":[103]'")
+    rack.servers[index].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {START_SHARED_CONTAINER}"))?;
+    rack.wait_on_each("grep -F '\"guests\":[101]' /run/cias/guard.json | grep -F '\"local\":[103]'")
 }
 
 /// Checks what has become of the guests of [`populate`] after their node's removal.
-pub fn are_adopted(rack: &Rack, on: usize, name: &str) -> Result<()> {
-    runs(rack, 101)?;
+pub fn check_guests_adopted(rack: &Rack, on: usize, name: &str) -> Result<()> {
+    wait_for_guest_host(rack, 101)?;
     rack.servers[on].run(&format!("cd /etc/pve && ls nodes/*/qemu-server/{{102,104}}.conf nodes/*/openvz/110.conf priv/cias/removed/{name}/qemu-server-103.conf && [ ! -e nodes/{name} ] && ! grep {name} priv/authorized_keys"))?;
-    rack.mails(&[&format!("{name} was removed"), "qemu-server-103.conf"])
+    rack.wait_for_mail(&[&format!("{name} was removed"), "qemu-server-103.conf"])
 }
 
 pub fn remove_dead(rack: &mut Rack) -> Result<()> {
@@ -128,54 +128,54 @@ pub fn remove_dead(rack: &mut Rack) -> Result<()> {
     let before = rack.servers[0].run(starts)?;
     rack.servers[0].power_off()?;
 
-    rack.holds(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;
-    rack.servers[1].ends("cias remove nobody", 3, &NAMES[..3])?;
-    rack.servers[1].ends("cias remove 10.254.0.1", 5, &["MAKE SURE"])?;
-    rack.show(
+    rack.wait_on(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;
+    rack.servers[1].run_expecting("cias remove nobody", 3, &NODE_NAMES[..3])?;
+    rack.servers[1].run_expecting("cias remove 10.254.0.1", 5, &["MAKE SURE"])?;
+    rack.run_and_show(
         1,
         "cias remove pve-rack-a-0-1 --yes",
         &["guest 102 is on", "RESTORED", "left to you"],
     )?;
-    are_adopted(rack, 1, NAMES[0])?;
-    rack.are_joined(2)?;
+    check_guests_adopted(rack, 1, NODE_NAMES[0])?;
+    rack.wait_until_joined(2)?;
 
     rack.servers[0].power_on()?;
-    rack.holds(0, "hostname | grep pve-rack-a-1-3")?;
-    rack.are_joined(3)?;
+    rack.wait_on(0, "hostname | grep pve-rack-a-1-3")?;
+    rack.wait_until_joined(3)?;
     ensure!(
         rack.servers[0].run(starts)? == before,
         "the removed node has started pmxcfs under its old name"
     );
     rack.servers[0].run("[ -s /var/lib/vz/removed-pve-rack-a-0-1/images/103/disk.raw ] && [ -z \"$(qm list)\" ] && [ -z \"$(ls /etc/pve/priv/cias/returning)\" ]")?;
-    rack.show(
+    rack.run_and_show(
         2,
         "cias remove pve-rack-a-0-1 --yes",
         &["is no member any more"],
     )?;
-    rack.whole(3)?;
+    rack.wait_until_healthy(3)?;
     ensure!(
-        rack.count(&["pve-rack-a-0-1 was removed"]) == 1,
+        rack.count_mails(&["pve-rack-a-0-1 was removed"]) == 1,
         "the removal was mailed twice"
     );
     Ok(())
 }
 
 pub fn remove_living(rack: &mut Rack) -> Result<()> {
-    guest(rack, 1, 101, "a_mfs")?;
-    rack.show(
+    start_guest(rack, 1, 101, "a_mfs")?;
+    rack.run_and_show(
         0,
         "cias remove pve-rack-a-1-1 --yes",
         &["guest 101 is on", "has left the cluster"],
     )?;
-    rack.goes_off(1)?;
-    rack.mails(&["pve-rack-a-1-1 has left"])?;
-    rack.whole(1)?;
-    runs_on(rack, 101, 0)
+    rack.wait_until_off(1)?;
+    rack.wait_for_mail(&["pve-rack-a-1-1 has left"])?;
+    rack.wait_until_healthy(1)?;
+    assert_runs_on(rack, 101, 0)
 }
 
 pub fn maintenance(rack: &mut Rack) -> Result<()> {
-    guest(rack, 0, 101, "a_mfs")?;
-    rack.show(
+    start_guest(rack, 0, 101, "a_mfs")?;
+    rack.run_and_show(
         0,
         "cias maintenance on",
         &[
@@ -185,49 +185,49 @@ pub fn maintenance(rack: &mut Rack) -> Result<()> {
     )?;
 
     rack.servers[0].run("poweroff")?;
-    rack.goes_off(0)?;
-    rack.holds(1, "cias watch nodes | grep 'in maintenance' && cias doctor")?;
-    rack.show(1, "cias watch nodes --later 999", &["in maintenance"])?;
+    rack.wait_until_off(0)?;
+    rack.wait_on(1, "cias watch nodes | grep 'in maintenance' && cias doctor")?;
+    rack.run_and_show(1, "cias watch nodes --later 999", &["in maintenance"])?;
     rack.servers[0].power_on()?;
-    rack.whole(3)?;
-    rack.show(
+    rack.wait_until_healthy(3)?;
+    rack.run_and_show(
         0,
         "cias maintenance off",
         &["guest 101 is on pve-rack-a-0-1"],
     )?;
-    runs_on(rack, 101, 0)?;
+    assert_runs_on(rack, 101, 0)?;
 
     // The node is cut off and runs on, with its guest frozen.
-    rack.holds(
+    rack.wait_on(
         1,
         "grep -E '0-1[^[]*\\[[^[]*\\[101\\]' /run/cias/guard.json",
     )?;
-    rack.net.connect(&rack.servers[0].port(), false)?;
-    rack.holds(
+    rack.net.set_connected(&rack.servers[0].port(), false)?;
+    rack.wait_on(
         1,
         "cias watch nodes | grep 'more minutes' && grep guarded /run/cias/steward.json",
     )?;
-    rack.show(1, "cias watch nodes --later 25", &["more minutes"])?;
-    rack.show(
+    rack.run_and_show(1, "cias watch nodes --later 25", &["more minutes"])?;
+    rack.run_and_show(
         1,
         "cias watch nodes --later 30 --dry-run && grep -q 0-1 /etc/pve/cluster.conf",
         &["is removed"],
     )?;
-    rack.show(1, "cias watch nodes --later 30", &["is no member any more"])?;
-    rack.holds(1, "cias status | grep '2 of 2 voters'")?;
-    runs_on(rack, 101, 2)?;
+    rack.run_and_show(1, "cias watch nodes --later 30", &["is no member any more"])?;
+    rack.wait_on(1, "cias status | grep '2 of 2 voters'")?;
+    assert_runs_on(rack, 101, 2)?;
 
     rack.servers[2].power_off()?;
-    rack.holds(1, "cias watch nodes | grep 'more minutes'")?;
-    rack.show(1, "cias watch nodes --later 30", &["only two nodes"])?;
-    rack.mails(&[
+    rack.wait_on(1, "cias watch nodes | grep 'more minutes'")?;
+    rack.run_and_show(1, "cias watch nodes --later 30", &["only two nodes"])?;
+    rack.wait_for_mail(&[
         "pve-rack-a-1-2 is unreachable",
         "`cias remove pve-rack-a-1-2`",
     ])?;
     rack.servers[2].power_on()?;
-    rack.net.connect(&rack.servers[0].port(), true)?;
-    rack.holds(0, "hostname | grep pve-rack-a-1-3")?;
-    rack.whole(3)?;
-    runs(rack, 101)?;
+    rack.net.set_connected(&rack.servers[0].port(), true)?;
+    rack.wait_on(0, "hostname | grep pve-rack-a-1-3")?;
+    rack.wait_until_healthy(3)?;
+    wait_for_guest_host(rack, 101)?;
     Ok(())
 }

@@ -2,29 +2,29 @@
 
 use anyhow::Result;
 
-use super::cuts::cut;
-use super::{going, guest, runs_on};
-use crate::rack::{NAMES, Rack};
+use super::cuts::run_with_kills;
+use super::{assert_runs_on, going, start_guest};
+use crate::rack::{NODE_NAMES, Rack};
 
 pub fn leave(rack: &mut Rack) -> Result<()> {
     going::populate(rack, 2)?;
     rack.servers[2].power_off()?;
-    rack.holds(0, "cias status | grep '2 of 3 voters'")?;
-    cut(rack, 1, "cias remove pve-rack-a-1-2 --yes")?;
-    going::are_adopted(rack, 0, NAMES[2])?;
-    rack.whole(2)?;
+    rack.wait_on(0, "cias status | grep '2 of 3 voters'")?;
+    run_with_kills(rack, 1, "cias remove pve-rack-a-1-2 --yes")?;
+    going::check_guests_adopted(rack, 0, NODE_NAMES[2])?;
+    rack.wait_until_healthy(2)?;
 
     for (id, storage) in [(100, "local"), (105, "a_mfs")] {
-        guest(rack, 0, id, storage)?;
+        start_guest(rack, 0, id, storage)?;
     }
-    cut(rack, 0, "cias leave --stay --yes")?;
+    run_with_kills(rack, 0, "cias leave --stay --yes")?;
     rack.servers[0]
         .run("touch /etc/pve/alone && [ ! -e /etc/pve/cluster.conf ] && ! pgrep corosync")?;
     rack.servers[0].power_off()?;
-    rack.holds(1, "cias watch nodes && [ -z \"$(ls /etc/pve/priv/cias/going)\" ] && [ $(ls /etc/pve/nodes) = pve-rack-a-1-1 ]")?;
-    rack.whole(1)?;
-    rack.mails(&["pve-rack-a-0-1 has left"])?;
+    rack.wait_on(1, "cias watch nodes && [ -z \"$(ls /etc/pve/priv/cias/going)\" ] && [ $(ls /etc/pve/nodes) = pve-rack-a-1-1 ]")?;
+    rack.wait_until_healthy(1)?;
+    rack.wait_for_mail(&["pve-rack-a-0-1 has left"])?;
     [100, 101, 105]
         .into_iter()
-        .try_for_each(|id| runs_on(rack, id, 1))
+        .try_for_each(|id| assert_runs_on(rack, id, 1))
 }

@@ -16,10 +16,10 @@ mod unattended;
 use anyhow::Result;
 
 use super::{Lab, Scenario};
-use crate::base::Variant;
-use crate::net::Net;
-use crate::node_shell::creation;
-use crate::node_shell::set_copies;
+use crate::base::ImageVariant;
+use crate::net::LabNetwork;
+use crate::node_shell::create_guest_command;
+use crate::node_shell::set_copies_command;
 use crate::rack::Rack;
 
 /// A scenario that begins with a healthy cluster of so many nodes.
@@ -27,9 +27,9 @@ macro_rules! scenario {
     ($name:literal, $count:literal, $run:path, $shows:literal) => {
         Scenario {
             name: $name,
-            shows: $shows,
-            image: Variant::Services,
-            run: |lab| formed(lab, $name, $count, $run),
+            description: $shows,
+            image: ImageVariant::Services,
+            run: |lab| run_on_cluster(lab, $name, $count, $run),
         }
     };
 }
@@ -87,7 +87,7 @@ pub const ALL: &[Scenario] = &[
     scenario!(
         "watcher-restores",
         3,
-        unattended::dead_node,
+        unattended::watcher_restores,
         "a dead node's local guests are restored, and it stays while one of them has no backup"
     ),
     scenario!(
@@ -135,7 +135,7 @@ pub const ALL: &[Scenario] = &[
     scenario!(
         "doctor",
         3,
-        findings::each,
+        findings::every_finding,
         "each fault is found, and the printed command fixes it"
     ),
     scenario!(
@@ -176,40 +176,45 @@ pub const ALL: &[Scenario] = &[
     ),
     Scenario {
         name: "upgrade",
-        shows: "three nodes of an earlier release get today's package one by one; ci/upgrade runs it",
-        image: Variant::OwnStorage,
-        run: day_two::from_earlier,
+        description: "three nodes of an earlier release get today's package one by one; ci/upgrade runs it",
+        image: ImageVariant::OwnStorage,
+        run: day_two::upgrade_from_earlier_release,
     },
     Scenario {
         name: "package-mismatch",
-        shows: "a server with another MooseFS joins without storage, and takes part once its packages match",
-        image: Variant::Services,
+        description: "a server with another MooseFS joins without storage, and takes part once its packages match",
+        image: ImageVariant::Services,
         run: package_mismatch::run,
     },
 ];
 
 /// Forms a cluster and runs the scenario, which a file on `MooseFS` must outlive.
-fn formed(lab: &Lab, name: &str, count: usize, run: fn(&mut Rack) -> Result<()>) -> Result<()> {
-    let net = Net::new()?;
+fn run_on_cluster(
+    lab: &Lab,
+    name: &str,
+    count: usize,
+    run: fn(&mut Rack) -> Result<()>,
+) -> Result<()> {
+    let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, name)?;
-    rack.form(count)?;
+    rack.form_cluster(count)?;
     rack.servers[0].run(&format!(
         "cd /mnt/mfs/a && : >kept && {} && seq 99999 | dd of=kept conv=fsync",
-        set_copies(if name == "one-left-of-three" { 3 } else { 2 }, "kept")
+        set_copies_command(if name == "one-left-of-three" { 3 } else { 2 }, "kept")
     ))?;
 
     run(&mut rack)?;
-    rack.on_each("seq 99999 | cmp - /mnt/mfs/a/kept")
+    rack.wait_on_each("seq 99999 | cmp - /mnt/mfs/a/kept")
 }
 
 /// Starts a guest that writes to its disk, and waits until all nodes know that it runs.
-fn guest(rack: &Rack, index: usize, id: u32, storage: &str) -> Result<()> {
-    rack.servers[index].run(&creation(
+fn start_guest(rack: &Rack, index: usize, id: u32, storage: &str) -> Result<()> {
+    rack.servers[index].run(&create_guest_command(
         id,
         storage,
         &format!("-journal /root/guest-{id}"),
     ))?;
-    rack.all_know_that_it_runs(id)
+    rack.wait_until_guest_known(id)
 }
 
 /// Succeeds if a thread of `$process` can run. One that waits for storage is frozen once it has a
@@ -218,8 +223,8 @@ const IS_NOT_FROZEN: &str = "for status in /proc/$process/task/*/status; do \
     grep -q '^State:.[TZ]' $status || (( 0x$(sed -n 's/^SigPnd:.//p' $status) >> 18 & 1 )) || exit 0; done; exit 1";
 
 /// Waits until a guest runs on exactly one server, and returns that server's index.
-fn runs(rack: &Rack, id: u32) -> Result<usize> {
-    rack.until(|| {
+fn wait_for_guest_host(rack: &Rack, id: u32) -> Result<usize> {
+    rack.retry(|| {
         let runs_there = |index: &usize| {
             let line = format!(
                 "process=$(pgrep -of '^guest-{id}/kvm') && ({IS_NOT_FROZEN}) && qm status {id}"
@@ -236,9 +241,9 @@ fn runs(rack: &Rack, id: u32) -> Result<usize> {
     })
 }
 
-/// Like [`runs`], but the guest must run on this server.
-fn runs_on(rack: &Rack, id: u32, index: usize) -> Result<()> {
-    let found = runs(rack, id)?;
+/// Like [`wait_for_guest_host`], but the guest must run on this server.
+fn assert_runs_on(rack: &Rack, id: u32, index: usize) -> Result<()> {
+    let found = wait_for_guest_host(rack, id)?;
     anyhow::ensure!(
         found == index,
         "found guest {id} on server {found}, wanted {index}"

@@ -5,20 +5,20 @@ use anyhow::Result;
 use crate::rack::Rack;
 
 pub fn hangs(rack: &mut Rack) -> Result<()> {
-    rack.show(1, "cias watch mounts", &["no mount hangs"])?;
+    rack.run_and_show(1, "cias watch mounts", &["no mount hangs"])?;
     rack.servers[1].run("kill -STOP $(pgrep mfsmount)")?;
-    rack.show(
+    rack.run_and_show(
         1,
         "cias watch mounts",
         &["/mnt/mfs hangs while pve-rack-a-0-1 reads it: the next check"],
     )?;
-    rack.holds(0, "cias watch health | grep 'pve-rack-a-1-1.*/mnt/mfs'")?;
-    rack.mails(&["the doctor has found something", "/mnt/mfs"])?;
-    rack.show(
+    rack.wait_on(0, "cias watch health | grep 'pve-rack-a-1-1.*/mnt/mfs'")?;
+    rack.wait_for_mail(&["the doctor has found something", "/mnt/mfs"])?;
+    rack.run_and_show(
         1,
         "cias watch mounts --later 3 && cias watch mounts",
         &["no mount hangs"],
     )?;
-    rack.mails(&["/mnt/mfs hung on pve-rack-a-1-1"])?;
-    rack.whole(2)
+    rack.wait_for_mail(&["/mnt/mfs hung on pve-rack-a-1-1"])?;
+    rack.wait_until_healthy(2)
 }

@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 
-use super::{guest, runs_on};
-use crate::node_shell::set_copies;
-use crate::rack::{NAMES, Rack};
+use super::{assert_runs_on, start_guest};
+use crate::node_shell::set_copies_command;
+use crate::rack::{NODE_NAMES, Rack};
 
 /// Lines of a VM's configuration that `qm migrate` refuses, and what the plan says about each.
 const OBSTACLES: [(&str, &str); 4] = [
@@ -23,8 +23,8 @@ const OBSTACLES: [(&str, &str); 4] = [
 /// Guests that Proxmox VE cannot migrate, and files that a migration would overwrite.
 pub fn migrations(rack: &mut Rack) -> Result<()> {
     let node = &rack.servers[2];
-    guest(rack, 2, 101, "a_mfs")?;
-    guest(rack, 2, 100, "local")?;
+    start_guest(rack, 2, 101, "a_mfs")?;
+    start_guest(rack, 2, 100, "local")?;
     let process = node.run("cat /run/qemu-server/100.pid")?;
 
     let config = "/etc/pve/local/qemu-server/101.conf";
@@ -35,7 +35,7 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
         node.run(&format!("echo '{line}' >>{config}"))?;
     }
     for command in ["cias maintenance on", "cias leave --yes"] {
-        node.ends(command, 5, &OBSTACLES.map(|(_, message)| message))?;
+        node.run_expecting(command, 5, &OBSTACLES.map(|(_, message)| message))?;
     }
     node.run(&format!(
         "cat /root/101.conf >{config} && rm -r /var/lib/vz/images/101"
@@ -44,7 +44,7 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
     let plant = "mkdir -p /var/lib/vz/images/100 && echo newer >/var/lib/vz/images/100/disk.raw";
     rack.servers[0].run(plant)?;
     rack.servers[1].run(plant)?;
-    node.ends(
+    node.run_expecting(
         "cias maintenance on",
         5,
         &["guest 100 cannot move", "images/100/disk.raw"],
@@ -52,19 +52,19 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
     node.run(&format!(
         "[ $(cat /run/qemu-server/100.pid) = {} ] && [ ! -e /etc/pve/priv/cias/maintenance/{} ]",
         process.trim(),
-        NAMES[2]
+        NODE_NAMES[2]
     ))?;
 
     // The second node would be the first choice. This site has no gateway, so VM 100 comes back
     // like any guest.
     rack.servers[0].run("rm -r /var/lib/vz/images/100")?;
-    rack.show(
+    rack.run_and_show(
         2,
         "cias maintenance on",
-        &[&format!("guest 100 is on {}", NAMES[0])],
+        &[&format!("guest 100 is on {}", NODE_NAMES[0])],
     )?;
     node.run(plant)?;
-    rack.show(
+    rack.run_and_show(
         2,
         "cias maintenance off",
         &[
@@ -73,7 +73,7 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
             "guest 101 is on",
         ],
     )?;
-    runs_on(rack, 100, 0)?;
+    assert_runs_on(rack, 100, 0)?;
     for index in [1, 2] {
         rack.servers[index].run("grep -x newer /var/lib/vz/images/100/disk.raw")?;
     }
@@ -86,26 +86,26 @@ pub fn last_copy(rack: &mut Rack) -> Result<()> {
     let first = &rack.servers[0];
     first.run(&format!(
         "mkdir /mnt/mfs/one && {}",
-        set_copies(1, "/mnt/mfs/one")
+        set_copies_command(1, "/mnt/mfs/one")
     ))?;
     first.run("for i in {1..24}; do echo $i | dd of=/mnt/mfs/one/$i conv=fsync; done")?;
 
-    rack.show(2, "cias maintenance on", &["were copied to other nodes"])?;
+    rack.run_and_show(2, "cias maintenance on", &["were copied to other nodes"])?;
     rack.servers[2].run("poweroff")?;
-    rack.goes_off(2)?;
+    rack.wait_until_off(2)?;
     first.run("timeout 60 cat /mnt/mfs/one/{1..24} | cmp - <(seq 24)")?;
 
     let second = &rack.servers[1];
-    second.ends(
+    second.run_expecting(
         "cias maintenance on",
         5,
         &["has the only copy of", "is in maintenance and off"],
     )?;
     second.run(&format!(
         "[ ! -e /var/lib/cias/draining ] && [ ! -e /etc/pve/priv/cias/maintenance/{} ]",
-        NAMES[1]
+        NODE_NAMES[1]
     ))?;
-    rack.show(
+    rack.run_and_show(
         1,
         "cias maintenance on --force && cias maintenance off",
         &["is not in maintenance"],
@@ -113,13 +113,13 @@ pub fn last_copy(rack: &mut Rack) -> Result<()> {
 
     // The node's disks take chunks again, also if another node ends the maintenance.
     rack.servers[2].power_on()?;
-    rack.are_joined(3)?;
-    rack.show(
+    rack.wait_until_joined(3)?;
+    rack.run_and_show(
         0,
-        &format!("cias maintenance off {}", NAMES[2]),
+        &format!("cias maintenance off {}", NODE_NAMES[2]),
         &["is not in maintenance"],
     )?;
-    rack.holds(
+    rack.wait_on(
         2,
         "cias watch nodes && [ ! -e /var/lib/cias/draining ] && ! grep '^\\*' /etc/mfs/mfshdd.cfg",
     )

@@ -3,16 +3,16 @@
 
 use anyhow::{Context, Result, ensure};
 
-use super::{guest, runs, runs_on};
-use crate::rack::{NAMES, Rack, Server};
+use super::{assert_runs_on, start_guest, wait_for_guest_host};
+use crate::rack::{NODE_NAMES, Rack, RackServer};
 
 /// The node that is cut off.
-const AWAY: usize = 2;
+const ISOLATED_NODE: usize = 2;
 
-const DISK: &str = "/var/lib/vz/images/112/vm-112-disk-1.raw";
+const GUEST_112_DISK: &str = "/var/lib/vz/images/112/vm-112-disk-1.raw";
 
 /// Creates a VM with only a local disk, whose content names the moment of its last write.
-fn create(node: &Server, id: u32, name: &str, mac: u8) -> Result<()> {
+fn create_local_vm(node: &RackServer, id: u32, name: &str, mac: u8) -> Result<()> {
     node.run(&format!(
         "mkdir -p /var/lib/vz/images/{id} && echo backed-up >/var/lib/vz/images/{id}/vm-{id}-disk-1.raw \
          && printf '%s\\n' 'name: {name}' 'memory: 32' 'onboot: 1' 'net0: virtio=02:00:00:00:00:{mac:02X},bridge=vmbr0' \
@@ -21,7 +21,7 @@ fn create(node: &Server, id: u32, name: &str, mac: u8) -> Result<()> {
     .map(drop)
 }
 
-fn back_up(node: &Server, id: u32) -> Result<()> {
+fn back_up(node: &RackServer, id: u32) -> Result<()> {
     node.run(&format!("vzdump {id} -compress gzip -storage a_mfs"))
         .map(drop)
 }
@@ -35,24 +35,27 @@ pub fn run(rack: &mut Rack) -> Result<()> {
 
 /// The node must reset for its shared guest, and has the frozen original of a restored one.
 fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
-    let away = &rack.servers[AWAY];
+    let away = &rack.servers[ISOLATED_NODE];
     rack.edit_site(r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml")?;
-    create(away, 116, "notes", 5)?;
+    create_local_vm(away, 116, "notes", 5)?;
     back_up(away, 116)?;
     away.run("qm start 116")?;
-    guest(rack, AWAY, 115, "a_mfs")?;
+    start_guest(rack, ISOLATED_NODE, 115, "a_mfs")?;
     for id in [115, 116] {
-        rack.all_know_that_it_runs(id)?;
+        rack.wait_until_guest_known(id)?;
     }
 
-    rack.net.connect(&away.port(), false)?;
-    rack.holds(AWAY, "ps -o stat= -p $(pgrep -f ^guest-116/kvm) | grep T")?;
+    rack.net.set_connected(&away.port(), false)?;
+    rack.wait_on(
+        ISOLATED_NODE,
+        "ps -o stat= -p $(pgrep -f ^guest-116/kvm) | grep T",
+    )?;
     declare_dead(rack)?;
-    rack.mails(&["guest 116", "RESTORED from"])?;
-    rack.mails(&["guest 115", "with its own disks"])?;
+    rack.wait_for_mail(&["guest 116", "RESTORED from"])?;
+    rack.wait_for_mail(&["guest 115", "with its own disks"])?;
 
-    rack.net.connect(&away.port(), true)?;
-    rack.mails(&["has set the disks of guest 116 aside"])?;
+    rack.net.set_connected(&away.port(), true)?;
+    rack.wait_for_mail(&["has set the disks of guest 116 aside"])?;
     let log = "/var/log/cias/master.log";
     away.run(&format!(
         "sed -n '/this machine restarts/,$p' {log} | grep 'old copy of 116 has shut down cleanly'"
@@ -61,65 +64,68 @@ fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
 }
 
 fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
-    let away = &rack.servers[AWAY];
-    create(away, 112, "web", 1)?;
-    create(away, 113, "old-test-box", 2)?;
+    let away = &rack.servers[ISOLATED_NODE];
+    create_local_vm(away, 112, "web", 1)?;
+    create_local_vm(away, 113, "old-test-box", 2)?;
     for id in [112, 113] {
         back_up(away, id)?;
     }
-    create(away, 113, "payroll", 3)?;
+    create_local_vm(away, 113, "payroll", 3)?;
     away.run(&format!(
-        "echo newest >{DISK} && qm start 112 && qm start 113"
+        "echo newest >{GUEST_112_DISK} && qm start 112 && qm start 113"
     ))?;
     for id in [112, 113] {
-        rack.all_know_that_it_runs(id)?;
+        rack.wait_until_guest_known(id)?;
     }
     let payroll = away.run("pgrep -f ^guest-113/kvm")?;
 
-    rack.net.connect(&away.port(), false)?;
+    rack.net.set_connected(&away.port(), false)?;
     declare_dead(rack)?;
-    rack.mails(&[
+    rack.wait_for_mail(&[
         "guest 112",
         "RESTORED from /mnt/mfs/a/dump/vzdump-qemu-112-",
         "minutes old)",
     ])?;
-    rack.mails(&[
+    rack.wait_for_mail(&[
         "guest 113",
         "STAYS DOWN",
         "another guest with this number",
         "old-test-box",
     ])?;
     // The node that was declared dead still runs its own copy.
-    let host = (0..AWAY).find(|at| {
+    let host = (0..ISOLATED_NODE).find(|at| {
         rack.servers[*at]
             .run("qm status 112 | grep running")
             .is_ok()
     });
     let host = host.context("no other node runs guest 112")?;
     rack.servers[host].run(&format!(
-        "grep backed-up {DISK} && echo since-the-restore >{DISK}"
+        "grep backed-up {GUEST_112_DISK} && echo since-the-restore >{GUEST_112_DISK}"
     ))?;
 
-    rack.net.connect(&away.port(), true)?;
-    rack.mails(&["has set the disks of guest 112 aside", "`cias revert 112-"])?;
+    rack.net.set_connected(&away.port(), true)?;
+    rack.wait_for_mail(&["has set the disks of guest 112 aside", "`cias revert 112-"])?;
     away.run(&format!(
-        "grep 'old copy of 112 has shut down cleanly' /var/log/cias/master.log && grep newest {DISK}.set-aside-* && [ ! -e {DISK} ]"
+        "grep 'old copy of 112 has shut down cleanly' /var/log/cias/master.log && grep newest {GUEST_112_DISK}.set-aside-* && [ ! -e {GUEST_112_DISK} ]"
     ))?;
-    runs_on(rack, 113, AWAY)?;
+    assert_runs_on(rack, 113, ISOLATED_NODE)?;
     ensure!(
         away.run("pgrep -f ^guest-113/kvm")? == payroll,
         "guest 113 did not run on"
     );
 
-    go_back(rack, host)
+    revert_twice(rack, host)
 }
 
 fn declare_dead(rack: &Rack) -> Result<()> {
-    rack.holds(0, &format!("echo {0} | cias dead {0}", NAMES[AWAY]))
+    rack.wait_on(
+        0,
+        &format!("echo {0} | cias dead {0}", NODE_NAMES[ISOLATED_NODE]),
+    )
 }
 
 /// Runs the command that the mail names, and then the one that it prints.
-fn go_back(rack: &Rack, host: usize) -> Result<()> {
+fn revert_twice(rack: &Rack, host: usize) -> Result<()> {
     let command_in = |text: &str| {
         let name = text
             .split("`cias revert ")
@@ -129,47 +135,53 @@ fn go_back(rack: &Rack, host: usize) -> Result<()> {
             .with_context(|| format!("no command in {text:?}"))
     };
     let revert = command_in(&rack.mail_texts().concat())?;
-    rack.servers[0].ends(
+    rack.servers[0].run_expecting(
         "cias revert 112",
         3,
         &["wanted a copy that was set aside: 112-"],
     )?;
-    rack.show(0, &format!("{revert} --dry-run"), &["SHUT DOWN"])?;
+    rack.run_and_show(0, &format!("{revert} --dry-run"), &["SHUT DOWN"])?;
 
     let output = rack.servers[0].run(&format!("echo 112 | {revert}"))?;
-    runs_on(rack, 112, AWAY)?;
-    rack.servers[AWAY].run(&format!("grep newest {DISK}"))?;
-    rack.servers[host].run(&format!("grep since-the-restore {DISK}.set-aside-*"))?;
-
-    rack.show(1, &format!("{} --yes", command_in(&output)?), &["runs on"])?;
-    runs_on(rack, 112, host)?;
-    rack.servers[host].run(&format!("grep since-the-restore {DISK}"))?;
-    rack.servers[AWAY].run(&format!(
-        "grep newest {DISK}.set-aside-* && rm {DISK}.set-aside-*"
+    assert_runs_on(rack, 112, ISOLATED_NODE)?;
+    rack.servers[ISOLATED_NODE].run(&format!("grep newest {GUEST_112_DISK}"))?;
+    rack.servers[host].run(&format!(
+        "grep since-the-restore {GUEST_112_DISK}.set-aside-*"
     ))?;
-    rack.holds(0, "cias revert | grep 'no copy of a guest'")
+
+    rack.run_and_show(1, &format!("{} --yes", command_in(&output)?), &["runs on"])?;
+    assert_runs_on(rack, 112, host)?;
+    rack.servers[host].run(&format!("grep since-the-restore {GUEST_112_DISK}"))?;
+    rack.servers[ISOLATED_NODE].run(&format!(
+        "grep newest {GUEST_112_DISK}.set-aside-* && rm {GUEST_112_DISK}.set-aside-*"
+    ))?;
+    rack.wait_on(0, "cias revert | grep 'no copy of a guest'")
 }
 
 fn migration_overwrites_nothing(rack: &Rack) -> Result<()> {
     let file = "/var/lib/vz/images/113/vm-113-disk-1.raw";
-    runs_on(rack, 113, AWAY)?;
-    for other in &rack.servers[..AWAY] {
+    assert_runs_on(rack, 113, ISOLATED_NODE)?;
+    for other in &rack.servers[..ISOLATED_NODE] {
         other.run(&format!(
             "mkdir -p /var/lib/vz/images/113 && echo precious >{file}"
         ))?;
     }
-    rack.servers[AWAY].ends("cias maintenance on", 5, &["would overwrite", file])?;
-    runs_on(rack, 113, AWAY)?;
-    for other in &rack.servers[..AWAY] {
+    rack.servers[ISOLATED_NODE].run_expecting(
+        "cias maintenance on",
+        5,
+        &["would overwrite", file],
+    )?;
+    assert_runs_on(rack, 113, ISOLATED_NODE)?;
+    for other in &rack.servers[..ISOLATED_NODE] {
         other.run(&format!("grep precious {file} && rm {file}"))?;
     }
     Ok(())
 }
 
 fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
-    let away = &rack.servers[AWAY];
+    let away = &rack.servers[ISOLATED_NODE];
     let data = "/mnt/mfs/a/images/114/vm-114-disk-1.raw";
-    create(away, 114, "mixed", 4)?;
+    create_local_vm(away, 114, "mixed", 4)?;
     away.run(&format!(
         "mkdir -p /mnt/mfs/a/images/114 /var/lib/vz/template/iso /var/lib/vz/private/110 && echo backed-up >{data} \
          && : >/var/lib/vz/template/iso/debian.iso && echo backed-up >/var/lib/vz/private/110/state \
@@ -182,40 +194,44 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
     away.run(&format!(
         "echo newest | dd of={data} conv=fsync && echo newest >/var/lib/vz/private/110/state && qm start 114 && pvectl start 110"
     ))?;
-    rack.all_know_that_it_runs(114)?;
+    rack.wait_until_guest_known(114)?;
 
     away.power_off()?;
     declare_dead(rack)?;
-    rack.mails(&[
+    rack.wait_for_mail(&[
         "guest 114",
         "virtio1 keeps its current disk",
         "debian.iso was EJECTED",
     ])?;
-    rack.servers[runs(rack, 114)?].run(&format!(
+    rack.servers[wait_for_guest_host(rack, 114)?].run(&format!(
         "grep 'virtio1: a_mfs:114/vm-114-disk-1.raw' /etc/pve/local/qemu-server/114.conf && grep newest {data} \
          && [ \"$(ls /mnt/mfs/a/images/114)\" = vm-114-disk-1.raw ]"
     ))?;
-    rack.mails(&[
+    rack.wait_for_mail(&[
         "guest 110",
         "RESTORED from /mnt/mfs/a/dump/vzdump-openvz-110-",
     ])?;
-    let has_container = |server: &&Server| {
+    let has_container = |server: &&RackServer| {
         server
             .run("pvectl list | grep '110 .* running' && grep backed-up /var/lib/vz/private/110/state")
             .is_ok()
     };
     ensure!(
-        rack.servers[..AWAY].iter().filter(has_container).count() == 1,
+        rack.servers[..ISOLATED_NODE]
+            .iter()
+            .filter(has_container)
+            .count()
+            == 1,
         "container 110 does not run once"
     );
 
     away.power_on()?;
-    rack.mails(&["has set the disks of guest 110 aside"])?;
-    rack.mails(&["has set the disks of guest 114 aside"])?;
+    rack.wait_for_mail(&["has set the disks of guest 110 aside"])?;
+    rack.wait_for_mail(&["has set the disks of guest 114 aside"])?;
     away.run(
         "grep newest /var/lib/vz/private/110.set-aside-*/state && [ ! -e /var/lib/vz/private/110 ]",
     )?;
     rack.servers[0].run(&format!("grep newest {data}"))?;
-    rack.are_joined(3)?;
-    rack.holds(AWAY, &format!("grep newest {data}"))
+    rack.wait_until_joined(3)?;
+    rack.wait_on(ISOLATED_NODE, &format!("grep newest {data}"))
 }

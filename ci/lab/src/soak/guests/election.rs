@@ -7,26 +7,26 @@ use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::elector::view::ElectorView;
 use cias_host::runner::Command;
 
-use super::{create, journal, ran_on, writes_on};
-use crate::soak::round::Round;
+use super::{assert_ran_on, read_guest_journal, start_guest, wait_for_guest_writes};
+use crate::soak::round::SoakRound;
 
-fn view(round: &Round, index: usize) -> Result<ElectorView> {
+fn view(round: &SoakRound, index: usize) -> Result<ElectorView> {
     round.nodes[index]
         .view()
         .with_context(|| format!("the election daemon of node {index} does not answer"))
 }
 
 /// Waits until `cias status` on a node has this text.
-fn status_says(round: &Round, index: usize, text: &str) -> Result<()> {
+fn wait_for_status(round: &SoakRound, index: usize, text: &str) -> Result<()> {
     let line = format!("cias status | grep '{text}'");
-    round.until(&format!("the status {text:?}"), |round| {
+    round.wait_until(&format!("the status {text:?}"), |round| {
         round.nodes[index].run(&line).is_ok()
     })
 }
 
 /// Lets so many seconds pass, and fails as soon as a node's view shows `what`.
-fn never(
-    round: &Round,
+fn assert_never_seen(
+    round: &SoakRound,
     index: usize,
     seconds: u64,
     what: &str,
@@ -34,7 +34,7 @@ fn never(
 ) -> Result<()> {
     let end = view(round, index)?.written_at + Duration::from_secs(seconds);
     let mut was_seen = false;
-    round.until("the time to pass", |round| {
+    round.wait_until("the time to pass", |round| {
         let Some(view) = round.nodes[index].view() else {
             return false;
         };
@@ -50,85 +50,85 @@ fn has_frozen_guests(view: &ElectorView) -> bool {
 }
 
 /// The Master can send, but receives nothing.
-pub fn master_deaf(round: &mut Round) -> Result<()> {
-    let tc = |round: &Round, line: &str| {
+pub fn master_deaf(round: &mut SoakRound) -> Result<()> {
+    let tc = |round: &SoakRound, line: &str| {
         round
             .net
             .run(&Command::new("tc").args(line.split(' ')))
             .map(drop)
     };
-    create(round, 2, 101, "a_mfs")?;
+    start_guest(round, 2, 101, "a_mfs")?;
 
-    round.strike(|round| {
+    round.inject_lossy_fault(|round| {
         tc(round, "qdisc add dev port0 root pfifo limit 0")?;
-        round.until("the end of the lease", |round| round.master() != Some(0))
+        round.wait_until("the end of the lease", |round| round.master() != Some(0))
     })?;
-    round.successor(0)?;
-    round.writers_go_on()?;
-    let blocks = journal(round, 101).len();
-    round.until("the guest of a healthy node", |round| {
-        journal(round, 101).len() > blocks
+    round.wait_for_successor(0)?;
+    round.wait_for_writers()?;
+    let blocks = read_guest_journal(round, 101).len();
+    round.wait_until("the guest of a healthy node", |round| {
+        read_guest_journal(round, 101).len() > blocks
     })?;
 
     tc(round, "qdisc del dev port0 root")?;
-    round.whole(3)?;
-    ran_on(round, 101, &[2], true)
+    round.wait_until_healthy(3)?;
+    assert_ran_on(round, 101, &[2], true)
 }
 
 /// A node is cut off for 8 s and reboots later. The site must still survive the Master's death.
-pub fn vote_kept(round: &mut Round) -> Result<()> {
-    round.nodes[2].connect(false)?;
-    never(round, 2, 8, "a raised term", |view| {
+pub fn vote_kept(round: &mut SoakRound) -> Result<()> {
+    round.nodes[2].set_connected(false)?;
+    assert_never_seen(round, 2, 8, "a raised term", |view| {
         view.status.ballot.term > 1
     })?;
-    round.nodes[2].connect(true)?;
-    round.whole(3)?;
+    round.nodes[2].set_connected(true)?;
+    round.wait_until_healthy(3)?;
 
     round.nodes[2].run("touch /run/cias/services-ended")?;
-    round.until("the vote to be given back", |round| {
+    round.wait_until("the vote to be given back", |round| {
         round.nodes[2]
             .view()
             .is_some_and(|view| !view.is_voter(view.me))
     })?;
     round.power_off(2)?;
-    status_says(round, 0, "pve-rack-a-1-2 has no vote")?;
+    wait_for_status(round, 0, "pve-rack-a-1-2 has no vote")?;
     round.boot(2)?;
-    round.whole(3)?;
-    ensure!(round.reign()? == 1, "the role has moved without need");
+    round.wait_until_healthy(3)?;
+    ensure!(round.term()? == 1, "the role has moved without need");
 
-    round.strike(|round| round.power_off(0))?;
-    round.successor(0).map(drop)
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    round.wait_for_successor(0).map(drop)
 }
 
 /// The founder of two is repaired after the other node was promoted, and boots without network.
-pub fn founder_boots_alone(round: &mut Round) -> Result<()> {
+pub fn founder_boots_alone(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run("touch /etc/no-guard")?;
-    round.strike(|round| round.power_off(0))?;
-    status_says(round, 1, "no majority is heard")?;
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    wait_for_status(round, 1, "no majority is heard")?;
     round.nodes[1].run("echo DLLL-CIAS | cias promote --alone")?;
-    round.writers_go_on()?;
+    round.wait_for_writers()?;
 
     round.boot(0)?;
-    round.nodes[0].connect(false)?;
+    round.nodes[0].set_connected(false)?;
     round.nodes[0].run("rm /etc/no-guard")?;
-    round.until("the founder's election daemon", |round| {
+    round.wait_until("the founder's election daemon", |round| {
         round.nodes[0].view().is_some()
     })?;
     let leads = |view: &ElectorView| view.leading_since.is_some();
-    never(round, 0, 15, "a second Master", leads)?;
+    assert_never_seen(round, 0, 15, "a second Master", leads)?;
 
-    round.nodes[0].run(&format!("kill -KILL {}", crate::node_shell::GUARD))?;
-    never(
+    round.nodes[0].run(&format!("kill -KILL {}", crate::node_shell::ELECTOR_PID))?;
+    assert_never_seen(
         round,
         0,
         15,
         "a second Master after a restart of its daemon",
         leads,
     )?;
-    status_says(round, 0, "has heard no other node since its boot")?;
+    wait_for_status(round, 0, "has heard no other node since its boot")?;
 
-    round.nodes[0].connect(true)?;
-    round.whole(2)?;
+    round.nodes[0].set_connected(true)?;
+    round.wait_until_healthy(2)?;
     ensure!(
         round.master() == Some(1),
         "the founder has taken the role back"
@@ -137,18 +137,18 @@ pub fn founder_boots_alone(round: &mut Round) -> Result<()> {
 }
 
 /// All nodes end their services at once. The site starts again without its last Master.
-pub fn site_shutdown(round: &mut Round) -> Result<()> {
+pub fn site_shutdown(round: &mut SoakRound) -> Result<()> {
     // The writers would hold their mounts.
     for index in 1..3 {
         round.power_off(index)?;
         round.boot(index)?;
-        round.whole(3)?;
+        round.wait_until_healthy(3)?;
     }
 
     for node in &round.nodes {
         node.run("(cias end-services; touch /run/has-ended) </dev/null >/dev/null 2>&1 &")?;
     }
-    round.until("the end of all services", |round| {
+    round.wait_until("the end of all services", |round| {
         round
             .nodes
             .iter()
@@ -158,45 +158,45 @@ pub fn site_shutdown(round: &mut Round) -> Result<()> {
 
     (1..3).try_for_each(|index| round.boot(index))?;
     // They wait two minutes for the last Master.
-    round.pass(Duration::from_secs(80))?;
-    round.whole(3)?;
+    round.let_time_pass(Duration::from_secs(80))?;
+    round.wait_until_healthy(3)?;
     round.boot(0)?;
-    round.whole(3)?;
-    round.write_on(1)
+    round.wait_until_healthy(3)?;
+    round.start_writers_on(1)
 }
 
 /// A node cannot save its vote for a new Master. Its guest must run on.
-pub fn votes_read_only(round: &mut Round) -> Result<()> {
-    create(round, 2, 101, "a_mfs")?;
+pub fn votes_read_only(round: &mut SoakRound) -> Result<()> {
+    start_guest(round, 2, 101, "a_mfs")?;
     round.nodes[2].run(
         "mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias",
     )?;
 
     round.nodes[1].run("cias switch && cias release")?;
-    never(round, 2, 15, "frozen guests", has_frozen_guests)?;
-    status_says(
+    assert_never_seen(round, 2, 15, "frozen guests", has_frozen_guests)?;
+    wait_for_status(
         round,
         0,
         "pve-rack-a-1-2 has no vote: it cannot write /var/lib/cias/votes",
     )?;
 
     round.nodes[2].run("mount -o remount,bind,rw /var/lib/cias")?;
-    round.whole(3)?;
-    writes_on(round, 2, 101)?;
-    ran_on(round, 101, &[2], true)
+    round.wait_until_healthy(3)?;
+    wait_for_guest_writes(round, 2, 101)?;
+    assert_ran_on(round, 101, &[2], true)
 }
 
 /// The Master reboots, and the other nodes have the priority 0. Nobody can take their guests, so
 /// none freezes.
-pub fn no_successor(round: &mut Round) -> Result<()> {
-    create(round, 2, 101, "a_mfs")?;
+pub fn no_successor(round: &mut SoakRound) -> Result<()> {
+    start_guest(round, 2, 101, "a_mfs")?;
     for node in &round.nodes[1..] {
         node.run("service keepalived stop && rm /etc/keepalived/keepalived.conf")?;
     }
-    status_says(round, 0, "the others have the priority 0")?;
+    wait_for_status(round, 0, "the others have the priority 0")?;
 
-    round.strike(|round| round.power_off(0))?;
-    never(round, 2, 20, "frozen guests", has_frozen_guests)?;
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    assert_never_seen(round, 2, 20, "frozen guests", has_frozen_guests)?;
     round.boot(0)?;
-    round.whole(3)
+    round.wait_until_healthy(3)
 }

@@ -21,14 +21,14 @@ pub fn listen(pid_file: &Path) -> Result<()> {
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             // A client that disconnects must not stop the guest.
-            let _ = serve(&client);
+            let _ = serve_client(&client);
         }
     });
     Ok(())
 }
 
 /// Like QEMU, accepts no command before `qmp_capabilities`.
-fn serve(mut client: &UnixStream) -> Result<()> {
+fn serve_client(mut client: &UnixStream) -> Result<()> {
     writeln!(client, "{GREETING}")?;
     let mut has_negotiated = false;
 

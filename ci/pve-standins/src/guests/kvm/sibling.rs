@@ -10,15 +10,15 @@ use std::os::unix::fs::FileExt;
 use anyhow::{Context, Result, bail, ensure};
 
 /// The size of the disk. What lies beyond the end of its file reads as zeroes.
-const SIZE: u64 = 4 << 20;
+const DISK_SIZE: u64 = 4 << 20;
 
-const OLD_STYLE: u64 = 0x4202_8186_1253;
-const REPLY: u32 = 0x6744_6698;
-const READ: u16 = 0;
-const WRITE: u16 = 1;
+const NBD_OLD_STYLE_MAGIC: u64 = 0x4202_8186_1253;
+const NBD_REPLY_MAGIC: u32 = 0x6744_6698;
+const NBD_CMD_READ: u16 = 0;
+const NBD_CMD_WRITE: u16 = 1;
 
 /// Asks the lab at the address `lab` for a guest, and serves it `disk` until either side exits.
-pub fn serve(lab: &str, node: &str, disk: &File) -> Result<()> {
+pub fn serve_disk(lab: &str, node: &str, disk: &File) -> Result<()> {
     let mut stream =
         TcpStream::connect(lab).with_context(|| format!("connecting to the lab at {lab}"))?;
     stream.set_nodelay(true)?;
@@ -26,8 +26,8 @@ pub fn serve(lab: &str, node: &str, disk: &File) -> Result<()> {
     stream.write_all(
         &[
             b"NBDMAGIC",
-            &OLD_STYLE.to_be_bytes()[..],
-            &SIZE.to_be_bytes(),
+            &NBD_OLD_STYLE_MAGIC.to_be_bytes()[..],
+            &DISK_SIZE.to_be_bytes(),
             &[0; 128],
         ]
         .concat(),
@@ -41,13 +41,13 @@ pub fn serve(lab: &str, node: &str, disk: &File) -> Result<()> {
         let offset = u64::from_be_bytes(request[16..24].try_into()?);
         let length = u32::from_be_bytes(request[24..].try_into()?);
         ensure!(
-            offset.saturating_add(length.into()) <= SIZE,
+            offset.saturating_add(length.into()) <= DISK_SIZE,
             "found a request beyond the disk's end"
         );
 
         let mut data = vec![0; length.try_into()?];
         match u16::from_be_bytes([request[6], request[7]]) {
-            READ => {
+            NBD_CMD_READ => {
                 let available = disk
                     .metadata()?
                     .len()
@@ -55,13 +55,21 @@ pub fn serve(lab: &str, node: &str, disk: &File) -> Result<()> {
                     .min(length.into());
                 disk.read_exact_at(&mut data[..available.try_into()?], offset)?;
             }
-            WRITE => {
+            NBD_CMD_WRITE => {
                 stream.read_exact(&mut data)?;
                 disk.write_all_at(&std::mem::take(&mut data), offset)?;
                 disk.sync_all()?;
             }
             other => bail!("found the request {other}, wanted a read or a write"),
         }
-        stream.write_all(&[&REPLY.to_be_bytes()[..], &[0; 4], &request[8..16], &data].concat())?;
+        stream.write_all(
+            &[
+                &NBD_REPLY_MAGIC.to_be_bytes()[..],
+                &[0; 4],
+                &request[8..16],
+                &data,
+            ]
+            .concat(),
+        )?;
     }
 }

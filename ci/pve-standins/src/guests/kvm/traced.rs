@@ -25,19 +25,19 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 const ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
-struct Trace {
+struct TraceFile {
     file: File,
     guest: String,
-    run: u128,
+    run_id: u128,
 }
 
 /// Writes to the disks at `paths` until the process is killed or a disk fails.
 pub fn run(trace_path: &str, guest: &str, node: &str, paths: &[String]) -> Result<()> {
     let file = File::options().create(true).append(true).open(trace_path)?;
-    let trace = std::sync::Arc::new(Trace {
+    let trace = std::sync::Arc::new(TraceFile {
         file,
         guest: guest.to_owned(),
-        run: now(),
+        run_id: unix_millis(),
     });
 
     let heartbeat = trace.clone();
@@ -51,26 +51,26 @@ pub fn run(trace_path: &str, guest: &str, node: &str, paths: &[String]) -> Resul
         .inspect_err(|error| trace.record(&format!("failed {error:#}")))
 }
 
-impl Trace {
+impl TraceFile {
     /// One write for each line, so that the lines of several guests do not mix.
     fn record(&self, event: &str) {
-        let line = format!("{} {} {} {event}\n", now(), self.guest, self.run);
+        let line = format!("{} {} {} {event}\n", unix_millis(), self.guest, self.run_id);
         // The lab notices a guest that records nothing.
         let _ = (&self.file).write_all(line.as_bytes());
     }
 }
 
-fn now() -> u128 {
+fn unix_millis() -> u128 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_millis()
 }
 
-fn write_blocks(trace: &Trace, node: &str, paths: &[String]) -> Result<()> {
+fn write_blocks(trace: &TraceFile, node: &str, paths: &[String]) -> Result<()> {
     let mut disks = Vec::new();
     for (index, path) in paths.iter().enumerate() {
-        let (file, writers) = open(path).with_context(|| format!("reading {path}"))?;
+        let (file, writers) = open_disk(path).with_context(|| format!("reading {path}"))?;
         let mut event = format!("opened {index} {path}");
         for blocks in writers.chunk_by(|one, next| one == next) {
             write!(event, " {}:{}", blocks[0], blocks.len())?;
@@ -83,7 +83,7 @@ fn write_blocks(trace: &Trace, node: &str, paths: &[String]) -> Result<()> {
         for (index, (file, number)) in disks.iter_mut().enumerate() {
             let text = format!(
                 "block {} {index} {number} {} {node}",
-                trace.guest, trace.run
+                trace.guest, trace.run_id
             );
             let block = format!("{text:width$.width$}\n", width = BLOCK_SIZE - 1);
             write_block(file, *number, &block)
@@ -96,7 +96,7 @@ fn write_blocks(trace: &Trace, node: &str, paths: &[String]) -> Result<()> {
 }
 
 /// The disk, and the run that wrote each of its blocks, up to the last one.
-fn open(path: &str) -> Result<(File, Vec<u128>)> {
+fn open_disk(path: &str) -> Result<(File, Vec<u128>)> {
     let mut file = File::options().read(true).write(true).open(path)?;
     let mut content = Vec::new();
     file.read_to_end(&mut content)?;

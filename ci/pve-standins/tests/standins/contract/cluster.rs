@@ -2,40 +2,40 @@
 
 use std::time::Duration;
 
-use super::replay::{Ledger, Player};
+use super::replay::{ReplayLog, ReplayNode};
 use super::{FOUNDER, SECOND, THIRD, guests};
 use crate::lab::Lab;
-use crate::support::wait;
+use crate::support::wait_until;
 
 /// Three nodes form a cluster, run guests, and lose one node after the other.
-pub fn three_nodes(ledger: &Ledger) {
+pub fn three_nodes(ledger: &ReplayLog) {
     let lab = Lab::new(&[FOUNDER, SECOND, THIRD]);
     let nodes = std::thread::scope(|scope| {
         let lab = &lab;
         let boots = [FOUNDER, SECOND, THIRD]
-            .map(|(name, _)| scope.spawn(move || Player::boot(lab, name, ledger)));
+            .map(|(name, _)| scope.spawn(move || ReplayNode::boot(lab, name, ledger)));
         boots.map(|boot| boot.join().unwrap())
     });
 
-    form(nodes);
-    guests::all(nodes);
+    form_cluster(nodes);
+    guests::replay_all(nodes);
     cman_stops(nodes);
     founder_is_unplugged(nodes);
 }
 
-fn form(nodes: [Player; 3]) {
+fn form_cluster(nodes: [ReplayNode; 3]) {
     let [founder, second, third] = nodes;
-    founder.must("pvecm create DLLL-CIAS");
+    founder.must_run("pvecm create DLLL-CIAS");
     founder.wait_for_members(1, true);
-    second.must(&format!("pvecm add {}", FOUNDER.1));
+    second.must_run(&format!("pvecm add {}", FOUNDER.1));
 
     // The lab has no web interface.
-    third.lab.fake(
+    third.lab.install_script(
         third.name,
         "etc/init.d/pvedaemon",
         "echo 'Restarting PVE Daemon: pvedaemon.'",
     );
-    third.lab.fake(
+    third.lab.install_script(
         third.name,
         "etc/init.d/pveproxy",
         "echo 'Restarting PVE API Proxy Server: pveproxy.'",
@@ -52,19 +52,21 @@ fn form(nodes: [Player; 3]) {
 
     // What the installer and the product add to /etc/pve.
     guests::add_storages(founder);
-    founder.must("cd etc/pve && mkdir priv/cias && touch datacenter.cfg user.cfg");
-    founder
-        .must("for node in etc/pve/nodes/*; do touch $node/cias.json $node/cias-keys.json; done");
+    founder.must_run("cd etc/pve && mkdir priv/cias && touch datacenter.cfg user.cfg");
+    founder.must_run(
+        "for node in etc/pve/nodes/*; do touch $node/cias.json $node/cias-keys.json; done",
+    );
     second.replay("pmxcfs-files", &[39, 54, 70]);
     second.replay("pvecm", &[25, 49]);
 }
 
 /// cman is stopped on the third node under its running pmxcfs.
-fn cman_stops(nodes: [Player; 3]) {
+fn cman_stops(nodes: [ReplayNode; 3]) {
     let [founder, second, third] = nodes;
-    third.must("service cman stop");
+    third.must_run("service cman stop");
     for node in [founder, second] {
-        node.lab.sees(node.name, &[founder.name, second.name]);
+        node.lab
+            .set_members(node.name, &[founder.name, second.name]);
     }
     founder.wait_for_members(2, true);
     third.wait_for("rmdir etc/pve/nodes 2>&1 | grep busy");
@@ -73,26 +75,27 @@ fn cman_stops(nodes: [Player; 3]) {
     // The recorded exit code cannot be that of `cat`, which printed the whole file and no error.
     founder.replay_with("pmxcfs-files", &[217], &[("exit: 1", "exit: 0")]);
 
-    third.must("service pve-cluster restart");
+    third.must_run("service pve-cluster restart");
     third.replay("pmxcfs-files", &[232]);
 
     for node in nodes {
-        node.lab.sees(node.name, &nodes.map(|node| node.name));
+        node.lab
+            .set_members(node.name, &nodes.map(|node| node.name));
     }
-    third.must("service cman start");
+    third.must_run("service cman start");
     for node in nodes {
         node.wait_for_members(3, true);
-        node.must("touch etc/pve/user.cfg");
+        node.must_run("touch etc/pve/user.cfg");
     }
 }
 
-fn founder_is_unplugged([founder, second, third]: [Player; 3]) {
+fn founder_is_unplugged([founder, second, third]: [ReplayNode; 3]) {
     let lab = founder.lab;
     // Until corosync notices, nothing changes.
     second.replay("pmxcfs-files", &[140]);
 
     for node in [second, third] {
-        lab.sees(node.name, &[second.name, third.name]);
+        lab.set_members(node.name, &[second.name, third.name]);
         node.wait_for_members(2, true);
     }
     second.replay("pmxcfs-files", &[155]);
@@ -109,23 +112,23 @@ fn founder_is_unplugged([founder, second, third]: [Player; 3]) {
     ];
     std::thread::scope(|scope| {
         scope.spawn(|| founder.replay_with("pmxcfs-files", &[330], &names));
-        let touch = format!("touch\0{}\0", lab.at(founder.name, "etc/pve/x").display());
-        wait("the write", || is_running(&touch));
+        let touch = format!("touch\0{}\0", lab.path(founder.name, "etc/pve/x").display());
+        wait_until("the write", || is_running(&touch));
         // The write must still hang after this.
         std::thread::sleep(Duration::from_secs(1));
-        lab.sees(founder.name, &[founder.name]);
+        lab.set_members(founder.name, &[founder.name]);
     });
     founder.replay_with("pmxcfs-files", &[351], &names);
 
-    second.must(&format!("pvecm delnode {}", founder.name));
+    second.must_run(&format!("pvecm delnode {}", founder.name));
     second.replay("pmxcfs-files", &[244, 258]);
     second.replay("pvecm", &[160, 184, 192]);
 
     // The last node goes on alone.
     third.wait_for("pvecm status | grep 'Config Version: 4'");
-    lab.sees(third.name, &[third.name]);
+    lab.set_members(third.name, &[third.name]);
     third.wait_for_members(1, false);
-    third.must("pvecm expected 1");
+    third.must_run("pvecm expected 1");
     third.replay_with("pvecm", &[288], &[("Node ID: 1", "Node ID: 3")]);
 }
 

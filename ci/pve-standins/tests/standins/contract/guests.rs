@@ -1,6 +1,6 @@
 //! The recorded states of guests in a cluster of three.
 
-use super::replay::Player;
+use super::replay::ReplayNode;
 
 /// Some recordings had a fourth node where the replay has its second.
 const FOURTH_IS_SECOND: [(&str, &str); 2] = [
@@ -9,26 +9,26 @@ const FOURTH_IS_SECOND: [(&str, &str); 2] = [
 ];
 
 /// The configuration in the gateway's archive.
-const GATEWAY: &str = "#The gateway of CIAS\nname: cias-router\nostype: l26\nmemory: 2048\nsockets: 1\ncores: 1\n\
+const GATEWAY_CONFIG: &str = "#The gateway of CIAS\nname: cias-router\nostype: l26\nmemory: 2048\nsockets: 1\ncores: 1\n\
     tablet: 0\nonboot: 1\nstartup: order=1\nbootdisk: virtio0\nvirtio0: local:129/vm-129-disk-1.raw\n\
     net0: virtio=52:54:00:00:00:01,bridge=vmbr0\nnet1: virtio=52:54:00:00:00:02,bridge=vmbr0\n";
 
 /// Defines the storages on `MooseFS` as the product does.
-pub fn add_storages(node: Player) {
-    node.must(
+pub fn add_storages(node: ReplayNode) {
+    node.must_run(
         "pvesm add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup -maxfiles 1 -shared 1",
     );
-    node.must("pvesm add mfs-backup -type dir -path /mnt/mfs/backup -content backup -maxfiles 5 -shared 1");
+    node.must_run("pvesm add mfs-backup -type dir -path /mnt/mfs/backup -content backup -maxfiles 5 -shared 1");
 }
 
 /// Creates a VM with these further lines in its configuration. Each disk that they name is a file of 4 MiB that begins
 /// with the node's name.
-pub fn create_vm(node: Player, id: u32, name: &str, lines: &[&str]) {
+pub fn create_vm(node: ReplayNode, id: u32, name: &str, lines: &[&str]) {
     let config = format!(
         "name: {name}\nmemory: 32\nonboot: 1\nbootdisk: virtio0\n{}\n",
         lines.join("\n")
     );
-    node.lab.put(
+    node.lab.write(
         node.name,
         &format!("etc/pve/local/qemu-server/{id}.conf"),
         &config,
@@ -44,17 +44,17 @@ pub fn create_vm(node: Player, id: u32, name: &str, lines: &[&str]) {
     }
 }
 
-fn create_disk(node: Player, path: &str, mebibytes: u64) {
-    node.lab.put(node.name, path, node.name);
+fn create_disk(node: ReplayNode, path: &str, mebibytes: u64) {
+    node.lab.write(node.name, path, node.name);
     let disk = std::fs::File::options()
         .write(true)
-        .open(node.lab.at(node.name, path))
+        .open(node.lab.path(node.name, path))
         .unwrap();
     disk.set_len(mebibytes << 20).unwrap();
 }
 
 /// Replays all records about guests.
-pub fn all(nodes: [Player; 3]) {
+pub fn replay_all(nodes: [ReplayNode; 3]) {
     running_vms(nodes);
     container(nodes[0]);
     weekly_backup(nodes);
@@ -62,7 +62,7 @@ pub fn all(nodes: [Player; 3]) {
     gateway_archive(nodes);
 }
 
-fn running_vms([founder, second, _]: [Player; 3]) {
+fn running_vms([founder, second, _]: [ReplayNode; 3]) {
     create_vm(
         founder,
         101,
@@ -91,28 +91,28 @@ fn running_vms([founder, second, _]: [Player; 3]) {
     );
     founder
         .lab
-        .put(founder.name, "var/lib/vz/template/iso/debian.iso", "");
+        .write(founder.name, "var/lib/vz/template/iso/debian.iso", "");
     // `qm unlock` writes the configuration back in Proxmox's order.
-    founder.must("qm unlock 103 && qm start 101 && qm start 102 && qm start 103");
+    founder.must_run("qm unlock 103 && qm start 101 && qm start 102 && qm start 103");
 
     founder.replay("pmxcfs-files", &[127]);
     founder.replay("qm", &[5, 14, 26, 32, 38, 44, 48, 54, 66, 78]);
     founder.replay("vzdump", &[33, 50, 72]);
     founder.replay("vma", &[1, 13, 25, 32]);
-    founder.must("vma verify mnt/mfs/backup/dump/*102*.vma");
+    founder.must_run("vma verify mnt/mfs/backup/dump/*102*.vma");
     second.replay("qm", &[84]);
     second.replay("vzdump", &[68]);
 }
 
-fn container(node: Player) {
+fn container(node: ReplayNode) {
     let config = "HOSTNAME=\"ct.example.com\"\nVE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"\n";
     node.lab
-        .put(node.name, "etc/pve/local/openvz/110.conf", config);
+        .write(node.name, "etc/pve/local/openvz/110.conf", config);
     node.replay("pvectl", &[5, 12, 16, 23, 29, 35, 39]);
 }
 
 /// The third node backs its guests up, and the founder restores two of them.
-fn weekly_backup([founder, _, third]: [Player; 3]) {
+fn weekly_backup([founder, _, third]: [ReplayNode; 3]) {
     create_vm(third, 100, "excluded", &[]);
     create_vm(third, 106, "stopped", &[]);
     let excluded = "virtio1: a_mfs:107/vm-107-disk-1.raw,format=raw,backup=no,size=1G";
@@ -132,17 +132,17 @@ fn weekly_backup([founder, _, third]: [Player; 3]) {
     create_vm(third, 108, "mixed", &disks);
     third.replay("vzdump", &[88, 92]);
 
-    third.must("rm etc/pve/local/qemu-server/10[78].conf");
-    founder.must("for id in 107 108; do qmrestore mnt/mfs/a/dump/*-$id-*.gz $id || exit; done");
+    third.must_run("rm etc/pve/local/qemu-server/10[78].conf");
+    founder.must_run("for id in 107 108; do qmrestore mnt/mfs/a/dump/*-$id-*.gz $id || exit; done");
     founder.replay("qmrestore", &[1, 13]);
-    founder.must("cmp mnt/mfs/a/images/108/vm-108-disk-{1,2}.raw");
+    founder.must_run("cmp mnt/mfs/a/images/108/vm-108-disk-{1,2}.raw");
 }
 
-fn migrations([founder, second, third]: [Player; 3]) {
+fn migrations([founder, second, third]: [ReplayNode; 3]) {
     let lab = founder.lab;
     let journal = format!(
         "args: -journal {}",
-        lab.at(second.name, "../journal").display()
+        lab.path(second.name, "../journal").display()
     );
     create_vm(
         second,
@@ -161,15 +161,15 @@ fn migrations([founder, second, third]: [Player; 3]) {
     );
     create_vm(second, 122, "usb", &["usb0: host=1234:5678"]);
     create_vm(second, 123, "cdrom", &["ide2: cdrom,media=cdrom"]);
-    second.must("qm start 120 && qm start 121 && qm start 122");
+    second.must_run("qm start 120 && qm start 121 && qm start 122");
     second.replay("qm", &[123, 135, 143, 155]);
 
     unrecorded_refusals(second, third.name);
 
     // The guest writes on the target, and never wrote on both nodes at once.
     third.wait_for(&format!("grep {} ../journal", third.name));
-    third.must("qm stop 120 && [ $(cut -c10- ../journal | uniq | wc -l) -le 2 ]");
-    third.must("! grep lock: etc/pve/nodes/*/qemu-server/*.conf");
+    third.must_run("qm stop 120 && [ $(cut -c10- ../journal | uniq | wc -l) -le 2 ]");
+    third.must_run("! grep lock: etc/pve/nodes/*/qemu-server/*.conf");
 
     // An offline migration overwrites the target's file of the same name.
     let disk = "var/lib/vz/images/102/vm-102-disk-1.raw";
@@ -183,18 +183,18 @@ fn migrations([founder, second, third]: [Player; 3]) {
     );
     assert!(
         lab.read(second.name, disk).starts_with(founder.name)
-            && !lab.at(founder.name, disk).exists()
+            && !lab.path(founder.name, disk).exists()
     );
 
-    second.must("echo 'lock: backup' >>etc/pve/local/qemu-server/102.conf");
+    second.must_run("echo 'lock: backup' >>etc/pve/local/qemu-server/102.conf");
     second.replay("vzdump", &[122]);
     second.replay("qm", &[191, 197, 203]);
 }
 
 /// Refusals that are taken from the source of Proxmox VE 3.2, as no recording has them.
-fn unrecorded_refusals(node: Player, target: &str) {
+fn unrecorded_refusals(node: ReplayNode, target: &str) {
     let clone = "QFI\\xfb\\0\\0\\0\\2\\0\\0\\0\\0\\0\\0\\0\\x14\\0\\0\\0\\4base";
-    node.must(&format!(
+    node.must_run(&format!(
         "mkdir -p var/lib/vz/images/124 && printf '{clone}' >var/lib/vz/images/124/clone.qcow2"
     ));
     for (line, reason) in [
@@ -209,37 +209,39 @@ fn unrecorded_refusals(node: Player, target: &str) {
         ),
         ("virtio0: local:124/clone.qcow2", "a clone of .base"),
     ] {
-        node.lab.put(
+        node.lab.write(
             node.name,
             "etc/pve/local/qemu-server/124.conf",
             &format!("memory: 32\n{line}\n"),
         );
-        node.must(&format!(
+        node.must_run(&format!(
             "! qm migrate 124 {target} >refusal && grep '{reason}' refusal"
         ));
     }
 
-    node.lab.put(
+    node.lab.write(
         node.name,
         "etc/pve/local/openvz/125.conf",
         "VE_PRIVATE=\"/opt/125\"\n",
     );
-    node.must(&format!(
+    node.must_run(&format!(
         "! pvectl migrate 125 {target} >refusal && grep 'determine assigned storage' refusal"
     ));
-    node.must(
+    node.must_run(
         "rm -r refusal var/lib/vz/images/124 etc/pve/local/{qemu-server/124,openvz/125}.conf",
     );
 }
 
 /// The second node restores an archive like the gateway's.
-fn gateway_archive([_, second, third]: [Player; 3]) {
-    third
-        .lab
-        .put(third.name, "etc/pve/local/qemu-server/129.conf", GATEWAY);
+fn gateway_archive([_, second, third]: [ReplayNode; 3]) {
+    third.lab.write(
+        third.name,
+        "etc/pve/local/qemu-server/129.conf",
+        GATEWAY_CONFIG,
+    );
     create_disk(third, "var/lib/vz/images/129/vm-129-disk-1.raw", 256);
-    third.must("vzdump 129 -storage mfs-backup");
-    second.must("set mnt/mfs/backup/dump/*-129-*.vma; gzip <$1 >root/gateway.vma.gz && head -c 14000 $1 >root/cut.vma");
+    third.must_run("vzdump 129 -storage mfs-backup");
+    second.must_run("set mnt/mfs/backup/dump/*-129-*.vma; gzip <$1 >root/gateway.vma.gz && head -c 14000 $1 >root/cut.vma");
 
     create_vm(second, 105, "listed", &[]);
     second.replay_with(
@@ -247,5 +249,5 @@ fn gateway_archive([_, second, third]: [Player; 3]) {
         &[27, 41, 59, 65, 81, 97, 103],
         &FOURTH_IS_SECOND,
     );
-    second.must("! grep 52:54:00:00:00 etc/pve/local/qemu-server/130.conf");
+    second.must_run("! grep 52:54:00:00:00 etc/pve/local/qemu-server/130.conf");
 }

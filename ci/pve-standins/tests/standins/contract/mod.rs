@@ -10,7 +10,7 @@ mod single;
 mod transcripts;
 
 use crate::support::needs_fuse;
-use replay::Ledger;
+use replay::ReplayLog;
 
 /// The nodes of the recordings.
 const FOUNDER: (&str, &str) = ("pve-rack-a-0-1", "10.254.0.1");
@@ -41,7 +41,7 @@ const NOT_REPLAYED: [(&str, usize, &str); 6] = [
 #[test]
 fn each_recorded_command_is_replayed_or_listed() {
     needs_fuse!();
-    let ledger = Ledger::new();
+    let ledger = ReplayLog::new();
     std::thread::scope(|scope| {
         for session in [
             single::founder,

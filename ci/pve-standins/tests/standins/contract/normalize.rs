@@ -96,13 +96,13 @@ fn normalize_line(line: &str) -> String {
         line = line.trim_end_matches([',', '}']).to_owned();
     }
     if let Some(list) = line.strip_prefix("\tcontent ") {
-        line = format!("\tcontent {}", sorted(list, ","));
+        line = format!("\tcontent {}", sort_list(list, ","));
     }
     if let Some((job, options)) = line
         .split_once(" --")
         .filter(|(job, _)| job.contains("new backup job"))
     {
-        line = format!("{job} --{}", sorted(options, " --"));
+        line = format!("{job} --{}", sort_list(options, " --"));
     }
     line
 }
@@ -130,7 +130,7 @@ fn mask_numbers(text: &str) -> String {
     masked.into_iter().collect()
 }
 
-fn sorted(list: &str, separator: &str) -> String {
+fn sort_list(list: &str, separator: &str) -> String {
     let mut items: Vec<&str> = list.split(separator).collect();
     items.sort_unstable();
     items.join(separator)

@@ -7,19 +7,19 @@ use std::sync::Mutex;
 use super::normalize::normalize;
 use super::transcripts::{self, Record};
 use crate::lab::Lab;
-use crate::support::wait;
+use crate::support::wait_until;
 
 /// The directories that recorded commands name. A replay moves them below the node's root.
 const TOP_DIRECTORIES: [&str; 5] = ["/etc/", "/mnt/", "/root/", "/tmp/", "/var/"];
 
 /// All records, and what became of those that were replayed.
-pub struct Ledger {
+pub struct ReplayLog {
     pub records: Vec<Record>,
     /// By file and line: the difference, if there was one.
     results: Mutex<BTreeMap<(String, usize), Option<String>>>,
 }
 
-impl Ledger {
+impl ReplayLog {
     pub fn new() -> Self {
         Self {
             records: transcripts::all(),
@@ -55,41 +55,41 @@ impl Ledger {
 
 /// A node on which records are replayed.
 #[derive(Clone, Copy)]
-pub struct Player<'a> {
+pub struct ReplayNode<'a> {
     pub lab: &'a Lab,
     pub name: &'a str,
-    ledger: &'a Ledger,
+    replay_log: &'a ReplayLog,
 }
 
-impl<'a> Player<'a> {
+impl<'a> ReplayNode<'a> {
     /// Starts a node for the first time. Its keys are fakes, because real ones take long to make.
-    pub fn boot(lab: &'a Lab, name: &'a str, replay_log: &'a Ledger) -> Self {
+    pub fn boot(lab: &'a Lab, name: &'a str, replay_log: &'a ReplayLog) -> Self {
         let node = Self {
             lab,
             name,
-            ledger: replay_log,
+            replay_log,
         };
-        lab.fake(name, "bin/openssl", "echo a fake key");
-        node.must("mkdir root/.ssh && ssh-keygen -q -t ed25519 -N '' -f root/.ssh/id_rsa");
-        node.must("service pve-cluster start");
+        lab.install_script(name, "bin/openssl", "echo a fake key");
+        node.must_run("mkdir root/.ssh && ssh-keygen -q -t ed25519 -N '' -f root/.ssh/id_rsa");
+        node.must_run("service pve-cluster start");
         node
     }
 
     /// Runs a line that prepares a state.
-    pub fn must(&self, line: &str) {
-        self.lab.must(self.name, line);
+    pub fn must_run(&self, line: &str) {
+        self.lab.must_run(self.name, line);
     }
 
     /// Waits until a line succeeds.
     pub fn wait_for(&self, line: &str) {
-        wait(&format!("{}: {line}", self.name), || {
+        wait_until(&format!("{}: {line}", self.name), || {
             self.lab.shell(self.name, line).status.success()
         });
     }
 
     /// Waits until pmxcfs sees so many nodes online, with or without quorum.
     pub fn wait_for_members(&self, online: usize, is_quorate: bool) {
-        wait(&format!("{} to see {online} nodes", self.name), || {
+        wait_until(&format!("{} to see {online} nodes", self.name), || {
             let members = self.lab.read(self.name, "etc/pve/.members");
             members.matches("\"online\": 1").count() == online
                 && members.contains("\"quorate\": 1") == is_quorate
@@ -109,9 +109,9 @@ impl<'a> Player<'a> {
                 .fold(text.to_owned(), |text, (old, new)| text.replace(old, new))
         };
         for &line in lines {
-            let record = self.ledger.record(file, line);
+            let record = self.replay_log.record(file, line);
             let command = replace(&record.command);
-            let recorded = normalize(&replace(&shown(
+            let recorded = normalize(&replace(&format_result(
                 record.code,
                 &record.stdout,
                 &record.stderr,
@@ -125,7 +125,7 @@ impl<'a> Player<'a> {
                 ));
             }
             let earlier = self
-                .ledger
+                .replay_log
                 .results
                 .lock()
                 .unwrap()
@@ -158,7 +158,7 @@ impl<'a> Player<'a> {
             .unwrap_or_else(|| 128 + output.status.signal().unwrap());
         let [stdout, stderr] =
             [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-        let mut text = shown(code, &stdout, &stderr).replace(&root, "");
+        let mut text = format_result(code, &stdout, &stderr).replace(&root, "");
         for node in &self.lab.nodes {
             for end in ['"', ' ', ')'] {
                 text = text.replace(
@@ -171,6 +171,6 @@ impl<'a> Player<'a> {
     }
 }
 
-fn shown(code: i32, stdout: &str, stderr: &str) -> String {
+fn format_result(code: i32, stdout: &str, stderr: &str) -> String {
     format!("exit: {code}\n--- stdout\n{stdout}--- stderr\n{stderr}")
 }

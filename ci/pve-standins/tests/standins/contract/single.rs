@@ -5,21 +5,21 @@ use std::fs::File;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use super::guests::{add_storages, create_vm};
-use super::replay::{Ledger, Player};
+use super::replay::{ReplayLog, ReplayNode};
 use super::{FOUNDER, SECOND, THIRD};
 use crate::lab::Lab;
 
 /// A server stands alone, creates a cluster, and loses cman, pmxcfs and its database.
-pub fn founder(replay_log: &Ledger) {
+pub fn founder(replay_log: &ReplayLog) {
     let lab = Lab::new(&[FOUNDER]);
-    let node = Player::boot(&lab, FOUNDER.0, replay_log);
+    let node = ReplayNode::boot(&lab, FOUNDER.0, replay_log);
     node.replay_with("pmxcfs-files", &[274], &[("pve1", node.name)]);
     node.replay("init-scripts", &[1, 5, 11]);
     node.replay("pvecm", &[198, 204, 208, 214]);
     node.replay("create_pmxcfs_db", &[1, 7]);
 
     // A cluster of one, without guests.
-    node.must("pvecm create DLLL-CIAS");
+    node.must_run("pvecm create DLLL-CIAS");
     node.wait_for_members(1, true);
     node.replay("pmxcfs-files", &[1, 14, 23]);
     node.replay("pvecm", &[1, 223, 229, 235]);
@@ -30,10 +30,10 @@ pub fn founder(replay_log: &Ledger) {
     node.replay("pvesm", &[1, 23, 48, 52, 64, 68, 79, 90, 96, 102, 106]);
 
     // corosync is killed, and `service cman start` alone repairs the node.
-    node.must("rm corosync");
+    node.must_run("rm corosync");
     node.wait_for("! cman_tool status && rmdir etc/pve/nodes 2>&1 | grep busy");
     node.replay("pmxcfs-files", &[283]);
-    lab.sees(node.name, &[node.name]);
+    lab.set_members(node.name, &[node.name]);
     node.replay("init-scripts", &[39]);
     node.wait_for("touch etc/pve/x");
 
@@ -50,14 +50,14 @@ pub fn founder(replay_log: &Ledger) {
 
     // A node that was never online has no address.
     node.wait_for_members(1, true);
-    node.must(&format!("pvecm addnode {}", SECOND.0));
+    node.must_run(&format!("pvecm addnode {}", SECOND.0));
     node.replay("qm", &[215]);
 }
 
 /// One node of three has booted alone, and `MooseFS` is not mounted.
-pub fn without_quorum(replay_log: &Ledger) {
+pub fn without_quorum(replay_log: &ReplayLog) {
     let lab = Lab::new(&[FOUNDER, SECOND, THIRD]);
-    let node = Player::boot(&lab, THIRD.0, replay_log);
+    let node = ReplayNode::boot(&lab, THIRD.0, replay_log);
     add_storages(node);
     create_vm(
         node,
@@ -77,22 +77,24 @@ pub fn without_quorum(replay_log: &Ledger) {
         "with-iso",
         &["virtio0: a_mfs:103/vm-103-disk-1.raw,size=1G"],
     );
-    node.must("rm -r mnt/mfs/*");
-    let _mount_point = Immutable::new(File::open(lab.at(node.name, "mnt/mfs")).unwrap());
+    node.must_run("rm -r mnt/mfs/*");
+    let _mount_point = ImmutableDirectory::new(File::open(lab.path(node.name, "mnt/mfs")).unwrap());
 
-    lab.put(
+    lab.write(
         node.name,
         "etc/pve/cluster.conf",
         &replay_log.record("pmxcfs-files", 54).stdout,
     );
-    lab.put(
+    lab.write(
         node.name,
         "etc/default/redhat-cluster-pve",
         "CMAN_QUORUM_TIMEOUT=0\n",
     );
-    lab.sees(node.name, &[node.name]);
-    node.must("pvecm keygen var/lib/pve-cluster/corosync.authkey && service pve-cluster restart");
-    node.must("! service cman start");
+    lab.set_members(node.name, &[node.name]);
+    node.must_run(
+        "pvecm keygen var/lib/pve-cluster/corosync.authkey && service pve-cluster restart",
+    );
+    node.must_run("! service cman start");
     node.wait_for_members(1, false);
 
     node.replay("pmxcfs-files", &[170, 185]);
@@ -103,9 +105,9 @@ pub fn without_quorum(replay_log: &Ledger) {
 }
 
 /// Keeps a directory immutable, as the product does with the bare mount point.
-struct Immutable(File);
+struct ImmutableDirectory(File);
 
-impl Immutable {
+impl ImmutableDirectory {
     fn new(directory: File) -> Self {
         ioctl_setflags(
             &directory,
@@ -116,7 +118,7 @@ impl Immutable {
     }
 }
 
-impl Drop for Immutable {
+impl Drop for ImmutableDirectory {
     fn drop(&mut self) {
         ioctl_setflags(
             &self.0,

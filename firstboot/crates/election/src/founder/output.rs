@@ -61,5 +61,5 @@ pub struct IgnoredFrames {
     /// so are replayed or late.
     pub stale: u64,
     /// Frames of another server with this one's id.
-    pub twins: u64,
+    pub duplicate_id: u64,
 }

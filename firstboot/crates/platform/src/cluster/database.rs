@@ -15,7 +15,7 @@ use super::{COROSYNC_KEY, cman, liveness};
 use crate::pmxcfs::{self, CLUSTER_CONF, MOUNT_POINT};
 
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
-pub const DATABASE: &str = "/var/lib/pve-cluster/config.db";
+pub const DATABASE_FILE: &str = "/var/lib/pve-cluster/config.db";
 pub(super) const DATABASE_WAL: &str = "/var/lib/pve-cluster/config.db-wal";
 const DATABASE_SHM: &str = "/var/lib/pve-cluster/config.db-shm";
 
@@ -24,7 +24,7 @@ const DATABASE_SHM: &str = "/var/lib/pve-cluster/config.db-shm";
 const DATABASE_AND_MEMBERSHIP_FILES: [&str; 5] = [
     DATABASE_WAL,
     DATABASE_SHM,
-    DATABASE,
+    DATABASE_FILE,
     LOCAL_COPY,
     COROSYNC_KEY,
 ];

@@ -14,7 +14,7 @@ use cias_host::{failpoint, files};
 
 use super::COROSYNC_KEY;
 use super::conf::LOCAL_COPY;
-use super::database::{DATABASE, DATABASE_WAL};
+use super::database::{DATABASE_FILE, DATABASE_WAL};
 
 /// Files beside the database that a node needs to return to its cluster; `pvecm` copies them
 /// without a sync.
@@ -27,13 +27,13 @@ pub fn sync_pmxcfs(root: &Sysroot) -> Result<()> {
     // SQLite syncs both files at a checkpoint, so a write-ahead log that is gone has left nothing
     // unsynced.
     let synced = match sync_file(root, DATABASE_WAL) {
-        Err(error) if error.kind() == ErrorKind::NotFound => sync_file(root, DATABASE),
+        Err(error) if error.kind() == ErrorKind::NotFound => sync_file(root, DATABASE_FILE),
         other => other,
     };
     synced.with_context(|| {
-        format!("syncing {DATABASE}, so that a power cut does not take back what was written below /etc/pve")
+        format!("syncing {DATABASE_FILE}, so that a power cut does not take back what was written below /etc/pve")
     })?;
-    files::sync_parent_dir(&root.path(DATABASE))?;
+    files::sync_parent_dir(&root.path(DATABASE_FILE))?;
 
     failpoint::hit("sync /etc/pve after");
     Ok(())

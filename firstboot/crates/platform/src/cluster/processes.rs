@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 /// How long a daemon may take to exit after a signal.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn find(root: &Sysroot, programs: &[&str]) -> Vec<Pid> {
+fn find_by_program(root: &Sysroot, programs: &[&str]) -> Vec<Pid> {
     root.find_processes(|args| {
         args[0]
             .rsplit('/')
@@ -22,12 +22,12 @@ fn find(root: &Sysroot, programs: &[&str]) -> Vec<Pid> {
 }
 
 pub(super) fn is_running(root: &Sysroot, program: &str) -> bool {
-    !find(root, &[program]).is_empty()
+    !find_by_program(root, &[program]).is_empty()
 }
 
 /// Ends all processes of these programs, even those that hang.
 pub(super) fn terminate(system: &System, programs: &[&str]) -> Result<()> {
-    let running = || find(&system.root, programs);
+    let running = || find_by_program(&system.root, programs);
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
         for process in running() {
             // The process may have exited just now.

@@ -105,7 +105,7 @@ fn guest_tool(kind: GuestKind) -> Command {
 
 /// Marks a program that works as a Proxmox VE task, so that its errors quote the task's log.
 pub(super) fn as_task(command: Command) -> Command {
-    command.explained_by(task_log::reasons)
+    command.explained_by(task_log::failure_reasons)
 }
 
 #[cfg(test)]

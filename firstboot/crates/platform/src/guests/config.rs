@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 
 use super::GuestKind;
-use super::settings::{GuestSettings, current_lines, setting};
+use super::settings::{GuestSettings, current_lines, parse_setting_line};
 use super::volume::{Storages, Volume, VolumeLocation, VolumeRole};
 use crate::pmxcfs::{self, NODES_DIR, STORAGE_CFG};
 use crate::storage;
@@ -224,7 +224,7 @@ impl GuestConfig {
             args: value("args").to_owned(),
             memory_mib: value("memory").parse().unwrap_or(DEFAULT_MEMORY_MIB),
             snapshot_volumes: snapshot_lines
-                .filter_map(setting)
+                .filter_map(parse_setting_line)
                 .filter_map(to_volume)
                 .collect(),
             disk_sharing: DiskSharing::of(&volumes),

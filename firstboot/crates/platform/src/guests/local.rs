@@ -36,7 +36,7 @@ const RUNNING_CONTAINERS: &str = "/proc/vz/vestat";
 pub const GUESTS_SERVICE: &str = "pve-manager";
 
 /// vzdump holds a lock on this file while it runs.
-pub const BACKUP_LOCK: &str = "/var/run/vzdump.lock";
+pub const VZDUMP_LOCK_FILE: &str = "/var/run/vzdump.lock";
 
 /// A guest of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,7 +128,7 @@ pub fn vm_pid_file(id: u32) -> String {
 
 /// Whether Proxmox VE is still starting guests. It may pause for minutes between two, and nobody else
 /// may start the next one meanwhile.
-pub fn are_being_started(root: &Sysroot) -> bool {
+pub fn are_guests_being_started(root: &Sysroot) -> bool {
     // The word is in the command line of `pvesh` and in the title of its task.
     !root
         .find_processes(|words| words.iter().any(|word| word.contains(START_ALL_TASK)))

@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::pmxcfs;
 
+/// The backup program, as cron tables and process lists name it.
+pub const BACKUP_PROGRAM: &str = "vzdump";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GuestKind {

@@ -118,7 +118,7 @@ pub fn current_lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The key and the value in a line of a VM's configuration, for code that rewrites lines.
-pub fn setting(line: &str) -> Option<(&str, &str)> {
+pub fn parse_setting_line(line: &str) -> Option<(&str, &str)> {
     if line.starts_with('#') {
         return None;
     }
@@ -128,7 +128,7 @@ pub fn setting(line: &str) -> Option<(&str, &str)> {
 
 /// Reads `key: value`. Proxmox VE skips a line that is indented or has no value.
 fn vm_entry(line: &str) -> Option<(String, String)> {
-    let (key, value) = setting(line)?;
+    let (key, value) = parse_setting_line(line)?;
     if key.starts_with(char::is_whitespace) || value.is_empty() {
         return None;
     }

@@ -11,7 +11,7 @@ const MAX_LINES: usize = 3;
 const MAX_LINE_LENGTH: usize = 400;
 
 /// The lines of a task's log that say why it failed.
-pub(super) fn reasons(stdout: &str) -> Vec<String> {
+pub(super) fn failure_reasons(stdout: &str) -> Vec<String> {
     let lines: Vec<&str> = stdout
         .split(['\n', '\r'])
         .map(str::trim)

@@ -19,7 +19,7 @@ pub struct AdmissionContext<'a> {
     /// `None` if the cluster file system is not mounted.
     pub members: Option<&'a Members>,
     pub ledger: &'a Ledger,
-    pub admissions: &'a EnrolmentState,
+    pub enrolment: &'a EnrolmentState,
     /// When the node asked, in Unix time.
     pub requested_at: u64,
 }
@@ -78,7 +78,7 @@ pub fn decide_admission(
 
     let verdict = policy::apply_policy(
         context.site,
-        context.admissions,
+        context.enrolment,
         request.machine,
         &request.hardware,
         name,
@@ -90,7 +90,7 @@ pub fn decide_admission(
         PolicyVerdict::Refused(kind, reason) => {
             return Err(AdmissionRefusal::temporary(kind, reason));
         }
-        PolicyVerdict::Pends(reason) => {
+        PolicyVerdict::NeedsApproval(reason) => {
             return Err(AdmissionRefusal {
                 needs_approval: true,
                 ..AdmissionRefusal::temporary("pending", reason)

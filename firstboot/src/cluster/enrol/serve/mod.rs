@@ -178,7 +178,7 @@ Err(ErrorClass::Usage.error("a connection was refused: it did not ask to join"))
             pve_version: pve_version.as_deref(),
             members: members.as_ref(),
             ledger: &ledger,
-            admissions: &admissions,
+            enrolment: &admissions,
             requested_at,
         };
         decide_admission(request, &context)

@@ -147,7 +147,7 @@ impl DaemonEnvironment for SimulatedMachine {
         Nonce(self.timeline.borrow_mut().rng.u64(..))
     }
 
-    fn is_outdated(&self) -> bool {
+    fn must_exit(&self) -> bool {
         self.is_ending
     }
 

@@ -86,10 +86,10 @@ struct ClusterSimulation<'s> {
     faults: Vec<ActiveFault>,
     /// For each server, those that receive its frames.
     receivers: [ServerSet; SERVER_COUNT],
-    written: LastWrite,
+    last_write: LastWrite,
     /// The longest time in which no client could write.
     longest_outage: Duration,
-    progress: checks::LivenessState,
+    liveness: checks::LivenessState,
     violation: Option<String>,
     events: Option<Vec<String>>,
 }
@@ -129,17 +129,17 @@ pub(super) fn run(plan: &ElectorRunPlan, traced: bool) -> ElectorRunOutcome {
         pending_steps: plan.steps.clone(),
         faults: Vec::new(),
         receivers: [ServerSet::default(); SERVER_COUNT],
-        written: LastWrite {
+        last_write: LastWrite {
             term: 0,
             time: CLUSTER_FORMED_AT,
         },
         longest_outage: Duration::ZERO,
-        progress: checks::LivenessState::default(),
+        liveness: checks::LivenessState::default(),
         violation: None,
         events: traced.then(Vec::new),
     };
     world.install_first_servers();
-    while world.violation.is_none() && !world.progress.is_settled {
+    while world.violation.is_none() && !world.liveness.is_settled {
         world.tick();
     }
 

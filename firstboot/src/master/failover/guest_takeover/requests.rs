@@ -77,7 +77,7 @@ pub(crate) fn guest_ownership(
     drop(ownership_lock);
 
     for id in cancelled {
-        manager.note(&format!(
+        manager.log_line(&format!(
             "guests: the restore of {id} is cancelled, because {name} is back"
         ));
     }
@@ -130,7 +130,7 @@ pub(crate) fn accept_dead_node(manager: &FailoverManager, name: &str) -> Result<
     absences.declare_dead(name, clock::monotonic());
     drop(absences);
 
-    manager.note(&format!("guests: {name} is declared dead"));
+    manager.log_line(&format!("guests: {name} is declared dead"));
     Ok(())
 }
 

@@ -30,7 +30,7 @@ const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct LeaseRecovery {
     /// The lease came back without the Master's list of guests, which is still to be fetched.
-    owes_comparison: bool,
+    needs_ownership_check: bool,
     /// Since when this node has been waiting for another one to start a guest that was taken from
     /// it.
     waiting_since: Option<Duration>,
@@ -56,10 +56,10 @@ impl LeaseRecovery {
             .duplicate_since
             .is_some_and(|since| view.written_at >= since + DUPLICATE_TIMEOUT);
 
-        if (is_duplicate || self.owes_comparison) && manager.quorate_members().is_ok() {
+        if (is_duplicate || self.needs_ownership_check) && manager.quorate_members().is_ok() {
             let reply = ask_master(manager, view)?;
             self.apply_ownership(manager, view, &reply)?;
-            manager.note("guests: the Master has confirmed which guests belong to this node");
+            manager.log_line("guests: the Master has confirmed which guests belong to this node");
             self.duplicate_since = None;
         }
         Ok(())
@@ -80,13 +80,13 @@ impl LeaseRecovery {
                 if let Err(members_error) = ask_all_members(manager) {
                     bail!("{error:#}; and they may have been taken: {members_error:#}");
                 }
-                self.owes_comparison = true;
+                self.needs_ownership_check = true;
                 "every member"
             }
         };
 
         manager.update_report(|report| report.ownership_confirmed_at = Some(asked_at))?;
-        manager.note(&format!(
+        manager.log_line(&format!(
             "guests: may run, says {source}; frozen were {:?}",
             view.fencing.frozen
         ));
@@ -111,7 +111,7 @@ impl LeaseRecovery {
             .waiting_since
             .is_none_or(|since| clock::since(since) < START_TIMEOUT);
 
-        match ownership_check::compare(reply, &present, may_wait) {
+        match ownership_check::decide(reply, &present, may_wait) {
             OwnershipAction::Wait(ids) => {
                 self.waiting_since.get_or_insert_with(clock::monotonic);
                 bail!("another node is trying to start {ids:?}")

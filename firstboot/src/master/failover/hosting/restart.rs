@@ -230,7 +230,7 @@ fn restart_recorded_guests(
             .collect()
     });
     for line in &lines {
-        manager.note(&format!("guests: {line}"));
+        manager.log_line(&format!("guests: {line}"));
     }
 
     notify_of_reset(manager, own_name, record, &lines);

@@ -39,7 +39,7 @@ impl MasterTakeover<'_> {
         let term = self.term;
         for source in sources {
             let MetadataSummary { version, label, .. } = &source.summary;
-            self.note(&format!(
+            self.add_to_timeline(&format!(
                 "{} has version {version} of term {}",
                 source.status.name, label.term
             ));
@@ -71,7 +71,7 @@ impl MasterTakeover<'_> {
                 Ok(summary) => return Ok(summary),
                 // The new history is already in place, so there is nothing to fall back to.
                 Err(error) if HistoryLabel::read(&system.root)?.term == term => return Err(error),
-                Err(error) => self.note(&format!(
+                Err(error) => self.add_to_timeline(&format!(
                     "the metadata is restored before it is loaded: {error:#}"
                 )),
             }
@@ -121,7 +121,7 @@ impl MasterTakeover<'_> {
             self.unmount()?;
             loaded
         })?;
-        self.note_restored(source, &summary, unlocked);
+        self.record_restore(source, &summary, unlocked);
         Ok(summary)
     }
 
@@ -151,7 +151,7 @@ impl MasterTakeover<'_> {
         let _server_lock = lock_metadata_server(&self.system.root)?;
         self.ensure_still_elected()?;
         MfsDaemon::Master.control_with_args(self.system, arguments, true)?;
-        self.note("the metadata server runs");
+        self.add_to_timeline("the metadata server runs");
         Ok(())
     }
 
@@ -179,7 +179,7 @@ impl MasterTakeover<'_> {
 
         let base_kib = std::fs::metadata(&base)?.len() >> 10;
         let log_kib = fetched.changes.log.len() >> 10;
-        self.note(&format!(
+        self.add_to_timeline(&format!(
             "{base_kib} KiB of metadata and {log_kib} KiB of changes are here"
         ));
         Ok(fetched)
@@ -235,7 +235,7 @@ impl MasterTakeover<'_> {
         // file, and never write to it.
         files::remove(&incoming.join(METALOGGER_FILE))?;
         files::hard_link(&incoming.join(SAVED_FILE), &incoming.join(METALOGGER_FILE))?;
-        self.note_restored(source, &summary, unlocked);
+        self.record_restore(source, &summary, unlocked);
         Ok(summary)
     }
 
@@ -272,7 +272,12 @@ impl MasterTakeover<'_> {
         files::remove_dir_all(&work_directory)
     }
 
-    fn note_restored(&mut self, source: &MetadataSource, summary: &MetadataSummary, unlocked: u64) {
+    fn record_restore(
+        &mut self,
+        source: &MetadataSource,
+        summary: &MetadataSummary,
+        unlocked: u64,
+    ) {
         let gap = if summary.is_complete {
             "no change is missing"
         } else {
@@ -280,7 +285,7 @@ impl MasterTakeover<'_> {
         };
         let name = &source.status.name;
         let version = summary.version;
-        self.note(&format!(
+        self.add_to_timeline(&format!(
             "metadata restored from {name} at version {version}, {unlocked} chunks unlocked; {gap}"
         ));
     }

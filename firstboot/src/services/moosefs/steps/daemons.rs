@@ -37,7 +37,7 @@ fn pending_work(system: &System, disks: &[DataDisk]) -> Result<PendingWork> {
     directories.extend(
         disks
             .iter()
-            .filter(|disk| disk.state == DiskAccess::ReadWrite)
+            .filter(|disk| disk.access == DiskAccess::ReadWrite)
             .map(|disk| disk.mount_point.clone()),
     );
     directories.retain(|directory| !is_owned_by(&system.root, directory, account));
@@ -72,7 +72,7 @@ fn disk_warnings(disks: &[DataDisk]) -> Vec<String> {
 }
 
 fn broken_disk_warning(disk: &DataDisk) -> Option<String> {
-    let (found, consequence) = match disk.state {
+    let (found, consequence) = match disk.access {
         DiskAccess::ReadWrite => return None,
         DiskAccess::ReadOnly => (
             "read-only",

@@ -106,7 +106,7 @@ fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Ve
     let mut disks = mounted_data_disks(system)?;
     if system.root.exists(DRAIN_MARKER) {
         for disk in disks.iter_mut().filter(|disk| disk.is_usable()) {
-            disk.state = DiskAccess::ReadOnly;
+            disk.access = DiskAccess::ReadOnly;
         }
     }
 

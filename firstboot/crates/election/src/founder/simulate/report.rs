@@ -84,11 +84,11 @@ impl SimulationReport {
 
         let timed: Vec<&RunOutcome> = outcomes
             .iter()
-            .filter(|outcome| outcome.quiet && outcome.together)
+            .filter(|outcome| outcome.is_quiet && outcome.booted_together)
             .collect();
         Self {
             runs: outcomes.len(),
-            quiet: outcomes.iter().filter(|outcome| outcome.quiet).count(),
+            quiet: outcomes.iter().filter(|outcome| outcome.is_quiet).count(),
             defect: options.defect,
             table: [(2, 3), (4, 8), (9, 16), (17, 32), (33, 300), (301, 1270)]
                 .into_iter()
@@ -154,7 +154,7 @@ fn settle_times(outcomes: &[&RunOutcome], from: usize, to: usize) -> Option<Sett
         .collect();
     let mut times: Vec<Duration> = in_range
         .iter()
-        .filter_map(|outcome| outcome.settled)
+        .filter_map(|outcome| outcome.settle_time)
         .collect();
     times.sort();
     #[expect(clippy::cast_precision_loss, reason = "frames of a run are few")]

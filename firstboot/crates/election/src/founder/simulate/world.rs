@@ -35,11 +35,11 @@ pub struct RunOutcome {
     pub seed: u64,
     pub nodes: usize,
     /// Nothing failed in this run.
-    pub quiet: bool,
+    pub is_quiet: bool,
     /// All servers were powered on within a second.
-    pub together: bool,
+    pub booted_together: bool,
     /// From the last boot until all had settled.
-    pub settled: Option<Duration>,
+    pub settle_time: Option<Duration>,
     /// The number of frames sent.
     pub frames: u64,
     /// The first rule that was broken.
@@ -81,9 +81,9 @@ pub(super) fn run(plan: &RunPlan, traced: bool) -> RunOutcome {
     RunOutcome {
         seed: plan.seed,
         nodes: plan.boots.len(),
-        quiet: plan.is_quiet(),
-        together: plan.boots_together(),
-        settled: settled.map(|at| at.saturating_sub(last_boot)),
+        is_quiet: plan.is_quiet(),
+        booted_together: plan.boots_together(),
+        settle_time: settled.map(|at| at.saturating_sub(last_boot)),
         frames: world.frames,
         violation: world.violation,
         events: world.events.unwrap_or_default(),

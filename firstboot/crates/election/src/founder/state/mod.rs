@@ -318,8 +318,8 @@ impl FounderElection {
             .sent_nonces
             .contains_any(&hello.echoes, now, self.timing.nonce_lifetime)
         {
-            self.counters.twins += 1;
-            if self.counters.twins == 1 {
+            self.counters.duplicate_id += 1;
+            if self.counters.duplicate_id == 1 {
                 events.push(DiscoveryEvent::DuplicateId);
             }
         } else {

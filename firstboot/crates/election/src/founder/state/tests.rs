@@ -548,7 +548,7 @@ fn reflected_frames_are_no_duplicate_id_but_another_server_with_the_same_id_is()
         let now = network.now;
         assert!(network.servers[0].receive(&old, now).is_empty());
     }
-    assert_eq!(network.servers[0].counters().twins, 0);
+    assert_eq!(network.servers[0].counters().duplicate_id, 0);
     network.power_on(50, |me| me.id = MachineId([1; 16]));
     network.run(10 * SECOND);
     assert!(

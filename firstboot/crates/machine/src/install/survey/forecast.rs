@@ -42,14 +42,14 @@ pub fn forecast_install(survey: &Survey, filter: &DiskFilter, reinstall: bool) -
     let disks = disks_at_boot(survey);
     let mut inspections: Vec<(Disk, DiskInspection)> = Vec::new();
     for disk in disks.iter().filter(|disk| !disk.boot_medium) {
-        let inspection = survey.installer.looks.get(&disk.name).cloned();
+        let inspection = survey.installer.inspections.get(&disk.name).cloned();
         inspections.push((disk.clone(), inspection.unwrap_or_default()));
     }
 
     let inventory = DiskInventory {
         disks: &disks,
         inspections: &inspections,
-        late_disks: &survey.installer.late,
+        late_disks: &survey.installer.late_disks,
         may_reinstall: reinstall,
     };
     let choice = choose::choose_system_disk(&inventory, filter);
@@ -57,7 +57,7 @@ pub fn forecast_install(survey: &Survey, filter: &DiskFilter, reinstall: bool) -
     let system_disk = match choice.disk {
         None => Err(ErrorClass::Refused.error(choice.problem)),
         Some(disk) => {
-            let mapper_uuid = |name: &str| survey.installer.mapped.get(name).cloned();
+            let mapper_uuid = |name: &str| survey.installer.mapper_uuids.get(name).cloned();
             let run_vgs = || Ok(predict_vgs_output(survey, &disks));
             preconditions::check_all(disk, &inventory, NO_BUILD_ID, mapper_uuid, run_vgs).map(
                 |volume_groups| ChosenDisk {
@@ -78,7 +78,7 @@ pub fn forecast_install(survey: &Survey, filter: &DiskFilter, reinstall: bool) -
 /// only md arrays and LVM volumes come up by themselves; an encrypted disk, for one, needs a person.
 /// If the surveyed system had no udev, that does not count against its disks: the installer has one.
 pub fn disks_at_boot(survey: &Survey) -> Vec<Disk> {
-    let mapper_uuid = |name: &str| survey.installer.mapped.get(name).cloned();
+    let mapper_uuid = |name: &str| survey.installer.mapper_uuids.get(name).cloned();
     let has_udev = survey
         .report
         .disks
@@ -125,7 +125,7 @@ fn predict_vgs_output(survey: &Survey, disks: &[Disk]) -> String {
 
     let from_vgs = survey
         .installer
-        .groups
+        .physical_volumes
         .iter()
         .flatten()
         .filter(exists_in_installer)
@@ -158,8 +158,8 @@ mod tests {
                 below_minimum: Vec::new(),
             },
             installer: InstallerFacts {
-                groups: Some(groups.iter().map(|line| (*line).to_owned()).collect()),
-                mapped: mapped.iter().map(owned).collect(),
+                physical_volumes: Some(groups.iter().map(|line| (*line).to_owned()).collect()),
+                mapper_uuids: mapped.iter().map(owned).collect(),
                 ..InstallerFacts::default()
             },
         }

@@ -34,13 +34,17 @@ pub struct InstallerFacts {
     /// Whether the server booted by UEFI. The install media boot only by BIOS.
     pub by_uefi: bool,
     /// What was found in the file systems of each disk, by its name. Disks without findings are left out.
-    pub looks: BTreeMap<String, DiskInspection>,
+    #[serde(rename = "looks")]
+    pub inspections: BTreeMap<String, DiskInspection>,
     /// Disks in the server that have no block device.
-    pub late: Vec<String>,
+    #[serde(rename = "late")]
+    pub late_disks: Vec<String>,
     /// The physical volumes, each as `GROUP,DEVICE`; `None` if LVM could not be asked.
-    pub groups: Option<Vec<String>>,
+    #[serde(rename = "groups")]
+    pub physical_volumes: Option<Vec<String>>,
     /// UUIDs of the device mapper devices that are built on the disks, by their names.
-    pub mapped: BTreeMap<String, String>,
+    #[serde(rename = "mapped")]
+    pub mapper_uuids: BTreeMap<String, String>,
 }
 
 impl Survey {
@@ -51,10 +55,10 @@ impl Survey {
         let installer = InstallerFacts {
             by_root: system.root.require_root("cias facts").is_ok(),
             by_uefi: system.root.exists("/sys/firmware/efi"),
-            looks: inspect_disks(system, &report.disks)?,
-            late: source.late_disks()?,
-            groups: physical_volumes(system)?,
-            mapped: device_mapper_uuids(system, &report.disks),
+            inspections: inspect_disks(system, &report.disks)?,
+            late_disks: source.late_disks()?,
+            physical_volumes: physical_volumes(system)?,
+            mapper_uuids: device_mapper_uuids(system, &report.disks),
         };
         Ok(Self { report, installer })
     }

@@ -175,7 +175,7 @@ fn each_refusal_has_its_keyword_and_only_permanent_ones_are_final() {
             pve_version: *release,
             members: members.as_ref(),
             ledger,
-            admissions,
+            enrolment: admissions,
             requested_at: 1_400_000_000,
         };
         match decide_admission(request, &context) {
@@ -213,7 +213,7 @@ fn only_an_otherwise_valid_request_is_stored_for_approval() {
         pve_version: Some("3.2-4"),
         members: Some(&members),
         ledger: &ledger,
-        admissions: &admissions,
+        enrolment: &admissions,
         requested_at: 0,
     };
     let refusal = decide_admission(&valid_request(&site), &context).unwrap_err();

@@ -87,7 +87,7 @@ impl ClusterSimulation<'_> {
         let LastWrite {
             term: last_term,
             time: last_write,
-        } = self.written;
+        } = self.last_write;
         let server = &mut self.servers[master];
         server.boot.has_taken_part = true;
         let term = server.disk.history();
@@ -101,7 +101,7 @@ impl ClusterSimulation<'_> {
             self.record(master, format_args!("serves in term {term}"));
         }
         self.longest_outage = self.longest_outage.max(self.now.saturating_sub(last_write));
-        self.written = LastWrite {
+        self.last_write = LastWrite {
             term,
             time: self.now,
         };
@@ -147,7 +147,7 @@ impl ClusterSimulation<'_> {
         if self.now + REQUIRED_HEALTHY_TIME
             < self.schedule_end + MIN_RUN_AFTER_SCHEDULE + self.plan.restore_time()
         {
-            self.progress.last_problem = self.now;
+            self.liveness.last_problem = self.now;
             return;
         }
 
@@ -156,20 +156,20 @@ impl ClusterSimulation<'_> {
             None => majorities.first().map(|_| "nobody can write".to_owned()),
         };
         if let Some(what) = problem.or_else(|| self.needlessly_frozen(self.master())) {
-            self.progress.last_problem = self.now;
+            self.liveness.last_problem = self.now;
             if self.now > self.schedule_end + RECOVERY_TIMEOUT + self.plan.restore_time() {
                 self.fail(format_args!("long after the last fault, {what}"));
             }
         }
-        self.progress.is_settled = self.now >= self.progress.last_problem + REQUIRED_HEALTHY_TIME;
+        self.liveness.is_settled = self.now >= self.liveness.last_problem + REQUIRED_HEALTHY_TIME;
     }
 
     fn check_election_time(&mut self, majorities: &[ServerSet]) {
-        self.progress
+        self.liveness
             .leaderless_for
             .retain(|group, _| majorities.contains(group));
         if self.noise() != BackgroundNoise::default() {
-            self.progress.leaderless_for.clear();
+            self.liveness.leaderless_for.clear();
             return;
         }
         if (0..WITNESS_INDEX).any(|index| self.are_ports_open(index)) {
@@ -180,7 +180,7 @@ impl ClusterSimulation<'_> {
             if self.waits_after_boot(*group) {
                 continue;
             }
-            let wait = self.progress.leaderless_for.entry(*group).or_default();
+            let wait = self.liveness.leaderless_for.entry(*group).or_default();
             *wait += SECOND;
             if *wait > ELECTION_TIMEOUT {
                 let names: Vec<&str> = group.servers().map(server_name).collect();

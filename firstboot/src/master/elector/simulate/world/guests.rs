@@ -32,7 +32,7 @@ const FIRMWARE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct GuestManager {
-    silence: AbsenceTracker,
+    absences: AbsenceTracker,
     /// The last of the guests that Proxmox VE has started in this boot.
     started_up_to: u32,
     /// When each guest was last started.
@@ -155,7 +155,7 @@ impl ClusterSimulation<'_> {
         self.servers[index]
             .boot
             .guest_manager
-            .silence
+            .absences
             .observe_members(site, &members, view.written_at);
         self.forget_taken(index, view);
         if !view.is_master {
@@ -165,7 +165,7 @@ impl ClusterSimulation<'_> {
         let lost = self.servers[index]
             .boot
             .guest_manager
-            .silence
+            .absences
             .lost_nodes(site, view, &members);
         if !self.claims_quorum(index) && absence::may_lower_quorum(&members, &lost) {
             self.record(index, format_args!("runs `pvecm expected 1`"));
@@ -275,7 +275,7 @@ impl ClusterSimulation<'_> {
         server
             .boot
             .guest_manager
-            .silence
+            .absences
             .declare_dead(server_name(node), clock);
         true
     }

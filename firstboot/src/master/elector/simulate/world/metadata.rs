@@ -30,7 +30,7 @@ impl ClusterSimulation<'_> {
         let priority = self.priority(index);
         let server = &mut self.servers[index];
         let clock = server.clock(self.now);
-        let is_founder = index == 0 && server.disk.votes.is_none() && self.written.term == 0;
+        let is_founder = index == 0 && server.disk.votes.is_none() && self.last_write.term == 0;
         server.boot.metadata.is_running |= is_founder;
 
         let report = &mut server.boot.machine.report;
@@ -190,7 +190,7 @@ impl ClusterSimulation<'_> {
         if voter_set.is_forced {
             // The administrator has accepted the loss of everything that only the unreachable nodes
             // have.
-            self.written.term = newest;
+            self.last_write.term = newest;
         }
         self.servers[index].disk.histories = histories;
         self.servers[index].boot.metadata.is_running = true;

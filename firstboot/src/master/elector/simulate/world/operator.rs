@@ -130,7 +130,7 @@ impl ClusterSimulation<'_> {
             .machine
             .requests
             .insert(PROMOTE_ALONE_REQUEST);
-        self.progress.promotion = Some((
+        self.liveness.promotion = Some((
             index,
             self.servers[index]
                 .disk
@@ -157,7 +157,7 @@ impl ClusterSimulation<'_> {
     /// numbers that they are a majority among themselves. No program could keep them from electing
     /// a second Master.
     pub(super) fn must_stay_off(&self, index: usize) -> bool {
-        let Some((promoted, before)) = self.progress.promotion else {
+        let Some((promoted, before)) = self.liveness.promotion else {
             return false;
         };
         let version = |server: usize| {

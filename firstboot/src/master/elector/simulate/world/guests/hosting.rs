@@ -105,7 +105,7 @@ impl ClusterSimulation<'_> {
                 ..PresentGuests::default()
             };
             let answer = self.ownership(master, index);
-            match ownership_check::compare(&answer, &present, false) {
+            match ownership_check::decide(&answer, &present, false) {
                 OwnershipAction::Wait(_) => return,
                 OwnershipAction::Reset(_) => {
                     return self
