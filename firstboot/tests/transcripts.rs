@@ -57,7 +57,8 @@ fn node(files: &[(&str, &str)]) -> (tempfile::TempDir, Sysroot) {
 
 #[test]
 fn every_recorded_members_file_is_understood() {
-    // The record's line, whether it shows quorum, the nodes that are online, and those with an address.
+    // The record's line, whether it shows quorum, the nodes that are online, and those with an
+    // address.
     let wanted = [
         (1, Some(true), 1, 1),
         (39, Some(true), 3, 3),

@@ -32,7 +32,8 @@ pub struct AptSource {
     pub suite: String,
     /// Empty if the suite ends in a slash.
     pub components: Vec<String>,
-    /// Files with the keys that may sign the repository. They do not count for [`PackageRequest::id`].
+    /// Files with the keys that may sign the repository. They do not count for
+    /// [`PackageRequest::id`].
     #[serde(skip)]
     pub keys: Vec<PathBuf>,
     /// Accept a Release file past its Valid-Until, and signatures of keys that have expired since.

@@ -292,9 +292,9 @@ fn expected_boot_info(built: &IsoImage, loader: &[u8], block: u32) -> Option<Vec
     Some(table)
 }
 
-/// Checks the boot catalog where [`crate::formats::iso9660`] does not look: the checksum of its first entry,
-/// and that all but the loader's position is as in the stock ISO. Source: El Torito 1.0, sections
-/// 2.1 and 2.2.
+/// Checks the boot catalog where [`crate::formats::iso9660`] does not look: the checksum of its
+/// first entry, and that all but the loader's position is as in the stock ISO. Source: El Torito
+/// 1.0, sections 2.1 and 2.2.
 fn is_catalog_intact(stock: &IsoImage, built: &IsoImage) -> Result<bool> {
     let raw = |image: &IsoImage| {
         let block = image

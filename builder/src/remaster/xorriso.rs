@@ -224,8 +224,8 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r#"'"'"'"#))
 }
 
-/// Applies `plan` to the image at `image`. [`stage_files`] has put the added files into the directory
-/// `stage`.
+/// Applies `plan` to the image at `image`. [`stage_files`] has put the added files into the
+/// directory `stage`.
 pub fn apply_plan(
     runner: &dyn Runner,
     plan: &BuildPlan,

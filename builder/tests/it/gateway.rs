@@ -1,4 +1,5 @@
-//! `gateway-image`, and `build --gateway`. The lab's scenario `gateway` installs the real Debian and boots it.
+//! `gateway-image`, and `build --gateway`. The lab's scenario `gateway` installs the real Debian
+//! and boots it.
 
 use std::fs;
 use std::io::Read;
@@ -11,7 +12,8 @@ use crate::bench::{HASH, TestBench, assert_refused, read};
 use crate::common::put;
 use crate::mirror_bench::assert_success;
 
-/// A stand-in for mmdebstrap, which writes an installation's files next to the tar and logs each run.
+/// A stand-in for mmdebstrap, which writes an installation's files next to the tar and logs each
+/// run.
 const MMDEBSTRAP: &str = r#"#!/bin/sh
 [ "$1" != --version ] || exit 0
 [ -z "$NO_MIRROR" ] || { echo 'E: apt-get update failed' >&2; exit 25; }

@@ -126,8 +126,8 @@ impl XorShift {
     }
 }
 
-/// Flips bytes where the structure is (descriptors, directories, file headers) and reads everything. Nothing
-/// may panic; the time limit of the test run catches an endless loop.
+/// Flips bytes where the structure is (descriptors, directories, file headers) and reads
+/// everything. Nothing may panic; the time limit of the test run catches an endless loop.
 #[test]
 fn no_broken_image_makes_the_reader_panic() {
     let (_directory, bytes) = image();

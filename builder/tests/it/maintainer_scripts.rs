@@ -65,7 +65,8 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
 const OUR_LABEL: &str = "initrd=/cias/initrd.img cias.auto console=ttyS0\n";
 const STOCK_LABEL: &str = "initrd=/boot/initrd.img splash=verbose console=ttyS0\n";
 
-/// A root directory. With `install`, it is one that the installer with this command line is filling.
+/// A root directory. With `install`, it is one that the installer with this command line is
+/// filling.
 fn root(install: Option<&str>) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     for dir in [

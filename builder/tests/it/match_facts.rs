@@ -75,7 +75,8 @@ fn site_dir(more: &str) -> tempfile::TempDir {
     dir
 }
 
-/// Runs `match` with `input`, asserts its exit code, and returns standard output and standard error.
+/// Runs `match` with `input`, asserts its exit code, and returns standard output and standard
+/// error.
 #[track_caller]
 fn run_match(code: i32, dir: &Path, args: &[&str], input: &str) -> (String, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
@@ -141,7 +142,8 @@ Master    if the servers elect it, with priority 50; then it is pve-rack-a-1-7.e
     assert_eq!(match_one(0, site, &facts(&disks), &[]), wanted);
 }
 
-/// A directory with the site file that `init` writes without a terminal and without `--system-disk`.
+/// A directory with the site file that `init` writes without a terminal and without
+/// `--system-disk`.
 fn fresh_site() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))

@@ -40,7 +40,8 @@ impl MirrorBench {
         Self::signed_by(Signer::new(), "SHA256", "")
     }
 
-    /// Like [`MirrorBench::new`], signed by `signer` using `digest`, with `more` lines in the Release file.
+    /// Like [`MirrorBench::new`], signed by `signer` using `digest`, with `more` lines in the
+    /// Release file.
     pub fn signed_by(signer: Signer, digest: &str, more: &str) -> Self {
         let bench = TestBench::new();
         // apt gives up root's rights while it reads a mirror.

@@ -1,4 +1,5 @@
-//! An ISO of another version of Proxmox VE gets one sentence that names the version, from every command.
+//! An ISO of another version of Proxmox VE gets one sentence that names the version, from every
+//! command.
 
 use std::fs;
 

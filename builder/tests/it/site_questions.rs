@@ -11,7 +11,8 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// Runs `init` in `dir`; then prints its exit code, and whether the terminal's settings changed.
+    /// Runs `init` in `dir`; then prints its exit code, and whether the terminal's settings
+    /// changed.
     fn new(dir: &Path) -> Self {
         Self::with(dir, "")
     }

@@ -1,4 +1,5 @@
-//! `check` and `inspect` say what the cluster from an ISO will not do, and refuse what `build` would refuse.
+//! `check` and `inspect` say what the cluster from an ISO will not do, and refuse what `build`
+//! would refuse.
 
 use std::fs;
 

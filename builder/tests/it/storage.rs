@@ -1,5 +1,6 @@
-//! The MooseFS, keepalived and iptables that `build` adds by default. These tests take the real packages from the user's cache, where
-//! the first of them compiles them unless `ci/test` has done so.
+//! The MooseFS, keepalived and iptables that `build` adds by default. These tests take the real
+//! packages from the user's cache, where the first of them compiles them unless `ci/test` has done
+//! so.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -21,7 +22,8 @@ const OLD_MOOSEFS: [&str; 7] = [
     "mfs-cgiserv",
 ];
 
-/// The names of the packages that a successful build has added to `out.iso`, besides `cias-firstboot`.
+/// The names of the packages that a successful build has added to `out.iso`, besides
+/// `cias-firstboot`.
 fn added_packages(bench: &TestBench, output: &Output) -> Vec<String> {
     assert!(
         output.status.success(),

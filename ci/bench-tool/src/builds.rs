@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use cias_host::files;
 
-use crate::line::{Goal, Measurement, Unit, format_figure, format_range, median};
 use crate::loops::{LoopDevice, MountedFileSystem, run_program};
-use crate::site::ProgramsUnderTest;
+use crate::measurement::{Goal, Measurement, Unit, format_figure, format_range, median};
+use crate::programs::ProgramsUnderTest;
 use crate::standin::StandinImage;
 use crate::throttle::WriteThrottle;
 use crate::{measure, report};
@@ -48,7 +48,8 @@ enum CpuFeatures {
 }
 
 impl CpuFeatures {
-    /// The environment that selects this for both OpenSSL and the builder; see `OPENSSL_ia32cap(3)`.
+    /// The environment that selects this for both OpenSSL and the builder; see
+    /// `OPENSSL_ia32cap(3)`.
     fn environment(self) -> &'static [&'static str] {
         match self {
             Self::All => &[],
@@ -264,7 +265,8 @@ pub struct TestFileSystem {
     has_reflinks: bool,
 }
 
-/// The speed of a current hard disk, so that a copy measures the disk and not this machine's memory.
+/// The speed of a current hard disk, so that a copy measures the disk and not this machine's
+/// memory.
 const HARD_DISK_SPEED: Option<u64> = Some(200 << 20);
 const EXT4: TestFileSystem = TestFileSystem {
     kind: "ext4",

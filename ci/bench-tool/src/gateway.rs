@@ -1,4 +1,5 @@
-//! Time and memory of rendering and applying `router.toml`, with 495 guests on each of 1, 10 and 250 addresses.
+//! Time and memory of rendering and applying `router.toml`, with 495 guests on each of 1, 10 and
+//! 250 addresses.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -7,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use cias_gateway::numbers::Vmid;
 use cias_host::files;
 
-use crate::line::{Goal, Measurement, Unit};
 use crate::loops::run_program;
 use crate::measure::{self, ProcessUsage};
-use crate::site::ProgramsUnderTest;
+use crate::measurement::{Goal, Measurement, Unit};
+use crate::programs::ProgramsUnderTest;
 
 const PART: &str = "gateway";
 
@@ -18,7 +19,8 @@ const PART: &str = "gateway";
 const MEMORY_GOAL: f64 = 1.5 * 1024.0 * 1024.0 * 1024.0;
 
 /// Sets up a gateway in new namespaces, and measures the first apply and a change. `$1` is this
-/// program, `$2` the node program, and `$3` the file. Daemons and written files vanish with the shell.
+/// program, `$2` the node program, and `$3` the file. Daemons and written files vanish with the
+/// shell.
 const APPLY_SCRIPT: &str = r#"set -e
 mount -t tmpfs run /run
 for directory in /etc /var/lib; do

@@ -27,7 +27,8 @@ pub struct LoopDevice {
 }
 
 impl LoopDevice {
-    /// A device of `bytes` bytes on the new file `image`. Its partition table can be reread, like a disk's.
+    /// A device of `bytes` bytes on the new file `image`. Its partition table can be reread, like a
+    /// disk's.
     pub fn new(image: &Path, bytes: u64) -> Result<Self> {
         let file =
             fs::File::create(image).with_context(|| format!("making {}", image.display()))?;
@@ -75,7 +76,8 @@ pub fn bytes_written(name: &str) -> Result<u64> {
 
     let path = format!("/sys/block/{name}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
-    // The seventh field counts sectors of 512 bytes, whatever the device's own are (Linux, block/stat.rst).
+    // The seventh field counts sectors of 512 bytes, whatever the device's own are (Linux,
+    // block/stat.rst).
     let sectors: u64 = text
         .split_ascii_whitespace()
         .nth(6)

@@ -2,20 +2,20 @@
 
 mod builds;
 mod gateway;
-mod line;
+mod image_generator;
 mod loops;
 mod measure;
+mod measurement;
 mod mkfs;
 mod node;
 mod parallel;
+mod programs;
 mod quick;
 mod report;
 mod scale;
-mod site;
 mod standin;
 mod storage;
 mod throttle;
-mod vendor;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,9 +24,9 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand, ValueEnum};
-use line::Measurement;
+use measurement::Measurement;
+use programs::ProgramsUnderTest;
 use report::BenchReport;
-use site::ProgramsUnderTest;
 
 /// Measures builds, memory use, formatting, the gateway and storage
 #[derive(Debug, Parser)]

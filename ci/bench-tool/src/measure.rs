@@ -68,7 +68,8 @@ pub fn run_as_only_child(command: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Measures `program` with `args`. Any exit code but 0 is an error that includes the command's stderr.
+/// Measures `program` with `args`. Any exit code but 0 is an error that includes the command's
+/// stderr.
 pub fn measure_command(program: &Path, args: &[&str]) -> Result<ProcessUsage> {
     let this_program = std::env::current_exe().context("finding this program")?;
     let command_line = format!("{} {}", program.display(), args.join(" "));

@@ -1,4 +1,5 @@
-//! The bytes written to create a file system: the product's `mkfs.ext3` against one without options.
+//! The bytes written to create a file system: the product's `mkfs.ext3` against one without
+//! options.
 
 use std::fs::File;
 use std::path::Path;
@@ -6,8 +7,8 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cias_site::Site;
 
-use crate::line::{Goal, Measurement, Unit};
 use crate::loops::{LoopDevice, bytes_written, run_program};
+use crate::measurement::{Goal, Measurement, Unit};
 use crate::node::LoopNode;
 
 const PART: &str = "mkfs";
@@ -72,7 +73,8 @@ pub fn measure_mkfs(site: &Site, work: &Path) -> Result<Vec<Measurement>> {
     Ok(lines)
 }
 
-/// The bytes of inode tables and bitmaps for a disk of `bytes` bytes, from a run that writes nothing.
+/// The bytes of inode tables and bitmaps for a disk of `bytes` bytes, from a run that writes
+/// nothing.
 fn calculate_metadata_bytes(work: &Path, bytes: u64, options: &[&str]) -> Result<f64> {
     let path = work.join("calculated.img");
     let file = File::create(&path).and_then(|file| file.set_len(bytes));

@@ -1,5 +1,5 @@
-//! A node whose data disks are loop devices. The product's own step sets them up, and the bytes that
-//! each `mkfs.ext3` writes are counted.
+//! A node whose data disks are loop devices. The product's own step sets them up, and the bytes
+//! that each `mkfs.ext3` writes are counted.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -122,8 +122,8 @@ struct MeteringRunner {
 
 impl Runner for MeteringRunner {
     fn output(&self, command: &Command) -> Result<Output> {
-        // This machine may have no udev, and must load no drivers for a benchmark. The faked WWN makes
-        // each loop device a distinct disk.
+        // This machine may have no udev, and must load no drivers for a benchmark. The faked WWN
+        // makes each loop device a distinct disk.
         if ["udevadm", "modprobe"].contains(&command.program()) {
             let name = command
                 .arguments()

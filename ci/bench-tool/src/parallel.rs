@@ -5,14 +5,15 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use cias_site::Site;
 
-use crate::line::{Goal, Measurement, Unit, format_range, median};
+use crate::measurement::{Goal, Measurement, Unit, format_range, median};
 use crate::node::LoopNode;
 use crate::throttle::WriteThrottle;
 
 const PART: &str = "parallel";
 const DISK_COUNT: usize = 4;
 const DISK_SIZE: u64 = 16 << 30;
-/// The write limit of each disk in bytes per second: so slow that this machine's own disk does not count.
+/// The write limit of each disk in bytes per second: so slow that this machine's own disk does not
+/// count.
 const WRITE_LIMIT: u64 = 16 << 20;
 /// Goal: the ratio of the time for all disks to that for one.
 const RATIO_GOAL: f64 = 1.5;

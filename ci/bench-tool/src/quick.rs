@@ -9,9 +9,9 @@ use cias_builder::formats::iso9660::IsoImage;
 use cias_builder::source::family;
 use cias_site::installed;
 
-use crate::line::{Goal, Measurement, Unit, format_range, median};
 use crate::measure;
-use crate::site::ProgramsUnderTest;
+use crate::measurement::{Goal, Measurement, Unit, format_range, median};
+use crate::programs::ProgramsUnderTest;
 use crate::standin::StandinImage;
 
 /// Goal: the time of `check` and of opening an image, in seconds.
@@ -95,7 +95,8 @@ fn create_node_root(programs: &ProgramsUnderTest, work: &Path) -> Result<std::pa
     Ok(root)
 }
 
-/// What `inspect` does before its probes: reads the whole tree, and detects the family. Prints both.
+/// What `inspect` does before its probes: reads the whole tree, and detects the family. Prints
+/// both.
 pub fn open_image(iso: &Path) -> Result<()> {
     let image = IsoImage::open(iso)?;
     println!(

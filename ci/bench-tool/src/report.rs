@@ -9,8 +9,8 @@ use cias_builder::io::progress::mebibytes;
 use cias_host::files;
 use serde::Serialize;
 
-use crate::line::Measurement;
 use crate::loops::run_program;
+use crate::measurement::Measurement;
 
 /// The end of docs/benchmarks.md, which is not generated.
 const METHOD: &str = include_str!("method.md");

@@ -9,9 +9,9 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_site::installed;
 
-use crate::line::{Goal, Measurement, Unit, format_range, median};
 use crate::measure::{self, ProcessUsage};
-use crate::site::ProgramsUnderTest;
+use crate::measurement::{Goal, Measurement, Unit, format_range, median};
+use crate::programs::ProgramsUnderTest;
 
 const PART: &str = "scale";
 /// The disks of a full server.
@@ -130,7 +130,8 @@ fn compare_cpu_times(
     [base, compared]
 }
 
-/// A node's root with this many blank disks. All are one sparse file, so that this machine's disk does not count.
+/// A node's root with this many blank disks. All are one sparse file, so that this machine's disk
+/// does not count.
 fn create_node_root(programs: &ProgramsUnderTest, work: &Path, disks: usize) -> Result<PathBuf> {
     let root = work.join(format!("node-{disks}"));
     if root.exists() {

@@ -1,4 +1,5 @@
-//! A stand-in for Proxmox's ISO: the same size and layout, with made-up content that does not compress.
+//! A stand-in for Proxmox's ISO: the same size and layout, with made-up content that does not
+//! compress.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,9 +11,10 @@ use cias_builder::io::progress::Progress;
 use cias_host::files;
 use cias_host::interrupt::Interrupt;
 
-use crate::vendor;
+use crate::image_generator;
 
-/// Part of the cache key, with the source of the image generator. Change it when the content changes.
+/// Part of the cache key, with the source of the image generator. Change it when the content
+/// changes.
 const CONTENT_VERSION: &str =
     "3: 250 packages of 1 MB, base system of 300 MB, 6000 compressed files of 14 KB";
 
@@ -25,7 +27,8 @@ pub struct StandinImage {
 
 /// Returns the image, which is created once and cached below `work`.
 pub fn cached_image(work: &Path) -> Result<StandinImage> {
-    let key = hash_bytes(format!("{CONTENT_VERSION}\n{}", vendor::GENERATOR_SOURCE).as_bytes());
+    let key =
+        hash_bytes(format!("{CONTENT_VERSION}\n{}", image_generator::GENERATOR_SOURCE).as_bytes());
     let iso = work.join(format!("vendor-{}.iso", &key[..16]));
     if !iso.exists() {
         eprintln!(
@@ -35,9 +38,9 @@ pub fn cached_image(work: &Path) -> Result<StandinImage> {
         let directory =
             tempfile::tempdir_in(work).context("making a directory for the image's tree")?;
         let tree = directory.path().join("tree");
-        vendor::common::live_root_tree(&tree);
+        image_generator::common::live_root_tree(&tree);
         fill_tree(&tree)?;
-        let made = vendor::common::master(directory.path(), &tree);
+        let made = image_generator::common::master(directory.path(), &tree);
         fs::File::open(&made)
             .and_then(|file| file.sync_all())
             .context("syncing the image")?;
@@ -57,7 +60,7 @@ fn fill_tree(tree: &Path) -> Result<()> {
     let packages = tree.join("proxmox/packages");
     for number in 0..250 {
         let name = format!("filler-{number}");
-        let mut deb = vendor::common::deb(&name, "1.0");
+        let mut deb = image_generator::common::deb(&name, "1.0");
         // dpkg skips members whose names begin with "_"; see deb(5).
         let bytes = noise.bytes(1_000_000);
         deb.extend(

@@ -1,8 +1,8 @@
 //! Limits the write speed of block devices with the kernel's I/O controller.
 //!
-//! In cgroup v1, limits at the root apply to all writers, including the kernel's own threads. Version 2
-//! charges cached writes to the cgroup that made them, so this process moves into a cgroup of its own
-//! for as long as the limit holds.
+//! In cgroup v1, limits at the root apply to all writers, including the kernel's own threads.
+//! Version 2 charges cached writes to the cgroup that made them, so this process moves into a
+//! cgroup of its own for as long as the limit holds.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -83,7 +83,8 @@ impl WriteThrottle {
             .find_map(|line| line.strip_prefix("0::/"))
             .context("finding our own cgroup")?;
 
-        // Directly below the root: any other cgroup that delegates a controller must not have processes.
+        // Directly below the root: any other cgroup that delegates a controller must not have
+        // processes.
         write_control_file(&mount_point.join("cgroup.subtree_control"), "+io")?;
         let cgroup = mount_point.join(format!("cias-bench-{}", std::process::id()));
         fs::create_dir(&cgroup).with_context(|| format!("making {}", cgroup.display()))?;

@@ -82,7 +82,8 @@ pub fn feed(bytes: &[u8]) {
     let records: Vec<&[u8]> = bytes.splitn(4, |byte| *byte == b'\n').collect();
 
     for framing in [Framing::Gateway, Framing::Failover] {
-        // The fuzzer learns valid streams from the comparisons below. A new nonce makes them replays.
+        // The fuzzer learns valid streams from the comparisons below. A new nonce makes them
+        // replays.
         assert!(
             accepted_records(framing, SERVER_NONCE + 1, bytes).is_empty(),
             "a stranger's record was accepted"

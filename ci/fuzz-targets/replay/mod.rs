@@ -137,8 +137,8 @@ pub fn hello(bytes: &[u8]) {
     }
 }
 
-/// Gives `bytes` a valid magic, length, site tag and signature. Returns `None` if they are too short
-/// or too long for a frame.
+/// Gives `bytes` a valid magic, length, site tag and signature. Returns `None` if they are too
+/// short or too long for a frame.
 pub fn sign(key: &str, bytes: &[u8]) -> Option<Vec<u8>> {
     const HEADER_SIZE: usize = 40;
     const SIGNATURE_SIZE: usize = 32;

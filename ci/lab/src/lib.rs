@@ -5,7 +5,7 @@
 
 pub mod ci; // runs CI's jobs within a time budget
 
-pub mod scenario; // what servers go through, and what must be true afterwards
+pub mod scenarios; // what servers go through, and what must be true afterwards
 
 pub mod nemesis; // random faults and commands on a rack
 
@@ -38,11 +38,3 @@ pub mod terminal; // answers a program's prompts
 pub mod cache; // directories that outlive a run
 
 pub mod wait; // polling with deadlines
-
-pub mod guest;
-pub mod machine;
-pub mod qmp;
-pub mod share;
-pub mod sibling;
-pub mod slow_motion;
-pub mod volume;

@@ -9,7 +9,9 @@ use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand};
 use lab::base::{self, ImageVariant};
 use lab::ci::list::CI_JOBS;
-use lab::scenario::{Lab, Scenario, all, install_run};
+use lab::context::{Lab, Scenario};
+use lab::harness::install_run;
+use lab::scenarios::all;
 use lab::site::ProgramsUnderTest;
 use lab::wait::{DeadlineMissed, TimeIsUp, TimeLimits};
 
@@ -151,7 +153,7 @@ fn main() -> ExitCode {
         Command::Run { with } => {
             let lab = LabFactory::new(&cli.work, &cli.standins, with)
                 .and_then(|bench| bench.lab(ImageVariant::Services));
-            lab.and_then(|lab| lab::scenario::demo(&lab))
+            lab.and_then(|lab| lab::scenarios::demo(&lab))
         }
         Command::Test { names, .. } if names == ["list"] => {
             for scenario in all() {

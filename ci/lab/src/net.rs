@@ -26,7 +26,8 @@ pub struct LabNetwork {
 }
 
 impl LabNetwork {
-    /// A new namespace with a bridge `lan` that carries [`LAB_ADDRESS`]; there is no DHCP and no DNS.
+    /// A new namespace with a bridge `lan` that carries [`LAB_ADDRESS`]; there is no DHCP and no
+    /// DNS.
     pub fn new() -> Result<Self> {
         let net = Self {
             name: format!("{NAMESPACE_PREFIX}{}", std::process::id()),

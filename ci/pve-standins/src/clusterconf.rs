@@ -18,7 +18,8 @@ pub struct ClusterNode {
     pub name: String,
     pub votes: u32,
     pub id: u32,
-    /// Only in the stand-in: cman finds its peers by multicast, but today's corosync needs addresses.
+    /// Only in the stand-in: cman finds its peers by multicast, but today's corosync needs
+    /// addresses.
     pub address: Option<String>,
 }
 
@@ -169,8 +170,9 @@ pub fn first_version(cluster: &str, node: &ClusterNode) -> String {
     )
 }
 
-/// The next version of the file, without the node named `removed` and with `added`. Like `ccs_tool`, this leaves all
-/// other text as it is and adds no line breaks, so added nodes share one line.
+/// The next version of the file, without the node named `removed` and with `added`. Like
+/// `ccs_tool`, this leaves all other text as it is and adds no line breaks, so added nodes share
+/// one line.
 pub fn next_version(
     text: &str,
     removed: Option<&str>,

@@ -1,5 +1,5 @@
-//! Runs a stand-in in the background: the program starts itself again as the daemon, and waits until
-//! the daemon is ready.
+//! Runs a stand-in in the background: the program starts itself again as the daemon, and waits
+//! until the daemon is ready.
 
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Read, Write};

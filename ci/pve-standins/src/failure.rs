@@ -1,6 +1,6 @@
-//! The exit codes of the stand-ins for Perl programs. A Perl program that dies exits with whatever `errno` holds at
-//! that moment, so the code says nothing about the cause. The stand-ins use the recorded code where there is a
-//! recording (tests/transcripts), and 255 elsewhere.
+//! The exit codes of the stand-ins for Perl programs. A Perl program that dies exits with whatever
+//! `errno` holds at that moment, so the code says nothing about the cause. The stand-ins use the
+//! recorded code where there is a recording (tests/transcripts), and 255 elsewhere.
 
 use std::fmt;
 

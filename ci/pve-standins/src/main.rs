@@ -1,25 +1,30 @@
-//! Stand-ins for programs of Proxmox VE 3.2 that have no Debian package: pmxcfs, pvecm and cman, which form a
-//! cluster; pvesm and vma; and qm, qmrestore, kvm, pvectl, vzdump, vzrestore and startall for guests. All are one
-//! program, selected by the name it is called by, or by the first argument in `pve-standins NAME ...`.
+//! Stand-ins for programs of Proxmox VE 3.2 that have no Debian package: pmxcfs, pvecm and cman,
+//! which form a cluster; pvesm and vma; and qm, qmrestore, kvm, pvectl, vzdump, vzrestore and
+//! startall for guests. All are one program, selected by the name it is called by, or by the first
+//! argument in `pve-standins NAME ...`.
 //!
 //! Written from docs/facts.md, not from Proxmox's code. The deliberate differences:
-//! - config.db and its journal have a format of their own; the backup of `pvecm add` is a copy of config.db.
+//! - config.db and its journal have a format of their own; the backup of `pvecm add` is a copy of
+//!   config.db.
 //! - Members talk over TCP (ports 5407, 5408) with an HMAC keyed by corosync.authkey; the lowest
 //!   node id leads.
-//! - Real corosync (knet) only finds the members. Quorum is computed by cman's rules in `cmand`, which cman's
-//!   init script starts; that of votequorum is ignored. A node is a member once its `cmand` has answered.
-//! - knet needs addresses, multicast did not: cluster.conf has them as `standin_address`, which `addnode`
-//!   takes from the ssh connection. So a cut of UDP 5405 stands for a cut of multicast.
-//! - knet forgets a deleted node: if that boots again, it only has a vote with the tests' fake corosync.
-//! - cman also looks for a new /etc/cluster/cluster.conf by itself, not only on `cman_tool version -r`.
-//! - The list of ciphers is today's, times are UTC, host keys other than RSA are shared if there is no RSA one,
-//!   and more than 10000 files or 30 MiB is ENOSPC (not in the facts).
+//! - Real corosync (knet) only finds the members. Quorum is computed by cman's rules in `cmand`,
+//!   which cman's init script starts; that of votequorum is ignored. A node is a member once its
+//!   `cmand` has answered.
+//! - knet needs addresses, multicast did not: cluster.conf has them as `standin_address`, which
+//!   `addnode` takes from the ssh connection. So a cut of UDP 5405 stands for a cut of multicast.
+//! - knet forgets a deleted node: if that boots again, it only has a vote with the tests' fake
+//!   corosync.
+//! - cman also looks for a new /etc/cluster/cluster.conf by itself, not only on `cman_tool version
+//!   -r`.
+//! - The list of ciphers is today's, times are UTC, host keys other than RSA are shared if there is
+//!   no RSA one, and more than 10000 files or 30 MiB is ENOSPC (not in the facts).
 //! - pvesm knows the types dir and nfs, and no volumes; `vma create` makes archives without disks.
-//! - fenced, `dlm_controld`, clvm, certificates' serial numbers, the cluster log and .rrd are empty or
-//!   missing.
+//! - fenced, `dlm_controld`, clvm, certificates' serial numbers, the cluster log and .rrd are empty
+//!   or missing.
 //!
-//! tests/standins/contract replays recordings of the real programs against the stand-ins, and lists those that the
-//! stand-ins cannot repeat.
+//! tests/standins/contract replays recordings of the real programs against the stand-ins, and lists
+//! those that the stand-ins cannot repeat.
 
 mod args;
 mod b64;

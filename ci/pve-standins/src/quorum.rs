@@ -1,7 +1,7 @@
 //! A stand-in for the quorum arithmetic of cman 3.2 (docs/facts.md 16), without clock and network.
 //!
-//! Real corosync in the lab runs votequorum, whose formula differs. The stand-in therefore takes only the
-//! list of members from corosync, and computes the quorum here.
+//! Real corosync in the lab runs votequorum, whose formula differs. The stand-in therefore takes
+//! only the list of members from corosync, and computes the quorum here.
 
 use std::collections::BTreeMap;
 
@@ -166,5 +166,4 @@ impl Quorum {
 }
 
 #[cfg(test)]
-#[path = "quorum_tests.rs"]
 mod tests;

@@ -1,6 +1,6 @@
-//! A stand-in for corosync's messages between the daemons: one request and one reply over TCP. Each has
-//! an HMAC, keyed by the cluster's key, that also covers a challenge which the server chose for this
-//! connection.
+//! A stand-in for corosync's messages between the daemons: one request and one reply over TCP. Each
+//! has an HMAC, keyed by the cluster's key, that also covers a challenge which the server chose for
+//! this connection.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -23,7 +23,8 @@ pub const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 type HmacTag = [u8; 32];
 type Challenge = [u8; 16];
 
-/// The cluster's key, and the protocol it is used for, so that messages of one are invalid in another.
+/// The cluster's key, and the protocol it is used for, so that messages of one are invalid in
+/// another.
 #[derive(Clone)]
 pub struct ChannelKey {
     key: Arc<Vec<u8>>,
@@ -118,7 +119,8 @@ pub fn call<T: DeserializeOwned>(
     )?)?)
 }
 
-/// Serves requests until the process exits, each in its own thread, because one may wait for another.
+/// Serves requests until the process exits, each in its own thread, because one may wait for
+/// another.
 pub fn serve<Q: DeserializeOwned, A: Serialize>(
     listener: TcpListener,
     secret: ChannelKey,
@@ -131,7 +133,8 @@ pub fn serve<Q: DeserializeOwned, A: Serialize>(
             let secret = Arc::clone(&secret);
             let answer = Arc::clone(&answer);
             std::thread::spawn(move || {
-                // A peer that disconnects or lacks the key gets no reply; it will retry if it wants one.
+                // A peer that disconnects or lacks the key gets no reply; it will retry if it wants
+                // one.
                 let _ = serve_connection(stream, &secret, &*answer);
             });
         }

@@ -37,8 +37,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// Stops the `previous` job, waits for its end and starts one of this `kind`. `wake` gets a byte
-    /// when the new job has ended.
+    /// Stops the `previous` job, waits for its end and starts one of this `kind`. `wake` gets a
+    /// byte when the new job has ended.
     pub fn start(kind: JobKind, previous: Option<Self>, root: &Sysroot, wake: UnixStream) -> Self {
         let root = root.clone();
         Self::spawn_after(previous, wake, move |cancel| {

@@ -1,4 +1,5 @@
-//! `cias agent` gets an address from a Master, which the test plays with the election's state machine.
+//! `cias agent` gets an address from a Master, which the test plays with the election's state
+//! machine.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! A configured node finds other NICs: after a new main board, with MAC addresses that change at each
-//! boot, or because its disk was moved to another server.
+//! A configured node finds other NICs: after a new main board, with MAC addresses that change at
+//! each boot, or because its disk was moved to another server.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Data disks on loop devices: blank ones are formatted, mounted and added to fstab; others are not.
+//! Data disks on loop devices: blank ones are formatted, mounted and added to fstab; others are
+//! not.
 
 use std::fs;
 use std::os::unix::fs::OpenOptionsExt;

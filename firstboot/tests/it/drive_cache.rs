@@ -1,6 +1,7 @@
 //! What `cias doctor` does about VM drives that need `O_DIRECT`.
 //!
-//! Stand-in: a founder in a directory, whose files claim an `OpenVZ` kernel and a mounted `MooseFS`.
+//! Stand-in: a founder in a directory, whose files claim an `OpenVZ` kernel and a mounted
+//! `MooseFS`.
 
 use std::io::Write;
 use std::process::Stdio;

@@ -1,5 +1,5 @@
-//! Two real keepalived daemons with our configurations: only the one whose health script passes gets
-//! the Master's addresses.
+//! Two real keepalived daemons with our configurations: only the one whose health script passes
+//! gets the Master's addresses.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -29,8 +29,8 @@ const WAN: &str =
 
 const VIP: &str = "10.254.0.254/32";
 
-/// The only complaint of 2.2.7 about our files (exit code 6). The keywords that would silence it are
-/// unknown to 1.2.2.
+/// The only complaint of 2.2.7 about our files (exit code 6). The keywords that would silence it
+/// are unknown to 1.2.2.
 const SECURITY: &str =
     "SECURITY VIOLATION - scripts are being executed but script_security not enabled.";
 

@@ -16,8 +16,8 @@ const CLUSTER: &str = "DLLL-CIAS";
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 254, 1, 1);
 const MASTER: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 
-/// Runs `work` in a new namespace with the address `own` on the test network, and a second interface
-/// that leads nowhere.
+/// Runs `work` in a new namespace with the address `own` on the test network, and a second
+/// interface that leads nowhere.
 fn on<T: Send + 'static>(
     lan: &mut TestNetwork,
     own: Ipv4Addr,

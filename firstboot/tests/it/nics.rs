@@ -120,8 +120,8 @@ fn nics_that_lead_to_no_lan_are_not_bonded_and_every_report_says_why() {
         facts.contains("igbvf 0000:07:10.2 down; not used: a virtual function"),
         "{facts}"
     );
-    // Unused NICs need rules too, or they could take the name of a used one. A virtual function gets a
-    // new MAC address at each boot.
+    // Unused NICs need rules too, or they could take the name of a used one. A virtual function
+    // gets a new MAC address at each boot.
     assert_eq!(rule(&node, "eth0"), "ATTR{address}==\"52:54:00:00:00:01\"");
     assert_eq!(rule(&node, "usb0"), "ATTR{address}==\"02:00:00:00:00:01\"");
     assert_eq!(rule(&node, "eth3"), "KERNELS==\"0000:07:10.3\"");

@@ -1,5 +1,6 @@
 //! `ci/old-target` runs all tests under a filter that fails system calls newer than the target's
-//! kernel with ENOSYS. The other tests would also pass without the filter; this one proves it is on.
+//! kernel with ENOSYS. The other tests would also pass without the filter; this one proves it is
+//! on.
 
 #[test]
 #[ignore = "needs the filter of ci/old-target"]

@@ -1,7 +1,8 @@
 //! A node whose `MooseFS` or keepalived differs from the cluster's. The lab's scenario
 //! `package-mismatch` tests the join itself.
 //!
-//! Stand-in: a node in a directory, whose `ssh` runs the command on a Master's files below `master/`.
+//! Stand-in: a node in a directory, whose `ssh` runs the command on a Master's files below
+//! `master/`.
 
 use std::fs;
 
@@ -69,7 +70,8 @@ fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
     node
 }
 
-/// Runs `cias run`, which must start neither `MooseFS` nor keepalived. Returns what `cias status` says then.
+/// Runs `cias run`, which must start neither `MooseFS` nor keepalived. Returns what `cias status`
+/// says then.
 fn runs_without_storage(node: &Node) -> String {
     node.assert_exit(0, &["run"]);
 

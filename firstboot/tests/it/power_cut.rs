@@ -1,5 +1,6 @@
-//! Cuts the power at every point of a first boot; the next boot must end in the same files.
-//! Needs the feature `failpoints`: `cargo test -p cias-firstboot --features failpoints --test it power_cut::`.
+//! Cuts the power at every point of a first boot; the next boot must end in the same files. Needs
+//! the feature `failpoints`: `cargo test -p cias-firstboot --features failpoints --test it
+//! power_cut::`.
 
 use std::os::unix::process::ExitStatusExt;
 

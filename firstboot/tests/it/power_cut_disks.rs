@@ -1,5 +1,6 @@
-//! Cuts the power at every point of clearing the system disk, of installing, and of bringing up the data disks, on loop
-//! devices; the next start must end as if nothing had happened. Needs root and the feature `failpoints`.
+//! Cuts the power at every point of clearing the system disk, of installing, and of bringing up the
+//! data disks, on loop devices; the next start must end as if nothing had happened. Needs root and
+//! the feature `failpoints`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -26,8 +27,8 @@ const FSTAB: &str = "/dev/pve/root / ext3 errors=remount-ro 0 1\n";
 
 /// Runs the ignored test `name` on `machine` in a child, and returns its exit code and output.
 ///
-/// A power cut also ends running commands, so the child runs in a PID namespace that ends with it. A
-/// shell is the namespace's first process, because that process cannot be killed from inside.
+/// A power cut also ends running commands, so the child runs in a PID namespace that ends with it.
+/// A shell is the namespace's first process, because that process cannot be killed from inside.
 fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, String) {
     let mut command = Command::new("unshare");
     command.args([
@@ -61,7 +62,8 @@ fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, St
 }
 
 /// Lists the failpoints of `name` in an undisturbed run. Then cuts the power at each of them and of
-/// `stand_in_points`, each time on a new machine, and asserts that the next start gives the same `state`.
+/// `stand_in_points`, each time on a new machine, and asserts that the next start gives the same
+/// `state`.
 fn cut_everywhere(
     name: &str,
     min_points: usize,

@@ -1,5 +1,5 @@
-//! Inspecting untrusted file systems: whatever is on them, the inspection ends, changes no byte, and
-//! shows only plain text.
+//! Inspecting untrusted file systems: whatever is on them, the inspection ends, changes no byte,
+//! and shows only plain text.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, symlink};

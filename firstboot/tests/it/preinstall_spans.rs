@@ -1,4 +1,5 @@
-//! Anything that spans the chosen disk and another is refused before anything is stopped or written.
+//! Anything that spans the chosen disk and another is refused before anything is stopped or
+//! written.
 
 use std::fs::{self, File};
 
@@ -52,7 +53,8 @@ fn an_array_that_runs_on_another_disk_too_is_not_stopped() {
     let state = machine.root().join("sys/block/md0/md/array_state");
     assert_eq!(fs::read_to_string(&state).unwrap(), "clean\n");
 
-    // An array on this disk alone is stopped. The simulated sysfs keeps the holder, hence the refusal.
+    // An array on this disk alone is stopped. The simulated sysfs keeps the holder, hence the
+    // refusal.
     let machine = first(|file| put(file, 0, b"data"));
     machine.hold("md0", &array, &["eda"]);
     assert_refused(&machine, "/dev/eda is still in use by md0");

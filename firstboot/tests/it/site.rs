@@ -26,7 +26,8 @@ fn read(name: &str) -> String {
     fs::read_to_string(cases_dir().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// Parses a case's line into its name and how it is read. The third field, a description, must exist.
+/// Parses a case's line into its name and how it is read. The third field, a description, must
+/// exist.
 fn fields(line: &str) -> (String, String) {
     let fields: Vec<&str> = line.split('|').map(str::trim).collect();
     assert!(fields.len() == 3 && !fields[2].is_empty(), "{line}");

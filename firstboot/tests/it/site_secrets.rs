@@ -1,4 +1,5 @@
-//! No message shows a secret: each kind of secret is written wrongly under each key that may get one.
+//! No message shows a secret: each kind of secret is written wrongly under each key that may get
+//! one.
 
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
@@ -7,7 +8,8 @@ use std::path::Path;
 
 use cias_site::region::RegionPayload;
 
-/// Keys that hold a secret, or get one by mistake: a private key in a public one's place, a token in a URL.
+/// Keys that hold a secret, or get one by mistake: a private key in a public one's place, a token
+/// in a URL.
 const KEYS: [(&str, &str); 12] = [
     ("site", "root_password_hash"),
     ("site", "ssh_keys"),
@@ -185,7 +187,8 @@ fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
     let mut check = |what: String, secret: bool| {
         let (good, printed) = all_output(&path);
         tried += 1;
-        // Some values are valid, such as a password of eight letters. Those must not be shown either.
+        // Some values are valid, such as a password of eight letters. Those must not be shown
+        // either.
         assert!(good || printed.contains("found"), "{what}: {printed}");
         // A valid value of a key that holds no secret may be shown.
         if printed.contains(SECRET_PART) && (secret || !good) {
@@ -202,7 +205,8 @@ fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
                 put(&secrets_path, &file(&secrets(), table, key, &text));
                 check(format!("{table}.{key} in the second file: {text}"), true);
             }
-            // A value that looks like a secret is hidden under any key. A password can't be recognised.
+            // A value that looks like a secret is hidden under any key. A password can't be
+            // recognised.
             if secret != SECRET_PART && !syntax.starts_with("KEY.") {
                 for (table, key) in TEXTS {
                     let text = syntax.replace("KEY", key).replace("SECRET", secret);

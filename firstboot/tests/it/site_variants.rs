@@ -1,4 +1,5 @@
-//! Site files as other systems and editors save them: each is the same site, or a finding says why not.
+//! Site files as other systems and editors save them: each is the same site, or a finding says why
+//! not.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

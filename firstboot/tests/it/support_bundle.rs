@@ -1,4 +1,5 @@
-//! `cias support`: every secret of a node is planted in every file that a bundle takes, and none of them comes out.
+//! `cias support`: every secret of a node is planted in every file that a bundle takes, and none of
+//! them comes out.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

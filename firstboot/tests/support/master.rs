@@ -54,8 +54,8 @@ impl std::ops::Deref for Master {
 }
 
 impl Master {
-    /// A Master with this `enrol.mode`, and `more_site` appended to its site file. `None` means that
-    /// the test has been reported as skipped, and must return.
+    /// A Master with this `enrol.mode`, and `more_site` appended to its site file. `None` means
+    /// that the test has been reported as skipped, and must return.
     pub fn new(mode: &str, more_site: &str) -> Option<Self> {
         Self::with_speedup(mode, more_site, SPEEDUP)
     }
@@ -68,7 +68,8 @@ impl Master {
             None
         );
         cias_host::needs_root!(None);
-        // sshd rejects keys below a world-writable directory such as /tmp, and chroots to /run/sshd.
+        // sshd rejects keys below a world-writable directory such as /tmp, and chroots to
+        // /run/sshd.
         fs::create_dir_all("/run/sshd").unwrap();
         let node = Node::with(Tree::within(Path::new("/run"), FILES));
         let port = TcpListener::bind((LISTEN, 0))
@@ -139,7 +140,8 @@ impl Master {
         });
     }
 
-    /// Restarts the service in a mount namespace where root has this password field in `/etc/shadow`.
+    /// Restarts the service in a mount namespace where root has this password field in
+    /// `/etc/shadow`.
     pub fn restart_with_root_password(&self, field: &str) {
         self.as_system(|system| service::stop(system).unwrap());
         let real = fs::read_to_string("/etc/shadow").unwrap();
@@ -319,7 +321,8 @@ impl Master {
 impl Drop for Master {
     fn drop(&mut self) {
         self.as_system(|system| service::stop(system).unwrap());
-        // A process that is still rolling back a join would write into the directory as it is removed.
+        // A process that is still rolling back a join would write into the directory as it is
+        // removed.
         let own = self.path("").display().to_string();
         let end = Instant::now() + DEADLINE;
         while is_named_by_a_process(own.trim_end_matches('/')) && Instant::now() < end {

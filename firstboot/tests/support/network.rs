@@ -1,7 +1,8 @@
 //! A test network of namespaces: a bridge in one, agents in others, and a tap in a thread of the
 //! test. Needs root.
 //!
-//! The target's kernel has no `setns`, so each namespace starts with a shell that runs the commands.
+//! The target's kernel has no `setns`, so each namespace starts with a shell that runs the
+//! commands.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};

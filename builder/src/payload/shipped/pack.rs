@@ -18,7 +18,8 @@ pub const RECIPE_FIELD: &str = "Cias-Recipe";
 /// The licence of the C library, which is linked into every program.
 pub const MUSL_LICENCE: &str = "/usr/share/doc/musl/copyright";
 
-/// The bytes of the package. `work` is where its sources were compiled, and `archives` holds their archives.
+/// The bytes of the package. `work` is where its sources were compiled, and `archives` holds their
+/// archives.
 pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec<u8>> {
     let definition = shipped.definition();
     let mut package = DebPackage::new(EPOCH, &[]);

@@ -191,7 +191,8 @@ fn file_names_that_are_not_utf_8_are_distinguished() {
     }
 }
 
-/// NTFS, as it is usually mounted, has no file modes, and renames an open file instead of removing it.
+/// NTFS, as it is usually mounted, has no file modes, and renames an open file instead of removing
+/// it.
 #[test]
 fn a_drive_without_file_modes_gets_the_iso_and_no_leftovers() {
     needs_root!();

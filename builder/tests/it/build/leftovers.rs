@@ -16,12 +16,14 @@ use crate::common;
 /// A wrapper around `xorriso` that can pause, report its process id, and wait for the test.
 struct XorrisoWrapper {
     dir: tempfile::TempDir,
-    /// Also open for writing, so the fifo has no end of file and no report between two writers is lost.
+    /// Also open for writing, so the fifo has no end of file and no report between two writers is
+    /// lost.
     ready: RefCell<BufReader<fs::File>>,
 }
 
 impl XorrisoWrapper {
-    /// The wrapper runs the shell code `before`, the real `xorriso`, and `after`. There, `meet` pauses.
+    /// The wrapper runs the shell code `before`, the real `xorriso`, and `after`. There, `meet`
+    /// pauses.
     fn new(before: &str, after: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let script = format!(

@@ -101,8 +101,9 @@ fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
     ] {
         common::put(&dir, name, mode, &bench.bytes(name));
     }
-    // Copy the program, because other users may be unable to reach the target directory. `cp` does it,
-    // since a child forked by another test would inherit our open file and cause "Text file busy".
+    // Copy the program, because other users may be unable to reach the target directory. `cp` does
+    // it, since a child forked by another test would inherit our open file and cause "Text file
+    // busy".
     let copied = Command::new("cp")
         .arg(env!("CARGO_BIN_EXE_cias-builder"))
         .arg(dir.join("builder"))
@@ -181,7 +182,8 @@ fn builds_at_other_times_by_other_users_in_other_directories_give_the_same_bytes
     }
 }
 
-/// Today as on an image: eight digits, and the three bytes of a directory record (ECMA-119, 8.4.26.1 and 9.1.5).
+/// Today as on an image: eight digits, and the three bytes of a directory record (ECMA-119,
+/// 8.4.26.1 and 9.1.5).
 fn today() -> (String, [u8; 3]) {
     let output = Command::new("date")
         .args(["-u", "+%Y%m%d"])

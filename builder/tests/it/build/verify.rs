@@ -99,7 +99,8 @@ fn one_flipped_bit_in_any_stock_file_is_found_and_the_file_is_named() {
         .entries()
         .filter(|entry| entry.kind == EntryKind::File && entry.size() > 0)
     {
-        // The loader and its catalog are rewritten with new offsets, so the stock hash can't cover them.
+        // The loader and its catalog are rewritten with new offsets, so the stock hash can't cover
+        // them.
         let moved_path = format!("{}.vendor", old.path);
         let new = image
             .get(&moved_path)

@@ -60,7 +60,8 @@ impl DebBench {
         self.sh(script, &[name, version, options]);
     }
 
-    /// Makes the package by hand, as packaging scripts do: tar's headers in `format`, the members in `order`.
+    /// Makes the package by hand, as packaging scripts do: tar's headers in `format`, the members
+    /// in `order`.
     fn by_hand(&self, name: &str, format: &str, order: &str) {
         let long = format!("usr/share/{name}/{}/K\u{f6}ln", "long".repeat(30));
         self.lay_out(
@@ -93,7 +94,8 @@ impl DebBench {
     }
 }
 
-/// Fails unless dpkg 1.16 reads `deb`: its members (`dpkg-deb/extract.c`) and the headers of its files (`lib/dpkg/tarfn.c`).
+/// Fails unless dpkg 1.16 reads `deb`: its members (`dpkg-deb/extract.c`) and the headers of its
+/// files (`lib/dpkg/tarfn.c`).
 fn assert_old(dir: &Path, deb: &[u8]) {
     fs::write(dir.join("old.deb"), deb).unwrap();
     let run = |program: &str, args: &[&str]| {

@@ -1,4 +1,5 @@
-//! A metadata server, a chunkserver and two mounts of one build of `MooseFS`, on loopback and with their data in memory.
+//! A metadata server, a chunkserver and two mounts of one build of `MooseFS`, on loopback and with
+//! their data in memory.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -17,7 +18,8 @@ const BASE_DIRECTORY: &str = "/run/lock";
 /// The mount that the workloads use.
 pub const WARM_MOUNT: &str = "/run/lock/mount";
 
-/// A second mount of the same file system, whose caches know nothing of what was written to the first.
+/// A second mount of the same file system, whose caches know nothing of what was written to the
+/// first.
 pub const COLD_MOUNT: &str = "/run/lock/cold-mount";
 
 /// An address on the loopback device: a chunkserver refuses a metadata server in 127.0.0.0/8.

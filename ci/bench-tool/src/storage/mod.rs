@@ -12,8 +12,9 @@ use cias_host::interrupt::Interrupt;
 use cias_host::runner::{Command, HostRunner, Runner};
 
 use self::round::{WORKLOADS, WorkloadSample};
-use crate::line::{self, Goal, Measurement, Unit};
 use crate::loops::run_program;
+use crate::measurement;
+use crate::measurement::{Goal, Measurement, Unit};
 
 const PART: &str = "storage";
 
@@ -40,7 +41,8 @@ pub fn measure_storage(
     let mut ours = Rounds::new();
     let mut theirs = Rounds::new();
     for number in 0..rounds {
-        // The two alternate in going first, so that a drift in the machine's load affects both alike.
+        // The two alternate in going first, so that a drift in the machine's load affects both
+        // alike.
         let mut order = [(&shipped, &mut ours), (&debian, &mut theirs)];
         order.rotate_left(number % 2);
         for (programs, samples) in order {
@@ -121,14 +123,16 @@ fn compare_builds(ours: &Rounds, theirs: &Rounds, debian_version: &str) -> Vec<M
             };
             let shipped = column(ours);
             let debian = column(theirs);
-            let (Some(median), Some(base)) = (line::median(&shipped), line::median(&debian)) else {
+            let (Some(median), Some(base)) =
+                (measurement::median(&shipped), measurement::median(&debian))
+            else {
                 continue;
             };
 
             let note = format!(
                 "{}; Debian's {debian_version}: {}",
-                line::format_range(&shipped, Unit::Seconds),
-                line::format_range(&debian, Unit::Seconds)
+                measurement::format_range(&shipped, Unit::Seconds),
+                measurement::format_range(&debian, Unit::Seconds)
             );
             let what = format!("MooseFS, {}: {name}", workload.name);
             lines.push(

@@ -163,13 +163,13 @@ pub const CI_JOBS: &[CiJob] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario;
+    use crate::scenarios;
 
     #[test]
     fn every_scenario_of_the_list_is_there() {
         for job in CI_JOBS.iter().filter(|job| job.kind == JobKind::Scenario) {
             assert!(
-                scenario::all().any(|each| each.name == job.name),
+                scenarios::all().any(|each| each.name == job.name),
                 "{}",
                 job.name
             );

@@ -2,8 +2,8 @@
 //! run.
 
 pub mod list;
-pub mod order;
 mod output;
+pub mod schedule;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -14,9 +14,9 @@ use anyhow::{Context, Result, ensure};
 use cias_host::outcome::ErrorClass;
 
 use self::list::{CI_JOBS, CiJob, JobKind};
-use self::order::RunningJob;
+use self::schedule::RunningJob;
+use crate::harness::install_run::PHASES_FILE;
 use crate::phases::PhaseTimes;
-use crate::scenario::install_run::PHASES_FILE;
 
 /// How long [`prepare`] takes on a quick machine for the longer of its two simultaneous
 /// installations.
@@ -75,7 +75,7 @@ pub fn run(budget: Duration) -> Result<()> {
                 elapsed: since.elapsed(),
             })
             .collect();
-        if let Some(index) = order::next_job(&waiting, &running_jobs, left, slowdown) {
+        if let Some(index) = schedule::next_job(&waiting, &running_jobs, left, slowdown) {
             let job = waiting.remove(index);
             let mut command = job_command(&lab, &job, slowdown, left + OVERRUN_GRACE);
             let sender = sender.clone();
@@ -98,7 +98,7 @@ pub fn run(budget: Duration) -> Result<()> {
             let end = JobOutcome::classify(
                 status.code(),
                 took,
-                order::expected_duration(&job, slowdown),
+                schedule::expected_duration(&job, slowdown),
             );
             if end == JobOutcome::Failed {
                 failures.push(format!(

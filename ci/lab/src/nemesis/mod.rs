@@ -17,9 +17,9 @@ use anyhow::{Result, ensure};
 
 use self::observer::Observer;
 use self::schedule::Round;
+use crate::context::Lab;
 use crate::net::LabNetwork;
 use crate::rack::{GuestDisks, Rack};
-use crate::scenario::Lab;
 use crate::wait::TimeIsUp;
 
 /// The guests of the nodes. One node has only a local guest, so that nothing there calls for a

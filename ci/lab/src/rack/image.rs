@@ -11,8 +11,8 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use crate::backends::container::WATCHDOG_SCRIPT;
 use crate::base::write_file;
 use crate::context::Lab;
+use crate::harness::install_run;
 use crate::harness::unpack::unpack_base_system;
-use crate::scenario::install_run;
 use crate::{cache, site, wait};
 
 const INSTALL_SCRIPT: &str = include_str!("install.sh");

@@ -13,8 +13,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::backends::container::{Container, ContainerKind};
+use crate::harness::install_run;
 use crate::net::LabNetwork;
-use crate::scenario::install_run;
 use crate::{base, cache, wait};
 
 /// A rack server boots the lab's whole base system from its own disks.

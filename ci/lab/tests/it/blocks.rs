@@ -38,7 +38,8 @@ pub fn parse_all_documents() -> Vec<(String, Vec<ShellBlock>)> {
     paths.into_iter().map(read).collect()
 }
 
-/// Parses one document. Panics at a fence that names another shell, and at a marker without a block.
+/// Parses one document. Panics at a fence that names another shell, and at a marker without a
+/// block.
 pub fn parse_document(path: &str, text: &str) -> Vec<ShellBlock> {
     let mut blocks: Vec<ShellBlock> = Vec::new();
     let mut fence: Option<Fence> = None;

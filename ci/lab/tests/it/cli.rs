@@ -61,7 +61,7 @@ fn visible_commands(program: &Command) -> Vec<&Command> {
         .get_subcommands()
         .filter(|command| !command.is_hide_set());
     std::iter::once(program)
-        .chain(shown.flat_map(commands))
+        .chain(shown.flat_map(visible_commands))
         .collect()
 }
 
@@ -84,7 +84,8 @@ fn help_and_examples(command: &Command) -> (String, Option<String>) {
     }
 }
 
-/// Splits clap's trailing text into the sections EXIT STATUS and EXAMPLES. Examples keep their line breaks.
+/// Splits clap's trailing text into the sections EXIT STATUS and EXAMPLES. Examples keep their line
+/// breaks.
 fn add_man_headings(page: &str) -> String {
     let page = page.replace(".SH EXTRA\nExit codes: ", ".SH \"EXIT STATUS\"\n");
     match page.split_once("\n\nExamples:\n") {

@@ -1,7 +1,9 @@
-//! Runs the commands in the documents: each document in a directory of its own, its blocks in order.
+//! Runs the commands in the documents: each document in a directory of its own, its blocks in
+//! order.
 //!
-//! The stock ISO is replaced by the builder's look-alike, the node by a directory, and the reader by
-//! canned answers to the prompts. A block after `<!-- not run: REASON -->` is only counted and listed.
+//! The stock ISO is replaced by the builder's look-alike, the node by a directory, and the reader
+//! by canned answers to the prompts. A block after `<!-- not run: REASON -->` is only counted and
+//! listed.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -147,7 +149,8 @@ fn the_documented_commands_succeed() {
     }
 }
 
-/// A directory that looks like a clone of the repository with a stock ISO in it, and a simulated node.
+/// A directory that looks like a clone of the repository with a stock ISO in it, and a simulated
+/// node.
 struct ReaderWorkspace {
     directory: tempfile::TempDir,
     node: Tree,

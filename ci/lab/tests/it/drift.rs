@@ -7,7 +7,8 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Asserts that the file at `path` contains `wanted`, or rewrites the file if `CIAS_WRITE_DOCS` is set.
+/// Asserts that the file at `path` contains `wanted`, or rewrites the file if `CIAS_WRITE_DOCS` is
+/// set.
 pub fn assert_up_to_date(path: &str, wanted: &str) {
     let file = root().join(path);
     if std::env::var_os("CIAS_WRITE_DOCS").is_some() {
@@ -25,7 +26,8 @@ pub fn assert_up_to_date(path: &str, wanted: &str) {
     );
 }
 
-/// Checks or rewrites only the part of a file between `<!-- generated: NAME -->` and `<!-- end -->`.
+/// Checks or rewrites only the part of a file between `<!-- generated: NAME -->` and `<!-- end
+/// -->`.
 pub fn assert_section_up_to_date(path: &str, name: &str, wanted: &str) {
     let found = std::fs::read_to_string(root().join(path)).unwrap();
     let (before, rest) = found

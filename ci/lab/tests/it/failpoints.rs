@@ -1,7 +1,7 @@
 //! The power-cut tests can only cut where there is a failpoint, so every write needs two.
 //!
-//! firstboot/clippy.toml keeps writes out of all other modules. This checks the functions of the two
-//! modules through which everything else writes.
+//! firstboot/clippy.toml keeps writes out of all other modules. This checks the functions of the
+//! two modules through which everything else writes.
 
 use cias_host::testing::sources::product_sources;
 
@@ -51,7 +51,8 @@ fn writing_calls() -> Vec<String> {
     calls
 }
 
-/// Whether `function` has a failpoint before and after, or is private and only called by such functions.
+/// Whether `function` has a failpoint before and after, or is private and only called by such
+/// functions.
 fn is_covered(function: &Function, all: &[Function]) -> bool {
     let has_failpoint = |suffix| {
         function

@@ -43,7 +43,8 @@ fn calls_that_came_after_the_target_answer_enosys_and_older_ones_do_not() {
         );
     }
 
-    // recvmmsg, prlimit64, renameat2, getrandom, statx, openat2, and a number that no kernel has yet.
+    // recvmmsg, prlimit64, renameat2, getrandom, statx, openat2, and a number that no kernel has
+    // yet.
     for number in [299, 302, 316, 318, 332, 437, 0x3FFF_FFFF] {
         assert_eq!(
             errno_of_syscall(number, run_filtered),
@@ -62,8 +63,8 @@ fn calls_of_x32_are_refused() {
     assert_eq!(errno_of_syscall(0x4000_0027, run_filtered), ENOSYS);
 }
 
-/// A 64-bit ELF program with one segment. The code calls the 32-bit getuid and exits with the negated
-/// result: `mov eax, 199; int 0x80; neg eax; mov edi, eax; mov eax, 60; syscall`.
+/// A 64-bit ELF program with one segment. The code calls the 32-bit getuid and exits with the
+/// negated result: `mov eax, 199; int 0x80; neg eax; mov edi, eax; mov eax, 60; syscall`.
 fn int_0x80_program() -> Vec<u8> {
     const BASE: u64 = 0x40_0000;
     const HEADERS: u64 = 64 + 56;

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use crate::drift;
 
-/// Runs a shell script in a new directory. In the script, `old PROGRAM` runs a shipped program as on
-/// the old kernel, and `eventually COMMAND` waits up to two minutes for a command to succeed.
+/// Runs a shell script in a new directory. In the script, `old PROGRAM` runs a shipped program as
+/// on the old kernel, and `eventually COMMAND` waits up to two minutes for a command to succeed.
 fn run_in_namespaces(lines: &str) {
     const PRELUDE: &str = r#"
         tree=$1 filter=$2

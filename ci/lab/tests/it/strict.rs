@@ -1,4 +1,5 @@
-//! The lab's stand-ins refuse what the target refuses, and pass on everything else (docs/target.md).
+//! The lab's stand-ins refuse what the target refuses, and pass on everything else
+//! (docs/target.md).
 
 use std::process::Command;
 

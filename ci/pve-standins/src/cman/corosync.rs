@@ -1,4 +1,5 @@
-//! Controls real corosync: writes corosync.conf, starts and stops the daemon, and reads its members.
+//! Controls real corosync: writes corosync.conf, starts and stops the daemon, and reads its
+//! members.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -37,8 +38,8 @@ pub trait MembershipEngine: Send {
 
 #[derive(Default)]
 pub struct Corosync {
-    /// By node id, from cluster.conf: corosync keeps printing an id's first address, even if another node has
-    /// the id now.
+    /// By node id, from cluster.conf: corosync keeps printing an id's first address, even if
+    /// another node has the id now.
     addresses: BTreeMap<u32, IpAddr>,
 }
 
@@ -97,14 +98,16 @@ impl MembershipEngine for Corosync {
             .status();
 
         let deadline = Instant::now() + STOP_TIMEOUT;
-        // corosync answers at once but takes a moment to exit, and no other one can start until then.
+        // corosync answers at once but takes a moment to exit, and no other one can start until
+        // then.
         while halt.is_ok() && !pid.is_empty() && process.exists() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 }
 
-/// The joined members in what `corosync-cmapctl runtime.members.` prints, at their `addresses` if known.
+/// The joined members in what `corosync-cmapctl runtime.members.` prints, at their `addresses` if
+/// known.
 fn parse_members(text: &str, addresses: &BTreeMap<u32, IpAddr>) -> BTreeMap<u32, PeerAddresses> {
     let value = |id: u32, key: &str| {
         let start = format!("runtime.members.{id}.{key} (str) = ");

@@ -1,5 +1,5 @@
-//! A stand-in for cman, the membership of the cluster. Real corosync finds the members; whether they have
-//! quorum is decided here, by cman's rules.
+//! A stand-in for cman, the membership of the cluster. Real corosync finds the members; whether
+//! they have quorum is decided here, by cman's rules.
 
 mod corosync;
 pub mod daemon;

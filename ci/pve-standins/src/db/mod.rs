@@ -34,5 +34,4 @@ pub fn is_private(path: &str) -> bool {
 }
 
 #[cfg(test)]
-#[path = "ops_tests.rs"]
 mod tests;

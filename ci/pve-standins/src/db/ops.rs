@@ -30,7 +30,8 @@ pub enum Operation {
     Rmdir(String),
     /// From, to.
     Rename(String, String),
-    /// Removes a lock's directory if the lock has expired. Clients request this by setting its time to 0.
+    /// Removes a lock's directory if the lock has expired. Clients request this by setting its time
+    /// to 0.
     Unlock(String),
 }
 

@@ -1,4 +1,5 @@
-//! A stand-in for the list of guests: which files are guest configurations, and which node owns each VMID.
+//! A stand-in for the list of guests: which files are guest configurations, and which node owns
+//! each VMID.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! A stand-in for pmxcfs's file system: FUSE over the group's database. Changes are answered from threads of
-//! their own, because they may have to wait for the other members.
+//! A stand-in for pmxcfs's file system: FUSE over the group's database. Changes are answered from
+//! threads of their own, because they may have to wait for the other members.
 
 mod serve;
 mod synthetic;
@@ -12,12 +12,13 @@ use std::time::{Duration, SystemTime};
 
 use fuser::{FileAttr, FileType, INodeNo};
 use nix::errno::Errno;
+use synthetic::SyntheticEntry;
 
 use crate::db::{Operation, ROOT_INODE, TreeEntry, is_private};
 use crate::group::{GroupState, ReplicationGroup};
-use synthetic::SyntheticEntry;
 
-/// Inodes of synthetic entries start here; the database's are shifted by one, because FUSE's root is 1.
+/// Inodes of synthetic entries start here; the database's are shifted by one, because FUSE's root
+/// is 1.
 const FIRST_SYNTHETIC_INODE: u64 = 1 << 60;
 /// The kernel may cache nothing: another member may change it at any time.
 const CACHE_TTL: Duration = Duration::ZERO;
@@ -77,7 +78,8 @@ impl ClusterFs {
         self.0.group.lock()
     }
 
-    /// The path of `name` in the directory `parent`. EACCES for synthetic entries, which are read-only.
+    /// The path of `name` in the directory `parent`. EACCES for synthetic entries, which are
+    /// read-only.
     fn writable_child_path(&self, parent: INodeNo, name: &OsStr) -> Result<String, Errno> {
         let (Inode::Database(directory), name) = (resolve_inode(parent)?, name_as_str(name)?)
         else {
@@ -107,8 +109,9 @@ impl ClusterFs {
         }
     }
 
-    /// The attributes of an entry that was just created. If it is missing, another member's database
-    /// has replaced ours meanwhile and the change is lost; the error is then the same as without quorum.
+    /// The attributes of an entry that was just created. If it is missing, another member's
+    /// database has replaced ours meanwhile and the change is lost; the error is then the same as
+    /// without quorum.
     fn attributes_of_created(&self, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
         self.lookup(parent, name).map_err(|error| {
             if error == Errno::ENOENT {

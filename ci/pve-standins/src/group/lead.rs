@@ -1,4 +1,5 @@
-//! The leader's half of the stand-in: it synchronises the members' databases and orders the changes.
+//! The leader's half of the stand-in: it synchronises the members' databases and orders the
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,7 +38,8 @@ impl ReplicationGroup {
         wire::call(to, secret, &Envelope { from, body }, timeout)
     }
 
-    /// Makes a change as the leader. Returns its errno, 0 on success, or `None` if it must be retried.
+    /// Makes a change as the leader. Returns its errno, 0 on success, or `None` if it must be
+    /// retried.
     pub(super) fn apply_as_leader(&self, id: ChangeId, op: &Operation, writer: u32) -> Option<i32> {
         let _leader_lock = self
             .leader_lock

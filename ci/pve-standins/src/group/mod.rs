@@ -1,6 +1,6 @@
-//! A stand-in for dcdb and dfsm: one database on all members. The member with the lowest id leads: it
-//! orders all changes, and a change is only answered once all present members have made it. When members
-//! meet, the database with the highest version replaces all others (docs/facts.md 15).
+//! A stand-in for dcdb and dfsm: one database on all members. The member with the lowest id leads:
+//! it orders all changes, and a change is only answered once all present members have made it. When
+//! members meet, the database with the highest version replaces all others (docs/facts.md 15).
 
 mod lead;
 mod locks;
@@ -15,20 +15,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+pub use locks::LOCK_LIFETIME;
+use locks::LockTimers;
+use message::{ChangeId, Snapshot};
 use nix::errno::Errno;
+use view::{MembershipSource, MembershipView};
 
 use crate::clock::unix_now;
 use crate::clusterconf::ClusterConf;
 use crate::db::{FileTree, Operation, WriteStamp, store};
 use crate::wire::ChannelKey;
-pub use locks::LOCK_LIFETIME;
-use locks::LockTimers;
-use message::{ChangeId, Snapshot};
-use view::{MembershipSource, MembershipView};
 
 /// How long a change waits for a leader before it fails.
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the leader retries a member that is still in the view. A dead one leaves the view sooner.
+/// How long the leader retries a member that is still in the view. A dead one leaves the view
+/// sooner.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many changes are remembered to recognise a repetition.
 const MAX_RECENT_CHANGES: usize = 256;
@@ -53,7 +54,8 @@ pub struct GroupState {
     pub generation: u64,
     /// The last known address of each node, by name. A node that goes offline keeps it.
     pub addresses: BTreeMap<String, IpAddr>,
-    /// cman has exited. Like the real pmxcfs of 3.2, the daemon then keeps its last view until cman is back.
+    /// cman has exited. Like the real pmxcfs of 3.2, the daemon then keeps its last view until cman
+    /// is back.
     is_frozen: bool,
     /// The leader has synchronised the members of the current view.
     is_synchronised: bool,
@@ -165,8 +167,8 @@ impl ReplicationGroup {
         !self.is_clustered() || state.view.quorate
     }
 
-    /// Makes a change in the whole cluster. Fails with EACCES without quorum, with EPERM if quorum is lost
-    /// while the change waits, and with EBUSY if it cannot be sent to the members.
+    /// Makes a change in the whole cluster. Fails with EACCES without quorum, with EPERM if quorum
+    /// is lost while the change waits, and with EBUSY if it cannot be sent to the members.
     pub fn submit(&self, op: &Operation) -> Result<(), Errno> {
         if !self.is_clustered() {
             return self.submit_standalone(op);
@@ -224,7 +226,8 @@ impl ReplicationGroup {
         self.commit(&mut state, trial)
     }
 
-    /// Whether `op` would remove a lock that has not expired. The lock then stays, without an error.
+    /// Whether `op` would remove a lock that has not expired. The lock then stays, without an
+    /// error.
     fn is_premature_unlock(&self, state: &GroupState, op: &Operation) -> bool {
         let Operation::Unlock(path) = op else {
             return false;

@@ -1,5 +1,6 @@
-//! How a member answers its peers. It accepts requests only from members of its own view, and changes
-//! only from their leader, so a node that was cut off cannot change those that no longer see it.
+//! How a member answers its peers. It accepts requests only from members of its own view, and
+//! changes only from their leader, so a node that was cut off cannot change those that no longer
+//! see it.
 
 use std::net::TcpListener;
 use std::sync::Arc;

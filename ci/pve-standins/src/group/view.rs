@@ -68,7 +68,8 @@ impl MembershipSource for CmanMembership {
         let was_disconnected = self.connection.is_none();
         let view = self.read_view();
         if view.is_none() {
-            // A lost connection is reported at once; a cman that does not run is asked again after a pause.
+            // A lost connection is reported at once; a cman that does not run is asked again after
+            // a pause.
             self.connection = None;
             if was_disconnected {
                 std::thread::sleep(Duration::from_millis(300));

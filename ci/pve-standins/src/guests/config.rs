@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
-/// The file, in the form in which Proxmox VE writes it back: comments first, then the keys in sorted order.
+/// The file, in the form in which Proxmox VE writes it back: comments first, then the keys in
+/// sorted order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VmConfig {
     comments: Vec<String>,

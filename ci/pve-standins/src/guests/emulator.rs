@@ -1,6 +1,6 @@
-//! A stand-in for Proxmox's `kvm` that really runs a guest, on a node to which the lab has given QEMU.
-//! The VM has only what QEMU 1.7 offers: a BIOS, the CPU kvm64, and legacy virtio in the PCI slots
-//! that Proxmox VE uses.
+//! A stand-in for Proxmox's `kvm` that really runs a guest, on a node to which the lab has given
+//! QEMU. The VM has only what QEMU 1.7 offers: a BIOS, the CPU kvm64, and legacy virtio in the PCI
+//! slots that Proxmox VE uses.
 
 use std::fmt::Write as _;
 use std::io::Write;
@@ -22,7 +22,8 @@ use crate::pvesm;
 const QEMU_DIRECTORY: &str = "/opt/qemu";
 
 impl Guest {
-    /// The guest's disk, if QEMU runs the guest: the node has QEMU, and the disk is larger than 1 MiB.
+    /// The guest's disk, if QEMU runs the guest: the node has QEMU, and the disk is larger than 1
+    /// MiB.
     pub(super) fn emulated_disk(&self, host: &Host) -> Option<PathBuf> {
         let disk = pvesm::volume_path(host, self.value("virtio0:").split(',').next()?).ok()?;
         let is_emulated =
@@ -74,7 +75,8 @@ impl Guest {
         Ok(())
     }
 
-    /// Presses the power button of a guest that QEMU runs, and waits at most `limit` until it is off.
+    /// Presses the power button of a guest that QEMU runs, and waits at most `limit` until it is
+    /// off.
     pub(super) fn shut_down(&self, host: &Host, limit: Duration) -> Result<()> {
         if self.emulated_disk(host).is_none() || self.pid(host).is_none() {
             return Ok(());

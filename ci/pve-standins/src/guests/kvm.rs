@@ -1,9 +1,11 @@
-//! A stand-in for the process of a running guest. Like QEMU it holds a lock on the file with its process id.
+//! A stand-in for the process of a running guest. Like QEMU it holds a lock on the file with its
+//! process id.
 //!
-//! With `-journal FILE` it appends numbered blocks to its disk, and records each in that file first.
-//! Two processes that run at once thus overwrite each other's blocks, and the journal shows it. With
-//! `-sibling ADDRESS:PORT` a real guest does the writing. With `-trace FILE` it writes to all its
-//! disks: see [`traced`]. With `-S` it does nothing until it gets the signal [`RESUME_SIGNAL`].
+//! With `-journal FILE` it appends numbered blocks to its disk, and records each in that file
+//! first. Two processes that run at once thus overwrite each other's blocks, and the journal shows
+//! it. With `-sibling ADDRESS:PORT` a real guest does the writing. With `-trace FILE` it writes to
+//! all its disks: see [`traced`]. With `-S` it does nothing until it gets the signal
+//! [`RESUME_SIGNAL`].
 
 mod qmp;
 mod sibling;

@@ -1,7 +1,9 @@
-//! Stand-ins for `qm migrate` and `pvectl migrate`, with the real programs' refusals and order of steps. As a task of
-//! Proxmox VE, a migration logs to stdout, the reason for a failure included; stderr only says that it failed.
+//! Stand-ins for `qm migrate` and `pvectl migrate`, with the real programs' refusals and order of
+//! steps. As a task of Proxmox VE, a migration logs to stdout, the reason for a failure included;
+//! stderr only says that it failed.
 //!
-//! A live migration moves no memory: the guest's process on the target waits, and then goes on from its disk.
+//! A live migration moves no memory: the guest's process on the target waits, and then goes on from
+//! its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -188,8 +190,8 @@ impl Migration<'_> {
         volumes
     }
 
-    /// Copies every image with the guest's VMID on a storage that is not shared, whether the guest uses
-    /// it or not, over any file of that name on the target. Returns the source files.
+    /// Copies every image with the guest's VMID on a storage that is not shared, whether the guest
+    /// uses it or not, over any file of that name on the target. Returns the source files.
     fn copy_disks(&self) -> Result<Vec<PathBuf>> {
         let mut local = BTreeSet::from_iter(pvesm::local_volumes_of(self.host, self.guest.id));
         for volume in &local {

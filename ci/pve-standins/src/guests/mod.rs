@@ -1,5 +1,5 @@
-//! Stand-ins for the programs that list, start and back up this node's guests: `qm`, `pvectl`, `vzdump`, and
-//! `startall` behind the service pve-manager (docs/facts.md 8, 16 and 19).
+//! Stand-ins for the programs that list, start and back up this node's guests: `qm`, `pvectl`,
+//! `vzdump`, and `startall` behind the service pve-manager (docs/facts.md 8, 16 and 19).
 
 mod config;
 mod emulator;
@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use config::VmConfig;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -24,7 +25,6 @@ use crate::db::vm::{self, GuestKind};
 use crate::failure::die;
 use crate::host::Host;
 use crate::{etc_pve, pvesm};
-use config::VmConfig;
 
 /// A guest of this node.
 #[derive(Clone)]

@@ -1,7 +1,8 @@
-//! A stand-in for `qmrestore`. As a task of Proxmox VE it logs to stdout, the reason for a failure included.
+//! A stand-in for `qmrestore`. As a task of Proxmox VE it logs to stdout, the reason for a failure
+//! included.
 //!
-//! Unlike the real one, it gives an empty disk to each drive of an archive that `vma create` made from a bare
-//! configuration, and it restores disks below 64 KiB, on which the real `vma` crashes.
+//! Unlike the real one, it gives an empty disk to each drive of an archive that `vma create` made
+//! from a bare configuration, and it restores disks below 64 KiB, on which the real `vma` crashes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -181,7 +182,8 @@ impl RestoreJob {
         anyhow!("command '{}' failed: got signal 5", self.unpack_command)
     }
 
-    /// Makes an empty disk for each drive in the archive, and returns the configuration that names them.
+    /// Makes an empty disk for each drive in the archive, and returns the configuration that names
+    /// them.
     fn allocate_disks(
         &self,
         header: &VmaHeader,
@@ -282,8 +284,8 @@ impl RestoreJob {
         bail!("unable to allocate an image name for VM {id} in storage '{storage}'")
     }
 
-    /// Writes the configuration, with every other image of the VMID as an unused disk. If that fails, the
-    /// new disks and the temporary file stay behind.
+    /// Writes the configuration, with every other image of the VMID as an unused disk. If that
+    /// fails, the new disks and the temporary file stay behind.
     fn write_config(&self, mut config: VmConfig) -> Result<()> {
         let mut unused = pvesm::volumes_of(&self.host, self.id);
         unused.retain(|volume| config.drives().all(|drive| drive.volume != volume));

@@ -1,6 +1,6 @@
-//! A stand-in for `pvesh create /nodes/localhost/startall`, which the service pve-manager calls: it starts
-//! the guests that are to start at boot, or none if quorum takes longer than ten seconds. The service reports
-//! success either way.
+//! A stand-in for `pvesh create /nodes/localhost/startall`, which the service pve-manager calls: it
+//! starts the guests that are to start at boot, or none if quorum takes longer than ten seconds.
+//! The service reports success either way.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
-//! A stand-in for `vzdump`. As a task of Proxmox VE it logs to stdout, the reason for a failure included.
-//! It sends mail only if an address is given, and then for every job, successful or not. Unlike the real
-//! one it never deletes an archive, does not compress with lzo, and reads a running container without a
-//! snapshot or a pause.
+//! A stand-in for `vzdump`. As a task of Proxmox VE it logs to stdout, the reason for a failure
+//! included. It sends mail only if an address is given, and then for every job, successful or not.
+//! Unlike the real one it never deletes an archive, does not compress with lzo, and reads a running
+//! container without a snapshot or a pause.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

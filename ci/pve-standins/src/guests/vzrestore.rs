@@ -1,5 +1,5 @@
-//! A stand-in for `vzrestore`, after `bin/vzrestore` and `PVE/API2/OpenVZ.pm` of pve-manager 3.2. It knows no `-force`,
-//! restores no scripts, and calls no `vzctl`.
+//! A stand-in for `vzrestore`, after `bin/vzrestore` and `PVE/API2/OpenVZ.pm` of pve-manager 3.2.
+//! It knows no `-force`, restores no scripts, and calls no `vzctl`.
 
 use std::fs;
 use std::path::Path;

@@ -9,10 +9,9 @@ use nix::mount::{MntFlags, umount2};
 
 use super::{CLUSTER_CONF_PATH, Pvecm};
 use crate::clusterconf::AUTHKEY_PATH;
-use crate::cman;
 use crate::db::store;
-use crate::etc_pve;
 use crate::failure::die;
+use crate::{cman, etc_pve};
 
 const DATABASE_PATH: &str = "/var/lib/pve-cluster/config.db";
 const BACKUP_DIRECTORY: &str = "/var/lib/pve-cluster/backup";
@@ -162,7 +161,8 @@ impl Pvecm {
     /// Replaces this node's own database by the cluster's.
     fn switch_to_cluster_database(&self) -> Result<()> {
         println!("stopping pve-cluster service");
-        // Every program with an open file there gets ENOTCONN. The real one ignores the result, too.
+        // Every program with an open file there gets ENOTCONN. The real one ignores the result,
+        // too.
         let _ = umount2(&self.host.path("/etc/pve"), MntFlags::MNT_FORCE);
         self.run_init_script("pve-cluster", "stop")
             .context("can't stop pve-cluster service")?;

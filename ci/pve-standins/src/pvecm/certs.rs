@@ -1,4 +1,5 @@
-//! The stand-in's `pvecm updatecerts`: directories, ssh keys, certificates, the schedule (docs/facts.md 11 and 16).
+//! The stand-in's `pvecm updatecerts`: directories, ssh keys, certificates, the schedule
+//! (docs/facts.md 11 and 16).
 
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
@@ -18,7 +19,8 @@ const BACKUP_SCHEDULE_PATH: &str = "/etc/pve/vzdump.cron";
 const EMPTY_BACKUP_SCHEDULE: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\n\
                         PATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
 
-/// The real program takes seconds to generate a new database's keys, while /etc/pve is already mounted.
+/// The real program takes seconds to generate a new database's keys, while /etc/pve is already
+/// mounted.
 const KEY_GENERATION_TIME: Duration = Duration::from_secs(1);
 
 impl Pvecm {
@@ -44,7 +46,8 @@ impl Pvecm {
         Ok(0)
     }
 
-    /// cron gets its link only once the schedule exists, so a first start that is cut short leaves none.
+    /// cron gets its link only once the schedule exists, so a first start that is cut short leaves
+    /// none.
     fn link_schedule(&self) -> Result<()> {
         let link = self.host.path("/etc/cron.d/vzdump");
         if self.host.path(BACKUP_SCHEDULE_PATH).exists()
@@ -147,8 +150,8 @@ impl Pvecm {
         self.add_lines(SHARED_AUTHORIZED_KEYS, &own)
     }
 
-    /// Puts this node's host key into the shared list, hashed, under its name and its address. ssh only reads
-    /// that list through the link that create and add make.
+    /// Puts this node's host key into the shared list, hashed, under its name and its address. ssh
+    /// only reads that list through the link that create and add make.
     pub(super) fn merge_known_hosts(&self) -> Result<()> {
         let key = ["rsa", "ecdsa", "ed25519"].iter().find_map(|kind| {
             std::fs::read_to_string(self.host.path(&format!("/etc/ssh/ssh_host_{kind}_key.pub")))
@@ -196,7 +199,8 @@ impl Pvecm {
         )
     }
 
-    /// Makes the cluster's certificate authority and this node's certificate, where they are missing.
+    /// Makes the cluster's certificate authority and this node's certificate, where they are
+    /// missing.
     pub(super) fn create_certificates(&self, force: bool) -> Result<()> {
         let at = |path: &str| self.host.path(&format!("/etc/pve/{path}"));
         self.create_directory("priv")?;

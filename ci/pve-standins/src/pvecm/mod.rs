@@ -9,13 +9,13 @@ mod options;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use options::PvecmArgs;
 
 use crate::args::Args;
 use crate::clusterconf::{AUTHKEY_PATH, ClusterConf};
 use crate::db::store;
 use crate::etc_pve;
 use crate::host::Host;
-use options::PvecmArgs;
 
 /// cluster.conf in the cluster file system.
 pub const CLUSTER_CONF_PATH: &str = "/etc/pve/cluster.conf";
@@ -121,7 +121,8 @@ impl Pvecm {
         self.host.run(&format!("/etc/init.d/{name}"), &[action])
     }
 
-    /// Runs the init script of a service that may be missing. Like the real pvecm, ignores a failure.
+    /// Runs the init script of a service that may be missing. Like the real pvecm, ignores a
+    /// failure.
     fn run_init_script_if_present(&self, name: &str, action: &str) {
         if self.host.path(&format!("/etc/init.d/{name}")).exists() {
             let _ = self.run_init_script(name, action);

@@ -66,8 +66,8 @@ impl Pvecm {
         Ok(0)
     }
 
-    /// Like `ccs_tool`: writes the next version to a temporary file, renames the old file away and the
-    /// new one into place, and notifies cman. Between the two renames there is no cluster.conf.
+    /// Like `ccs_tool`: writes the next version to a temporary file, renames the old file away and
+    /// the new one into place, and notifies cman. Between the two renames there is no cluster.conf.
     fn edit_cluster_conf(&self, removed: Option<&str>, added: Option<&ClusterNode>) -> Result<()> {
         let [new, old] =
             ["tmp", "old"].map(|end| self.host.path(&format!("{CLUSTER_CONF_PATH}.{end}")));

@@ -30,8 +30,8 @@ pub fn is_enabled(host: &Host, storage: &Storage) -> bool {
     !storage.is_set("disable") && (nodes.is_empty() || nodes.contains(&host.name()))
 }
 
-/// Makes the storage usable: creates its directories, even if nothing is mounted there, and mounts an
-/// NFS export if its server answers.
+/// Makes the storage usable: creates its directories, even if nothing is mounted there, and mounts
+/// an NFS export if its server answers.
 pub fn activate(host: &Host, storage: &Storage) -> Result<()> {
     let path = host.path(storage.value("path"));
     if storage.kind == "nfs" {

@@ -1,5 +1,5 @@
-//! The stand-in's cluster-wide lock of storage.cfg (after `$cfs_lock` in PVE/Cluster.pm of March 2014;
-//! docs/facts.md 15).
+//! The stand-in's cluster-wide lock of storage.cfg (after `$cfs_lock` in PVE/Cluster.pm of March
+//! 2014; docs/facts.md 15).
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -15,7 +15,8 @@ const LOCK_NAME: &str = "file-storage_cfg";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs `job` under the lock, and returns its result or why the lock could not be taken. The outer
-/// error is the lack of quorum, on which the real program dies before its caller can add to the message.
+/// error is the lack of quorum, on which the real program dies before its caller can add to the
+/// message.
 pub fn with_storage_lock(host: &Host, job: impl FnOnce() -> Result<()>) -> Result<Result<()>> {
     let directory = host.path(LOCK_DIRECTORY);
     let lock = host.path(&format!("{LOCK_DIRECTORY}/{LOCK_NAME}"));

@@ -3,19 +3,19 @@
 mod activate;
 mod config;
 mod lock;
+mod options;
 mod schema;
-mod words;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use config::{Storage, StorageConfig};
 
 use crate::args::Args;
 use crate::etc_pve;
 use crate::failure::die;
 use crate::host::Host;
-use config::{Storage, StorageConfig};
 
 const STORAGE_CFG_PATH: &str = "/etc/pve/storage.cfg";
 
@@ -26,13 +26,13 @@ pub fn run(mut args: Args) -> Result<u8> {
 
     let command = args.take_first().unwrap_or_default();
     if command == "help" {
-        println!("{}", words::help());
+        println!("{}", options::help());
         return Ok(0);
     }
-    let Some(spec) = words::find_command(&command) else {
-        bail!("ERROR: unknown command '{command}'\n{}", words::help());
+    let Some(spec) = options::find_command(&command) else {
+        bail!("ERROR: unknown command '{command}'\n{}", options::help());
     };
-    let (id, values) = words::parse_args(spec, &args.remaining)?;
+    let (id, values) = options::parse_args(spec, &args.remaining)?;
 
     let host = Host::new();
     etc_pve::warn_unless_mounted(&host);
@@ -108,7 +108,8 @@ fn update_storage(
     Ok(())
 }
 
-/// One line for each storage that this node uses, in the order of their ids; each is activated first.
+/// One line for each storage that this node uses, in the order of their ids; each is activated
+/// first.
 fn print_status(host: &Host) {
     let config = read_config(host);
     let mut enabled: Vec<&Storage> = config

@@ -51,7 +51,8 @@ pub const ADD_OPTIONS: [&str; 10] = [
     "format",
 ];
 
-/// The options of `set`: whatever can be changed in any of Proxmox's types, as `server` can in glusterfs.
+/// The options of `set`: whatever can be changed in any of Proxmox's types, as `server` can in
+/// glusterfs.
 pub const SET_OPTIONS: [&str; 7] = [
     "server", "options", "nodes", "content", "disable", "maxfiles", "format",
 ];

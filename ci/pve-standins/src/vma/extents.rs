@@ -1,5 +1,5 @@
-//! The stand-in's reader and writer of the disk data in an archive. The reader refuses what Proxmox's
-//! `vma-reader.c` refuses (docs/facts.md 19).
+//! The stand-in's reader and writer of the disk data in an archive. The reader refuses what
+//! Proxmox's `vma-reader.c` refuses (docs/facts.md 19).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,8 +18,8 @@ const CLUSTER_SIZE: u64 = 65536;
 const EXTENT_HEADER_SIZE: usize = 512;
 const CLUSTERS_PER_EXTENT: usize = 59;
 
-/// Reads all that follows the header. `store` gets the disk's id, the offset and the data of each block that is
-/// not empty.
+/// Reads all that follows the header. `store` gets the disk's id, the offset and the data of each
+/// block that is not empty.
 pub fn read(
     input: &mut impl Read,
     header: &VmaHeader,
@@ -133,7 +133,8 @@ pub fn write(output: &mut impl Write, device: &VmaDevice, disk: &File) -> Result
     Ok(())
 }
 
-/// Appends those blocks of the cluster at `offset` that are not empty, and returns a bit for each of them.
+/// Appends those blocks of the cluster at `offset` that are not empty, and returns a bit for each
+/// of them.
 fn append_blocks(data: &mut Vec<u8>, disk: &File, offset: u64, disk_size: u64) -> Result<u64> {
     let is_hole =
         !seek(disk, SeekFrom::Data(offset)).is_ok_and(|next| next < offset + CLUSTER_SIZE);

@@ -1,4 +1,5 @@
-//! The stand-in's reader and writer of an archive's header: its configurations and its list of disks.
+//! The stand-in's reader and writer of an archive's header: its configurations and its list of
+//! disks.
 
 use std::io::Read;
 
@@ -239,7 +240,8 @@ mod tests {
             &disks,
         )
         .unwrap();
-        // The specification wants big-endian numbers, whole sectors, and the checksum's own bytes as zeroes.
+        // The specification wants big-endian numbers, whole sectors, and the checksum's own bytes
+        // as zeroes.
         assert_eq!(
             (&bytes[..8], bytes.len() % SECTOR_SIZE),
             (&b"VMA\0\0\0\0\x01"[..], 0)

@@ -1,5 +1,6 @@
-//! A stand-in for `vma` of Proxmox's QEMU, after its `vma_spec.txt` (docs/facts.md 19): `config` shows a
-//! configuration of an archive, `verify` reads all of it, and `create` makes an archive without disks.
+//! A stand-in for `vma` of Proxmox's QEMU, after its `vma_spec.txt` (docs/facts.md 19): `config`
+//! shows a configuration of an archive, `verify` reads all of it, and `create` makes an archive
+//! without disks.
 
 pub mod extents;
 pub mod header;
@@ -8,11 +9,11 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use header::{GUEST_CONFIG_NAME, VmaHeader};
 use nix::sys::signal::{Signal, raise};
 
 use crate::args::Args;
 use crate::clock;
-use header::{GUEST_CONFIG_NAME, VmaHeader};
 
 pub fn run(mut args: Args) -> Result<u8> {
     let command = args.take_first().unwrap_or_default();

@@ -213,7 +213,8 @@ fn status_and_nodes_have_the_real_format() {
     );
 }
 
-/// One of three is cut off: `expected 2` is refused, `expected 1` restores quorum, and rejoining undoes it.
+/// One of three is cut off: `expected 2` is refused, `expected 1` restores quorum, and rejoining
+/// undoes it.
 #[test]
 fn expected_votes_can_be_lowered_until_the_others_return() {
     let nodes = cluster(3);

@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
 use nix::libc::{EACCES, EEXIST, EFBIG, EINVAL, ENOSYS, ENOTEMPTY, EPERM};
+
+use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
 
 /// A standalone node with the directories of two nodes, as `pvecm updatecerts` makes them.
 fn standalone() -> PmxcfsNode {

@@ -1,5 +1,5 @@
-//! Whole nodes of stand-ins, each in a directory. They have a fake corosync (a file that lists the members), and fakes
-//! of ssh, rsync and ssh-copy-id that reach the other nodes' directories.
+//! Whole nodes of stand-ins, each in a directory. They have a fake corosync (a file that lists the
+//! members), and fakes of ssh, rsync and ssh-copy-id that reach the other nodes' directories.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -219,7 +219,8 @@ impl Lab {
         command
     }
 
-    /// Runs a shell command on a node. Only the stand-ins resolve absolute paths below the node's root.
+    /// Runs a shell command on a node. Only the stand-ins resolve absolute paths below the node's
+    /// root.
     pub fn shell(&self, node: &str, line: &str) -> Output {
         self.program(node, "timeout")
             .args(["120", "bash", "-c", line])
@@ -244,7 +245,8 @@ impl Drop for Lab {
         const STOP: &str = "for file in var/run/{qemu-server,openvz}/*.pid; do kill $(cat $file); done; \
                             service cman stop; service pve-cluster stop";
         for LabNode { name, .. } in &self.nodes {
-            // Each of these commands, and the unmount, may fail: the node may never have been started.
+            // Each of these commands, and the unmount, may fail: the node may never have been
+            // started.
             self.shell(name, STOP);
             let _ = nix::mount::umount2(
                 &self.path(name, "etc/pve"),

@@ -1,13 +1,14 @@
-//! Two and three stand-ins of pmxcfs on loopback, with a fake membership: replication, minority, merge and locks
-//! (docs/facts.md 15).
+//! Two and three stand-ins of pmxcfs on loopback, with a fake membership: replication, minority,
+//! merge and locks (docs/facts.md 15).
 
 use std::fs;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
 use nix::libc::{EACCES, EEXIST, EPERM};
+
+use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
 
 /// Nodes that all see each other and have the same database.
 fn cluster(count: u32) -> Vec<PmxcfsNode> {
@@ -241,7 +242,8 @@ fn a_joining_node_gets_everything() {
     assert_eq!(one.read("alive"), "x");
 }
 
-/// As with corosync, a member that is in the view but does not answer delays writes until it leaves.
+/// As with corosync, a member that is in the view but does not answer delays writes until it
+/// leaves.
 #[test]
 fn a_dead_member_holds_writes_up_until_it_is_noticed() {
     needs_fuse!();
@@ -352,7 +354,8 @@ fn cluster_conf_is_copied_unless_the_copy_is_newer() {
     }
 }
 
-/// Each node in turn is cut off and returns while all write. In the end all have every acknowledged write.
+/// Each node in turn is cut off and returns while all write. In the end all have every acknowledged
+/// write.
 #[test]
 fn no_acknowledged_write_is_lost() {
     needs_fuse!();

@@ -1,5 +1,5 @@
-//! The stand-ins of pvesm and vma through their own programs: on a node in a directory, with fakes of
-//! rpcinfo and mount, and on the stand-in of pmxcfs (docs/facts.md 15 and 19).
+//! The stand-ins of pvesm and vma through their own programs: on a node in a directory, with fakes
+//! of rpcinfo and mount, and on the stand-in of pmxcfs (docs/facts.md 15 and 19).
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -15,7 +15,8 @@ use crate::support::{PmxcfsNode, STANDINS_PROGRAM, cluster_conf, needs_fuse, wai
 struct StorageNode(tempfile::TempDir);
 
 impl StorageNode {
-    /// A node with a plain directory in place of pmxcfs, and fakes of rpcinfo and mount that succeed.
+    /// A node with a plain directory in place of pmxcfs, and fakes of rpcinfo and mount that
+    /// succeed.
     fn new() -> Self {
         let root = Self(tempfile::tempdir().unwrap());
         for directory in ["etc/pve/priv/lock", "usr/bin", "bin", "proc"] {

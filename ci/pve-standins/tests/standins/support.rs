@@ -1,4 +1,5 @@
-//! Nodes of stand-ins on loopback. Each has a mounted directory, and a fake membership that the test writes.
+//! Nodes of stand-ins on loopback. Each has a mounted directory, and a fake membership that the
+//! test writes.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

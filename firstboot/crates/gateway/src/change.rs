@@ -1,6 +1,6 @@
-//! Carries a change of `router.toml` from the command to its activation. On a node and in the gateway
-//! VM alike, the Master stores the change and the VM fetches it. Only an appliance that no Master has
-//! adopted stores changes itself.
+//! Carries a change of `router.toml` from the command to its activation. On a node and in the
+//! gateway VM alike, the Master stores the change and the VM fetches it. Only an appliance that no
+//! Master has adopted stores changes itself.
 
 use std::fmt;
 use std::path::Path;

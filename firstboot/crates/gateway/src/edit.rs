@@ -180,7 +180,8 @@ pub fn edit_row(
     Ok(document.to_string())
 }
 
-/// The text with these keys changed. Their paths start at the top of the file, as in `external.pve`.
+/// The text with these keys changed. Their paths start at the top of the file, as in
+/// `external.pve`.
 pub fn set_keys(text: &str, settings: &[Setting]) -> Result<String> {
     let mut document = parse(text)?;
     set_all(&mut document, settings)?;

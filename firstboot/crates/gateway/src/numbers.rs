@@ -90,7 +90,8 @@ pub fn port_block(address: Ipv4Addr) -> Option<u16> {
     has_block(row, position).then(|| u16::from(row) * 10_000 + u16::from(position) * 100)
 }
 
-/// As [`port_block`], for a node. The blocks of row 0, the founder's row, follow the Master's block.
+/// As [`port_block`], for a node. The blocks of row 0, the founder's row, follow the Master's
+/// block.
 pub fn node_port_block(address: Ipv4Addr) -> Option<u16> {
     match address.octets() {
         [_, _, 0, position @ 1..=LAST_OF_ROW_ZERO] => {

@@ -224,8 +224,9 @@ fn nftables(router: &RouterConfig, table: &ForwardTable, values: &Value) -> Resu
     Ok(text)
 }
 
-/// Renders `haproxy`'s file, maps and lists. A name with a single machine gets a line in a map rather
-/// than a backend: that saves memory, and a machine that has just come back is never considered down.
+/// Renders `haproxy`'s file, maps and lists. A name with a single machine gets a line in a map
+/// rather than a backend: that saves memory, and a machine that has just come back is never
+/// considered down.
 fn haproxy(router: &RouterConfig, mut values: Value) -> Result<[(&'static str, String); 5]> {
     let mut sites = String::new();
     let mut urls = String::new();

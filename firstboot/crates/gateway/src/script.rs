@@ -1,9 +1,9 @@
 //! The five setup scripts of the original CIAS design. Each is a symlink to this program, in the
 //! appliance and in a Zentyal 3.
 //!
-//! They have their own contract. The exit code is 0 for success, 2 for usage, 3 for an invalid value,
-//! 4 for a change that failed and was rolled back, and 1 otherwise. The last line is `OK`, or `ERROR`
-//! with a message. They are idempotent.
+//! They have their own contract. The exit code is 0 for success, 2 for usage, 3 for an invalid
+//! value, 4 for a change that failed and was rolled back, and 1 otherwise. The last line is `OK`,
+//! or `ERROR` with a message. They are idempotent.
 
 use std::io::BufRead;
 use std::net::Ipv4Addr;
@@ -264,7 +264,8 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
     let group = if is_zentyal { "sudo" } else { ADMIN_GROUP };
     system.runner.run(&groupadd.args(["-f", group]))?;
     if known.is_none() {
-        // Use the group `users`: Debian already has groups with likely user names, such as `operator`.
+        // Use the group `users`: Debian already has groups with likely user names, such as
+        // `operator`.
         system
             .runner
             .run(&useradd.args(["-m", "-s", "/bin/bash", "-g", "users", user]))?;
@@ -333,7 +334,8 @@ fn clean_for_cloning(root: &Sysroot) -> Result<()> {
     truncate_all(root, "/var/log")
 }
 
-/// Truncates a file, or all files below a directory: daemons need their logs to exist. Links are skipped.
+/// Truncates a file, or all files below a directory: daemons need their logs to exist. Links are
+/// skipped.
 fn truncate_all(root: &Sysroot, path: &str) -> Result<()> {
     match std::fs::symlink_metadata(root.path(path)) {
         Ok(found) if found.is_dir() => root

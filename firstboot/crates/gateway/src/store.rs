@@ -59,7 +59,8 @@ pub fn versions(root: &Sysroot) -> Result<Vec<ConfigVersion>> {
         .collect()
 }
 
-/// Creates the key and stores `text` as version 1, unless the site has a version. Returns the newest.
+/// Creates the key and stores `text` as version 1, unless the site has a version. Returns the
+/// newest.
 pub fn initialise(root: &Sysroot, text: &str) -> Result<ConfigVersion> {
     let _lock = lock(root, "store")?;
     let shared = VersionStore::shared(root)?;
@@ -84,7 +85,8 @@ pub fn replace_key(root: &Sysroot) -> Result<()> {
     let _lock = lock(root, "store")?;
     let shared = VersionStore::shared(root)?;
 
-    // A node drops its own versions when the key changes, so the cluster must have them all by then.
+    // A node drops its own versions when the key changes, so the cluster must have them all by
+    // then.
     mirror(root)?;
     if shared.key().is_none() {
         return Ok(());
@@ -93,8 +95,8 @@ pub fn replace_key(root: &Sysroot) -> Result<()> {
     mirror(root)
 }
 
-/// Gives each of these nodes and NAS a row, and removes the generated rows of others. Returns whether
-/// that made a new version. Only the Master calls this.
+/// Gives each of these nodes and NAS a row, and removes the generated rows of others. Returns
+/// whether that made a new version. Only the Master calls this.
 pub fn sync_site_hosts(root: &Sysroot, nodes: &[SiteHost], nas: &[SiteHost]) -> Result<bool> {
     let Some(newest) = newest(root)? else {
         return Ok(false);

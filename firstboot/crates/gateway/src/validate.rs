@@ -1,4 +1,5 @@
-//! Checks the keys of `router.toml` against each other: addresses, names, NICs and ports are unique.
+//! Checks the keys of `router.toml` against each other: addresses, names, NICs and ports are
+//! unique.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

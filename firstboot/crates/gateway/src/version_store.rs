@@ -169,8 +169,8 @@ impl<'r> VersionStore<'r> {
             .filter(|key| !key.is_empty())
     }
 
-    /// Sets the key. On a machine's own disk, the versions under another key belong to another site: they
-    /// are deleted, and the working copy is moved aside.
+    /// Sets the key. On a machine's own disk, the versions under another key belong to another
+    /// site: they are deleted, and the working copy is moved aside.
     pub fn set_key(&self, key: &str) -> Result<()> {
         if self.key().is_some_and(|known| known == key) {
             return Ok(());

@@ -120,7 +120,8 @@ pub struct MasterClient {
 }
 
 impl MasterClient {
-    /// Sends a request. A Master that is unreachable, or has another key, is [`ErrorClass::TryLater`].
+    /// Sends a request. A Master that is unreachable, or has another key, is
+    /// [`ErrorClass::TryLater`].
     pub fn request<T: DeserializeOwned>(&self, request: &GatewayRequest) -> Result<T> {
         let reply = self.exchange(request).map_err(|error| {
             ErrorClass::TryLater.error(format!(

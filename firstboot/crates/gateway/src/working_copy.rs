@@ -1,5 +1,5 @@
-//! The copy of `router.toml` that the user edits. Its first line names the version it was made from,
-//! so that applying it never silently undoes a newer change.
+//! The copy of `router.toml` that the user edits. Its first line names the version it was made
+//! from, so that applying it never silently undoes a newer change.
 
 use anyhow::Result;
 use cias_host::files;

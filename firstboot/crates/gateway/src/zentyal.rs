@@ -1,10 +1,10 @@
 //! Sets the WAN addresses of a Zentyal 3.0 through its own shell.
 //!
 //! Written from the source: zentyal/zentyal, branch 3.0 at 9cd1930. The shell
-//! (`main/core/src/scripts/shell`) splits its argument at each semicolon, and exits with 0 even after
-//! an error. All calls therefore form one expression, whose value is printed only if none has failed.
-//! The calls are those of `main/network/src/EBox/Network.pm`, its `GatewayTable`, and the firewall's
-//! `RedirectsTable`.
+//! (`main/core/src/scripts/shell`) splits its argument at each semicolon, and exits with 0 even
+//! after an error. All calls therefore form one expression, whose value is printed only if none has
+//! failed. The calls are those of `main/network/src/EBox/Network.pm`, its `GatewayTable`, and the
+//! firewall's `RedirectsTable`.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -134,7 +134,8 @@ fn perl_calls(change: WanAddressChange, router: Option<RouterConfig>) -> Result<
                 )));
             }
 
-            // Zentyal refuses an address change that would make a router unreachable, so remove those first.
+            // Zentyal refuses an address change that would make a router unreachable, so remove
+            // those first.
             vec![
                 format!("{NETWORK_MODULE}->model('GatewayTable')->removeAll(1)"),
                 format!("{NETWORK_MODULE}->setIfaceStatic('{nic}', '{address}', '{mask}', 1, 1)"),

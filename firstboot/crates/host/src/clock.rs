@@ -1,5 +1,5 @@
-//! The machine's clocks. A server that joins takes the Master's time: certificates, keys and corosync
-//! depend on it, and a dead clock battery must not keep a server out.
+//! The machine's clocks. A server that joins takes the Master's time: certificates, keys and
+//! corosync depend on it, and a dead clock battery must not keep a server out.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

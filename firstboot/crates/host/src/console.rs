@@ -34,8 +34,8 @@ pub struct Console {
 }
 
 impl Console {
-    /// Opens the visible virtual terminal, the first serial port and each `console=` on the kernel's
-    /// command line, if they exist. `devices` is `/dev` outside tests.
+    /// Opens the visible virtual terminal, the first serial port and each `console=` on the
+    /// kernel's command line, if they exist. `devices` is `/dev` outside tests.
     pub fn open(devices: &Path, kernel_command_line: &str) -> Self {
         let mut names = vec!["tty0", "ttyS0"];
         let consoles = kernel_command_line

@@ -19,7 +19,8 @@ pub struct CronEntry {
     pub path: &'static str,
     /// Sets its own `PATH`, so that variables which an administrator sets above it do not matter.
     pub line: &'static str,
-    /// The subcommand of `cias-firstboot` that the line runs. It identifies the line even after edits.
+    /// The subcommand of `cias-firstboot` that the line runs. It identifies the line even after
+    /// edits.
     pub command: &'static str,
 }
 
@@ -97,9 +98,9 @@ pub enum LineMatch {
 
 /// The crontab with all `wanted` lines in it, or `None` if it needs no change.
 ///
-/// If a line is present, only its duplicates and earlier versions are removed. Otherwise it replaces
-/// an earlier version, or else the first changed line, or else it is appended. `compare` compares a
-/// line with the wanted one at that index.
+/// If a line is present, only its duplicates and earlier versions are removed. Otherwise it
+/// replaces an earlier version, or else the first changed line, or else it is appended. `compare`
+/// compares a line with the wanted one at that index.
 pub fn with_lines(
     text: &[u8],
     wanted: &[&str],
@@ -112,7 +113,8 @@ pub fn with_lines(
     for (wanted_index, line) in wanted.iter().enumerate() {
         let line_match =
             |found: &Vec<u8>| match compare(wanted_index, &String::from_utf8_lossy(found)) {
-                // Cron ignores a last line without a newline, and takes a carriage return as part of the command.
+                // Cron ignores a last line without a newline, and takes a carriage return as part
+                // of the command.
                 LineMatch::Identical if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => {
                     LineMatch::Changed
                 }

@@ -5,8 +5,8 @@
 //! - `CIAS_FAILPOINT=NAME` kills the process at the point of that name.
 //! - `CIAS_FAILPOINT=#N` kills it at the N-th point reached, counting from 1.
 //! - `CIAS_FAILPOINT_LIST=FILE` appends the name of each point reached to FILE.
-//! - `CIAS_FAILPOINT_EACH=FILE` kills it after the first disk write that FILE does not list yet, and
-//!   adds that write to FILE.
+//! - `CIAS_FAILPOINT_EACH=FILE` kills it after the first disk write that FILE does not list yet,
+//!   and adds that write to FILE.
 #![cfg_attr(
     feature = "failpoints",
     expect(
@@ -17,7 +17,8 @@
 
 use std::sync::LazyLock;
 
-/// Passes the point `name`; with the feature `failpoints` the process may end here as if the power went.
+/// Passes the point `name`; with the feature `failpoints` the process may end here as if the power
+/// went.
 #[cfg(feature = "failpoints")]
 pub fn hit(name: &str) {
     use std::io::Write;
@@ -42,7 +43,8 @@ pub fn hit(name: &str) {
 
     let wanted = std::env::var("CIAS_FAILPOINT").unwrap_or_default();
     if wanted == name || wanted == format!("#{count}") || record_new_write(name) {
-        // No destructor and no flush runs after this: that is what a power cut looks like to a process.
+        // No destructor and no flush runs after this: that is what a power cut looks like to a
+        // process.
         let _ = nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGKILL);
     }
 }
@@ -78,7 +80,8 @@ fn record_new_write(name: &str) -> bool {
 #[cfg(not(feature = "failpoints"))]
 pub fn hit(_name: &str) {}
 
-/// A safety measure that `lab soak --without` or a simulation can turn off, to show what it prevents.
+/// A safety measure that `lab soak --without` or a simulation can turn off, to show what it
+/// prevents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precaution {
     /// A Master whose lease has expired makes way for a candidate.
@@ -136,7 +139,8 @@ impl AsRef<str> for Precaution {
     }
 }
 
-/// Whether `CIAS_WITHOUT`, a comma-separated list, turns this precaution off. Never true in a release.
+/// Whether `CIAS_WITHOUT`, a comma-separated list, turns this precaution off. Never true in a
+/// release.
 pub fn is_left_out(precaution: Precaution) -> bool {
     static NAMES: LazyLock<String> =
         LazyLock::new(|| std::env::var("CIAS_WITHOUT").unwrap_or_default());

@@ -52,8 +52,8 @@ pub fn write_with(
     replace_with(path, mode, None, fill)
 }
 
-/// Overwrites part of a file in place, which needs no journal transaction. The bytes are on disk when
-/// this returns, but a power cut may tear them.
+/// Overwrites part of a file in place, which needs no journal transaction. The bytes are on disk
+/// when this returns, but a power cut may tear them.
 pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
     use std::os::unix::fs::FileExt;
     let shown = path.display();
@@ -96,8 +96,8 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     }
 }
 
-/// Reads a file that may have been edited by hand, as [`decode_lossless`] text; `None` if it does not exist.
-/// An unreadable file is an error, so that the caller does not overwrite it.
+/// Reads a file that may have been edited by hand, as [`decode_lossless`] text; `None` if it does
+/// not exist. An unreadable file is an error, so that the caller does not overwrite it.
 pub fn read_editable(path: &Path) -> Result<Option<String>> {
     match std::fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -110,8 +110,8 @@ pub fn read_editable(path: &Path) -> Result<Option<String>> {
 /// Raw bytes are mapped to the last 256 code points of Unicode, which no real text uses.
 const RAW_BYTE_BASE: u32 = 0x10_ff00;
 
-/// Decodes a file whose parts may have different encodings. Each byte that is not UTF-8 becomes a character
-/// of its own, so that [`encode_lossless`] gives back the file byte for byte.
+/// Decodes a file whose parts may have different encodings. Each byte that is not UTF-8 becomes a
+/// character of its own, so that [`encode_lossless`] gives back the file byte for byte.
 pub fn decode_lossless(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for part in bytes.utf8_chunks() {
@@ -147,8 +147,8 @@ pub fn ensure_final_newline(text: &mut String) {
     }
 }
 
-/// An anonymous file in `directory`, for data that must be measured before it is passed on. The file
-/// disappears when it is closed.
+/// An anonymous file in `directory`, for data that must be measured before it is passed on. The
+/// file disappears when it is closed.
 pub fn anonymous_file(directory: &Path) -> Result<File> {
     let path = directory.join(format!(".scratch.cias-{}", std::process::id()));
     failpoint::hit("scratch before");
@@ -194,7 +194,8 @@ fn replace_with(
     Ok(())
 }
 
-/// As [`write()`], but skips a file that already has this content and mode. Returns whether it wrote.
+/// As [`write()`], but skips a file that already has this content and mode. Returns whether it
+/// wrote.
 pub fn write_if_changed(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<bool> {
     if has_content(path, bytes.as_ref(), mode) {
         return Ok(false);

@@ -1,4 +1,5 @@
-//! The node's network interfaces, their addresses and carrier, as kernel 2.6.32 shows them in sysfs.
+//! The node's network interfaces, their addresses and carrier, as kernel 2.6.32 shows them in
+//! sysfs.
 
 use std::net::Ipv4Addr;
 
@@ -12,8 +13,8 @@ pub const BOND: &str = "bond0";
 /// The bridge on top of the bond, for the guests.
 pub const BRIDGE: &str = "vmbr0";
 
-/// The interface that the agent uses, or why there is none. Once the bond is in the bridge, it receives
-/// nothing itself, so the bridge is used.
+/// The interface that the agent uses, or why there is none. Once the bond is in the bridge, it
+/// receives nothing itself, so the bridge is used.
 pub fn lan_interface(root: &Sysroot) -> Result<&'static str, String> {
     let is_bridged = root.exists(&format!("/sys/class/net/{BRIDGE}/brif/{BOND}"));
     let name = if is_bridged { BRIDGE } else { BOND };

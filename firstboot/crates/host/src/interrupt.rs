@@ -1,5 +1,6 @@
-//! Handles Ctrl-C, SIGTERM and a lost terminal. A running command is killed at once, and the program
-//! exits before its next step, so that temporary files are removed. Further signals have no effect.
+//! Handles Ctrl-C, SIGTERM and a lost terminal. A running command is killed at once, and the
+//! program exits before its next step, so that temporary files are removed. Further signals have no
+//! effect.
 
 use std::io::Read;
 use std::os::unix::net::UnixStream;
@@ -56,8 +57,8 @@ impl Interrupt {
         Ok(())
     }
 
-    /// Runs `work`, during which a signal exits the program at once, even if `work` is blocked. So `work`
-    /// must leave nothing behind, wherever it is cut off.
+    /// Runs `work`, during which a signal exits the program at once, even if `work` is blocked. So
+    /// `work` must leave nothing behind, wherever it is cut off.
     pub fn exit_on_signal_during<T>(&self, work: impl FnOnce() -> T) -> T {
         let is_finished = Arc::new(Mutex::new(false));
         let interrupt = self.clone();

@@ -1,4 +1,5 @@
-//! Access to the machine: files, commands, clock, log, console, network interfaces, signed channels.
+//! Access to the machine: files, commands, clock, log, console, network interfaces, signed
+//! channels.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, reason = "tests set up their own files")

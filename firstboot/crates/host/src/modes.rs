@@ -1,5 +1,5 @@
-//! Guards against file systems without Unix modes, such as that of a USB drive: `chmod` has no effect
-//! there, so everybody could read the secrets.
+//! Guards against file systems without Unix modes, such as that of a USB drive: `chmod` has no
+//! effect there, so everybody could read the secrets.
 
 use std::fs::{File, Permissions};
 use std::os::fd::AsFd;
@@ -13,7 +13,8 @@ use super::outcome::ErrorClass;
 use super::quote;
 
 /// File systems by their statfs(2) magic. Sources: Linux `include/uapi/linux/magic.h`,
-/// `fs/ntfs3/super.c`, `fs/smb/client/cifsglob.h` and `fs/vboxsf/super.c`. ntfs-3g shows up as FUSE.
+/// `fs/ntfs3/super.c`, `fs/smb/client/cifsglob.h` and `fs/vboxsf/super.c`. ntfs-3g shows up as
+/// FUSE.
 const MODELESS_FILE_SYSTEMS: [(u32, &str); 10] = [
     (0x0000_4d44, "FAT"),
     (0x2011_bab0, "exFAT"),
@@ -57,7 +58,8 @@ fn advice_for(path: &Path, file_system: Option<&str>) -> String {
     }
 }
 
-/// Sets the mode of a new file. Refuses if the mode is private but others could still read the file.
+/// Sets the mode of a new file. Refuses if the mode is private but others could still read the
+/// file.
 pub fn set_mode(file: &File, mode: u32) -> Result<()> {
     let chmod_result = file.set_permissions(Permissions::from_mode(mode));
     let actual_mode = file.metadata().context("reading its mode")?.mode() & 0o777;
@@ -66,7 +68,8 @@ pub fn set_mode(file: &File, mode: u32) -> Result<()> {
         .and_then(|stat| modeless_name_of(&stat));
     check_privacy(mode, actual_mode, file_system)?;
 
-    // On a file system without modes a failed `chmod` does not matter, since the result is acceptable.
+    // On a file system without modes a failed `chmod` does not matter, since the result is
+    // acceptable.
     if file_system.is_some() {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! How a command ends: classes of errors and the exit codes that go with them.
 //!
-//! Errors travel as [`anyhow::Error`]. An [`ErrorClass`] in the chain decides the exit code; an error
-//! without one is [`ErrorClass::Failed`].
+//! Errors travel as [`anyhow::Error`]. An [`ErrorClass`] in the chain decides the exit code; an
+//! error without one is [`ErrorClass::Failed`].
 
 use std::ffi::OsString;
 use std::fmt;
@@ -142,8 +142,8 @@ impl fmt::Display for ClassifiedError {
 
 impl std::error::Error for ClassifiedError {}
 
-/// Prints the error, if any, and returns the exit code. With `--json` the error also goes to standard
-/// output, unless a document has already been printed.
+/// Prints the error, if any, and returns the exit code. With `--json` the error also goes to
+/// standard output, unless a document has already been printed.
 pub fn report_and_exit_code(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -32,7 +32,8 @@ pub fn argument(text: impl AsRef<OsStr>) -> String {
     }
 }
 
-/// Quotes text with control characters or invalid UTF-8 as `$'...'`, whose escapes bash and zsh know.
+/// Quotes text with control characters or invalid UTF-8 as `$'...'`, whose escapes bash and zsh
+/// know.
 fn ansi_c_quoted(bytes: &[u8]) -> String {
     let mut quoted = "$'".to_owned();
     let push_hex = |quoted: &mut String, bytes: &[u8]| {

@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use super::text::escape_invisible;
 
-/// Renders `template`. An undefined variable is an error, and line ends in values are escaped. `name`
-/// appears in errors.
+/// Renders `template`. An undefined variable is an error, and line ends in values are escaped.
+/// `name` appears in errors.
 pub fn render(name: &str, template: &str, values: impl Serialize) -> Result<String> {
     let mut environment = Environment::empty();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);

@@ -64,8 +64,8 @@ impl<'t> PublicKeyLine<'t> {
         Some(parts)
     }
 
-    /// The modulus of an RSA key or the point of an ECDSA key, which its private half contains too. `None`
-    /// for other types, and for a key that does not match its stated type.
+    /// The modulus of an RSA key or the point of an ECDSA key, which its private half contains too.
+    /// `None` for other types, and for a key that does not match its stated type.
     pub fn public_number(&self) -> Option<Vec<u8>> {
         let parts = self.fields()?;
         let [kind, second, third] = &parts[..] else {
@@ -103,8 +103,8 @@ fn first_word(text: &str) -> (&str, &str) {
     (word, rest.trim_start())
 }
 
-/// Appends the lines of `more` that an `authorized_keys` lacks. The existing text stays as it is, and
-/// the blank lines and comments of `more` come along with its keys.
+/// Appends the lines of `more` that an `authorized_keys` lacks. The existing text stays as it is,
+/// and the blank lines and comments of `more` come along with its keys.
 pub fn merge_authorized_keys(text: &str, more: &str) -> String {
     let known: BTreeSet<&str> = text.lines().map(str::trim).collect();
     let is_new = |line: &&str| line.trim().is_empty() || !known.contains(line.trim());

@@ -1,7 +1,8 @@
 //! Checks what the program itself needs from the machine, before anything else runs.
 //!
-//! On kernel 2.6.32 the standard library reads its hash keys from `/dev/urandom`, and reopens closed
-//! standard streams from `/dev/null`. Without them it would panic with a message that names neither.
+//! On kernel 2.6.32 the standard library reads its hash keys from `/dev/urandom`, and reopens
+//! closed standard streams from `/dev/null`. Without them it would panic with a message that names
+//! neither.
 
 use std::path::Path;
 

@@ -38,7 +38,8 @@ pub(super) fn watchdog_pretimeout(device: &File) -> nix::Result<c_int> {
 /// The name that the driver gives a watchdog `device`.
 pub(super) fn watchdog_identity(device: &File) -> nix::Result<String> {
     let mut info = [0; 40];
-    // SAFETY: the file is open, and the kernel writes at most the 40 bytes that the request's number names.
+    // SAFETY: the file is open, and the kernel writes at most the 40 bytes that the request's
+    // number names.
     unsafe { ioctl::get_support(device.as_raw_fd(), &raw mut info) }?;
     Ok(String::from_utf8_lossy(&info[8..]).into_owned())
 }

@@ -60,14 +60,15 @@ impl Sysroot {
         base.join(absolute.trim_start_matches('/'))
     }
 
-    /// The trimmed text of a file, or `None` if it is missing or unreadable, as the sysfs attributes of a
-    /// NIC that is down are.
+    /// The trimmed text of a file, or `None` if it is missing or unreadable, as the sysfs
+    /// attributes of a NIC that is down are.
     pub fn read_trimmed(&self, absolute: &str) -> Option<String> {
         let text = std::fs::read(self.path(absolute)).ok()?;
         Some(String::from_utf8_lossy(&text).trim().to_owned())
     }
 
-    /// Reads a required file through [`files::decode_lossless`], so that a comment in Latin-1 does no harm.
+    /// Reads a required file through [`files::decode_lossless`], so that a comment in Latin-1 does
+    /// no harm.
     pub fn read_text(&self, absolute: &str) -> Result<String> {
         let bytes =
             std::fs::read(self.path(absolute)).with_context(|| format!("reading {absolute}"))?;

@@ -1,8 +1,8 @@
 //! A TCP "tickle ACK": makes the kernel find out now whether a connection's peer still knows it.
 //!
-//! This machine sends itself a segment that appears to come from the peer and is out of sequence. The
-//! kernel replies with an ACK (RFC 793, 3.9). A peer that knows the connection ignores it, and any
-//! other resets the connection.
+//! This machine sends itself a segment that appears to come from the peer and is out of sequence.
+//! The kernel replies with an ACK (RFC 793, 3.9). A peer that knows the connection ignores it, and
+//! any other resets the connection.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -54,8 +54,8 @@ fn established_connections(table: &str) -> impl Iterator<Item = (SocketAddrV4, S
     })
 }
 
-/// An empty ACK with sequence number 0, which a firewall recognises by its URG flag. The kernel fills
-/// in the IP header's checksum.
+/// An empty ACK with sequence number 0, which a firewall recognises by its URG flag. The kernel
+/// fills in the IP header's checksum.
 fn tickle_packet(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     const TCP: u8 = 6;
     const HEADER: u8 = 20;

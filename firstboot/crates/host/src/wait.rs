@@ -66,8 +66,8 @@ impl<'a> Wait<'a> {
     }
 }
 
-/// Runs `work` in a thread and returns its result, or `None` if that takes longer than `timeout`. The
-/// thread is then left behind.
+/// Runs `work` in a thread and returns its result, or `None` if that takes longer than `timeout`.
+/// The thread is then left behind.
 pub fn within<T: Send + 'static>(
     timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,

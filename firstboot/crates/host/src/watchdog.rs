@@ -25,8 +25,8 @@ const WATCHDOG_SYSFS_DIR: &str = "/sys/class/watchdog/watchdog0";
 /// How many seconds after a panic the kernel reboots; with 0 it hangs.
 const PANIC_TIMEOUT_SYSCTL: &str = "/proc/sys/kernel/panic";
 
-/// How many seconds before its timeout an HP server's watchdog raises an NMI, on which `hpwdt` panics.
-/// The driver in kernel 2.6.32 neither reports this nor lets it be switched off.
+/// How many seconds before its timeout an HP server's watchdog raises an NMI, on which `hpwdt`
+/// panics. The driver in kernel 2.6.32 neither reports this nor lets it be switched off.
 const ILO_PRETIMEOUT: c_int = 9;
 
 /// The longest pretimeout that is added to the timeout. The Master's wait for an unreachable node
@@ -52,8 +52,8 @@ pub fn device_name(root: &Sysroot) -> Option<String> {
 pub struct Watchdog(File);
 
 impl Watchdog {
-    /// Arms the watchdog to stop the machine `deadline` after it was last fed. A watchdog that cannot
-    /// do that is disarmed again.
+    /// Arms the watchdog to stop the machine `deadline` after it was last fed. A watchdog that
+    /// cannot do that is disarmed again.
     pub fn arm(root: &Sysroot, deadline: Duration) -> Result<Self> {
         let deadline = c_int::try_from(deadline.as_secs())?;
         if root

@@ -12,8 +12,8 @@ use crate::programs;
 /// Locks and other files that do not survive a reboot.
 const RUN_DIR: &str = "/run/cias";
 
-/// Runs `work` as root, logging to `log_file`, which also records the error if it fails. `command` is
-/// what the user typed.
+/// Runs `work` as root, logging to `log_file`, which also records the error if it fails. `command`
+/// is what the user typed.
 pub fn logged<T>(
     root: &Sysroot,
     command: &str,

@@ -29,8 +29,8 @@ pub const PROXMOX_SERVICES: [&str; 11] = [
     "rgmanager",
 ];
 
-/// Lists the services that the package has held back (overlay/debian/postinst), so that removing the
-/// package can release them.
+/// Lists the services that the package has held back (overlay/debian/postinst), so that removing
+/// the package can release them.
 pub const HELD_SERVICES_FILE: &str = "/var/lib/cias/held";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

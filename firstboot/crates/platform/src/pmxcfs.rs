@@ -188,11 +188,12 @@ pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     Ok(())
 }
 
-/// Sends a change through the cluster that changes nothing: the removal of `directory`, which is not empty.
+/// Sends a change through the cluster that changes nothing: the removal of `directory`, which is
+/// not empty.
 ///
-/// pmxcfs passes every change through corosync before it looks at it, so "not empty" is the cluster's answer.
-/// A real write would cost a disk write on every node, and would raise the version by which pmxcfs decides
-/// whose database survives when two sides meet.
+/// pmxcfs passes every change through corosync before it looks at it, so "not empty" is the
+/// cluster's answer. A real write would cost a disk write on every node, and would raise the
+/// version by which pmxcfs decides whose database survives when two sides meet.
 pub fn probe_shared(directory: &Path) -> io::Result<()> {
     let answer = match std::fs::remove_dir(directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -213,8 +214,8 @@ pub fn probe_shared(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates `directory` and its parents, but nothing on the bare mount point: pmxcfs may have been stopped just
-/// now, and would not mount again over a directory that is not empty.
+/// Creates `directory` and its parents, but nothing on the bare mount point: pmxcfs may have been
+/// stopped just now, and would not mount again over a directory that is not empty.
 fn create_while_mounted(directory: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = directory
         .ancestors()

@@ -79,8 +79,8 @@ fn is_word(text: &str) -> bool {
 
 /// The commands that define a new storage.
 ///
-/// `pvesm add` mounts a storage at once unless it is disabled, and a dead NAS would block that. So a
-/// NAS is added disabled, and enabled by a second command.
+/// `pvesm add` mounts a storage at once unless it is disabled, and a dead NAS would block that. So
+/// a NAS is added disabled, and enabled by a second command.
 pub fn add(id: &str, kind: &str, properties: &[(&str, String)]) -> Vec<Command> {
     let add = Command::new("pvesm")
         .args(["add", id, "-type", kind])

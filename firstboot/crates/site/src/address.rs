@@ -63,7 +63,8 @@ pub fn is_placeholder(text: &str) -> bool {
         || PLACEHOLDER_FRAGMENTS.iter().any(|part| text.contains(part))
 }
 
-/// What identifies a server before it has a name: its NICs' permanent MAC addresses and its serial number.
+/// What identifies a server before it has a name: its NICs' permanent MAC addresses and its serial
+/// number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardwareId {
     /// In lower case.

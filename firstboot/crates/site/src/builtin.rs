@@ -22,8 +22,8 @@ const COUNTRY_CODES: &str = "\
 const KEYBOARD_IDS: &str = "\
     de de-ch dk en-gb en-us es fi fr fr-be fr-ca fr-ch hu is it jp lt mk nl no pl pt pt-br se si tr";
 
-/// The zones in `zone.tab` of the tz database 2014a, in the public domain. A later name, such as Europe/Kyiv,
-/// is on no image.
+/// The zones in `zone.tab` of the tz database 2014a, in the public domain. A later name, such as
+/// Europe/Kyiv, is on no image.
 const TIME_ZONES: &str = "\
     Africa/Abidjan Africa/Accra Africa/Addis_Ababa Africa/Algiers Africa/Asmara Africa/Bamako Africa/Bangui \
     Africa/Banjul Africa/Bissau Africa/Blantyre Africa/Brazzaville Africa/Bujumbura Africa/Cairo \

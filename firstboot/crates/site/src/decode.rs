@@ -1,14 +1,16 @@
 //! Decodes a hand-edited file, whichever editor saved it.
 //!
-//! Only unambiguous encodings are accepted: UTF-8 and UTF-16, with or without a byte order mark, and
-//! all three kinds of line ending. Code pages cannot be told apart, so the user must convert those.
+//! Only unambiguous encodings are accepted: UTF-8 and UTF-16, with or without a byte order mark,
+//! and all three kinds of line ending. Code pages cannot be told apart, so the user must convert
+//! those.
 
 /// The advice for a file that cannot be decoded.
 pub const ENCODING_ADVICE: &str = "text in UTF-8: save the file again in that encoding";
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct DecodedText {
-    /// The text up to the first byte that is not text, without a byte order mark; each line ends with `\n`.
+    /// The text up to the first byte that is not text, without a byte order mark; each line ends
+    /// with `\n`.
     pub text: String,
     /// Describes the bytes at which decoding stopped, if it did not reach the end.
     pub undecodable: Option<String>,
@@ -29,7 +31,8 @@ pub fn decode(bytes: &[u8]) -> DecodedText {
     DecodedText { text, undecodable }
 }
 
-/// Decodes UTF-16, recognised by its byte order mark or by the zero bytes of its first two characters.
+/// Decodes UTF-16, recognised by its byte order mark or by the zero bytes of its first two
+/// characters.
 fn decode_utf16(bytes: &[u8]) -> Option<(String, Option<String>)> {
     let is_big_endian = match bytes {
         [0xff, 0xfe, ..] | [1..=0xff, 0, 1..=0xff, 0, ..] => false,

@@ -263,8 +263,8 @@ impl Findings {
         }
     }
 
-    /// Parses the text as TOML. A line with a syntax error is reported and blanked out, and the rest is
-    /// parsed again, so that one run finds as much as possible.
+    /// Parses the text as TOML. A line with a syntax error is reported and blanked out, and the
+    /// rest is parsed again, so that one run finds as much as possible.
     pub(super) fn parse(&self) -> Option<Document<String>> {
         let mut text = self.text.clone();
         for _ in 0..MAX_SYNTAX_ERRORS {

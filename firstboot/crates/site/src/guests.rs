@@ -8,8 +8,8 @@ use super::Site;
 use super::reader::TableReader;
 use super::values::one_of;
 
-/// The shortest time after which an unreachable node is sure to have stopped its guests, even if its election
-/// daemon hangs and its watchdog must reset it.
+/// The shortest time after which an unreachable node is sure to have stopped its guests, even if
+/// its election daemon hangs and its watchdog must reset it.
 pub const MIN_TAKEOVER_SECONDS: u16 = 41;
 
 const DEFAULT_TAKEOVER_SECONDS: u16 = 45;

@@ -16,7 +16,8 @@ pub const NEVER_FOUNDER_MARKER: &str = "/var/lib/cias/never-founds";
 /// Reads the site file. If it is missing or not readable, the error says what to do.
 pub fn load(root: &Sysroot) -> Result<Site> {
     let path = root.path(SITE_FILE);
-    // Check without opening, which would block on a pipe. Anything but a plain file is refused below.
+    // Check without opening, which would block on a pipe. Anything but a plain file is refused
+    // below.
     match nix::unistd::access(&path, nix::unistd::AccessFlags::R_OK) {
         Err(Errno::ENOENT) => {
             return Err(ErrorClass::BadInput.error(format!(

@@ -47,7 +47,8 @@ use serde::Serialize;
 pub use shown::{Disclosure, describe_value, escape_invisible};
 pub use values::{InterfaceAddress, Network};
 
-/// The most nodes that a cluster can have: Proxmox VE's daemons `fenced` and `dlm_controld` break with more.
+/// The most nodes that a cluster can have: Proxmox VE's daemons `fenced` and `dlm_controld` break
+/// with more.
 pub const MAX_NODES: usize = 128;
 
 /// A whole site. Serialising it leaves out all secrets.
@@ -108,7 +109,8 @@ impl std::fmt::Debug for GeneralConfig {
 /// `[site.secrets]`, made by `cias-builder init`.
 #[derive(Clone, Default)]
 pub struct SiteSecrets {
-    /// The site key: 64 hexadecimal digits that sign network messages and the site's region on the ISO.
+    /// The site key: 64 hexadecimal digits that sign network messages and the site's region on the
+    /// ISO.
     pub key: String,
     /// The private key (PEM) with which a node joins.
     pub join_key: String,
@@ -228,7 +230,8 @@ pub struct InstallConfig {
     pub accept_eula: bool,
     /// `ext3` or `ext4`.
     pub filesystem: String,
-    /// Sizes in GiB for the installer's kernel command line: hdsize, swapsize, maxroot, minfree, maxvz.
+    /// Sizes in GiB for the installer's kernel command line: hdsize, swapsize, maxroot, minfree,
+    /// maxvz.
     pub sizes: Vec<(String, u32)>,
     /// Selects the system disk.
     pub disk: DiskFilter,

@@ -85,8 +85,8 @@ pub fn validate_site(path: &Path) -> Result<Result<LoadedSite, Vec<Finding>>> {
     load_and_validate(path, LoadPurpose::Installation, str::to_owned)
 }
 
-/// As [`validate_site`], for a server that already runs Proxmox VE. `complete` first adds the missing keys
-/// to the file's text.
+/// As [`validate_site`], for a server that already runs Proxmox VE. `complete` first adds the
+/// missing keys to the file's text.
 pub fn validate_for_setup(
     path: &Path,
     complete: impl Fn(&str) -> String,
@@ -170,8 +170,8 @@ fn load_and_validate(
     }))
 }
 
-/// Validates the name of the secrets file. That file must be next to the site file at `path`, so that
-/// a site file cannot make its reader open something elsewhere, and both move together.
+/// Validates the name of the secrets file. That file must be next to the site file at `path`, so
+/// that a site file cannot make its reader open something elsewhere, and both move together.
 pub fn secrets_file_name(path: &Path, name: &str) -> Result<String, String> {
     let is_valid = values::file_name(name).is_ok() && path.file_name() != Some(name.as_ref());
     values::accept_if(

@@ -18,7 +18,8 @@ const NONEXISTENT_KEY_ADVICE: [(&str, &str); 1] = [(
     "no such key: nodes send no tags, so make the VLAN the untagged one of their ports at the switch",
 )];
 
-/// One table of the file. [`TableReader::finish`] reports every key that was never asked for as unknown.
+/// One table of the file. [`TableReader::finish`] reports every key that was never asked for as
+/// unknown.
 pub struct TableReader<'d, 'f> {
     table: Option<&'d dyn TableLike>,
     path: String,
@@ -96,7 +97,8 @@ impl<'d, 'f> TableReader<'d, 'f> {
         sections
     }
 
-    /// As [`TableReader::sections`], but the tables may also be written as a list: `key = [{ }, { }]`.
+    /// As [`TableReader::sections`], but the tables may also be written as a list: `key = [{ }, {
+    /// }]`.
     pub fn rows(&self, key: &'static str) -> Vec<TableReader<'d, 'f>> {
         let Some(array) = self.item(key).and_then(Item::as_array) else {
             return self.sections(key);
@@ -119,8 +121,8 @@ impl<'d, 'f> TableReader<'d, 'f> {
         rows
     }
 
-    /// The entries of a table with user-chosen keys and string values. Do not call [`TableReader::finish`]
-    /// on such a table.
+    /// The entries of a table with user-chosen keys and string values. Do not call
+    /// [`TableReader::finish`] on such a table.
     pub fn pairs<K, V>(
         &self,
         accept_key: impl Fn(&str) -> Result<K, String>,
@@ -306,8 +308,8 @@ impl<'d, 'f> TableReader<'d, 'f> {
         Some(values)
     }
 
-    /// The number of entries, valid or not, if the key is a list. `None` for an empty list in a file with
-    /// a syntax error, which may have hidden its entries.
+    /// The number of entries, valid or not, if the key is a list. `None` for an empty list in a
+    /// file with a syntax error, which may have hidden its entries.
     pub fn list_length(&self, key: &'static str) -> Option<usize> {
         let length = self
             .item(key)

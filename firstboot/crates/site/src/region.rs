@@ -31,7 +31,8 @@ const MAX_PAYLOAD_SIZE: usize = COPY_SIZE - HEADER_SIZE - TAG_SIZE;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionPayload {
-    /// 16 hexadecimal digits that name the build; a disk that it installed carries them in its marker.
+    /// 16 hexadecimal digits that name the build; a disk that it installed carries them in its
+    /// marker.
     pub build_id: String,
     /// SHA-256 of the manifest, so that the HMAC protects it too.
     pub manifest_sha256: String,
@@ -56,8 +57,8 @@ impl fmt::Debug for RegionPayload {
 }
 
 impl RegionPayload {
-    /// Parses the site. It was validated when the ISO was built, so findings mean that the ISO has another
-    /// version of the schema.
+    /// Parses the site. It was validated when the ISO was built, so findings mean that the ISO has
+    /// another version of the schema.
     pub fn site(&self) -> Result<Site> {
         crate::from_text(&self.site_toml).map_err(|findings| {
             let first = findings

@@ -52,7 +52,8 @@ impl Disclosure {
         lookalikes::with_hint(shown, text)
     }
 
-    /// Describes a value that may have the wrong type. The contents of lists and tables are never shown.
+    /// Describes a value that may have the wrong type. The contents of lists and tables are never
+    /// shown.
     pub(super) fn describe_value(self, value: &Value) -> String {
         match (self, value) {
             (_, Value::String(text)) => self.describe_text(text.value()),

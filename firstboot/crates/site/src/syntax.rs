@@ -197,8 +197,8 @@ fn unclosed_triple_quote(text: &str) -> Option<usize> {
     }
 }
 
-/// Replaces strings and comments with spaces, which keeps all offsets. Also returns the offset of an
-/// unclosed quote.
+/// Replaces strings and comments with spaces, which keeps all offsets. Also returns the offset of
+/// an unclosed quote.
 fn mask_strings(line: &str) -> (String, Option<usize>) {
     let mut masked = String::new();
     let mut open: Option<(usize, char)> = None;

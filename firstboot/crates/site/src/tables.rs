@@ -42,8 +42,8 @@ impl InstallerTables {
             .find_map(|(other, description)| (other == id).then_some(description))
     }
 
-    /// Whether the installer's system knows this time zone. The installer offers only those of the chosen
-    /// country, and our front end types in the others.
+    /// Whether the installer's system knows this time zone. The installer offers only those of the
+    /// chosen country, and our front end types in the others.
     pub fn has_zone(&self, name: &str) -> bool {
         name == UTC || self.zones().any(|zone| zone == name)
     }
@@ -146,8 +146,8 @@ impl LoadedSite {
     }
 }
 
-/// The name that was probably meant: one with the same last part, as Europe/Berlin for Asia/Berlin and en-us
-/// for us, or else the most similar one.
+/// The name that was probably meant: one with the same last part, as Europe/Berlin for Asia/Berlin
+/// and en-us for us, or else the most similar one.
 pub(super) fn closest_name(found: &str, names: &BTreeSet<&str>) -> Option<String> {
     let last_part = |name: &str| {
         name.rsplit(['/', '-'])

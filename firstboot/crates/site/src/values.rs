@@ -1,4 +1,5 @@
-//! Validators for single values. Each returns the value, or a description of what is wanted instead.
+//! Validators for single values. Each returns the value, or a description of what is wanted
+//! instead.
 
 mod disk;
 mod hash;

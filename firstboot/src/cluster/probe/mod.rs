@@ -82,7 +82,8 @@ impl MulticastSockets {
         })
     }
 
-    /// The next frame, if a valid one arrives within the timeout given to [`MulticastSockets::open`].
+    /// The next frame, if a valid one arrives within the timeout given to
+    /// [`MulticastSockets::open`].
     fn receive(&self, key: &str) -> Result<Option<ProbeFrame>> {
         let mut bytes = [0; frame::FRAME_SIZE + 1];
         match self.receiver.recv(&mut bytes) {
@@ -165,8 +166,8 @@ impl ProbeResponder {
         let key = key.to_owned();
 
         let thread = std::thread::spawn(move || {
-            // If a request or a reply is lost, the node asks again. So an error does not end the thread,
-            // and only the first one is logged.
+            // If a request or a reply is lost, the node asks again. So an error does not end the
+            // thread, and only the first one is logged.
             let mut has_logged_error = false;
             while !should_stop.load(Ordering::SeqCst) {
                 let answered = match sockets.receive(&key) {

@@ -1,6 +1,5 @@
 //! The checks of an `/etc/pve` that has quorum.
 
-use cias_platform::guests::BACKUP_PROGRAM;
 use std::ops::RangeInclusive;
 
 use anyhow::Result;
@@ -9,8 +8,8 @@ use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_platform::cluster::conf::LOCAL_COPY;
 use cias_platform::cluster::{conf, credentials};
-use cias_platform::guests::config;
 use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::{BACKUP_PROGRAM, config};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, CLUSTER_CONF};
 
 use super::finding::{Finding, FindingKind};

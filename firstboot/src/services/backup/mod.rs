@@ -19,9 +19,8 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
-use cias_platform::guests::GuestKind;
 use cias_platform::guests::settings::GuestSettings;
-use cias_platform::guests::vma;
+use cias_platform::guests::{GuestKind, vma};
 use cias_platform::{command, pmxcfs};
 
 use super::moosefs::mount_point::is_moosefs_mounted;

@@ -3,12 +3,12 @@
 //! Every node runs every line, but only for its own guests, so a job still covers a guest that has
 //! migrated (docs/facts.md 19).
 
-use cias_platform::guests::BACKUP_PROGRAM;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::crontab;
 use cias_host::crontab::LineMatch;
+use cias_platform::guests::BACKUP_PROGRAM;
 use cias_site::BackupConfig;
 
 /// The storage for the gateway's backups.

@@ -1,11 +1,12 @@
 //! The firewall: forwarded ports, outgoing traffic, and the gateway's own SSH.
 
+use cias_host::{needs, needs_root};
+
 use super::world::{
     ADMIN, BLACKLISTED, FOUNDER, INTERNET, MASTER, NAS, NODE, VM101, VM205, VM10501, WORKPLACE,
     World,
 };
 use super::{EXAMPLE, example_with};
-use cias_host::{needs, needs_root};
 
 #[test]
 fn a_public_port_reaches_its_guest_with_the_clients_address_on_its_own_index_only() {

@@ -1,7 +1,7 @@
 //! How versions get from the Master to the nodes and to the gateway.
 //!
-//! Stand-ins: each node is a directory, they share a plain directory as `/etc/pve`, and the Master's
-//! listener is a thread of the test instead of the agent.
+//! Stand-ins: each node is a directory, they share a plain directory as `/etc/pve`, and the
+//! Master's listener is a thread of the test instead of the agent.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

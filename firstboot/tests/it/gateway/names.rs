@@ -156,8 +156,9 @@ fn by_default_only_a_known_mac_gets_a_lease() {
     assert_eq!(lease(&world, KNOWN, 1), "");
 }
 
-/// Asks to keep a lease of 192.168.56.77, and returns the options of the answer if one comes in time.
-/// The request is a DHCPREQUEST in the state INIT-REBOOT (RFC 2131, 4.3.2) with the broadcast flag.
+/// Asks to keep a lease of 192.168.56.77, and returns the options of the answer if one comes in
+/// time. The request is a DHCPREQUEST in the state INIT-REBOOT (RFC 2131, 4.3.2) with the broadcast
+/// flag.
 fn answer_to_a_foreign_lease(world: &World, seconds: u64) -> Option<Vec<u8>> {
     let mut request = vec![0; 236];
     request[..12].copy_from_slice(&[1, 1, 6, 0, 1, 2, 3, 4, 0, 0, 128, 0]);

@@ -195,8 +195,8 @@ fn cleaning_removes_traces_and_keeps_the_configuration() {
     assert_eq!(world.lookup("www.example.com"), "192.168.56.104");
 }
 
-/// A stand-in for Zentyal's shell. Like the real one it splits at semicolons, prints errors and exits
-/// with 0. Its modules record every call; `/run/refuse` makes `setViface` fail.
+/// A stand-in for Zentyal's shell. Like the real one it splits at semicolons, prints errors and
+/// exits with 0. Its modules record every call; `/run/refuse` makes `setViface` fail.
 const SHELL: &str = r#"#!/usr/bin/perl
 use strict;
 package Module;

@@ -1,5 +1,5 @@
-//! A stand-in for QEMU's monitor, whose socket Proxmox VE puts next to the pid file. The guest obeys
-//! its power button at once.
+//! A stand-in for QEMU's monitor, whose socket Proxmox VE puts next to the pid file. The guest
+//! obeys its power button at once.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};

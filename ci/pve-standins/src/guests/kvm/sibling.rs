@@ -1,6 +1,6 @@
 //! A stand-in for the emulator within `kvm`. A nested guest is too slow, so the lab runs it next to
-//! the node, and this process serves its disk over old-style NBD. The guest therefore writes nothing
-//! while this process is frozen, and nothing after its node has died.
+//! the node, and this process serves its disk over old-style NBD. The guest therefore writes
+//! nothing while this process is frozen, and nothing after its node has died.
 
 use std::fs::File;
 use std::io::{Read, Write};

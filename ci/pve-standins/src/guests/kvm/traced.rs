@@ -1,11 +1,14 @@
-//! A stand-in for a guest that writes a numbered block to each of its disks once a second, and records what it does in a
-//! trace file. The lab reads that file to tell from outside whether a guest ran twice, stood still or lost a block.
+//! A stand-in for a guest that writes a numbered block to each of its disks once a second, and
+//! records what it does in a trace file. The lab reads that file to tell from outside whether a
+//! guest ran twice, stood still or lost a block.
 //!
-//! A line of the trace is `TIME GUEST RUN EVENT`. TIME is in milliseconds since 1970, and RUN is the time at which this
-//! process began to run, which tells it from the guest's other processes. The events are:
+//! A line of the trace is `TIME GUEST RUN EVENT`. TIME is in milliseconds since 1970, and RUN is
+//! the time at which this process began to run, which tells it from the guest's other processes.
+//! The events are:
 //!
 //! - `alive`: the process is not frozen. It may be waiting for a disk.
-//! - `opened DISK PATH RUN:COUNT...`: the blocks on that disk, by the run that wrote them; 0 stands for a gap.
+//! - `opened DISK PATH RUN:COUNT...`: the blocks on that disk, by the run that wrote them; 0 stands
+//!   for a gap.
 //! - `wrote DISK NUMBER`: the disk has acknowledged this block.
 //! - `failed REASON`: an I/O error, which ends the process.
 //!

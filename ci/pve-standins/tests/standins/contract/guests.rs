@@ -21,8 +21,8 @@ pub fn add_storages(node: ReplayNode) {
     node.must_run("pvesm add mfs-backup -type dir -path /mnt/mfs/backup -content backup -maxfiles 5 -shared 1");
 }
 
-/// Creates a VM with these further lines in its configuration. Each disk that they name is a file of 4 MiB that begins
-/// with the node's name.
+/// Creates a VM with these further lines in its configuration. Each disk that they name is a file
+/// of 4 MiB that begins with the node's name.
 pub fn create_vm(node: ReplayNode, id: u32, name: &str, lines: &[&str]) {
     let config = format!(
         "name: {name}\nmemory: 32\nonboot: 1\nbootdisk: virtio0\n{}\n",

@@ -1,5 +1,5 @@
-//! The contract of the stand-ins: in the recorded state, each recorded command gives the recorded exit code, stdout
-//! and stderr. tests/transcripts/README.md describes the recordings.
+//! The contract of the stand-ins: in the recorded state, each recorded command gives the recorded
+//! exit code, stdout and stderr. tests/transcripts/README.md describes the recordings.
 
 mod cluster;
 mod guests;
@@ -9,8 +9,9 @@ mod single;
 #[path = "../../transcripts/reader.rs"]
 mod transcripts;
 
-use crate::support::needs_fuse;
 use replay::ReplayLog;
+
+use crate::support::needs_fuse;
 
 /// The nodes of the recordings.
 const FOUNDER: (&str, &str) = ("pve-rack-a-0-1", "10.254.0.1");

@@ -1,5 +1,6 @@
-//! Removes from a command's result what differs from run to run, or did not come from Proxmox VE. Both the recording
-//! and the stand-in's result pass through here; all else must be equal byte for byte.
+//! Removes from a command's result what differs from run to run, or did not come from Proxmox VE.
+//! Both the recording and the stand-in's result pass through here; all else must be equal byte for
+//! byte.
 
 /// A line that contains one of these is left out.
 const FOREIGN_LINES: [&str; 8] = [

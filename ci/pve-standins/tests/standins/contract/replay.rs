@@ -1,4 +1,5 @@
-//! Runs recorded commands on nodes of stand-ins, and notes how their results differ from the recordings.
+//! Runs recorded commands on nodes of stand-ins, and notes how their results differ from the
+//! recordings.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
@@ -101,7 +102,8 @@ impl<'a> ReplayNode<'a> {
         self.replay_with(file, lines, &[]);
     }
 
-    /// Like [`Self::replay`], but first makes `replacements` in the records, such as another node's name.
+    /// Like [`Self::replay`], but first makes `replacements` in the records, such as another node's
+    /// name.
     pub fn replay_with(&self, file: &str, lines: &[usize], replacements: &[(&str, &str)]) {
         let replace = |text: &str| {
             replacements
@@ -137,7 +139,8 @@ impl<'a> ReplayNode<'a> {
     /// The result of a recorded command, as it would look on a node with its own root and address.
     fn run(&self, command: &str) -> String {
         let root = self.lab.root(self.name).display().to_string();
-        // The root is itself below one of the directories, so a NUL stands for it until all are replaced.
+        // The root is itself below one of the directories, so a NUL stands for it until all are
+        // replaced.
         let mut command = command.to_owned();
         for directory in TOP_DIRECTORIES {
             for before in [' ', '>'] {

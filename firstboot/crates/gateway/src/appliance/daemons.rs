@@ -1,5 +1,5 @@
-//! Starts and stops `haproxy` and dnsmasq. Only the appliance has them, so they are not in the table
-//! of a node's programs.
+//! Starts and stops `haproxy` and dnsmasq. Only the appliance has them, so they are not in the
+//! table of a node's programs.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ const CERTIFICATES_DIR: &str = "/etc/cias-router/certs";
 /// How long a daemon gets to exit after each signal.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates the files that the configurations in `directory` refer to, and has both daemons check them.
+/// Creates the files that the configurations in `directory` refer to, and has both daemons check
+/// them.
 pub fn prepare_and_check(system: &System, directory: &str, network: &NetworkPlan) -> Result<()> {
     let root = &system.root;
     files::create_dir(&root.path("/var/lib/cias-router"), 0o755)?;
@@ -89,7 +90,8 @@ pub fn has_any_died(root: &Sysroot) -> bool {
 pub fn reload(system: &System, directory: &str) -> Result<()> {
     let root = &system.root;
 
-    // dnsmasq reads its file only at start. It runs on a copy, which therefore shows what it has read.
+    // dnsmasq reads its file only at start. It runs on a copy, which therefore shows what it has
+    // read.
     let wanted = root.read_text(&format!("{directory}/{DNSMASQ_CONF}"))?;
     let copy = format!("{RUNTIME_DIR}/{DNSMASQ_CONF}");
     if !files::has_content(&root.path(&copy), &wanted, 0o644) {

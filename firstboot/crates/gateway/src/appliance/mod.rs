@@ -1,9 +1,9 @@
 //! Activates a version of `router.toml` inside the gateway VM.
 //!
 //! A version is rendered into whichever of two directories is not in use. Each program checks its
-//! file, and then all are switched over and tested. Only then does the link `current` move to the new
-//! directory. So after any failure or crash `current` names one complete version, and [`service`]
-//! brings the running programs back to it.
+//! file, and then all are switched over and tested. Only then does the link `current` move to the
+//! new directory. So after any failure or crash `current` names one complete version, and
+//! [`service`] brings the running programs back to it.
 
 mod daemons;
 mod network;
@@ -99,8 +99,8 @@ pub(super) fn adopting_master(root: &Sysroot) -> Option<MasterClient> {
     })
 }
 
-/// Reads a key and a version, as [`super::store::handover`] writes them, and follows that Master from
-/// now on. A newer version from the same Master is kept. Returns the active version's number.
+/// Reads a key and a version, as [`super::store::handover`] writes them, and follows that Master
+/// from now on. A newer version from the same Master is kept. Returns the active version's number.
 pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
     require_appliance(&system.root)?;
     // The parser's message could quote the key.
@@ -124,8 +124,8 @@ pub fn adopt(system: &System, input: impl Read) -> Result<u64> {
     Ok(active_version_id(&system.root).number)
 }
 
-/// Activates `version`, or fails with [`ActivationFailed`]. A version that cuts the appliance off from
-/// `master` fails too, because nobody could roll it back.
+/// Activates `version`, or fails with [`ActivationFailed`]. A version that cuts the appliance off
+/// from `master` fails too, because nobody could roll it back.
 pub(super) fn activate_version(
     system: &System,
     version: &ConfigVersion,

@@ -9,9 +9,10 @@ use cias_host::{files, interfaces};
 
 use crate::render::{NetworkPlan, NicPlan};
 
-/// Both NICs may be on one segment. Each must then answer ARP only for its own addresses, and accept
-/// only traffic that it would route back. A NIC announces itself when it comes up, as it does on
-/// another node after a failover. Removing an address must not remove the others of its network.
+/// Both NICs may be on one segment. Each must then answer ARP only for its own addresses, and
+/// accept only traffic that it would route back. A NIC announces itself when it comes up, as it
+/// does on another node after a failover. Removing an address must not remove the others of its
+/// network.
 const NIC_SYSCTLS: [(&str, &str); 7] = [
     ("arp_ignore", "1"),
     ("arp_announce", "2"),
@@ -61,8 +62,8 @@ pub fn configure_routing(system: &System, network: &NetworkPlan) -> Result<()> {
     Ok(())
 }
 
-/// Gives each NIC exactly its addresses, without disturbing those that it already has, and brings it
-/// up. `last_command` is appended to the batch for `ip`.
+/// Gives each NIC exactly its addresses, without disturbing those that it already has, and brings
+/// it up. `last_command` is appended to the batch for `ip`.
 pub fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -> Result<()> {
     let configured = interfaces::local_addresses();
     for device in nics.iter().map(|nic| &*nic.device).chain(["all"]) {

@@ -132,8 +132,8 @@ fn ensure_running(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> R
     files::write(&root.path(IN_SYNC_MARKER), "", 0o644)
 }
 
-/// Polls the Master and activates the version that it sends, if any. Returns whether it sent one. The
-/// poll reports the failure of a newer version, or else that of the current one.
+/// Polls the Master and activates the version that it sends, if any. Returns whether it sent one.
+/// The poll reports the failure of a newer version, or else that of the current one.
 fn poll_master(
     system: &System,
     failed_update: &mut Option<VersionFailure>,

@@ -1,4 +1,5 @@
-//! Runs a test in a network namespace of its own, so that it never touches this machine's rules and routes.
+//! Runs a test in a network namespace of its own, so that it never touches this machine's rules and
+//! routes.
 #![allow(
     clippy::unwrap_used,
     clippy::missing_panics_doc,
@@ -9,7 +10,8 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::runner::{Command, HostRunner, Runner};
 
-/// Runs `test` in a new thread with a new network, which has only its loopback interface. Needs root.
+/// Runs `test` in a new thread with a new network, which has only its loopback interface. Needs
+/// root.
 pub fn in_new_network<T: Send>(test: impl FnOnce() -> T + Send) -> T {
     let isolated = || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();

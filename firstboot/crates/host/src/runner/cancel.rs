@@ -3,7 +3,8 @@
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A request to stop, which every command of a [`super::HostRunner`] observes. Clones share the request.
+/// A request to stop, which every command of a [`super::HostRunner`] observes. Clones share the
+/// request.
 #[derive(Clone, Default)]
 pub struct CancelToken(Arc<SharedCancelState>);
 

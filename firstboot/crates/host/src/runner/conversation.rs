@@ -21,8 +21,8 @@ const EXIT_GRACE: Duration = Duration::from_secs(5);
 /// Ends a command and returns its exit code and standard error.
 type EndCommand = Box<dyn FnOnce() -> Result<Output> + Send>;
 
-/// A running command with its standard input and output. On timeout or cancellation it is killed with
-/// its children, which ends its output. Dropping it is like [`RunningCommand::end`].
+/// A running command with its standard input and output. On timeout or cancellation it is killed
+/// with its children, which ends its output. Dropping it is like [`RunningCommand::end`].
 pub struct RunningCommand {
     input: Option<Box<dyn Write + Send>>,
     output: Box<dyn BufRead + Send>,
@@ -64,8 +64,8 @@ impl RunningCommand {
         self.exited.clone()
     }
 
-    /// Closes the command's input and returns its exit code and standard error. An error means that it was
-    /// killed by its timeout or by cancellation.
+    /// Closes the command's input and returns its exit code and standard error. An error means that
+    /// it was killed by its timeout or by cancellation.
     pub fn end(mut self) -> Result<Output> {
         self.finish()
     }
@@ -144,7 +144,8 @@ fn wait_for_exit(
     loop {
         match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(CommandEvent::Exited(status)) => {
-                // Wait for the rest of standard error, but not forever: a daemon left behind may keep it open.
+                // Wait for the rest of standard error, but not forever: a daemon left behind may
+                // keep it open.
                 while !is_stderr_closed {
                     is_stderr_closed = matches!(
                         events.recv_timeout(EXIT_GRACE),

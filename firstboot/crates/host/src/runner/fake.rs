@@ -107,7 +107,8 @@ impl<T: ProgramTable> FakeRunner<T> {
         self
     }
 
-    /// Commands that begin with `line` and have no fixed rule get the output that `answer` computes.
+    /// Commands that begin with `line` and have no fixed rule get the output that `answer`
+    /// computes.
     pub fn answers(
         mut self,
         line: &str,
@@ -123,8 +124,8 @@ impl<T: ProgramTable> FakeRunner<T> {
         self
     }
 
-    /// Cuts the power: `point` 0 is before the first command, 1 after it, 2 before the second, and so on.
-    /// All later commands fail.
+    /// Cuts the power: `point` 0 is before the first command, 1 after it, 2 before the second, and
+    /// so on. All later commands fail.
     pub fn cut_at(mut self, point: usize) -> Self {
         self.cut = Some(point);
         self

@@ -18,7 +18,8 @@ use super::{CancelToken, Command, Output, Runner, RunningCommand, conversation};
 use crate::failpoint;
 use crate::outcome::ErrorClass;
 
-/// How many bytes of each stream are kept. The rest is read and dropped, so that the command goes on.
+/// How many bytes of each stream are kept. The rest is read and dropped, so that the command goes
+/// on.
 pub const MAX_STREAM_BYTES: usize = 4 << 20;
 
 /// How long to wait for the streams of a command that has exited. Only a daemon that it left behind
@@ -254,7 +255,8 @@ fn collect_output(mut child: Child, command: &Command, stop: &CancelToken) -> Re
     })
 }
 
-/// Sends [`CommandEvent::Cancel`] when `stop` or the token of [`Command::cancelled_by`] is cancelled.
+/// Sends [`CommandEvent::Cancel`] when `stop` or the token of [`Command::cancelled_by`] is
+/// cancelled.
 pub(super) fn forward_cancellation(
     command: &Command,
     stop: &CancelToken,
@@ -297,7 +299,8 @@ pub(super) fn kill_group(group: Pid, events: &mpsc::Receiver<CommandEvent>, grac
     }
 }
 
-/// Keeps the first [`MAX_STREAM_BYTES`] bytes of a stream and drops the rest, so that the command goes on.
+/// Keeps the first [`MAX_STREAM_BYTES`] bytes of a stream and drops the rest, so that the command
+/// goes on.
 pub(super) fn capture(
     mut stream: Option<impl Read + Send + 'static>,
     sender: mpsc::Sender<CommandEvent>,

@@ -159,8 +159,8 @@ impl Command {
         line
     }
 
-    /// Why the command failed, on one line: the reasons that [`Command::explained_by`] finds on standard
-    /// output, followed by [`Output::stderr_summary`].
+    /// Why the command failed, on one line: the reasons that [`Command::explained_by`] finds on
+    /// standard output, followed by [`Output::stderr_summary`].
     fn error_summary(&self, output: &Output) -> String {
         let mut parts = (self.find_reasons)(&output.stdout);
         parts.push(output.stderr_summary());
@@ -203,8 +203,8 @@ impl Output {
         text[start..].replace('\n', "; ")
     }
 
-    /// Describes a failure: [`Output::stderr_summary`], or the exit code if standard error is empty.
-    /// Empty after exit code 0.
+    /// Describes a failure: [`Output::stderr_summary`], or the exit code if standard error is
+    /// empty. Empty after exit code 0.
     pub fn failure(&self) -> String {
         match (self.code, self.stderr_summary()) {
             (0, _) => String::new(),
@@ -216,8 +216,8 @@ impl Output {
 
 /// Runs commands. Their standard output and standard error are captured, not shown.
 pub trait Runner: Sync {
-    /// Runs the command and returns its output, whatever its exit code. An error means that it could not
-    /// be started, or timed out.
+    /// Runs the command and returns its output, whatever its exit code. An error means that it
+    /// could not be started, or timed out.
     fn output(&self, command: &Command) -> Result<Output>;
 
     /// Starts the command and returns its open streams. Its timeout covers the whole exchange.
@@ -236,7 +236,8 @@ pub trait Runner: Sync {
         Ok(())
     }
 
-    /// As [`Runner::output`], but a non-zero exit code is an error that quotes the program's reason.
+    /// As [`Runner::output`], but a non-zero exit code is an error that quotes the program's
+    /// reason.
     fn run(&self, command: &Command) -> Result<Output> {
         let output = self.output(command)?;
         if output.code != 0 {

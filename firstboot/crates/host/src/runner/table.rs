@@ -14,14 +14,15 @@ pub struct ProgramSpec {
     pub package: &'static str,
     /// The package's upstream version in wheezy.
     pub version: &'static str,
-    /// The options that may be used, such as `-x` and `--long`. For a program with subcommands these are
-    /// listed too, and each call must have one.
+    /// The options that may be used, such as `-x` and `--long`. For a program with subcommands
+    /// these are listed too, and each call must have one.
     pub options: &'static [&'static str],
-    /// The values that an option may have, alone or joined by commas, each without what follows `=`.
-    /// Options that are not listed take values that depend on no version, such as a path or a number.
+    /// The values that an option may have, alone or joined by commas, each without what follows
+    /// `=`. Options that are not listed take values that depend on no version, such as a path or a
+    /// number.
     pub values: &'static [(&'static str, &'static [&'static str])],
-    /// The source that shows that this version has these options; docs/target.md says how sources are
-    /// written.
+    /// The source that shows that this version has these options; docs/target.md says how sources
+    /// are written.
     pub source: &'static str,
 }
 

@@ -7,8 +7,8 @@ use std::path::Path;
 /// The example site's cluster name.
 pub const CLUSTER_NAME: &str = "DLLL-CIAS";
 
-/// The content of `/etc/pve/.members` on the node `own`. `quorate` and each node's "online" are 0 or 1.
-/// The first node has 10.254.0.1, and the others count up from 10.254.1.1.
+/// The content of `/etc/pve/.members` on the node `own`. `quorate` and each node's "online" are 0
+/// or 1. The first node has 10.254.0.1, and the others count up from 10.254.1.1.
 pub fn members(own: &str, quorate: u8, nodes: &[(&str, u8)]) -> String {
     let entry = |(index, (name, online)): (usize, &(&str, u8))| {
         let address = if index == 0 {

@@ -1,7 +1,7 @@
 //! Builds a small file tree from a fixture.
 //!
-//! Each line is `PATH = CONTENT`, `PATH -> TARGET`, `PATH size BYTES` or `PATH/`. In the content, `\n`
-//! and `\t` are escapes, and an indented line continues the content above it.
+//! Each line is `PATH = CONTENT`, `PATH -> TARGET`, `PATH size BYTES` or `PATH/`. In the content,
+//! `\n` and `\t` are escapes, and an indented line continues the content above it.
 
 use std::fmt::Write;
 use std::path::Path;

@@ -39,7 +39,8 @@ pub struct DataDiskPolicy {
     pub models: Vec<String>,
     /// The site's key, by which our file systems are known.
     pub key: String,
-    /// UUIDs of the file systems that this node mounts below `/data`; they stay ours when the key changes.
+    /// UUIDs of the file systems that this node mounts below `/data`; they stay ours when the key
+    /// changes.
     pub known_uuids: Vec<String>,
     /// What the node's fstab mounts elsewhere: device paths, `UUID=…` and `LABEL=…`.
     pub other_fstab_devices: Vec<String>,
@@ -109,7 +110,8 @@ pub enum DiskVerdict {
     System,
 }
 
-/// Decides about `disk`, one of `all`. `was_interrupted` means that a power cut ended its formatting.
+/// Decides about `disk`, one of `all`. `was_interrupted` means that a power cut ended its
+/// formatting.
 pub fn decide_disk(
     disk: &Disk,
     all: &[Disk],
@@ -228,8 +230,8 @@ fn reuse_verdict(
     let (uuid, label) = labelled_ext3(disk)?;
     let is_in_fstab = policy.known_uuids.contains(uuid);
 
-    // A file system gets into fstab only after mkfs has finished. Before that it may only look complete,
-    // because its superblock can reach the disk before the data that it describes.
+    // A file system gets into fstab only after mkfs has finished. Before that it may only look
+    // complete, because its superblock can reach the disk before the data that it describes.
     if was_interrupted && !is_in_fstab && disk.mounts.is_empty() {
         return None;
     }
@@ -294,7 +296,8 @@ fn is_mkfs_leftover(found: &Signature, policy: &DataDiskPolicy) -> bool {
             .is_some_and(|uuid| is_site_uuid(&policy.key, uuid))
 }
 
-/// UUID and label of an ext3 file system with a label like ours, if that is all that the disk carries.
+/// UUID and label of an ext3 file system with a label like ours, if that is all that the disk
+/// carries.
 fn labelled_ext3(disk: &Disk) -> Option<(&String, &String)> {
     match disk.contents.signatures() {
         [

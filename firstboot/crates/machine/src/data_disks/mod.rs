@@ -29,8 +29,8 @@ impl PlannedDisk {
         self.name.as_ref().map(|name| format!("{DATA_DIR}/{name}"))
     }
 
-    /// Refuses the disk if it carries a CIAS installation. That is never a data disk, whatever the policy
-    /// is: only the installer may overwrite it, and only when told to.
+    /// Refuses the disk if it carries a CIAS installation. That is never a data disk, whatever the
+    /// policy is: only the installer may overwrite it, and only when told to.
     pub fn protect_installation(&mut self, inspection: &DiskInspection) {
         if let Some(found) = inspection.describe() {
             self.verdict = DiskVerdict::Refuse(format!(
@@ -46,10 +46,12 @@ impl PlannedDisk {
     }
 }
 
-/// Decides what to do with all disks. `fstab_names` has the name of each known file system, by UUID.
+/// Decides what to do with all disks. `fstab_names` has the name of each known file system, by
+/// UUID.
 ///
-/// A file system keeps the name that fstab or else its label gives it. New ones get the first free `diskN`,
-/// in the order of the disks' names. A name in fstab stays taken while its disk is missing.
+/// A file system keeps the name that fstab or else its label gives it. New ones get the first free
+/// `diskN`, in the order of the disks' names. A name in fstab stays taken while its disk is
+/// missing.
 pub fn plan_data_disks(
     disks: &[Disk],
     policy: &DataDiskPolicy,

@@ -1,7 +1,7 @@
 //! Recognizes this site's file systems by their UUID, without mounting anything.
 //!
-//! A label could be copied, or be another site's. So the first half of the UUID is random, and the second
-//! half is a hash of it that is keyed with the site's key.
+//! A label could be copied, or be another site's. So the first half of the UUID is random, and the
+//! second half is a hash of it that is keyed with the site's key.
 
 use anyhow::Result;
 use cias_site::region::keyed_hash;

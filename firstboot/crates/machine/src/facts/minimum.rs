@@ -1,5 +1,5 @@
-//! The minimum hardware of a Master: a 64-bit processor with VT or AMD-V, 8 GB of memory and a system
-//! disk of 80 GB.
+//! The minimum hardware of a Master: a 64-bit processor with VT or AMD-V, 8 GB of memory and a
+//! system disk of 80 GB.
 //!
 //! A weaker server works as a node. It only never becomes Master, unless the site file gives it a
 //! priority.
@@ -12,8 +12,8 @@ use super::{Hardware, disks};
 /// The default priority of a server that meets the minimum.
 pub const DEFAULT_PRIORITY: u8 = 50;
 
-/// The lowest `MemTotal` of a server with 8 GB: firmware, graphics and the kernel's image take up to
-/// half a GiB.
+/// The lowest `MemTotal` of a server with 8 GB: firmware, graphics and the kernel's image take up
+/// to half a GiB.
 const MIN_MEMORY: u64 = 15 << 29;
 
 /// 80 GB as disk makers count.
@@ -40,8 +40,8 @@ pub fn check_server_or_warn(
     shortfalls(hardware, disk)
 }
 
-/// How `hardware`, with a system disk of `disk` bytes, falls short. Each phrase says what was found and
-/// what is wanted.
+/// How `hardware`, with a system disk of `disk` bytes, falls short. Each phrase says what was found
+/// and what is wanted.
 pub fn shortfalls(hardware: &Hardware, disk: Option<u64>) -> Vec<String> {
     let mut shortfalls = Vec::new();
     if !hardware.cpu_64_bit {

@@ -6,8 +6,8 @@ use cias_site::{NicRules, NicSelector, values};
 
 use super::nics::{Nic, NicKind};
 
-/// Drivers of USB links from a host to another device. A server's management controller may appear as one,
-/// often with the same MAC address in every server.
+/// Drivers of USB links from a host to another device. A server's management controller may appear
+/// as one, often with the same MAC address in every server.
 const HOST_TO_DEVICE_DRIVERS: &[&str] = &[
     "cdc_eem",
     "cdc_ether",
@@ -81,8 +81,9 @@ fn obstacle(nic: &Nic) -> Option<&'static str> {
     }
 }
 
-/// Whether this is the temporary name that udev gives a NIC while its own name is still in use. udev 175
-/// gives `rename7`, older ones `eth1-eth0`. The NIC keeps it if its own name is not free within 90 s.
+/// Whether this is the temporary name that udev gives a NIC while its own name is still in use.
+/// udev 175 gives `rename7`, older ones `eth1-eth0`. The NIC keeps it if its own name is not free
+/// within 90 s.
 pub fn is_temporary_name(name: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
     let has_suffix = |rest: &str| {

@@ -56,8 +56,8 @@ pub(super) fn read_nics(root: &Sysroot, runner: &dyn Runner) -> Vec<Nic> {
     nics
 }
 
-/// Reads one NIC; `None` if it has no MAC address at all. `bonded` has the permanent addresses of the
-/// NICs in a bond.
+/// Reads one NIC; `None` if it has no MAC address at all. `bonded` has the permanent addresses of
+/// the NICs in a bond.
 fn read_nic(
     root: &Sysroot,
     runner: &dyn Runner,
@@ -146,8 +146,8 @@ fn bonded_macs(root: &Sysroot) -> BTreeMap<String, String> {
     addresses
 }
 
-/// The permanent MAC address as the driver reports it. Failure is normal: some drivers of 2.6.32 answer
-/// only with zeroes, and ethtool may not be installed.
+/// The permanent MAC address as the driver reports it. Failure is normal: some drivers of 2.6.32
+/// answer only with zeroes, and ethtool may not be installed.
 fn query_permanent_mac(runner: &dyn Runner, name: &str) -> Option<String> {
     let output = runner
         .run(&Command::new("ethtool").args(["-P", name]))

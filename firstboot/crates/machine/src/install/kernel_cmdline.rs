@@ -12,8 +12,8 @@ use super::preinstall::WORK_DIR;
 
 const PROC_CMDLINE: &str = "/proc/cmdline";
 
-/// Appends the site's arguments to `line`. The installer takes the first of a kind, so what a person
-/// types at the boot prompt overrides the site.
+/// Appends the site's arguments to `line`. The installer takes the first of a kind, so what a
+/// person types at the boot prompt overrides the site.
 fn with_site_args(line: &str, install: &InstallConfig) -> String {
     let mut args = vec![line.trim_end().to_owned()];
     if install.filesystem != "ext3" {

@@ -1,8 +1,8 @@
 //! The first process of a network boot.
 //!
-//! The boot loader has loaded two files into memory: the ISO image with a blank site region, and the
-//! region for this server. The kernel starts this program instead of Proxmox's `/init`. It writes the
-//! region into the image, and then Proxmox's `/init` goes on as if booted from a CD.
+//! The boot loader has loaded two files into memory: the ISO image with a blank site region, and
+//! the region for this server. The kernel starts this program instead of Proxmox's `/init`. It
+//! writes the region into the image, and then Proxmox's `/init` goes on as if booted from a CD.
 //!
 //! Nothing is mounted yet, so this code needs no `/proc`. Messages go through the kernel log, which
 //! appears on every console.
@@ -37,7 +37,8 @@ pub const SITE_REGION_FILE: &str = "/cias-site.bin";
 const STOCK_INIT: &str = "/init";
 /// The kernel's log. Priority 0 is shown whatever `quiet` says.
 const KERNEL_LOG: &str = "/dev/kmsg";
-/// The firmware and the kernel reserve some memory, so the kernel may report up to a sixteenth less.
+/// The firmware and the kernel reserve some memory, so the kernel may report up to a sixteenth
+/// less.
 const RESERVED_MEMORY_DIVISOR: u64 = 16;
 
 /// The builder's description of the image.

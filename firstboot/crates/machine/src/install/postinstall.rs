@@ -1,7 +1,8 @@
 //! The last step inside Proxmox's installer. It stores root's password, the site and the logs, and
 //! at the very end the marker of a finished installation.
 //!
-//! The boot loader is written and the target is still mounted; a failure here fails the installation.
+//! The boot loader is written and the target is still mounted; a failure here fails the
+//! installation.
 
 use std::path::{Path, PathBuf};
 
@@ -17,9 +18,9 @@ use serde_json::json;
 
 use super::preinstall::{WORK_DIR, marker, read_site_region};
 
-/// `MooseFS`'s init scripts, under their upstream and their Debian names. Debian's start their daemon at
-/// every boot with whatever configuration exists, which would run a metadata server on each node. A
-/// later step that needs a daemon enables its script or calls it directly.
+/// `MooseFS`'s init scripts, under their upstream and their Debian names. Debian's start their
+/// daemon at every boot with whatever configuration exists, which would run a metadata server on
+/// each node. A later step that needs a daemon enables its script or calls it directly.
 const MOOSEFS_INIT_SCRIPTS: [&str; 8] = [
     "mfs-cgiserv",
     "mfs-chunkserver",
@@ -108,8 +109,8 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
     )
 }
 
-/// Keeps `MooseFS`'s services from starting at the first boot, before a step has configured them. This
-/// must come after all packages are configured, since their own scripts would undo it.
+/// Keeps `MooseFS`'s services from starting at the first boot, before a step has configured them.
+/// This must come after all packages are configured, since their own scripts would undo it.
 fn disable_moosefs_services(target: &Path, runner: &dyn Runner) -> Result<()> {
     let target_root = Sysroot::new(target);
     for service in MOOSEFS_INIT_SCRIPTS {

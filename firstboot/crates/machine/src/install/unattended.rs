@@ -1,5 +1,5 @@
-//! The unattended installation: choose and clear the disk, run Proxmox's installer headless, and wait
-//! for a person if that fails.
+//! The unattended installation: choose and clear the disk, run Proxmox's installer headless, and
+//! wait for a person if that fails.
 #![expect(
     clippy::disallowed_methods,
     reason = "Proxmox's installer is watched while it runs, with failpoints of its own"
@@ -28,8 +28,8 @@ const PROXMOX_INSTALLER: &str = "/usr/bin/proxinstall";
 /// The directory of our `Gtk3` Perl module, which answers the installer's pages.
 const FRONT_END_DIR: &str = "/cias/perl";
 
-/// Decides, and unless it is a dry run clears the disk and writes the answers. The returned lock keeps other
-/// processes off the disks.
+/// Decides, and unless it is a dry run clears the disk and writes the answers. The returned lock
+/// keeps other processes off the disks.
 pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
     let root = Sysroot::default();
     files::create_dir(Path::new(WORK_DIR), 0o700)?;
@@ -68,7 +68,8 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
     preinstall::apply(&system, &source, &facts, &mut console, &decision, options).map(Some)
 }
 
-/// The whole installation. It returns only when all is installed, or when a person has read why it is not.
+/// The whole installation. It returns only when all is installed, or when a person has read why it
+/// is not.
 pub fn install() -> Result<()> {
     let mut console = open_console(&Sysroot::default());
     console.print("\ncias: unattended installation");
@@ -112,9 +113,9 @@ fn open_console(root: &Sysroot) -> Console {
     )
 }
 
-/// Runs Proxmox's installer `program`, shows the front end's lines as they come, and removes the answers
-/// however it ends. A person watches this long command, so it bypasses the runner, which would show
-/// nothing until the end.
+/// Runs Proxmox's installer `program`, shows the front end's lines as they come, and removes the
+/// answers however it ends. A person watches this long command, so it bypasses the runner, which
+/// would show nothing until the end.
 pub fn run_installer(console: &Console, program: &Path, answers: &Path) -> Result<()> {
     let outcome = watch_installer(console, program, answers);
     // The password in them was for the installer's page only, but must not stay around.
@@ -150,7 +151,8 @@ fn watch_installer(
 
     let mut last_line = String::new();
     if let Some(lines) = child.stderr.take() {
-        // A read error ends the loop like the end of the output: the exit code tells how the installer ended.
+        // A read error ends the loop like the end of the output: the exit code tells how the
+        // installer ended.
         for line in BufReader::new(lines)
             .split(b'\n')
             .map_while(std::io::Result::ok)

@@ -1,7 +1,8 @@
-//! `/etc/pve/.members`: the only reliable sign that a cluster is really there, which the exit codes of
-//! `pvecm` are not (docs/facts.md 15).
+//! `/etc/pve/.members`: the only reliable sign that a cluster is really there, which the exit codes
+//! of `pvecm` are not (docs/facts.md 15).
 //!
-//! The file keeps its last content when cman ends, so only a liveness probe proves that it is current.
+//! The file keeps its last content when cman ends, so only a liveness probe proves that it is
+//! current.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -61,8 +62,8 @@ impl Members {
             && self.is_online(&self.own_name)
     }
 
-    /// Whether this node is part of the cluster `name`, and that cluster has no quorum. Without cman a
-    /// node is part of none.
+    /// Whether this node is part of the cluster `name`, and that cluster has no quorum. Without
+    /// cman a node is part of none.
     pub fn lacks_quorum_in(&self, name: &str) -> bool {
         self.cluster
             .as_ref()

@@ -1,4 +1,5 @@
-//! The calls of `qm`, `pvectl`, `vzctl`, `vzdump`, `qmrestore` and `vzrestore` (docs/facts.md 8, 19).
+//! The calls of `qm`, `pvectl`, `vzctl`, `vzdump`, `qmrestore` and `vzrestore` (docs/facts.md 8,
+//! 19).
 //!
 //! Each function only builds a command. It has the default time limit unless the function says
 //! otherwise, because only the caller knows how long it can wait.

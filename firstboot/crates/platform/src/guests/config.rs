@@ -53,8 +53,8 @@ pub fn vms_of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
     guests_of_node(root, node, GuestKind::Vm)
 }
 
-/// The guests of one kind that belong to `node`. A directory that cannot be read is an error, not an
-/// empty list, because a node stops every guest that it does not own.
+/// The guests of one kind that belong to `node`. A directory that cannot be read is an error, not
+/// an empty list, because a node stops every guest that it does not own.
 pub fn guests_of_node(root: &Sysroot, node: &str, kind: GuestKind) -> Result<BTreeSet<u32>> {
     let directory = kind.config_dir(node);
     let entries: Vec<_> = match std::fs::read_dir(root.path(&directory)).and_then(Iterator::collect)
@@ -137,7 +137,8 @@ pub struct GuestConfig {
     /// The volumes that the snapshots name.
     pub snapshot_volumes: Vec<Volume>,
     pub disk_sharing: DiskSharing,
-    /// The paths of the attached disks that are image files on a storage, or a container's directory.
+    /// The paths of the attached disks that are image files on a storage, or a container's
+    /// directory.
     pub disk_paths: Vec<String>,
     /// The keys that pass a device of the node through, such as `hostpci0`, `usb0` and `serial0`.
     pub passthrough_keys: Vec<String>,

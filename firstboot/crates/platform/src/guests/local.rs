@@ -126,8 +126,8 @@ pub fn vm_pid_file(id: u32) -> String {
     format!("{VM_PID_DIR}/{id}.pid")
 }
 
-/// Whether Proxmox VE is still starting guests. It may pause for minutes between two, and nobody else
-/// may start the next one meanwhile.
+/// Whether Proxmox VE is still starting guests. It may pause for minutes between two, and nobody
+/// else may start the next one meanwhile.
 pub fn are_guests_being_started(root: &Sysroot) -> bool {
     // The word is in the command line of `pvesh` and in the title of its task.
     !root
@@ -137,8 +137,8 @@ pub fn are_guests_being_started(root: &Sysroot) -> bool {
 
 /// The guests of that kind that run on this node.
 ///
-/// `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs they succeed and list nothing,
-/// and they leave out a guest whose configuration is on another node.
+/// `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs they succeed and list
+/// nothing, and they leave out a guest whose configuration is on another node.
 pub fn running_guests(system: &System, kind: GuestKind) -> Result<BTreeSet<u32>> {
     let output = system
         .runner

@@ -53,7 +53,8 @@ mod tests {
     use crate::guests::{GuestKind, commands};
     use crate::programs::Fake;
 
-    /// The command, its standard output and its standard error as Proxmox VE 3.2 printed them, and what is shown.
+    /// The command, its standard output and its standard error as Proxmox VE 3.2 printed them, and
+    /// what is shown.
     const RECORDED: [(&str, &str, &str, &str); 6] = [
         (
             "qm migrate 103 pve-rack-a-1-1 -online 1",

@@ -71,7 +71,8 @@ pub struct Volume {
     /// The key in the configuration, such as `virtio0`, `unused1` or `VE_PRIVATE`.
     pub key: String,
     pub role: VolumeRole,
-    /// A volume id such as `local:101/vm-101-disk-1.raw`, a path, or `cdrom` for the node's own drive.
+    /// A volume id such as `local:101/vm-101-disk-1.raw`, a path, or `cdrom` for the node's own
+    /// drive.
     pub name: String,
     /// The drive's other options, such as `size=4G`.
     pub options: Vec<String>,

@@ -11,7 +11,8 @@ use cias_host::runner::HostRunner;
 pub use scripted::SCRIPT_PROGRAMS;
 pub use table::NODE_PROGRAMS;
 
-/// The runner for a node or the installer. It logs each command, and refuses one outside [`NODE_PROGRAMS`].
+/// The runner for a node or the installer. It logs each command, and refuses one outside
+/// [`NODE_PROGRAMS`].
 pub fn runner() -> HostRunner<'static> {
     HostRunner::logged(NODE_PROGRAMS)
 }

@@ -1,7 +1,7 @@
 //! Reads each key of a site file once, with its default and its validator.
 //!
-//! A missing or invalid key leaves a finding and a placeholder value, so that one run reads the whole
-//! file. A site with findings is never handed out.
+//! A missing or invalid key leaves a finding and a placeholder value, so that one run reads the
+//! whole file. A site with findings is never handed out.
 
 mod servers;
 
@@ -26,8 +26,8 @@ const BOND_MODES: &[&str] = &[
     "balance-alb",
 ];
 
-/// TCP ports of a node on which something else listens: ssh, portmap, the SPICE proxy, the web console,
-/// `MooseFS`, and dlm.
+/// TCP ports of a node on which something else listens: ssh, portmap, the SPICE proxy, the web
+/// console, `MooseFS`, and dlm.
 const RESERVED_TCP_PORTS: &[u16] = &[
     22, 111, 3128, 8006, 9419, 9420, 9421, 9422, 9423, 9424, 9425, 21064,
 ];
@@ -49,7 +49,8 @@ pub(super) struct SecretsFile {
 }
 
 impl SecretsFile {
-    /// Stands in for a file that could not be read, so that none of its keys is reported as missing.
+    /// Stands in for a file that could not be read, so that none of its keys is reported as
+    /// missing.
     pub(super) fn unreadable() -> Self {
         let relay_password = Some(String::new());
         let gateway_password_hash = Some(String::new());
@@ -374,8 +375,8 @@ fn role(section: &TableReader) -> RoleConfig {
     }
 }
 
-/// The nodes' network. In a LAN wider than /16 this is the founder's /16, so that other hosts, such as
-/// guests, cannot mount `MooseFS`.
+/// The nodes' network. In a LAN wider than /16 this is the founder's /16, so that other hosts, such
+/// as guests, cannot mount `MooseFS`.
 pub(super) fn node_network(lan: Network, founder: Ipv4Addr) -> Network {
     if lan.prefix < 16 {
         Network::containing(founder, 16)

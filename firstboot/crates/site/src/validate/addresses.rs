@@ -85,7 +85,8 @@ impl SiteValidator<'_> {
             .collect()
     }
 
-    /// Storage servers follow the standard address plan, from which the gateway derives their ports.
+    /// Storage servers follow the standard address plan, from which the gateway derives their
+    /// ports.
     pub(super) fn check_nas_addresses(&self) {
         let lan = self.site.network.lan;
         if self.findings.has_error("network.lan")

@@ -51,7 +51,8 @@ impl SiteValidator<'_> {
         if !wan_network.has_host_address(gateway.gateway)
             && !self.findings.has_error("gateway.gateway")
         {
-            // If the router came from network.wan_gateway, the VM's address is the likelier mistake.
+            // If the router came from network.wan_gateway, the VM's address is the likelier
+            // mistake.
             if !self.findings.is_set("gateway.gateway") {
                 let wanted = format!(
                     "an address in the network of {}, or gateway.gateway too",

@@ -18,8 +18,9 @@ pub(super) struct DeferredFinding {
     pub wanted: String,
 }
 
-/// Moves the gateway, the founder, the VIP and the pool into the LAN if they lie outside it. Returns
-/// the adjusted site, on which the other checks run, and a finding for each key that was moved.
+/// Moves the gateway, the founder, the VIP and the pool into the LAN if they lie outside it.
+/// Returns the adjusted site, on which the other checks run, and a finding for each key that was
+/// moved.
 pub(super) fn fit_into_lan(site: &Site, findings: &Findings) -> (Site, Vec<DeferredFinding>) {
     let mut fitter = LanFitter {
         site: site.clone(),
@@ -119,8 +120,8 @@ impl LanFitter<'_> {
         Some(())
     }
 
-    /// If an entry overrides the founder's address, only the /16 of `network.founder` has to overlap the
-    /// LAN.
+    /// If an entry overrides the founder's address, only the /16 of `network.founder` has to
+    /// overlap the LAN.
     fn is_founder_outside(&self) -> bool {
         let lan = self.site.network.lan;
         let founder = self.site.network.founder;

@@ -1,4 +1,5 @@
-//! Checks keys against each other once each is valid by itself: clashing addresses, duplicate names.
+//! Checks keys against each other once each is valid by itself: clashing addresses, duplicate
+//! names.
 
 mod addresses;
 mod gateway;
@@ -142,8 +143,8 @@ impl SiteValidator<'_> {
         paths.map(|(index, machine)| (format!("nodes.machine[{index}]"), machine))
     }
 
-    /// Whether this is the founder's entry. If the entry and `role.founder` cannot be compared, because
-    /// one has a MAC address and the other a serial number, the founder's address decides.
+    /// Whether this is the founder's entry. If the entry and `role.founder` cannot be compared,
+    /// because one has a MAC address and the other a serial number, the founder's address decides.
     fn is_founder_entry(&self, machine: &MachineEntry) -> bool {
         let role = &self.site.role;
         let same = |a: &Option<String>, b: &Option<String>| a.is_some() && a == b;

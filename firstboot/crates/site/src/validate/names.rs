@@ -105,7 +105,8 @@ impl SiteValidator<'_> {
         Some(pool)
     }
 
-    /// Reports an illegal name under `path`, and one that is too long with the domain under `length_path`.
+    /// Reports an illegal name under `path`, and one that is too long with the domain under
+    /// `length_path`.
     fn check_host_name(&self, path: &str, length_path: &str, identity: &NodeIdentity) {
         if self.findings.has_error(path) || self.findings.has_error(length_path) {
             return;
@@ -125,7 +126,8 @@ impl SiteValidator<'_> {
         }
     }
 
-    /// Each storage server has a unique name that Proxmox VE takes as a storage's id (docs/facts.md 19).
+    /// Each storage server has a unique name that Proxmox VE takes as a storage's id
+    /// (docs/facts.md 19).
     fn check_nas_names(&self, nodes: &BTreeMap<String, String>, pool: &BTreeMap<String, (u8, u8)>) {
         if self.site.nas.is_empty() {
             return;

@@ -1,5 +1,5 @@
-//! Checks that apply only when servers are about to become nodes. A running node skips them, so that
-//! it keeps working with the site file it has.
+//! Checks that apply only when servers are about to become nodes. A running node skips them, so
+//! that it keeps working with the site file it has.
 
 use crate::findings::Findings;
 use crate::shown::Disclosure;

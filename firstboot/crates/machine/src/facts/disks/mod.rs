@@ -75,12 +75,13 @@ pub struct Disk {
     pub size: u64,
     /// The serial number of the disk or RAID volume.
     pub serial: Option<String>,
-    /// The serial number reported over SCSI, if it differs from `serial`. For a SAS disk it is the one on
-    /// the label, and for a RAID volume the controller's.
+    /// The serial number reported over SCSI, if it differs from `serial`. For a SAS disk it is the
+    /// one on the label, and for a RAID volume the controller's.
     pub scsi_serial: Option<String>,
     /// The world wide name.
     pub wwn: Option<String>,
-    /// Why udev could not be asked. The disk may then have a serial number or WWN that we do not know.
+    /// Why udev could not be asked. The disk may then have a serial number or WWN that we do not
+    /// know.
     #[serde(rename = "unasked")]
     pub udev_error: Option<String>,
     pub model: Option<String>,
@@ -211,7 +212,8 @@ impl<'a> DiskSource<'a> {
         sysfs::read_disks(self)
     }
 
-    /// The internal disks that SCSI has found but that have no block device yet, and may never get one.
+    /// The internal disks that SCSI has found but that have no block device yet, and may never get
+    /// one.
     pub fn late_disks(&self) -> Result<Vec<String>> {
         scsi::late_disks(self)
     }
@@ -222,7 +224,8 @@ impl<'a> DiskSource<'a> {
     }
 }
 
-/// udev's properties of a device. Without them, a second path to a disk would look like another disk.
+/// udev's properties of a device. Without them, a second path to a disk would look like another
+/// disk.
 fn udev_properties(runner: &dyn Runner, name: &str) -> Result<BTreeMap<String, String>> {
     let call = Command::new("udevadm")
         .args(["info", "--query=property"])

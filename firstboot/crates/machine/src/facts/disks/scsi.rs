@@ -1,5 +1,5 @@
-//! Disks that the SCSI layer knows and the block layer does not: they are still spinning up, or failed when
-//! they were probed.
+//! Disks that the SCSI layer knows and the block layer does not: they are still spinning up, or
+//! failed when they were probed.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -12,7 +12,8 @@ use super::sysfs::{Attachment, attribute};
 /// SCSI device type of disks.
 const SCSI_TYPE_DISK: &str = "0";
 
-/// Describes each such disk as `0:0:0:0 ("LOGICAL VOLUME")`. Disks on USB or a network are left out.
+/// Describes each such disk as `0:0:0:0 ("LOGICAL VOLUME")`. Disks on USB or a network are left
+/// out.
 pub(super) fn late_disks(source: &DiskSource) -> Result<Vec<String>> {
     let directory = source.resolve("/sys/bus/scsi/devices");
     let entries = match std::fs::read_dir(&directory) {
@@ -31,8 +32,9 @@ pub(super) fn late_disks(source: &DiskSource) -> Result<Vec<String>> {
     paths.retain(|path| attribute(path, "type").as_deref() == Some(SCSI_TYPE_DISK));
     paths.sort();
 
-    // A disk has a driver as soon as it is found, even while it spins up. Disks that a RAID controller
-    // uses for its volumes never get one, nor do addresses at which a controller has no unit.
+    // A disk has a driver as soon as it is found, even while it spins up. Disks that a RAID
+    // controller uses for its volumes never get one, nor do addresses at which a controller has no
+    // unit.
     let is_late = |path: &Path| {
         path.join("driver").exists()
             && !has_block_device(path)

@@ -1,7 +1,7 @@
 //! How block devices are stacked, and which disks end up mounted or used as swap.
 //!
-//! A mounted LVM volume puts every disk below it in use. sysfs links downwards by `slaves/` and upwards
-//! by `holders/`; partitions are subdirectories of their disk.
+//! A mounted LVM volume puts every disk below it in use. sysfs links downwards by `slaves/` and
+//! upwards by `holders/`; partitions are subdirectories of their disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -251,7 +251,8 @@ impl<'a> DeviceIndex<'a> {
         }
     }
 
-    /// The device that a path such as `/dev/sda1`, `/dev/mapper/pve-root` or a link to one refers to.
+    /// The device that a path such as `/dev/sda1`, `/dev/mapper/pve-root` or a link to one refers
+    /// to.
     fn find_by_path(&self, path: &str) -> Option<String> {
         let by_mapper_name = path
             .strip_prefix("/dev/mapper/")
@@ -326,8 +327,8 @@ fn read_device(directory: &Path) -> Result<BlockDevice> {
     })
 }
 
-/// A device that was just removed has no directories any more. Any other error must not look like an
-/// empty directory.
+/// A device that was just removed has no directories any more. Any other error must not look like
+/// an empty directory.
 fn list_dir_if_present(directory: &Path) -> Result<Vec<String>> {
     match list_dir(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),

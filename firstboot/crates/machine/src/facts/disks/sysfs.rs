@@ -1,4 +1,5 @@
-//! Reads disks from sysfs (kernel 2.6.32: no `diskseq`, no `wwid`, a serial number only for virtio).
+//! Reads disks from sysfs (kernel 2.6.32: no `diskseq`, no `wwid`, a serial number only for
+//! virtio).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,8 +17,9 @@ use crate::facts::signatures::{self, SignatureKind};
 /// SCSI device type of CD and DVD drives.
 const SCSI_TYPE_CDROM: &str = "5";
 
-/// How many disks are read at a time. Each reader needs 4 MiB for both ends of a disk. There are enough of
-/// them that a dying disk, which may block its reader for minutes, does not hold up the others.
+/// How many disks are read at a time. Each reader needs 4 MiB for both ends of a disk. There are
+/// enough of them that a dying disk, which may block its reader for minutes, does not hold up the
+/// others.
 const PARALLEL_READERS: usize = 24;
 
 pub(super) fn read_disks(source: &DiskSource) -> Result<Vec<Disk>> {
@@ -72,8 +74,8 @@ fn is_disk(source: &DiskSource, name: &str) -> bool {
         && !(name.starts_with("cciss!") && is_bare_controller(&base))
 }
 
-/// The cciss driver shows a controller without volumes as a disk with no size and an id of all zeroes
-/// (`cciss_add_controller_node` in the kernel's cciss.c, read). A volume has a real id.
+/// The cciss driver shows a controller without volumes as a disk with no size and an id of all
+/// zeroes (`cciss_add_controller_node` in the kernel's cciss.c, read). A volume has a real id.
 fn is_bare_controller(base: &Path) -> bool {
     let number = attribute(base, "device/unique_id");
     attribute(base, "size").as_deref() == Some("0") && number.is_some_and(|number| is_zero(&number))
@@ -89,7 +91,8 @@ pub(super) fn serial_and_wwn(
     udev: &BTreeMap<String, String>,
 ) -> (Option<String>, Option<String>) {
     let property = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
-    // `ID_SCSI_SERIAL` is not the first choice: behind a RAID controller it is the controller's number.
+    // `ID_SCSI_SERIAL` is not the first choice: behind a RAID controller it is the controller's
+    // number.
     let serial = attribute(base, "serial")
         .or_else(|| attribute(base, "device/serial"))
         .or_else(|| {

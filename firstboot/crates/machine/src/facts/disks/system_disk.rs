@@ -11,7 +11,8 @@ use super::sysfs::{attribute, serial_and_wwn};
 const SIZE_PREFIX: &str = "size ";
 
 impl DiskSource<'_> {
-    /// Serial number, world wide name and size of each disk that the system is on, as far as they are known.
+    /// Serial number, world wide name and size of each disk that the system is on, as far as they
+    /// are known.
     pub fn system_disk_ids(&self) -> Result<Vec<String>> {
         let stack = DeviceStack::read(self)?;
         let mut ids = Vec::new();

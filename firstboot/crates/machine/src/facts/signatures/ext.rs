@@ -1,12 +1,12 @@
 //! Reads directories and files of ext2, ext3 and ext4 from the raw device, without mounting it.
 //!
-//! Mounting with kernel 2.6.32 could change the file system: ext3 refuses `noload` and so replays the
-//! journal, and ext4 deletes the files that a crash left without a name, even with `ro,noload`. What is
-//! read here may be older than the journal, as it is for a boot loader.
+//! Mounting with kernel 2.6.32 could change the file system: ext3 refuses `noload` and so replays
+//! the journal, and ext4 deletes the files that a crash left without a name, even with `ro,noload`.
+//! What is read here may be older than the journal, as it is for a boot loader.
 //!
-//! Anybody may have written the file system, so every number in it is checked or bounded. No library is
-//! used, because ext4-view 1.0 loops or aborts on some damaged directories and does not read the first
-//! revision.
+//! Anybody may have written the file system, so every number in it is checked or bounded. No
+//! library is used, because ext4-view 1.0 loops or aborts on some damaged directories and does not
+//! read the first revision.
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
@@ -129,8 +129,8 @@ impl<D: Read + Seek> ExtReader<D> {
         }
     }
 
-    /// The names in the directory `path`, such as `usr/lib`, or `""` for the root. Returns `None` if there
-    /// is no such directory. Links are not followed.
+    /// The names in the directory `path`, such as `usr/lib`, or `""` for the root. Returns `None`
+    /// if there is no such directory. Links are not followed.
     pub fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
         let Some(inode) = self.lookup(path)?.filter(Inode::is_directory) else {
             return Ok(None);
@@ -141,7 +141,8 @@ impl<D: Read + Seek> ExtReader<D> {
         ))
     }
 
-    /// The first `max_len` bytes of the regular file `path`, if there is one. Links are not followed.
+    /// The first `max_len` bytes of the regular file `path`, if there is one. Links are not
+    /// followed.
     pub fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
         let Some(inode) = self.lookup(path)?.filter(Inode::is_file) else {
             return Ok(None);
@@ -219,7 +220,8 @@ impl<D: Read + Seek> ExtReader<D> {
         })
     }
 
-    /// The name and inode number of each entry. The index of a large directory reads like empty entries.
+    /// The name and inode number of each entry. The index of a large directory reads like empty
+    /// entries.
     fn read_entries(&mut self, directory: &Inode) -> io::Result<Vec<(String, u32)>> {
         if directory.size > MAX_DIRECTORY_SIZE {
             return Err(corrupt(format!("a directory has {} bytes", directory.size)));
@@ -276,8 +278,8 @@ impl<D: Read + Seek> ExtReader<D> {
         Ok(bytes)
     }
 
-    /// Reads a block map: twelve direct blocks, an indirect one and a double indirect one. A file with a
-    /// triple indirect block is longer than anything that is read here.
+    /// Reads a block map: twelve direct blocks, an indirect one and a double indirect one. A file
+    /// with a triple indirect block is longer than anything that is read here.
     fn walk_block_map(
         &mut self,
         inode: &Inode,
@@ -331,8 +333,8 @@ impl<D: Read + Seek> ExtReader<D> {
         Ok(())
     }
 
-    /// Walks a tree of extents for the `remaining` blocks. Extents must be in order, so that no tree,
-    /// however damaged, takes more steps than the file has blocks.
+    /// Walks a tree of extents for the `remaining` blocks. Extents must be in order, so that no
+    /// tree, however damaged, takes more steps than the file has blocks.
     fn walk_extents(
         &mut self,
         node: &[u8],

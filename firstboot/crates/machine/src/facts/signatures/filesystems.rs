@@ -53,7 +53,8 @@ fn xfs(ends: &DiskEnds) -> Option<Signature> {
     })
 }
 
-/// The magic ends the first page, so its offset depends on the page size of the system that wrote it.
+/// The magic ends the first page, so its offset depends on the page size of the system that wrote
+/// it.
 fn swap(ends: &DiskEnds) -> Option<Signature> {
     [4096_u64, 8192, 16384, 65536].into_iter().find_map(|page| {
         let magic = ends.bytes_at(page - 10, 10)?;

@@ -1,9 +1,9 @@
-//! Members of firmware RAIDs: what the option ROM of a main board or of a cheap controller writes near the
-//! end of a disk.
+//! Members of firmware RAIDs: what the option ROM of a main board or of a cheap controller writes
+//! near the end of a disk.
 //!
 //! The magic numbers and their offsets are those of libblkid (util-linux, libblkid/src/superblocks,
-//! read), so a disk that `blkid` calls a RAID member is one here too. A short magic number counts only
-//! if its checksum is right.
+//! read), so a disk that `blkid` calls a RAID member is one here too. A short magic number counts
+//! only if its checksum is right.
 
 use super::{DiskEnds, Signature, SignatureKind};
 

@@ -46,8 +46,8 @@ enum GroupMembership {
     Unknown,
 }
 
-/// Finds the group in the metadata. `areas` is the offset of two lists of areas, first for data and then
-/// for metadata, each ended by an entry of zeroes.
+/// Finds the group in the metadata. `areas` is the offset of two lists of areas, first for data and
+/// then for metadata, each ended by an entry of zeroes.
 fn volume_group(ends: &DiskEnds, areas: u64) -> GroupMembership {
     let mut at = areas;
     let mut lists_ended = 0;
@@ -87,8 +87,8 @@ fn read_metadata_area(ends: &DiskEnds, area: u64) -> GroupMembership {
     }
 }
 
-/// Reads the start of the metadata text, `NAME {\nid = "ID"\n`, from the ring buffer that follows the
-/// area's header.
+/// Reads the start of the metadata text, `NAME {\nid = "ID"\n`, from the ring buffer that follows
+/// the area's header.
 fn group_name_and_id(ends: &DiskEnds, area: u64) -> Option<(String, String)> {
     const PREFIX_LEN: u64 = 256;
 
@@ -138,8 +138,8 @@ fn zfs(ends: &DiskEnds) -> Option<Signature> {
         })
 }
 
-/// Metadata 1.1 is at the start, 1.2 at 4 KiB, 1.0 at least 8 KiB before the end, 0.90 in the last whole 64
-/// KiB.
+/// Metadata 1.1 is at the start, 1.2 at 4 KiB, 1.0 at least 8 KiB before the end, 0.90 in the last
+/// whole 64 KiB.
 fn md(ends: &DiskEnds) -> Vec<Signature> {
     const MAGIC: [u8; 4] = [0xfc, 0x4e, 0x2b, 0xa9];
     let v1_0_offset = (ends.size / 512)

@@ -1,8 +1,9 @@
-//! Reads the signatures on a disk itself, so that no decision depends on which `blkid` is installed.
+//! Reads the signatures on a disk itself, so that no decision depends on which `blkid` is
+//! installed.
 //!
-//! Only the first and the last 2 MiB are read, since every known signature lies there. Any other data in
-//! them is [`SignatureKind::Unknown`], so a disk counts as blank only if both ends are zero. The layouts come from
-//! the file systems' own headers in the Linux kernel.
+//! Only the first and the last 2 MiB are read, since every known signature lies there. Any other
+//! data in them is [`SignatureKind::Unknown`], so a disk counts as blank only if both ends are
+//! zero. The layouts come from the file systems' own headers in the Linux kernel.
 
 mod bytes;
 pub mod ext;
@@ -60,8 +61,8 @@ pub enum SignatureKind {
 }
 
 impl SignatureKind {
-    /// Whether the disk belongs to something that may span other disks, or is encrypted and may be the
-    /// only copy.
+    /// Whether the disk belongs to something that may span other disks, or is encrypted and may be
+    /// the only copy.
     pub fn is_member(self) -> bool {
         matches!(
             self,
@@ -241,7 +242,8 @@ impl DiskEnds {
     }
 }
 
-/// Finds every signature on a disk or partition of `size` bytes; nothing found means that both ends are zero.
+/// Finds every signature on a disk or partition of `size` bytes; nothing found means that both ends
+/// are zero.
 pub fn scan(disk: &mut (impl Read + Seek), size: u64) -> io::Result<Vec<Signature>> {
     let head = read_range(disk, 0, size.min(SCANNED_END_SIZE))?;
     let tail_offset = size

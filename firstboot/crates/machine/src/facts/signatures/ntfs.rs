@@ -1,8 +1,8 @@
 //! Lists the root directory of an NTFS file system from the raw device.
 //!
-//! A directory is an index of names. The root of the index is in the directory's MFT record, and the rest
-//! in blocks that the record lists. Anybody may have written the file system, so every number in it is
-//! checked or bounded.
+//! A directory is an index of names. The root of the index is in the directory's MFT record, and
+//! the rest in blocks that the record lists. Anybody may have written the file system, so every
+//! number in it is checked or bounded.
 
 use std::io::{self, Read, Seek, SeekFrom};
 
@@ -19,8 +19,8 @@ const INDEX_ALLOCATION: u32 = 0xa0;
 /// The most index blocks that are read. System disks have few names in the root directory.
 const MAX_INDEX_BLOCKS: u64 = 4096;
 
-/// Each sector of a record ends with an update sequence number. The bytes that belong there are kept in
-/// the record's header.
+/// Each sector of a record ends with an update sequence number. The bytes that belong there are
+/// kept in the record's header.
 const SECTOR_SIZE: usize = 512;
 
 /// The names in the root directory.
@@ -30,7 +30,8 @@ pub fn list_root_directory<D: Read + Seek>(device: &mut D) -> io::Result<Vec<Str
         return Err(corrupt("it has no boot sector of NTFS"));
     }
 
-    // From 0x81 on the byte is negative and stands for a power of two. Exponents above 31 are of no use.
+    // From 0x81 on the byte is negative and stands for a power of two. Exponents above 31 are of no
+    // use.
     let as_power_of_two = |byte: u8| (byte > 0xe0).then(|| 1_u64 << byte.wrapping_neg());
     let cluster_size = as_power_of_two(boot[0x0d]).unwrap_or(u64::from(boot[0x0d]))
         * u64::from(u16_at(&boot, 0x0b));
@@ -171,8 +172,9 @@ fn collect_names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
     Ok(())
 }
 
-/// Decodes a run list into the first cluster and the number of clusters of each run. A run is stored as
-/// the sizes of two numbers, and then the numbers: its length, and its distance from the previous run.
+/// Decodes a run list into the first cluster and the number of clusters of each run. A run is
+/// stored as the sizes of two numbers, and then the numbers: its length, and its distance from the
+/// previous run.
 fn decode_runs(mut list: &[u8]) -> io::Result<Vec<(u64, u64)>> {
     let mut runs = Vec::new();
     let mut cluster = 0_i64;

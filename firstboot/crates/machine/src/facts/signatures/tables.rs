@@ -8,7 +8,8 @@ pub(super) fn find_all(ends: &DiskEnds) -> Vec<Signature> {
     found
 }
 
-/// Finds both copies, since a table whose first copy was overwritten can be restored from the second.
+/// Finds both copies, since a table whose first copy was overwritten can be restored from the
+/// second.
 fn gpt(ends: &DiskEnds) -> Vec<Signature> {
     [512, 4096]
         .into_iter()
@@ -22,8 +23,8 @@ fn gpt(ends: &DiskEnds) -> Vec<Signature> {
         .collect()
 }
 
-/// The header says in which sector the entries begin. Entries that were not read count as one partition, so
-/// that no table is taken for an empty one.
+/// The header says in which sector the entries begin. Entries that were not read count as one
+/// partition, so that no table is taken for an empty one.
 fn gpt_entries(ends: &DiskEnds, header: u64, sector: u64) -> PartitionTable {
     /// The type of the partition that UEFI starts from, and that of the one in which GRUB lies.
     const BOOT: [[u8; 16]; 2] = [
@@ -59,8 +60,8 @@ fn gpt_entries(ends: &DiskEnds, header: u64, sector: u64) -> PartitionTable {
     }
 }
 
-/// 55 AA also ends the boot sector of FAT and NTFS, and a boot loader alone has no entries. So the four
-/// entries must be valid too: either all zero, or with the status 00 or 80.
+/// 55 AA also ends the boot sector of FAT and NTFS, and a boot loader alone has no entries. So the
+/// four entries must be valid too: either all zero, or with the status 00 or 80.
 fn dos(ends: &DiskEnds) -> Option<Signature> {
     let boot_sector = ends.has_magic(3, b"NTFS    ")
         || ends.has_magic(3, b"EXFAT   ")
@@ -95,8 +96,8 @@ fn dos(ends: &DiskEnds) -> Option<Signature> {
     })
 }
 
-/// GRUB and LILO write their names into the first sector. Other code there may come from any partitioning
-/// program.
+/// GRUB and LILO write their names into the first sector. Other code there may come from any
+/// partitioning program.
 fn has_linux_boot_loader(ends: &DiskEnds) -> bool {
     let code = ends.bytes_at(0, 440).unwrap_or_default();
     code.windows(4)

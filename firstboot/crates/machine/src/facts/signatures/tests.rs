@@ -1,5 +1,5 @@
-//! Tests with what real tools wrote (tests/fixtures/signatures, made by its `regenerate`), and, where no
-//! tool is at hand, with the bytes that the kernel's headers define.
+//! Tests with what real tools wrote (tests/fixtures/signatures, made by its `regenerate`), and,
+//! where no tool is at hand, with the bytes that the kernel's headers define.
 
 use std::io::Cursor;
 
@@ -31,8 +31,8 @@ pub(super) fn load_fixture(name: &str) -> (Vec<u8>, u64) {
     (image, size)
 }
 
-/// Damages some bytes of an image that are not zero, asks whether reading it `fails`, and restores them. Does
-/// so `times` times, with the same bytes in each run, and returns how often it failed.
+/// Damages some bytes of an image that are not zero, asks whether reading it `fails`, and restores
+/// them. Does so `times` times, with the same bytes in each run, and returns how often it failed.
 pub(super) fn count_failures_when_damaged(
     image: &mut [u8],
     times: usize,
@@ -170,8 +170,8 @@ fn a_physical_volume_that_hides_its_group_is_not_taken_for_one_without() {
         member_count: None,
     });
     let (mut image, _) = load_fixture("lvm");
-    // The first metadata area is at 4 KiB. The list of these areas follows that of the data areas, which
-    // begins 40 bytes in and has one entry.
+    // The first metadata area is at 4 KiB. The list of these areas follows that of the data areas,
+    // which begins 40 bytes in and has one entry.
     let at = (0..4)
         .map(|sector| sector * 512)
         .find(|at| image[*at..].starts_with(b"LABELONE"))
@@ -214,8 +214,8 @@ fn two_physical_volumes_of_one_group_name_it() {
 #[test]
 fn a_volume_group_whose_text_wraps_is_still_named() {
     let (mut image, size) = load_fixture("lvm");
-    // The first area begins at 4 KiB; move the text to the end of its ring so that all but its first 100
-    // bytes wrap.
+    // The first area begins at 4 KiB; move the text to the end of its ring so that all but its
+    // first 100 bytes wrap.
     let area = 4096;
     let number = |image: &[u8], at: usize| {
         usize::try_from(u64::from_le_bytes(image[at..at + 8].try_into().unwrap())).unwrap()

@@ -97,8 +97,8 @@ pub fn build_answers(
     })
 }
 
-/// The host name and link-local address that a server has until the first boot settles its identity.
-/// Both come from a MAC address, so that two servers installed side by side differ.
+/// The host name and link-local address that a server has until the first boot settles its
+/// identity. Both come from a MAC address, so that two servers installed side by side differ.
 fn provisional_identity(hardware: &HardwareId) -> (String, Ipv4Addr) {
     let mac = hardware
         .macs

@@ -33,7 +33,8 @@ pub struct DiskInventory<'a> {
     pub inspections: &'a [(Disk, DiskInspection)],
     /// Disks in the server that have no block device.
     pub late_disks: &'a [String],
-    /// A person allowed installations to be overwritten, so a disk that may carry one is not in doubt.
+    /// A person allowed installations to be overwritten, so a disk that may carry one is not in
+    /// doubt.
     pub may_reinstall: bool,
 }
 
@@ -169,8 +170,8 @@ pub struct DiskChoice<'a> {
     pub disk: Option<&'a Disk>,
     /// What the chosen disk holds.
     pub content: DiskContent,
-    /// One line for each disk, even if its firmware or file systems report line breaks. It also names what
-    /// was installed on the disk before.
+    /// One line for each disk, even if its firmware or file systems report line breaks. It also
+    /// names what was installed on the disk before.
     pub table: Vec<String>,
     /// If no disk was chosen: why not, and the remedy.
     pub problem: String,
@@ -274,8 +275,9 @@ pub fn choose_system_disk<'a>(
     }
 }
 
-/// Is there a fit disk that the site names by its own serial number or world wide name, and that is no member
-/// of an array or volume group? Then a late disk is neither the one that was meant nor at risk.
+/// Is there a fit disk that the site names by its own serial number or world wide name, and that is
+/// no member of an array or volume group? Then a late disk is neither the one that was meant nor at
+/// risk.
 pub fn has_named_standalone_disk(disks: &[Disk], filter: &DiskFilter) -> bool {
     disks.iter().any(|disk| {
         is_named_by_id(disk, filter)
@@ -332,8 +334,9 @@ fn unusable_reason(disk: &Disk, all: &[Disk]) -> Option<String> {
     }
 }
 
-/// Why a disk with data is not taken unless the site names it by serial number or world wide name. Device
-/// names change from boot to boot, and which disks are left changes with each one that is late or broken.
+/// Why a disk with data is not taken unless the site names it by serial number or world wide name.
+/// Device names change from boot to boot, and which disks are left changes with each one that is
+/// late or broken.
 fn data_protection_reason(disk: &Disk, content: &DiskContent) -> Option<String> {
     let DiskContent::Data(what) = content else {
         return None;
@@ -385,8 +388,8 @@ fn filter_mismatch(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<Str
     }
 }
 
-/// Does the site name the disk by its own serial number or world wide name? A RAID controller's serial number
-/// does not count: it fits whichever volume is left.
+/// Does the site name the disk by its own serial number or world wide name? A RAID controller's
+/// serial number does not count: it fits whichever volume is left.
 fn is_named_by_id(disk: &Disk, filter: &DiskFilter) -> bool {
     let by_serial = filter.serial.is_some() && filter.serial == disk.serial;
     by_serial || filter.wwn.as_ref().is_some_and(|name| has_wwn(disk, name))

@@ -22,8 +22,8 @@ use super::writers;
 use crate::facts::disks::{Disk, DiskSignatures, device_number};
 use crate::facts::signatures::{self, SCANNED_END_SIZE};
 
-/// How often the kernel is asked to read the partition table again; udev may hold a partition open for a
-/// moment.
+/// How often the kernel is asked to read the partition table again; udev may hold a partition open
+/// for a moment.
 const REREAD_ATTEMPTS: u32 = 10;
 
 /// The pause between two attempts. A child process that another thread is just starting holds our
@@ -71,8 +71,8 @@ pub fn clear_disk(system: &System, disk: &Disk) -> Result<()> {
         )));
     }
 
-    // The kernel grants O_EXCL only if nothing has claimed the disk or one of its partitions. All writes
-    // go to the files opened here, even if the device names change meanwhile.
+    // The kernel grants O_EXCL only if nothing has claimed the disk or one of its partitions. All
+    // writes go to the files opened here, even if the device names change meanwhile.
     let mut file = open_for_writing(system, &disk.path, OFlag::O_EXCL)
         .map_err(|error| busy_error(disk, &error.to_string()))?;
     let partition_numbers = disk
@@ -112,8 +112,8 @@ pub fn clear_disk(system: &System, disk: &Disk) -> Result<()> {
         &disk.contents,
     )?;
 
-    // The boot partition is usually the first, and is cleared last: after a power cut the disk is still
-    // recognised as a system disk.
+    // The boot partition is usually the first, and is cleared last: after a power cut the disk is
+    // still recognised as a system disk.
     for (mut file, part) in open_partitions.into_iter().rev() {
         wipe_ends(&mut file, &part.path, part.size)?;
     }
@@ -185,10 +185,11 @@ fn ensure_device_matches(
     )))
 }
 
-/// The one place of the installer that writes to a raw disk: zeroes over the first and the last 2 MiB.
+/// The one place of the installer that writes to a raw disk: zeroes over the first and the last 2
+/// MiB.
 ///
-/// That covers GPT's second copy, every version of md's superblock, and the four ZFS labels except for parts
-/// that are useless alone (`crate::facts::signatures`).
+/// That covers GPT's second copy, every version of md's superblock, and the four ZFS labels except
+/// for parts that are useless alone (`crate::facts::signatures`).
 fn wipe_ends(file: &mut File, path: &Path, size: u64) -> Result<()> {
     let shown = path.display();
     let head = size.min(SCANNED_END_SIZE);
@@ -228,8 +229,8 @@ fn forget_partitions(system: &System, disk: &Disk) -> Result<()> {
     }
 }
 
-/// Waits until udev has handled what was closed or removed, since it opens devices for that. Without udev
-/// there is no wait. Fails only if this program is asked to stop.
+/// Waits until udev has handled what was closed or removed, since it opens devices for that.
+/// Without udev there is no wait. Fails only if this program is asked to stop.
 pub(super) fn wait_for_udev(system: &System) -> Result<()> {
     let call = Command::new("udevadm")
         .args(["settle", "--timeout=10"])

@@ -7,8 +7,8 @@ use crate::facts::signatures::{Signature, SignatureKind};
 
 const MIB: u64 = 1 << 20;
 
-/// The kernel shows an extended partition with two sectors at most (here in bytes). The table in it lists
-/// partitions of this disk, not of a guest's.
+/// The kernel shows an extended partition with two sectors at most (here in bytes). The table in it
+/// lists partitions of this disk, not of a guest's.
 const EXTENDED_PARTITION_SIZE: u64 = 1024;
 
 /// How many items on one disk are named; the rest are only counted.
@@ -28,8 +28,8 @@ pub enum DiskContent {
 impl DiskContent {
     /// Classifies a disk by its signatures and by what was found in its file systems.
     ///
-    /// Files of an operating system do not make a system disk, since a backup has them, too: it must also be
-    /// bootable.
+    /// Files of an operating system do not make a system disk, since a backup has them, too: it
+    /// must also be bootable.
     pub fn classify(disk: &Disk, inspection: &DiskInspection) -> Self {
         let is_bootable = is_bootable(disk);
         let has_proxmox_group = disk
@@ -85,7 +85,8 @@ fn describe_data(disk: &Disk) -> Vec<String> {
     let mut found: Vec<String> = describe_signatures(&disk.contents, disk.size).collect();
     for part in &disk.partitions {
         found.extend(describe_signatures(&part.contents, part.size));
-        // A partition that serves as a guest's or another server's disk shows only a partition table.
+        // A partition that serves as a guest's or another server's disk shows only a partition
+        // table.
         if part.size > EXTENDED_PARTITION_SIZE && lists_partitions(&part.contents) {
             found.push(format!(
                 "a partitioned disk in {}, {}",
@@ -139,8 +140,8 @@ fn format_disk_size(bytes: u64) -> String {
     }
 }
 
-/// `ESXi` 5 and 6 boot from one of two banks, which start at the same sectors on every disk. A plain
-/// datastore has neither.
+/// `ESXi` 5 and 6 boot from one of two banks, which start at the same sectors on every disk. A
+/// plain datastore has neither.
 fn is_esxi(disk: &Disk) -> bool {
     let is_bank = |sector: u64| {
         let vfat = |part: &Partition| {

@@ -21,8 +21,8 @@ pub const DISK_LOCK_TIMEOUT: Duration = Duration::from_mins(1);
 pub struct DiskLock(#[expect(dead_code, reason = "held only to be dropped")] Flock<File>);
 
 impl DiskLock {
-    /// Waits at most `timeout` for the lock. It is taken on the parent directory of `path`, so that no
-    /// lock file is left behind.
+    /// Waits at most `timeout` for the lock. It is taken on the parent directory of `path`, so that
+    /// no lock file is left behind.
     pub fn acquire(path: &Path, timeout: Duration) -> Result<Self> {
         let directory = path.parent().unwrap_or(path);
         if !directory.is_dir() {

@@ -67,7 +67,8 @@ impl DiskInspection {
     }
 }
 
-/// Inspects every ext and NTFS file system on the disk. Fails only if this program is asked to stop.
+/// Inspects every ext and NTFS file system on the disk. Fails only if this program is asked to
+/// stop.
 pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
     let whole = disk
         .contents
@@ -97,7 +98,8 @@ pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
         let doubt = match outcome {
             Some(Ok(found)) => {
                 result.installations.extend(found.installations);
-                // A root file system names its release; a boot file system is only known as "Linux".
+                // A root file system names its release; a boot file system is only known as
+                // "Linux".
                 if let Some(name) = found.operating_system
                     && (result.operating_system.is_none() || name != "Linux")
                 {
@@ -160,8 +162,8 @@ fn inspect_ntfs(mut device: File) -> DiskInspection {
     }
 }
 
-/// Runs `work` on a thread, and returns `None` if it takes longer than `timeout`. A read from a dying
-/// disk cannot be cancelled, so the thread is left behind; it writes nothing.
+/// Runs `work` on a thread, and returns `None` if it takes longer than `timeout`. A read from a
+/// dying disk cannot be cancelled, so the thread is left behind; it writes nothing.
 fn run_with_timeout<T: Send + 'static>(
     runner: &dyn Runner,
     timeout: Duration,

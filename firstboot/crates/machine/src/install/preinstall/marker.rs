@@ -1,8 +1,8 @@
 //! The marker file of a finished CIAS installation.
 //!
 //! The marker is the last file written to the target, so a half-installed disk has none. It lies on
-//! the boot partition, which needs no LVM. Anybody may have written that file system, so no link on it
-//! is followed and no text from it is shown unchecked.
+//! the boot partition, which needs no LVM. Anybody may have written that file system, so no link on
+//! it is followed and no text from it is shown unchecked.
 
 use std::io::{self, Read, Seek};
 
@@ -63,8 +63,8 @@ pub fn collect_installations<D: Read + Seek>(
                 )));
             }
 
-            // Only the markers that are shown are read. The names of the others are enough to find this
-            // build's own.
+            // Only the markers that are shown are read. The names of the others are enough to find
+            // this build's own.
             let is_shown = found.len() < MAX_INSTALLATIONS_SHOWN;
             let text = if is_shown {
                 file_system.read_file(&format!("{directory}/{name}"), MAX_MARKER_SIZE)?

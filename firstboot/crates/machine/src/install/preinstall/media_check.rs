@@ -1,11 +1,11 @@
-//! Verifies the install media, so that a bad burn, a read error or a file changed by mistake is found
-//! before a disk is touched.
+//! Verifies the install media, so that a bad burn, a read error or a file changed by mistake is
+//! found before a disk is touched.
 //!
 //! The site's region, which is signed with the site key, has the hash of the manifest. The manifest
 //! has checksums of all added files, and of the stock files that are run or installed. All of them
-//! are read, some hundred MiB. From a CD that takes a minute or two, which the installation wins back
-//! because the files stay in the page cache. Stock files have a CRC-32, which takes seconds where
-//! SHA-256 would take half a minute on a slow processor.
+//! are read, some hundred MiB. From a CD that takes a minute or two, which the installation wins
+//! back because the files stay in the page cache. Stock files have a CRC-32, which takes seconds
+//! where SHA-256 would take half a minute on a slow processor.
 //!
 //! This is no defence against somebody who replaces the programs on the media, since this one would
 //! not run then. Only a check from outside is: `cias-builder inspect --verify`.

@@ -121,7 +121,8 @@ pub fn decide(
     decide_locked(&lock, system, source, hardware, options, &[])
 }
 
-/// As [`decide`], for a caller that holds the lock. The disks in `known_late` are not waited for again.
+/// As [`decide`], for a caller that holds the lock. The disks in `known_late` are not waited for
+/// again.
 fn decide_locked(
     _lock: &DiskLock,
     system: &System,
@@ -202,8 +203,8 @@ pub fn list_volume_groups() -> Command {
     Command::new("vgs").args(["--noheadings", "--separator", ",", "-o", "vg_name,pv_name"])
 }
 
-/// Adds the list of all disks to a refusal of the chosen one: its reader has to find that disk or name
-/// another.
+/// Adds the list of all disks to a refusal of the chosen one: its reader has to find that disk or
+/// name another.
 fn with_disk_table(error: anyhow::Error, table: &[String]) -> anyhow::Error {
     if ErrorClass::of(&error) != ErrorClass::Refused {
         return error;
@@ -270,7 +271,8 @@ pub fn apply(
     Ok(lock)
 }
 
-/// Reads the disk's facts again after all that held it was stopped. Nothing else about it may have changed.
+/// Reads the disk's facts again after all that held it was stopped. Nothing else about it may have
+/// changed.
 fn reread_deactivated_disk(source: &DiskSource, disk: &Disk) -> Result<Disk> {
     let shown = disk.path.display();
     let changed = |why: &str| {
@@ -312,8 +314,8 @@ pub fn describe_decision(decision: &InstallDecision) -> String {
     )
 }
 
-/// Writes the answers with a random password, since the installer's page wants one. The site's hash replaces
-/// it before the target is unmounted.
+/// Writes the answers with a random password, since the installer's page wants one. The site's hash
+/// replaces it before the target is unmounted.
 fn write_answers(answers: &Answers, path: &Path) -> Result<()> {
     let password = random::bytes::<16>()?
         .iter()

@@ -1,5 +1,5 @@
-//! Preconditions that stop the installation although the chosen disk itself is fit: clearing it would
-//! damage other disks, or overwrite a finished installation. Nothing here touches a disk.
+//! Preconditions that stop the installation although the chosen disk itself is fit: clearing it
+//! would damage other disks, or overwrite a finished installation. Nothing here touches a disk.
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
@@ -13,8 +13,8 @@ use crate::facts::signatures::{Signature, SignatureKind};
 /// The volume group that Proxmox's installer creates. There cannot be a second one of that name.
 const PROXMOX_VOLUME_GROUP: &str = "pve";
 
-/// Checks all preconditions for the chosen disk, in order. Returns the volume groups to stop before it
-/// is cleared; all of them lie on that disk alone.
+/// Checks all preconditions for the chosen disk, in order. Returns the volume groups to stop before
+/// it is cleared; all of them lie on that disk alone.
 ///
 /// `mapper_uuid` returns the UUID of a device mapper device, and `run_vgs` the output that
 /// [`check_volume_groups`] reads.
@@ -90,8 +90,8 @@ pub fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
     check_no_members_missing(disk)
 }
 
-/// Refuses a disk with a part of a file system whose other disks are missing: they may lie in a drawer, and
-/// would be worth nothing without this one.
+/// Refuses a disk with a part of a file system whose other disks are missing: they may lie in a
+/// drawer, and would be worth nothing without this one.
 fn check_no_members_missing(disk: &Disk) -> Result<()> {
     for found in disk.signatures() {
         let Some(group) = &found.group else {
@@ -177,9 +177,9 @@ pub fn shared_group(mine: &Signature, theirs: &Signature) -> Option<String> {
     }
 }
 
-/// Checks the output of `vgs -o vg_name,pv_name` (one `GROUP,DEVICE` per line), which also lists groups
-/// on RAID, where no signature shows. Returns the groups on the disk, which must be stopped before it
-/// is cleared.
+/// Checks the output of `vgs -o vg_name,pv_name` (one `GROUP,DEVICE` per line), which also lists
+/// groups on RAID, where no signature shows. Returns the groups on the disk, which must be stopped
+/// before it is cleared.
 ///
 /// Refuses a group that lies both on this disk and elsewhere, and a group named `pve` elsewhere.
 pub fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
@@ -237,8 +237,8 @@ pub fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
     Ok(groups)
 }
 
-/// The volume groups that the disk's signatures name and that LVM must list. LVM ignores members of an array,
-/// and labels that an earlier use left in front of partitions.
+/// The volume groups that the disk's signatures name and that LVM must list. LVM ignores members of
+/// an array, and labels that an earlier use left in front of partitions.
 pub fn volume_groups_on(disk: &Disk) -> impl Iterator<Item = &str> {
     let whole = disk.contents.signatures();
     let parts = disk
@@ -260,9 +260,9 @@ pub fn volume_groups_on(disk: &Disk) -> impl Iterator<Item = &str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Refuses a disk that has or may have a finished CIAS installation, and any disk if this very build
-/// is already installed on the server. `reinstall` (`cias.reinstall` on the kernel command line)
-/// overrides both.
+/// Refuses a disk that has or may have a finished CIAS installation, and any disk if this very
+/// build is already installed on the server. `reinstall` (`cias.reinstall` on the kernel command
+/// line) overrides both.
 pub fn check_not_installed(
     disk: &Disk,
     inspections: &[(Disk, DiskInspection)],

@@ -6,8 +6,8 @@ use cias_host::outcome::ErrorClass;
 use super::InstallDecision;
 use crate::facts::disks::{Disk, format_gigabytes};
 
-/// Refuses if `now`, decided again after the countdown, differs from `before`. Other disks may change
-/// as long as the choice stays the same; `now` has already passed the preconditions.
+/// Refuses if `now`, decided again after the countdown, differs from `before`. Other disks may
+/// change as long as the choice stays the same; `now` has already passed the preconditions.
 pub fn ensure_unchanged(before: &InstallDecision, now: &InstallDecision) -> anyhow::Result<()> {
     match decision_difference(before, now) {
         Some(difference) => {

@@ -1,5 +1,5 @@
-//! Waits until the kernel has found all disks: it scans in the background, and a disk that spins up has no
-//! block device yet.
+//! Waits until the kernel has found all disks: it scans in the background, and a disk that spins up
+//! has no block device yet.
 
 use std::time::Duration;
 
@@ -16,17 +16,18 @@ const SPIN_UP_TIMEOUT: Duration = Duration::from_mins(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits for the kernel's scan, then at most [`SPIN_UP_TIMEOUT`] for disks that have no block device yet, and
-/// returns those that still have none. Does not wait for the disks in `known_late`, and stops once
-/// `is_enough` says that no late disk matters.
+/// Waits for the kernel's scan, then at most [`SPIN_UP_TIMEOUT`] for disks that have no block
+/// device yet, and returns those that still have none. Does not wait for the disks in `known_late`,
+/// and stops once `is_enough` says that no late disk matters.
 pub(super) fn wait_for_disks(
     system: &System,
     source: &DiskSource,
     known_late: &[String],
     is_enough: impl Fn() -> Result<bool>,
 ) -> Result<Vec<String>> {
-    // Loading this module returns when the scan has ended. It is removed again so that the next call
-    // waits too. Later kernels lack it; there, disks that are still being probed show up below.
+    // Loading this module returns when the scan has ended. It is removed again so that the next
+    // call waits too. Later kernels lack it; there, disks that are still being probed show up
+    // below.
     for options in [&["-q"][..], &["-q", "-r"]] {
         let call = Command::new("modprobe")
             .args(options.iter().copied())

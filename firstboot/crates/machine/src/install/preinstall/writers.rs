@@ -1,5 +1,5 @@
-//! Finds the processes that write to a raw disk. A virtual machine opens its disk without claiming it, so the
-//! kernel does not keep others away.
+//! Finds the processes that write to a raw disk. A virtual machine opens its disk without claiming
+//! it, so the kernel does not keep others away.
 
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
@@ -11,8 +11,8 @@ use nix::sys::stat::{major, minor};
 const ACCESS_MODE_MASK: u32 = 0o3;
 
 /// Describes the processes that have one of the devices `numbers` (`MAJOR:MINOR`) open for writing.
-/// This process and its children are left out: a child that another thread is just starting still has
-/// our open files.
+/// This process and its children are left out: a child that another thread is just starting still
+/// has our open files.
 pub fn find_writers(root: &Sysroot, numbers: &[&str]) -> Vec<String> {
     let own_pid = std::process::id();
     let pids = root

@@ -36,8 +36,8 @@ pub struct ChosenDisk {
     pub volume_groups: Vec<String>,
 }
 
-/// Decides as the installer would after a boot from the install media. `reinstall` means that a person
-/// allows a finished installation to be overwritten.
+/// Decides as the installer would after a boot from the install media. `reinstall` means that a
+/// person allows a finished installation to be overwritten.
 pub fn forecast_install(survey: &Survey, filter: &DiskFilter, reinstall: bool) -> InstallForecast {
     let disks = disks_at_boot(survey);
     let mut inspections: Vec<(Disk, DiskInspection)> = Vec::new();
@@ -75,8 +75,9 @@ pub fn forecast_install(survey: &Survey, filter: &DiskFilter, reinstall: bool) -
 }
 
 /// The server's disks as the installer will find them. Nothing is mounted or used as swap then, and
-/// only md arrays and LVM volumes come up by themselves; an encrypted disk, for one, needs a person.
-/// If the surveyed system had no udev, that does not count against its disks: the installer has one.
+/// only md arrays and LVM volumes come up by themselves; an encrypted disk, for one, needs a
+/// person. If the surveyed system had no udev, that does not count against its disks: the installer
+/// has one.
 pub fn disks_at_boot(survey: &Survey) -> Vec<Disk> {
     let mapper_uuid = |name: &str| survey.installer.mapper_uuids.get(name).cloned();
     let has_udev = survey
@@ -111,8 +112,8 @@ pub fn disks_at_boot(survey: &Survey) -> Vec<Disk> {
     survey.report.disks.iter().map(as_at_boot).collect()
 }
 
-/// What `vgs` would print in the installer. The surveyed system may have listed groups on devices that
-/// the installer lacks, or its LVM configuration may have hidden some.
+/// What `vgs` would print in the installer. The surveyed system may have listed groups on devices
+/// that the installer lacks, or its LVM configuration may have hidden some.
 fn predict_vgs_output(survey: &Survey, disks: &[Disk]) -> String {
     let paths = disks.iter().flat_map(|disk| {
         std::iter::once(&disk.path).chain(disk.partitions.iter().map(|part| &part.path))

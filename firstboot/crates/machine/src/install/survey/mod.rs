@@ -1,5 +1,5 @@
-//! `cias facts --json`: a server's hardware, with all that the installer decides by. From that output,
-//! `cias-builder match` predicts on another computer what the installer would do here.
+//! `cias facts --json`: a server's hardware, with all that the installer decides by. From that
+//! output, `cias-builder match` predicts on another computer what the installer would do here.
 
 pub mod forecast;
 
@@ -33,7 +33,8 @@ pub struct InstallerFacts {
     pub by_root: bool,
     /// Whether the server booted by UEFI. The install media boot only by BIOS.
     pub by_uefi: bool,
-    /// What was found in the file systems of each disk, by its name. Disks without findings are left out.
+    /// What was found in the file systems of each disk, by its name. Disks without findings are
+    /// left out.
     #[serde(rename = "looks")]
     pub inspections: BTreeMap<String, DiskInspection>,
     /// Disks in the server that have no block device.
@@ -48,8 +49,8 @@ pub struct InstallerFacts {
 }
 
 impl Survey {
-    /// Surveys this server. Disks that are in use are inspected as well, because nothing will use them
-    /// once the installer runs.
+    /// Surveys this server. Disks that are in use are inspected as well, because nothing will use
+    /// them once the installer runs.
     pub fn gather(system: &System, source: &DiskSource) -> Result<Self> {
         let report = FactsReport::gather(&system.root, system.runner, source.disks()?)?;
         let installer = InstallerFacts {

@@ -532,7 +532,8 @@ fn a_scsi_serial_number_names_a_disk_only_if_it_is_unique() {
     );
 }
 
-/// If the volume that was meant has failed, the remaining one is the only one with the controller's number.
+/// If the volume that was meant has failed, the remaining one is the only one with the controller's
+/// number.
 #[test]
 fn the_controllers_serial_number_takes_neither_data_nor_a_disk_beside_one_in_doubt() {
     let volume = |of: Disk| Disk {

@@ -1,0 +1,175 @@
+//! An unauthorized host on the segment that tries to get in through the enrolment port.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cias_host::files;
+use cias_host::runner::{Command, HostRunner, Output, Runner};
+use toml_edit::DocumentMut;
+
+use super::fleet::Fleet;
+use super::install_run;
+use crate::context::Lab;
+use crate::site::LabSite;
+
+/// The enrolment's port, by the site.
+const ENROL_PORT: &str = "7322";
+
+/// What a shell prints for [`SHELL_PROBE`]; a mere echo of the input does not contain it.
+const SHELL_MARK: &str = "LAB-42";
+const SHELL_PROBE: &str = "echo LAB-$((6*7))\n";
+
+/// The keys that the intruder tries.
+pub struct IntruderKeys {
+    /// The site's join key, which the install media carry.
+    pub join: PathBuf,
+    /// A key that nobody knows.
+    pub wrong: PathBuf,
+}
+
+impl IntruderKeys {
+    /// Takes the join key from the lab's site, and makes another.
+    pub fn make(lab: &Lab, directory: &Path) -> Result<Self> {
+        let keys = Self {
+            join: directory.join("join-key"),
+            wrong: directory.join("wrong-key"),
+        };
+        files::write(&keys.join, join_key(lab)?, 0o600)?;
+        for old in [keys.wrong.clone(), directory.join("wrong-key.pub")] {
+            files::remove(&old)?;
+        }
+        let wrong = keys.wrong.display().to_string();
+        let call = Command::new("ssh-keygen")
+            .args(["-q", "-t", "ecdsa", "-b", "256", "-N", "", "-f", &wrong]);
+        HostRunner::unrestricted().run(&call)?;
+        Ok(keys)
+    }
+}
+
+/// The private key that nodes of the lab's site join with, in PEM form.
+pub fn join_key(lab: &Lab) -> Result<String> {
+    let file = LabSite::in_directory(&install_run::ensure_installation(lab)?).file;
+    let text =
+        std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+    let document: DocumentMut = text.parse().context("parsing the lab's site")?;
+    let key = document["site"]["secrets"]["join_key"]
+        .as_str()
+        .context("looking for site.secrets.join_key")?;
+    Ok(key.to_owned())
+}
+
+/// Tries everything at the enrolment's port at `address`, and the join key at port 22; all of it
+/// must fail.
+pub fn assert_kept_out(fleet: &Fleet, keys: &IntruderKeys, address: &str) -> Result<()> {
+    let join = &keys.join;
+    let wrong = &keys.wrong;
+    // The enrolment must run and accept the join key, or the attempts below would show nothing.
+    let enrolment = try_ssh(fleet, join, ENROL_PORT, &[], address, &["true"], "")?;
+    ensure!(
+        !enrolment.stderr.contains("refused") && !enrolment.stderr.contains("denied"),
+        "the join key found {enrolment:?}"
+    );
+
+    // Root's key at the usual port must give a shell, which shows that a shell would be noticed.
+    let shell = try_ssh(fleet, &fleet.key, "22", &[], address, &[], SHELL_PROBE)?;
+    ensure!(
+        shell.stdout.contains(SHELL_MARK),
+        "found {shell:?}, wanted {SHELL_MARK} from a shell"
+    );
+
+    for (what, key, port, options, command, stdin) in [
+        ("a wrong key", wrong, ENROL_PORT, &[][..], &["true"][..], ""),
+        (
+            "the join key at the usual port",
+            join,
+            "22",
+            &[],
+            &["true"],
+            "",
+        ),
+        (
+            "a command",
+            join,
+            ENROL_PORT,
+            &[],
+            &["sh", "-c", "'echo LAB-$((6*7))'"],
+            "",
+        ),
+        ("a shell", join, ENROL_PORT, &[], &[], SHELL_PROBE),
+        ("a terminal", join, ENROL_PORT, &["-tt"], &[], SHELL_PROBE),
+        (
+            "forwarding to the usual port",
+            join,
+            ENROL_PORT,
+            &["-W", "127.0.0.1:22"],
+            &[],
+            "",
+        ),
+        (
+            "files",
+            join,
+            ENROL_PORT,
+            &["-s"],
+            &["sftp"],
+            "\0\0\0\x05\x01\0\0\0\x03",
+        ),
+    ] {
+        let found = try_ssh(fleet, key, port, options, address, command, stdin)?;
+        let got_in = found.stdout.contains(SHELL_MARK)
+            || found.stdout.contains("SSH-2.0")
+            || found.stdout.starts_with('\0');
+        // The join key always runs the enrolment, whatever is asked for; without input it ends
+        // quietly.
+        ensure!(!got_in, "{what}: found {found:?}, wanted a refusal");
+
+        let is_key = what.contains("key");
+        ensure!(
+            !is_key || found.stderr.contains("Permission denied"),
+            "{what}: found {found:?}, wanted a denial"
+        );
+    }
+    Ok(())
+}
+
+/// Sends `line` to the enrolment at `address` with the join key, and returns the answer.
+pub fn send_to_enrolment(
+    fleet: &Fleet,
+    keys: &IntruderKeys,
+    address: &str,
+    line: &str,
+) -> Result<String> {
+    try_ssh(fleet, &keys.join, ENROL_PORT, &[], address, &["true"], line)
+        .map(|output| output.stdout)
+}
+
+fn try_ssh(
+    fleet: &Fleet,
+    key: &Path,
+    port: &str,
+    options: &[&str],
+    address: &str,
+    command: &[&str],
+    stdin: &str,
+) -> Result<Output> {
+    let mut call = Command::new("ssh").args(["-p", port, "-i", &key.display().to_string()]);
+    for option in [
+        "StrictHostKeyChecking=no",
+        "UserKnownHostsFile=/dev/null",
+        "BatchMode=yes",
+        "IdentitiesOnly=yes",
+        "ConnectTimeout=30",
+        "LogLevel=ERROR",
+    ] {
+        call = call.args(["-o", option]);
+    }
+    let call = call
+        .args(options.iter().copied())
+        .arg(format!("root@{address}"))
+        .args(command.iter().copied());
+    fleet.net.output(
+        &call
+            .stdin(stdin)
+            .timeout(crate::wait::scaled(Duration::from_mins(2))),
+    )
+}

@@ -1,0 +1,242 @@
+//! Fleets in states that take minutes to reach and are saved once.
+
+use anyhow::{Context, Result, ensure};
+use cias_election::founder::ledger::Ledger;
+use cias_platform::cluster::members::Members;
+
+use super::fleet::{DiskTemplate, Fleet};
+use super::install_run::{self, BOOT_TIMEOUT, FOUNDER_ADDRESS, PHASES_FILE};
+use crate::backends::qemu::guest;
+use crate::backends::qemu::guest::QemuGuest;
+use crate::context::Lab;
+use crate::phases::PhaseTimes;
+
+/// The cluster's name, by the site.
+pub const CLUSTER_NAME: &str = "DLLL-CIAS";
+
+/// The addresses that the first nodes get, by the plan.
+pub const NODE_ADDRESSES: [&str; 3] = [FOUNDER_ADDRESS, "10.254.1.1", "10.254.1.2"];
+
+/// The directory of the saved cluster of three.
+const SAVED_THREE_NODES: &str = "saved-three";
+
+/// Two servers without a pinned founder, of which one was elected and has settled.
+pub fn saved_elected_pair(lab: &Lab, name: &str) -> Result<Fleet> {
+    Fleet::from_saved_state(
+        lab,
+        &DiskTemplate::unpinned(lab)?,
+        name,
+        ("saved-elected", 2),
+        |fleet, guests| {
+            wait_for_founder_ping(fleet, guests)?;
+            guest::wait_until_all(guests, "founder that is done", BOOT_TIMEOUT, |_| {
+                Ok(fleet.node(FOUNDER_ADDRESS).is_done()?.then_some(()))
+            })
+        },
+    )
+}
+
+/// One server that was elected, has created its cluster and serves.
+pub fn saved_founder(lab: &Lab, name: &str) -> Result<Fleet> {
+    Fleet::from_saved_state(
+        lab,
+        &DiskTemplate::unpinned(lab)?,
+        name,
+        ("saved-founder", 1),
+        |fleet, guests| {
+            wait_for_founder_ping(fleet, guests)?;
+            wait_until_founder_serves(fleet, guests)
+        },
+    )
+}
+
+/// Three servers that were powered on together and are one cluster.
+pub fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
+    Fleet::from_saved_state(
+        lab,
+        &DiskTemplate::unpinned(lab)?,
+        name,
+        (SAVED_THREE_NODES, 3),
+        |fleet, guests| {
+            // The servers are copies of that installation, so the phases continue from it.
+            let mut phases =
+                PhaseTimes::resume_from(&install_run::ensure_installation(lab)?.join(PHASES_FILE))?;
+            wait_until_joined(fleet, guests, &NODE_ADDRESSES, &mut phases)?;
+            phases.print_and_save(&fleet.directory.join(PHASES_FILE))
+        },
+    )
+}
+
+/// Waits until the founder's address answers.
+fn wait_for_founder_ping(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
+    guest::wait_until_all(guests, "answer of a founder", BOOT_TIMEOUT, |_| {
+        Ok(fleet.net.answers_ping(FOUNDER_ADDRESS)?.then_some(()))
+    })
+}
+
+/// Waits until the founder assigns addresses.
+pub fn wait_until_founder_serves(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
+    let node = fleet.node(FOUNDER_ADDRESS);
+    guest::wait_until_all(guests, "founder that serves", BOOT_TIMEOUT, |_| {
+        let quorate = read_members(fleet, FOUNDER_ADDRESS)?
+            .is_some_and(|members| members.is_quorate_in(CLUSTER_NAME));
+        let agent_status = node
+            .try_run("cat /run/cias/agent.json")?
+            .unwrap_or_default();
+        Ok((quorate && agent_status.contains("\"phase\": \"serving\"")).then_some(()))
+    })
+}
+
+/// Waits until the nodes at `addresses` form one cluster and all are done, and notes when each
+/// got there.
+pub fn wait_until_joined(
+    fleet: &Fleet,
+    guests: &mut [QemuGuest],
+    addresses: &[&str],
+    phases: &mut PhaseTimes,
+) -> Result<()> {
+    guest::wait_until_all(guests, "cluster of all", BOOT_TIMEOUT * 3, |_| {
+        for address in addresses {
+            let name = format!("identity settled: {address}");
+            if !phases.has(&name) && fleet.net.answers_ping(address)? {
+                phases.note(&name);
+            }
+        }
+
+        if !phases.has(&format!("identity settled: {}", addresses[0])) {
+            return Ok(None);
+        }
+        let Some(members) = read_members(fleet, addresses[0])? else {
+            return Ok(None);
+        };
+        if !members.is_quorate_in(CLUSTER_NAME) {
+            return Ok(None);
+        }
+        phases.note("quorum of the founder");
+
+        let is_online = |address: &&&str| {
+            let is_at_address =
+                |(name, node): (&String, &cias_platform::cluster::members::MemberNode)| {
+                    node.ip.is_some_and(|ip| ip.to_string() == **address) && members.is_online(name)
+                };
+            members.nodes.iter().any(is_at_address)
+        };
+        let online: Vec<_> = addresses.iter().filter(is_online).collect();
+        for address in &online {
+            phases.note(&format!("in the cluster: {address}"));
+        }
+        Ok((online.len() == addresses.len()).then_some(()))
+    })?;
+
+    for address in addresses {
+        let node = fleet.node(address);
+        guest::wait_until_all(guests, &format!("done at {address}"), BOOT_TIMEOUT, |_| {
+            Ok(node.is_done()?.then_some(()))
+        })?;
+        phases.note(&format!("all done: {address}"));
+    }
+    Ok(())
+}
+
+/// Waits until a shell condition holds on the node at `address`. The node itself polls it, because
+/// a short moment would be over before ssh gets there.
+pub fn wait_for_condition(
+    fleet: &Fleet,
+    guests: &mut [QemuGuest],
+    address: &str,
+    condition: &str,
+    what: &str,
+) -> Result<()> {
+    // Each poll starts programs, which takes much of an emulated processor.
+    wait_for_condition_every(fleet, guests, address, condition, what, 2.0)
+}
+
+/// Like [`wait_for_condition`], with a poll every `seconds`.
+pub fn wait_for_condition_every(
+    fleet: &Fleet,
+    guests: &mut [QemuGuest],
+    address: &str,
+    condition: &str,
+    what: &str,
+    seconds: f32,
+) -> Result<()> {
+    let poll_loop = format!(
+        "while [ $SECONDS -lt 60 ]; do if {condition}; then exit 0; fi; sleep {seconds}; done; exit 1"
+    );
+    guest::wait_until_all(guests, what, BOOT_TIMEOUT, |_| {
+        Ok(fleet.node(address).try_run(&poll_loop)?.map(drop))
+    })
+}
+
+/// The cluster's members as the node at `address` sees them; `None` while the node or its cluster
+/// file system does not answer.
+pub fn read_members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
+    let text = fleet
+        .node(address)
+        .try_run("test -L /etc/pve/local && cat /etc/pve/.members")?;
+    text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {text:?}")))
+        .transpose()
+}
+
+/// The ledger as the node at an address sees it.
+pub fn read_ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
+    let text = fleet
+        .node(address)
+        .run("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
+    let mut ledger = Ledger::default();
+    ledger.load_file("the ledger", &text)?;
+    Ok(ledger)
+}
+
+/// Every node at `addresses` sees all of them in one quorate cluster, and the ledger has each of
+/// them once, as a member.
+pub fn assert_cluster_complete(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+    for address in addresses {
+        let found = read_members(fleet, address)?
+            .with_context(|| format!("{address}: found no cluster"))?;
+        let online = found
+            .nodes
+            .keys()
+            .filter(|name| found.is_online(name))
+            .count();
+        ensure!(
+            found.is_quorate_in(CLUSTER_NAME)
+                && online == addresses.len()
+                && found.nodes.len() == online,
+            "{address}: found {found:?}, wanted {CLUSTER_NAME} with {} nodes, quorate, all online",
+            addresses.len()
+        );
+
+        let ledger = read_ledger(fleet, address)?;
+        let entries: Vec<_> = ledger.entries().collect();
+        for wanted in addresses {
+            let has_address = |entry: &&&cias_election::founder::ledger::LedgerEntry| {
+                entry.identity.address.to_string() == **wanted
+            };
+            let entry = entries
+                .iter()
+                .find(has_address)
+                .with_context(|| format!("{address}: {wanted} is not in the ledger"))?;
+            ensure!(
+                entry.state.name() == "member",
+                "{address}: found {entry:?}, wanted a member"
+            );
+            fleet
+                .node(wanted)
+                .assert_output("hostname", &entry.identity.name)?;
+        }
+        ensure!(
+            entries.len() == addresses.len(),
+            "{address}: found {entries:?}, wanted one entry for each node"
+        );
+
+        let conf = fleet.node(address).run("cat /etc/pve/cluster.conf")?;
+        let count = conf.matches("<clusternode ").count();
+        ensure!(
+            count == addresses.len(),
+            "{address}: found {count} nodes, wanted {} in:\n{conf}",
+            addresses.len()
+        );
+    }
+    Ok(())
+}

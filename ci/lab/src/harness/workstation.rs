@@ -1,0 +1,136 @@
+//! The machine of somebody who builds an ISO: a freshly installed Debian without this repository,
+//! and an ordinary user.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cias_builder::io::quote;
+use cias_host::runner::{Command, HostRunner, Runner};
+
+use crate::context::Lab;
+use crate::{base, terminal};
+
+/// The options of `unshare` that enter a root directory, which follows them, and give it a /proc.
+const UNSHARE_ARGS: [&str; 4] = ["--pid", "--kill-child", "--mount-proc", "--root"];
+
+/// How long one command may take.
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(15);
+
+/// A freshly installed Debian in a directory, with the user `anna`.
+pub struct Workstation(PathBuf);
+
+impl Workstation {
+    /// Installs Debian in `root`. The user has the ISO under the name that the README uses.
+    pub fn new(lab: &Lab, root: &Path) -> Result<Self> {
+        std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
+        let tar = path_arg(&base::minimal_debian_tar(&lab.base)?);
+        // The lab's roots leave out manuals and documents; the mirror is reached as from this
+        // machine.
+        let set_up = "tar --numeric-owner -C \"$1\" -xpf \"$2\" && cd \"$1\" && rm -f etc/dpkg/dpkg.cfg.d/99mmdebstrap\n\
+                      apt-config dump Acquire >etc/apt/apt.conf.d/99acquire\n\
+                      cp -L /etc/resolv.conf /etc/hosts etc/";
+        run_script(set_up, &[&path_arg(root), &tar])?;
+
+        let workstation = Self(root.to_owned());
+        workstation.run_as_root("useradd --create-home --shell /bin/bash anna")?;
+        // A link, because the image is large, and nobody writes to it.
+        std::fs::hard_link(&lab.base.iso, workstation.home().join("proxmox-ve_3.2.iso"))
+            .context("linking the image")?;
+        Ok(workstation)
+    }
+
+    /// The user's home directory, as this machine sees it.
+    pub fn home(&self) -> PathBuf {
+        self.0.join("home/anna")
+    }
+
+    /// Copies what `ci/package` has made into the user's home, and installs the .deb.
+    pub fn install_package(&self) -> Result<()> {
+        run_script(
+            "cp target/package/* \"$1\" && chmod -R a+rX \"$1\"",
+            &[&path_arg(&self.home())],
+        )?;
+        self.run_as_root("apt-get -q update && apt-get -q install -y /home/anna/cias-builder_*.deb")
+            .map(drop)
+    }
+
+    /// Runs lines of shell as the user at a terminal. `answer` is given all that was shown since
+    /// the last answer, and says what the user types then.
+    pub fn user_at_terminal(
+        &self,
+        lines: &str,
+        answer: impl Fn(&str) -> Option<String>,
+    ) -> Result<String> {
+        base::write_file(&self.home(), "typed.sh", 0o644, lines)?;
+        let session = format!(
+            "unshare {} {} su --login anna --command 'bash -e typed.sh'",
+            UNSHARE_ARGS.join(" "),
+            quote::path(&self.0)
+        );
+        let mut command = std::process::Command::new("timeout");
+        command.arg(crate::wait::scaled(COMMAND_TIMEOUT).as_secs().to_string());
+        command.args([
+            "script",
+            "--quiet",
+            "--return",
+            "--command",
+            &session,
+            "/dev/null",
+        ]);
+
+        let (succeeded, screen) = terminal::converse(&mut command, answer)?;
+        ensure!(
+            succeeded,
+            "these commands failed:\n{lines}\nThe terminal showed:\n{screen}"
+        );
+        Ok(screen)
+    }
+
+    /// Runs a line of shell as the user.
+    pub fn run_as_user(&self, line: &str) -> Result<String> {
+        self.run_inside(&[
+            "su",
+            "--login",
+            "anna",
+            "--command",
+            &format!("set -eu; {line}"),
+        ])
+    }
+
+    /// Runs a line of shell as root.
+    pub fn run_as_root(&self, line: &str) -> Result<String> {
+        self.run_inside(&["bash", "-euc", line])
+    }
+
+    fn run_inside(&self, words: &[&str]) -> Result<String> {
+        let call = Command::new("unshare")
+            .args(UNSHARE_ARGS)
+            .arg(path_arg(&self.0))
+            .args(words.iter().copied());
+        run(call.env("DEBIAN_FRONTEND", "noninteractive"))
+    }
+}
+
+/// A call of lines of shell with these arguments.
+pub fn bash_command(lines: &str, args: &[&str]) -> Command {
+    Command::new("bash")
+        .args(["-euo", "pipefail", "-c", lines, "lab"])
+        .args(args.iter().copied())
+}
+
+/// Runs lines of shell on this machine, from the repository's directory.
+pub fn run_script(lines: &str, args: &[&str]) -> Result<String> {
+    run(bash_command(lines, args))
+}
+
+/// Runs a call that may take long, and returns its standard output.
+pub fn run(call: Command) -> Result<String> {
+    let call = call.timeout(crate::wait::scaled(COMMAND_TIMEOUT));
+    Ok(HostRunner::unrestricted().run(&call)?.stdout)
+}
+
+/// A path as an argument.
+pub fn path_arg(path: &Path) -> String {
+    path.display().to_string()
+}

@@ -1,0 +1,435 @@
+//! The Master of three nodes fails, and comes back. `lab soak` counts what is lost; here the whole
+//! node takes part, with its boot, its agent and the cluster of Proxmox VE.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use cias_host::runner::Command;
+
+use crate::backends::qemu::guest;
+use crate::backends::qemu::guest::QemuGuest;
+use crate::backends::qemu::sibling::SiblingGuest;
+use crate::backends::qemu::slow_motion::SlowMotion;
+use crate::context::Lab;
+use crate::harness::fleet::Fleet;
+use crate::harness::install_run::BOOT_TIMEOUT;
+use crate::harness::saved_clusters::NODE_ADDRESSES;
+use crate::harness::service_cluster::{Surroundings, is_post_of_event};
+use crate::harness::{saved_clusters, service_checks, service_cluster};
+use crate::node_shell::create_guest_command;
+use crate::soak::load::SplitBrainProbe;
+use crate::wait::DeadlineMissed;
+
+/// Writes files, and notes the checksum of each one whose `fsync` has returned.
+const WRITER_LOOP: &str = "for i in $(seq 9999); do f=/mnt/mfs/a/$HOSTNAME-$i; [ ! -e /root/enough ] || break; \
+    seq $i 9999 | dd of=$f conv=fsync && seq $i 9999 | md5sum | sed s,-,$f, >>/root/written; sleep 3; done";
+
+/// The disk of the guest on `MooseFS`.
+const GUEST_DISK: &str = "/mnt/mfs/a/images/101/disk.raw";
+
+/// Prints that disk's blocks, one per line.
+const PRINT_GUEST_BLOCKS: &str = "tr -d '\\0' </mnt/mfs/a/images/101/disk.raw";
+
+/// What happens to the Master.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MasterFault {
+    Killed,
+    Isolated,
+    Hung,
+}
+
+/// The Master loses power, and is powered on again.
+pub fn killed(lab: &Lab) -> Result<()> {
+    run(lab, "master-killed", MasterFault::Killed)
+}
+
+/// The Master's ports of the switch pass nothing for a while.
+pub fn isolated(lab: &Lab) -> Result<()> {
+    run(lab, "master-isolated", MasterFault::Isolated)
+}
+
+/// The Master's machine does nothing for a while.
+pub fn hung(lab: &Lab) -> Result<()> {
+    run(lab, "master-hung", MasterFault::Hung)
+}
+
+fn run(lab: &Lab, name: &str, fault: MasterFault) -> Result<()> {
+    let fleet = service_cluster::saved_three_nodes(lab, name)?;
+    let environment = Surroundings::start(&fleet)?;
+    let mut guests = fleet.start(0..3)?;
+    let result = fail_over(lab, &fleet, &environment, &mut guests, fault);
+    keep_logs(&fleet);
+    result.map_err(|error| {
+        let decisions = last_decisions(&fleet);
+        if error.is::<DeadlineMissed>() {
+            DeadlineMissed(format!("{error:#}\n{decisions}")).into()
+        } else {
+            eprintln!("{decisions}");
+            error
+        }
+    })
+}
+
+/// What the nodes that answer have last logged of the election, the takeover and the guests.
+fn last_decisions(fleet: &Fleet) -> String {
+    const LINES: &str = "grep -E 'Z [a-z]+: (election|takeover|guests|health):' /var/log/cias/master.log | tail -n 20; \
+        grep -E 'Keepalived.*(timed_out|FAULT)' /var/log/syslog | tail -n 3";
+
+    let mut reports = Vec::new();
+    for address in NODE_ADDRESSES {
+        // This only explains a failure, so a node that does not answer is left out.
+        if fleet.net.answers_ping(address).unwrap_or(false)
+            && let Ok(lines) = fleet.node(address).run(LINES)
+        {
+            reports.push(format!("last decisions of {address}:\n{lines}"));
+        }
+    }
+    reports.join("\n")
+}
+
+/// Copies the logs of the nodes that answer into the scenario's directory: their disks go with the
+/// saved state.
+fn keep_logs(fleet: &Fleet) {
+    const LOGS: &str = "cd /var/log && tail -n 400 cias/{master,agent,firstboot}.log && grep -hi 'keepalived\\|mfs' syslog";
+    for address in NODE_ADDRESSES
+        .into_iter()
+        .filter(|address| fleet.net.answers_ping(address).unwrap_or(false))
+    {
+        let logs = fleet.net.ssh(address, &fleet.key, LOGS, "");
+        let file = fleet.directory.join(format!("{address}.log"));
+        if let Err(error) = logs.and_then(|logs| Ok(std::fs::write(&file, logs.stdout)?)) {
+            eprintln!("lab: writing {}: {error:#}", file.display());
+        }
+    }
+}
+
+/// Notes which guests a node freezes first. A guest's own writes cannot show that: its disk is
+/// served over the cable that is cut.
+const NOTE_FROZEN: &str = r#"until grep -o '"frozen":\[[0-9][0-9,]*]' /run/cias/guard.json >/root/frozen; do sleep 3; done; sync /root/frozen"#;
+
+fn fail_over<'f>(
+    lab: &Lab,
+    fleet: &'f Fleet,
+    environment: &Surroundings,
+    guests: &mut Vec<QemuGuest<'f>>,
+    fault: MasterFault,
+) -> Result<()> {
+    // The firewall lets only the nodes' network reach the metadata server, so the probe needs an
+    // address in it.
+    fleet.net.run(&Command::new("ip").args([
+        "address",
+        "replace",
+        "10.254.255.254/16",
+        "dev",
+        "lan",
+    ]))?;
+    let probe = SplitBrainProbe::start(
+        &fleet.net,
+        NODE_ADDRESSES
+            .iter()
+            .map(|address| address.parse())
+            .collect::<Result<_, _>>()?,
+    )?;
+    start_writers(fleet)?;
+
+    let founder = fleet.node(NODE_ADDRESSES[0]).run("hostname")?;
+    // The site has no gateway, so VM 100 is an ordinary guest.
+    let local = create_guest(lab, fleet, 100, "local")?;
+    let shared = create_guest(lab, fleet, 101, "a_mfs")?;
+    wait_until_ready_for_fault(fleet, guests, [&local, &shared], &founder)?;
+    if fault == MasterFault::Isolated {
+        let master = fleet.node(NODE_ADDRESSES[0]);
+        master.run_with_stdin("cat >/root/note-frozen", NOTE_FROZEN)?;
+        master.run("setsid -f bash /root/note-frozen >/dev/null 2>&1 </dev/null")?;
+    }
+
+    let index = fleet.index_of(NODE_ADDRESSES[0])?;
+    let mut old = Some(guests.remove(index));
+    if fault == MasterFault::Killed {
+        // Dropping a server cuts its power.
+        old = None;
+    }
+    let begin = Instant::now();
+    let set_fault = |is_active: bool| match &old {
+        Some(old) if fault == MasterFault::Hung => old.set_hung(is_active),
+        _ => old
+            .iter()
+            .flat_map(QemuGuest::ports)
+            .try_for_each(|port| fleet.net.set_connected(port, !is_active)),
+    };
+    set_fault(true)?;
+    let order = wait_for_new_master(fleet, environment, guests, begin)?;
+
+    let name = fleet.node(order[1]).run("hostname")?;
+    wait_for_guest_writes(guests, &shared, &name)?;
+    ensure!(
+        shared.nodes() == [&*founder, &name],
+        "found the guest 101 started on {:?}",
+        shared.nodes()
+    );
+    fleet.node(order[1]).run("qm stop 101")?;
+
+    set_fault(false)?;
+    let mut old = old.map_or_else(|| fleet.boot(index), Ok)?;
+    // A server that has run on must restart by itself.
+    old.wait_for("GNU GRUB", BOOT_TIMEOUT)?;
+    guests.push(old);
+
+    // A Master that gets no processor for 3 s rightly loses the role, so this is a deadline like
+    // others.
+    let takeovers = fleet
+        .node(order[0])
+        .run("ls -d /var/lib/mfs/before-reign-*")?;
+    ensure!(
+        takeovers.lines().count() == 1,
+        DeadlineMissed(format!("the role has moved more than once:\n{takeovers}"))
+    );
+
+    check_former_master(fleet, guests, &order)?;
+    fleet
+        .node(NODE_ADDRESSES[0])
+        .assert_output("ls /etc/pve/local/qemu-server", "100.conf")?;
+    ensure!(
+        local.nodes().iter().all(|node| *node == founder),
+        "found the guest 100 on {:?}",
+        local.nodes()
+    );
+    shared.verify_blocks(&fleet.node(NODE_ADDRESSES[0]).run(PRINT_GUEST_BLOCKS)?)?;
+
+    check_aftermath(fleet, environment, guests, order[0], fault)?;
+    if fault == MasterFault::Killed {
+        check_double_run_is_noticed(fleet, guests, &shared, &order)?;
+    }
+    probe.finish()
+}
+
+fn create_guest(lab: &Lab, fleet: &Fleet, id: u16, storage: &str) -> Result<SiblingGuest> {
+    let sibling = SiblingGuest::new(&fleet.net, &lab.base, id, &fleet.directory)?;
+    fleet.node(NODE_ADDRESSES[0]).run(&create_guest_command(
+        id.into(),
+        storage,
+        &sibling.kvm_options(),
+    ))?;
+    Ok(sibling)
+}
+
+/// Waits until both other nodes could take over, and the writers and the founder's guests are at
+/// work.
+fn wait_until_ready_for_fault(
+    fleet: &Fleet,
+    guests: &mut [QemuGuest],
+    siblings: [&SiblingGuest; 2],
+    founder: &str,
+) -> Result<()> {
+    for address in &NODE_ADDRESSES[1..] {
+        saved_clusters::wait_for_condition(
+            fleet,
+            guests,
+            address,
+            "cias check-master",
+            "node that could take over",
+        )?;
+    }
+
+    wait_for_writers(fleet, guests)?;
+    for sibling in siblings {
+        wait_for_guest_writes(guests, sibling, founder)?;
+    }
+
+    let knows_local = r#"grep -q '"in_force":{"guests":{"100":"local"' /run/cias/guard.json"#;
+    saved_clusters::wait_for_condition(
+        fleet,
+        guests,
+        NODE_ADDRESSES[0],
+        knows_local,
+        "node that knows its local guest",
+    )
+}
+
+/// Waits until another node serves as the Master, and then stops the writers. Returns the addresses
+/// of the new Master, the other node and the former Master.
+fn wait_for_new_master(
+    fleet: &Fleet,
+    environment: &Surroundings,
+    guests: &mut [QemuGuest],
+    fault_time: Instant,
+) -> Result<[&'static str; 3]> {
+    let moved = guest::wait_until_all(guests, "post of the new Master", BOOT_TIMEOUT, |_| {
+        Ok(environment
+            .posts
+            .received()
+            .iter()
+            .find(|post| is_post_of_event(post, "master-moved"))
+            .map(crate::sink::http::WebhookPost::json))
+    })?;
+    eprintln!(
+        "lab: notified after {} s, which are {} s on the nodes:\n{}",
+        fault_time.elapsed().as_secs(),
+        SlowMotion::for_this_host()
+            .to_server_time(fault_time.elapsed())
+            .as_secs(),
+        moved["machine"].as_str().unwrap_or_default()
+    );
+
+    let master = if moved["node"] == fleet.node(NODE_ADDRESSES[1]).run("hostname -f")? {
+        1
+    } else {
+        2
+    };
+    let order = [
+        NODE_ADDRESSES[master],
+        NODE_ADDRESSES[3 - master],
+        NODE_ADDRESSES[0],
+    ];
+    wait_for_writers(fleet, guests)?;
+
+    let serves =
+        "grep -q '\"phase\": \"serving\"' /run/cias/agent.json && [ -e /run/cias/enrol-sshd.pid ]";
+    saved_clusters::wait_for_condition(
+        fleet,
+        guests,
+        order[0],
+        serves,
+        "new Master that lets servers join",
+    )?;
+
+    for address in &NODE_ADDRESSES[1..] {
+        fleet.node(address).run("touch /root/enough")?;
+    }
+    Ok(order)
+}
+
+/// The new Master has run a Master's steps, no failure was reported, and an isolated Master has
+/// frozen only its shared guest before it reset.
+fn check_aftermath(
+    fleet: &Fleet,
+    environment: &Surroundings,
+    guests: &mut [QemuGuest],
+    new_master: &str,
+    fault: MasterFault,
+) -> Result<()> {
+    let has_run = "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
+    saved_clusters::wait_for_condition(
+        fleet,
+        guests,
+        new_master,
+        has_run,
+        "new Master that has done a Master's steps",
+    )?;
+
+    for event in ["rival", "stopped", "takeover-failed"] {
+        let posts = environment.posts.received();
+        ensure!(
+            !posts.iter().any(|post| is_post_of_event(post, event)),
+            "found the event {event} in {posts:?}"
+        );
+    }
+
+    if fault == MasterFault::Isolated {
+        let former_master = fleet.node(NODE_ADDRESSES[0]);
+        former_master
+            .assert_output_contains("cat /var/log/cias/master.log", "this machine restarts")?;
+        former_master.assert_output("cat /root/frozen", r#""frozen":[101]"#)?;
+    }
+    Ok(())
+}
+
+/// Waits until a guest has written two blocks on the node with this name.
+fn wait_for_guest_writes(
+    guests: &mut [QemuGuest],
+    sibling: &SiblingGuest,
+    node: &str,
+) -> Result<()> {
+    guest::wait_until_all(guests, &format!("guest on {node}"), BOOT_TIMEOUT, |_| {
+        Ok((sibling.blocks_on(node) > 1).then_some(()))
+    })
+}
+
+/// The check of the guest's disk can fail: two nodes run it at once, behind the back of Proxmox VE.
+fn check_double_run_is_noticed(
+    fleet: &Fleet,
+    guests: &mut [QemuGuest],
+    sibling: &SiblingGuest,
+    order: &[&str; 3],
+) -> Result<()> {
+    let start = format!(
+        "exec -a kvm qm -pidfile /run/twice {} -drive {GUEST_DISK}",
+        sibling.kvm_options()
+    );
+    for address in &order[1..] {
+        fleet.node(address).run(&format!(
+            "setsid -f bash -c '{start}' >/dev/null 2>&1 </dev/null"
+        ))?;
+    }
+    let is_refused = |blocks: String| sibling.verify_blocks(&blocks).is_err().then_some(());
+    guest::wait_until_all(
+        guests,
+        "spoilt disk of a guest that runs twice",
+        BOOT_TIMEOUT,
+        |_| {
+            Ok(sibling
+                .has_seen_corruption()
+                .then(|| fleet.node(order[0]).run(PRINT_GUEST_BLOCKS))
+                .transpose()?
+                .and_then(is_refused))
+        },
+    )
+}
+
+/// Starts a writer on each node but the founder.
+fn start_writers(fleet: &Fleet) -> Result<()> {
+    let line =
+        format!("touch /root/written; setsid bash -c '{WRITER_LOOP}' >/dev/null 2>&1 </dev/null &");
+    NODE_ADDRESSES[1..]
+        .iter()
+        .try_for_each(|address| fleet.node(address).run(&line).map(drop))
+}
+
+/// Waits until each writer has written two more files.
+fn wait_for_writers(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
+    NODE_ADDRESSES[1..].iter().try_for_each(|address| {
+        let before = fleet.node(address).run("wc -l </root/written")?;
+        saved_clusters::wait_for_condition(
+            fleet,
+            guests,
+            address,
+            &format!("[ $(wc -l </root/written) -gt $(({before} + 1)) ]"),
+            "writer",
+        )
+    })
+}
+
+/// The former Master, the last of `order`, is an ordinary node and reads what the others wrote.
+fn check_former_master(fleet: &Fleet, guests: &mut [QemuGuest], order: &[&str; 3]) -> Result<()> {
+    let old = fleet.node(NODE_ADDRESSES[0]);
+    guest::wait_until_all(guests, "answer of the former Master", BOOT_TIMEOUT, |_| {
+        Ok(fleet.net.answers_ping(NODE_ADDRESSES[0])?.then_some(()))
+    })?;
+    let is_node = "grep -q ' /mnt/mfs fuse' /proc/mounts && grep -q '\"phase\": \"member\"' /run/cias/agent.json \
+        && ls /var/lib/mfs/before-reign-*/metadata.mfs* && grep -q '3 of 3 voters are heard' /etc/issue";
+    saved_clusters::wait_for_condition(
+        fleet,
+        guests,
+        NODE_ADDRESSES[0],
+        is_node,
+        "former Master that is a node",
+    )?;
+    guest::wait_until_all(guests, "former Master that is done", BOOT_TIMEOUT, |_| {
+        Ok(old.is_done()?.then_some(()))
+    })?;
+
+    service_checks::check_addresses(fleet, order)?;
+    old.assert_output("ss -Hltn 'sport = :9421' | wc -l", "0")?;
+    for address in &NODE_ADDRESSES[1..] {
+        let written = fleet.node(address).run("cat /root/written")?;
+        let whole: usize = old
+            .run_with_stdin("md5sum -c | grep -c ': OK$'", &written)?
+            .parse()?;
+        // A writer has one file at most within the Master's last second.
+        ensure!(
+            whole + 1 >= written.lines().count(),
+            "found {whole} of these files whole:\n{written}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,262 @@
+//! Scenarios: what a server goes through, and what must be true afterwards.
+
+mod attacker;
+mod boot_check;
+mod boot_menu;
+mod builder_install;
+mod busy_disks;
+mod cluster;
+mod cold_boot;
+mod demo;
+mod failover;
+mod gateway;
+mod join;
+mod manual_setup;
+mod media;
+mod nic_loss;
+mod one_node;
+mod operations;
+mod package;
+mod power_cuts;
+mod probes;
+mod pxe;
+mod readme;
+mod saved_state;
+mod segment;
+mod services;
+mod three_nodes;
+
+pub use self::demo::demo;
+use crate::base::ImageVariant;
+use crate::context::Scenario;
+
+/// All scenarios.
+pub fn all() -> impl Iterator<Item = &'static Scenario> {
+    QEMU_SCENARIOS.iter().chain(operations::ALL).chain([
+        &readme::SCENARIO,
+        &gateway::SCENARIO,
+        &gateway::on_iso::SCENARIO,
+        &NEMESIS,
+    ])
+}
+
+const NEMESIS: Scenario = Scenario {
+    name: "nemesis",
+    description: "a short seed of `ci/soak --nemesis`: random faults and commands harm no guest, and the site recovers",
+    image: ImageVariant::Services,
+    run: crate::nemesis::run_short,
+};
+
+/// The scenarios whose servers run in QEMU.
+const QEMU_SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "services",
+        description: "three nodes: addresses, MooseFS with two copies, storages, schedules, the NAS and mail",
+        image: ImageVariant::Services,
+        run: services::services,
+    },
+    Scenario {
+        name: "three-nodes",
+        description: "three servers powered on together become one cluster: one founder, two that join, nobody else gets in",
+        image: ImageVariant::Services,
+        run: three_nodes::three_nodes,
+    },
+    Scenario {
+        name: "master-killed",
+        description: "the Master of three loses power: another node takes over, writers go on, and it returns as a node",
+        image: ImageVariant::Services,
+        run: failover::killed,
+    },
+    Scenario {
+        name: "master-isolated",
+        description: "the same with a Master that is cut off and runs on",
+        image: ImageVariant::Services,
+        run: failover::isolated,
+    },
+    Scenario {
+        name: "master-hung",
+        description: "the same with a Master whose machine hangs and comes back: its watchdog restarts it",
+        image: ImageVariant::Services,
+        run: failover::hung,
+    },
+    Scenario {
+        name: "one-node",
+        description: "installed unattended without video, DHCP or keyboard onto the second BIOS disk, which was used before, and provisioned (probes 12 to 15)",
+        image: ImageVariant::Plain,
+        run: one_node::one_node,
+    },
+    Scenario {
+        name: "used-disk",
+        description: "a system disk with an old GPT, LVM and md signatures is cleared and installed (probe 14); one-node shows it, too",
+        image: ImageVariant::Plain,
+        run: one_node::used_disk,
+    },
+    Scenario {
+        name: "medium-left-in",
+        description: "with the CD or a USB drive left in, an installed server starts its own system; the overrides work",
+        image: ImageVariant::Plain,
+        run: boot_check::medium_left_in,
+    },
+    Scenario {
+        name: "media",
+        description: "an image that is no hybrid starts as CD, as USB drive and as hard disk",
+        image: ImageVariant::Media,
+        run: media::media,
+    },
+    Scenario {
+        name: "pxe",
+        description: "two servers install over the network, by BIOS PXE and by iPXE, once each, with network boot left first",
+        image: ImageVariant::Plain,
+        run: pxe::pxe,
+    },
+    Scenario {
+        name: "power-cut-install",
+        description: "an installation that loses power starts afresh; one that was finished boots",
+        image: ImageVariant::Plain,
+        run: power_cuts::install,
+    },
+    Scenario {
+        name: "power-cut-identity",
+        description: "a node that loses power while it settles its name and network ends as if nothing had happened",
+        image: ImageVariant::Plain,
+        run: power_cuts::identity,
+    },
+    Scenario {
+        name: "power-cut-disks",
+        description: "the same while it formats its data disks",
+        image: ImageVariant::Plain,
+        run: power_cuts::disks,
+    },
+    Scenario {
+        name: "busy-disks",
+        description: "disks in use, read-only or broken stay as they are, byte for byte, whatever the site allows to wipe",
+        image: ImageVariant::Plain,
+        run: busy_disks::busy_disks,
+    },
+    Scenario {
+        name: "nic-loss",
+        description: "the address stays reachable with either NIC's link off, and is back after all were off",
+        image: ImageVariant::Plain,
+        run: nic_loss::nic_loss,
+    },
+    Scenario {
+        name: "cluster-of-one",
+        description: "the stand-ins of pmxcfs, pvecm and cman make a quorate cluster of one on real corosync",
+        image: ImageVariant::Plain,
+        run: cluster::cluster_of_one,
+    },
+    Scenario {
+        name: "no-network",
+        description: "installed without DHCP and without a cable in any NIC (probe 12)",
+        image: ImageVariant::Plain,
+        run: probes::no_network,
+    },
+    Scenario {
+        name: "no-video",
+        description: "installed without a video card (probe 13)",
+        image: ImageVariant::Plain,
+        run: probes::no_video,
+    },
+    Scenario {
+        name: "two-disks",
+        description: "the boot loader goes to the chosen disk, the second of the firmware (probe 15)",
+        image: ImageVariant::Plain,
+        run: probes::two_disks,
+    },
+    Scenario {
+        name: "package",
+        description: "the package passes lintian and is installed, upgraded, removed and purged by dpkg in the image's base system",
+        image: ImageVariant::Plain,
+        run: package::package,
+    },
+    Scenario {
+        name: "tool",
+        description: "cias-builder makes an image after each way to install it, in a freshly installed Debian, as an ordinary user",
+        image: ImageVariant::Services,
+        run: builder_install::tool,
+    },
+    Scenario {
+        name: "not-founder",
+        description: "a server that the site does not pin waits, says so, and boots to a login prompt",
+        image: ImageVariant::Plain,
+        run: one_node::not_founder,
+    },
+    Scenario {
+        name: "elected",
+        description: "where nobody is pinned, the agent of a lone server elects it, and it comes up under its name without a reboot",
+        image: ImageVariant::Plain,
+        run: one_node::elected,
+    },
+    Scenario {
+        name: "saved-fleet",
+        description: "two running servers are saved and go on from the same state twice",
+        image: ImageVariant::Plain,
+        run: saved_state::saved_fleet,
+    },
+    Scenario {
+        name: "manual-setup",
+        description: "of two servers that a person installed by the stock label, `cias setup` makes the founder and a node that joins it",
+        image: ImageVariant::Plain,
+        run: manual_setup::manual_setup,
+    },
+    Scenario {
+        name: "join-interrupted",
+        description: "the power of a joining node goes, then the Master's during a join: both recover, nobody is there twice",
+        image: ImageVariant::Plain,
+        run: join::join_interrupted,
+    },
+    Scenario {
+        name: "attacker",
+        description: "a stranger who records, forges, floods and claims to be the Master keeps no server out and gets in nowhere",
+        image: ImageVariant::Plain,
+        run: attacker::attacker,
+    },
+    Scenario {
+        name: "late-joiner",
+        description: "servers whose clocks stand in 2000 and days ahead get the time and an address, and join",
+        image: ImageVariant::Plain,
+        run: join::late_joiner,
+    },
+    Scenario {
+        name: "rejoin",
+        description: "a server that is installed again gets its old address; after it was removed, another one",
+        image: ImageVariant::Plain,
+        run: join::rejoin,
+    },
+    Scenario {
+        name: "two-sites",
+        description: "two sites on one wire form two clusters; with equal addresses the second founder stops",
+        image: ImageVariant::Plain,
+        run: segment::two_sites,
+    },
+    Scenario {
+        name: "multicast-dropped",
+        description: "a join over a wire without multicast is not begun, and the message names the IGMP querier",
+        image: ImageVariant::Plain,
+        run: segment::multicast_dropped,
+    },
+    Scenario {
+        name: "services-one-node",
+        description: "one founder alone has the addresses, keeps files in one copy, and serves",
+        image: ImageVariant::Services,
+        run: services::one_node,
+    },
+    Scenario {
+        name: "services-cold-boot",
+        description: "three nodes that were off, powered on in three orders, have the same files again with nobody's help",
+        image: ImageVariant::Services,
+        run: cold_boot::cold_boot,
+    },
+    Scenario {
+        name: "vendor-label",
+        description: "the stock label still reaches the stock X starter",
+        image: ImageVariant::Plain,
+        run: boot_menu::vendor_label,
+    },
+    Scenario {
+        name: "refused",
+        description: "without a disk that fits, nothing is written, the reason is on the screen and the server does not reboot",
+        image: ImageVariant::Plain,
+        run: boot_menu::refused,
+    },
+];

@@ -1,0 +1,298 @@
+//! A running cluster gets another site file, other secrets, another version.
+
+use anyhow::{Result, ensure};
+
+use super::assert_runs_on;
+use crate::context::Lab;
+use crate::net::LabNetwork;
+use crate::node_shell::create_guest_command;
+use crate::rack::{NODE_NAMES, Rack, image};
+use crate::site::ProgramsUnderTest;
+
+/// Succeeds on a node whose metadata server would refuse chunkservers without the code.
+const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";
+
+/// Where `ci/upgrade` puts the earlier programs.
+const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
+
+/// Writes `/root/new.toml`, with another priority.
+pub const WRITE_NEW_SITE: &str =
+    "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
+
+/// Succeeds on a node that has applied that file. Each node has another priority, from the site's
+/// downwards.
+pub const HAS_NEW_SITE: &str = "grep -E 'priority (60|59|58)$' /etc/keepalived/keepalived.conf";
+
+/// Makes the versions 8 and 9 of the package, and a version 10 whose program fails.
+const BUILD_PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/cias-firstboot tree/usr/sbin && for version in 8 9 10; do \
+    sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb; \
+    [ $version != 9 ] || cp /bin/false tree/usr/sbin/cias-firstboot; done";
+
+/// Starts guest 101 on the third server. The guest notes each block in a file before it writes it
+/// to its disk.
+fn start_writer(rack: &Rack) -> Result<()> {
+    rack.servers[2].run(&create_guest_command(
+        101,
+        "a_mfs",
+        "-journal /root/guest-101",
+    ))?;
+    rack.wait_on(2, "[ -s /root/guest-101 ]")
+}
+
+/// Waits until guest 101 has written more, and checks that its disk has all earlier blocks.
+fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
+    let before = rack.servers[index].run("wc -l </root/guest-101")?;
+    rack.wait_on(
+        index,
+        &format!("[ $(wc -l </root/guest-101) -gt $(({before} + 2)) ]"),
+    )?;
+    rack.servers[index]
+        .run(&format!(
+            "cmp -n $(({before} * 32)) /root/guest-101 /mnt/mfs/a/images/101/disk.raw"
+        ))
+        .map(drop)
+}
+
+pub fn run(rack: &mut Rack) -> Result<()> {
+    start_writer(rack)?;
+
+    let first_term = master_term(rack)?;
+    apply_site_file(rack)?;
+    upgrade_and_go_back(rack)?;
+    rack.wait_until_healthy(3)?;
+    ensure!(
+        master_term(rack)? == first_term,
+        "the Master was elected again for a site file or an upgrade"
+    );
+
+    rotate_secrets(rack)?;
+    toggle_chunkserver_auth(rack)?;
+
+    assert_runs_on(rack, 101, 2)?;
+    check_guest_writes(rack, 2)
+}
+
+fn master_term(rack: &Rack) -> Result<String> {
+    rack.servers[1].run("cias status | grep -o 'in term [0-9]*'")
+}
+
+fn apply_site_file(rack: &Rack) -> Result<()> {
+    let second = &rack.servers[1];
+    second.run(WRITE_NEW_SITE)?;
+    for (edit, code, message) in [
+        (
+            "s/^domain = .*/domain = \"example.org\"/",
+            5,
+            "site.domain: found",
+        ),
+        (
+            "s/^vrrp_password.*/vrrp_password = \"abcdefgh\"/",
+            5,
+            "cias rotate",
+        ),
+        ("s/^# rack = .*/rack = \"z\"/", 5, "a node keeps its name"),
+        ("s/= 60/= 600/", 3, "role.priority"),
+    ] {
+        second.run_expecting(
+            &format!(
+                "umask 077; sed '{edit}' /root/new.toml >/root/bad.toml; cias site apply /root/bad.toml --yes"
+            ),
+            code,
+            &[message],
+        )?;
+    }
+
+    rack.run_and_show(
+        1,
+        "cias site apply /root/new.toml --dry-run && grep -q '^priority = 50' /etc/cias/site.toml",
+        &["pve-rack-a-0-1: changes role.priority", "keepalived.conf"],
+    )?;
+    rack.run_and_show(1, "cias site apply /root/new.toml --yes", &[])?;
+    rack.wait_on_each(HAS_NEW_SITE)
+}
+
+fn upgrade_and_go_back(rack: &Rack) -> Result<()> {
+    let second = &rack.servers[1];
+    second.run(BUILD_PACKAGES)?;
+    second.run_expecting("cias upgrade /root/new.toml", 3, &["no Debian package"])?;
+    rack.run_and_show(
+        1,
+        "cias upgrade /root/8.deb --yes",
+        &["pve-rack-a-0-1 has 8"],
+    )?;
+    rack.run_and_show(
+        1,
+        "cias upgrade --back --yes",
+        &[concat!("pve-rack-a-0-1 has ", env!("CARGO_PKG_VERSION"))],
+    )?;
+    rack.run_and_show(
+        1,
+        "cias upgrade /root/9.deb --yes",
+        &["pve-rack-a-0-1 has 9"],
+    )?;
+    second.run_expecting(
+        "cias upgrade /root/10.deb --yes",
+        1,
+        &["stopped after 0 of 3 nodes", "the old one is back"],
+    )?;
+    rack.run_and_show(
+        1,
+        "cias upgrade --back --yes",
+        &["pve-rack-a-1-1 keeps 9", "pve-rack-a-0-1 keeps 9"],
+    )
+}
+
+/// After `cias rotate` a server with the old site file is refused, and joins with the new one.
+fn rotate_secrets(rack: &mut Rack) -> Result<()> {
+    let second = &rack.servers[1];
+    let old = second.run("grep '^key =' /etc/cias/site.toml")?;
+    let csrf_secret = second.run("sha256sum /etc/pve/pve-www.key")?;
+    rack.run_and_show(1, "cias rotate --yes", &["old media are refused"])?;
+    ensure!(
+        second.run("sha256sum /etc/pve/pve-www.key")? != csrf_secret,
+        "Proxmox VE has kept its keys"
+    );
+    let new = second.run("cat /root/site-rotated.toml")?;
+    rack.wait_on_each(&format!("! grep -xF '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
+    rack.wait_until_healthy(3)?;
+
+    // A data disk that fstab does not have, as after a new installation, is still the site's.
+    second.run_expecting(
+        "sed -i.all '\\,/data/,d' /etc/fstab; cias plan; mv /etc/fstab.all /etc/fstab",
+        0,
+        &["which is ours"],
+    )?;
+
+    rack.add_server()?.power_on()?;
+    rack.wait_on(3, "cias status; cias status | grep 'has replaced'")?;
+    rack.servers[3].write_file("/etc/cias/site.toml", 0o600, new)?;
+    rack.wait_until_healthy(4)
+}
+
+fn toggle_chunkserver_auth(rack: &Rack) -> Result<()> {
+    // The node from the new media has the same code as those from before the rotation.
+    rack.wait_on_each(REQUIRES_AUTH)?;
+    rack.wait_on(3, "cias run")?;
+    rack.run_and_show(
+        1,
+        "cias chunkserver-auth off --yes",
+        &["accepts any chunkserver"],
+    )?;
+    rack.wait_on_each(&format!("! {REQUIRES_AUTH}"))?;
+    rack.run_and_show(
+        1,
+        "cias chunkserver-auth on --yes",
+        &["refuses chunkservers"],
+    )?;
+    rack.wait_on_each(REQUIRES_AUTH)
+}
+
+/// The founder stays the Master with the same metadata server, and hands over once all nodes vote.
+pub fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
+    let earlier = std::path::absolute(EARLIER_RELEASE_DIR)?;
+    let programs = ProgramsUnderTest {
+        builder: earlier.join("cias-builder"),
+        firstboot: earlier.join("cias-firstboot"),
+    };
+    ensure!(
+        programs.builder.exists(),
+        "found no programs in {EARLIER_RELEASE_DIR}: run `ci/upgrade COMMIT`"
+    );
+    let old = Lab {
+        directory: lab.directory.join("earlier"),
+        base: lab.base.clone(),
+        programs,
+        cpu_percent: None,
+        unpacked: None,
+    };
+
+    let net = LabNetwork::new()?;
+    let package = std::fs::read(image::ensure(lab)?.join("cias.deb"))?;
+    let mut rack = Rack::new(&old, &net, "upgrade")?;
+    rack.has_old_mounts = true;
+    rack.grow_to(3)?;
+
+    let founder = &rack.servers[0];
+    let server = "pgrep -xo mfsmaster";
+    let mut before = founder.run(server)?;
+    let has_elector = founder.run("cias guard --help").is_ok();
+    start_writer(&rack)?;
+    for index in [1, 0, 2] {
+        ensure!(
+            has_elector || founder.run("[ ! -e /var/lib/cias/votes ]").is_ok(),
+            "the nodes vote before all have an election daemon"
+        );
+        rack.servers[index].write_file("/root/cias.deb", 0o600, &package)?;
+        if let Some(program) = &lab.unpacked {
+            rack.servers[index].run("dpkg-deb -R /root/cias.deb /root/tree")?;
+            rack.servers[index].write_file(
+                "/root/tree/usr/sbin/cias-firstboot",
+                0o755,
+                std::fs::read(program)?,
+            )?;
+            rack.servers[index].run("dpkg-deb -Znone -b /root/tree /root/cias.deb")?;
+        }
+        rack.servers[index]
+            .run("dpkg -i /root/cias.deb && { grep -q '^\\[power]' /etc/cias/site.toml || printf '[power]\\ntargets = []\\n' >>/etc/cias/site.toml; }")?;
+        rack.wait_on(index, "[ -e /run/cias/guard.json ] && cias run")?;
+        check_guest_writes(&rack, 2)?;
+        rack.note(&format!("server {index} has today's package"));
+
+        if has_elector && index == 1 {
+            ensure!(
+                founder.run(server)? == before,
+                "the metadata server was restarted"
+            );
+            move_role_between_releases(&rack)?;
+            before = founder.run(server)?;
+        }
+    }
+
+    rack.wait_until_healthy(3)?;
+    rack.wait_on(
+        0,
+        concat!(
+            "[ $(cias status | grep -c ' version ",
+            env!("CARGO_PKG_VERSION"),
+            ",') = 3 ]"
+        ),
+    )?;
+    rack.wait_on_each(
+        "iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config",
+    )?;
+    ensure!(
+        founder.run(server)? == before,
+        "the metadata server was restarted"
+    );
+
+    // The upgrade locks nobody out. After the command all chunkservers must authenticate at the
+    // next Master.
+    rack.wait_on_each(&format!("! {REQUIRES_AUTH}"))?;
+    rack.run_and_show(
+        2,
+        "cias chunkserver-auth on --yes",
+        &["refuses chunkservers"],
+    )?;
+    rack.wait_on_each(REQUIRES_AUTH)?;
+    rack.run_and_show(0, "cias switch pve-rack-a-1-1", &[])?;
+    rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
+    check_guest_writes(&rack, 2)
+}
+
+/// The only upgraded node is elected by two of the earlier release, and then hands the role back to
+/// one of them.
+fn move_role_between_releases(rack: &Rack) -> Result<()> {
+    for index in [1, 0] {
+        rack.wait_on(index, "cias switch && cias release && pgrep -x mfsmaster")?;
+        rack.wait_on(
+            2,
+            &format!(
+                "cias status | grep '{} is the Master.*3 of 3 voters'",
+                NODE_NAMES[index]
+            ),
+        )?;
+        check_guest_writes(rack, 2)?;
+        rack.note(&format!("server {index} is the Master of a mixed cluster"));
+    }
+    Ok(())
+}

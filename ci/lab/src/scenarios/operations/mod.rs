@@ -1,0 +1,251 @@
+//! Operations on a running cluster, on servers in containers (docs/operations.md).
+
+mod broken_cluster;
+mod day_two;
+mod departures;
+mod findings;
+mod interrupted;
+mod interrupted_departures;
+mod mounts;
+mod package_mismatch;
+mod power;
+mod refusals;
+mod restores;
+mod watchers;
+
+use anyhow::Result;
+
+use crate::base::ImageVariant;
+use crate::context::{Lab, Scenario};
+use crate::net::LabNetwork;
+use crate::node_shell::{create_guest_command, set_copies_command};
+use crate::rack::Rack;
+
+/// A scenario that begins with a healthy cluster of so many nodes.
+macro_rules! scenario {
+    ($name:literal, $count:literal, $run:path, $shows:literal) => {
+        Scenario {
+            name: $name,
+            description: $shows,
+            image: ImageVariant::Services,
+            run: |lab| run_on_cluster(lab, $name, $count, $run),
+        }
+    };
+}
+
+/// All scenarios of this module.
+pub const ALL: &[Scenario] = &[
+    scenario!(
+        "leave",
+        3,
+        departures::leave,
+        "the Master gives guests, role and chunks away and powers off; a second node leaves and runs on alone"
+    ),
+    scenario!(
+        "remove-dead",
+        3,
+        departures::remove_dead,
+        "the dead founder is removed, boots again and joins as a new node"
+    ),
+    scenario!(
+        "restores",
+        3,
+        restores::run,
+        "restores refuse another guest's archive and keep shared disks; the old node keeps its disks, and `cias revert` goes back"
+    ),
+    scenario!(
+        "remove-living",
+        2,
+        departures::remove_living,
+        "a node that answers leaves by itself, and powers off"
+    ),
+    scenario!(
+        "maintenance",
+        3,
+        departures::maintenance,
+        "a node in maintenance is off without alarm and gets its guests back; without that it is removed"
+    ),
+    scenario!(
+        "maintenance-refusals",
+        3,
+        refusals::migrations,
+        "all that `qm migrate` refuses is listed beforehand, and no migration overwrites a file"
+    ),
+    scenario!(
+        "maintenance-last-copy",
+        3,
+        refusals::last_copy,
+        "a maintenance waits for the copies of the node's chunks, or is refused"
+    ),
+    scenario!(
+        "site-maintenance",
+        3,
+        watchers::site_maintenance,
+        "while the site is in maintenance a node is cut off, and its guest is neither frozen nor taken"
+    ),
+    scenario!(
+        "watcher-restores",
+        3,
+        watchers::watcher_restores,
+        "a dead node's local guests are restored, and it stays while one of them has no backup"
+    ),
+    scenario!(
+        "doctor-guests",
+        3,
+        watchers::doctor,
+        "the doctor names a full system disk, a guest that runs twice and a frozen one"
+    ),
+    scenario!(
+        "one-left-of-three",
+        3,
+        broken_cluster::one_left,
+        "the last node goes on alone with all guests, by the doctor's commands"
+    ),
+    scenario!(
+        "half-joined",
+        2,
+        broken_cluster::half_joined,
+        "a server that dies within its join together with the Master is found and removed"
+    ),
+    scenario!(
+        "database-corrupt",
+        3,
+        broken_cluster::database_corrupt,
+        "the doctor repairs one damaged database, and a rebuild all three"
+    ),
+    scenario!(
+        "databases-of-two",
+        2,
+        broken_cluster::databases_of_two,
+        "the same with two nodes, which boot with their damaged databases"
+    ),
+    scenario!(
+        "two-histories",
+        3,
+        broken_cluster::two_histories,
+        "both sides have written to /etc/pve, and a rebuild keeps the guests of both"
+    ),
+    scenario!(
+        "cman-dead",
+        3,
+        broken_cluster::cman_dead,
+        "nothing trusts the /etc/pve of a node whose cman has ended, and cman is started again"
+    ),
+    scenario!(
+        "doctor",
+        3,
+        findings::every_finding,
+        "each fault is found, and the printed command fixes it"
+    ),
+    scenario!(
+        "power-flicker",
+        2,
+        power::flicker,
+        "an unreachable gateway does nothing, and a shutdown is called off when the line returns"
+    ),
+    scenario!(
+        "whole-site-power-loss",
+        3,
+        power::loss,
+        "guests, nodes and Master end in this order, and all is back with the power"
+    ),
+    scenario!(
+        "mount-hangs",
+        2,
+        mounts::hangs,
+        "MooseFS hangs on one node, and is remounted at the second check"
+    ),
+    scenario!(
+        "day-two",
+        3,
+        day_two::run,
+        "a new site file, new secrets, a new version and the way back, under a guest that writes"
+    ),
+    scenario!(
+        "leave-cut",
+        3,
+        interrupted_departures::leave,
+        "`cias remove` and `cias leave` are killed after each write; needs --unpacked"
+    ),
+    scenario!(
+        "rebuild-cut",
+        2,
+        interrupted::rebuild,
+        "the same for `cias site apply`, `cias rotate` and `cias rebuild`"
+    ),
+    Scenario {
+        name: "upgrade",
+        description: "three nodes of an earlier release get today's package one by one; ci/upgrade runs it",
+        image: ImageVariant::OwnStorage,
+        run: day_two::upgrade_from_earlier_release,
+    },
+    Scenario {
+        name: "package-mismatch",
+        description: "a server with another MooseFS joins without storage, and takes part once its packages match",
+        image: ImageVariant::Services,
+        run: package_mismatch::run,
+    },
+];
+
+/// Forms a cluster and runs the scenario, which a file on `MooseFS` must outlive.
+fn run_on_cluster(
+    lab: &Lab,
+    name: &str,
+    count: usize,
+    run: fn(&mut Rack) -> Result<()>,
+) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, name)?;
+    rack.form_cluster(count)?;
+    rack.servers[0].run(&format!(
+        "cd /mnt/mfs/a && : >kept && {} && seq 99999 | dd of=kept conv=fsync",
+        set_copies_command(if name == "one-left-of-three" { 3 } else { 2 }, "kept")
+    ))?;
+
+    run(&mut rack)?;
+    rack.wait_on_each("seq 99999 | cmp - /mnt/mfs/a/kept")
+}
+
+/// Starts a guest that writes to its disk, and waits until all nodes know that it runs.
+fn start_guest(rack: &Rack, index: usize, id: u32, storage: &str) -> Result<()> {
+    rack.servers[index].run(&create_guest_command(
+        id,
+        storage,
+        &format!("-journal /root/guest-{id}"),
+    ))?;
+    rack.wait_until_guest_known(id)
+}
+
+/// Succeeds if a thread of `$process` can run. One that waits for storage is frozen once it has a
+/// SIGSTOP pending.
+const IS_NOT_FROZEN: &str = "for status in /proc/$process/task/*/status; do \
+    grep -q '^State:.[TZ]' $status || (( 0x$(sed -n 's/^SigPnd:.//p' $status) >> 18 & 1 )) || exit 0; done; exit 1";
+
+/// Waits until a guest runs on exactly one server, and returns that server's index.
+fn wait_for_guest_host(rack: &Rack, id: u32) -> Result<usize> {
+    rack.retry(|| {
+        let runs_there = |index: &usize| {
+            let line = format!(
+                "process=$(pgrep -of '^guest-{id}/kvm') && ({IS_NOT_FROZEN}) && qm status {id}"
+            );
+            rack.servers[*index].run(&line).is_ok()
+        };
+        match (0..rack.servers.len())
+            .filter(runs_there)
+            .collect::<Vec<_>>()[..]
+        {
+            [index] => Ok(index),
+            ref found => anyhow::bail!("found guest {id} on the servers {found:?}, wanted one"),
+        }
+    })
+}
+
+/// Like [`wait_for_guest_host`], but the guest must run on this server.
+fn assert_runs_on(rack: &Rack, id: u32, index: usize) -> Result<()> {
+    let found = wait_for_guest_host(rack, id)?;
+    anyhow::ensure!(
+        found == index,
+        "found guest {id} on server {found}, wanted {index}"
+    );
+    Ok(())
+}
