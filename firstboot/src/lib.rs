@@ -11,11 +11,11 @@ pub mod cli; // Parsing and dispatch.
 
 pub mod agent; // The daemon that runs on every node.
 
-pub mod operations; // Changes to a running cluster: leave, remove, rebuild, upgrade, the watchers.
+mod operations; // Changes to a running cluster: leave, remove, rebuild, upgrade, the watchers.
 
-pub mod diagnostics; // `cias doctor` and `cias support`.
+mod diagnostics; // `cias doctor` and `cias support`.
 
-pub mod converge; // Brings a node into the state that its site file describes.
+mod converge; // Brings a node into the state that its site file describes.
 
 pub mod status; // `cias status` and the login banner.
 
@@ -25,6 +25,6 @@ pub mod services; // Data disks, keepalived, MooseFS, storages, backups and the 
 
 pub mod cluster; // Creating and joining the Proxmox VE cluster.
 
-pub mod notify; // Mail and webhook.
+mod notify; // Mail and webhook.
 
 pub mod state; // The journal of steps, and what else a node saves.

@@ -30,7 +30,7 @@ pub enum Shell {
     Fish,
 }
 
-pub fn run(args: &CompletionsArgs) -> Result<()> {
+pub(crate) fn run(args: &CompletionsArgs) -> Result<()> {
     let script = match args.shell {
         // clap_complete spells the name of a program with a hyphen in two ways, and then offers no
         // options (https://github.com/clap-rs/clap/issues/6421).

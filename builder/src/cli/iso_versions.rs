@@ -13,7 +13,7 @@ use crate::source::family::OtherVersionIso;
 
 /// Checks the ISOs of `command` before it runs. An ISO of another version is refused with a message
 /// that names the version. If the command can still work with it, that message is only a note.
-pub fn check_iso_versions(command: &Command) -> Result<()> {
+pub(crate) fn check_iso_versions(command: &Command) -> Result<()> {
     let takes_any_iso = matches!(command, Command::Diff(_) | Command::Write(_));
 
     for path in input_isos(command) {

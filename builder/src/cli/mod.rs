@@ -1,7 +1,7 @@
 //! The command line.
 
-pub mod completions;
-pub mod iso_versions;
+pub(crate) mod completions;
+pub(crate) mod iso_versions;
 use anyhow::Result;
 use cias_host::logging::Verbosity;
 use cias_host::outcome::EXIT_CODES_HELP;

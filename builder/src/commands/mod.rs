@@ -1,15 +1,15 @@
 //! The commands of `cias-builder`, one module for each.
 
 pub mod build;
-pub mod check;
+pub(crate) mod check;
 pub mod customize;
-pub mod diff;
-pub mod forecast;
+pub(crate) mod diff;
+pub(crate) mod forecast;
 pub mod gateway_image;
 pub mod init;
 pub mod inspect;
-pub mod node_program;
+pub(crate) mod node_program;
 pub mod packages;
-pub mod pxe;
+pub(crate) mod pxe;
 pub mod reset;
 pub mod write;

@@ -22,7 +22,7 @@ pub struct NodeProgramArgs {
     pub force: bool,
 }
 
-pub fn run(args: &NodeProgramArgs) -> Result<()> {
+pub(crate) fn run(args: &NodeProgramArgs) -> Result<()> {
     let shown = args.out.display();
     if !args.force && args.out.symlink_metadata().is_ok() {
         return Err(ErrorClass::Refused.error(format!(

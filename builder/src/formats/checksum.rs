@@ -15,7 +15,7 @@ const SHA256_SPELLINGS: [&str; 3] = ["SHA256", "SHA-256", "SHA2-256"];
 
 /// The digits in lower case; the error says what was found instead. Known lines: sha256sum(1) of
 /// coreutils, without and with `--tag`; openssl-dgst(1); the `sha256:` of container registries.
-pub fn parse(text: &str) -> Result<String, String> {
+pub(crate) fn parse(text: &str) -> Result<String, String> {
     extract_digits(text.trim()).map_err(|found| {
         format!(
             "found {found}, wanted a SHA-256: {SHA256_DIGITS} hexadecimal digits, or the line that \

@@ -12,29 +12,29 @@ const TYPE_SYMLINK: u32 = 0o120_000;
 /// Headers and contents begin at multiples of this.
 const ALIGNMENT: usize = 4;
 /// The largest size that the header's eight hex digits can hold.
-pub const MAX_FILE_BYTES: u64 = u32::MAX as u64;
+pub(crate) const MAX_FILE_BYTES: u64 = u32::MAX as u64;
 
-pub fn directory(name: &str) -> Vec<u8> {
+pub(crate) fn directory(name: &str) -> Vec<u8> {
     entry(name, TYPE_DIRECTORY | 0o755, 0, (0, 0))
 }
 
-pub fn char_device(name: &str, numbers: (u32, u32)) -> Vec<u8> {
+pub(crate) fn char_device(name: &str, numbers: (u32, u32)) -> Vec<u8> {
     entry(name, TYPE_CHAR_DEVICE | 0o600, 0, numbers)
 }
 
 /// The header of a file. The caller appends the content, and then [`padding`].
-pub fn file_header(name: &str, mode: u32, bytes: u64) -> Vec<u8> {
+pub(crate) fn file_header(name: &str, mode: u32, bytes: u64) -> Vec<u8> {
     entry(name, TYPE_FILE | mode, bytes, (0, 0))
 }
 
-pub fn small_file(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
+pub(crate) fn small_file(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
     let mut out = file_header(name, mode, content.len() as u64);
     out.extend(content);
     out.extend(padding(content.len() as u64));
     out
 }
 
-pub fn symlink(name: &str, target: &str) -> Vec<u8> {
+pub(crate) fn symlink(name: &str, target: &str) -> Vec<u8> {
     let bytes = target.len() as u64;
     [
         &entry(name, TYPE_SYMLINK | 0o777, bytes, (0, 0)),
@@ -45,13 +45,13 @@ pub fn symlink(name: &str, target: &str) -> Vec<u8> {
 }
 
 /// The zeros that follow `bytes` of content.
-pub fn padding(bytes: u64) -> &'static [u8] {
+pub(crate) fn padding(bytes: u64) -> &'static [u8] {
     let over = usize::try_from(bytes % ALIGNMENT as u64).unwrap_or_default();
     &[0; ALIGNMENT][..(ALIGNMENT - over) % ALIGNMENT]
 }
 
 /// The entry that ends an archive.
-pub fn trailer() -> Vec<u8> {
+pub(crate) fn trailer() -> Vec<u8> {
     entry("TRAILER!!!", 0, 0, (0, 0))
 }
 

@@ -8,17 +8,17 @@ use cias_host::outcome::ErrorClass;
 use cias_host::text;
 
 /// The default label, which runs the boot check and then the installation.
-pub const DEFAULT_LABEL: &str = "cias";
+pub(crate) const DEFAULT_LABEL: &str = "cias";
 /// The label that installs without the boot check. A person can give it more kernel arguments.
-pub const DIRECT_LABEL: &str = "cias-direct";
+pub(crate) const DIRECT_LABEL: &str = "cias-direct";
 /// The label that overwrites a finished installation.
-pub const REINSTALL_LABEL: &str = "cias-reinstall";
+pub(crate) const REINSTALL_LABEL: &str = "cias-reinstall";
 /// The boot check, next to the menu. isolinux starts a file with an unknown extension as a kernel.
-pub const BOOT_CHECK_FILE: &str = "cias.lnx";
+pub(crate) const BOOT_CHECK_FILE: &str = "cias.lnx";
 /// Allows the installer to overwrite a finished installation.
-pub const REINSTALL_ARG: &str = "cias.reinstall";
+pub(crate) const REINSTALL_ARG: &str = "cias.reinstall";
 /// Makes the installation unattended.
-pub const UNATTENDED_ARG: &str = "cias.auto";
+pub(crate) const UNATTENDED_ARG: &str = "cias.auto";
 /// How long a person has to choose another label, in tenths of a second.
 const TIMEOUT_TENTHS: u32 = 100;
 /// Settings of the stock file that would override ours wherever they are.
@@ -33,36 +33,36 @@ const OVERRIDING_KEYWORDS: [&str; 6] = [
 /// A site has the name of its cluster, which is at most this long.
 const MAX_SITE_NAME: usize = 15;
 /// File with the text above the prompt, next to the menu.
-pub const NOTICE_FILE: &str = "cias.txt";
+pub(crate) const NOTICE_FILE: &str = "cias.txt";
 /// Linux 2.6.32 keeps 2048 bytes of the kernel line, including the final zero, and drops the rest
 /// (`COMMAND_LINE_SIZE`, arch/x86/include/asm/setup.h).
 const MAX_KERNEL_LINE: usize = 2047;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BootMenu {
+pub(crate) struct BootMenu {
     /// Value of `default`, if set.
-    pub default: Option<String>,
+    pub(crate) default: Option<String>,
     /// Whether a menu program shows the labels, instead of the `boot:` prompt.
-    pub graphical: bool,
+    pub(crate) graphical: bool,
     /// Arguments for labels that have none of their own.
-    pub append: Option<String>,
-    pub labels: Vec<BootLabel>,
+    pub(crate) append: Option<String>,
+    pub(crate) labels: Vec<BootLabel>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BootLabel {
-    pub name: String,
+pub(crate) struct BootLabel {
+    pub(crate) name: String,
     /// Kernel file, as written.
-    pub kernel: Option<String>,
+    pub(crate) kernel: Option<String>,
     /// Kernel arguments, as written.
-    pub append: Option<String>,
+    pub(crate) append: Option<String>,
     /// Value of the `initrd` setting.
-    pub initrd: Option<String>,
+    pub(crate) initrd: Option<String>,
 }
 
 impl BootLabel {
     /// The initrd files, from the setting or from the kernel arguments.
-    pub fn initrds(&self) -> Vec<&str> {
+    pub(crate) fn initrds(&self) -> Vec<&str> {
         let args = self.append.iter().flat_map(|text| text.split_whitespace());
         let from_args = args
             .filter_map(|arg| arg.strip_prefix("initrd="))
@@ -83,7 +83,7 @@ fn parse_setting(line: &str) -> Option<(String, &str)> {
 }
 
 /// Value of a setting of the whole menu; the last one counts, as for isolinux.
-pub fn global_setting<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+pub(crate) fn global_setting<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.lines()
         .filter_map(parse_setting)
         .filter(|(found, _)| found == key)
@@ -92,7 +92,7 @@ pub fn global_setting<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 }
 
 /// Reads a configuration.
-pub fn parse(text: &str) -> BootMenu {
+pub(crate) fn parse(text: &str) -> BootMenu {
     let mut menu = BootMenu {
         default: None,
         graphical: false,
@@ -137,7 +137,7 @@ impl BootMenu {
     }
 
     /// The label that starts the normal stock installation: the default one, or `linux`.
-    pub fn normal_label(&self) -> Result<&BootLabel> {
+    pub(crate) fn normal_label(&self) -> Result<&BootLabel> {
         let default = self
             .default
             .as_deref()
@@ -171,7 +171,7 @@ impl BootMenu {
 /// The new configuration: a header with our labels, then the stock text. In the stock text,
 /// settings that would override the header become comments, and `serial`, which must come first,
 /// moves up. Our labels also pass `extra_args` to the kernel.
-pub fn render(stock_text: &str, extra_args: &[String]) -> Result<String> {
+pub(crate) fn render(stock_text: &str, extra_args: &[String]) -> Result<String> {
     let menu = parse(stock_text);
     if let Some(label) = menu.labels.iter().find(|label| is_our_label(&label.name)) {
         return Err(ErrorClass::BadInput.error(format!(
@@ -244,7 +244,7 @@ fn sets_any_of(line: &str, keywords: &[&str]) -> bool {
 
 /// The text above the prompt: what happens automatically, when, and how to stop it. The text has
 /// the same length for every site.
-pub fn boot_notice(stock_text: &str, site: &str) -> String {
+pub(crate) fn boot_notice(stock_text: &str, site: &str) -> String {
     let labels: Vec<String> = parse(stock_text)
         .labels
         .into_iter()

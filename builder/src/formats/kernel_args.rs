@@ -15,7 +15,7 @@ const HARMFUL_ARGS: [(&str, &str); 7] = [
 ];
 
 /// Validates one argument as it was typed. The error says what is wrong with it.
-pub fn parse(text: &str) -> Result<String, String> {
+pub(crate) fn parse(text: &str) -> Result<String, String> {
     let name = text.split('=').next().unwrap_or_default();
     let refuse = |why: &str| {
         Err(format!(

@@ -1,10 +1,10 @@
 //! Readers and writers of file formats. They know nothing of sites or builds.
 
 pub mod checksum;
-pub mod cpio;
+pub(crate) mod cpio;
 pub mod deb;
 pub mod iso9660;
 pub mod isolinux;
-pub mod kernel_args;
+pub(crate) mod kernel_args;
 pub mod mbr;
-pub mod vma;
+pub(crate) mod vma;

@@ -14,14 +14,14 @@ use crate::image::manifest::StockFileRecord;
 
 /// The CRC table: four bytes for each range, little endian, in the order of the ranges on the
 /// image.
-pub const CRC_TABLE_PATH: &str = "/cias/vendor-sums.bin";
+pub(crate) const CRC_TABLE_PATH: &str = "/cias/vendor-sums.bin";
 
 /// The files that the installer reads: all that it installs, and the scripts that run it.
 const INSTALLER_PATH_PREFIXES: [&str; 3] =
     ["/proxmox/", "/sbin/unconfigured.sh", "/usr/bin/proxinstall"];
 
 /// The byte ranges of an image that belong to files, in ascending order and without overlaps.
-pub fn data_ranges(image: &IsoImage) -> Result<Vec<Range<usize>>> {
+pub(crate) fn data_ranges(image: &IsoImage) -> Result<Vec<Range<usize>>> {
     let mut all: Vec<Range<usize>> = Vec::new();
     for entry in image.entries() {
         all.extend(file_ranges(entry).context("measuring the image")?);
@@ -51,7 +51,7 @@ fn file_ranges(entry: &IsoEntry) -> Result<Vec<Range<usize>>, std::num::TryFromI
         .collect()
 }
 
-pub fn crc32(mut content: impl Read) -> std::io::Result<u32> {
+pub(crate) fn crc32(mut content: impl Read) -> std::io::Result<u32> {
     let mut hasher = crc32fast::Hasher::new();
     let mut buffer = vec![0; 1 << 16];
     loop {
@@ -63,7 +63,7 @@ pub fn crc32(mut content: impl Read) -> std::io::Result<u32> {
 }
 
 /// The stock files that the installer reads, with placeholders for their CRCs.
-pub fn placeholder_installer_files(image: &IsoImage) -> Result<Vec<StockFileRecord>> {
+pub(crate) fn placeholder_installer_files(image: &IsoImage) -> Result<Vec<StockFileRecord>> {
     installer_files(image, |_| Ok(0))
 }
 
@@ -89,13 +89,13 @@ fn installer_files(
 }
 
 /// A placeholder for the CRC table, of the final length.
-pub fn placeholder_table(image: &IsoImage) -> Result<Vec<u8>> {
+pub(crate) fn placeholder_table(image: &IsoImage) -> Result<Vec<u8>> {
     Ok(vec![0; data_ranges(image)?.len() * size_of::<u32>()])
 }
 
 /// Computes the CRCs of an image's data ranges while it is fed the image from the first byte on.
 #[derive(Debug)]
-pub struct CrcTable {
+pub(crate) struct CrcTable {
     ranges: Vec<Range<usize>>,
     position: usize,
     current: crc32fast::Hasher,
@@ -103,7 +103,7 @@ pub struct CrcTable {
 }
 
 impl CrcTable {
-    pub fn new(stretches: Vec<Range<usize>>) -> Self {
+    pub(crate) fn new(stretches: Vec<Range<usize>>) -> Self {
         Self {
             ranges: stretches,
             position: 0,
@@ -113,7 +113,7 @@ impl CrcTable {
     }
 
     /// Takes the next bytes of the image.
-    pub fn update(&mut self, bytes: &[u8]) {
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
         let end = self.position + bytes.len();
         while let Some(range) = self
             .ranges
@@ -133,7 +133,7 @@ impl CrcTable {
 
     /// The stock files that the installer reads, with their CRCs. Call this after the last byte. A
     /// file is read again only if it is compressed or stored in several pieces.
-    pub fn installer_files(&self, image: &IsoImage) -> Result<Vec<StockFileRecord>> {
+    pub(crate) fn installer_files(&self, image: &IsoImage) -> Result<Vec<StockFileRecord>> {
         installer_files(image, |entry| match self.crc_of(entry) {
             Some(crc) => Ok(crc),
             None => crc32(image.reader(entry)?).with_context(|| format!("reading {}", entry.path)),
@@ -161,12 +161,12 @@ impl CrcTable {
     }
 
     /// The content of [`CRC_TABLE_PATH`], after the last byte.
-    pub fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
         self.crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect()
     }
 
     /// The paths of the files in those ranges whose CRCs differ from the table `wanted`.
-    pub fn changed_files<'a>(&self, image: &'a IsoImage, wanted: &[u8]) -> Vec<&'a str> {
+    pub(crate) fn changed_files<'a>(&self, image: &'a IsoImage, wanted: &[u8]) -> Vec<&'a str> {
         let found = self.to_bytes();
         let found = found.chunks(4);
         let wanted = wanted.chunks(4);

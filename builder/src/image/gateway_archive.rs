@@ -17,7 +17,8 @@ use crate::io::progress::Progress;
 use crate::io::{copy, quote};
 
 /// The gateway VM's configuration in Proxmox VE.
-pub const GATEWAY_VM_CONFIG: &str = include_str!("../../../overlay/gateway/qemu-server.conf");
+pub(crate) const GATEWAY_VM_CONFIG: &str =
+    include_str!("../../../overlay/gateway/qemu-server.conf");
 
 /// The largest file that an ISO stores in one extent.
 const MAX_ARCHIVE_BYTES: u64 = (4 << 30) - BLOCK_BYTES;
@@ -144,14 +145,18 @@ impl GatewayArchive {
         }
     }
 
-    pub fn path_on_iso(&self) -> Result<String> {
+    pub(crate) fn path_on_iso(&self) -> Result<String> {
         let (extension, _) = self.identify()?;
         Ok(format!("{ARCHIVE_ON_MEDIA}{extension}"))
     }
 
     /// Returns the SHA-256. A gzip archive is also unpacked as a test, which finds a truncated
     /// download.
-    pub fn hash_and_test(&self, progress: Progress, interrupt: &Interrupt) -> Result<String> {
+    pub(crate) fn hash_and_test(
+        &self,
+        progress: Progress,
+        interrupt: &Interrupt,
+    ) -> Result<String> {
         let (extension, _) = self.identify()?;
         let mut phase = progress.start_phase("gateway", self.bytes);
         let (sha256, _) = copy::hash_reader(&mut self.reader()?, interrupt, &mut phase)?;
@@ -182,7 +187,10 @@ impl GatewayArchive {
 }
 
 /// Refuses a site whose founder would not get the gateway VM that it asks for.
-pub fn require_gateway_for_site(site: &Site, archive: Option<&GatewayArchive>) -> Result<()> {
+pub(crate) fn require_gateway_for_site(
+    site: &Site,
+    archive: Option<&GatewayArchive>,
+) -> Result<()> {
     let Some(gateway) = &site.gateway else {
         return Ok(());
     };
@@ -208,7 +216,7 @@ pub fn require_gateway_for_site(site: &Site, archive: Option<&GatewayArchive>) -
 }
 
 /// The smallest kind of install media that holds an ISO of this length.
-pub fn smallest_media(bytes: u64) -> &'static str {
+pub(crate) fn smallest_media(bytes: u64) -> &'static str {
     DISC_CAPACITIES
         .iter()
         .find(|(capacity, _)| bytes <= *capacity)

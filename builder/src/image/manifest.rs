@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use crate::image::plan::{AddedFile, BuildPlan, ByteRange, MovedFile};
 use crate::io::copy::hash_bytes;
 
-pub const MANIFEST_PATH: &str = "/cias/manifest.json";
+pub(crate) const MANIFEST_PATH: &str = "/cias/manifest.json";
 /// How this program names itself in what it builds.
-pub const BUILDER_VERSION: &str = concat!("cias-builder ", env!("CARGO_PKG_VERSION"));
+pub(crate) const BUILDER_VERSION: &str = concat!("cias-builder ", env!("CARGO_PKG_VERSION"));
 /// The file that keeps the overwritten bytes of the stock image, range after range.
-pub const STOCK_SECTORS_PATH: &str = "/cias/vendor-sectors.bin";
+pub(crate) const STOCK_SECTORS_PATH: &str = "/cias/vendor-sectors.bin";
 /// The manifest has some 200 bytes for each file.
-pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
+pub(crate) const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 /// Largest size of [`STOCK_SECTORS_PATH`] and of the CRC table, which are read into memory.
-pub const MAX_RESTORE_DATA_BYTES: u64 = 80 << 20;
+pub(crate) const MAX_RESTORE_DATA_BYTES: u64 = 80 << 20;
 /// Raised when a reader of an older version could misread the file.
 const MANIFEST_FORMAT: u32 = 1;
 
@@ -25,7 +25,7 @@ pub struct Manifest {
     pub format: u32,
     /// The program that wrote the manifest.
     pub builder: String,
-    pub tools: ToolVersions,
+    pub(crate) tools: ToolVersions,
     pub source: StockIsoRecord,
     /// The added files. Those that depend on the site have no hash here: the region's signature
     /// covers them.
@@ -33,7 +33,7 @@ pub struct Manifest {
     /// The stock files that the installer reads. It checks their CRCs before it touches a disk.
     #[serde(default)]
     #[serde(rename = "installed")]
-    pub installer_files: Vec<StockFileRecord>,
+    pub(crate) installer_files: Vec<StockFileRecord>,
     /// The stock files that were moved aside.
     pub moved: Vec<MovedRecord>,
     /// What our boot labels give the kernel besides the stock arguments.
@@ -41,7 +41,7 @@ pub struct Manifest {
     pub kernel_args: Vec<String>,
     /// The ranges of the stock ISO that [`STOCK_SECTORS_PATH`] holds, in this order.
     #[serde(rename = "vendor_sectors")]
-    pub stock_sectors: Vec<ByteRange>,
+    pub(crate) stock_sectors: Vec<ByteRange>,
 }
 
 /// The versions of the programs that made parts of the image.
@@ -86,7 +86,7 @@ pub struct StockFileRecord {
     pub path: String,
     pub bytes: u64,
     /// CRC-32 of its content, eight hexadecimal digits.
-    pub crc32: String,
+    pub(crate) crc32: String,
 }
 
 /// A moved file.
@@ -151,7 +151,7 @@ impl Manifest {
     }
 
     /// The plan that the file describes, without contents.
-    pub fn to_plan(&self) -> Result<BuildPlan> {
+    pub(crate) fn to_plan(&self) -> Result<BuildPlan> {
         let mut plan = BuildPlan::default();
         for file in &self.files {
             let mode = u32::from_str_radix(&file.mode, 8)
@@ -180,7 +180,7 @@ impl Manifest {
 
 /// Identifies an image regardless of its site: 16 hex digits of the hash of the `draft` manifest,
 /// which has all that is known before the stock image is copied.
-pub fn image_id(draft: &[u8]) -> String {
+pub(crate) fn image_id(draft: &[u8]) -> String {
     hash_bytes(draft)[..16].to_owned()
 }
 

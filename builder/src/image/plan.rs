@@ -9,14 +9,14 @@ use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoImage, MAX_PADDING_BYTE
 use crate::image::gateway_archive::GatewayArchive;
 
 /// Appended to the name of a stock file that is moved aside.
-pub const STOCK_SUFFIX: &str = ".vendor";
+pub(crate) const STOCK_SUFFIX: &str = ".vendor";
 /// The directory for our own files.
-pub const CIAS_DIR: &str = "/cias";
+pub(crate) const CIAS_DIR: &str = "/cias";
 /// The directory from which the stock installer takes its packages.
-pub const PACKAGES_DIR: &str = "/proxmox/packages";
+pub(crate) const PACKAGES_DIR: &str = "/proxmox/packages";
 /// xorriso rewrites this many bytes at the start of an image when it adds files.
-pub const REWRITTEN_HEAD_BYTES: u64 = 32 * BLOCK_BYTES;
-pub const MENU_FILE: &str = "isolinux.cfg";
+pub(crate) const REWRITTEN_HEAD_BYTES: u64 = 32 * BLOCK_BYTES;
+pub(crate) const MENU_FILE: &str = "isolinux.cfg";
 const MAX_MENU_BYTES: u64 = 1 << 20;
 
 /// A file that is added.
@@ -27,7 +27,7 @@ pub struct AddedFile {
     pub mode: u32,
     pub bytes: Vec<u8>,
     /// Whether the content depends on the site. Its length is the same for every site.
-    pub depends_on_site: bool,
+    pub(crate) depends_on_site: bool,
     /// Caches the SHA-256 of the content, because a build makes three manifests.
     pub sha256: std::cell::OnceCell<String>,
     /// A content too large for `bytes`. If this is set, `sha256` must be set, too.
@@ -81,7 +81,7 @@ pub struct BootFiles {
     pub loader: String,
     pub menu: String,
     /// Directory that relative names in the menu start from.
-    pub menu_dir: String,
+    pub(crate) menu_dir: String,
 }
 
 impl BootFiles {
@@ -97,7 +97,7 @@ impl BootFiles {
 
 /// Finds isolinux and its menu: the loader from the boot catalog, the menu where isolinux looks for
 /// it.
-pub fn find_boot_files(image: &IsoImage) -> Result<BootFiles> {
+pub(crate) fn find_boot_files(image: &IsoImage) -> Result<BootFiles> {
     let refuse = |what: String| {
         ErrorClass::BadInput.error(format!(
             "{what}; wanted an ISO that boots by isolinux, use the Proxmox VE 3.2 ISO"
@@ -133,7 +133,7 @@ fn parent_of(path: &str) -> &str {
 
 /// The text of the boot menu at `path`. Invalid UTF-8 is refused, because rewriting would change
 /// it.
-pub fn read_menu(image: &IsoImage, path: &str) -> Result<String> {
+pub(crate) fn read_menu(image: &IsoImage, path: &str) -> Result<String> {
     let entry = image.get(path).context("finding the boot menu")?;
     String::from_utf8(image.read(entry, MAX_MENU_BYTES)?).map_err(|_| {
         ErrorClass::BadInput.error(format!(
@@ -154,7 +154,7 @@ impl BuildPlan {
     }
 
     /// Replaces placeholders with `files` of the same paths.
-    pub fn fill_placeholders(&mut self, files: impl IntoIterator<Item = AddedFile>) {
+    pub(crate) fn fill_placeholders(&mut self, files: impl IntoIterator<Item = AddedFile>) {
         for file in files {
             self.remove(&file.path);
             self.added.push(file);
@@ -179,7 +179,7 @@ impl BuildPlan {
     }
 
     /// Moves the stock file at `path` aside. If it is a link, the link is moved, not its target.
-    pub fn move_aside(&mut self, image: &IsoImage, path: &str) -> Result<()> {
+    pub(crate) fn move_aside(&mut self, image: &IsoImage, path: &str) -> Result<()> {
         let to = format!("{path}{STOCK_SUFFIX}");
         if image.get(path).is_none() || image.get(&to).is_some() {
             return Err(ErrorClass::BadInput.error(format!(
@@ -195,7 +195,7 @@ impl BuildPlan {
     }
 
     /// The directories that the added files need and the image lacks, parents first.
-    pub fn new_directories(&self, image: &IsoImage) -> Vec<String> {
+    pub(crate) fn new_directories(&self, image: &IsoImage) -> Vec<String> {
         let mut directories: Vec<String> = Vec::new();
         for added in &self.added {
             for (at, _) in added.path.match_indices('/').skip(1) {
@@ -211,14 +211,14 @@ impl BuildPlan {
     }
 
     /// The total size of the added files.
-    pub fn added_bytes(&self) -> u64 {
+    pub(crate) fn added_bytes(&self) -> u64 {
         self.added.iter().map(AddedFile::size).sum()
     }
 }
 
 /// The ranges of the source image that a build overwrites: its head, and whatever is after the end
 /// of the volume (padding, a backup GPT). File data in either would be lost, so it is refused.
-pub fn overwritten_ranges(image: &IsoImage) -> Result<Vec<ByteRange>> {
+pub(crate) fn overwritten_ranges(image: &IsoImage) -> Result<Vec<ByteRange>> {
     let end = u64::from(image.volume().blocks) * BLOCK_BYTES;
     let tail = ByteRange {
         offset: end,

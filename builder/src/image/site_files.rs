@@ -17,7 +17,7 @@ use crate::image::{manifest, plan};
 use crate::io::copy;
 
 /// Tells the boot check the build id.
-pub const BUILD_ID_PATH: &str = "/cias/build.cfg";
+pub(crate) const BUILD_ID_PATH: &str = "/cias/build.cfg";
 
 /// The notice above the boot prompt, before a site's name is filled in.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub struct BootScreen {
 
 impl BootScreen {
     /// The boot screen that a build gives the stock `image`.
-    pub fn for_stock_iso(image: &IsoImage, boot: &BootFiles) -> Result<Self> {
+    pub(crate) fn for_stock_iso(image: &IsoImage, boot: &BootFiles) -> Result<Self> {
         let directory = boot.menu.strip_suffix(plan::MENU_FILE).unwrap_or_default();
         Ok(Self {
             path: format!("{directory}{}", isolinux::NOTICE_FILE),
@@ -64,7 +64,7 @@ impl BootScreen {
     }
 
     /// Placeholders for the site's files.
-    pub fn placeholder_files(&self) -> [AddedFile; 3] {
+    pub(crate) fn placeholder_files(&self) -> [AddedFile; 3] {
         self.files("", &"0".repeat(16), vec![0; region::REGION_SIZE])
     }
 
@@ -109,7 +109,7 @@ impl BootScreen {
 }
 
 /// The bytes of the site's region on a built image.
-pub fn read_region(image: &IsoImage) -> Result<Vec<u8>> {
+pub(crate) fn read_region(image: &IsoImage) -> Result<Vec<u8>> {
     let entry = image.get(region::REGION_PATH).ok_or_else(|| {
         ErrorClass::BadInput.error(format!(
             "found no {} on the image, wanted one that cias-builder has built",
@@ -120,7 +120,7 @@ pub fn read_region(image: &IsoImage) -> Result<Vec<u8>> {
 }
 
 /// The manifest's bytes, or `None` if they do not have the hash that the site region records.
-pub fn read_manifest(image: &IsoImage, payload: &RegionPayload) -> Result<Option<Vec<u8>>> {
+pub(crate) fn read_manifest(image: &IsoImage, payload: &RegionPayload) -> Result<Option<Vec<u8>>> {
     let entry = image
         .get(manifest::MANIFEST_PATH)
         .with_context(|| format!("finding {}", manifest::MANIFEST_PATH))?;

@@ -12,7 +12,7 @@ use crate::image::plan::ByteRange;
 
 /// A source of bytes that several images read.
 #[derive(Clone)]
-pub struct SharedSource(pub Rc<dyn ByteSource>);
+pub(crate) struct SharedSource(pub(crate) Rc<dyn ByteSource>);
 
 impl ByteSource for SharedSource {
     fn size(&self) -> u64 {
@@ -25,7 +25,7 @@ impl ByteSource for SharedSource {
 
 /// The bytes of the stock ISO: those of the built one, with the overwritten ranges restored.
 #[derive(Clone)]
-pub struct StockView {
+pub(crate) struct StockView {
     built: SharedSource,
     size: u64,
     saved_ranges: Rc<[(ByteRange, Vec<u8>)]>,
@@ -34,7 +34,12 @@ pub struct StockView {
 impl StockView {
     /// The stock image of `size` bytes from which `built` was made. `kept` has the original bytes
     /// of `ranges`, concatenated.
-    pub fn new(built: SharedSource, size: u64, ranges: &[ByteRange], kept: &[u8]) -> Result<Self> {
+    pub(crate) fn new(
+        built: SharedSource,
+        size: u64,
+        ranges: &[ByteRange],
+        kept: &[u8],
+    ) -> Result<Self> {
         let mut rest = kept;
         let mut pieces = Vec::new();
         for range in ranges {
@@ -94,13 +99,13 @@ impl ByteSource for StockView {
 }
 
 /// Reads a source from its first byte to its last.
-pub struct SourceReader<'a> {
+pub(crate) struct SourceReader<'a> {
     source: &'a dyn ByteSource,
     position: u64,
 }
 
 impl<'a> SourceReader<'a> {
-    pub fn new(source: &'a dyn ByteSource) -> Self {
+    pub(crate) fn new(source: &'a dyn ByteSource) -> Self {
         Self {
             source,
             position: 0,

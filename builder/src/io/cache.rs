@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use tempfile::TempDir;
 
 /// This program's cache, by the XDG base directory specification. `env_var` reads the environment.
-pub fn user_cache(env_var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+pub(crate) fn user_cache(env_var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let absolute_path_in = |name| {
         env_var(name)
             .map(PathBuf::from)
@@ -23,7 +23,7 @@ pub fn user_cache(env_var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf>
 }
 
 /// A directory in `parent` that is removed on drop. Its mode lets apt's unprivileged user enter it.
-pub fn temp_dir_for_apt(parent: &Path) -> Result<TempDir> {
+pub(crate) fn temp_dir_for_apt(parent: &Path) -> Result<TempDir> {
     tempfile::Builder::new()
         .prefix(".cias-packages-")
         .permissions(Permissions::from_mode(0o755))

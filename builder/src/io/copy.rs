@@ -33,7 +33,7 @@ const WRITING_CONTEXT: &str = "writing the copy of the image";
 const READING_CONTEXT: &str = "reading the image";
 
 /// Makes the empty `target` a reflink of `source`. Returns false if the file system can't do that.
-pub fn try_reflink(source: &Path, target: &File) -> Result<bool> {
+pub(crate) fn try_reflink(source: &Path, target: &File) -> Result<bool> {
     let input = File::open(source).with_context(|| format!("reading {}", source.display()))?;
     match rustix::fs::ioctl_ficlone(target, input) {
         Ok(()) => Ok(true),
@@ -52,7 +52,7 @@ pub fn try_reflink(source: &Path, target: &File) -> Result<bool> {
 ///
 /// The hashing thread reads the copy from the page cache. Passing buffers between two processors
 /// would make reading three times as slow.
-pub fn copy_and_hash(
+pub(crate) fn copy_and_hash(
     input: &mut impl Read,
     mut target: &File,
     mut on_bytes: impl FnMut(&[u8]),
@@ -114,7 +114,7 @@ fn sync_and_drop_cache(target: &File, written: u64) -> std::io::Result<()> {
 }
 
 /// Waits for a thread, and turns its panic into an error.
-pub fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T> {
+pub(crate) fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> Result<T> {
     thread
         .join()
         .map_err(|_| anyhow!("a thread of the build panicked"))
@@ -132,7 +132,7 @@ pub fn hash_reader(
 }
 
 /// Like [`hash_reader`], but for a whole image, and passes all bytes to `on_bytes`.
-pub fn hash_and_scan(
+pub(crate) fn hash_and_scan(
     input: &mut impl Read,
     mut on_bytes: impl FnMut(&[u8]),
     interrupt: &Interrupt,
@@ -145,7 +145,7 @@ pub fn hash_and_scan(
 }
 
 /// Passes all bytes of `input` to `on_bytes`.
-pub fn scan(
+pub(crate) fn scan(
     input: &mut impl Read,
     mut on_bytes: impl FnMut(&[u8]),
     interrupt: &Interrupt,

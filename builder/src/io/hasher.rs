@@ -26,9 +26,9 @@ const OPENSSL_CPU_FLAGS_VAR: &str = "OPENSSL_ia32cap";
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// Small enough for the processor's cache.
 const READ_CHUNK_BYTES: usize = 128 << 10;
-pub const SHA256_BYTES: usize = 32;
+pub(crate) const SHA256_BYTES: usize = 32;
 
-pub enum Sha256Hasher {
+pub(crate) enum Sha256Hasher {
     InProcess(Sha256),
     /// An `openssl` process, and the socket that it reads from.
     OpenSsl(Child, UnixStream),
@@ -36,12 +36,12 @@ pub enum Sha256Hasher {
 
 impl Sha256Hasher {
     /// For inputs too small to be worth starting a process.
-    pub fn in_process() -> Self {
+    pub(crate) fn in_process() -> Self {
         Self::InProcess(Sha256::new())
     }
 
     /// For a whole image.
-    pub fn fastest() -> Self {
+    pub(crate) fn fastest() -> Self {
         if is_x86_feature_detected!("sha") && env::var_os(OPENSSL_CPU_FLAGS_VAR).is_none() {
             return Self::in_process();
         }
@@ -67,7 +67,7 @@ impl Sha256Hasher {
         Ok(Self::OpenSsl(child, ours))
     }
 
-    pub fn update(&mut self, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn update(&mut self, bytes: &[u8]) -> Result<()> {
         match self {
             Self::InProcess(hasher) => hasher.update(bytes),
             Self::OpenSsl(_, input) => {
@@ -80,7 +80,7 @@ impl Sha256Hasher {
     }
 
     /// The SHA-256 of these parts of `file`, which must not change meanwhile.
-    pub fn hash_ranges(
+    pub(crate) fn hash_ranges(
         mut self,
         file: &File,
         parts: impl IntoIterator<Item = Range<u64>>,
@@ -109,7 +109,7 @@ impl Sha256Hasher {
         self.finish()
     }
 
-    pub fn finish(self) -> Result<[u8; SHA256_BYTES]> {
+    pub(crate) fn finish(self) -> Result<[u8; SHA256_BYTES]> {
         match self {
             Self::InProcess(hasher) => Ok(hasher.finalize().into()),
             Self::OpenSsl(mut child, input) => {

@@ -2,10 +2,10 @@
 
 pub mod cache;
 pub mod copy;
-pub mod hasher;
+pub(crate) mod hasher;
 pub mod output;
 pub mod progress;
 pub mod quote;
 pub mod runner;
-pub mod stdout_image;
-pub mod workdir;
+pub(crate) mod stdout_image;
+pub(crate) mod workdir;

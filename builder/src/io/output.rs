@@ -8,7 +8,7 @@ use cias_host::outcome;
 use serde::Serialize;
 
 /// Writes text to standard output. A closed pipe is not an error: its reader has read enough.
-pub fn print_text(text: &str) -> Result<()> {
+pub(crate) fn print_text(text: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
@@ -17,12 +17,12 @@ pub fn print_text(text: &str) -> Result<()> {
 }
 
 /// Writes a value as JSON. An error after that prints no second document.
-pub fn print_json(value: &impl Serialize) -> Result<()> {
+pub(crate) fn print_json(value: &impl Serialize) -> Result<()> {
     outcome::mark_json_printed();
     print_text(&(serde_json::to_string_pretty(value).context("writing JSON")? + "\n"))
 }
 
 /// Prints a note. `--quiet` does not hide notes, because some say that secrets are exposed.
-pub fn note(message: &str) {
+pub(crate) fn note(message: &str) {
     eprintln!("{} {message}", Palette::stderr().warning("note:"));
 }

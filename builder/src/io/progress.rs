@@ -62,7 +62,7 @@ pub struct ProgressPhase {
 
 impl ProgressPhase {
     /// A phase that shows nothing, for work that runs during another one.
-    pub fn silent() -> Self {
+    pub(crate) fn silent() -> Self {
         Self {
             name: "",
             bar: ProgressBar::hidden(),

@@ -6,7 +6,7 @@ use std::path::Path;
 pub use cias_host::quote::{argument, path};
 
 /// This program as it was called, because it may not be in the shell's search path.
-pub fn own_command() -> String {
+pub(crate) fn own_command() -> String {
     match std::env::args_os().next() {
         Some(name) => path(Path::new(&name)),
         None => "cias-builder".to_owned(),

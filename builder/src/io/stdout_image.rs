@@ -19,12 +19,12 @@ use crate::io::progress::Progress;
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Whether `out` stands for standard output. A file of this name is `./-`.
-pub fn is_stdout(out: &Path) -> bool {
+pub(crate) fn is_stdout(out: &Path) -> bool {
     out == Path::new("-")
 }
 
 /// Refuses to send an image to a terminal, or to where the JSON result goes, too.
-pub fn require_usable_stdout(json: bool) -> Result<()> {
+pub(crate) fn require_usable_stdout(json: bool) -> Result<()> {
     let refuse = |what: &str| {
         Err(ErrorClass::Usage.error(format!("--out - sends the ISO to standard output, {what}")))
     };
@@ -40,14 +40,14 @@ pub fn require_usable_stdout(json: bool) -> Result<()> {
 }
 
 /// The directory in which the image is finished. Not /tmp, which is in memory on many hosts.
-pub fn temp_dir() -> PathBuf {
+pub(crate) fn temp_dir() -> PathBuf {
     std::env::var_os("TMPDIR")
         .filter(|directory| !directory.is_empty())
         .map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
 /// Sends all of `image`. A signal ends this at once, even while the reader is blocked.
-pub fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> Result<()> {
+pub(crate) fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> Result<()> {
     let sending = "sending the image to standard output";
     let out = std::io::stdout()
         .as_fd()

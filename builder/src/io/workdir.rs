@@ -25,7 +25,7 @@ const DISK_FULL_MESSAGES: [&str; 3] = [
 
 /// Refuses an output that must not be replaced: one of the `inputs`, a device, a link, or any file
 /// without `force`.
-pub fn require_replaceable<'a>(
+pub(crate) fn require_replaceable<'a>(
     out: &Path,
     force: bool,
     inputs: impl Iterator<Item = &'a PathBuf>,
@@ -70,7 +70,7 @@ fn exists_error(out: &Path) -> anyhow::Error {
 }
 
 /// Calls `work` with a work directory next to `out`, and removes that directory afterwards.
-pub fn with_workdir<T>(
+pub(crate) fn with_workdir<T>(
     out: &Path,
     interrupt: &Interrupt,
     work: impl FnOnce(&WorkDir) -> Result<T>,
@@ -95,15 +95,15 @@ pub fn with_workdir<T>(
 }
 
 #[derive(Debug)]
-pub struct WorkDir {
+pub(crate) struct WorkDir {
     /// Removes everything when dropped.
     temp_dir: TempDir,
     /// The path of the image that is being written.
-    pub image_path: PathBuf,
+    pub(crate) image_path: PathBuf,
     /// That image, open for reading and writing.
-    pub image_file: File,
+    pub(crate) image_file: File,
     /// A directory for the files to be added.
-    pub staging_dir: PathBuf,
+    pub(crate) staging_dir: PathBuf,
     /// Advice on how to make the build use another file system.
     relocation_hint: &'static str,
 }
@@ -152,7 +152,7 @@ impl WorkDir {
 
     /// Syncs the image and moves it to `out`, or sends it to standard output. Without `force` an
     /// existing `out` is an error, even one that was created during the build.
-    pub fn publish(
+    pub(crate) fn publish(
         &self,
         out: &Path,
         force: bool,

@@ -21,7 +21,7 @@ use crate::payload::closure::{DebWithFiles, UnpackedDeb};
 use crate::payload::installed::{BASE_SYSTEM_TAR, StockPackages};
 
 /// The largest stock package that is read, in bytes.
-pub const MAX_STOCK_DEB_BYTES: u64 = 1 << 30;
+pub(crate) const MAX_STOCK_DEB_BYTES: u64 = 1 << 30;
 /// The first dpkg that knows `interest-await` and `activate-await` (deb-triggers(5)).
 const AWAIT_TRIGGERS_SINCE: &str = "1.17.21";
 /// A note lists at most this many files.
@@ -31,20 +31,20 @@ const MIN_SERVER_MEMORY: u64 = 1 << 30;
 
 /// The packages of a build.
 #[derive(Debug)]
-pub struct ChosenPackages {
+pub(crate) struct ChosenPackages {
     /// Names and contents of the files that are added, including our own packages.
-    pub debs: Vec<(String, Vec<u8>)>,
+    pub(crate) debs: Vec<(String, Vec<u8>)>,
     /// Files of the stock packages that newer versions replace.
-    pub outdated: Vec<String>,
+    pub(crate) outdated: Vec<String>,
     /// How many of the site's packages are added.
-    pub user_package_count: usize,
+    pub(crate) user_package_count: usize,
     /// What the user should know.
-    pub notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 /// Chooses among the user's packages `given`, and adds `ours`. Fails if the installation from
 /// `image` would fail with them.
-pub fn choose_packages(
+pub(crate) fn choose_packages(
     image: &IsoImage,
     given: Vec<LocalDeb>,
     ours: Vec<(String, Vec<u8>)>,

@@ -15,7 +15,7 @@ use crate::payload::closure;
 use crate::payload::closure::UnpackedDeb;
 
 /// The base system that the stock installer unpacks.
-pub const BASE_SYSTEM_TAR: &str = "/proxmox/pve-base.tar";
+pub(crate) const BASE_SYSTEM_TAR: &str = "/proxmox/pve-base.tar";
 
 /// The fields that apt needs of an installed package. apt tells two builds of one version apart by
 /// size and relations.
@@ -35,15 +35,15 @@ const STATUS_FIELDS: [&str; 11] = [
 
 /// The packages that the stock ISO installs.
 #[derive(Debug)]
-pub struct StockPackages {
+pub(crate) struct StockPackages {
     /// The base system's packages.
-    pub base: Vec<ControlParagraph>,
+    pub(crate) base: Vec<ControlParagraph>,
     /// The packages on the image, which are unpacked over the base system.
-    pub image: Vec<UnpackedDeb>,
+    pub(crate) image: Vec<UnpackedDeb>,
 }
 
 impl StockPackages {
-    pub fn read(image: &IsoImage) -> Result<Self> {
+    pub(crate) fn read(image: &IsoImage) -> Result<Self> {
         let base = image.get(BASE_SYSTEM_TAR).ok_or_else(|| {
             ErrorClass::BadInput.error(format!("the image has no {BASE_SYSTEM_TAR}"))
         })?;
@@ -72,7 +72,7 @@ impl StockPackages {
 
     /// The packages by name after the installation: those on the image replace those of the base
     /// system.
-    pub fn installed(&self) -> BTreeMap<&str, &ControlParagraph> {
+    pub(crate) fn installed(&self) -> BTreeMap<&str, &ControlParagraph> {
         let all = self
             .base
             .iter()
@@ -82,7 +82,7 @@ impl StockPackages {
     }
 
     /// dpkg's status file with these packages.
-    pub fn dpkg_status(&self) -> String {
+    pub(crate) fn dpkg_status(&self) -> String {
         let mut text = String::new();
         for (name, package) in self.installed() {
             // Writing into a String cannot fail.

@@ -11,7 +11,7 @@ use crate::formats::deb::read;
 use crate::image::plan::PACKAGES_DIR;
 
 /// All packages have to fit into the installer's memory.
-pub const MAX_DEB_BYTES: u64 = 256 << 20;
+pub(crate) const MAX_DEB_BYTES: u64 = 256 << 20;
 
 /// One of the user's packages.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct LocalDeb {
 
 /// The packages in `directories`, and those `inherited` from an earlier build. If two have the same
 /// file name, the one in a directory wins.
-pub fn collect_local_debs(
+pub(crate) fn collect_local_debs(
     inherited: Vec<LocalDeb>,
     directories: &[PathBuf],
 ) -> Result<Vec<LocalDeb>> {
@@ -107,7 +107,7 @@ fn read_package(path: &Path) -> Result<Vec<u8>> {
 
 /// Whether the name of `path` is that of a package. Old file systems write `.DEB`. Hidden files
 /// don't count: the installer skips them, and macOS leaves one next to each file on a USB drive.
-pub fn is_package(path: &Path) -> bool {
+pub(crate) fn is_package(path: &Path) -> bool {
     let is_hidden = path
         .file_name()
         .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
@@ -118,7 +118,7 @@ pub fn is_package(path: &Path) -> bool {
 }
 
 /// Refuses a package of `size` bytes that the installer can't hold.
-pub fn check_size(shown: &str, size: u64) -> Result<()> {
+pub(crate) fn check_size(shown: &str, size: u64) -> Result<()> {
     if size <= MAX_DEB_BYTES {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 use super::request::parse_uri;
 
 /// The command that writes the file.
-pub const RESOLVE_COMMAND: &str = "cias-builder packages resolve";
+pub(crate) const RESOLVE_COMMAND: &str = "cias-builder packages resolve";
 
 const HEADER_COMMENT: &str = "# Written by `cias-builder packages resolve`: do not edit, but keep it beside packages.toml.\n";
 
@@ -45,7 +45,7 @@ pub struct LockedPackage {
 }
 
 /// The path of the lock for the file `packages`.
-pub fn lock_path(packages: &Path) -> PathBuf {
+pub(crate) fn lock_path(packages: &Path) -> PathBuf {
     packages.with_extension("lock")
 }
 
@@ -56,7 +56,7 @@ pub fn file_name(name: &str, version: &str, architecture: &str) -> String {
 }
 
 /// Whether the name is safe in a shell without quotes.
-pub fn is_shell_safe(name: &str) -> bool {
+pub(crate) fn is_shell_safe(name: &str) -> bool {
     !name.is_empty()
         && name
             .chars()

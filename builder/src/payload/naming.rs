@@ -15,7 +15,7 @@ const MAX_CHAIN_LENGTH: usize = 9;
 /// Puts `0-` to `9-` before the file names of packages in the Pre-Depends of others, unless the
 /// base system has them, so that they come first in ASCII order. `added` and `locked` are the same
 /// packages in the same order.
-pub fn name_files(
+pub(crate) fn name_files(
     base: &[ControlParagraph],
     added: &[ControlParagraph],
     locked: &mut [LockedPackage],

@@ -9,7 +9,7 @@ use flate2::{Compression, GzBuilder};
 
 use crate::formats::deb::{DebPackage, FileContent};
 
-pub const PACKAGE_NAME: &str = "cias-firstboot";
+pub(crate) const PACKAGE_NAME: &str = "cias-firstboot";
 
 const MAINTAINER_SCRIPTS: [(&str, &str); 3] = [
     ("postinst", include_str!("../../../overlay/debian/postinst")),

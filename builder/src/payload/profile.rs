@@ -9,7 +9,7 @@ pub struct ProfilePackage {
 }
 
 /// Names of all profiles.
-pub const PROFILE_NAMES: [&str; 2] = ["pve-3.2", "lab"];
+pub(crate) const PROFILE_NAMES: [&str; 2] = ["pve-3.2", "lab"];
 
 const fn pinned(name: &'static str, version: &'static str) -> ProfilePackage {
     ProfilePackage {
@@ -61,7 +61,7 @@ pub fn packages(name: &str) -> &'static [ProfilePackage] {
 
 impl ProfilePackage {
     /// Whether `version` has the wanted prefix, as a whole number: 1.2.2 does not accept 1.2.20.
-    pub fn accepts(&self, version: &str) -> bool {
+    pub(crate) fn accepts(&self, version: &str) -> bool {
         let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
         let rest = self
             .version

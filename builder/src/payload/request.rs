@@ -39,7 +39,7 @@ pub struct AptSource {
     /// Accept a Release file past its Valid-Until, and signatures of keys that have expired since.
     pub allow_expired: bool,
     /// Accept signatures over SHA-1.
-    pub allow_sha1: bool,
+    pub(crate) allow_sha1: bool,
 }
 
 /// A valid value, or else a description of what is wanted.
@@ -200,7 +200,7 @@ fn read_source(section: &TableReader<'_, '_>, directory: &Path) -> AptSource {
 
 /// Validates the URL of a source or a package. User and password are refused: the lock would
 /// publish them.
-pub fn parse_uri(text: &str) -> Validated {
+pub(crate) fn parse_uri(text: &str) -> Validated {
     let wanted =
         "an address such as http://mirror.example.com/debian, https://... or file:///srv/debian";
     let (scheme, rest) = text.split_once("://").ok_or(wanted)?;
@@ -277,7 +277,7 @@ fn validate_key_file(path: &Path) -> Result<PathBuf, String> {
 
 /// The extension by which apt knows the format of a key file: armoured text, or the packet of a
 /// public key (RFC 4880, 4.2: bit 7 is set, and the tag is 6).
-pub fn key_extension(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn key_extension(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
         _ if bytes.starts_with(b"-----BEGIN PGP PUBLIC KEY BLOCK-----") => Some("asc"),
         [0x98..=0x9b | 0xc6, ..] => Some("gpg"),
@@ -299,7 +299,7 @@ impl PackageRequest {
 
     /// The version that the profile wants of `package`; `None` if `package` is `name=version` or
     /// any version will do.
-    pub fn pinned(&self, package: &str) -> Option<(&'static ProfilePackage, &'static str)> {
+    pub(crate) fn pinned(&self, package: &str) -> Option<(&'static ProfilePackage, &'static str)> {
         let wanted = self
             .profile_packages()
             .iter()
@@ -324,7 +324,7 @@ impl PackageRequest {
 }
 
 /// The name in `name` or `name=version`.
-pub fn name_of(package: &str) -> &str {
+pub(crate) fn name_of(package: &str) -> &str {
     package.split('=').next().unwrap_or_default()
 }
 

@@ -12,7 +12,7 @@ use crate::payload::closure::UnpackedDeb;
 
 /// Where a package comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PackageOrigin {
+pub(crate) enum PackageOrigin {
     /// A directory of `--packages`.
     User,
     /// The stock ISO.
@@ -23,16 +23,16 @@ pub enum PackageOrigin {
 
 /// A package that may be on the new image.
 #[derive(Debug)]
-pub struct PackageCandidate {
-    pub origin: PackageOrigin,
+pub(crate) struct PackageCandidate {
+    pub(crate) origin: PackageOrigin,
     /// What the installer sees of the package.
-    pub package: UnpackedDeb,
+    pub(crate) package: UnpackedDeb,
     /// The package's bytes and contents, if it is not on the image yet.
-    pub content: Option<(Vec<u8>, DebContents)>,
+    pub(crate) content: Option<(Vec<u8>, DebContents)>,
 }
 
 impl PackageCandidate {
-    pub fn new(
+    pub(crate) fn new(
         origin: PackageOrigin,
         file: String,
         control: ControlParagraph,
@@ -66,7 +66,7 @@ impl PackageCandidate {
 
 /// Splits the candidates into those that stay, and those for which there is a better version, even
 /// if in the base system. Packages that only the stock ISO has all stay.
-pub fn keep_newest(
+pub(crate) fn keep_newest(
     base: &[ControlParagraph],
     all: Vec<PackageCandidate>,
 ) -> (Vec<PackageCandidate>, Vec<PackageCandidate>) {

@@ -54,12 +54,12 @@ const INSTALL_HINT: &str = "install it with `apt-get install grub-common grub-pc
 
 /// The path of a file that only this image has, whatever its site. The boot check finds the install
 /// media by it.
-pub fn media_marker_path(image_id: &str) -> String {
+pub(crate) fn media_marker_path(image_id: &str) -> String {
     format!("/cias/medium-{image_id}")
 }
 
 /// GRUB's name and version; fails if it is not installed.
-pub fn grub_version(runner: &dyn Runner) -> Result<String> {
+pub(crate) fn grub_version(runner: &dyn Runner) -> Result<String> {
     let missing = |what: String| ErrorClass::MissingTool.error(format!("{what}; {INSTALL_HINT}"));
     if !Path::new(GRUB_MODULE_DIR).join(KERNEL_HEADER_FILE).exists() {
         return Err(missing(format!(
@@ -77,7 +77,7 @@ pub fn grub_version(runner: &dyn Runner) -> Result<String> {
 pub struct SerialConsole {
     pub unit: u8,
     /// In bits per second.
-    pub speed: u32,
+    pub(crate) speed: u32,
 }
 
 /// Reads the value of isolinux's `serial`: port, speed (9600 unless given), flow control. A port
@@ -99,13 +99,13 @@ fn quoted(word: &str) -> String {
 }
 
 /// What a boot check is made from.
-pub struct BootCheckParams<'a> {
+pub(crate) struct BootCheckParams<'a> {
     /// Identifies the image regardless of its site.
-    pub image_id: &'a str,
+    pub(crate) image_id: &'a str,
     /// Text of the stock boot menu.
-    pub menu: &'a str,
+    pub(crate) menu: &'a str,
     /// Kernel arguments besides the stock ones.
-    pub kernel_args: &'a [String],
+    pub(crate) kernel_args: &'a [String],
 }
 
 /// GRUB's configuration. `path` maps a file name in the menu to its path on the ISO.
@@ -161,7 +161,7 @@ fn render_config(
 
 /// Makes the boot check for an image. `directory` is an empty directory that only this user can
 /// read.
-pub fn make_image(
+pub(crate) fn make_image(
     runner: &dyn Runner,
     source: &IsoImage,
     boot: &BootFiles,

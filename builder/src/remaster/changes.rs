@@ -46,19 +46,19 @@ const FRONT_END_MODULES: [(&str, &str); 6] = [
 
 /// What a build adds that is not built into this program.
 #[derive(Debug, Default)]
-pub struct IsoAdditions {
-    pub node_program: Vec<u8>,
+pub(crate) struct IsoAdditions {
+    pub(crate) node_program: Vec<u8>,
     /// Packages by the names of their files.
-    pub debs: Vec<(String, Vec<u8>)>,
+    pub(crate) debs: Vec<(String, Vec<u8>)>,
     /// The stock packages that these replace. They are renamed, so that the installer skips them.
-    pub outdated_debs: Vec<String>,
+    pub(crate) outdated_debs: Vec<String>,
     /// Kernel arguments for our boot labels.
-    pub kernel_args: Vec<String>,
+    pub(crate) kernel_args: Vec<String>,
 }
 
 /// Plans the changes that do not depend on the site. The site's files are planned as placeholders,
 /// and the caller adds the manifest.
-pub fn plan_changes(
+pub(crate) fn plan_changes(
     image: &IsoImage,
     boot: &BootFiles,
     additions: IsoAdditions,

@@ -17,7 +17,7 @@ use crate::image::plan::{AddedFile, REWRITTEN_HEAD_BYTES};
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A sparse file with everything of an image but the content of its files.
-pub struct SkeletonIso {
+pub(crate) struct SkeletonIso {
     file: File,
     pub path: PathBuf,
     /// Where the volume ends.
@@ -25,7 +25,7 @@ pub struct SkeletonIso {
 }
 
 impl SkeletonIso {
-    pub fn create(image: &IsoImage, path: &Path) -> Result<Self> {
+    pub(crate) fn create(image: &IsoImage, path: &Path) -> Result<Self> {
         let making = || format!("making {}", path.display());
         let file = OpenOptions::new()
             .read(true)
@@ -75,7 +75,7 @@ impl SkeletonIso {
     }
 
     /// Transfers what xorriso has written to `copy`, which holds the whole stock image.
-    pub fn transfer_changes_to(&self, copy: &File) -> Result<()> {
+    pub(crate) fn transfer_changes_to(&self, copy: &File) -> Result<()> {
         let carrying = || format!("adding the new files from {}", self.path.display());
         let size = self.file.metadata().with_context(carrying)?.len();
         let mut buffer = vec![0; usize::try_from(CHUNK_BYTES)?];
@@ -118,7 +118,7 @@ fn part_read_by_xorriso(image: &IsoImage, entry: &IsoEntry) -> Option<(u64, u64)
 }
 
 /// Overwrites the content of a file on the `built` image with content of the same length.
-pub fn overwrite_file(built: &IsoImage, file: &File, added: &AddedFile) -> Result<()> {
+pub(crate) fn overwrite_file(built: &IsoImage, file: &File, added: &AddedFile) -> Result<()> {
     let path = &added.path;
     let entry = built.get(path).with_context(|| format!("finding {path}"))?;
     let [extent] = entry.extents[..] else {

@@ -21,7 +21,7 @@ const CHUNK_BYTES: u64 = 1 << 20;
 const MAX_LOADER_BYTES: u64 = 1 << 20;
 
 /// Fails unless `built` is `stock` with exactly `plan` applied.
-pub fn verify_built_iso(
+pub(crate) fn verify_built_iso(
     stock: &IsoImage,
     built: &IsoImage,
     plan: &BuildPlan,
@@ -88,7 +88,7 @@ fn readers_equal(
 }
 
 /// The entry of an added file, after checking its kind, mode and owner.
-pub fn checked_entry<'a>(built: &'a IsoImage, added: &AddedFile) -> Result<&'a IsoEntry> {
+pub(crate) fn checked_entry<'a>(built: &'a IsoImage, added: &AddedFile) -> Result<&'a IsoEntry> {
     let entry = built
         .get(&added.path)
         .with_context(|| format!("{} is missing", added.path))?;
@@ -105,7 +105,7 @@ pub fn checked_entry<'a>(built: &'a IsoImage, added: &AddedFile) -> Result<&'a I
 
 /// Fails unless every entry that the build did not add is unchanged: kind, mode, owner, position,
 /// compression.
-pub fn require_tree_unchanged(
+pub(crate) fn require_tree_unchanged(
     stock: &IsoImage,
     built: &IsoImage,
     plan: &BuildPlan,
@@ -176,7 +176,7 @@ fn catalog_path(image: &IsoImage) -> Option<&str> {
 
 /// Fails unless the boot loader is the stock one, and the BIOS finds it on a CD and through the
 /// MBR.
-pub fn require_bootable(stock: &IsoImage, built: &IsoImage, boot: &BootFiles) -> Result<()> {
+pub(crate) fn require_bootable(stock: &IsoImage, built: &IsoImage, boot: &BootFiles) -> Result<()> {
     let missing = || format!("finding {}", boot.loader);
     let before = stock.get(&boot.loader).with_context(missing)?;
     let after = built.get(&boot.loader).with_context(missing)?;
@@ -232,7 +232,7 @@ pub fn require_bootable(stock: &IsoImage, built: &IsoImage, boot: &BootFiles) ->
 
 /// Fails unless the boot loader has a correct boot information table, without which it finds
 /// nothing.
-pub fn require_boot_info_table(image: &IsoImage, boot: &BootFiles) -> Result<()> {
+pub(crate) fn require_boot_info_table(image: &IsoImage, boot: &BootFiles) -> Result<()> {
     let entry = image
         .get(&boot.loader)
         .with_context(|| format!("finding {}", boot.loader))?;

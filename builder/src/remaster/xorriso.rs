@@ -28,16 +28,16 @@ const BOOT_CODE_FILE: &str = "mbr";
 
 /// Dates for everything that is written, taken from the source image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeDates {
+pub(crate) struct VolumeDates {
     /// 16 digits, as in the volume descriptor.
-    pub volume: String,
+    pub(crate) volume: String,
     /// That date in seconds since 1970 (UTC).
-    pub epoch: u64,
+    pub(crate) epoch: u64,
 }
 
 impl VolumeDates {
     /// The creation date of the stock volume.
-    pub fn of(volume: &VolumeInfo) -> Self {
+    pub(crate) fn of(volume: &VolumeInfo) -> Self {
         let parsed = |text: &str| {
             parse_volume_date(text).map(|epoch| Self {
                 volume: text.to_owned(),
@@ -85,7 +85,7 @@ fn parse_volume_date(digits: &str) -> Option<u64> {
 }
 
 /// The name and version of xorriso; fails if it is not installed.
-pub fn xorriso_version(runner: &dyn Runner) -> Result<String> {
+pub(crate) fn xorriso_version(runner: &dyn Runner) -> Result<String> {
     let output = runner
         .run(&Command::new("xorriso").arg("-version"))
         .map_err(|error| {
@@ -103,7 +103,7 @@ pub fn xorriso_version(runner: &dyn Runner) -> Result<String> {
 
 /// Writes the added files into the empty directory `stage`, with numbers as names. Some hold
 /// secrets, so only this user can read them; on the image they get the modes of the plan.
-pub fn stage_files(plan: &BuildPlan, dates: &VolumeDates, stage: &Path) -> Result<()> {
+pub(crate) fn stage_files(plan: &BuildPlan, dates: &VolumeDates, stage: &Path) -> Result<()> {
     for (index, added) in plan.added.iter().enumerate() {
         let path = stage.join(index.to_string());
         match &added.archive {
@@ -226,7 +226,7 @@ fn quoted(word: &str) -> String {
 
 /// Applies `plan` to the image at `image`. [`stage_files`] has put the added files into the
 /// directory `stage`.
-pub fn apply_plan(
+pub(crate) fn apply_plan(
     runner: &dyn Runner,
     plan: &BuildPlan,
     source: &IsoImage,

@@ -1,7 +1,7 @@
 //! Decides whether the given ISO is one that CIAS can work with.
 
-pub mod damage;
+pub(crate) mod damage;
 pub mod family;
 pub mod probes;
-pub mod site_fit;
-pub mod stock_iso;
+pub(crate) mod site_fit;
+pub(crate) mod stock_iso;

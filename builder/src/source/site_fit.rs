@@ -13,7 +13,7 @@ use crate::io::quote;
 const MAX_TABLE_BYTES: u64 = 1 << 20;
 
 /// Refuses a site that the installer on `image` could not carry out. The paths are for the message.
-pub fn require_site_fits_iso(
+pub(crate) fn require_site_fits_iso(
     site_file: &LoadedSite,
     site_path: &Path,
     image: &IsoImage,
@@ -29,7 +29,10 @@ pub fn require_site_fits_iso(
 
 /// What an ISO can't carry out in a valid site: a file that is too long for its region, and values
 /// that the installer's `tables` lack. Without tables, those of Proxmox VE 3.2 apply.
-pub fn find_misfits(site_file: &LoadedSite, tables: Option<&InstallerTables>) -> Vec<Finding> {
+pub(crate) fn find_misfits(
+    site_file: &LoadedSite,
+    tables: Option<&InstallerTables>,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Err((found, wanted)) = region::check_fits(&site_file.text) {
         findings.push(Finding {
@@ -51,7 +54,11 @@ pub fn find_misfits(site_file: &LoadedSite, tables: Option<&InstallerTables>) ->
 }
 
 /// The error that lists `findings`, with the command to repeat.
-pub fn findings_error(site_path: &Path, iso: Option<&Path>, findings: &[Finding]) -> anyhow::Error {
+pub(crate) fn findings_error(
+    site_path: &Path,
+    iso: Option<&Path>,
+    findings: &[Finding],
+) -> anyhow::Error {
     let iso_option = iso.map_or_else(String::new, |iso| format!(" --iso {}", quote::path(iso)));
     let command = format!(
         "{} check{iso_option} {}",
@@ -62,7 +69,7 @@ pub fn findings_error(site_path: &Path, iso: Option<&Path>, findings: &[Finding]
 }
 
 /// The tables of countries and time zones that the stock installer reads (docs/facts.md 3.3).
-pub fn read_installer_tables(image: &IsoImage, iso: &Path) -> Result<InstallerTables> {
+pub(crate) fn read_installer_tables(image: &IsoImage, iso: &Path) -> Result<InstallerTables> {
     let table = |path: &str| -> Result<String> {
         let entry = image.resolve(path).ok_or_else(|| {
             ErrorClass::BadInput.error(format!(

@@ -22,24 +22,24 @@ use crate::payload::shipped::ShippedPackage;
 use crate::source::damage::ZeroRuns;
 
 /// The stock ISO, and what a new build inherits if it came out of a built ISO.
-pub struct StockIso {
-    pub image: IsoImage,
+pub(crate) struct StockIso {
+    pub(crate) image: IsoImage,
     /// If `image` was extracted from a built ISO: the SHA-256 that it had at the time of that
     /// build.
-    pub recorded_sha256: Option<String>,
+    pub(crate) recorded_sha256: Option<String>,
     /// The user's packages that the earlier build added.
-    pub inherited_debs: Vec<LocalDeb>,
+    pub(crate) inherited_debs: Vec<LocalDeb>,
     /// The kernel arguments that the earlier build gave our boot labels.
-    pub inherited_kernel_args: Vec<String>,
+    pub(crate) inherited_kernel_args: Vec<String>,
     /// The gateway VM that the earlier build added.
-    pub inherited_gateway: Option<GatewayArchive>,
+    pub(crate) inherited_gateway: Option<GatewayArchive>,
     /// The file or drive that was opened, and all of its bytes.
     path: PathBuf,
     file: Rc<dyn ByteSource>,
 }
 
 impl StockIso {
-    pub fn open(path: &Path) -> Result<Self> {
+    pub(crate) fn open(path: &Path) -> Result<Self> {
         let image = IsoImage::open(path)?;
         let path = path.to_owned();
         let file = image.source();
@@ -72,12 +72,12 @@ impl StockIso {
     }
 
     /// Length of the file or drive that was opened.
-    pub fn file_size(&self) -> u64 {
+    pub(crate) fn file_size(&self) -> u64 {
         self.file.size()
     }
 
     /// The SHA-256 of the file or drive that was opened, and its runs of zeros.
-    pub fn hash_file(
+    pub(crate) fn hash_file(
         &self,
         interrupt: &Interrupt,
         phase: &mut ProgressPhase,
@@ -91,7 +91,7 @@ impl StockIso {
 
     /// Refuses an image that was taken out of a built one and whose SHA-256 has changed since that
     /// build.
-    pub fn require_recorded_sha256(&self, sha256: &str) -> Result<()> {
+    pub(crate) fn require_recorded_sha256(&self, sha256: &str) -> Result<()> {
         if self
             .recorded_sha256
             .as_ref()
@@ -111,7 +111,7 @@ impl StockIso {
     }
 
     /// Refuses a file that has grown or shrunk since it was opened.
-    pub fn require_unchanged_length(&self) -> Result<()> {
+    pub(crate) fn require_unchanged_length(&self) -> Result<()> {
         let before = self.file.size();
         let now = FileSource::open(&self.path)?.size();
         if before == now {

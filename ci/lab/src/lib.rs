@@ -11,7 +11,7 @@ pub mod nemesis; // random faults and commands on a rack
 
 pub mod soak; // failovers under load, on minimal nodes in containers
 
-pub mod rack; // whole servers in containers
+mod rack; // whole servers in containers
 
 pub mod harness; // installed servers, saved clusters and checks that scenarios share
 
@@ -19,22 +19,22 @@ pub mod context; // what a scenario runs with
 
 pub mod site; // the lab's site file
 
-pub mod nas; // an NFS server on the lab's network
+mod nas; // an NFS server on the lab's network
 
-pub mod sink; // a mail relay and a webhook receiver
+mod sink; // a mail relay and a webhook receiver
 
-pub mod backends; // QEMU, and the container launcher
+mod backends; // QEMU, and the container launcher
 
 pub mod base; // the stand-in for the stock ISO
 
-pub mod net; // the lab's network
+mod net; // the lab's network
 
-pub mod node_shell; // pieces of shell that run on nodes
+mod node_shell; // pieces of shell that run on nodes
 
-pub mod phases; // timing tables
+mod phases; // timing tables
 
 pub mod terminal; // answers a program's prompts
 
-pub mod cache; // directories that outlive a run
+mod cache; // directories that outlive a run
 
 pub mod wait; // polling with deadlines

@@ -17,20 +17,25 @@ const START_TIMEOUT: Duration = Duration::from_mins(1);
 const CONFIG_FILE: &str = "ganesha.conf";
 
 /// An NFS server that is stopped when this is dropped.
-pub struct Nas<'n> {
+pub(crate) struct Nas<'n> {
     net: &'n LabNetwork,
     directory: PathBuf,
     name: String,
     address: String,
     server: Option<Child>,
     /// The exported directory.
-    pub export: PathBuf,
+    pub(crate) export: PathBuf,
 }
 
 impl<'n> Nas<'n> {
     /// Starts a NAS at `address` that exports `/NAME`. The files are below `directory` and stay
     /// there from run to run, because saved servers have mounted them.
-    pub fn start(net: &'n LabNetwork, directory: &Path, name: &str, address: &str) -> Result<Self> {
+    pub(crate) fn start(
+        net: &'n LabNetwork,
+        directory: &Path,
+        name: &str,
+        address: &str,
+    ) -> Result<Self> {
         let (directory, export) = (directory.join(name), directory.join(name).join("export"));
         for made in [&export, &directory.join("clients")] {
             std::fs::create_dir_all(made).with_context(|| format!("making {}", made.display()))?;
@@ -56,7 +61,7 @@ impl<'n> Nas<'n> {
     }
 
     /// Powers the NAS on, and waits until it answers.
-    pub fn power_on(&mut self) -> Result<()> {
+    pub(crate) fn power_on(&mut self) -> Result<()> {
         self.change_address("add")?;
         let log = self.directory.join("log");
         let output =
@@ -113,7 +118,7 @@ impl<'n> Nas<'n> {
     }
 
     /// Powers the NAS off, so that nothing answers at its address.
-    pub fn power_off(&mut self) -> Result<()> {
+    pub(crate) fn power_off(&mut self) -> Result<()> {
         self.kill_server();
         self.change_address("delete")
     }

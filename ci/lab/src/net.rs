@@ -12,13 +12,13 @@ use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 /// The lab's own address on the segment, which is the servers' default route.
-pub const LAB_ADDRESS: &str = "10.0.0.254";
+pub(crate) const LAB_ADDRESS: &str = "10.0.0.254";
 
 /// What the names of our namespaces begin with; the process id follows.
 const NAMESPACE_PREFIX: &str = "cias-lab-";
 
 /// A network namespace that is gone when this is dropped.
-pub struct LabNetwork {
+pub(crate) struct LabNetwork {
     name: String,
     host: HostRunner<'static>,
     /// Directory for the control sockets of shared ssh connections.
@@ -28,7 +28,7 @@ pub struct LabNetwork {
 impl LabNetwork {
     /// A new namespace with a bridge `lan` that carries [`LAB_ADDRESS`]; there is no DHCP and no
     /// DNS.
-    pub fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let net = Self {
             name: format!("{NAMESPACE_PREFIX}{}", std::process::id()),
             host: HostRunner::unrestricted(),
@@ -73,12 +73,12 @@ impl LabNetwork {
     }
 
     /// The namespace's name.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// Plugs a new tap device into the bridge.
-    pub fn add_tap(&self, name: &str) -> Result<()> {
+    pub(crate) fn add_tap(&self, name: &str) -> Result<()> {
         for line in [
             format!("tuntap add {name} mode tap"),
             format!("link set {name} master lan up"),
@@ -89,14 +89,14 @@ impl LabNetwork {
     }
 
     /// Takes a tap device up or down, as a cable does with the port of a switch.
-    pub fn set_link(&self, name: &str, up: bool) -> Result<()> {
+    pub(crate) fn set_link(&self, name: &str, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
         self.run(&Command::new("ip").args(["link", "set", name, state]))
             .map(drop)
     }
 
     /// Makes a port pass everything or nothing, while its link stays up.
-    pub fn set_connected(&self, name: &str, is_connected: bool) -> Result<()> {
+    pub(crate) fn set_connected(&self, name: &str, is_connected: bool) -> Result<()> {
         let bridge = if is_connected {
             "master lan"
         } else {
@@ -112,7 +112,7 @@ impl LabNetwork {
 
     /// Lets multicast through to these ports, or drops it as a switch with IGMP snooping and no
     /// querier does.
-    pub fn set_multicast<'p>(
+    pub(crate) fn set_multicast<'p>(
         &self,
         ports: impl IntoIterator<Item = &'p str>,
         passes: bool,
@@ -135,13 +135,13 @@ impl LabNetwork {
     }
 
     /// Removes a tap device.
-    pub fn remove_port(&self, name: &str) -> Result<()> {
+    pub(crate) fn remove_port(&self, name: &str) -> Result<()> {
         self.run(&Command::new("ip").args(["link", "delete", name]))
             .map(drop)
     }
 
     /// Command prefix that runs a program in the namespace and kills it when the lab ends.
-    pub fn command_prefix(&self) -> [String; 7] {
+    pub(crate) fn command_prefix(&self) -> [String; 7] {
         [
             "ip",
             "netns",
@@ -155,7 +155,7 @@ impl LabNetwork {
     }
 
     /// Runs `job` in a thread inside the namespace, for sockets that the lab itself opens.
-    pub fn enter<T: Send>(&self, job: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    pub(crate) fn enter<T: Send>(&self, job: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let path = Path::new("/run/netns").join(&self.name);
         let enter = || -> Result<T> {
             let space = std::fs::File::open(&path)
@@ -169,7 +169,7 @@ impl LabNetwork {
     }
 
     /// Whether a ping to `address` is answered within two seconds.
-    pub fn answers_ping(&self, address: &str) -> Result<bool> {
+    pub(crate) fn answers_ping(&self, address: &str) -> Result<bool> {
         let output =
             self.output(&Command::new("ping").args(["-n", "-c", "1", "-W", "2", address]))?;
         // 1 means no reply, or no route yet; any other code but 0 means that ping itself failed.
@@ -183,19 +183,25 @@ impl LabNetwork {
     }
 
     /// Runs a command inside; any exit code but 0 is an error.
-    pub fn run(&self, call: &Command) -> Result<Output> {
+    pub(crate) fn run(&self, call: &Command) -> Result<Output> {
         self.host.run(&self.wrapped(call))
     }
 
     /// Runs a command inside, whatever its exit code.
-    pub fn output(&self, call: &Command) -> Result<Output> {
+    pub(crate) fn output(&self, call: &Command) -> Result<Output> {
         self.host.output(&self.wrapped(call))
     }
 
     /// Runs a command on the node at `address` as root, over ssh from the lab's address, whatever
     /// its exit code; `stdin` goes to its standard input. Commands in quick succession share a
     /// connection, since a key exchange takes an emulated server seconds.
-    pub fn ssh(&self, address: &str, key: &Path, command: &str, stdin: &str) -> Result<Output> {
+    pub(crate) fn ssh(
+        &self,
+        address: &str,
+        key: &Path,
+        command: &str,
+        stdin: &str,
+    ) -> Result<Output> {
         let options = [
             "StrictHostKeyChecking=no",
             "UserKnownHostsFile=/dev/null",

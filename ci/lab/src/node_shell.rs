@@ -1,19 +1,19 @@
 //! Pieces of shell that scenarios and soak faults run on a node.
 
 /// Expands to the process id of the election daemon.
-pub const ELECTOR_PID: &str = "$(cat /run/sendsigs.omit.d/cias-guard)";
+pub(crate) const ELECTOR_PID: &str = "$(cat /run/sendsigs.omit.d/cias-guard)";
 
 /// Expands to the process id of the failover manager.
-pub const FAILOVER_MANAGER_PID: &str = "$(cat /run/sendsigs.omit.d/cias-steward)";
+pub(crate) const FAILOVER_MANAGER_PID: &str = "$(cat /run/sendsigs.omit.d/cias-steward)";
 
 /// Expands to the process id of a `MooseFS` daemon.
-pub fn moosefs_pid(daemon: &str) -> String {
+pub(crate) fn moosefs_pid(daemon: &str) -> String {
     format!("$({daemon} test 2>&1 | sed -n 's/.* pid: //p')")
 }
 
 /// A command that creates and starts a guest with its disk on `local` or `a_mfs`, and passes
 /// `options` to `kvm`.
-pub fn create_guest_command(id: u32, storage: &str, options: &str) -> String {
+pub(crate) fn create_guest_command(id: u32, storage: &str, options: &str) -> String {
     let storage_root = if storage == "local" {
         "/var/lib/vz"
     } else {
@@ -30,7 +30,7 @@ pub fn create_guest_command(id: u32, storage: &str, options: &str) -> String {
 /// A shell command that gives `target`, which may begin with `-r`, so many `copies` with any
 /// version of `MooseFS`. Version 4 refuses a plain number, and needs a storage class that may
 /// already exist.
-pub fn set_copies_command(copies: usize, target: &str) -> String {
+pub(crate) fn set_copies_command(copies: usize, target: &str) -> String {
     let (option, path) = target
         .strip_prefix("-r ")
         .map_or(("", target), |path| ("-r", path));

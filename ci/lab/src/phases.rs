@@ -16,14 +16,14 @@ struct PhaseRecord {
 
 /// Phases, each with the time from the start to its end.
 #[derive(Clone, Debug)]
-pub struct PhaseTimes {
+pub(crate) struct PhaseTimes {
     start: Instant,
     rows: Vec<(String, Duration)>,
 }
 
 impl PhaseTimes {
     /// Starts the clock.
-    pub fn begin() -> Self {
+    pub(crate) fn begin() -> Self {
         Self {
             start: Instant::now(),
             rows: Vec::new(),
@@ -31,7 +31,7 @@ impl PhaseTimes {
     }
 
     /// Continues the phases that were kept in `file`, as if the last of them had just ended.
-    pub fn resume_from(file: &Path) -> Result<Self> {
+    pub(crate) fn resume_from(file: &Path) -> Result<Self> {
         let (rows, last) = read_phases(file)?;
         let start = Instant::now()
             .checked_sub(last)
@@ -40,12 +40,12 @@ impl PhaseTimes {
     }
 
     /// How long the phases took that were kept in `file`.
-    pub fn total_duration(file: &Path) -> Result<Duration> {
+    pub(crate) fn total_duration(file: &Path) -> Result<Duration> {
         read_phases(file).map(|(_, last)| last)
     }
 
     /// Notes that something has happened now, unless it was noted before.
-    pub fn note(&mut self, what: &str) {
+    pub(crate) fn note(&mut self, what: &str) {
         if !self.has(what) {
             eprintln!("lab: {what} after {} s", self.start.elapsed().as_secs());
             self.rows.push((what.to_owned(), self.start.elapsed()));
@@ -53,12 +53,12 @@ impl PhaseTimes {
     }
 
     /// Whether this has been noted.
-    pub fn has(&self, what: &str) -> bool {
+    pub(crate) fn has(&self, what: &str) -> bool {
         self.rows.iter().any(|(name, _)| name == what)
     }
 
     /// Prints the phases, and saves them in `file`.
-    pub fn print_and_save(&self, file: &Path) -> Result<()> {
+    pub(crate) fn print_and_save(&self, file: &Path) -> Result<()> {
         print!("{}", self.table());
         let row = |(what, at): &(String, Duration)| PhaseRecord {
             what: what.clone(),

@@ -8,13 +8,13 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use toml_edit::{DocumentMut, value};
 
 /// Root's password in the lab.
-pub const ROOT_PASSWORD: &str = "lab-password";
+pub(crate) const ROOT_PASSWORD: &str = "lab-password";
 
 /// Serial number of the disk that becomes the system's.
-pub const SYSTEM_DISK_SERIAL: &str = "SYSTEM";
+pub(crate) const SYSTEM_DISK_SERIAL: &str = "SYSTEM";
 
 /// Serial number of the server that the site pins as the founder.
-pub const FOUNDER_SERIAL: &str = "LAB-FOUNDER";
+pub(crate) const FOUNDER_SERIAL: &str = "LAB-FOUNDER";
 
 /// The programs under test, as the lab's own build left them.
 #[derive(Clone, Debug)]
@@ -27,18 +27,18 @@ pub struct ProgramsUnderTest {
 
 /// A site file and the key with which the lab reaches its nodes.
 #[derive(Clone, Debug)]
-pub struct LabSite {
+pub(crate) struct LabSite {
     /// The site file.
-    pub file: PathBuf,
+    pub(crate) file: PathBuf,
     /// A private key for root on every node.
-    pub key: PathBuf,
+    pub(crate) key: PathBuf,
     /// The archive of the gateway VM, if that goes onto the image.
-    pub gateway: Option<PathBuf>,
+    pub(crate) gateway: Option<PathBuf>,
 }
 
 impl LabSite {
     /// The site that was made in `directory`.
-    pub fn in_directory(directory: &Path) -> Self {
+    pub(crate) fn in_directory(directory: &Path) -> Self {
         Self {
             file: directory.join("site.toml"),
             key: directory.join("key"),
@@ -48,7 +48,7 @@ impl LabSite {
 }
 
 /// Makes a site in `directory`; `change` edits the file before it is used.
-pub fn make(
+pub(crate) fn make(
     programs: &ProgramsUnderTest,
     directory: &Path,
     change: impl FnOnce(&mut DocumentMut),
@@ -94,7 +94,7 @@ pub fn make(
 /// The least that the lab must change in a site: root accepts a new ssh key, which is written to
 /// `key`; a server may be Master although it is far below the hardware minimum; and the nodes ping
 /// nothing outside the lab.
-pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
+pub(crate) fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
     let public_file = key.with_extension("pub");
     files::remove(key)?;
     files::remove(&public_file)?;
@@ -113,7 +113,7 @@ pub fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
 }
 
 /// Remasters `base` for the site.
-pub fn remaster(
+pub(crate) fn remaster(
     programs: &ProgramsUnderTest,
     base: &crate::base::BaseImage,
     site: &LabSite,

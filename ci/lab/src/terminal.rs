@@ -38,7 +38,7 @@ pub fn converse(
 
 /// What is left on the screen of all that was `shown`. A progress bar erases its line before it
 /// draws it again.
-pub fn final_screen(shown: &str) -> String {
+pub(crate) fn final_screen(shown: &str) -> String {
     const ERASE_LINE: &str = "\u{1b}[2K";
 
     let lines: Vec<&str> = shown

@@ -62,7 +62,7 @@ impl TimeLimits {
 static TIME_LIMITS: OnceLock<TimeLimits> = OnceLock::new();
 
 /// Scales a deadline for a quick machine to this one.
-pub fn scaled(limit: Duration) -> Duration {
+pub(crate) fn scaled(limit: Duration) -> Duration {
     limit.mul_f64(TimeLimits::current().slowdown)
 }
 
@@ -72,7 +72,7 @@ const POLL_PAUSE_RANGE: std::ops::RangeInclusive<Duration> =
 
 /// Polls `condition` until it gives a value; `None` after `limit`, which is longer on a slow
 /// machine.
-pub fn until<T>(
+pub(crate) fn until<T>(
     limit: Duration,
     condition: impl FnMut() -> Result<Option<T>>,
 ) -> Result<Option<T>> {

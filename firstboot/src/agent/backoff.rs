@@ -6,18 +6,18 @@ use crate::notify;
 
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-pub const MAX_RETRY_DELAY: Duration = Duration::from_mins(10);
+pub(crate) const MAX_RETRY_DELAY: Duration = Duration::from_mins(10);
 
 /// Exponential backoff: the delay doubles for as long as attempts fail for the same reason.
 #[derive(Debug, Default)]
-pub struct Backoff {
+pub(crate) struct Backoff {
     reason: String,
     delay: Duration,
 }
 
 impl Backoff {
     /// The delay after an attempt that failed for `reason`.
-    pub fn next_delay(&mut self, reason: &str) -> Duration {
+    pub(crate) fn next_delay(&mut self, reason: &str) -> Duration {
         let reason = notify::deduplication_key(reason);
         self.delay = if reason == self.reason {
             (self.delay * 2).min(MAX_RETRY_DELAY)
@@ -29,7 +29,7 @@ impl Backoff {
     }
 
     /// Zero if there was no failure yet.
-    pub fn last_delay(&self) -> Duration {
+    pub(crate) fn last_delay(&self) -> Duration {
         self.delay
     }
 }

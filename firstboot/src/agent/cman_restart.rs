@@ -40,7 +40,7 @@ fn check_restart(system: &System) -> Result<()> {
 }
 
 /// Starts a cman that has ended, unless that is unsafe or other work is under way.
-pub fn restart(system: &System) -> Result<()> {
+pub(crate) fn restart(system: &System) -> Result<()> {
     // Check before locking: asking the nodes takes seconds, in which a command that the
     // administrator types should not find the locks taken.
     check_restart(system)?;

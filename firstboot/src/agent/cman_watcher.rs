@@ -20,7 +20,7 @@ const CMAN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const PAUSE_AFTER_ATTEMPT: Duration = Duration::from_secs(20);
 
 /// Starts the thread, which ends with the process.
-pub fn start(root: &Sysroot) {
+pub(crate) fn start(root: &Sysroot) {
     let root = root.clone();
     std::thread::spawn(move || watch(&System::new(root, &cias_platform::programs::runner())));
 }

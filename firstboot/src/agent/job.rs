@@ -13,7 +13,7 @@ use crate::master::bring_up::{leave_cluster, provision, reboot_to_rejoin, set_up
 use crate::master::step_down::withdraw;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobKind {
+pub(crate) enum JobKind {
     /// Set the node up, now that it is the founder or has its identity.
     BringUp {
         /// The system clock was stepped, so the hardware clock must be set, too.
@@ -30,7 +30,7 @@ pub enum JobKind {
 }
 
 /// Work that is running in its thread.
-pub struct Job {
+pub(crate) struct Job {
     result_receiver: Receiver<ActionOutcome>,
     cancel: CancelToken,
     thread: JoinHandle<()>,
@@ -39,7 +39,12 @@ pub struct Job {
 impl Job {
     /// Stops the `previous` job, waits for its end and starts one of this `kind`. `wake` gets a
     /// byte when the new job has ended.
-    pub fn start(kind: JobKind, previous: Option<Self>, root: &Sysroot, wake: UnixStream) -> Self {
+    pub(crate) fn start(
+        kind: JobKind,
+        previous: Option<Self>,
+        root: &Sysroot,
+        wake: UnixStream,
+    ) -> Self {
         let root = root.clone();
         Self::spawn_after(previous, wake, move |cancel| {
             let runner = cias_platform::programs::runner().stopped_by(cancel);
@@ -85,7 +90,7 @@ impl Job {
     }
 
     /// Asks the job to end early.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.cancel.cancel();
     }
 
@@ -97,7 +102,7 @@ impl Job {
     }
 
     /// How the job ended, or `None` while it runs.
-    pub fn result(&self) -> Option<ActionOutcome> {
+    pub(crate) fn result(&self) -> Option<ActionOutcome> {
         match self.result_receiver.try_recv() {
             Ok(outcome) => Some(outcome),
             Err(TryRecvError::Empty) => None,

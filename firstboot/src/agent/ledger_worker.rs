@@ -37,7 +37,7 @@ const ENROLMENT_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// This node's membership of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Membership {
+pub(crate) enum Membership {
     /// In no cluster, or in one without quorum.
     NoQuorum,
     /// A member with quorum.
@@ -47,7 +47,7 @@ pub enum Membership {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WorkerReply {
+pub(crate) enum WorkerReply {
     Membership(Membership),
     /// The membership could not be determined, for this reason.
     Unknown(String),
@@ -86,34 +86,34 @@ impl Denial {
 }
 
 /// The agent's end of the channels to and from the thread.
-pub struct LedgerClient {
+pub(crate) struct LedgerClient {
     requests: Sender<WorkerRequest>,
     replies: Receiver<WorkerReply>,
     pending_requests: usize,
     is_checking: bool,
 }
 
-pub struct LedgerWorker {
-    pub root: Sysroot,
-    pub site: Site,
-    pub machine_id: MachineId,
+pub(crate) struct LedgerWorker {
+    pub(crate) root: Sysroot,
+    pub(crate) site: Site,
+    pub(crate) machine_id: MachineId,
     /// This server's serial number, which the ledger shows to the administrator.
-    pub serial: Option<String>,
+    pub(crate) serial: Option<String>,
     /// This server's version of Proxmox VE.
-    pub release: String,
+    pub(crate) release: String,
     /// Why the last attempt to start the enrolment service failed, and when.
-    pub enrolment_failure: Mutex<Option<(String, Instant)>>,
+    pub(crate) enrolment_failure: Mutex<Option<(String, Instant)>>,
     /// When this node last wrote its status for the other nodes, and whether as the Master.
-    pub last_status_written: Mutex<Option<(Instant, bool)>>,
+    pub(crate) last_status_written: Mutex<Option<(Instant, bool)>>,
     /// Regains quorum when this founder is the only node.
-    pub quorum_restorer: lone_quorum::LoneQuorumRestorer,
+    pub(crate) quorum_restorer: lone_quorum::LoneQuorumRestorer,
     /// Keeps the enrolment service running; replaced in tests.
-    pub keep_enrolment_running: fn(&System, &Site, Ipv4Addr) -> Result<()>,
+    pub(crate) keep_enrolment_running: fn(&System, &Site, Ipv4Addr) -> Result<()>,
 }
 
 impl LedgerClient {
     /// Starts the thread. `wake` gets a byte for each answer.
-    pub fn start(worker: LedgerWorker, mut wake: UnixStream) -> Self {
+    pub(crate) fn start(worker: LedgerWorker, mut wake: UnixStream) -> Self {
         let (requests, request_receiver) = channel::<WorkerRequest>();
         let (reply_sender, replies) = channel();
         std::thread::spawn(move || {
@@ -140,14 +140,14 @@ impl LedgerClient {
     }
 
     /// Has the thread check this node's membership, unless it is doing so already.
-    pub fn request_membership_check(&mut self) {
+    pub(crate) fn request_membership_check(&mut self) {
         if !self.is_checking {
             self.is_checking = self.requests.send(WorkerRequest::CheckMembership).is_ok();
         }
     }
 
     /// Passes a server's request for an identity to the thread.
-    pub fn request_identity(&mut self, pending: PendingRequest) {
+    pub(crate) fn request_identity(&mut self, pending: PendingRequest) {
         if self.pending_requests < MAX_PENDING_REQUESTS
             && self
                 .requests
@@ -158,7 +158,7 @@ impl LedgerClient {
         }
     }
 
-    pub fn next_reply(&mut self) -> Option<WorkerReply> {
+    pub(crate) fn next_reply(&mut self) -> Option<WorkerReply> {
         let reply = self.replies.try_recv().ok()?;
         match reply {
             WorkerReply::Membership(_) | WorkerReply::Unknown(_) => self.is_checking = false,

@@ -51,17 +51,17 @@ const MAX_FRAMES_PER_ITERATION: usize = 256;
 
 /// The parts of an agent, apart from its saved state.
 pub(super) struct AgentParts {
-    pub restart_trigger: RestartTrigger,
-    pub codec: FrameCodec,
-    pub nonces: NonceSource,
-    pub is_pinned: bool,
-    pub obstacles: Vec<String>,
-    pub worker: LedgerWorker,
-    pub notifier: Notifier,
-    pub supervisor: Supervisor,
+    pub(crate) restart_trigger: RestartTrigger,
+    pub(crate) codec: FrameCodec,
+    pub(crate) nonces: NonceSource,
+    pub(crate) is_pinned: bool,
+    pub(crate) obstacles: Vec<String>,
+    pub(crate) worker: LedgerWorker,
+    pub(crate) notifier: Notifier,
+    pub(crate) supervisor: Supervisor,
     /// This server's address, if it is a node already.
-    pub held_address: Option<Ipv4Addr>,
-    pub vip: VipState,
+    pub(crate) held_address: Option<Ipv4Addr>,
+    pub(crate) vip: VipState,
 }
 
 pub(super) struct Agent<'a> {

@@ -64,7 +64,7 @@ pub struct AgentOptions {
     /// Where the files are; `/` except in tests.
     pub root: Sysroot,
     /// Divides all waits; 1 except in tests.
-    pub time_scale: u32,
+    pub(crate) time_scale: u32,
 }
 
 /// Runs the agent until it is told to stop.

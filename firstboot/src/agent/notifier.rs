@@ -15,7 +15,7 @@ use crate::status;
 
 /// A message to the administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AgentNotice {
+pub(crate) enum AgentNotice {
     /// This founder has created the cluster.
     ClusterCreated,
     /// A server was refused an identity.
@@ -32,16 +32,16 @@ pub enum AgentNotice {
     StillWaiting { reason: String, retry_seconds: u64 },
 }
 
-pub struct Notifier {
-    pub root: Sysroot,
-    pub site: Site,
+pub(crate) struct Notifier {
+    pub(crate) root: Sysroot,
+    pub(crate) site: Site,
     /// Divides all waits.
-    pub time_scale: u32,
+    pub(crate) time_scale: u32,
 }
 
 impl Notifier {
     /// Starts the thread; it ends when the sender is gone.
-    pub fn start(self) -> Sender<AgentNotice> {
+    pub(crate) fn start(self) -> Sender<AgentNotice> {
         let (sender, receiver) = channel();
         std::thread::spawn(move || self.run(&receiver));
         sender

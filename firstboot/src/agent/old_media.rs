@@ -29,7 +29,7 @@ const RECEIVE_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_FRAMES_PER_INTERVAL: usize = 1000;
 
 /// Starts the thread, which ends with the process.
-pub fn start(root: &Sysroot, me: &OwnProfile, current_key: &str) {
+pub(crate) fn start(root: &Sysroot, me: &OwnProfile, current_key: &str) {
     let root = root.clone();
     let me = me.clone();
     let current_key = current_key.to_owned();

@@ -39,7 +39,7 @@ const GATEWAY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const LISTENER_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts the threads, which end with the process.
-pub fn start(root: &Sysroot) {
+pub(crate) fn start(root: &Sysroot) {
     spawn_periodic(root, PEER_REFRESH_INTERVAL, |root| {
         peers::refresh(root, &journal::read_identity(root)?.name)?;
         Ok(())

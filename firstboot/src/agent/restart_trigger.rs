@@ -10,21 +10,21 @@ use crate::cluster::enrol::site_copy;
 use crate::state::pause;
 use crate::status::is_journal_locked;
 
-pub struct RestartTrigger {
+pub(crate) struct RestartTrigger {
     /// The site file as it was at the start.
     site_text: String,
 }
 
 impl RestartTrigger {
     /// Reads the current files. Call this before the site is loaded, so that no change is missed.
-    pub fn capture(root: &Sysroot) -> Self {
+    pub(crate) fn capture(root: &Sysroot) -> Self {
         Self {
             site_text: read_site_text(root).unwrap_or_default(),
         }
     }
 
     /// What has changed, if an agent that is started now would behave differently.
-    pub fn reason_to_restart(&mut self, root: &Sysroot) -> Option<&'static str> {
+    pub(crate) fn reason_to_restart(&mut self, root: &Sysroot) -> Option<&'static str> {
         if startup::is_executable_replaced() {
             return Some("its program was replaced");
         }

@@ -21,28 +21,28 @@ use crate::status::{CurrentStep, NodeStatus, OverallState, is_journal_locked};
 
 const SUPERVISION_INTERVAL: Duration = Duration::from_secs(15);
 
-pub struct Supervisor {
-    pub root: Sysroot,
-    pub site: Site,
+pub(crate) struct Supervisor {
+    pub(crate) root: Sysroot,
+    pub(crate) site: Site,
     /// Divides all waits.
-    pub time_scale: u32,
+    pub(crate) time_scale: u32,
 }
 
 /// Receives the losses that the thread reports. The thread ends when this is dropped.
-pub struct SupervisorHandle {
+pub(crate) struct SupervisorHandle {
     losses: Receiver<String>,
     _stop_on_drop: Sender<()>,
 }
 
 impl SupervisorHandle {
     /// What was lost since the last call, if anything.
-    pub fn latest_loss(&self) -> Option<String> {
+    pub(crate) fn latest_loss(&self) -> Option<String> {
         self.losses.try_iter().last()
     }
 }
 
 impl Supervisor {
-    pub fn start(self) -> SupervisorHandle {
+    pub(crate) fn start(self) -> SupervisorHandle {
         let (stop_sender, stop_receiver) = channel();
         let (loss_sender, losses) = channel();
         std::thread::spawn(move || {

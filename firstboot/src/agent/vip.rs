@@ -14,19 +14,19 @@ use crate::state::journal::JournalState;
 use crate::status::{NodeStatus, OverallState};
 
 /// What the agent's loop knows about the VIP.
-pub struct VipState {
-    pub address: Ipv4Addr,
-    pub arrival: VipArrival,
+pub(crate) struct VipState {
+    pub(crate) address: Ipv4Addr,
+    pub(crate) arrival: VipArrival,
     /// Listens for another site whose VRRP could take the VIP away from every node of this one.
-    pub vrrp_listener: VrrpListener,
+    pub(crate) vrrp_listener: VrrpListener,
     /// The thread that resumes the metadata server.
-    pub resuming: Option<JoinHandle<()>>,
+    pub(crate) resuming: Option<JoinHandle<()>>,
 }
 
 impl VipState {
     /// Resumes the metadata server if the VIP has arrived, even during a `cias run`, which may take
     /// long. Anything more involved than a start is left to `cias run`.
-    pub fn resume_metadata_server(&mut self, root: &Sysroot) {
+    pub(crate) fn resume_metadata_server(&mut self, root: &Sysroot) {
         let is_busy = self
             .resuming
             .as_ref()
@@ -52,7 +52,7 @@ impl VipState {
 
 /// Whether the VIP is here, and what is still to be done because it has arrived.
 #[derive(Debug, Default)]
-pub struct VipArrival {
+pub(crate) struct VipArrival {
     was_here: Option<bool>,
     resume_pending: bool,
     run_pending: bool,
@@ -61,20 +61,20 @@ pub struct VipArrival {
 impl VipArrival {
     /// Records whether the VIP is on this node now. One that was here when the agent started has
     /// not "arrived".
-    pub fn observe(&mut self, is_here: bool) {
+    pub(crate) fn observe(&mut self, is_here: bool) {
         let has_arrived = is_here && self.was_here == Some(false);
         self.resume_pending = is_here && (self.resume_pending || has_arrived);
         self.run_pending = is_here && (self.run_pending || has_arrived);
         self.was_here = Some(is_here);
     }
 
-    pub fn is_run_pending(&self) -> bool {
+    pub(crate) fn is_run_pending(&self) -> bool {
         self.run_pending
     }
 
     /// Whether to start `cias run` again now. The journal decides, so call this only while no run
     /// is active. The journal must be from this `boot`, because the boot's own run comes first.
-    pub fn take_pending_run(&mut self, journal: &JournalState, boot: Option<&str>) -> bool {
+    pub(crate) fn take_pending_run(&mut self, journal: &JournalState, boot: Option<&str>) -> bool {
         if !self.run_pending || boot.is_none() || journal.boot_id.as_deref() != boot {
             return false;
         }

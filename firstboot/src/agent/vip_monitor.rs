@@ -19,7 +19,7 @@ const VIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Starts both threads, which run until their senders are dropped. They are separate because a
 /// repair may take minutes, longer than a verdict is valid.
-pub fn start(root: &Sysroot, time_scale: u32) -> [Sender<()>; 2] {
+pub(crate) fn start(root: &Sysroot, time_scale: u32) -> [Sender<()>; 2] {
     [
         start_verdict_refresher(root.clone(), time_scale),
         start_keepalived_repairer(root.clone(), time_scale),

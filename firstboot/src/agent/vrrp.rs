@@ -31,14 +31,14 @@ const SOCKET_LIFETIME: Duration = Duration::from_secs(30);
 const CONFLICT_EXPIRY: Duration = Duration::from_mins(1);
 
 /// The agent's end of the listener. The thread ends when this is dropped.
-pub struct VrrpListener {
+pub(crate) struct VrrpListener {
     conflicts: Receiver<String>,
     last_conflict: Option<(String, Instant)>,
     _stop_on_drop: Sender<()>,
 }
 
 impl VrrpListener {
-    pub fn start(site: &Site) -> Result<Self> {
+    pub(crate) fn start(site: &Site) -> Result<Self> {
         let own = SiteVrrpIdentity::of(site)?;
         let (conflict_sender, conflicts) = channel();
         let (stop_sender, stop_receiver) = channel();
@@ -62,7 +62,7 @@ impl VrrpListener {
     }
 
     /// Describes the other site that uses this site's virtual router ID now, if any does.
-    pub fn current_conflict(&mut self) -> Option<String> {
+    pub(crate) fn current_conflict(&mut self) -> Option<String> {
         if let Some(conflict) = self.conflicts.try_iter().last() {
             self.last_conflict = Some((conflict, Instant::now()));
         }

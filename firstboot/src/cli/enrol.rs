@@ -71,7 +71,7 @@ Examples:
 pub struct ServerArgs {
     /// The server's name, address, MAC address, serial number or machine id
     #[arg(value_name = "WHO")]
-    pub who: String,
+    pub(crate) who: String,
 }
 
 #[derive(Debug, Args)]

@@ -31,7 +31,7 @@ fn read_only_help(examples: &[&str]) -> String {
 }
 
 /// The end of the help of a command that makes a version.
-pub fn change_help(examples: &[&str]) -> String {
+pub(crate) fn change_help(examples: &[&str]) -> String {
     format!(
         "Exit codes: 0 in force; 1 it failed in the gateway, and was taken back; 3 a\n\
          value is wrong; 5 it would undo a newer change; 6 the Master, the quorum or the\n\
@@ -268,7 +268,7 @@ impl EditArgs {
 }
 
 /// The arguments that the name of one of the gateway's scripts stands for.
-pub fn script_arguments(name: &OsStr) -> Option<Vec<OsString>> {
+pub(crate) fn script_arguments(name: &OsStr) -> Option<Vec<OsString>> {
     let name = script::SCRIPT_NAMES.iter().find(|known| name == **known)?;
     Some(
         ["cias", "gateway", "script", name, "--"]
@@ -277,7 +277,7 @@ pub fn script_arguments(name: &OsStr) -> Option<Vec<OsString>> {
     )
 }
 
-pub fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
+pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
     // Only the gateway VM runs programs for these commands, and the list of allowed programs is a
     // node's.
     let runner = HostRunner::unrestricted();

@@ -33,7 +33,7 @@ pub struct SetupArgs {
     /// secrets, once this node has joined. A file on another file system, such as a USB drive, is
     /// never changed.
     #[arg(long)]
-    pub keep_file: bool,
+    pub(crate) keep_file: bool,
 }
 
 #[derive(Debug, Args)]

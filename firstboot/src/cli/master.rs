@@ -32,7 +32,7 @@ pub struct WitnessArgs {
     pub key: Option<PathBuf>,
     /// On a node, as root: print that key
     #[arg(long, conflicts_with = "key")]
-    pub print_key: bool,
+    pub(crate) print_key: bool,
     /// Where to listen; the nodes send to the default UDP port
     #[arg(long, value_name = "ADDRESS:PORT", default_value_t = (Ipv4Addr::UNSPECIFIED, WITNESS_PORT).into())]
     pub listen: SocketAddr,

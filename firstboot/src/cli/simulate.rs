@@ -25,7 +25,7 @@ pub struct SimulateArgs {
     pub small: bool,
     /// Inject a defect, to check that the simulation finds it
     #[arg(long, value_enum)]
-    pub defect: Option<SeededDefect>,
+    pub(crate) defect: Option<SeededDefect>,
     /// Show the events of the first run, even if it passes
     #[arg(long)]
     pub events: bool,
@@ -66,7 +66,7 @@ pub struct SimulateElectorArgs {
     pub nodes: Option<u8>,
     /// Inject a defect, to check that the simulation finds it
     #[arg(long, value_enum)]
-    pub defect: Option<ElectorSeededDefect>,
+    pub(crate) defect: Option<ElectorSeededDefect>,
     /// Show the events of the first run, even if it passes
     #[arg(long)]
     pub events: bool,

@@ -105,7 +105,7 @@ fn format_mac(mac: MacOctets) -> String {
 }
 
 /// Like `probe_for_conflict`, for a caller that has not loaded the site file.
-pub fn find_conflict(
+pub(crate) fn find_conflict(
     system: &System,
     interface: &str,
     address: Ipv4Addr,
@@ -210,13 +210,13 @@ fn probe_for_conflict(
 /// The MAC address of another machine on the LAN of `interface` that answers for `address`. Unlike
 /// in [`find_conflict`], a machine that only probes for it does not count: nodes may probe at the
 /// same time.
-pub fn find_holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
+pub(crate) fn find_holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
     find_holder_within(interface, address, REPLY_TIMEOUT)
 }
 
 /// Like [`find_holder`], but takes half a second. For an address that this node has had for a long
 /// time.
-pub fn find_holder_quickly(address: Ipv4Addr) -> Result<Option<String>> {
+pub(crate) fn find_holder_quickly(address: Ipv4Addr) -> Result<Option<String>> {
     find_holder_within(BRIDGE, address, QUICK_REPLY_TIMEOUT)
 }
 
@@ -311,14 +311,14 @@ fn conflict_message(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> Str
 
 /// Makes sure that no other machine has the node's address. If this step was done before, it only
 /// warns: a node must not stop its services because a stranger was plugged in.
-pub struct AddressConflictStep {
+pub(crate) struct AddressConflictStep {
     site: Site,
 }
 
-pub const ADDRESS_CHECK_STEP_NAME: &str = "look whether the address is free";
+pub(crate) const ADDRESS_CHECK_STEP_NAME: &str = "look whether the address is free";
 
 impl AddressConflictStep {
-    pub fn new(site: &Site) -> Self {
+    pub(crate) fn new(site: &Site) -> Self {
         Self { site: site.clone() }
     }
 
@@ -386,7 +386,7 @@ impl Step for AddressConflictStep {
 }
 
 /// Sends a gratuitous ARP on `interface`, which tells all machines that this one has `address`.
-pub fn announce(interface: &str, address: Ipv4Addr) -> Result<()> {
+pub(crate) fn announce(interface: &str, address: Ipv4Addr) -> Result<()> {
     let Some(link) = EthernetLink::open_with_ethertype(interface, ETHERTYPE_ARP)? else {
         return Ok(());
     };

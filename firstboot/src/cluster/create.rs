@@ -17,13 +17,13 @@ use crate::state::step::{Step, StepFinding};
 /// How long `pvecm create` may take.
 const CREATE_TIMEOUT: Duration = Duration::from_mins(3);
 
-pub struct CreateClusterStep {
+pub(crate) struct CreateClusterStep {
     cluster_name: String,
     identity: NodeIdentity,
 }
 
 impl CreateClusterStep {
-    pub fn new(site: &Site, identity: &NodeIdentity) -> Self {
+    pub(crate) fn new(site: &Site, identity: &NodeIdentity) -> Self {
         Self {
             cluster_name: site.site.cluster_name.clone(),
             identity: identity.clone(),

@@ -13,10 +13,10 @@ use nix::fcntl::Flock;
 use crate::state::journal;
 
 /// Holds everything that a repair or a removal has replaced. Nothing ever deletes it.
-pub const SAVED_DIR: &str = "/var/lib/cias/saved";
+pub(crate) const SAVED_DIR: &str = "/var/lib/cias/saved";
 
 /// Creates a new directory below [`SAVED_DIR`], and returns its path.
-pub fn create_backup_dir(root: &Sysroot, occasion: &str) -> Result<String> {
+pub(crate) fn create_backup_dir(root: &Sysroot, occasion: &str) -> Result<String> {
     let time = humantime::format_rfc3339_millis(SystemTime::now())
         .to_string()
         .replace(':', "");
@@ -27,7 +27,7 @@ pub fn create_backup_dir(root: &Sysroot, occasion: &str) -> Result<String> {
 
 /// Takes the journal's lock, which keeps `cias run` from starting what is being taken apart. Waits
 /// for a run that is under way.
-pub fn lock_journal(system: &System) -> Result<Flock<File>> {
+pub(crate) fn lock_journal(system: &System) -> Result<Flock<File>> {
     let path = system.root.path(journal::JOURNAL_LOCK_FILE);
     if let Ok(lock) = files::try_lock(&path, String::new) {
         return Ok(lock);
@@ -37,7 +37,7 @@ pub fn lock_journal(system: &System) -> Result<Flock<File>> {
 }
 
 /// Restarts pmxcfs and cman with the present database.
-pub fn restart_stack(system: &System) -> Result<()> {
+pub(crate) fn restart_stack(system: &System) -> Result<()> {
     let _journal_lock = lock_journal(system)?;
     stack::stop(system)?;
     stack::start(system)
@@ -45,7 +45,7 @@ pub fn restart_stack(system: &System) -> Result<()> {
 
 /// Restarts pmxcfs with an empty database: alone, or with a `membership`, in which case it gets the
 /// database of the other nodes. Returns the directory that holds the old one.
-pub fn replace_database(
+pub(crate) fn replace_database(
     system: &System,
     occasion: &str,
     membership: Option<&MembershipFiles>,

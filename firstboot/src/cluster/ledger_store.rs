@@ -52,7 +52,7 @@ pub fn read(root: &Sysroot) -> Result<Ledger> {
 }
 
 /// The error for a user who is not root.
-pub fn not_root_error() -> anyhow::Error {
+pub(crate) fn not_root_error() -> anyhow::Error {
     ErrorClass::Failed
         .error("only root may read the ledger, which says who is in the cluster: use su or sudo")
 }

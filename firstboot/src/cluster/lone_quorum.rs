@@ -28,19 +28,19 @@ const PVECM_TIMEOUT: Duration = Duration::from_mins(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Makes one vote enough for quorum, until cman restarts or another node joins.
-pub fn expect_one_vote(runner: &dyn Runner) -> Result<()> {
+pub(crate) fn expect_one_vote(runner: &dyn Runner) -> Result<()> {
     runner.run(&pvecm::expect_one_vote().timeout(PVECM_TIMEOUT))?;
     Ok(())
 }
 
 /// Remembers when `pvecm expected` was last tried since the quorum was lost.
 #[derive(Debug, Default)]
-pub struct LoneQuorumRestorer(Mutex<Option<Instant>>);
+pub(crate) struct LoneQuorumRestorer(Mutex<Option<Instant>>);
 
 impl LoneQuorumRestorer {
     /// Restores the quorum of the founder `me`, which has this `identity`, if it is the only
     /// member.
-    pub fn restore_if_alone(
+    pub(crate) fn restore_if_alone(
         &self,
         system: &System,
         cluster: &str,

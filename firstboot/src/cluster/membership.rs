@@ -15,7 +15,7 @@ use super::{last_cluster, root_keys};
 
 /// The state of the cluster file system on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PmxcfsState {
+pub(crate) enum PmxcfsState {
     #[default]
     Unmounted,
     /// Mounted, but an interrupted edit has left it without `cluster.conf`.
@@ -25,21 +25,21 @@ pub enum PmxcfsState {
 
 /// What this node sees of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterObservation {
-    pub pmxcfs: PmxcfsState,
+pub(crate) struct ClusterObservation {
+    pub(crate) pmxcfs: PmxcfsState,
     /// The cluster that this node is configured for; empty if its name cannot be read.
-    pub cluster: Option<String>,
+    pub(crate) cluster: Option<String>,
     /// The cluster has a proven quorum, and this node is online in it.
-    pub is_quorate: bool,
+    pub(crate) is_quorate: bool,
     /// The cluster that this node was a member of, by its own record.
-    pub last_cluster: Option<String>,
+    pub(crate) last_cluster: Option<String>,
     /// The steps after a join are not done: the backup of root's keys still exists, or one of the
     /// files that `pvecm` creates last is missing.
-    pub is_unfinished: bool,
+    pub(crate) is_unfinished: bool,
 }
 
 impl ClusterObservation {
-    pub fn read(root: &Sysroot) -> Self {
+    pub(crate) fn read(root: &Sysroot) -> Self {
         // If `.members` cannot be read, the file system is just being mounted or unmounted.
         let members = Members::read(root).ok().flatten();
         let mut cluster = None;
@@ -76,7 +76,7 @@ impl ClusterObservation {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MembershipState {
+pub(crate) enum MembershipState {
     /// A member, and all is done.
     Complete,
     /// A member, but the steps after the join are not done.
@@ -98,7 +98,7 @@ pub enum MembershipState {
 }
 
 /// Classifies what a node has `seen`, given that it belongs in the cluster `name`.
-pub fn classify(seen: &ClusterObservation, name: &str) -> MembershipState {
+pub(crate) fn classify(seen: &ClusterObservation, name: &str) -> MembershipState {
     let is_remembered = seen.last_cluster.as_deref() == Some(name);
     match (&seen.cluster, &seen.last_cluster) {
         _ if seen.pmxcfs == PmxcfsState::Unmounted => MembershipState::Unmounted,

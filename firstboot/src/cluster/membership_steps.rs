@@ -15,19 +15,19 @@ use super::membership::{self, ClusterObservation, MembershipState};
 use super::{enrol, last_cluster, root_keys};
 
 /// How long the cluster may take to appear once its services were started.
-pub const CLUSTER_VISIBLE_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const CLUSTER_VISIBLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long a member or a half-joined node waits for quorum: the others may just be starting.
-pub const QUORUM_TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The remedy for a cluster without quorum.
-pub const NO_QUORUM_REMEDY: &str =
+pub(crate) const NO_QUORUM_REMEDY: &str =
     "power on more of its nodes, and `pvecm status` here counts them";
 
 /// The state of this node's membership in the cluster `name`, after the repairs that are needed to
 /// know it: pmxcfs is started, and a missing `cluster.conf` is restored. Fails if an administrator
 /// must decide.
-pub fn repair_and_read_state(system: &System, name: &str) -> Result<MembershipState> {
+pub(crate) fn repair_and_read_state(system: &System, name: &str) -> Result<MembershipState> {
     let root = &system.root;
     let read_state = || membership::classify(&ClusterObservation::read(root), name);
 
@@ -55,7 +55,7 @@ pub fn repair_and_read_state(system: &System, name: &str) -> Result<MembershipSt
 }
 
 /// The error for a node that is in another cluster, or was removed from this one.
-pub fn refusal(state: &MembershipState, name: &str) -> anyhow::Error {
+pub(crate) fn refusal(state: &MembershipState, name: &str) -> anyhow::Error {
     ErrorClass::Refused.error(match state {
         MembershipState::Foreign(other) => format!(
             "/etc/pve/cluster.conf: found the cluster {other:?}, wanted {name:?} (site.cluster_name) or none: a node is in one cluster; correct the \
@@ -71,7 +71,7 @@ pub fn refusal(state: &MembershipState, name: &str) -> anyhow::Error {
 
 /// Waits until this node and `others` are online in the cluster `name`, with a proven quorum.
 /// Returns whether that happened within `timeout`.
-pub fn wait_for_members(
+pub(crate) fn wait_for_members(
     system: &System,
     name: &str,
     others: &[&str],
@@ -90,7 +90,7 @@ pub fn wait_for_members(
 
 /// For a member without quorum: starts cman if it does not run, and waits. A member never leaves
 /// its cluster by itself.
-pub fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
+pub(crate) fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
     if cman::has_exited(&system.root) {
         // Only the doctor can tell whether the nodes still have one history, so the restart is
         // left to the callers that consult it.
@@ -114,7 +114,7 @@ pub fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
 
 /// The steps after this node has become a member. After a power cut they are repeated, since
 /// [`MembershipState::Complete`] is reached only at their end.
-pub fn finish_membership(system: &System, name: &str) -> Result<()> {
+pub(crate) fn finish_membership(system: &System, name: &str) -> Result<()> {
     liveness::poll(&system.root)?;
     root_keys::restore(&system.root)?;
     credentials::create_missing(system)?;

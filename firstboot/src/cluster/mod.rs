@@ -1,22 +1,22 @@
 //! How a node becomes and stays a member of the cluster: creation, enrolment and join, the ledger,
 //! and the lists of nodes. What is specific to Proxmox VE is in [`cias_platform::cluster`].
 
-pub mod address_conflict;
+pub(crate) mod address_conflict;
 pub mod create;
-pub mod database;
+pub(crate) mod database;
 pub mod enrol;
 pub mod join;
-pub mod last_cluster;
+pub(crate) mod last_cluster;
 pub mod ledger_store;
-pub mod lone_quorum;
-pub mod membership;
-pub mod membership_steps;
+pub(crate) mod lone_quorum;
+pub(crate) mod membership;
+pub(crate) mod membership_steps;
 pub mod mismatch;
 pub mod nodes;
 pub mod peers;
 pub mod probe;
-pub mod remote;
-pub mod root_keys;
+pub(crate) mod remote;
+pub(crate) mod root_keys;
 #[cfg(test)]
 pub(crate) mod testing;
 

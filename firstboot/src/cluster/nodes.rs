@@ -18,17 +18,17 @@ use serde::{Deserialize, Serialize};
 use super::{last_cluster, ledger_store, mismatch};
 
 /// How often a node publishes its status. Kept rare, because each write goes to all nodes.
-pub const PUBLISH_INTERVAL: Duration = Duration::from_mins(5);
+pub(crate) const PUBLISH_INTERVAL: Duration = Duration::from_mins(5);
 
 /// What a node publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PublishedStatus {
+pub(crate) struct PublishedStatus {
     /// Version of the program.
-    pub version: String,
+    pub(crate) version: String,
     /// `Master` or `node`.
-    pub role: String,
+    pub(crate) role: String,
     /// When this was written, in Unix time.
-    pub at: u64,
+    pub(crate) at: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -40,22 +40,22 @@ pub struct NodeRow {
     pub address: Ipv4Addr,
     /// `offered`, `member` or `retired`, as the ledger has it.
     #[serde(rename = "place")]
-    pub ledger_state: &'static str,
+    pub(crate) ledger_state: &'static str,
     pub online: bool,
     /// The version of the node's program, if it has published one.
     pub version: Option<String>,
     /// When the node last published its status, in Unix time.
-    pub last_contact: Option<u64>,
+    pub(crate) last_contact: Option<u64>,
     /// What the node does without, because its `MooseFS` or keepalived differs from the cluster's.
     pub package_mismatch: Option<&'static str>,
 }
 
-pub fn role_name(is_master: bool) -> &'static str {
+pub(crate) fn role_name(is_master: bool) -> &'static str {
     if is_master { "Master" } else { "node" }
 }
 
 /// Publishes this node's [`PublishedStatus`] for the others.
-pub fn publish_status(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
+pub(crate) fn publish_status(root: &Sysroot, name: &str, is_master: bool) -> Result<()> {
     let status = PublishedStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         role: role_name(is_master).to_owned(),
@@ -104,7 +104,7 @@ pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
 }
 
 /// Writes the list as a table. `now` is in Unix time.
-pub fn write_table(rows: &[NodeRow], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+pub(crate) fn write_table(rows: &[NodeRow], now: u64, out: &mut fmt::Formatter<'_>) -> fmt::Result {
     for row in rows {
         let state = if row.online {
             "online"

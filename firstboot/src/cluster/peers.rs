@@ -20,7 +20,7 @@ use super::ledger_store;
 const PEERS_FILE: &str = "/var/lib/cias/peers.json";
 
 /// The members' host keys, as ssh reads them.
-pub const PEER_KNOWN_HOSTS: &str = "/var/lib/cias/known_hosts";
+pub(crate) const PEER_KNOWN_HOSTS: &str = "/var/lib/cias/known_hosts";
 
 /// sshd reads this file after `authorized_keys`, which is a link into `/etc/pve`.
 const PEER_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys2";
@@ -39,7 +39,7 @@ pub struct NodeSshKeys {
 
 impl NodeSshKeys {
     /// This node's keys; `None` until its root has one.
-    pub fn read_local(root: &Sysroot) -> Option<Self> {
+    pub(crate) fn read_local(root: &Sysroot) -> Option<Self> {
         let read = |path: &str| {
             Some(
                 PublicKey::parse(&root.read_trimmed(path)?)
@@ -55,7 +55,7 @@ impl NodeSshKeys {
     }
 
     /// The keys that the node `name` has published.
-    pub fn read_published(root: &Sysroot, name: &str) -> Option<Self> {
+    pub(crate) fn read_published(root: &Sysroot, name: &str) -> Option<Self> {
         root.read_json(&pmxcfs::cias::node_keys(name))
     }
 }
@@ -73,7 +73,7 @@ pub struct ClusterPeer {
 }
 
 /// The file that exists while a node is in maintenance.
-pub fn maintenance_marker(name: &str) -> String {
+pub(crate) fn maintenance_marker(name: &str) -> String {
     format!("{}/{name}", pmxcfs::cias::MAINTENANCE_DIR)
 }
 
@@ -83,7 +83,7 @@ pub fn all(root: &Sysroot) -> Vec<ClusterPeer> {
 }
 
 /// Does what the administrator has `typed` name the node with this name and address?
-pub fn matches_node(typed: &str, name: &str, address: Ipv4Addr) -> bool {
+pub(crate) fn matches_node(typed: &str, name: &str, address: Ipv4Addr) -> bool {
     typed
         .split('.')
         .next()
@@ -92,7 +92,7 @@ pub fn matches_node(typed: &str, name: &str, address: Ipv4Addr) -> bool {
 }
 
 /// The member with this name or address.
-pub fn find(root: &Sysroot, typed: &str) -> Result<ClusterPeer> {
+pub(crate) fn find(root: &Sysroot, typed: &str) -> Result<ClusterPeer> {
     let peers = all(root);
     if let Some(peer) = peers
         .iter()
@@ -160,7 +160,7 @@ pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
 }
 
 /// Saves the list, and the ssh files that follow from it. An administrator's own keys stay.
-pub fn save(root: &Sysroot, peers: &[ClusterPeer]) -> Result<()> {
+pub(crate) fn save(root: &Sysroot, peers: &[ClusterPeer]) -> Result<()> {
     let _lock = files::lock_blocking(&root.path(PEERS_FILE).with_extension("lock"))?;
     files::create_dir(&root.path("/root/.ssh"), 0o700)?;
 

@@ -14,7 +14,7 @@ use super::peers::{ClusterPeer, PEER_KNOWN_HOSTS};
 use crate::state::journal;
 
 /// An ssh login as root on a member. The caller adds the command.
-pub fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
+pub(crate) fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
     let bind_address = format!(
         "BindAddress={}",
         journal::read_identity(&system.root)?.address
@@ -43,7 +43,7 @@ pub fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
 }
 
 /// Sends `request` to the hidden `command` on a member, and waits at most `timeout` for the reply.
-pub fn call<T: DeserializeOwned>(
+pub(crate) fn call<T: DeserializeOwned>(
     system: &System,
     peer: &ClusterPeer,
     command: &str,
@@ -79,7 +79,9 @@ pub fn call<T: DeserializeOwned>(
 }
 
 /// The other end of [`call`].
-pub fn serve<R: DeserializeOwned, T: Serialize>(work: impl FnOnce(R) -> Result<T>) -> Result<()> {
+pub(crate) fn serve<R: DeserializeOwned, T: Serialize>(
+    work: impl FnOnce(R) -> Result<T>,
+) -> Result<()> {
     // The parser's message could quote a secret.
     let request = R::deserialize(&mut serde_json::Deserializer::from_reader(
         std::io::stdin().lock(),

@@ -14,7 +14,7 @@ const BACKUP_FILE: &str = "/var/lib/cias/authorized_keys.before";
 
 /// Backs up root's keys, unless an earlier try did: after that, the file holds more than the node's
 /// own.
-pub fn back_up(root: &Sysroot) -> Result<()> {
+pub(crate) fn back_up(root: &Sysroot) -> Result<()> {
     if has_backup(root) {
         return Ok(());
     }
@@ -27,12 +27,12 @@ pub fn back_up(root: &Sysroot) -> Result<()> {
     files::write(&path, files::encode_lossless(&text), 0o600)
 }
 
-pub fn has_backup(root: &Sysroot) -> bool {
+pub(crate) fn has_backup(root: &Sysroot) -> bool {
     root.exists(BACKUP_FILE)
 }
 
 /// Adds the backed-up keys to the file that sshd reads now. The backup stays.
-pub fn restore(root: &Sysroot) -> Result<()> {
+pub(crate) fn restore(root: &Sysroot) -> Result<()> {
     let backup = files::read_editable(&root.path(BACKUP_FILE))?.unwrap_or_default();
     let is_shared = pmxcfs::is_mounted(root)
         && std::fs::read_link(root.path(ROOT_AUTHORIZED_KEYS))
@@ -58,7 +58,7 @@ pub fn restore(root: &Sysroot) -> Result<()> {
 
 /// Deletes the backup once the keys are restored, so that a key that is removed later stays
 /// removed.
-pub fn remove_backup(root: &Sysroot) -> Result<()> {
+pub(crate) fn remove_backup(root: &Sysroot) -> Result<()> {
     files::remove(&root.path(BACKUP_FILE))
 }
 

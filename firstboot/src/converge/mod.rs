@@ -1,10 +1,10 @@
 //! Configures a node as its site file says.
 
-pub mod adopt;
+pub(crate) mod adopt;
 pub mod identity;
 pub mod network;
 pub mod node;
 pub mod plan;
-pub mod provision;
-pub mod rejoin;
+pub(crate) mod provision;
+pub(crate) mod rejoin;
 pub mod run;

@@ -25,7 +25,7 @@ pub struct RunPlan {
     pub reason: Option<String>,
     /// Which NICs are used, and why not the rest.
     #[serde(rename = "ports")]
-    pub nic_summary: String,
+    pub(crate) nic_summary: String,
     pub stages: Vec<PlannedStage>,
 }
 
@@ -53,7 +53,7 @@ pub fn plan(root: &Sysroot) -> Result<RunPlan> {
 }
 
 /// Plans what `cias setup` does with `site`: the steps that prepare the renaming, then both stages.
-pub fn plan_with_setup(root: &Sysroot, site: &Site) -> Result<RunPlan> {
+pub(crate) fn plan_with_setup(root: &Sysroot, site: &Site) -> Result<RunPlan> {
     let mut planned = plan_stages(root, site)?;
     let _muted = cias_host::logging::mute();
     let host = cias_platform::programs::runner();
@@ -130,7 +130,7 @@ fn check_steps(steps: &[Box<dyn Step>], system: &System) -> Result<Vec<PlannedSt
 }
 
 /// Formats the plan for people.
-pub fn format_plan(plan: &RunPlan) -> String {
+pub(crate) fn format_plan(plan: &RunPlan) -> String {
     let mut text = String::new();
     let identity = match (&plan.fqdn, plan.address) {
         (Some(fqdn), Some(address)) => format!(": {fqdn}, {address}"),

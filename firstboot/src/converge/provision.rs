@@ -24,7 +24,11 @@ use crate::state::step::{Step, StepFinding};
 
 /// The stage's steps for `site` on the node that `state` describes, in order. A server without an
 /// identity has no cluster steps yet.
-pub fn steps(site: &Site, state: &JournalState, master_role: MasterRole) -> Vec<Box<dyn Step>> {
+pub(crate) fn steps(
+    site: &Site,
+    state: &JournalState,
+    master_role: MasterRole,
+) -> Vec<Box<dyn Step>> {
     let mut steps: Vec<Box<dyn Step>> = vec![Box::new(AddressConflictStep::new(site))];
     // Early, so that failures of later steps can be mailed.
     if let Some(relay) = MailRelayStep::new(site) {

@@ -25,7 +25,7 @@ const REBOOT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Holds the boot scripts back until it is known that this node is still a member, or nobody can
 /// tell.
-pub fn wait_for_membership_verdict(root: &Sysroot) -> Result<()> {
+pub(crate) fn wait_for_membership_verdict(root: &Sysroot) -> Result<()> {
     // Only nodes that vote are ever removed.
     let may_be_removed = role::is_voting(root)
         && peers::all(root).len() > 1

@@ -27,16 +27,16 @@ const SPOOL_CONTEXT: &str = "writing the scratch file";
 
 /// What became of one text or file that belongs in the bundle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ManifestEntry {
+pub(crate) struct ManifestEntry {
     /// The name in the bundle, or the path that was looked for.
-    pub name: String,
+    pub(crate) name: String,
     /// In bytes; `None` if it is not in the bundle.
-    pub size: Option<u64>,
+    pub(crate) size: Option<u64>,
     /// Why it is not in the bundle, or not all of it.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
 }
 
-pub struct BundleWriter<'a> {
+pub(crate) struct BundleWriter<'a> {
     archive: tar::Builder<GzEncoder<&'a mut File>>,
     scratch: File,
     filter: &'a SecretFilter,
@@ -54,7 +54,7 @@ enum Spooled {
 
 impl<'a> BundleWriter<'a> {
     /// Starts a bundle in `out`, with everything below `top_directory`.
-    pub fn new(
+    pub(crate) fn new(
         out: &'a mut File,
         scratch_directory: &Path,
         top_directory: &str,
@@ -70,7 +70,7 @@ impl<'a> BundleWriter<'a> {
     }
 
     /// Adds a text, or records why there is none.
-    pub fn add_text(&mut self, name: &str, text: Result<String>) -> Result<()> {
+    pub(crate) fn add_text(&mut self, name: &str, text: Result<String>) -> Result<()> {
         match text {
             Ok(text) => match self.spool(Excerpt::whole(text.as_bytes()))? {
                 Spooled::Done(omission) => self.append_scratch(name, omission)?,
@@ -83,7 +83,7 @@ impl<'a> BundleWriter<'a> {
 
     /// Adds a file of the node, or records why it is missing. If the disk is too full, only the
     /// file's end is added, which tells what happened last.
-    pub fn add_file(&mut self, root: &Sysroot, source: &SourceFile) -> Result<()> {
+    pub(crate) fn add_file(&mut self, root: &Sysroot, source: &SourceFile) -> Result<()> {
         let mut tail = source.tail;
         let why = loop {
             let excerpt = match Excerpt::open(&root.path(&source.path), tail) {
@@ -108,7 +108,7 @@ impl<'a> BundleWriter<'a> {
     }
 
     /// Writes the manifest and ends the archive.
-    pub fn finish(mut self) -> Result<Vec<ManifestEntry>> {
+    pub(crate) fn finish(mut self) -> Result<Vec<ManifestEntry>> {
         let manifest = std::mem::take(&mut self.manifest);
         let text = serde_json::to_string_pretty(&manifest).context("writing JSON")? + "\n";
         if let Spooled::Full { reason, .. } = self.spool(Excerpt::whole(text.as_bytes()))? {

@@ -13,15 +13,15 @@ use flate2::read::MultiGzDecoder;
 use nix::fcntl::OFlag;
 
 /// Compressed files are unpacked, so that the filter sees their text.
-pub const GZIP_SUFFIX: &str = ".gz";
+pub(crate) const GZIP_SUFFIX: &str = ".gz";
 
 /// How far before a cut the filter begins to read: no private key is longer.
 const LOOK_BACK_BYTES: u64 = 64 << 10;
 
-pub struct Excerpt<'a> {
-    pub reader: Box<dyn Read + 'a>,
+pub(crate) struct Excerpt<'a> {
+    pub(crate) reader: Box<dyn Read + 'a>,
     /// This many bytes at the beginning are only for the filter, and are not copied.
-    pub skip: u64,
+    pub(crate) skip: u64,
     /// How many bytes at the beginning of the text are left out.
     left_out: u64,
     /// The length of the whole text, if any is left out.
@@ -29,7 +29,7 @@ pub struct Excerpt<'a> {
 }
 
 impl<'a> Excerpt<'a> {
-    pub fn whole(reader: impl Read + 'a) -> Self {
+    pub(crate) fn whole(reader: impl Read + 'a) -> Self {
         Self {
             reader: Box::new(reader),
             skip: 0,
@@ -39,7 +39,7 @@ impl<'a> Excerpt<'a> {
     }
 
     /// Says that the beginning is left out, if it is.
-    pub fn omission_note(&self) -> Option<String> {
+    pub(crate) fn omission_note(&self) -> Option<String> {
         let Self {
             left_out, length, ..
         } = *self;
@@ -50,7 +50,7 @@ impl<'a> Excerpt<'a> {
 impl Excerpt<'static> {
     /// Opens a plain file, but nothing that could block: all of its text, or the last `tail` bytes.
     /// The error says why it cannot be read.
-    pub fn open(path: &Path, tail: Option<u64>) -> Result<Self, String> {
+    pub(crate) fn open(path: &Path, tail: Option<u64>) -> Result<Self, String> {
         let metadata = path.metadata().map_err(|error| error.to_string())?;
         if !metadata.is_file() {
             let found = if metadata.is_dir() {

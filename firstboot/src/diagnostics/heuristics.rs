@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 /// Words in keys whose values are secrets, in lower case.
-pub const SECRET_KEYWORDS: [&str; 11] = [
+pub(crate) const SECRET_KEYWORDS: [&str; 11] = [
     "password",
     "passwd",
     "pass",
@@ -19,13 +19,13 @@ pub const SECRET_KEYWORDS: [&str; 11] = [
     "csrfpreventiontoken",
 ];
 
-pub const URL_SEPARATOR: &[u8] = b"://";
+pub(crate) const URL_SEPARATOR: &[u8] = b"://";
 
 /// Anything shorter is no hash, not even one with a salt of one character.
 const MIN_HASH_LENGTH: usize = 8;
 
 /// Hashes in the format of crypt(3), also with each dollar sign escaped.
-pub fn password_hashes(line: &[u8]) -> Vec<Range<usize>> {
+pub(crate) fn password_hashes(line: &[u8]) -> Vec<Range<usize>> {
     let is_hash_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"./$=,+\\".contains(&byte);
     let mut hidden = Vec::new();
     let mut position = 0;
@@ -52,7 +52,7 @@ pub fn password_hashes(line: &[u8]) -> Vec<Range<usize>> {
 }
 
 /// The user name and password in a URL whose authority begins at `start`.
-pub fn url_credentials(line: &[u8], start: usize) -> Option<Range<usize>> {
+pub(crate) fn url_credentials(line: &[u8], start: usize) -> Option<Range<usize>> {
     let authority_length = line[start..]
         .iter()
         .take_while(|byte| !b"/ \t\"'<>".contains(byte))
@@ -65,7 +65,11 @@ pub fn url_credentials(line: &[u8], start: usize) -> Option<Range<usize>> {
 
 /// The value after a keyword that ends at `keyword_end` and is a key or part of one, as in
 /// `passwd="x"`, `"secret": "x"` or `auth_pass x`.
-pub fn value_after_keyword(line: &[u8], keyword_end: usize, keyword: &str) -> Option<Range<usize>> {
+pub(crate) fn value_after_keyword(
+    line: &[u8],
+    keyword_end: usize,
+    keyword: &str,
+) -> Option<Range<usize>> {
     let blank_is_enough = keyword == "auth_pass";
     let skip = |from: usize, is_skipped: &dyn Fn(u8) -> bool| {
         from + line[from..]

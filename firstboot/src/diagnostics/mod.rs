@@ -2,7 +2,7 @@
 //! facts without any secret.
 
 mod bundle;
-pub mod doctor;
+pub(crate) mod doctor;
 mod excerpt;
 mod filter;
 mod heuristics;
@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use bundle::BundleWriter;
-pub use bundle::ManifestEntry;
+pub(crate) use bundle::ManifestEntry;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::{Sysroot, System};
@@ -34,26 +34,26 @@ use crate::status::NodeStatus;
 const PMXCFS_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
-pub struct SupportOptions {
+pub(crate) struct SupportOptions {
     /// Where the files are; `/` except in tests.
-    pub root: Sysroot,
+    pub(crate) root: Sysroot,
     /// Where the bundle is written; by default below `/root`.
-    pub out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct WrittenBundle {
+pub(crate) struct WrittenBundle {
     /// The version of this JSON format.
-    pub schema: u32,
+    pub(crate) schema: u32,
     pub path: PathBuf,
     /// In bytes.
-    pub size: u64,
+    pub(crate) size: u64,
     /// What is in the bundle, and what is not and why.
-    pub manifest: Vec<ManifestEntry>,
+    pub(crate) manifest: Vec<ManifestEntry>,
 }
 
 /// Writes the bundle. Whatever is missing is listed in it and is no error.
-pub fn write_support_bundle(options: &SupportOptions) -> Result<WrittenBundle> {
+pub(crate) fn write_support_bundle(options: &SupportOptions) -> Result<WrittenBundle> {
     options.root.require_root("cias support")?;
     let (root, pmxcfs_error) = root_without_hanging_pmxcfs(&options.root);
     let name = bundle_name(
@@ -137,7 +137,7 @@ fn fill_bundle(
         log::info!(
             "support: {}",
             cias_host::text::line(&filter.redact_text(item))
-        )
+        );
     };
     let runner = quiet_runner();
     let system = System::new(root.clone(), &runner);
@@ -186,7 +186,7 @@ fn bundle_name(host: Option<&str>, now: SystemTime) -> String {
 }
 
 /// The command prints only the path, so that a script can use it.
-pub fn bundle_path_line(written: &WrittenBundle) -> String {
+pub(crate) fn bundle_path_line(written: &WrittenBundle) -> String {
     format!("{}\n", written.path.display())
 }
 

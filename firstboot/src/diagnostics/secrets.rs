@@ -32,7 +32,7 @@ const SECRET_FILES: [&str; 9] = [
 const MAX_SECRET_FILE_SIZE: u64 = 256 << 10;
 
 /// A filter that knows the secrets of the node below `root`.
-pub fn build_filter(root: &Sysroot, site: Option<&Site>) -> Result<SecretFilter> {
+pub(crate) fn build_filter(root: &Sysroot, site: Option<&Site>) -> Result<SecretFilter> {
     let mut secrets = site.map_or_else(Vec::new, secrets_of_site);
     for name in root
         .list_dir(SITE_FILES_DIRECTORY)

@@ -10,10 +10,10 @@ use crate::master::elector::view;
 use crate::state::{journal, role, runtime};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SourceFile {
+pub(crate) struct SourceFile {
     pub path: String,
     /// How many bytes of its end are taken; `None` for all of it.
-    pub tail: Option<u64>,
+    pub(crate) tail: Option<u64>,
 }
 
 /// Files to take, whether they exist or not.
@@ -52,7 +52,7 @@ const PACKAGE_PREFIXES: [&str; 12] = [
 ];
 
 /// All files to bundle. Newer logs come first, in case there is not enough space for all.
-pub fn files_to_bundle(root: &Sysroot) -> Vec<SourceFile> {
+pub(crate) fn files_to_bundle(root: &Sysroot) -> Vec<SourceFile> {
     let whole = |path: String| SourceFile { path, tail: None };
     let mut all: Vec<SourceFile> = BUNDLED_FILES
         .iter()
@@ -93,7 +93,7 @@ fn rotation_count(name: &str) -> u32 {
 }
 
 /// Name, version and state of each package that matters, from dpkg's status file.
-pub fn package_versions(status: &str) -> String {
+pub(crate) fn package_versions(status: &str) -> String {
     let matters = |package: &DpkgPackage| {
         PACKAGE_PREFIXES
             .iter()

@@ -2,7 +2,7 @@
 
 /// How an action of the agent ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ActionOutcome {
+pub(crate) enum ActionOutcome {
     /// The node is set up.
     Done,
     /// The action comes too early, or another `cias run` is in progress.

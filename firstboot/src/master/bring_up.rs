@@ -23,7 +23,7 @@ use crate::state::{journal, pause};
 const STAGE_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// Sets the node up completely. Idempotent.
-pub fn set_up_node(system: &System) -> ActionOutcome {
+pub(crate) fn set_up_node(system: &System) -> ActionOutcome {
     if let Err(error) = pause::ensure_not_paused(&system.root) {
         return ActionOutcome::TryLater(error.to_string());
     }
@@ -45,7 +45,7 @@ pub fn set_up_node(system: &System) -> ActionOutcome {
 }
 
 /// Runs the stage *provision*, on a node that has its address and its services.
-pub fn provision(system: &System) -> ActionOutcome {
+pub(crate) fn provision(system: &System) -> ActionOutcome {
     run_stage(system, "provision")
 }
 
@@ -55,7 +55,7 @@ fn run_stage(system: &System, stage: &str) -> ActionOutcome {
 }
 
 /// Stops the cluster's services on a node that was removed, so that it cannot confuse the others.
-pub fn leave_cluster(system: &System) -> ActionOutcome {
+pub(crate) fn leave_cluster(system: &System) -> ActionOutcome {
     match services::stop(system, StopReason::Removed) {
         Ok(()) => ActionOutcome::Left,
         Err(error) => ActionOutcome::Failed(format!("{error:#}")),
@@ -140,7 +140,7 @@ fn start_network_and_services(system: &System, addresses: &[Ipv4Addr]) -> Result
 
 /// Marks a removed node so that it joins again at its next boot, and reboots it. Frozen guests must
 /// write nothing more, so nothing is shut down cleanly.
-pub fn reboot_to_rejoin(system: &System) -> ActionOutcome {
+pub(crate) fn reboot_to_rejoin(system: &System) -> ActionOutcome {
     match mark_and_reboot(system) {
         Ok(()) => ActionOutcome::Left,
         Err(error) => outcome_of_error(&error),

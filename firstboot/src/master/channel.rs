@@ -11,7 +11,7 @@ use cias_host::signed_channel::{MAX_FAILOVER_RECORD, SignedChannel};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub const FAILOVER_PORT: u16 = 9424;
+pub(crate) const FAILOVER_PORT: u16 = 9424;
 
 /// The longest pause of the other end. It may have to stop its metadata server before it answers.
 const MAX_PAUSE: Duration = Duration::from_mins(3);
@@ -22,15 +22,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const READ_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether the other end is still worth waiting for after a pause of this length.
-pub type KeepWaiting<'a> = &'a dyn Fn(Duration) -> bool;
+pub(crate) type KeepWaiting<'a> = &'a dyn Fn(Duration) -> bool;
 
 /// One end of a connection.
-pub struct RpcChannel<'a> {
+pub(crate) struct RpcChannel<'a> {
     records: SignedChannel<PatientStream<'a>>,
 }
 
 impl<'a> RpcChannel<'a> {
-    pub fn connect(address: Ipv4Addr, key: &str, keep_waiting: KeepWaiting<'a>) -> Result<Self> {
+    pub(crate) fn connect(
+        address: Ipv4Addr,
+        key: &str,
+        keep_waiting: KeepWaiting<'a>,
+    ) -> Result<Self> {
         let timeout = if keep_waiting(CONNECT_TIMEOUT) {
             CONNECT_TIMEOUT
         } else {
@@ -44,7 +48,7 @@ impl<'a> RpcChannel<'a> {
     }
 
     /// Exchanges nonces over a connection that is already open.
-    pub fn new(stream: TcpStream, key: &str, keep_waiting: KeepWaiting<'a>) -> Result<Self> {
+    pub(crate) fn new(stream: TcpStream, key: &str, keep_waiting: KeepWaiting<'a>) -> Result<Self> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(READ_POLL_INTERVAL))?;
         stream.set_write_timeout(Some(MAX_PAUSE))?;
@@ -57,17 +61,17 @@ impl<'a> RpcChannel<'a> {
         Ok(Self { records })
     }
 
-    pub fn send_json(&mut self, value: &impl Serialize) -> Result<()> {
+    pub(crate) fn send_json(&mut self, value: &impl Serialize) -> Result<()> {
         self.write_record(&serde_json::to_vec(value)?)
     }
 
-    pub fn receive_json<T: DeserializeOwned>(&mut self) -> Result<T> {
+    pub(crate) fn receive_json<T: DeserializeOwned>(&mut self) -> Result<T> {
         let record = self.records.read_record()?;
         serde_json::from_slice(&record).context("reading what the other failover manager says")
     }
 
     /// Sends all bytes of `source`, and an empty record to mark their end.
-    pub fn send_stream(&mut self, mut source: impl Read) -> Result<()> {
+    pub(crate) fn send_stream(&mut self, mut source: impl Read) -> Result<()> {
         let mut buffer = vec![0; MAX_FAILOVER_RECORD];
         loop {
             let length = source.read(&mut buffer)?;
@@ -79,7 +83,7 @@ impl<'a> RpcChannel<'a> {
     }
 
     /// Receives what [`Self::send_stream`] sends.
-    pub fn receive_stream(&mut self, destination: &mut impl Write) -> Result<()> {
+    pub(crate) fn receive_stream(&mut self, destination: &mut impl Write) -> Result<()> {
         loop {
             let record = self.records.read_record()?;
             if record.is_empty() {

@@ -72,7 +72,7 @@ impl VotingNode {
     }
 
     /// Must the process exit, because init says so or in order to be restarted?
-    pub fn must_exit(&self) -> bool {
+    pub(crate) fn must_exit(&self) -> bool {
         self.is_outdated.load(Ordering::Relaxed) || self.is_terminated.load(Ordering::Relaxed)
     }
 

@@ -65,7 +65,7 @@ fn refused(why: &str) -> anyhow::Error {
 }
 
 /// Declares to the Master that the node `name` is off. The Master refuses if it has signs of life.
-pub fn declare_dead(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
+pub(crate) fn declare_dead(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
     let client = rpc::Client::connect(master, &site.secrets.key, &|_| true)?;
     client.declare_dead(name)?.map_err(|why| refused(&why))
 }
@@ -73,6 +73,6 @@ pub fn declare_dead(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
 /// Asks the Master to restore the guests that have a local disk on the unreachable node `name`, and
 /// returns once their moves are recorded. The Master refuses unless the restore is due and that
 /// node has certainly frozen them.
-pub fn request_restore(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
+pub(crate) fn request_restore(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
     rpc::Client::connect(master, &site.secrets.key, &|_| true)?.restore_local_guests(name)
 }

@@ -70,7 +70,7 @@ fn has_better_node(view: &ElectorView, defect: NodeDefect) -> bool {
 /// Decides whether this node steps aside, that is, gives the Master's role up and does not
 /// campaign.
 #[derive(Debug, Default)]
-pub struct HandoverPolicy {
+pub(crate) struct HandoverPolicy {
     /// Since when a better node has been available without a gap.
     outranked_since: Option<Duration>,
     /// Since when no Master has been heard while this node stands aside.
@@ -84,7 +84,7 @@ pub struct HandoverPolicy {
 impl HandoverPolicy {
     /// Takes in the current `view` and this node's `defect`. Returns whether the node stands aside
     /// now.
-    pub fn update(&mut self, view: &ElectorView, defect: Option<NodeDefect>) -> bool {
+    pub(crate) fn update(&mut self, view: &ElectorView, defect: Option<NodeDefect>) -> bool {
         let now = view.written_at;
         let Some(defect) = defect.filter(|defect| has_better_node(view, *defect)) else {
             *self = Self {

@@ -23,7 +23,7 @@ use crate::services::keepalived::service::{self, KeepalivedState, keepalived_sta
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeepalivedFault {
+pub(crate) enum KeepalivedFault {
     /// keepalived or its parent process was killed, and the addresses may still be set.
     Crashed,
     /// keepalived runs and this node may be Master, but some addresses are missing.
@@ -33,7 +33,7 @@ pub enum KeepalivedFault {
 impl KeepalivedFault {
     /// How long the fault must last before it is repaired: a start, a stop or a change of Master
     /// takes some seconds.
-    pub fn grace_period(self) -> Duration {
+    pub(crate) fn grace_period(self) -> Duration {
         match self {
             Self::Crashed => Duration::from_secs(10),
             Self::AddressesMissing => Duration::from_secs(20),
@@ -47,7 +47,7 @@ impl KeepalivedFault {
 /// Nothing is repaired while the bridge is missing: a keepalived 1.2.2 that starts or reloads then
 /// forks without end, and each child exits at once (docs/facts.md 17). Without a link keepalived
 /// waits, and a reload changes nothing.
-pub fn detect_fault(root: &Sysroot, may_be_master: bool) -> Option<KeepalivedFault> {
+pub(crate) fn detect_fault(root: &Sysroot, may_be_master: bool) -> Option<KeepalivedFault> {
     let is_ours = root
         .read_text(KEEPALIVED_CONF)
         .is_ok_and(|text| text.starts_with(GENERATED_HEADER));
@@ -82,7 +82,7 @@ fn are_all_present(addresses: &[(Ipv4Addr, u8)]) -> bool {
         .all(|(address, _)| interfaces::has_address(*address).unwrap_or(true))
 }
 
-pub fn repair(system: &System, fault: KeepalivedFault, may_be_master: bool) -> Result<()> {
+pub(crate) fn repair(system: &System, fault: KeepalivedFault, may_be_master: bool) -> Result<()> {
     let addresses = configured_addresses(&system.root);
     match fault {
         KeepalivedFault::Crashed => {

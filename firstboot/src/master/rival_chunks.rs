@@ -22,7 +22,7 @@ const NOTHING_TO_DECIDE: &str = "this node's chunkserver is not kept out";
 
 /// The facts on which the administrator decides.
 #[derive(Debug, Default, Serialize)]
-pub struct QuarantineStatus {
+pub(crate) struct QuarantineStatus {
     /// This node's chunkserver is kept out.
     is_kept_out: bool,
     /// From when on chunks may have been written under the rival history, as in RFC 3339.
@@ -37,7 +37,7 @@ pub struct QuarantineStatus {
 
 impl QuarantineStatus {
     /// Inspects this node's disks, and queries the metadata server.
-    pub fn read(root: &Sysroot) -> Result<Self> {
+    pub(crate) fn read(root: &Sysroot) -> Result<Self> {
         root.require_root(COMMAND)?;
         let Some(quarantine) = ChunkQuarantine::read(root)? else {
             return Ok(Self::default());
@@ -59,7 +59,7 @@ impl QuarantineStatus {
         })
     }
 
-    pub fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let (Some(since), Some(metadata)) = (&self.since, &self.metadata) else {
             return format!("{NOTHING_TO_DECIDE}\n");
         };
@@ -84,7 +84,7 @@ impl QuarantineStatus {
 }
 
 /// Moves the suspect chunks aside, and starts the chunkserver.
-pub fn set_aside(root: &Sysroot) -> Result<String> {
+pub(crate) fn set_aside(root: &Sysroot) -> Result<String> {
     command::logged(root, COMMAND, MASTER_LOG, |system| {
         let Some(quarantine) = ChunkQuarantine::read(root)? else {
             return Ok(NOTHING_TO_DECIDE.to_owned());
@@ -124,7 +124,7 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
 
 /// Starts the chunkserver with all its chunks. The administrator confirms by typing the cluster's
 /// name.
-pub fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
+pub(crate) fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
     command::logged(root, COMMAND, MASTER_LOG, |system| {
         let Some(quarantine) = ChunkQuarantine::read(root)? else {
             return Ok(NOTHING_TO_DECIDE.to_owned());

@@ -39,14 +39,14 @@ const CHECK_LOCK: &str = "/run/cias/check-master.lock";
 
 /// keepalived starts programs with a umask of 0 or 0177. New directories would be writable for
 /// everybody, or accessible to nobody.
-pub fn set_umask() {
+pub(crate) fn set_umask() {
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
 }
 
 /// `cias check-master`: succeeds if this node may hold the addresses. Before the nodes vote it
 /// reports the agent's last result, and runs a check of its own if there has been none since the
 /// boot.
-pub fn check(root: &Sysroot) -> Result<()> {
+pub(crate) fn check(root: &Sysroot) -> Result<()> {
     set_umask();
     if let Some(answer) = ask_elector(root) {
         answer?;
@@ -83,7 +83,7 @@ fn ask_elector(root: &Sysroot) -> Option<Result<ElectorView>> {
 }
 
 /// Should keepalived have brought the addresses to this node by now?
-pub fn expects_addresses(root: &Sysroot) -> bool {
+pub(crate) fn expects_addresses(root: &Sysroot) -> bool {
     match ask_elector(root) {
         Some(answer) => answer.is_ok_and(|view| view.leader().is_none_or(|(id, _)| id == view.me)),
         // As for keepalived, the last verdict stays valid until it expires, even if a later check
@@ -94,7 +94,7 @@ pub fn expects_addresses(root: &Sysroot) -> bool {
 
 /// Updates the result that the health script reads. The check runs in a child process, which is
 /// abandoned once its result would be too old. A node that is not the founder needs no child.
-pub fn refresh(root: &Sysroot) -> Result<()> {
+pub(crate) fn refresh(root: &Sysroot) -> Result<()> {
     if let Some(answer) = ask_elector(root) {
         answer?;
         return Ok(());
@@ -142,7 +142,7 @@ fn check_in_child(root: &Sysroot, options: &[&str], timeout: Duration) -> Result
 
 /// Runs the check without a timeout. An error says why this node may not be Master. With
 /// `store_result` the result is written for the health script.
-pub fn check_now(root: &Sysroot, store_result: bool) -> Result<()> {
+pub(crate) fn check_now(root: &Sysroot, store_result: bool) -> Result<()> {
     // The parent process takes this one's stderr as the reason, so nothing else may be printed.
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::quiet_runner();
@@ -186,7 +186,7 @@ fn identity_if_master(root: &Sysroot) -> Result<NodeIdentity> {
 }
 
 /// Is this node the Master? An error of [`ErrorClass::TryLater`] says why not.
-pub fn ensure_is_master(system: &System, site: &Site) -> Result<()> {
+pub(crate) fn ensure_is_master(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     let not_master = |reason: String| Err(ErrorClass::TryLater.error(reason));
     if let Some(stopped) = agent::read_stop_reason(root, system.runner)? {

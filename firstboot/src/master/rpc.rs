@@ -36,7 +36,7 @@ enum Request {
 pub type Reply<T> = Result<T, String>;
 
 /// The server's end.
-pub trait Handler {
+pub(crate) trait Handler {
     /// This node's metadata.
     fn metadata(&self) -> Result<LocalMetadata>;
 
@@ -58,7 +58,7 @@ pub trait Handler {
 }
 
 /// Reads one request and answers it. An error of the `handler` is sent to the client.
-pub fn serve(handler: &impl Handler, channel: &mut RpcChannel) -> Result<()> {
+pub(crate) fn serve(handler: &impl Handler, channel: &mut RpcChannel) -> Result<()> {
     match channel.receive_json()? {
         Request::Summary => reply(channel, handler.metadata().map(|metadata| metadata.summary)),
         Request::Metadata => match handler.metadata() {
@@ -87,23 +87,27 @@ fn send_metadata(channel: &mut RpcChannel, metadata: LocalMetadata) -> Result<()
 }
 
 /// The client's end. Each method is described in [`Handler`].
-pub struct Client<'a> {
+pub(crate) struct Client<'a> {
     channel: RpcChannel<'a>,
 }
 
 impl<'a> Client<'a> {
     /// Connects to the failover manager at `address`. `keep_waiting` is asked whether the other end
     /// is still worth waiting for after a pause of a given length.
-    pub fn connect(address: Ipv4Addr, key: &str, keep_waiting: KeepWaiting<'a>) -> Result<Self> {
+    pub(crate) fn connect(
+        address: Ipv4Addr,
+        key: &str,
+        keep_waiting: KeepWaiting<'a>,
+    ) -> Result<Self> {
         let channel = RpcChannel::connect(address, key, keep_waiting)?;
         Ok(Self { channel })
     }
 
-    pub fn metadata_summary(mut self) -> Result<MetadataSummary> {
+    pub(crate) fn metadata_summary(mut self) -> Result<MetadataSummary> {
         self.call(&Request::Summary)
     }
 
-    pub fn download_metadata(mut self) -> Result<MetadataDownload<'a>> {
+    pub(crate) fn download_metadata(mut self) -> Result<MetadataDownload<'a>> {
         let summary = self.call(&Request::Metadata)?;
         Ok(MetadataDownload {
             channel: self.channel,
@@ -111,24 +115,24 @@ impl<'a> Client<'a> {
         })
     }
 
-    pub fn set_manual_priority(mut self, is_manual: bool) -> Result<()> {
+    pub(crate) fn set_manual_priority(mut self, is_manual: bool) -> Result<()> {
         self.call(&Request::Manual(is_manual))
     }
 
-    pub fn guest_ownership(mut self, node: MachineId) -> Result<OwnershipReply> {
+    pub(crate) fn guest_ownership(mut self, node: MachineId) -> Result<OwnershipReply> {
         self.call(&Request::Guests(node))
     }
 
     /// The outer error is a failure of the connection, and the inner one the Master's refusal.
-    pub fn declare_dead(mut self, name: &str) -> Result<Reply<()>> {
+    pub(crate) fn declare_dead(mut self, name: &str) -> Result<Reply<()>> {
         self.exchange(&Request::Dead(name.to_owned()))
     }
 
-    pub fn restore_local_guests(mut self, name: &str) -> Result<()> {
+    pub(crate) fn restore_local_guests(mut self, name: &str) -> Result<()> {
         self.call(&Request::Restore(name.to_owned()))
     }
 
-    pub fn confirm_no_guest_taken(mut self, node: MachineId) -> Result<()> {
+    pub(crate) fn confirm_no_guest_taken(mut self, node: MachineId) -> Result<()> {
         self.call(&Request::Untouched(node))
     }
 
@@ -143,26 +147,26 @@ impl<'a> Client<'a> {
 }
 
 /// Metadata that another node has begun to send.
-pub struct MetadataDownload<'a> {
+pub(crate) struct MetadataDownload<'a> {
     channel: RpcChannel<'a>,
     summary: MetadataSummary,
 }
 
 /// Everything that comes with a metadata file.
-pub struct FetchedMetadata {
-    pub summary: MetadataSummary,
-    pub changes: MergedChanges,
-    pub sessions: Vec<u8>,
+pub(crate) struct FetchedMetadata {
+    pub(crate) summary: MetadataSummary,
+    pub(crate) changes: MergedChanges,
+    pub(crate) sessions: Vec<u8>,
 }
 
 impl MetadataDownload<'_> {
     /// Receives the metadata file, which comes first.
-    pub fn receive_base(&mut self, file: &mut impl Write) -> Result<()> {
+    pub(crate) fn receive_base(&mut self, file: &mut impl Write) -> Result<()> {
         self.channel.receive_stream(file)
     }
 
     /// Receives all that follows the metadata file.
-    pub fn finish(mut self) -> Result<FetchedMetadata> {
+    pub(crate) fn finish(mut self) -> Result<FetchedMetadata> {
         let log = self.receive_bytes()?;
         let unlocks = self.receive_bytes()?;
         let sessions = self.receive_bytes()?;

@@ -54,7 +54,7 @@ fn stop_steps(reason: StopReason) -> &'static [StopStep] {
 
 /// Stops the services that `reason` calls for, until the next boot. A failure does not skip the
 /// other steps.
-pub fn stop(system: &System, reason: StopReason) -> Result<()> {
+pub(crate) fn stop(system: &System, reason: StopReason) -> Result<()> {
     let mut failed = Vec::new();
     for step in stop_steps(reason) {
         if let Err(error) = step(system) {
@@ -71,7 +71,7 @@ pub fn stop(system: &System, reason: StopReason) -> Result<()> {
 }
 
 /// `cias end-services`: the boot script calls it when the machine shuts down.
-pub fn shut_down(root: &Sysroot) -> Result<()> {
+pub(crate) fn shut_down(root: &Sysroot) -> Result<()> {
     command::logged(root, "cias end-services", FIRSTBOOT_LOG, |system| {
         stop(system, StopReason::Shutdown)
     })

@@ -8,7 +8,7 @@ use super::action_outcome::ActionOutcome;
 use super::services::{self, StopReason};
 
 /// Gives these up until the next boot. Idempotent.
-pub fn withdraw(system: &System) -> ActionOutcome {
+pub(crate) fn withdraw(system: &System) -> ActionOutcome {
     match services::stop(system, StopReason::GivingWay) {
         Ok(()) => ActionOutcome::Withdrawn,
         Err(error) => ActionOutcome::Failed(format!("{error:#}")),

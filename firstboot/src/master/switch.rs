@@ -51,7 +51,7 @@ fn current_view(root: &Sysroot) -> Result<ElectorView> {
 }
 
 /// `cias switch`: makes the node with this name or address the Master. The default is this node.
-pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<String> {
+pub(crate) fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<String> {
     command::logged(root, "cias switch", MASTER_LOG, |system| {
         refuse_package_mismatch(root)?;
         let site = installed::load(root)?;
@@ -251,7 +251,7 @@ fn reset_manual_priorities<'v>(site: &Site, view: &'v ElectorView) -> Result<Vec
 }
 
 /// `cias release`: undoes the priority that `cias switch` has set.
-pub fn release(root: &Sysroot) -> Result<String> {
+pub(crate) fn release(root: &Sysroot) -> Result<String> {
     command::logged(root, "cias release", MASTER_LOG, |_| {
         let site = installed::load(root)?;
         let names = if is_voting(root) {
@@ -269,7 +269,7 @@ pub fn release(root: &Sysroot) -> Result<String> {
 
 /// `cias promote --alone`: makes this node the only voter. The administrator confirms by typing the
 /// cluster's name.
-pub fn promote_alone(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
+pub(crate) fn promote_alone(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
     command::logged(root, "cias promote --alone", MASTER_LOG, |system| {
         refuse_package_mismatch(root)?;
         let site = installed::load(root)?;

@@ -35,7 +35,7 @@ const DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Where the addresses moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VipTransition {
+pub(crate) enum VipTransition {
     /// To this node.
     Gained,
     /// To another one, or to none.
@@ -43,7 +43,7 @@ pub enum VipTransition {
 }
 
 /// Does what `cias promote` or `cias demote` must do.
-pub fn handle_transition(root: &Sysroot, transition: VipTransition) -> Result<()> {
+pub(crate) fn handle_transition(root: &Sysroot, transition: VipTransition) -> Result<()> {
     role::set_umask();
     let command = match transition {
         VipTransition::Gained => "cias promote",
@@ -120,7 +120,7 @@ fn demote(system: &System, vip: Ipv4Addr, has_vip: impl Fn() -> Result<bool>) ->
 }
 
 /// The VIP, and whether this node has it now. `None` before keepalived has run.
-pub fn vip_status(root: &Sysroot) -> Option<(Ipv4Addr, bool)> {
+pub(crate) fn vip_status(root: &Sysroot) -> Option<(Ipv4Addr, bool)> {
     let address = root.read_trimmed(VIP_FILE)?.parse().ok()?;
     Some((address, interfaces::has_address(address).ok()?))
 }

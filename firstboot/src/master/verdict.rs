@@ -9,12 +9,12 @@ use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
 /// A boot empties this directory.
-pub const VERDICT_FILE: &str = "/run/cias/master-verdict.json";
+pub(crate) const VERDICT_FILE: &str = "/run/cias/master-verdict.json";
 
 /// How long a positive result is valid, counted from the start of its check. On a busy machine a
 /// check may take long, and the cluster's file system may not answer at all. A node that has lost
 /// its role and cannot find that out keeps the addresses no longer than this.
-pub const VALID_FOR_SECONDS: u64 = 60;
+pub(crate) const VALID_FOR_SECONDS: u64 = 60;
 
 /// The content of [`VERDICT_FILE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

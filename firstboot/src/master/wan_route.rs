@@ -23,7 +23,7 @@ const IP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The Master's WAN address and its upstream router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WanRoute {
+pub(crate) struct WanRoute {
     wan: InterfaceAddress,
     router: Ipv4Addr,
     lan: Network,
@@ -31,7 +31,7 @@ pub struct WanRoute {
 
 impl WanRoute {
     /// `None` for a site without a WAN address.
-    pub fn of(network: &NetworkConfig) -> Option<Self> {
+    pub(crate) fn of(network: &NetworkConfig) -> Option<Self> {
         let (wan, router) = network.wan_address.zip(network.wan_gateway)?;
         Some(Self {
             wan,
@@ -40,7 +40,7 @@ impl WanRoute {
         })
     }
 
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         format!(
             "traffic from {} leaves through {}",
             self.wan.address, self.router
@@ -48,7 +48,7 @@ impl WanRoute {
     }
 
     /// Adds what is missing, and removes rules for an address that the site had before.
-    pub fn add(&self, runner: &dyn Runner) -> Result<()> {
+    pub(crate) fn add(&self, runner: &dyn Runner) -> Result<()> {
         let wan_address = self.wan.address.to_string();
         for (network, source) in [(self.wan.network, Some(&wan_address)), (self.lan, None)] {
             let route = format!("{}/{}", network.base, network.prefix);
@@ -101,7 +101,7 @@ impl WanRoute {
 
 /// Removes all that [`WanRoute::add`] may have added, for any address, and the Master's default
 /// route. Returns whether there was something.
-pub fn remove(runner: &dyn Runner) -> Result<bool> {
+pub(crate) fn remove(runner: &dyn Runner) -> Result<bool> {
     let rules = runner.run(&ip("rule").arg("show"))?.stdout;
     default_route::remove(runner, &rules)?;
 

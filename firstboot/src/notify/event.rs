@@ -5,12 +5,12 @@ use cias_site::{NodeIdentity, Site};
 use serde::{Deserialize, Serialize};
 
 /// What an administrator can do about another site that uses the same VRRP number.
-pub const FOREIGN_VRRP_REMEDY: &str = "`network.vrid` in /etc/cias/site.toml gives this site another number: set the same one on every node and start `cias run` there";
+pub(crate) const FOREIGN_VRRP_REMEDY: &str = "`network.vrid` in /etc/cias/site.toml gives this site another number: set the same one on every node and start `cias run` there";
 
 /// The variants' names are stored in `told.json`, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum EventKind {
+pub(crate) enum EventKind {
     /// The founder has created the cluster.
     Founded,
     /// A node is a member.
@@ -57,31 +57,31 @@ pub enum EventKind {
 
 /// One notification. A webhook gets every field but the subject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub(crate) struct Event {
     #[serde(rename = "event")]
-    pub kind: EventKind,
+    pub(crate) kind: EventKind,
     /// The event in one line.
-    pub subject: String,
+    pub(crate) subject: String,
     /// The site's cluster.
-    pub cluster: String,
+    pub(crate) cluster: String,
     /// The node that the event is about.
-    pub node: String,
+    pub(crate) node: String,
     /// That node's role in the cluster.
-    pub role: String,
+    pub(crate) role: String,
     /// The step that failed, if the event is about one.
-    pub step: Option<String>,
+    pub(crate) step: Option<String>,
     /// Why, in one sentence.
-    pub reason: String,
+    pub(crate) reason: String,
     /// When the next try is; `None` if there is none.
-    pub next_try: Option<String>,
+    pub(crate) next_try: Option<String>,
     /// What an administrator can do.
     #[serde(rename = "way_out")]
-    pub remedy: String,
+    pub(crate) remedy: String,
     /// Details of the machine, such as its MAC addresses, serial number and address, or a timeline.
-    pub machine: Option<String>,
+    pub(crate) machine: Option<String>,
     /// When it happened, as in RFC 3339; empty until the event is first sent.
     #[serde(default)]
-    pub time: String,
+    pub(crate) time: String,
 }
 
 /// The JSON body that a webhook gets.
@@ -130,7 +130,7 @@ impl Event {
     }
 
     /// The cluster was created by the node `founder`.
-    pub fn cluster_created(site: &Site, founder: &NodeIdentity) -> Self {
+    pub(crate) fn cluster_created(site: &Site, founder: &NodeIdentity) -> Self {
         let cluster = &site.site.cluster_name;
         let reason = format!(
             "The cluster {cluster} was created at {}, and assigns addresses from now on.",
@@ -152,7 +152,7 @@ impl Event {
     }
 
     /// The node `name` is a member.
-    pub fn joined(site: &Site, name: &str, machine: &[String]) -> Self {
+    pub(crate) fn joined(site: &Site, name: &str, machine: &[String]) -> Self {
         let reason = format!(
             "{name} is a member of the cluster {} now.",
             site.site.cluster_name
@@ -172,7 +172,7 @@ impl Event {
     }
 
     /// The join of the node `name` failed.
-    pub fn join_failed(site: &Site, name: &str, reason: &str, machine: &[String]) -> Self {
+    pub(crate) fn join_failed(site: &Site, name: &str, reason: &str, machine: &[String]) -> Self {
         let subject = format!("{name} has not joined");
         let event = Self::new(EventKind::NotJoined, site, (name, "node"), subject, reason);
         Self {
@@ -184,7 +184,7 @@ impl Event {
     }
 
     /// The Master refused the join of the server `name`, or a connection that never asked to join.
-    pub fn join_refused(
+    pub(crate) fn join_refused(
         site: &Site,
         name: &str,
         kind: &str,
@@ -210,7 +210,7 @@ impl Event {
     }
 
     /// The Master refused an identity to a server, which therefore has no name yet.
-    pub fn identity_refused(
+    pub(crate) fn identity_refused(
         site: &Site,
         id: &str,
         reason: &str,
@@ -236,7 +236,7 @@ impl Event {
     }
 
     /// A step failed on this node, `here`.
-    pub fn step_failed(site: &Site, here: &LocalNode, step: &str, reason: &str) -> Self {
+    pub(crate) fn step_failed(site: &Site, here: &LocalNode, step: &str, reason: &str) -> Self {
         let subject = format!("{}: {step} failed", here.node);
         let event = Self::new(
             EventKind::StepFailed,
@@ -256,7 +256,7 @@ impl Event {
 
     /// Marks the failed step as one that the agent retries by itself.
     #[must_use]
-    pub fn with_automatic_retry(self) -> Self {
+    pub(crate) fn with_automatic_retry(self) -> Self {
         Self {
             next_try: Some("by the agent, after 30 s and then pauses up to 10 minutes".to_owned()),
             ..self
@@ -264,7 +264,7 @@ impl Event {
     }
 
     /// This node, `here`, still waits after several tries; the next one is in `pause` seconds.
-    pub fn still_waits(site: &Site, here: &LocalNode, reason: &str, pause: u64) -> Self {
+    pub(crate) fn still_waits(site: &Site, here: &LocalNode, reason: &str, pause: u64) -> Self {
         let subject = format!("{} still waits", here.node);
         let event = Self::new(
             EventKind::StillWaits,
@@ -282,7 +282,7 @@ impl Event {
     }
 
     /// This node, `here`, heard the founder or Master `other`.
-    pub fn rival(site: &Site, here: &LocalNode, other: &str) -> Self {
+    pub(crate) fn rival(site: &Site, here: &LocalNode, other: &str) -> Self {
         let subject = "another founder or Master is there".to_owned();
         let event = Self::new(
             EventKind::Rival,
@@ -299,7 +299,7 @@ impl Event {
     }
 
     /// This node, `here`, hears VRRP messages that have the site's number and are not the site's.
-    pub fn foreign_vrrp(site: &Site, here: &LocalNode, reason: &str) -> Self {
+    pub(crate) fn foreign_vrrp(site: &Site, here: &LocalNode, reason: &str) -> Self {
         let subject = "another site uses this one's VRRP number".to_owned();
         let event = Self::new(
             EventKind::ForeignVrrp,
@@ -315,7 +315,7 @@ impl Event {
     }
 
     /// This node, `here`, has stopped; `way_out` says how it can continue.
-    pub fn stopped(site: &Site, here: &LocalNode, reason: &str, way_out: &str) -> Self {
+    pub(crate) fn stopped(site: &Site, here: &LocalNode, reason: &str, way_out: &str) -> Self {
         let subject = "this machine has stopped".to_owned();
         let event = Self::new(
             EventKind::Stopped,
@@ -331,7 +331,12 @@ impl Event {
     }
 
     /// This node, `here`, has become the Master in `term`.
-    pub fn master_moved(site: &Site, here: &LocalNode, term: u64, timeline: &[String]) -> Self {
+    pub(crate) fn master_moved(
+        site: &Site,
+        here: &LocalNode,
+        term: u64,
+        timeline: &[String],
+    ) -> Self {
         let reason = format!(
             "{} has the Master's addresses and the metadata server, in term {term}.",
             here.node
@@ -353,7 +358,7 @@ impl Event {
 
     /// This Master, `here`, has failed over another node's guests; `lines` has one line for each
     /// guest.
-    pub fn guests_moved(site: &Site, here: &LocalNode, lines: &[String]) -> Self {
+    pub(crate) fn guests_moved(site: &Site, here: &LocalNode, lines: &[String]) -> Self {
         let subject = "guests have changed their node, or stay down".to_owned();
         let event = Self::new(
             EventKind::GuestsMoved,
@@ -372,7 +377,7 @@ impl Event {
     }
 
     /// This node, `here`, had a majority and could not take over.
-    pub fn takeover_failed(
+    pub(crate) fn takeover_failed(
         site: &Site,
         here: &LocalNode,
         reason: &str,
@@ -395,7 +400,7 @@ impl Event {
     }
 
     /// This former Master, `here`, made `count` changes that nobody else has; `file` lists them.
-    pub fn changes_lost(site: &Site, here: &LocalNode, count: usize, file: &str) -> Self {
+    pub(crate) fn changes_lost(site: &Site, here: &LocalNode, count: usize, file: &str) -> Self {
         let reason = format!(
             "{} made {count} changes as the Master that its successor did not get.",
             here.node
@@ -416,7 +421,7 @@ impl Event {
 
     /// What a command or a watcher on this node, `here`, has done or seen, with a line for each
     /// detail.
-    pub fn report(
+    pub(crate) fn report(
         kind: EventKind,
         site: &Site,
         here: &LocalNode,
@@ -439,7 +444,7 @@ impl Event {
     }
 
     /// Somebody on this node, `here`, wants to see whether messages arrive.
-    pub fn test(site: &Site, here: &LocalNode) -> Self {
+    pub(crate) fn test(site: &Site, here: &LocalNode) -> Self {
         let reason = format!("Somebody called `cias notify test` on {}.", here.node);
         let subject = "a test of the notifications".to_owned();
         let event = Self::new(
@@ -474,7 +479,7 @@ impl Event {
     }
 
     /// The mail's text.
-    pub fn mail_body(&self) -> String {
+    pub(crate) fn mail_body(&self) -> String {
         let field = |name: &str, value: &str| format!("{name:<10}{value}\n");
         let mut text = format!("{}\n\n", self.reason);
         text.push_str(&field("Node", &format!("{} ({})", self.node, self.role)));
@@ -494,7 +499,7 @@ impl Event {
     }
 
     /// The JSON body for a webhook.
-    pub fn webhook_body(&self) -> serde_json::Result<Vec<u8>> {
+    pub(crate) fn webhook_body(&self) -> serde_json::Result<Vec<u8>> {
         let Self {
             kind,
             subject: _,

@@ -16,12 +16,12 @@ const SENDMAIL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Exit codes that a retry would not change (sysexits.h): usage, data, no such user.
 const PERMANENT_EXIT_CODES: [i32; 3] = [64, 65, 67];
 
-pub fn recipient(site: &Site) -> &str {
+pub(crate) fn recipient(site: &Site) -> &str {
     site.notify.mail.as_ref().unwrap_or(&site.site.mail)
 }
 
 /// Sends the event as a mail of the node `from`.
-pub fn send(system: &System, site: &Site, from: &str, event: &Event) -> SendOutcome {
+pub(crate) fn send(system: &System, site: &Site, from: &str, event: &Event) -> SendOutcome {
     let message = format_mail(site, from, &event.subject, &event.mail_body());
     let command = Command::new("sendmail")
         .args(["-t", "-oi"])

@@ -41,7 +41,7 @@ fn parse_settings(text: &str) -> Vec<Setting> {
 
 /// The value of `name`, with single blanks for runs of white space. The last of several settings
 /// counts.
-pub fn value(text: &str, name: &str) -> Option<String> {
+pub(crate) fn value(text: &str, name: &str) -> Option<String> {
     let setting = parse_settings(text)
         .into_iter()
         .rfind(|setting| setting.name == name)?;
@@ -56,7 +56,7 @@ pub fn value(text: &str, name: &str) -> Option<String> {
 
 /// Returns `text` with `name` set to `wanted`. The new line replaces the first setting of that
 /// name, or is appended. A text that already has the value is returned unchanged.
-pub fn with_setting(text: &str, name: &str, wanted: &str) -> String {
+pub(crate) fn with_setting(text: &str, name: &str, wanted: &str) -> String {
     if value(text, name).as_deref() == Some(wanted) {
         return text.to_owned();
     }

@@ -4,10 +4,10 @@
 
 pub mod event;
 pub mod mail;
-pub mod maincf;
+pub(crate) mod maincf;
 mod queue;
-pub mod relay;
-pub mod test_message;
+pub(crate) mod relay;
+pub(crate) mod test_message;
 mod webhook;
 
 use std::collections::BTreeMap;
@@ -19,9 +19,9 @@ use cias_host::clock::unix_now;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
 use cias_site::Site;
-pub use event::Event;
+pub(crate) use event::Event;
 use event::LocalNode;
-pub use queue::{QUEUE_POLL_INTERVAL, QueueSender};
+pub(crate) use queue::{QUEUE_POLL_INTERVAL, QueueSender};
 use serde::{Deserialize, Serialize};
 
 use crate::state::journal;
@@ -35,12 +35,12 @@ const MAX_MESSAGES_PER_HOUR: usize = 200;
 /// A rate limiter: what was mailed within the hour, and when.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct MailRateLimiter(BTreeMap<String, u64>);
+pub(crate) struct MailRateLimiter(BTreeMap<String, u64>);
 
 impl MailRateLimiter {
     /// Records `key` as mailed at `now` and returns true, unless it was mailed within the hour or
     /// the hourly limit is reached. `now` is in seconds, always by the same clock.
-    pub fn admit(&mut self, key: &str, now: u64) -> bool {
+    pub(crate) fn admit(&mut self, key: &str, now: u64) -> bool {
         self.0
             .retain(|_, at| now.abs_diff(*at) < RATE_LIMIT_SECONDS);
         let is_new = !self.0.contains_key(key) && self.0.len() < MAX_MESSAGES_PER_HOUR;
@@ -52,7 +52,7 @@ impl MailRateLimiter {
 }
 
 /// The reason without its digits: reasons that differ only in counters or times count as the same.
-pub fn deduplication_key(reason: &str) -> String {
+pub(crate) fn deduplication_key(reason: &str) -> String {
     reason
         .chars()
         .filter(|letter| !letter.is_ascii_digit())
@@ -65,7 +65,7 @@ const SENT_FAILURES_FILE: &str = "/var/lib/cias/notify/told.json";
 /// A channel to the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum NotifyChannel {
+pub(crate) enum NotifyChannel {
     /// To `notify.mail`, or to `site.mail` without it.
     Mail,
     /// To `notify.webhook`.
@@ -74,7 +74,7 @@ pub enum NotifyChannel {
 
 /// What became of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SendOutcome {
+pub(crate) enum SendOutcome {
     /// The message was accepted.
     Accepted,
     /// Sending failed for this reason; a retry may help.
@@ -85,7 +85,7 @@ pub enum SendOutcome {
 
 impl NotifyChannel {
     /// The channels that the site has configured.
-    pub fn configured(site: &Site) -> Vec<Self> {
+    pub(crate) fn configured(site: &Site) -> Vec<Self> {
         let mut channels = vec![Self::Mail];
         if site.notify.webhook.is_some() {
             channels.push(Self::Webhook);
@@ -94,7 +94,7 @@ impl NotifyChannel {
     }
 
     /// The channel's name in messages and in the names of queued files.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Mail => "mail",
             Self::Webhook => "webhook",
@@ -116,7 +116,7 @@ impl NotifyChannel {
 
 /// Sends the event now, on every channel. Returns the channels that failed and for which the event
 /// was queued.
-pub fn send_event(system: &System, site: &Site, event: Event) -> Vec<NotifyChannel> {
+pub(crate) fn send_event(system: &System, site: &Site, event: Event) -> Vec<NotifyChannel> {
     let event = with_timestamp(event);
     let from = host_name(&system.root);
 
@@ -148,7 +148,12 @@ pub fn send_event(system: &System, site: &Site, event: Event) -> Vec<NotifyChann
 }
 
 /// Mails the event to another `address`, once. Returns a sentence if that fails.
-pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> Option<String> {
+pub(crate) fn mail_to(
+    system: &System,
+    site: &Site,
+    address: String,
+    event: Event,
+) -> Option<String> {
     let mut site = site.clone();
     site.notify.mail = Some(address);
     match mail::send(
@@ -166,7 +171,11 @@ pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> O
 
 /// Like [`send_event`], for a failure of this node, unless one with the same [`deduplication_key`]
 /// was sent within the hour.
-pub fn send_event_rate_limited(system: &System, site: &Site, event: Event) -> Vec<NotifyChannel> {
+pub(crate) fn send_event_rate_limited(
+    system: &System,
+    site: &Site,
+    event: Event,
+) -> Vec<NotifyChannel> {
     let key = format!("{:?} {}", event.kind, deduplication_key(&event.reason));
     let created = files::create_dir(&system.root.path(queue::QUEUE_DIR), 0o700);
     match created
@@ -185,7 +194,7 @@ pub fn send_event_rate_limited(system: &System, site: &Site, event: Event) -> Ve
 }
 
 /// Applies [`MailRateLimiter::admit`] to the rate limiter that is stored at `path`.
-pub fn admit_with_file(path: &Path, key: &str, now: u64) -> Result<bool> {
+pub(crate) fn admit_with_file(path: &Path, key: &str, now: u64) -> Result<bool> {
     // A file that cannot be read counts as empty: it holds nothing but times.
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let mut limiter: MailRateLimiter = serde_json::from_str(&text).unwrap_or_default();
@@ -198,7 +207,7 @@ pub fn admit_with_file(path: &Path, key: &str, now: u64) -> Result<bool> {
 }
 
 /// This node's name and role, as far as they are known.
-pub fn local_node(root: &Sysroot) -> LocalNode {
+pub(crate) fn local_node(root: &Sysroot) -> LocalNode {
     // An unreadable journal is reported elsewhere.
     let state = journal::read(root).ok().flatten().unwrap_or_default();
     let node = state

@@ -26,7 +26,7 @@ const MAX_AGE_SECONDS: u64 = 3 * 24 * 3600;
 const EARLIEST_PLAUSIBLE_TIME: u64 = 1_735_689_600;
 
 /// How often the agent checks for messages that other processes have queued.
-pub const QUEUE_POLL_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const QUEUE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 const INITIAL_BACKOFF: Duration = Duration::from_secs(30);
 const MAX_BACKOFF: Duration = Duration::from_hours(1);
@@ -107,7 +107,7 @@ fn read_queued(root: &Sysroot, name: &str) -> Result<QueuedMessage> {
 }
 
 /// Retries the queued messages.
-pub struct QueueSender {
+pub(crate) struct QueueSender {
     started: Instant,
     time_scale: u32,
     backoffs: BTreeMap<NotifyChannel, ChannelBackoff>,
@@ -123,7 +123,7 @@ struct ChannelBackoff {
 
 impl QueueSender {
     /// All waits are divided by `time_scale`.
-    pub fn new(time_scale: u32) -> Self {
+    pub(crate) fn new(time_scale: u32) -> Self {
         Self {
             started: Instant::now(),
             time_scale,
@@ -133,12 +133,12 @@ impl QueueSender {
     }
 
     /// Starts the backoff of a channel on which a message has just failed.
-    pub fn record_failure(&mut self, channel: NotifyChannel) {
+    pub(crate) fn record_failure(&mut self, channel: NotifyChannel) {
         self.back_off(channel, self.started.elapsed());
     }
 
     /// Retries the queued messages of each channel whose backoff is over.
-    pub fn retry_due(&mut self, system: &System, site: &Site) {
+    pub(crate) fn retry_due(&mut self, system: &System, site: &Site) {
         self.retry_due_at(system, site, self.started.elapsed());
     }
 

@@ -33,7 +33,7 @@ const RELOAD_PENDING_MARKER: &str = "/run/cias/postfix-unread";
 /// Where SASL's mechanism PLAIN (`libplain.so`) is, with and without wheezy's multiarch directory.
 const SASL_PLUGIN_DIRS: [&str; 2] = ["/usr/lib/x86_64-linux-gnu/sasl2", "/usr/lib/sasl2"];
 
-pub struct MailRelayStep {
+pub(crate) struct MailRelayStep {
     settings: Vec<(&'static str, String)>,
     /// The table's text, if the relay wants a password.
     password_table: Option<String>,
@@ -60,7 +60,7 @@ impl RelayAction {
 
 impl MailRelayStep {
     /// `None` if the site has no relay.
-    pub fn new(site: &Site) -> Option<Self> {
+    pub(crate) fn new(site: &Site) -> Option<Self> {
         let notify = &site.notify;
         // The brackets keep postfix from looking up MX records.
         let relay = format!("[{}]:{}", notify.relay.as_ref()?, notify.relay_port);

@@ -11,29 +11,29 @@ use serde::Serialize;
 use super::{Event, NotifyChannel, SendOutcome, host_name, local_node, mail, with_timestamp};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct NotifyTestReport {
+pub(crate) struct NotifyTestReport {
     #[serde(rename = "ways")]
-    pub channels: Vec<ChannelResult>,
+    pub(crate) channels: Vec<ChannelResult>,
 }
 
 /// The result for one channel.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct ChannelResult {
+pub(crate) struct ChannelResult {
     #[serde(rename = "way")]
-    pub channel: NotifyChannel,
+    pub(crate) channel: NotifyChannel,
     /// The mail address, or the webhook's host without the rest of its URL.
-    pub to: String,
+    pub(crate) to: String,
     #[serde(rename = "taken")]
-    pub accepted: bool,
+    pub(crate) accepted: bool,
     /// May a retry succeed?
     #[serde(rename = "later")]
-    pub is_temporary: bool,
+    pub(crate) is_temporary: bool,
     /// Why the message was not accepted.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
 }
 
 /// Sends the test message. A failed one is not queued: a test that arrives tomorrow proves nothing.
-pub fn send_test_message(root: &Sysroot) -> Result<NotifyTestReport> {
+pub(crate) fn send_test_message(root: &Sysroot) -> Result<NotifyTestReport> {
     let site = installed::load(root)?;
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::runner();
@@ -75,7 +75,7 @@ fn send_on_all_channels(system: &System, site: &Site) -> NotifyTestReport {
 impl NotifyTestReport {
     /// Fails unless every channel accepted the message. The class is `TryLater` only if a retry may
     /// help on every channel that failed.
-    pub fn ensure_all_accepted(&self) -> Result<()> {
+    pub(crate) fn ensure_all_accepted(&self) -> Result<()> {
         let failed: Vec<&ChannelResult> = self
             .channels
             .iter()
@@ -98,7 +98,7 @@ impl NotifyTestReport {
     }
 
     /// The report as text.
-    pub fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let mut text = String::new();
         for result in &self.channels {
             let outcome = match (result.accepted, result.channel) {

@@ -20,7 +20,7 @@ const WGET_TIMEOUT_SECONDS: u32 = 10;
 const POST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Posts the event to `url`.
-pub fn post(system: &System, url: &str, event: &Event) -> SendOutcome {
+pub(crate) fn post(system: &System, url: &str, event: &Event) -> SendOutcome {
     let (body, wget_log) = temporary_files();
     let result = try_post(system, url, event, &body, &wget_log);
 

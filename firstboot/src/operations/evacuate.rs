@@ -31,16 +31,16 @@ const MIGRATION_IN_PROGRESS: &str = "/var/lib/cias/trip.json";
 const GIGABIT_BYTES_PER_SECOND: u64 = 100_000_000;
 
 /// The plan for moving everything off this node.
-pub struct Evacuation {
+pub(crate) struct Evacuation {
     /// The next Master, if this node is the present one.
     successor: Option<String>,
-    pub migrations: Vec<PlannedMigration>,
+    pub(crate) migrations: Vec<PlannedMigration>,
     /// The plan as it is shown.
-    pub plan: OperationReport,
+    pub(crate) plan: OperationReport,
 }
 
 /// A size, with the time that copying it takes.
-pub fn size_and_duration(bytes: u64) -> String {
+pub(crate) fn size_and_duration(bytes: u64) -> String {
     let size = if bytes < 1_000_000_000 {
         format!("{} MB", bytes.div_ceil(1_000_000))
     } else {
@@ -66,7 +66,7 @@ fn choose_successor(view: &ElectorView, capacity: &ClusterCapacity) -> Result<St
 impl Evacuation {
     /// Finds a node for each running guest, the largest first. Stopped guests move only with
     /// `include_stopped`. Refuses if any of them cannot move.
-    pub fn plan(local_node: &LocalNode, include_stopped: bool) -> Result<Self> {
+    pub(crate) fn plan(local_node: &LocalNode, include_stopped: bool) -> Result<Self> {
         let root = local_node.root;
         let me = &local_node.identity.name;
         let view = local_node.wait_for_master()?;
@@ -151,7 +151,7 @@ impl Evacuation {
     }
 
     /// Moves the guests one by one, and then the Master's role.
-    pub fn execute(&self, local_node: &LocalNode) -> Result<OperationReport> {
+    pub(crate) fn execute(&self, local_node: &LocalNode) -> Result<OperationReport> {
         finish_last_migration(local_node)?;
         let mut done = OperationReport::default();
 
@@ -352,7 +352,7 @@ fn finish_last_migration(local_node: &LocalNode) -> Result<()> {
 
 /// Migrates a guest of this node. A running guest runs afterwards too: here, if the migration
 /// failed.
-pub fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Result<()> {
+pub(crate) fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Result<()> {
     let root = local_node.root;
     let runner = local_node.system.runner;
     let PlannedMigration { id, kind, to } = planned;
@@ -409,7 +409,7 @@ pub fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Resu
 }
 
 /// Restores or starts a guest on this node.
-pub fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<()> {
+pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<()> {
     let system = local_node.system;
     let me = &local_node.identity.name;
     let GuestArrival {

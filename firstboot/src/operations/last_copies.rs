@@ -66,7 +66,7 @@ impl OtherChunkservers {
 /// Returns once every chunk of this node has a copy on a node that is not in maintenance, or
 /// refuses. Returns true if copies had to be made. The disks then stay drained until
 /// [`end_drain`], or `MooseFS` would delete the copies beyond a file's goal again.
-pub fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
+pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
     let root = local_node.root;
     if detect::installed_dialect(root)?.is_none() {
         return Ok(false);
@@ -190,14 +190,14 @@ fn dependent_chunks(
 }
 
 /// Lets this node's disks accept chunks again.
-pub fn end_drain(local_node: &LocalNode) -> Result<()> {
+pub(crate) fn end_drain(local_node: &LocalNode) -> Result<()> {
     files::remove(&local_node.root.path(DRAIN_MARKER))?;
     local_node.converge()
 }
 
 /// Ends the drain of a maintenance that was ended on another node, or that was interrupted before
 /// it began. Returns whether there was one.
-pub fn end_leftover_drain(local_node: &LocalNode) -> Result<bool> {
+pub(crate) fn end_leftover_drain(local_node: &LocalNode) -> Result<bool> {
     if local_node.root.read_trimmed(DRAIN_MARKER).as_deref() != Some(FOR_MAINTENANCE) {
         return Ok(false);
     }

@@ -26,10 +26,10 @@ use crate::notify::{self, Event};
 use crate::state::pause;
 use crate::state::role::is_voting;
 
-pub const OPERATIONS_LOG: &str = "/var/log/cias/operations.log";
+pub(crate) const OPERATIONS_LOG: &str = "/var/log/cias/operations.log";
 
 /// How long the cluster may take to settle after a change.
-pub const SETTLE_TIMEOUT: Duration = Duration::from_mins(4);
+pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// Whether a command asks before it carries out its plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,13 +43,17 @@ pub enum Confirmation {
 }
 
 /// The error of a command that refuses to begin.
-pub fn refused(why: impl std::fmt::Display) -> anyhow::Error {
+pub(crate) fn refused(why: impl std::fmt::Display) -> anyhow::Error {
     ErrorClass::Refused.error(format!("refused: {why}"))
 }
 
 /// Shows the plan and, if asked to, has the user type `word`. Returns false in a dry run, whose
 /// result is the plan.
-pub fn confirm(confirmation: Confirmation, plan: &OperationReport, word: &str) -> Result<bool> {
+pub(crate) fn confirm(
+    confirmation: Confirmation,
+    plan: &OperationReport,
+    word: &str,
+) -> Result<bool> {
     if confirmation == Confirmation::DryRun {
         return Ok(false);
     }

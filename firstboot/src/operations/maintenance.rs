@@ -53,7 +53,7 @@ fn nodes_in_maintenance(local_node: &LocalNode) -> Vec<String> {
 
 /// Starts maintenance on this node and migrates its guests away. Unless `is_forced`, no chunk may
 /// depend on this node. If `node` names another node, which may be unreachable, it is only marked.
-pub fn begin(
+pub(crate) fn begin(
     local_node: &LocalNode,
     node: Option<&str>,
     is_forced: bool,
@@ -116,7 +116,7 @@ fn evacuate_this_node(local_node: &LocalNode, is_forced: bool) -> Result<Operati
 
 /// Ends maintenance, which also cancels an interrupted `cias leave`. All guests but the gateway VM
 /// come back.
-pub fn end(local_node: &LocalNode, node: Option<&str>) -> Result<OperationReport> {
+pub(crate) fn end(local_node: &LocalNode, node: Option<&str>) -> Result<OperationReport> {
     let root = local_node.root;
     let _lock = local_node.lock_operations()?;
     let members = local_node.refresh_peers()?;

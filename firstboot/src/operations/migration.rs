@@ -24,20 +24,20 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What a migration of one guest involves.
 #[derive(Debug, Default)]
-pub struct MigrationCheck {
+pub(crate) struct MigrationCheck {
     /// Why the migration would be refused, whatever the target. Each reason names its remedy.
-    pub obstacles: Vec<String>,
+    pub(crate) obstacles: Vec<String>,
     /// The guest keeps running meanwhile.
-    pub is_live: bool,
+    pub(crate) is_live: bool,
     /// How many bytes are copied: the memory of a live migration, else the local disks.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The storages that the guest needs and that are limited to certain nodes, with those nodes.
     limited_storages: BTreeMap<String, Vec<String>>,
 }
 
 impl MigrationCheck {
     /// Examines a guest of the node `me`.
-    pub fn inspect(
+    pub(crate) fn inspect(
         system: &System,
         me: &str,
         id: u32,
@@ -75,7 +75,7 @@ impl MigrationCheck {
     }
 
     /// A storage that the guest needs and that `node` does not have.
-    pub fn storage_missing_on(&self, node: &str) -> Option<&str> {
+    pub(crate) fn storage_missing_on(&self, node: &str) -> Option<&str> {
         let lacks = |nodes: &[String]| nodes.iter().all(|allowed| allowed != node);
         self.limited_storages
             .iter()

@@ -3,21 +3,21 @@
 
 mod adopt;
 pub mod apply;
-pub mod chunkserver_auth;
+pub(crate) mod chunkserver_auth;
 mod drain;
 mod evacuate;
 mod forget;
 mod last_copies;
-pub mod leave;
+pub(crate) mod leave;
 mod local_node;
-pub mod maintenance;
+pub(crate) mod maintenance;
 mod migration;
-pub mod rebuild;
+pub(crate) mod rebuild;
 pub mod remove;
 mod report;
 mod request;
-pub mod revert;
-pub mod rotate;
+pub(crate) mod revert;
+pub(crate) mod rotate;
 mod serve;
 pub mod site_maintenance;
 mod ticket_key;
@@ -26,4 +26,4 @@ pub mod watch;
 
 pub use local_node::{Confirmation, LocalNode};
 pub use report::OperationReport;
-pub use serve::{run_operation, serve_request};
+pub(crate) use serve::{run_operation, serve_request};

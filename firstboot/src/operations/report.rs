@@ -9,11 +9,11 @@ pub struct OperationReport {
     pub steps: Vec<String>,
     /// What the administrator has to see to.
     #[serde(rename = "left")]
-    pub follow_ups: Vec<String>,
+    pub(crate) follow_ups: Vec<String>,
 }
 
 impl OperationReport {
-    pub const FOLLOW_UP_PREFIX: &str = "left to you: ";
+    pub(crate) const FOLLOW_UP_PREFIX: &str = "left to you: ";
 
     pub(super) fn from_steps(steps: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {

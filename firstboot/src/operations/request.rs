@@ -143,28 +143,28 @@ impl AnyRequest {
 /// The migration of one guest to another node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct PlannedMigration {
-    pub id: u32,
-    pub kind: GuestKind,
-    pub to: String,
+    pub(crate) id: u32,
+    pub(crate) kind: GuestKind,
+    pub(crate) to: String,
 }
 
 /// What a guest's new node does with it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct GuestArrival {
-    pub id: u32,
-    pub kind: GuestKind,
+    pub(crate) id: u32,
+    pub(crate) kind: GuestKind,
     /// The archive to restore the guest from, unless the guest exists already.
-    pub archive: Option<String>,
+    pub(crate) archive: Option<String>,
     #[serde(rename = "starts")]
-    pub should_start: bool,
+    pub(crate) should_start: bool,
 }
 
 /// The handover of a dead node's guest to a live node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct GuestAdoption {
     #[serde(rename = "from")]
-    pub dead_node: String,
-    pub arrival: GuestArrival,
+    pub(crate) dead_node: String,
+    pub(crate) arrival: GuestArrival,
 }
 
 /// What one node does for `cias revert`.
@@ -181,44 +181,44 @@ pub(super) enum RevertStep {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct LeaveOptions {
-    pub is_dry_run: bool,
+    pub(crate) is_dry_run: bool,
 }
 
 /// What the mail about a node that has left, or was removed, will say.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct RemovalNotice {
-    pub name: String,
+    pub(crate) name: String,
     /// A recipient besides the administrator.
     #[serde(rename = "mail")]
-    pub extra_recipient: Option<String>,
+    pub(crate) extra_recipient: Option<String>,
     /// What has been done so far.
     #[serde(rename = "done")]
-    pub report: OperationReport,
+    pub(crate) report: OperationReport,
 }
 
 /// What one node can contribute to a rebuild.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct NodeHoldings {
     /// The node's `/etc/pve`, or its last copy of that.
-    pub files: PmxcfsSnapshot,
+    pub(crate) files: PmxcfsSnapshot,
     /// The node's `/etc/pve` accepts writes.
     #[serde(rename = "is_written_to")]
-    pub is_writable: bool,
+    pub(crate) is_writable: bool,
     /// If pmxcfs claims quorum but accepts no writes: the nodes that were online when it froze.
     #[serde(default)]
-    pub frozen_with: Option<Vec<String>>,
+    pub(crate) frozen_with: Option<Vec<String>>,
     /// The guests that run on the node.
     #[serde(rename = "running")]
-    pub running_guests: BTreeSet<u32>,
+    pub(crate) running_guests: BTreeSet<u32>,
     /// The guests that have files on the node's own disk.
     #[serde(rename = "local")]
-    pub local_guests: BTreeSet<u32>,
+    pub(crate) local_guests: BTreeSet<u32>,
     /// The cluster's nodes, as this one knows them.
-    pub members: Vec<String>,
+    pub(crate) members: Vec<String>,
     /// The node whose rebuild has already reached this one.
-    pub rebuilder: Option<String>,
+    pub(crate) rebuilder: Option<String>,
     /// Why the node cannot take part now.
-    pub obstacle: Option<String>,
+    pub(crate) obstacle: Option<String>,
 }
 
 /// What a new site file would change on one node.
@@ -226,9 +226,9 @@ pub(super) struct NodeHoldings {
 pub(super) struct SiteDifference {
     /// The keys that change.
     #[serde(rename = "keys")]
-    pub changed_keys: Vec<String>,
+    pub(crate) changed_keys: Vec<String>,
     /// What `cias run` would then do.
-    pub todo: Vec<String>,
+    pub(crate) todo: Vec<String>,
 }
 
 /// New values for `site.secrets`.
@@ -236,9 +236,9 @@ pub(super) struct SiteDifference {
 pub(super) struct NewSecrets {
     /// The site key that is being replaced.
     #[serde(rename = "former")]
-    pub former_site_key: String,
+    pub(crate) former_site_key: String,
     /// The name and the value of each secret.
-    pub values: Vec<(String, String)>,
+    pub(crate) values: Vec<(String, String)>,
 }
 
 impl NewSecrets {
@@ -253,10 +253,10 @@ impl NewSecrets {
 /// The versions of this program on one node.
 #[derive(Serialize, Deserialize)]
 pub(super) struct NodeVersions {
-    pub installed: String,
+    pub(crate) installed: String,
     /// The version before the last upgrade, if that upgrade has reached the node.
     #[serde(rename = "before")]
-    pub previous: Option<String>,
+    pub(crate) previous: Option<String>,
 }
 
 #[cfg(test)]

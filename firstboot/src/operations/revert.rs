@@ -16,7 +16,7 @@ use crate::master::guests::set_aside::{self, SetAsideCopy};
 use crate::master::guests::{archive, move_steps, moves};
 
 /// Lists the copies that were set aside.
-pub fn list(local_node: &LocalNode) -> Result<OperationReport> {
+pub(crate) fn list(local_node: &LocalNode) -> Result<OperationReport> {
     local_node.refresh_peers()?;
     let copies = set_aside::all(local_node.root);
     if copies.is_empty() {

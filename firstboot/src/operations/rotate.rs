@@ -32,7 +32,7 @@ const ROTATION_IN_PROGRESS: &str = "/var/lib/cias/rotation.json";
 const MAX_FORMER_KEYS: usize = 8;
 
 /// The site keys that old media may have.
-pub fn former_keys(root: &Sysroot) -> Vec<String> {
+pub(crate) fn former_keys(root: &Sysroot) -> Vec<String> {
     root.read_trimmed(FORMER_KEYS)
         .unwrap_or_default()
         .lines()

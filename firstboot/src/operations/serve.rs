@@ -24,7 +24,7 @@ use crate::state::journal;
 const REQUEST_LOCK: &str = "/run/cias/order.lock";
 
 /// Loads this node's site and identity, and runs `operation`. The log names it `command_line`.
-pub fn run_operation<T>(
+pub(crate) fn run_operation<T>(
     root: &Sysroot,
     command_line: &str,
     operation: impl FnOnce(&LocalNode) -> Result<T>,
@@ -41,7 +41,7 @@ pub fn run_operation<T>(
 }
 
 /// `cias obey`: answers the request on standard input.
-pub fn serve_request(root: &Sysroot) -> Result<()> {
+pub(crate) fn serve_request(root: &Sysroot) -> Result<()> {
     remote::serve(|request: AnyRequest| {
         run_operation(root, "cias obey", |local_node| {
             handle_request(local_node, request)

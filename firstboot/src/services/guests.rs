@@ -38,7 +38,7 @@ const START_TIMEOUT: Duration = Duration::from_mins(5);
 const MAX_START_ATTEMPTS: u32 = 7;
 
 /// The name of the last step, which is repeated for some time if a guest does not start.
-pub const START_GUESTS_STEP: &str = "start the guests that do not run yet";
+pub(crate) const START_GUESTS_STEP: &str = "start the guests that do not run yet";
 
 const START_GUESTS_TODO: &str =
     "start this node's guests that are to start at boot and do not run, if there are any";
@@ -208,14 +208,14 @@ fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<
 
 /// The step that waits only for quorum. A failure does not stop the run, because
 /// [`StartRemainingGuests`] retries it.
-pub struct StartLocalGuests {
+pub(crate) struct StartLocalGuests {
     starter: GuestStarter,
     /// The step tries only once in each run.
     has_tried: Cell<bool>,
 }
 
 impl StartLocalGuests {
-    pub fn new(site: &Site) -> Self {
+    pub(crate) fn new(site: &Site) -> Self {
         Self {
             starter: GuestStarter { site: site.clone() },
             has_tried: Cell::new(false),
@@ -265,10 +265,10 @@ impl Step for StartLocalGuests {
 }
 
 /// The step that starts the remaining guests, and reports those that do not start.
-pub struct StartRemainingGuests(GuestStarter);
+pub(crate) struct StartRemainingGuests(GuestStarter);
 
 impl StartRemainingGuests {
-    pub fn new(site: &Site) -> Self {
+    pub(crate) fn new(site: &Site) -> Self {
         Self(GuestStarter { site: site.clone() })
     }
 

@@ -16,7 +16,7 @@ use crate::cluster::nodes;
 use crate::state::step::{Step, StepFinding};
 
 /// The step, which asks the Master only while a mismatch is recorded.
-pub struct ComparePackages {
+pub(crate) struct ComparePackages {
     node_name: String,
 }
 
@@ -50,7 +50,7 @@ impl Action {
 }
 
 impl ComparePackages {
-    pub fn new(identity: &NodeIdentity) -> Self {
+    pub(crate) fn new(identity: &NodeIdentity) -> Self {
         Self {
             node_name: identity.name.clone(),
         }
@@ -158,7 +158,7 @@ impl Step for ComparePackages {
 /// Makes `/mnt/mfs` immutable if the comparison has shown that the cluster has `MooseFS` and this
 /// node has none. This must precede the join, after which Proxmox VE would create the storages'
 /// directories on the system disk.
-pub fn protect_mount_point(system: &System) -> Result<()> {
+pub(crate) fn protect_mount_point(system: &System) -> Result<()> {
     if !ProtectMountPoint.check(system)?.todo.is_empty() {
         ProtectMountPoint.apply(system)?;
     }

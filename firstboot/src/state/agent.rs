@@ -17,7 +17,7 @@ use cias_site::HardwareId;
 use serde::{Deserialize, Serialize};
 
 /// Only root may read this file.
-pub const AGENT_STATE_FILE: &str = "/var/lib/cias/agent.json";
+pub(crate) const AGENT_STATE_FILE: &str = "/var/lib/cias/agent.json";
 const SCHEMA_VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct AgentState {
     /// The kernel's id of the boot in which this server was elected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "boot")]
-    pub election_boot_id: Option<String>,
+    pub(crate) election_boot_id: Option<String>,
     /// How far the creation of the cluster got.
     pub progress: FounderProgress,
     /// The identity that a Master gave this server.
@@ -41,7 +41,7 @@ pub struct AgentState {
     /// The system clock was set, and the hardware clock still has to be.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "stepped")]
-    pub hardware_clock_pending: bool,
+    pub(crate) hardware_clock_pending: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<StopReason>,
 }
@@ -70,7 +70,7 @@ pub struct StopReason {
 }
 
 /// Why this server has stopped, if it has.
-pub fn read_stop_reason(root: &Sysroot, runner: &dyn Runner) -> Result<Option<StopReason>> {
+pub(crate) fn read_stop_reason(root: &Sysroot, runner: &dyn Runner) -> Result<Option<StopReason>> {
     if !root.exists(AGENT_STATE_FILE) {
         return Ok(None);
     }
@@ -210,7 +210,7 @@ fn list_hardware_ids(macs: &[String], serial: Option<&String>) -> String {
 
 /// Accepts another server's file, after an administrator confirmed that its system disk moved here
 /// for good.
-pub fn rebind_to_this_server(root: &Sysroot, hardware: &HardwareId) -> Result<()> {
+pub(crate) fn rebind_to_this_server(root: &Sysroot, hardware: &HardwareId) -> Result<()> {
     let Ok(bytes) = std::fs::read(root.path(AGENT_STATE_FILE)) else {
         return Ok(());
     };
@@ -228,7 +228,7 @@ pub fn rebind_to_this_server(root: &Sysroot, hardware: &HardwareId) -> Result<()
 
 /// Reads the state file for the agent. An unusable file is renamed and reported to `warn`, and the
 /// server starts afresh. The journal still knows whether it has created a cluster.
-pub fn load_or_reset(
+pub(crate) fn load_or_reset(
     root: &Sysroot,
     hardware: &HardwareId,
     warn: impl Fn(&str),

@@ -14,7 +14,7 @@ use super::step::{Step, StepFinding};
 /// A random id that the kernel generates at each boot.
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
-pub fn current_boot_id(root: &Sysroot) -> Option<String> {
+pub(crate) fn current_boot_id(root: &Sysroot) -> Option<String> {
     root.read_text(BOOT_ID_FILE)
         .ok()
         .map(|id| id.trim().to_owned())
@@ -23,10 +23,10 @@ pub fn current_boot_id(root: &Sysroot) -> Option<String> {
 /// A step and its position in its stage. [`run_stage`] attaches this to a step's error as context,
 /// so that callers can find the failed step with [`anyhow::Error::downcast_ref`].
 #[derive(Clone, Debug)]
-pub struct StepPosition {
+pub(crate) struct StepPosition {
     index: usize,
     step_count: usize,
-    pub name: String,
+    pub(crate) name: String,
 }
 
 impl fmt::Display for StepPosition {
@@ -40,7 +40,7 @@ impl fmt::Display for StepPosition {
 /// idempotent.
 ///
 /// A failed step ends the stage with its error; warnings do not.
-pub fn run_stage(
+pub(crate) fn run_stage(
     stage: &str,
     steps: &[Box<dyn Step + '_>],
     system: &System,
@@ -92,7 +92,7 @@ pub fn run_stage(
 }
 
 /// Marks a stage as done after its last step.
-pub fn mark_stage_done(stage: &mut journal::StageRecord) {
+pub(crate) fn mark_stage_done(stage: &mut journal::StageRecord) {
     let has_warnings = stage
         .steps
         .iter()

@@ -1,10 +1,10 @@
 //! What a node remembers: its journal, the agent's state, and the steps of each stage.
 
 pub mod agent;
-pub mod engine;
+pub(crate) mod engine;
 pub mod journal;
 pub mod pause;
-pub mod port_delay;
+pub(crate) mod port_delay;
 pub mod role;
 pub mod runtime;
 pub mod step;

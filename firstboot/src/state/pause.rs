@@ -6,16 +6,16 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 
 /// This node has left its cluster. The file lists what `cias leave` still has to do.
-pub const LEFT_MARKER: &str = "/var/lib/cias/left";
+pub(crate) const LEFT_MARKER: &str = "/var/lib/cias/left";
 
 /// The cluster is being created again. The file names the node that rebuilds it.
-pub const REBUILDING_MARKER: &str = "/var/lib/cias/rebuilding";
+pub(crate) const REBUILDING_MARKER: &str = "/var/lib/cias/rebuilding";
 
 /// This node was removed, and its next boot turns it into a new node.
-pub const REJOIN_MARKER: &str = "/var/lib/cias/anew";
+pub(crate) const REJOIN_MARKER: &str = "/var/lib/cias/anew";
 
 /// Fails with the reason while one of the markers exists.
-pub fn ensure_not_paused(root: &Sysroot) -> Result<()> {
+pub(crate) fn ensure_not_paused(root: &Sysroot) -> Result<()> {
     let reason = if root.exists(LEFT_MARKER) {
         "this server has left its cluster: reinstall it to have it join again".to_owned()
     } else if let Some(node) = root.read_trimmed(REBUILDING_MARKER) {

@@ -9,11 +9,15 @@ use cias_host::{clock, interfaces};
 use crate::state::runtime;
 
 /// After this time the switch port is assumed to forward.
-pub const MAX_FORWARDING_DELAY: Duration = Duration::from_secs(45);
+pub(crate) const MAX_FORWARDING_DELAY: Duration = Duration::from_secs(45);
 
 /// The end of the forwarding delay as the agent publishes it, in seconds since the boot; `None`
 /// without a link. A value that was already `published` stays. `time_scale` divides the delay.
-pub fn deadline_to_publish(root: &Sysroot, published: Option<u64>, time_scale: u32) -> Option<u64> {
+pub(crate) fn deadline_to_publish(
+    root: &Sysroot,
+    published: Option<u64>,
+    time_scale: u32,
+) -> Option<u64> {
     // Check the bond and not the bridge, whose link comes and goes without a change at the switch.
     if !interfaces::has_carrier(root, interfaces::BOND) {
         return None;
@@ -27,7 +31,7 @@ pub fn deadline_to_publish(root: &Sysroot, published: Option<u64>, time_scale: u
 
 /// Until when the switch port may block, as time since the boot. Only a running agent knows when
 /// the link came up; without a readable status of one, assume that it was just now.
-pub fn forwarding_deadline(root: &Sysroot) -> Duration {
+pub(crate) fn forwarding_deadline(root: &Sysroot) -> Duration {
     let agent = runtime::read(root)
         .ok()
         .flatten()

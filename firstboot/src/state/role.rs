@@ -10,14 +10,14 @@ use serde::Deserialize;
 use super::journal::NodeRole;
 
 /// The election daemon's persistent state. The file exists once the nodes have begun to vote.
-pub const VOTES_FILE: &str = "/var/lib/cias/votes";
+pub(crate) const VOTES_FILE: &str = "/var/lib/cias/votes";
 
 /// The election daemon's current view; every user may read it.
-pub const ELECTOR_VIEW_FILE: &str = "/run/cias/guard.json";
+pub(crate) const ELECTOR_VIEW_FILE: &str = "/run/cias/guard.json";
 
 /// For how long [`ELECTOR_VIEW_FILE`] is valid: as long as the kernel keeps the metadata server's
 /// ports open without the election daemon.
-pub const MAX_VIEW_AGE: Duration = Duration::from_secs(3);
+pub(crate) const MAX_VIEW_AGE: Duration = Duration::from_secs(3);
 
 /// Whether a node is the Master, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl MasterRole {
 }
 
 /// Do the nodes vote for their Master?
-pub fn is_voting(root: &Sysroot) -> bool {
+pub(crate) fn is_voting(root: &Sysroot) -> bool {
     root.exists(VOTES_FILE)
 }
 

@@ -10,22 +10,22 @@ use cias_host::system::Sysroot;
 use cias_host::text::write_line;
 use serde::{Deserialize, Serialize};
 
-pub const AGENT_STATUS_FILE: &str = "/run/cias/agent.json";
-pub const RUN_DIR: &str = "/run/cias";
+pub(crate) const AGENT_STATUS_FILE: &str = "/run/cias/agent.json";
+pub(crate) const RUN_DIR: &str = "/run/cias";
 const SCHEMA_VERSION: u32 = 1;
 
 /// While a step runs, this file says in one sentence what it waits for; the step removes it.
-pub const WAITING_FOR_FILE: &str = "/run/cias/waits-for";
+pub(crate) const WAITING_FOR_FILE: &str = "/run/cias/waits-for";
 
 /// This file exists once a Master has confirmed, in this boot, that this node's identity is still
 /// valid.
-pub const IDENTITY_CONFIRMED_MARKER: &str = "/run/cias/place-confirmed";
+pub(crate) const IDENTITY_CONFIRMED_MARKER: &str = "/run/cias/place-confirmed";
 
 /// What the agent publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuntimeStatus {
     /// Version of this file's layout.
-    pub schema: u32,
+    pub(crate) schema: u32,
     /// Version of the program.
     pub version: String,
     pub pid: u32,
@@ -41,17 +41,17 @@ pub struct RuntimeStatus {
     pub priority: u8,
     /// The interface on which the agent sends and receives.
     #[serde(rename = "port")]
-    pub interface: Option<String>,
+    pub(crate) interface: Option<String>,
     /// Why the agent uses no interface.
     #[serde(rename = "silent")]
-    pub silence_reason: Option<String>,
+    pub(crate) silence_reason: Option<String>,
     /// Does the interface have a link?
-    pub carrier: bool,
+    pub(crate) carrier: bool,
     /// Until when the switch port may block, in seconds since the boot. 0 once a frame has come
     /// through, and `None` without a link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "deaf_until")]
-    pub blocked_until: Option<u64>,
+    pub(crate) blocked_until: Option<u64>,
     /// The Master or founder that is there now.
     pub leader: Option<HeardLeader>,
     /// How many other servers of the site the agent hears.
@@ -66,21 +66,21 @@ pub struct RuntimeStatus {
     pub has_duplicate_id: bool,
     /// If no server may create a cluster: why this one may not.
     #[serde(rename = "hopeless")]
-    pub founder_obstacles: Vec<String>,
+    pub(crate) founder_obstacles: Vec<String>,
     /// Why this machine has stopped.
     #[serde(default)]
     pub stopped: Option<String>,
     /// Why this node's state in the cluster is unknown.
     #[serde(default)]
     #[serde(rename = "cluster")]
-    pub cluster_problem: Option<String>,
+    pub(crate) cluster_problem: Option<String>,
     /// A machine outside this site that sends VRRP messages with the site's number.
     #[serde(default)]
     #[serde(rename = "vrrp")]
-    pub foreign_vrrp: Option<String>,
+    pub(crate) foreign_vrrp: Option<String>,
     /// What became of `cias run`, in one sentence.
     #[serde(rename = "run")]
-    pub run_outcome: Option<String>,
+    pub(crate) run_outcome: Option<String>,
     /// Frames that were received and dropped.
     pub dropped: DroppedFrames,
 }
@@ -106,12 +106,12 @@ pub struct DroppedFrames {
     /// Of a protocol version that is not supported.
     pub version: u64,
     /// Frames that answer nothing we just sent: replayed, or late.
-    pub stale: u64,
+    pub(crate) stale: u64,
     /// Own frames that came back.
     pub own: u64,
     /// Sent by another machine with this one's id.
     #[serde(rename = "twins")]
-    pub duplicate_id: u64,
+    pub(crate) duplicate_id: u64,
 }
 
 impl DroppedFrames {
@@ -138,7 +138,7 @@ pub struct AgentStatus {
 
 impl RuntimeStatus {
     /// The status of this process, with nothing reported yet.
-    pub fn of_this_process() -> Self {
+    pub(crate) fn of_this_process() -> Self {
         let pid = std::process::id();
         Self {
             schema: SCHEMA_VERSION,
@@ -158,7 +158,7 @@ impl RuntimeStatus {
     }
 
     /// One sentence for each problem of the bootstrap election.
-    pub fn election_problems(&self) -> Vec<String> {
+    pub(crate) fn election_problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         if let Some(reason) = &self.refused {
             problems.push(format!("a Master refused this server: {reason}"));
@@ -186,7 +186,7 @@ fn process_start_time(pid: u32) -> Option<String> {
 }
 
 /// Reads what the agent published; `None` if it has not run since the boot.
-pub fn read(root: &Sysroot) -> Result<Option<AgentStatus>> {
+pub(crate) fn read(root: &Sysroot) -> Result<Option<AgentStatus>> {
     let bytes = match std::fs::read(root.path(AGENT_STATUS_FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         result => result.with_context(|| format!("reading {AGENT_STATUS_FILE}"))?,

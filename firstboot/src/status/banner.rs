@@ -41,7 +41,7 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_WARNINGS_SHOWN: usize = 3;
 
 /// Writes the banner of `status`, and prints it on the console.
-pub fn show(system: &System, status: &NodeStatus) -> Result<()> {
+pub(crate) fn show(system: &System, status: &NodeStatus) -> Result<()> {
     let status = &NodeStatus {
         wan_urls: wan::read_wan_urls(&system.root),
         ..status.clone()
@@ -84,7 +84,7 @@ static REFRESH_PENDING: AtomicBool = AtomicBool::new(false);
 ///
 /// The work runs in its own thread, because the disk may be slow and an unresponsive agent is
 /// replaced. A banner that cannot be written stops nothing.
-pub fn refresh_in_background(root: &Sysroot) -> Option<JoinHandle<Result<()>>> {
+pub(crate) fn refresh_in_background(root: &Sysroot) -> Option<JoinHandle<Result<()>>> {
     let root = root.clone();
     if REFRESH_PENDING.swap(true, Ordering::SeqCst) {
         return None;
@@ -98,7 +98,7 @@ pub fn refresh_in_background(root: &Sysroot) -> Option<JoinHandle<Result<()>>> {
 }
 
 /// Has another program written the file?
-pub fn is_overwritten(root: &Sysroot) -> bool {
+pub(crate) fn is_overwritten(root: &Sysroot) -> bool {
     !root
         .read_text(ISSUE_FILE)
         .is_ok_and(|text| text.starts_with(BANNER_PREFIX))
@@ -106,7 +106,7 @@ pub fn is_overwritten(root: &Sysroot) -> bool {
 
 /// Restores the banner for init, which starts no login until this returns. Does nothing without a
 /// site.
-pub fn restore(root: &Sysroot) -> Result<()> {
+pub(crate) fn restore(root: &Sysroot) -> Result<()> {
     if !root.exists(installed::SITE_FILE) {
         return Ok(());
     }

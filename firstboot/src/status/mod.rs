@@ -1,8 +1,8 @@
 //! The state of this node, from the journal; every user may read it.
 
-pub mod banner;
-pub mod votes;
-pub mod web_urls;
+pub(crate) mod banner;
+pub(crate) mod votes;
+pub(crate) mod web_urls;
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -25,7 +25,7 @@ use crate::state::{agent, runtime};
 #[derive(Clone, Debug, Serialize)]
 pub struct NodeStatus {
     /// Version of this layout.
-    pub schema: u32,
+    pub(crate) schema: u32,
     /// Version of the program.
     pub version: &'static str,
     /// `founder`, `node`, `waiting` or `unsettled`.
@@ -53,7 +53,7 @@ pub struct NodeStatus {
     pub stages: Vec<StageRecord>,
     /// Which NICs this node uses, and why not the others; recorded when its identity was settled.
     #[serde(rename = "ports")]
-    pub nic_summary: Option<String>,
+    pub(crate) nic_summary: Option<String>,
     /// The Master's VIP; `None` before keepalived has run.
     #[serde(rename = "role_address")]
     pub vip: Option<VipStatus>,
@@ -67,18 +67,18 @@ pub struct NodeStatus {
     pub nodes: Vec<NodeRow>,
     /// Why the nodes cannot be listed.
     #[serde(rename = "nodes_hidden")]
-    pub nodes_error: Option<String>,
+    pub(crate) nodes_error: Option<String>,
     /// The web interfaces of the nodes that are online; if none is, those that follow from the site
     /// file.
     #[serde(rename = "pages")]
-    pub web_urls: Vec<String>,
+    pub(crate) web_urls: Vec<String>,
     /// The addresses that an administrator can reach from the WAN.
     #[serde(rename = "wan")]
-    pub wan_urls: Vec<WanUrl>,
+    pub(crate) wan_urls: Vec<WanUrl>,
 }
 
 /// Tells the administrator how a server that has stopped can continue.
-pub fn stop_remedy() -> String {
+pub(crate) fn stop_remedy() -> String {
     format!(
         "whoever has looked and wants this server to go on as it is removes {} and reboots",
         agent::AGENT_STATE_FILE
@@ -91,10 +91,10 @@ pub struct VipStatus {
     pub address: Ipv4Addr,
     /// This node holds the VIP now.
     #[serde(rename = "here")]
-    pub is_held_here: bool,
+    pub(crate) is_held_here: bool,
     /// Why this founder may not hold the VIP; `None` if it may, and on other nodes.
     #[serde(rename = "against")]
-    pub objection: Option<String>,
+    pub(crate) objection: Option<String>,
 }
 
 /// The state of all stages together.
@@ -139,7 +139,7 @@ pub struct CurrentStep {
     pub number: usize,
     /// How many steps the stage has.
     #[serde(rename = "of")]
-    pub step_count: usize,
+    pub(crate) step_count: usize,
     pub name: String,
 }
 
@@ -249,7 +249,7 @@ impl NodeStatus {
 
     /// Marks the status as stopped if there is a `reason`.
     #[must_use]
-    pub fn with_stop_reason(self, reason: Option<&str>) -> Self {
+    pub(crate) fn with_stop_reason(self, reason: Option<&str>) -> Self {
         let Some(reason) = reason else { return self };
         Self {
             state: OverallState::Stopped,
@@ -261,7 +261,7 @@ impl NodeStatus {
     }
 
     /// The first line of `cias status` and of the banner.
-    pub fn headline(&self) -> String {
+    pub(crate) fn headline(&self) -> String {
         let name = self.fqdn.as_deref().unwrap_or("a node without a name");
         let address = self
             .address

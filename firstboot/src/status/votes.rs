@@ -20,7 +20,7 @@ use crate::state::role::VOTES_FILE;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ElectionStatus {
     /// The nodes vote. Until then the founder is the Master.
-    pub active: bool,
+    pub(crate) active: bool,
     /// The node that serves as Master.
     pub master: Option<String>,
     /// The current term.
@@ -28,22 +28,22 @@ pub struct ElectionStatus {
     pub term: u64,
     /// The Master was chosen with `cias switch`, and has not been released yet.
     #[serde(rename = "by_hand")]
-    pub is_manual: bool,
+    pub(crate) is_manual: bool,
     /// How many voters there are.
     #[serde(rename = "voters")]
-    pub voter_count: usize,
+    pub(crate) voter_count: usize,
     /// The names of the voters that are heard now.
     #[serde(rename = "heard")]
-    pub heard_voters: Vec<String>,
+    pub(crate) heard_voters: Vec<String>,
     /// The members whose vote is missing.
     pub missing: Vec<MissingVote>,
     pub witness: Option<WitnessStatus>,
     /// This node's watchdog is armed.
     #[serde(rename = "watchdog")]
-    pub is_watchdog_armed: bool,
+    pub(crate) is_watchdog_armed: bool,
     /// The guests that are frozen on this node.
     #[serde(rename = "frozen")]
-    pub frozen_guests: Vec<u32>,
+    pub(crate) frozen_guests: Vec<u32>,
     /// What keeps the Master role from moving.
     pub warnings: Vec<String>,
 }
@@ -53,10 +53,10 @@ pub struct WitnessStatus {
     pub address: Ipv4Addr,
     /// The witness answers.
     #[serde(rename = "heard")]
-    pub is_heard: bool,
+    pub(crate) is_heard: bool,
     /// The witness is a voter.
     #[serde(rename = "votes")]
-    pub has_vote: bool,
+    pub(crate) has_vote: bool,
 }
 
 /// A member of the cluster that has no vote, or cannot give it to the Master.
@@ -65,14 +65,14 @@ pub struct MissingVote {
     /// The node's name, or its machine id if it was not heard since this node's boot.
     pub node: String,
     /// The node's election daemon is heard now.
-    pub is_heard: bool,
+    pub(crate) is_heard: bool,
     pub reason: String,
     /// What brings the vote back.
     pub remedy: String,
 }
 
 /// The members whose vote is missing. Each of them is one failure less that the site survives.
-pub fn missing_votes(view: &ElectorView, report: &FailoverReport) -> Vec<MissingVote> {
+pub(crate) fn missing_votes(view: &ElectorView, report: &FailoverReport) -> Vec<MissingVote> {
     let heard_voters = view
         .reachable()
         .filter(|(id, peer_status)| view.is_voter(*id) && peer_status.address.is_some());

@@ -13,7 +13,7 @@ use crate::services::inventory::{self, network};
 /// If no node is known to be online, an administrator needs a URL all the more, so the addresses in
 /// the site file and this node's own are used. `vip` is given for users who may not read the site
 /// file.
-pub fn read(
+pub(crate) fn read(
     root: &Sysroot,
     nodes: &[NodeRow],
     vip: Option<Ipv4Addr>,

@@ -20,21 +20,21 @@ use crate::source::damage::ZeroRuns;
 use crate::source::stock_iso::StockIso;
 
 /// The work of a build's copy thread.
-pub struct CopyJob<'a> {
-    pub iso: &'a Path,
+pub(crate) struct CopyJob<'a> {
+    pub(crate) iso: &'a Path,
     /// The value of `--sha256`.
-    pub expected_sha256: Option<&'a str>,
-    pub target: &'a File,
+    pub(crate) expected_sha256: Option<&'a str>,
+    pub(crate) target: &'a File,
     /// Whether `target` already shares the ISO's blocks, so that nothing has to be written.
-    pub is_reflink: bool,
-    pub progress: Progress,
-    pub interrupt: &'a Interrupt,
+    pub(crate) is_reflink: bool,
+    pub(crate) progress: Progress,
+    pub(crate) interrupt: &'a Interrupt,
 }
 
 /// The checksums of the stock ISO.
-pub struct CopiedIso {
-    pub sha256: String,
-    pub crcs: CrcTable,
+pub(crate) struct CopiedIso {
+    pub(crate) sha256: String,
+    pub(crate) crcs: CrcTable,
 }
 
 impl CopyJob<'_> {
@@ -42,7 +42,7 @@ impl CopyJob<'_> {
     ///
     /// After a reflink, hashing is all that takes time. So the build goes on with the expected
     /// hash, and the caller must check it in another thread with [`hash_stock_iso_in_copy`].
-    pub fn assumed_sha256(&self) -> Option<&str> {
+    pub(crate) fn assumed_sha256(&self) -> Option<&str> {
         if self.is_reflink {
             self.expected_sha256
         } else {
@@ -52,7 +52,7 @@ impl CopyJob<'_> {
 
     /// Copies the ISO unless that was done by reflink. Refuses one that is damaged or has another
     /// SHA-256 than expected.
-    pub fn run(&self) -> Result<CopiedIso> {
+    pub(crate) fn run(&self) -> Result<CopiedIso> {
         // An open image holds an `Rc<dyn ByteSource>`, so this thread opens its own. Sharing one
         // would require every source of bytes to be `Send + Sync`, for this one use.
         let stock_iso = StockIso::open(self.iso)?;
@@ -112,7 +112,7 @@ impl CopyJob<'_> {
     }
 
     /// Refuses the ISO if the SHA-256 that the build assumed turns out to be wrong.
-    pub fn require_sha256(&self, assumed: &str, actual: &str) -> Result<()> {
+    pub(crate) fn require_sha256(&self, assumed: &str, actual: &str) -> Result<()> {
         compare_sha256(&self.iso.display().to_string(), assumed, actual)
     }
 }
@@ -128,7 +128,7 @@ fn compare_sha256(shown: &str, wanted: &str, found: &str) -> Result<()> {
 
 /// SHA-256 of the stock ISO of `size` bytes, read from `copy` while the build writes to that file.
 /// `overwritten_bytes` has the original content of the `overwritten` ranges.
-pub fn hash_stock_iso_in_copy(
+pub(crate) fn hash_stock_iso_in_copy(
     copy: &Path,
     size: u64,
     overwritten: &[ByteRange],

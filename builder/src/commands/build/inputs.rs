@@ -23,38 +23,38 @@ use crate::source::stock_iso::StockIso;
 use crate::source::{family, probes, site_fit};
 
 /// The checked inputs that all later steps refer to.
-pub struct BuildInputs {
-    pub site_file: cias_site::LoadedSite,
-    pub tool_versions: ToolVersions,
-    pub stock_iso: StockIso,
-    pub probed: ProbedIso,
-    pub selection: PackageSelection,
+pub(crate) struct BuildInputs {
+    pub(crate) site_file: cias_site::LoadedSite,
+    pub(crate) tool_versions: ToolVersions,
+    pub(crate) stock_iso: StockIso,
+    pub(crate) probed: ProbedIso,
+    pub(crate) selection: PackageSelection,
     /// The stock ISO's bytes in [`ProbedIso::overwritten`], from which `reset` restores it.
-    pub overwritten_bytes: Vec<u8>,
-    pub warnings: Vec<String>,
+    pub(crate) overwritten_bytes: Vec<u8>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The large files that go onto the ISO. They are moved into the plan, not copied.
-pub struct BuildPayload {
-    pub node_program: Vec<u8>,
+pub(crate) struct BuildPayload {
+    pub(crate) node_program: Vec<u8>,
     /// The user's packages, from which those to be added are chosen.
-    pub local_debs: Vec<LocalDeb>,
-    pub gateway_vm: Option<AddedFile>,
+    pub(crate) local_debs: Vec<LocalDeb>,
+    pub(crate) gateway_vm: Option<AddedFile>,
 }
 
 /// What the probes found out about a usable ISO.
-pub struct ProbedIso {
-    pub boot_files: BootFiles,
-    pub kernel_version: String,
+pub(crate) struct ProbedIso {
+    pub(crate) boot_files: BootFiles,
+    pub(crate) kernel_version: String,
     /// The name of the installer, if it is a known one.
-    pub installer: Option<&'static str>,
-    pub dates: VolumeDates,
+    pub(crate) installer: Option<&'static str>,
+    pub(crate) dates: VolumeDates,
     /// The byte ranges that a build overwrites.
-    pub overwritten: Vec<ByteRange>,
+    pub(crate) overwritten: Vec<ByteRange>,
     notes: Vec<String>,
 }
 
-pub fn open_and_check(
+pub(crate) fn open_and_check(
     args: &BuildArgs,
     runner: &dyn Runner,
     progress: Progress,

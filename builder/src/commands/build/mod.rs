@@ -4,7 +4,7 @@
 //! files to the copy, verify the result, and rename it into place. Copying and hashing take
 //! longest, so they run in the background while the changes are planned and assembled.
 
-pub mod copy_source;
+pub(crate) mod copy_source;
 mod inputs;
 mod steps;
 
@@ -84,24 +84,24 @@ pub struct BuildArgs {
 
 /// The result of a build, as `--json` prints it.
 #[derive(Debug, Serialize)]
-pub struct BuildReport {
-    pub out: String,
-    pub bytes: u64,
+pub(crate) struct BuildReport {
+    pub(crate) out: String,
+    pub(crate) bytes: u64,
     /// Every server that is installed from the ISO records this id, too.
-    pub build_id: String,
+    pub(crate) build_id: String,
     /// SHA-256 of the stock ISO.
-    pub source_sha256: String,
+    pub(crate) source_sha256: String,
     /// How many packages of `--packages` were added.
-    pub packages: usize,
+    pub(crate) packages: usize,
     /// The names of the added packages that come with this program.
-    pub shipped: Vec<&'static str>,
+    pub(crate) shipped: Vec<&'static str>,
     /// What the cluster will not do, because a package is missing.
-    pub limitations: Vec<String>,
+    pub(crate) limitations: Vec<String>,
     /// Whether the gateway VM is on the ISO.
-    pub gateway: bool,
+    pub(crate) gateway: bool,
     /// The smallest kind of install media that holds the ISO.
-    pub medium: &'static str,
-    pub warnings: Vec<String>,
+    pub(crate) medium: &'static str,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Builds the ISO and prints the result.

@@ -33,13 +33,13 @@ const FILES_FILLED_IN_LAST: [&str; 2] = [crc_table::CRC_TABLE_PATH, manifest::MA
 const READING_BACK: &str = "reading the new image back, which is not what was wanted";
 
 /// A build whose inputs have been checked.
-pub struct BuildSteps<'a> {
-    pub args: &'a BuildArgs,
-    pub inputs: &'a BuildInputs,
-    pub runner: &'a dyn Runner,
-    pub workdir: &'a WorkDir,
-    pub progress: Progress,
-    pub interrupt: &'a Interrupt,
+pub(crate) struct BuildSteps<'a> {
+    pub(crate) args: &'a BuildArgs,
+    pub(crate) inputs: &'a BuildInputs,
+    pub(crate) runner: &'a dyn Runner,
+    pub(crate) workdir: &'a WorkDir,
+    pub(crate) progress: Progress,
+    pub(crate) interrupt: &'a Interrupt,
 }
 
 /// The result of the planning step.
@@ -55,7 +55,7 @@ struct PlannedBuild {
 
 impl BuildSteps<'_> {
     /// Plans, copies and hashes, adds, and verifies. `shipped_debs` has file names and contents.
-    pub fn write_image(
+    pub(crate) fn write_image(
         &self,
         payload: BuildPayload,
         shipped_debs: Vec<(String, Vec<u8>)>,

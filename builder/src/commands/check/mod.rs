@@ -42,7 +42,7 @@ pub struct CheckArgs {
 }
 
 /// Prints the plan of the site. Any finding is an error.
-pub fn run(args: &CheckArgs) -> Result<()> {
+pub(crate) fn run(args: &CheckArgs) -> Result<()> {
     let (tables, selection) = if let Some(iso) = &args.iso {
         let (image, selection) = probes::open_usable_iso(iso, &args.packages, &args.without)?;
         (

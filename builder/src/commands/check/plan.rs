@@ -18,69 +18,69 @@ use crate::payload::shipped::PackageSelection;
 const MASTER_MINIMUM_HARDWARE: &str = "8 GB of memory, an 80 GB system disk, and VT or AMD-V";
 
 #[derive(Debug, Serialize)]
-pub struct SitePlan {
-    pub founder: FounderPlan,
+pub(crate) struct SitePlan {
+    pub(crate) founder: FounderPlan,
     /// The VIP.
-    pub master: Ipv4Addr,
+    pub(crate) master: Ipv4Addr,
     /// The addresses and names of the other nodes.
-    pub pool: AddressPool,
+    pub(crate) pool: AddressPool,
     /// The servers that the site names.
-    pub machines: Vec<ListedServer>,
+    pub(crate) machines: Vec<ListedServer>,
     /// The storage servers outside the cluster.
-    pub nas: Vec<NasConfig>,
+    pub(crate) nas: Vec<NasConfig>,
     /// The virtual machine through which the guests are reached.
-    pub gateway: GatewayPlan,
+    pub(crate) gateway: GatewayPlan,
 }
 
 /// The node that creates the cluster.
 #[derive(Debug, Serialize)]
-pub struct FounderPlan {
+pub(crate) struct FounderPlan {
     /// The MAC address or serial number that pins the founder, if any.
-    pub pinned_by: Option<String>,
+    pub(crate) pinned_by: Option<String>,
     /// Whether the servers elect the founder. If none is pinned and every priority is 0, there is
     /// none.
-    pub elected: bool,
+    pub(crate) elected: bool,
     /// The founder's permanent address and names.
     #[serde(flatten)]
-    pub identity: NodeIdentity,
+    pub(crate) identity: NodeIdentity,
 }
 
 /// The gateway VM.
 #[derive(Debug, Serialize)]
-pub struct GatewayPlan {
+pub(crate) struct GatewayPlan {
     /// The guest id.
-    pub guest: u32,
+    pub(crate) guest: u32,
     /// The backup schedule, in cron's format.
-    pub backup: String,
+    pub(crate) backup: String,
 }
 
 /// The addresses that nodes get one by one as they join.
 #[derive(Debug, Serialize)]
-pub struct AddressPool {
-    pub first: Ipv4Addr,
-    pub first_name: String,
-    pub last: Ipv4Addr,
-    pub last_name: String,
-    pub nodes: u32,
+pub(crate) struct AddressPool {
+    pub(crate) first: Ipv4Addr,
+    pub(crate) first_name: String,
+    pub(crate) last: Ipv4Addr,
+    pub(crate) last_name: String,
+    pub(crate) nodes: u32,
 }
 
 /// One entry of `[[nodes.machine]]`.
 #[derive(Debug, Serialize)]
-pub struct ListedServer {
+pub(crate) struct ListedServer {
     /// The MAC address or serial number that identifies the server.
-    pub matched_by: String,
-    pub founder: bool,
+    pub(crate) matched_by: String,
+    pub(crate) founder: bool,
     /// Address and names, if the entry fixes them.
     #[serde(rename = "place")]
-    pub identity: Option<NodeIdentity>,
+    pub(crate) identity: Option<NodeIdentity>,
     /// `None` if the priority follows from the hardware.
-    pub priority: Option<u8>,
+    pub(crate) priority: Option<u8>,
     /// Which disk becomes the system's.
-    pub disk: DiskFilter,
+    pub(crate) disk: DiskFilter,
 }
 
 impl SitePlan {
-    pub fn new(site: &Site) -> Self {
+    pub(crate) fn new(site: &Site) -> Self {
         let mac = &site.role.founder_mac;
         let serial = &site.role.founder_serial;
         let is_founder = |machine: &&MachineEntry| {
@@ -147,7 +147,7 @@ impl SitePlan {
     }
 
     /// The plan as text, for an ISO with the programs of `selection`.
-    pub fn to_text(&self, site: &Site, selection: &PackageSelection) -> String {
+    pub(crate) fn to_text(&self, site: &Site, selection: &PackageSelection) -> String {
         let founder = &self.founder;
         let pool = &self.pool;
         let net = &site.network;

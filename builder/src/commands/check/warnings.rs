@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use cias_site::{DiskFilter, LoadedSite, MAX_NODES, Site, values};
 
 /// The warnings, each with its line and column in the site file.
-pub fn about_servers(loaded: &LoadedSite) -> Vec<String> {
+pub(crate) fn about_servers(loaded: &LoadedSite) -> Vec<String> {
     let machines = &loaded.site.nodes.machine;
     let mut warnings = Vec::new();
     let mut warn = |path: &str, key: &str, sentence: &str| {

@@ -12,7 +12,7 @@ const BOOT_CODE_BYTES: usize = 432;
 const PARTITION_TABLE_OFFSET: usize = 446;
 const PARTITION_ENTRY_BYTES: usize = 16;
 
-pub fn compare(before: &IsoImage, after: &IsoImage) -> Result<Vec<ValueChange>> {
+pub(crate) fn compare(before: &IsoImage, after: &IsoImage) -> Result<Vec<ValueChange>> {
     Ok(changed_values(
         &boot_properties(before)?,
         &boot_properties(after)?,

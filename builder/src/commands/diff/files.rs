@@ -16,7 +16,7 @@ const BOOT_INFO_TABLE: std::ops::Range<usize> = 8..64;
 /// The differences between two trees. If a path holds a different file now, and the old file is
 /// elsewhere, the path is in both `changed` and `moved`.
 #[derive(Debug, Default, Serialize)]
-pub struct FileDifferences {
+pub(crate) struct FileDifferences {
     added: Vec<OneSidedEntry>,
     removed: Vec<OneSidedEntry>,
     changed: Vec<ChangedEntry>,
@@ -46,7 +46,7 @@ struct MovedEntry {
 }
 
 /// Compares all entries, and calls `count` with the number of bytes that were compared.
-pub fn compare(
+pub(crate) fn compare(
     before: &IsoImage,
     after: &IsoImage,
     mut count: impl FnMut(u64),
@@ -273,11 +273,11 @@ impl OneSidedEntry {
 }
 
 impl FileDifferences {
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.added.len() + self.removed.len() + self.changed.len() + self.moved.len()
     }
 
-    pub fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let mut text = String::new();
         // Writing into a String cannot fail.
         for MovedEntry { from, to } in &self.moved {

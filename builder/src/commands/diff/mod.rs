@@ -28,7 +28,7 @@ pub struct DiffArgs {
     pub after: PathBuf,
     /// End with exit code 1 if they differ
     #[arg(long)]
-    pub exit_code: bool,
+    pub(crate) exit_code: bool,
     /// Print the differences as JSON
     #[arg(long)]
     pub json: bool,
@@ -55,7 +55,7 @@ struct ValueChange {
 }
 
 /// Compares the images. A difference is not an error.
-pub fn run(args: &DiffArgs) -> Result<()> {
+pub(crate) fn run(args: &DiffArgs) -> Result<()> {
     let report = Interrupt::install()?.exit_on_signal_during(|| {
         let before = IsoImage::open(&args.before)?;
         let after = IsoImage::open(&args.after)?;

@@ -12,7 +12,7 @@ use crate::image::site_files;
 const SECRET_PLACEHOLDER: &str = "a secret";
 
 /// The changed keys; none if one of the images has no site.
-pub fn compare(before: &IsoImage, after: &IsoImage) -> Result<Vec<ValueChange>> {
+pub(crate) fn compare(before: &IsoImage, after: &IsoImage) -> Result<Vec<ValueChange>> {
     if [before, after]
         .iter()
         .any(|image| image.get(region::REGION_PATH).is_none())

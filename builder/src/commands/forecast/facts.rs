@@ -19,7 +19,7 @@ const STDIN_PATH: &str = "-";
 const MAX_DISK_BYTES: u64 = i64::MAX as u64;
 
 /// The name of the facts in messages.
-pub fn display_name(path: &Path) -> String {
+pub(crate) fn display_name(path: &Path) -> String {
     if path == Path::new(STDIN_PATH) {
         "standard input".into()
     } else {
@@ -28,7 +28,7 @@ pub fn display_name(path: &Path) -> String {
 }
 
 /// Reads the facts of one server.
-pub fn read(path: &Path) -> Result<Survey> {
+pub(crate) fn read(path: &Path) -> Result<Survey> {
     let refusal = |found: &str, remedy: &str| {
         ErrorClass::BadInput.error(format!(
             "{}: found {found}, wanted what `cias facts --json` prints: {remedy}",

@@ -17,94 +17,94 @@ use super::uncertainties;
 
 /// What would happen on one server.
 #[derive(Debug, Serialize)]
-pub struct ServerForecast {
+pub(crate) struct ServerForecast {
     /// The name of the file with the server's facts.
-    pub facts: String,
-    pub machine: FirmwareIdentity,
+    pub(crate) facts: String,
+    pub(crate) machine: FirmwareIdentity,
     /// Why the installer would refuse; `None` if it would install.
-    pub refusal: Option<String>,
+    pub(crate) refusal: Option<String>,
     /// The disk that would be cleared for the system.
-    pub system: Option<SystemDiskForecast>,
+    pub(crate) system: Option<SystemDiskForecast>,
     /// A sentence for each disk: chosen, or why not.
-    pub disks: Vec<String>,
+    pub(crate) disks: Vec<String>,
     /// What happens to the other disks at the first boot.
-    pub data: Vec<DataDiskForecast>,
+    pub(crate) data: Vec<DataDiskForecast>,
     /// The NICs, those in the bond first.
     #[serde(rename = "ports")]
-    pub nics: Vec<NicForecast>,
+    pub(crate) nics: Vec<NicForecast>,
     /// Address and names, if the site file fixes them.
-    pub node: Option<NodeIdentity>,
+    pub(crate) node: Option<NodeIdentity>,
     /// Whether the server may become the founder, and so the Master. Unknown without a system disk.
-    pub master: Option<MasterForecast>,
+    pub(crate) master: Option<MasterForecast>,
     /// What can't be known before the server boots from the install media.
-    pub unknown: Vec<String>,
+    pub(crate) unknown: Vec<String>,
 }
 
 /// The server's identity according to its firmware.
 #[derive(Debug, Serialize)]
-pub struct FirmwareIdentity {
-    pub vendor: Option<String>,
-    pub product: Option<String>,
-    pub serial: Option<String>,
+pub(crate) struct FirmwareIdentity {
+    pub(crate) vendor: Option<String>,
+    pub(crate) product: Option<String>,
+    pub(crate) serial: Option<String>,
 }
 
 /// The disk for the system.
 #[derive(Debug, Serialize)]
-pub struct SystemDiskForecast {
+pub(crate) struct SystemDiskForecast {
     /// The device on the server that gave the facts.
     pub path: String,
     /// The device with size, model and serial number.
-    pub name: String,
+    pub(crate) name: String,
     /// The data that would be lost; `None` if the disk holds none.
-    pub holds: Option<String>,
+    pub(crate) holds: Option<String>,
     /// The volume groups on the disk, which are stopped first.
-    pub groups: Vec<String>,
+    pub(crate) groups: Vec<String>,
 }
 
 /// A disk that is not the system's.
 #[derive(Debug, Serialize)]
-pub struct DataDiskForecast {
+pub(crate) struct DataDiskForecast {
     /// Device, size, model and serial number.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether the disk is formatted, which destroys its data.
-    pub formatted: bool,
+    pub(crate) formatted: bool,
     /// The mount point; `None` if the disk is left alone.
     #[serde(rename = "point")]
-    pub mount_point: Option<String>,
+    pub(crate) mount_point: Option<String>,
     /// Why the disk is left alone.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-pub struct NicForecast {
+pub(crate) struct NicForecast {
     /// The interface name on the server that gave the facts.
-    pub name: String,
-    pub mac: String,
+    pub(crate) name: String,
+    pub(crate) mac: String,
     /// The kernel module.
-    pub driver: Option<String>,
+    pub(crate) driver: Option<String>,
     /// Why the NIC is not in the bond; `None` if it is.
-    pub unused: Option<String>,
+    pub(crate) unused: Option<String>,
 }
 
 /// Whether a server may become the Master.
 #[derive(Debug, Serialize)]
-pub struct MasterForecast {
-    pub possible: bool,
+pub(crate) struct MasterForecast {
+    pub(crate) possible: bool,
     /// Whether `role.founder` names the server. Then no election is held.
-    pub pinned: bool,
+    pub(crate) pinned: bool,
     /// The highest priority wins the election.
-    pub priority: u8,
+    pub(crate) priority: u8,
     /// The server's address and names if it becomes the founder.
     #[serde(rename = "place")]
-    pub identity: NodeIdentity,
+    pub(crate) identity: NodeIdentity,
     /// Why the server may not become the Master.
-    pub obstacles: Vec<String>,
+    pub(crate) obstacles: Vec<String>,
 }
 
 impl ServerForecast {
     /// Predicts what `site`, which was read from `site_file`, means for the server of `survey`.
     /// Fails if the site file contradicts itself about this server.
-    pub fn new(
+    pub(crate) fn new(
         site: &Site,
         site_file: &str,
         facts: String,

@@ -50,7 +50,7 @@ pub struct MatchArgs {
 }
 
 /// Prints what would happen on each server. Nothing is printed if one of the files can't be used.
-pub fn run(args: &MatchArgs) -> Result<()> {
+pub(crate) fn run(args: &MatchArgs) -> Result<()> {
     let loaded = cias_site::load(&args.site)?;
     let site_file = cias_site::escape_invisible(&args.site.display().to_string());
 

@@ -4,7 +4,7 @@ use cias_host::text::write_line;
 
 use super::machine::{MasterForecast, NicForecast, ServerForecast};
 
-pub fn format_forecasts(machines: &[ServerForecast]) -> String {
+pub(crate) fn format_forecasts(machines: &[ServerForecast]) -> String {
     match machines {
         [machine] => full_report(machine),
         machines => machines.iter().map(summary_line).collect(),

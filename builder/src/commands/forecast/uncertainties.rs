@@ -11,7 +11,7 @@ use cias_site::DiskFilter;
 const INSTALLER_KERNEL: &str = "2.6.32";
 
 /// A sentence for each reason why the installation may differ from the forecast.
-pub fn list(
+pub(crate) fn list(
     survey: &Survey,
     filter: &DiskFilter,
     system: Option<&ChosenDisk>,

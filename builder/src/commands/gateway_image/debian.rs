@@ -44,12 +44,16 @@ const RECIPE_FILE: &str = "recipe";
 const ROOT_IMAGE_FILE: &str = "root.squashfs";
 
 /// A directory with the root file system, and with what [`FINISH_SCRIPT`] has collected.
-pub struct DebianSystem(PathBuf);
+pub(crate) struct DebianSystem(PathBuf);
 
 impl DebianSystem {
     /// Uses the system in `directory`, or installs one there. The directory appears only when it is
     /// complete.
-    pub fn ensure(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Result<Self> {
+    pub(crate) fn ensure(
+        runner: &dyn Runner,
+        directory: &Path,
+        sources: Option<&Path>,
+    ) -> Result<Self> {
         let recipe = copy::hash_bytes(
             [
                 DEBIAN_SUITE,
@@ -106,20 +110,20 @@ impl DebianSystem {
     }
 
     /// The root file system.
-    pub fn open_root_image(&self) -> Result<File> {
+    pub(crate) fn open_root_image(&self) -> Result<File> {
         File::open(self.0.join(ROOT_IMAGE_FILE))
             .with_context(|| format!("opening {ROOT_IMAGE_FILE} in {}", self.0.display()))
     }
 
     /// One of the collected files.
-    pub fn read(&self, name: &str) -> Result<Vec<u8>> {
+    pub(crate) fn read(&self, name: &str) -> Result<Vec<u8>> {
         fs::read(self.0.join(name))
             .with_context(|| format!("reading {name} in {}", self.0.display()))
     }
 
     /// The names of the modules without which the root can't be mounted, in the order in which they
     /// are loaded.
-    pub fn boot_modules(&self) -> Result<Vec<String>> {
+    pub(crate) fn boot_modules(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in self
             .0
@@ -136,7 +140,7 @@ impl DebianSystem {
     }
 
     /// The name and version of each package.
-    pub fn packages(&self) -> Result<Vec<String>> {
+    pub(crate) fn packages(&self) -> Result<Vec<String>> {
         Ok(String::from_utf8(self.read("packages")?)?
             .lines()
             .map(|line| line.replace('\t', " "))

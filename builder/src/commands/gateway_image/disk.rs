@@ -22,7 +22,7 @@ use super::debian::DebianSystem;
 use crate::formats::cpio;
 use crate::remaster::boot_check::GRUB_MODULE_DIR;
 
-pub const DISK_BYTES: u64 = 4 << 30;
+pub(crate) const DISK_BYTES: u64 = 4 << 30;
 
 const SECTOR_BYTES: usize = 512;
 const MIB: usize = 1 << 20;
@@ -68,7 +68,7 @@ const OVERLAY_FILES: [(&str, u32, &str); 7] = [
 
 /// The disk's content up to where only zeros follow, and its length. `scratch` is for temporary
 /// files.
-pub fn assemble(
+pub(crate) fn assemble(
     runner: &dyn Runner,
     system: &DebianSystem,
     program: &[u8],

@@ -52,26 +52,26 @@ const KEYBOARD_QUESTION: InitQuestion = InitQuestion {
 const LICENCE_PROMPT: &str = "Have you read and do you accept the licence of Proxmox VE? (yes/no) ";
 
 /// The values that only the user knows. One that is not given is empty, and `check` reports it.
-pub struct SiteAnswers {
-    pub domain: String,
-    pub mail: String,
-    pub root_hash: String,
-    pub addresses: SiteAddresses,
-    pub system_disk: SystemDiskRule,
-    pub timezone: String,
-    pub keyboard: String,
-    pub accepts_eula: bool,
-    pub gateway: Option<GatewayAnswers>,
+pub(crate) struct SiteAnswers {
+    pub(crate) domain: String,
+    pub(crate) mail: String,
+    pub(crate) root_hash: String,
+    pub(crate) addresses: SiteAddresses,
+    pub(crate) system_disk: SystemDiskRule,
+    pub(crate) timezone: String,
+    pub(crate) keyboard: String,
+    pub(crate) accepts_eula: bool,
+    pub(crate) gateway: Option<GatewayAnswers>,
 }
 
 /// The password hashes that the options give.
-pub struct PasswordHashes {
+pub(crate) struct PasswordHashes {
     root: Option<String>,
     gateway_admin: Option<String>,
 }
 
 /// Takes the values from the options, and asks for the others if there is a terminal.
-pub fn collect_answers(
+pub(crate) fn collect_answers(
     args: &InitArgs,
     hashes: PasswordHashes,
     interrupt: &Interrupt,
@@ -145,7 +145,7 @@ fn validate_options(args: &InitArgs) -> Result<()> {
 }
 
 /// The password hashes from the options, or from the files that the options name.
-pub fn password_hashes(args: &InitArgs) -> Result<PasswordHashes> {
+pub(crate) fn password_hashes(args: &InitArgs) -> Result<PasswordHashes> {
     let root = match (&args.password_hash, &args.password_hash_file) {
         (Some(hash), _) => Some(validate_hash("--password-hash", hash)?),
         (None, Some(path)) => Some(read_hash("--password-hash-file", path)?),

@@ -5,10 +5,10 @@ use toml_edit::Value;
 
 /// The default rule. It lets a server with an SSD and larger data disks install. Like every rule
 /// but `serial` and `wwn`, it never takes a disk that has data and no operating system.
-pub const DEFAULT_RULE: &str = "smallest";
+pub(crate) const DEFAULT_RULE: &str = "smallest";
 
 /// The question, without its default.
-pub const DISK_PROMPT: &str = "\
+pub(crate) const DISK_PROMPT: &str = "\
 Each server erases one disk for its system; an operating system on that disk is lost.
 Which disk? smallest, largest, first, only (stop if there are several), /dev/sdX,
 model=PATTERN, serial=NUMBER or wwn=NAME";
@@ -21,7 +21,7 @@ const DISK_SECTION: &str = "[install.disk]\n";
 
 /// A rule for the system disk.
 #[derive(Debug, PartialEq, Eq)]
-pub enum SystemDiskRule {
+pub(crate) enum SystemDiskRule {
     /// The server must have exactly one suitable disk.
     Only,
     /// A key of `[install.disk]`, and its value.
@@ -30,7 +30,7 @@ pub enum SystemDiskRule {
 
 impl SystemDiskRule {
     /// Parses an answer or the value of `--system-disk`. The error says what is wanted.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (key, value) = match text.split_once('=') {
             None if text == "only" => return Ok(Self::Only),
             None if ["smallest", "largest", "first"].contains(&text) => ("pick", text.to_owned()),
@@ -50,7 +50,7 @@ impl SystemDiskRule {
     }
 
     /// Replaces the example in the site file `site` with this rule.
-    pub fn apply_to(&self, site: &str) -> String {
+    pub(crate) fn apply_to(&self, site: &str) -> String {
         let (Self::Filter(key, value), Some((head, section))) =
             (self, site.split_once(DISK_SECTION))
         else {

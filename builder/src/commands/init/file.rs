@@ -20,7 +20,10 @@ const HASH_COMMENT: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
 const NEW_SITE_TRASH_SECONDS: u32 = 3600;
 
 /// The site file and, if `secrets_file` names one, the file with its secrets.
-pub fn render(given: &SiteAnswers, secrets_file: Option<&str>) -> Result<(String, Option<String>)> {
+pub(crate) fn render(
+    given: &SiteAnswers,
+    secrets_file: Option<&str>,
+) -> Result<(String, Option<String>)> {
     let join = keys::generate_key_pair("cias-join")?;
     let host = keys::generate_key_pair("cias-enrol")?;
     let key = keys::generate_site_key()?;
@@ -106,7 +109,7 @@ fn site_template(given: &SiteAnswers) -> String {
 }
 
 /// Replaces the comment with the default of `key` by `line`, unless `line` is that default.
-pub fn set_unless_default(site: &str, key: &str, line: &str) -> String {
+pub(crate) fn set_unless_default(site: &str, key: &str, line: &str) -> String {
     if site.lines().any(|old| old.strip_prefix("# ") == Some(line)) {
         return site.to_owned();
     }
@@ -114,7 +117,7 @@ pub fn set_unless_default(site: &str, key: &str, line: &str) -> String {
 }
 
 /// Replaces the first line that begins with `start`.
-pub fn replace_line(text: &str, start: &str, line: &str) -> String {
+pub(crate) fn replace_line(text: &str, start: &str, line: &str) -> String {
     match text.lines().find(|old| old.starts_with(start)) {
         Some(old) => text.replacen(old, line, 1),
         None => text.to_owned(),

@@ -13,45 +13,45 @@ use super::questions::{InitQuestion, Prompter, parse_option};
 
 /// The options of `init` for the gateway VM.
 #[derive(Args, Default)]
-pub struct GatewayVmArgs {
+pub(crate) struct GatewayVmArgs {
     /// A gateway VM with DNS, DHCP, proxy and port forwarding: appliance, zentyal3 or none
     /// [default: none]
     ///
     /// Requires the network 10.0.0.0/8 and the next three options.
     #[arg(long = "gateway-vm", value_name = "KIND")]
-    pub kind: Option<String>,
+    pub(crate) kind: Option<String>,
     /// The gateway VM's WAN address for the nodes, such as 192.168.56.102/24
     #[arg(
         long = "gateway-vm-address",
         value_name = "ADDRESS/PREFIX",
         requires = "kind"
     )]
-    pub nodes_address: Option<String>,
+    pub(crate) nodes_address: Option<String>,
     /// The upstream router of the gateway VM
     #[arg(
         long = "gateway-vm-router",
         value_name = "ADDRESS",
         requires = "nodes_address"
     )]
-    pub router: Option<String>,
+    pub(crate) router: Option<String>,
     /// The gateway VM's WAN address for the guests
     #[arg(
         long = "gateway-vm-guest-address",
         value_name = "ADDRESS",
         requires = "router"
     )]
-    pub guest_address: Option<String>,
+    pub(crate) guest_address: Option<String>,
     /// A file with the password hash of the gateway VM's account admin
     #[arg(
         long = "gateway-vm-password-hash-file",
         value_name = "FILE",
         requires = "kind"
     )]
-    pub admin_hash_file: Option<PathBuf>,
+    pub(crate) admin_hash_file: Option<PathBuf>,
 }
 
 /// The answers about the gateway VM.
-pub struct GatewayAnswers {
+pub(crate) struct GatewayAnswers {
     kind: String,
     nodes_address: InterfaceAddress,
     router: Ipv4Addr,
@@ -82,7 +82,7 @@ const GUEST_ADDRESS_QUESTION: InitQuestion = InitQuestion {
 
 impl GatewayVmArgs {
     /// Validates the options that were given.
-    pub fn validate(&self) -> Result<()> {
+    pub(crate) fn validate(&self) -> Result<()> {
         KIND_QUESTION.validate(self.kind.as_deref(), parse_kind)?;
 
         // Each of these options requires the one before it.
@@ -103,7 +103,7 @@ impl GatewayVmArgs {
 
     /// The gateway VM of a site with this `lan`, if it has one. `hash` comes from
     /// `admin_hash_file`.
-    pub fn resolve(
+    pub(crate) fn resolve(
         &self,
         questions: &Prompter,
         lan: Network,
@@ -182,7 +182,7 @@ fn parse_free_address(
 
 impl GatewayAnswers {
     /// Replaces the examples in the site file `site` with the answers.
-    pub fn apply_to(&self, site: &str) -> String {
+    pub(crate) fn apply_to(&self, site: &str) -> String {
         let values = [
             ("kind", format!("\"{}\"", self.kind)),
             (
@@ -210,7 +210,7 @@ impl GatewayAnswers {
     }
 
     /// The line for `[site.secrets]`, if the VM's administrator has a password.
-    pub fn secret_line(&self) -> Option<String> {
+    pub(crate) fn secret_line(&self) -> Option<String> {
         self.admin_hash
             .as_ref()
             .map(|hash| format!("gateway_password_hash = \"{hash}\"\n"))

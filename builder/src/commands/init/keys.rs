@@ -7,15 +7,15 @@ use p256::SecretKey;
 use p256::elliptic_curve::sec1::ToEncodedPoint;
 
 /// An ECDSA P-256 key pair.
-pub struct KeyPair {
+pub(crate) struct KeyPair {
     /// PEM in the form of SEC 1: OpenSSH 6.0 reads no other.
-    pub private: String,
+    pub(crate) private: String,
     /// As one line of `authorized_keys`.
-    pub public: String,
+    pub(crate) public: String,
 }
 
 /// A new key pair; `comment` ends the public half.
-pub fn generate_key_pair(comment: &str) -> Result<KeyPair> {
+pub(crate) fn generate_key_pair(comment: &str) -> Result<KeyPair> {
     // One in 2^32 random values is not a valid key.
     let secret = loop {
         if let Ok(secret) = SecretKey::from_slice(&random_bytes::<32>()?) {
@@ -55,12 +55,12 @@ pub fn generate_key_pair(comment: &str) -> Result<KeyPair> {
 }
 
 /// 32 random bytes as hexadecimal digits.
-pub fn generate_site_key() -> Result<String> {
+pub(crate) fn generate_site_key() -> Result<String> {
     Ok(cias_host::hex::encode(random_bytes::<32>()?))
 }
 
 /// Eight random letters and digits.
-pub fn generate_vrrp_password() -> Result<String> {
+pub(crate) fn generate_vrrp_password() -> Result<String> {
     const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
     // 256 is a multiple of 32, so every letter is as likely as the others.
     Ok(random_bytes::<8>()?

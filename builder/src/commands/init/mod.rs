@@ -33,12 +33,12 @@ pub struct InitArgs {
     pub secrets: Option<String>,
     /// Root's password as a $6$ or $5$ hash; `openssl passwd -6` makes one
     #[arg(long, value_name = "HASH")]
-    pub password_hash: Option<String>,
+    pub(crate) password_hash: Option<String>,
     /// Read that hash from a file, or from standard input with `-`
     ///
     /// This keeps it out of the shell's history and the process list.
     #[arg(long, value_name = "FILE", conflicts_with = "password_hash")]
-    pub password_hash_file: Option<PathBuf>,
+    pub(crate) password_hash_file: Option<PathBuf>,
     /// The administrator's mail address
     #[arg(long, value_name = "ADDRESS")]
     pub mail: Option<String>,
@@ -67,10 +67,10 @@ pub struct InitArgs {
     pub keyboard: Option<String>,
     /// The gateway VM.
     #[command(flatten)]
-    pub gateway_vm: GatewayVmArgs,
+    pub(crate) gateway_vm: GatewayVmArgs,
     /// Accept the licence of Proxmox VE, which the installer would ask for
     #[arg(long)]
-    pub accept_eula: bool,
+    pub(crate) accept_eula: bool,
     /// Replace files that exist; nodes of the old secrets are locked out
     #[arg(long)]
     pub force: bool,

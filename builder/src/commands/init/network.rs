@@ -9,7 +9,7 @@ use super::file::set_unless_default;
 
 /// The gateway of the original plan, whose addresses are the defaults of a site file (docs/facts.md
 /// 12).
-pub const DEFAULT_GATEWAY: &str = "10.0.0.254/8";
+pub(crate) const DEFAULT_GATEWAY: &str = "10.0.0.254/8";
 
 /// Where the original plan has its nodes.
 const DEFAULT_NODE_NETWORK: Network = Network {
@@ -22,7 +22,7 @@ const POOL_SIZE: u8 = 50;
 
 /// The addresses of a site.
 #[derive(Debug)]
-pub struct SiteAddresses {
+pub(crate) struct SiteAddresses {
     gateway: InterfaceAddress,
     /// The addresses of the servers, if those of the original plan do not fit.
     servers: Option<ServerAddresses>,
@@ -38,7 +38,7 @@ struct ServerAddresses {
 
 impl SiteAddresses {
     /// The addresses for a gateway such as `192.168.1.1/24`. The error says what is wanted.
-    pub fn for_gateway(gateway: &str) -> Result<Self, String> {
+    pub(crate) fn for_gateway(gateway: &str) -> Result<Self, String> {
         let gateway = values::interface(gateway)?;
         let lan = gateway.network;
         let includes_default_range =
@@ -61,12 +61,12 @@ impl SiteAddresses {
     }
 
     /// The servers' network.
-    pub fn lan(&self) -> Network {
+    pub(crate) fn lan(&self) -> Network {
         self.gateway.network
     }
 
     /// Puts the addresses into `site`, a site file in which the default addresses are comments.
-    pub fn apply_to(&self, site: &str) -> String {
+    pub(crate) fn apply_to(&self, site: &str) -> String {
         let mut site = site.to_owned();
         let InterfaceAddress {
             address,

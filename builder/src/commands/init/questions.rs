@@ -7,18 +7,18 @@ use cias_host::outcome::ErrorClass;
 use super::terminal::{TerminalSession, read_line};
 
 /// A question, and the option that answers it in advance.
-pub struct InitQuestion {
+pub(crate) struct InitQuestion {
     /// The option, such as `--domain`.
-    pub option: &'static str,
+    pub(crate) option: &'static str,
     /// The text of the question, without its default.
-    pub prompt: &'static str,
+    pub(crate) prompt: &'static str,
     /// What an empty answer means.
-    pub default: Option<&'static str>,
+    pub(crate) default: Option<&'static str>,
 }
 
 impl InitQuestion {
     /// Validates the value of the option, if it was given.
-    pub fn validate<T>(
+    pub(crate) fn validate<T>(
         &self,
         given: Option<&str>,
         parse: impl Fn(&str) -> Result<T, String>,
@@ -31,7 +31,7 @@ impl InitQuestion {
 }
 
 /// Who answers the questions.
-pub enum Prompter {
+pub(crate) enum Prompter {
     /// A person answers what the options leave open.
     Interactive(TerminalSession),
     /// Nothing is asked.
@@ -40,12 +40,12 @@ pub enum Prompter {
 
 impl Prompter {
     /// Is there a person to ask?
-    pub fn is_interactive(&self) -> bool {
+    pub(crate) fn is_interactive(&self) -> bool {
         matches!(self, Self::Interactive(_))
     }
 
     /// The value for `question`; `given` is that of its option.
-    pub fn answer<T>(
+    pub(crate) fn answer<T>(
         &self,
         question: &InitQuestion,
         given: Option<&str>,
@@ -73,7 +73,11 @@ impl Prompter {
     }
 
     /// The hash that was `given`, else that of a password which the person types.
-    pub fn password_hash(&self, prompt: &str, given: Option<String>) -> Result<Option<String>> {
+    pub(crate) fn password_hash(
+        &self,
+        prompt: &str,
+        given: Option<String>,
+    ) -> Result<Option<String>> {
         match self {
             Self::Interactive(terminal) if given.is_none() => {
                 ask_password(terminal, prompt).map(Some)
@@ -84,7 +88,7 @@ impl Prompter {
 }
 
 /// The value of an option, or an error that says what was wanted.
-pub fn parse_option<T>(
+pub(crate) fn parse_option<T>(
     option: &str,
     text: &str,
     parse: impl Fn(&str) -> Result<T, String>,
@@ -98,7 +102,7 @@ pub fn parse_option<T>(
 }
 
 /// Asks until the answer is valid. An empty answer means `default`.
-pub fn ask<T>(
+pub(crate) fn ask<T>(
     question: &str,
     default: &str,
     parse: impl Fn(&str) -> Result<T, String>,

@@ -13,7 +13,7 @@ use crate::io::quote::own_command;
 
 /// While this exists, Ctrl-C ends the program at once, because a question would go on waiting for
 /// its answer.
-pub struct TerminalSession {
+pub(crate) struct TerminalSession {
     /// True until the drop. Locked while the terminal's settings change, so that Ctrl-C can't come
     /// in between.
     is_active: Arc<Mutex<bool>>,
@@ -21,7 +21,7 @@ pub struct TerminalSession {
 }
 
 impl TerminalSession {
-    pub fn begin(interrupt: &Interrupt) -> Result<Self> {
+    pub(crate) fn begin(interrupt: &Interrupt) -> Result<Self> {
         let asking = Arc::new(Mutex::new(true));
         let before = tcgetattr(std::io::stdin()).context("looking at the terminal")?;
 
@@ -45,7 +45,7 @@ impl TerminalSession {
     }
 
     /// Asks for one line without echoing it.
-    pub fn read_password(&self, question: &str) -> Result<String> {
+    pub(crate) fn read_password(&self, question: &str) -> Result<String> {
         let mut silent = self.original_modes.clone();
         silent.local_modes.remove(LocalModes::ECHO);
         silent.local_modes.insert(LocalModes::ECHONL);
@@ -74,7 +74,7 @@ impl Drop for TerminalSession {
 }
 
 /// Asks for one line.
-pub fn read_line(question: &str) -> Result<String> {
+pub(crate) fn read_line(question: &str) -> Result<String> {
     eprint!("{question}");
     std::io::stderr().flush().context("asking")?;
     let mut line = String::new();

@@ -157,15 +157,15 @@ fn print_verification(args: &InspectArgs, iso: &Path, site_path: Option<&Path>) 
 
 /// The results of all probes.
 #[derive(Debug, Serialize)]
-pub struct ProbeReport {
+pub(crate) struct ProbeReport {
     /// Layout, if known.
-    pub family: Option<IsoFamily>,
+    pub(crate) family: Option<IsoFamily>,
     /// SHA-256 of the image.
-    pub sha256: String,
+    pub(crate) sha256: String,
     /// Whether `build` would accept the image.
-    pub usable: bool,
+    pub(crate) usable: bool,
     /// All probes.
-    pub probes: Vec<ProbeFinding>,
+    pub(crate) probes: Vec<ProbeFinding>,
     /// The message for an ISO of another version, on which the probes of Proxmox VE 3.2 are not
     /// run.
     #[serde(skip)]
@@ -174,17 +174,17 @@ pub struct ProbeReport {
 
 /// The site on an image that was built.
 #[derive(Debug, Serialize)]
-pub struct SiteReport {
+pub(crate) struct SiteReport {
     /// Id of the build.
-    pub build_id: String,
+    pub(crate) build_id: String,
     /// The parsed site, without its secrets.
-    pub site: Site,
+    pub(crate) site: Site,
     /// The site file as it is on the image. Each secret is replaced by `[redacted]`.
-    pub site_toml: String,
+    pub(crate) site_toml: String,
 }
 
 /// Reads the site on the image at `path`.
-pub fn read_site(path: &Path) -> Result<SiteReport> {
+pub(crate) fn read_site(path: &Path) -> Result<SiteReport> {
     let reading = || format!("reading the site on {}", path.display());
     let image = IsoImage::open_partially(path, &|directory| directory == plan::CIAS_DIR)?;
     let payload = region::decode(&site_files::read_region(&image).with_context(reading)?)
@@ -200,7 +200,7 @@ pub fn read_site(path: &Path) -> Result<SiteReport> {
 
 /// Runs all probes on the image at `path`, with the packages in `package_dirs` added and the
 /// programs in `without` left out. An unusable image is not an error here.
-pub fn probe_iso(
+pub(crate) fn probe_iso(
     path: &Path,
     package_dirs: &[PathBuf],
     without: &[OmittedProgram],
@@ -254,7 +254,7 @@ pub fn probe_iso(
 
 impl ProbeReport {
     /// Refuses the image at `path`, which this report is about, unless it is usable.
-    pub fn require_usable(&self, path: &Path) -> Result<()> {
+    pub(crate) fn require_usable(&self, path: &Path) -> Result<()> {
         if self.usable {
             return Ok(());
         }
@@ -267,7 +267,7 @@ impl ProbeReport {
         Err(ErrorClass::BadInput.error(self.other_version.clone().unwrap_or_else(fatal)))
     }
 
-    pub fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let palette = Palette::stdout();
         let line = |finding: &ProbeFinding| {
             // Padded here, because a width in the format would count the colour codes.

@@ -35,19 +35,19 @@ pub struct VerifyReport {
     /// The program that built the image.
     pub builder: String,
     /// SHA-256 of the stock ISO.
-    pub source_sha256: String,
+    pub(crate) source_sha256: String,
     /// How many files were added.
     pub added: usize,
     /// How many entries come from the stock ISO, including directories and links.
     #[serde(rename = "originals")]
-    pub stock_entries: usize,
+    pub(crate) stock_entries: usize,
     /// How many of those entries are files.
     #[serde(rename = "vendor_files")]
-    pub stock_files: usize,
+    pub(crate) stock_files: usize,
 }
 
 /// Verifies the image at `path`. With a site `key`, the image must also belong to that site.
-pub fn verify_iso(
+pub(crate) fn verify_iso(
     path: &Path,
     key: Option<&str>,
     progress: Progress,

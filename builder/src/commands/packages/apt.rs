@@ -39,14 +39,14 @@ Acquire::Retries "2";
 "#;
 
 /// apt with all of its files in a directory of its own.
-pub struct PrivateApt<'a> {
+pub(crate) struct PrivateApt<'a> {
     runner: &'a dyn Runner,
     root: PathBuf,
 }
 
 impl<'a> PrivateApt<'a> {
     /// Sets apt up in `root`, an empty directory of ours.
-    pub fn new(runner: &'a dyn Runner, root: &Path) -> Result<Self> {
+    pub(crate) fn new(runner: &'a dyn Runner, root: &Path) -> Result<Self> {
         let shown = root.display().to_string();
         // apt's configuration has no way to escape these characters.
         if shown.contains(['"', '\n', '\\']) {
@@ -81,12 +81,12 @@ impl<'a> PrivateApt<'a> {
     }
 
     /// Makes apt regard the packages of dpkg's `status` as installed.
-    pub fn set_installed(&self, status: &str) -> Result<()> {
+    pub(crate) fn set_installed(&self, status: &str) -> Result<()> {
         self.write_file("status", status)
     }
 
     /// Fetches the lists of the source with this `number`. Only its own keys may have signed them.
-    pub fn update(&self, number: usize, source: &AptSource) -> Result<Output> {
+    pub(crate) fn update(&self, number: usize, source: &AptSource) -> Result<Output> {
         let keys = format!("keys-{number}");
         let directory = self.root.join(&keys);
         std::fs::create_dir_all(&directory)
@@ -127,7 +127,7 @@ impl<'a> PrivateApt<'a> {
 
     /// The package lists of the `number`th source, after an update. apt writes no file for an empty
     /// list.
-    pub fn package_lists(&self, number: usize) -> Result<Vec<PathBuf>> {
+    pub(crate) fn package_lists(&self, number: usize) -> Result<Vec<PathBuf>> {
         let call = self.command("apt-get", &format!("apt-{number}.conf"));
         let output = self.runner.run(&call.args([
             "indextargets",
@@ -144,7 +144,7 @@ impl<'a> PrivateApt<'a> {
     }
 
     /// The Release files of all sources that were fetched, by file name.
-    pub fn release_files(&self) -> Result<BTreeMap<String, String>> {
+    pub(crate) fn release_files(&self) -> Result<BTreeMap<String, String>> {
         let directory = self.root.join("lists");
         let mut found = BTreeMap::new();
         for entry in std::fs::read_dir(&directory)
@@ -168,7 +168,10 @@ impl<'a> PrivateApt<'a> {
     }
 
     /// apt's output on what it would do to install `packages`.
-    pub fn simulate_install(&self, packages: impl IntoIterator<Item = String>) -> Result<Output> {
+    pub(crate) fn simulate_install(
+        &self,
+        packages: impl IntoIterator<Item = String>,
+    ) -> Result<Output> {
         let call = self
             .command("apt-get", "apt.conf")
             .args(["-q", "-y", "-s", "install", "--"])
@@ -177,7 +180,7 @@ impl<'a> PrivateApt<'a> {
     }
 
     /// Downloads `uri` to `path`; the caller has to check the content.
-    pub fn download(&self, uri: &str, path: &Path) -> Result<Output> {
+    pub(crate) fn download(&self, uri: &str, path: &Path) -> Result<Output> {
         let call = self
             .command(APT_HELPER, "apt.conf")
             .args(["-q", "download-file", uri]);
@@ -185,7 +188,7 @@ impl<'a> PrivateApt<'a> {
     }
 
     /// Can the Release file of the source be downloaded at all?
-    pub fn can_reach(&self, source: &AptSource) -> Result<bool> {
+    pub(crate) fn can_reach(&self, source: &AptSource) -> Result<bool> {
         let flat = source.suite.ends_with('/');
         let directory = if flat {
             format!("{}/{}", source.uri, source.suite)
@@ -203,7 +206,7 @@ impl<'a> PrivateApt<'a> {
     }
 
     /// Fails if gpgv, which checks signatures, is not installed.
-    pub fn require_gpgv(&self) -> Result<()> {
+    pub(crate) fn require_gpgv(&self) -> Result<()> {
         self.runner
             .run(&Command::new("gpgv").arg("--version"))
             .context("looking for gpgv, which checks signatures")?;

@@ -40,7 +40,7 @@ pub struct FetchReport {
     /// How many packages it holds.
     pub packages: usize,
     /// How many of them had to be downloaded.
-    pub downloaded: usize,
+    pub(crate) downloaded: usize,
     /// The total size of all packages.
     pub bytes: u64,
 }

@@ -10,22 +10,22 @@ use crate::formats::deb::control::{ControlParagraph, parse};
 
 /// A package of a source.
 #[derive(Debug)]
-pub struct ListedPackage {
+pub(crate) struct ListedPackage {
     /// The source's number.
-    pub source: usize,
+    pub(crate) source: usize,
     /// The package's entry in the list.
-    pub paragraph: ControlParagraph,
+    pub(crate) paragraph: ControlParagraph,
 }
 
 /// The lists of all sources.
 #[derive(Debug, Default)]
-pub struct PackageIndex {
+pub(crate) struct PackageIndex {
     lists: Vec<(usize, String)>,
 }
 
 impl PackageIndex {
     /// Adds the lists in `files`, which belong to the source with the number `source`.
-    pub fn add(&mut self, source: usize, files: &[PathBuf]) -> Result<()> {
+    pub(crate) fn add(&mut self, source: usize, files: &[PathBuf]) -> Result<()> {
         for file in files {
             let bytes =
                 std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
@@ -36,7 +36,7 @@ impl PackageIndex {
     }
 
     /// The names of all packages.
-    pub fn names(&self) -> BTreeSet<&str> {
+    pub(crate) fn names(&self) -> BTreeSet<&str> {
         let lines = self.lists.iter().flat_map(|(_, text)| text.lines());
         lines
             .filter_map(|line| line.strip_prefix("Package:"))
@@ -45,7 +45,7 @@ impl PackageIndex {
     }
 
     /// The available versions of the package `name`, the newest first.
-    pub fn versions(&self, name: &str) -> Vec<String> {
+    pub(crate) fn versions(&self, name: &str) -> Vec<String> {
         let listed = self.matching(|found| found == name);
         let mut versions: Vec<Version> = listed
             .filter_map(|listed| listed.paragraph.field("Version").parse().ok())
@@ -57,7 +57,10 @@ impl PackageIndex {
 
     /// The packages with these names and versions. If several sources have one, the first source
     /// wins.
-    pub fn find(&self, wanted: &[(String, String)]) -> BTreeMap<(String, String), ListedPackage> {
+    pub(crate) fn find(
+        &self,
+        wanted: &[(String, String)],
+    ) -> BTreeMap<(String, String), ListedPackage> {
         let names: BTreeSet<&str> = wanted.iter().map(|(name, _)| name.as_str()).collect();
         let mut found = BTreeMap::new();
         for listed in self.matching(|name| names.contains(name)) {

@@ -432,7 +432,7 @@ fn parse_install_line(line: &str) -> Result<PlannedInstall> {
 }
 
 impl ResolveReport {
-    pub fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let lines = self.packages.iter().map(|package| {
             let LockedPackage {
                 name,
@@ -468,7 +468,7 @@ impl ResolveReport {
 
 /// The lock of the file at `packages`. Fails if the file has changed its request since the lock was
 /// made.
-pub fn load_current_lock(packages: &Path, command: &str) -> Result<(PathBuf, PackageLock)> {
+pub(crate) fn load_current_lock(packages: &Path, command: &str) -> Result<(PathBuf, PackageLock)> {
     let request = request::load(packages, command)?;
     let path = lock::lock_path(packages);
     let lock = PackageLock::load(&path)?;

@@ -25,7 +25,7 @@ pub struct StorageArgs {
     pub json: bool,
 }
 
-pub fn write_packages(args: &StorageArgs) -> Result<()> {
+pub(crate) fn write_packages(args: &StorageArgs) -> Result<()> {
     let packages = obtain_packages(&ShippedPackage::ALL, &args.mirror, &Interrupt::install()?)?;
     std::fs::create_dir_all(&args.out)
         .with_context(|| format!("creating {}", args.out.display()))?;

@@ -29,12 +29,12 @@ pub struct NetbootCheckParams<'a> {
     pub serial: Option<boot_check::SerialConsole>,
     /// The address of the TFTP server.
     pub server: String,
-    pub ipxe_file: &'a str,
+    pub(crate) ipxe_file: &'a str,
     /// The script that iPXE runs first.
     pub script: &'a str,
-    pub pxelinux_file: &'a str,
+    pub(crate) pxelinux_file: &'a str,
     /// The servers that load pxelinux instead of iPXE.
-    pub pxelinux: &'a [Mac],
+    pub(crate) pxelinux: &'a [Mac],
     /// The memory that a server needs, in MiB.
     pub memory: u64,
 }
@@ -42,7 +42,10 @@ pub struct NetbootCheckParams<'a> {
 /// Writes the file that the boot check fetches when it has found the installed system. The file
 /// lists the servers that reinstall anyway, and its download tells `serve` that a server boots its
 /// system.
-pub fn write_installed_signal(directory: &NetbootDir, server_list: &ServerList) -> Result<()> {
+pub(crate) fn write_installed_signal(
+    directory: &NetbootDir,
+    server_list: &ServerList,
+) -> Result<()> {
     let machines = server_list.read()?;
     let mut text = "# Made by cias-builder.\n".to_owned();
     for (mac, _) in machines.iter().filter(|(_, machine)| machine.reinstall) {

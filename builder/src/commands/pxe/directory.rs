@@ -38,7 +38,7 @@ const SERVED_DIR: &str = "served";
 /// The menus, which a person may edit.
 const MENUS_DIR: &str = "menus";
 /// The first boot loaders, which `serve` writes.
-pub const TFTP_DIR: &str = "tftp";
+pub(crate) const TFTP_DIR: &str = "tftp";
 /// The site's data and the list of servers, which are never served as files.
 const PRIVATE_DIR: &str = "private";
 /// Ctrl-C is checked after each chunk.
@@ -63,9 +63,9 @@ pub struct NetbootDir {
     /// The memory that a server needs, in MiB.
     pub memory_mib: u64,
     /// How many bytes a server downloads.
-    pub loaded_bytes: u64,
+    pub(crate) loaded_bytes: u64,
     /// How many initrds come before the image.
-    pub initrds: usize,
+    pub(crate) initrds: usize,
     /// The value of `serial` in the stock menu.
     pub serial: Option<String>,
     #[serde(skip)]
@@ -93,16 +93,16 @@ impl NetbootDir {
     }
 
     /// The path of a file that anyone may download.
-    pub fn served_path(&self, name: &str) -> PathBuf {
+    pub(crate) fn served_path(&self, name: &str) -> PathBuf {
         self.path.join(SERVED_DIR).join(name)
     }
 
-    pub fn menu_path(&self, name: &str) -> PathBuf {
+    pub(crate) fn menu_path(&self, name: &str) -> PathBuf {
         self.path.join(MENUS_DIR).join(name)
     }
 
     /// The path of a file that only the owner may read.
-    pub fn private_path(&self, name: &str) -> PathBuf {
+    pub(crate) fn private_path(&self, name: &str) -> PathBuf {
         self.path.join(PRIVATE_DIR).join(name)
     }
 }

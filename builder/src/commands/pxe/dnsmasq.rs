@@ -16,25 +16,25 @@ use cias_host::outcome::ErrorClass;
 
 const DNSMASQ_PATH: &str = "/usr/sbin/dnsmasq";
 /// The first boot loader: the boot check, which finds out whether the server is installed already.
-pub const BOOT_CHECK_FILE: &str = "cias.0";
+pub(crate) const BOOT_CHECK_FILE: &str = "cias.0";
 /// The boot check fetches this file when it boots the installed system.
-pub const INSTALLED_SIGNAL_FILE: &str = "installed";
+pub(crate) const INSTALLED_SIGNAL_FILE: &str = "installed";
 
-pub struct DnsmasqConfig<'a> {
+pub(crate) struct DnsmasqConfig<'a> {
     /// The only interface on which dnsmasq answers.
-    pub interface: &'a str,
+    pub(crate) interface: &'a str,
     /// The interface's address and mask.
-    pub address: (Ipv4Addr, Ipv4Addr),
+    pub(crate) address: (Ipv4Addr, Ipv4Addr),
     /// The URL of iPXE's menu.
-    pub menu_url: String,
+    pub(crate) menu_url: String,
     /// Servers whose built-in iPXE is to be treated as plain PXE.
-    pub without_ipxe: &'a [Mac],
+    pub(crate) without_ipxe: &'a [Mac],
     /// The addresses to lease, on a network without a DHCP server.
-    pub dhcp_range: Option<(Ipv4Addr, Ipv4Addr)>,
+    pub(crate) dhcp_range: Option<(Ipv4Addr, Ipv4Addr)>,
     /// The TFTP root.
-    pub tftp_root: &'a Path,
+    pub(crate) tftp_root: &'a Path,
     /// The file in which dnsmasq records its leases.
-    pub leases: &'a Path,
+    pub(crate) leases: &'a Path,
 }
 
 impl DnsmasqConfig<'_> {
@@ -80,7 +80,7 @@ impl DnsmasqConfig<'_> {
 
 /// What dnsmasq's log reports.
 #[derive(Debug, PartialEq, Eq)]
-pub enum DnsmasqEvent {
+pub(crate) enum DnsmasqEvent {
     /// The client with this address has received the whole file.
     Sent { file: String, client: String },
     /// dnsmasq has exited, with this as its last line.
@@ -91,7 +91,7 @@ pub enum DnsmasqEvent {
 ///
 /// Call this from the main thread: the kernel kills dnsmasq when the calling thread ends, so that
 /// it never outlives this program.
-pub fn start(
+pub(crate) fn start(
     config: &DnsmasqConfig,
     file: &Path,
     on_event: impl Fn(DnsmasqEvent) + Send + 'static,

@@ -13,7 +13,7 @@ const REPORT_STEP_PERCENT: u64 = 25;
 /// What happened to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum BootEvent {
+pub(crate) enum BootEvent {
     /// The server got the menu that installs.
     Menu,
     /// The server is sent to the boot check.
@@ -39,19 +39,19 @@ struct JsonLine<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub struct EventReporter {
+pub(crate) struct EventReporter {
     json: bool,
     bars: Option<MultiProgress>,
 }
 
 /// The current time, in the format of the server list and of the events.
-pub fn timestamp() -> String {
+pub(crate) fn timestamp() -> String {
     humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
 }
 
 impl EventReporter {
     /// Lines go to standard output, bars to a terminal.
-    pub fn new(json: bool) -> Self {
+    pub(crate) fn new(json: bool) -> Self {
         let shows_bars = std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info);
         Self {
             json,
@@ -63,7 +63,7 @@ impl EventReporter {
         }
     }
 
-    pub fn report(&self, mac: &str, address: &str, event: BootEvent, detail: &str) {
+    pub(crate) fn report(&self, mac: &str, address: &str, event: BootEvent, detail: &str) {
         let time = timestamp();
         let line = if self.json {
             serde_json::to_string(&JsonLine {
@@ -89,7 +89,7 @@ impl EventReporter {
 
     /// Returns a callback that reports a download of the image. It takes the bytes sent and their
     /// total.
-    pub fn download_progress(
+    pub(crate) fn download_progress(
         &self,
         mac: &str,
         address: &str,

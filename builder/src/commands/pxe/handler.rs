@@ -24,21 +24,21 @@ const PXELINUX_MENU_DIR: &str = "pxelinux.cfg/";
 const REFUSAL_TEXT_FILE: &str = "why.txt";
 
 /// The state of the web server of `pxe serve`.
-pub struct BootHandler {
-    pub directory: NetbootDir,
+pub(crate) struct BootHandler {
+    pub(crate) directory: NetbootDir,
     /// The address of this host.
-    pub address: Ipv4Addr,
+    pub(crate) address: Ipv4Addr,
     /// That address with the port, as the menus name it.
-    pub server: String,
+    pub(crate) server: String,
     /// The servers that may install.
-    pub server_list: ServerList,
+    pub(crate) server_list: ServerList,
     /// Until then, every server that asks may install.
-    pub open_until: Option<Instant>,
+    pub(crate) open_until: Option<Instant>,
     /// The path of the kernel's ARP table.
-    pub arp_table: PathBuf,
-    pub events: EventReporter,
+    pub(crate) arp_table: PathBuf,
+    pub(crate) events: EventReporter,
     /// The command that lets a server install, without the MAC address. For messages.
-    pub allow_command: String,
+    pub(crate) allow_command: String,
 }
 
 /// A client that is known by its MAC address.
@@ -263,7 +263,7 @@ impl BootHandler {
 
     /// Records that the client at `address` boots its installed system, as its boot check has
     /// signalled.
-    pub fn record_installed(&self, address: Ipv4Addr) -> anyhow::Result<()> {
+    pub(crate) fn record_installed(&self, address: Ipv4Addr) -> anyhow::Result<()> {
         let Some(client) = self.identify_client((address, 0).into()) else {
             return Ok(());
         };

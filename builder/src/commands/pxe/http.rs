@@ -19,7 +19,7 @@ const MAX_CONNECTIONS: usize = 256;
 /// Progress is reported after each chunk.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-pub enum HttpResponse {
+pub(crate) enum HttpResponse {
     /// A file, and a callback that gets the position reached and the file's length.
     File(File, Box<dyn FnMut(u64, u64) + Send>),
     /// Made for this request.
@@ -28,14 +28,14 @@ pub enum HttpResponse {
     Missing,
 }
 
-pub trait RequestHandler: Send + Sync + 'static {
+pub(crate) trait RequestHandler: Send + Sync + 'static {
     /// Answers a request for `target`, which may have a query. A `HEAD` request must change
     /// nothing.
     fn answer(&self, target: &str, client: SocketAddr, is_get: bool) -> HttpResponse;
 }
 
 /// Answers until the program ends.
-pub fn serve(listener: &TcpListener, handler: &Arc<impl RequestHandler>) {
+pub(crate) fn serve(listener: &TcpListener, handler: &Arc<impl RequestHandler>) {
     // The bounded channel is a semaphore: sending takes a slot, and receiving frees one.
     let (take_slot, free_slot) = mpsc::sync_channel(MAX_CONNECTIONS);
     let free_slot = Arc::new(Mutex::new(free_slot));

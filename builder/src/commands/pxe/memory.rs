@@ -9,10 +9,10 @@ const INSTALLER_BYTES: u64 = 448 * MIB;
 const ROUNDING_BYTES: u64 = 256 * MIB;
 /// Linux 2.6.32 accepts initrds only below 2 GiB (`ramdisk_max`), and the kernel itself is there,
 /// too.
-pub const MAX_LOADED_BYTES: u64 = (2 << 30) - 128 * MIB;
+pub(crate) const MAX_LOADED_BYTES: u64 = (2 << 30) - 128 * MIB;
 
 /// The memory in MiB for an image of `image` bytes with packages of `packages` bytes on it.
-pub fn needed_mib(image: u64, packages: u64) -> u64 {
+pub(crate) fn needed_mib(image: u64, packages: u64) -> u64 {
     // While the kernel unpacks it, the image is there twice.
     let starting = 2 * image + KERNEL_BYTES;
     // The installer copies all packages into a tmpfs, which holds at most half of the memory.
@@ -21,13 +21,13 @@ pub fn needed_mib(image: u64, packages: u64) -> u64 {
 }
 
 /// The least that a server with `mib` MiB reports, in KiB: the firmware reserves some memory.
-pub fn min_reported_kib(mib: u64) -> u64 {
+pub(crate) fn min_reported_kib(mib: u64) -> u64 {
     (mib - mib / 16) * 1024
 }
 
 /// Parses the end address of the memory in KiB, as iPXE sends it: four bytes of SMBIOS structure 19
 /// in hex, little endian. `None` if the firmware does not report it. Source: DMTF DSP0134, 7.20.
-pub fn parse_end_kib(digits: &str) -> Option<u64> {
+pub(crate) fn parse_end_kib(digits: &str) -> Option<u64> {
     let kib = u32::from_le_bytes(cias_host::hex::decode(digits)?);
     // A small value describes a part of the first MiB, and all ones mean that another field has the
     // value.
@@ -38,7 +38,7 @@ pub fn parse_end_kib(digits: &str) -> Option<u64> {
 }
 
 /// No server has less, in KiB.
-pub const MIN_PLAUSIBLE_KIB: u32 = 64 << 10;
+pub(crate) const MIN_PLAUSIBLE_KIB: u32 = 64 << 10;
 
 #[cfg(test)]
 mod tests {

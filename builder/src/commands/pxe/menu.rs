@@ -8,24 +8,24 @@ use cias_machine::install::netboot;
 use crate::formats::isolinux::{BootLabel, BootMenu, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
 
 /// The placeholder in the menus for the address of the web server.
-pub const SERVER_PLACEHOLDER: &str = "@SERVER@";
+pub(crate) const SERVER_PLACEHOLDER: &str = "@SERVER@";
 
-pub const KERNEL_FILE: &str = "kernel";
+pub(crate) const KERNEL_FILE: &str = "kernel";
 /// The cpio archive with the ISO.
-pub const IMAGE_FILE: &str = "image.cpio";
+pub(crate) const IMAGE_FILE: &str = "image.cpio";
 /// The cpio archive with the site's data, which is made for each request.
-pub const SITE_FILE: &str = "site.cpio";
+pub(crate) const SITE_FILE: &str = "site.cpio";
 
 /// The query parameter with which iPXE reports the memory size when it requests a menu.
-pub const MEMORY_QUERY: &str = "memory=";
+pub(crate) const MEMORY_QUERY: &str = "memory=";
 
 /// The name under which the stock initrd with this `index` is served.
-pub fn initrd_file(index: usize) -> String {
+pub(crate) fn initrd_file(index: usize) -> String {
     format!("initrd-{}", index + 1)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BootLoader {
+pub(crate) enum BootLoader {
     /// `lpxelinux.0`.
     Pxelinux,
     /// iPXE.
@@ -35,27 +35,27 @@ pub enum BootLoader {
 }
 
 /// Each loader, with the file name of its menu.
-pub const LOADER_MENUS: [(BootLoader, &str); 3] = [
+pub(crate) const LOADER_MENUS: [(BootLoader, &str); 3] = [
     (BootLoader::Pxelinux, "pxelinux.cfg"),
     (BootLoader::Ipxe, "boot.ipxe"),
     (BootLoader::Grub, "grub.cfg"),
 ];
 
 /// What the menus boot.
-pub struct BootEntry {
+pub(crate) struct BootEntry {
     /// How many initrds the stock label has.
-    pub initrds: usize,
+    pub(crate) initrds: usize,
     /// The kernel arguments.
-    pub kernel_args: String,
+    pub(crate) kernel_args: String,
     /// The memory that a server needs, in MiB.
-    pub memory_mib: u64,
+    pub(crate) memory_mib: u64,
     /// The value of `serial` in the stock menu, which only pxelinux understands.
-    pub serial: Option<String>,
+    pub(crate) serial: Option<String>,
 }
 
 impl BootEntry {
     /// Derives the entry from the label that installs unattended.
-    pub fn new(menu: &BootMenu, serial: Option<&str>, memory: u64) -> Result<Self> {
+    pub(crate) fn new(menu: &BootMenu, serial: Option<&str>, memory: u64) -> Result<Self> {
         let label = direct_label(menu)?;
         let words = label.append.iter().flat_map(|text| text.split_whitespace());
         let words = words
@@ -84,7 +84,7 @@ impl BootEntry {
     }
 
     /// The menu that installs.
-    pub fn install_menu(&self, loader: BootLoader) -> String {
+    pub(crate) fn install_menu(&self, loader: BootLoader) -> String {
         let Self {
             kernel_args: words,
             memory_mib: memory,
@@ -136,7 +136,7 @@ impl BootEntry {
 }
 
 /// The label that installs unattended, without the boot check.
-pub fn direct_label(menu: &BootMenu) -> Result<&BootLabel> {
+pub(crate) fn direct_label(menu: &BootMenu) -> Result<&BootLabel> {
     menu.labels
         .iter()
         .find(|label| label.name == DIRECT_LABEL)
@@ -144,7 +144,7 @@ pub fn direct_label(menu: &BootMenu) -> Result<&BootLabel> {
 }
 
 /// Changes a menu so that it may overwrite a finished installation.
-pub fn with_reinstall(menu: &str) -> String {
+pub(crate) fn with_reinstall(menu: &str) -> String {
     // GRUB's menu has each argument in quotes.
     let quoted = menu.replace(
         &format!("'{UNATTENDED_ARG}'"),
@@ -157,10 +157,10 @@ pub fn with_reinstall(menu: &str) -> String {
 }
 
 /// The name under which iPXE requests its menu after the boot check has found no installed system.
-pub const MENU_AFTER_BOOT_CHECK: &str = "looked.ipxe";
+pub(crate) const MENU_AFTER_BOOT_CHECK: &str = "looked.ipxe";
 
 /// The script that iPXE runs first when the boot check starts it. It has no IP address yet.
-pub fn ipxe_start_script(server: &str) -> String {
+pub(crate) fn ipxe_start_script(server: &str) -> String {
     format!(
         "#!ipxe\ndhcp || goto no\nchain http://{server}/{MENU_AFTER_BOOT_CHECK} || goto no\nexit\n:no\n\
          echo CIAS: iPXE can't load here. If it has no driver for the NIC, start pxe serve with --pxelinux MAC.\n\
@@ -170,7 +170,7 @@ pub fn ipxe_start_script(server: &str) -> String {
 
 /// A script that makes iPXE request the menu `name` again, with the memory size from SMBIOS
 /// structure 19.
-pub fn memory_query_script(name: &str) -> String {
+pub(crate) fn memory_query_script(name: &str) -> String {
     format!(
         "#!ipxe\nchain http://{SERVER_PLACEHOLDER}/{name}?{MEMORY_QUERY}${{smbios/19.8.4:hexraw}} || exit\n"
     )
@@ -178,7 +178,7 @@ pub fn memory_query_script(name: &str) -> String {
 
 /// The menu for a server that may not install now. It says why, and continues with the next boot
 /// device.
-pub fn refusal_menu(loader: BootLoader, why: &str) -> String {
+pub(crate) fn refusal_menu(loader: BootLoader, why: &str) -> String {
     match loader {
         // The text is a file of its own, so that it stays on the screen for a while.
         BootLoader::Pxelinux => {

@@ -10,7 +10,7 @@ mod memory;
 mod menu;
 mod neighbours;
 mod serve;
-pub mod server_list;
+pub(crate) mod server_list;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -82,10 +82,10 @@ Examples:
 pub struct ServeArgs {
     /// The directory that `pxe` made
     #[arg(value_name = "DIR")]
-    pub folder: PathBuf,
+    pub(crate) folder: PathBuf,
     /// The network interface to the servers; nothing is answered on others
     #[arg(long, value_name = "IF")]
-    pub interface: String,
+    pub(crate) interface: String,
     /// Let the server with this MAC address install, or `site` for all that the site file lists;
     /// may be given several times
     #[arg(long, value_name = "MAC", value_parser = parse_allowed)]
@@ -104,13 +104,13 @@ pub struct ServeArgs {
     ///
     /// Use this if that iPXE hangs or lacks HTTP. The server then gets another iPXE.
     #[arg(long, value_name = "MAC", value_parser = server_list::parse_mac)]
-    pub without_ipxe: Vec<Mac>,
+    pub(crate) without_ipxe: Vec<Mac>,
     /// Load the image with pxelinux on the server with this MAC address; may be given several times
     ///
     /// Use this for a NIC that iPXE has no driver for. pxelinux uses the firmware's driver, which
     /// can be slow.
     #[arg(long, value_name = "MAC", value_parser = server_list::parse_mac)]
-    pub pxelinux: Vec<Mac>,
+    pub(crate) pxelinux: Vec<Mac>,
     /// Print events as lines of JSON
     #[arg(long)]
     pub json: bool,
@@ -121,7 +121,7 @@ pub struct ServeArgs {
 pub struct AllowArgs {
     /// The directory that `pxe` made
     #[arg(value_name = "DIR")]
-    pub folder: PathBuf,
+    pub(crate) folder: PathBuf,
     /// The servers' MAC addresses
     #[arg(value_name = "MAC", required = true, value_parser = server_list::parse_mac)]
     pub macs: Vec<Mac>,
@@ -159,7 +159,7 @@ fn parse_dhcp_range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), String> {
         .ok_or_else(|| format!("found {text:?}, wanted two addresses such as 10.0.0.10-10.0.0.50"))
 }
 
-pub fn run(args: &PxeArgs) -> Result<()> {
+pub(crate) fn run(args: &PxeArgs) -> Result<()> {
     match (&args.command, &args.iso, &args.out) {
         (Some(PxeCommand::Serve(serve_args)), ..) => {
             serve::serve(serve_args, &Interrupt::install()?)

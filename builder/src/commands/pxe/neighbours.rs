@@ -8,10 +8,13 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 
 /// The kernel's ARP table. Source: proc(5).
-pub const ARP_TABLE: &str = "/proc/net/arp";
+pub(crate) const ARP_TABLE: &str = "/proc/net/arp";
 
 /// An interface's first address and its mask.
-pub fn interface_address(runner: &dyn Runner, interface: &str) -> Result<(Ipv4Addr, Ipv4Addr)> {
+pub(crate) fn interface_address(
+    runner: &dyn Runner,
+    interface: &str,
+) -> Result<(Ipv4Addr, Ipv4Addr)> {
     if interface.contains('/') || !Path::new("/sys/class/net").join(interface).exists() {
         let mut known: Vec<String> = std::fs::read_dir("/sys/class/net")
             .context("listing the network interfaces")?
@@ -45,7 +48,7 @@ fn parse_address(output: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
 /// The MAC address of a client, from the kernel's ARP table. A client cannot choose it in its
 /// request, only by sending frames with another server's address. A client in another network has
 /// none.
-pub fn client_mac(table: &Path, client: IpAddr) -> Option<String> {
+pub(crate) fn client_mac(table: &Path, client: IpAddr) -> Option<String> {
     let table = std::fs::read_to_string(table)
         .inspect_err(|error| log::warn!("can't read {}: {error}", table.display()))
         .ok()?;

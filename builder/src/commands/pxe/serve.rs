@@ -44,7 +44,7 @@ const PXELINUX: LoaderFile = LoaderFile {
     package: "pxelinux",
 };
 /// The module that pxelinux needs.
-pub const PXELINUX_MODULE_FILE: &str = "ldlinux.c32";
+pub(crate) const PXELINUX_MODULE_FILE: &str = "ldlinux.c32";
 const PXELINUX_MODULE: LoaderFile = LoaderFile {
     name: PXELINUX_MODULE_FILE,
     directory: "/usr/lib/syslinux/modules/bios",
@@ -61,7 +61,7 @@ impl LoaderFile {
     }
 }
 
-pub fn pxelinux_module_path() -> PathBuf {
+pub(crate) fn pxelinux_module_path() -> PathBuf {
     PXELINUX_MODULE.path()
 }
 
@@ -72,7 +72,7 @@ enum ServeEvent {
 }
 
 /// Serves until Ctrl-C, which is the normal end.
-pub fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
+pub(crate) fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
     let directory = NetbootDir::open(&args.folder)?;
     let runner = runner::uninterruptible();
     require_tools_and_root(&runner)?;
@@ -314,7 +314,7 @@ fn fill_tftp_root(
 
 /// `cias-builder pxe allow`: lets servers install, even those that have before. Returns the
 /// message.
-pub fn allow_servers(args: &AllowArgs) -> Result<String> {
+pub(crate) fn allow_servers(args: &AllowArgs) -> Result<String> {
     let directory = NetbootDir::open(&args.folder)?;
     let server_list = server_list_of(&directory);
     let macs: Vec<String> = args.macs.iter().map(Mac::to_string).collect();

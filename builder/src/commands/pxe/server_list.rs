@@ -11,33 +11,33 @@ use cias_host::outcome::ErrorClass;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerRecord {
+pub(crate) struct ServerRecord {
     /// How many more times the server may get the site's data.
     #[serde(rename = "left")]
-    pub attempts_left: u8,
+    pub(crate) attempts_left: u8,
     #[serde(rename = "given")]
-    pub deliveries: Vec<SiteDelivery>,
+    pub(crate) deliveries: Vec<SiteDelivery>,
     /// When its installed system was first seen.
-    pub installed: Option<String>,
+    pub(crate) installed: Option<String>,
     /// Whether the server installs next time although its disk has the installed system.
     #[serde(default)]
-    pub reinstall: bool,
+    pub(crate) reinstall: bool,
 }
 
 /// A record that the site's data were sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteDelivery {
-    pub time: String,
+pub(crate) struct SiteDelivery {
+    pub(crate) time: String,
     /// The client's IP address.
-    pub address: String,
+    pub(crate) address: String,
 }
 
 /// By MAC address, in lower case.
-pub type ServerRecords = BTreeMap<String, ServerRecord>;
+pub(crate) type ServerRecords = BTreeMap<String, ServerRecord>;
 
 /// What a server is to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BootDecision {
+pub(crate) enum BootDecision {
     Install,
     /// Run the boot check first, which searches the disks for the installed system.
     CheckDisks,
@@ -47,7 +47,7 @@ pub enum BootDecision {
 
 impl ServerRecord {
     /// A server that may install once and has not booted yet.
-    pub fn allowed() -> Self {
+    pub(crate) fn allowed() -> Self {
         Self {
             attempts_left: 1,
             ..Self::default()
@@ -55,7 +55,7 @@ impl ServerRecord {
     }
 
     /// Lets the server begin to install this many more `times`, whatever it did before.
-    pub fn allow(&mut self, reinstall: bool, times: u8) {
+    pub(crate) fn allow(&mut self, reinstall: bool, times: u8) {
         self.attempts_left = times;
         self.installed = None;
         self.reinstall = reinstall;
@@ -64,7 +64,7 @@ impl ServerRecord {
 
 /// Decides what a server is to do that requests its menu. `disks_checked` says that the boot check
 /// has found no installed system.
-pub fn decide_boot(machine: Option<&ServerRecord>, disks_checked: bool) -> BootDecision {
+pub(crate) fn decide_boot(machine: Option<&ServerRecord>, disks_checked: bool) -> BootDecision {
     match machine {
         None => BootDecision::Refuse("this server is not on the list of those that may install"),
         Some(machine) if machine.reinstall => BootDecision::Install,
@@ -86,12 +86,12 @@ pub fn decide_boot(machine: Option<&ServerRecord>, disks_checked: bool) -> BootD
 
 /// The file with the list.
 #[derive(Clone, Debug)]
-pub struct ServerList {
+pub(crate) struct ServerList {
     pub path: PathBuf,
 }
 
 impl ServerList {
-    pub fn read(&self) -> Result<ServerRecords> {
+    pub(crate) fn read(&self) -> Result<ServerRecords> {
         let shown = self.path.display();
         let Some(text) = files::read_editable(&self.path)? else {
             return Ok(ServerRecords::new());
@@ -104,7 +104,7 @@ impl ServerList {
     }
 
     /// Changes the list under a lock.
-    pub fn update<T>(&self, change: impl FnOnce(&mut ServerRecords) -> T) -> Result<T> {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut ServerRecords) -> T) -> Result<T> {
         let _lock = files::lock_blocking(&self.path.with_extension("lock"))?;
         let before = self.read()?;
         let mut machines = before.clone();
@@ -119,7 +119,7 @@ impl ServerList {
 }
 
 /// Parses a MAC address on the command line.
-pub fn parse_mac(text: &str) -> Result<Mac, String> {
+pub(crate) fn parse_mac(text: &str) -> Result<Mac, String> {
     text.trim()
         .parse()
         .map_err(|error| format!("found {text:?}, {error}"))

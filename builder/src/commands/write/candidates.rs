@@ -20,18 +20,18 @@ use crate::io::quote::own_command;
 
 /// A disk that could be written.
 #[derive(Debug)]
-pub struct TargetDisk {
-    pub disk: Disk,
+pub(crate) struct TargetDisk {
+    pub(crate) disk: Disk,
     kind: DiskAttachment,
     /// Why the disk is refused whatever the user says, if it is.
     refusal: Option<String>,
 }
 
 #[derive(Debug)]
-pub struct TargetDisks(Vec<TargetDisk>);
+pub(crate) struct TargetDisks(Vec<TargetDisk>);
 
 #[derive(Debug, Serialize)]
-pub struct DiskList<'a> {
+pub(crate) struct DiskList<'a> {
     disks: Vec<ListedDisk<'a>>,
 }
 
@@ -48,7 +48,7 @@ struct ListedDisk<'a> {
 
 impl TargetDisks {
     /// Examines all disks. A loop device counts as one only if `loop_device` names it.
-    pub fn examine(
+    pub(crate) fn examine(
         runner: &dyn Runner,
         iso: &HybridIso,
         loop_device: Option<String>,
@@ -74,7 +74,7 @@ impl TargetDisks {
 
     /// The disk that `device` names, if it may be overwritten. Unless it is a USB drive or an SD
     /// card, `fixed` must name it again.
-    pub fn choose(
+    pub(crate) fn choose(
         runner: &dyn Runner,
         iso: &HybridIso,
         device: &Path,
@@ -133,7 +133,7 @@ impl TargetDisks {
     }
 
     /// The list for a person.
-    pub fn to_text(&self, iso: &HybridIso) -> String {
+    pub(crate) fn to_text(&self, iso: &HybridIso) -> String {
         let mut lines = Vec::new();
         for candidate in &self.0 {
             let disk = candidate.disk.describe();
@@ -161,7 +161,7 @@ impl TargetDisks {
     }
 
     /// The list for a program.
-    pub fn to_list(&self) -> DiskList<'_> {
+    pub(crate) fn to_list(&self) -> DiskList<'_> {
         DiskList {
             disks: self.0.iter().map(TargetDisk::to_listed).collect(),
         }
@@ -170,7 +170,7 @@ impl TargetDisks {
 
 impl TargetDisk {
     /// Whether the disk is one that people carry from computer to computer.
-    pub fn is_portable(&self) -> bool {
+    pub(crate) fn is_portable(&self) -> bool {
         self.kind != DiskAttachment::Fixed
     }
 
@@ -208,7 +208,7 @@ impl TargetDisk {
     }
 
     /// The warning that lists what is lost if the disk is overwritten.
-    pub fn data_loss_warning(&self) -> String {
+    pub(crate) fn data_loss_warning(&self) -> String {
         format!(
             "{}: ALL DATA ON IT IS LOST.\n{}",
             self.disk.describe(),
@@ -266,6 +266,6 @@ fn whole_disk_of(number: &str) -> Option<(String, bool)> {
 }
 
 /// A device's number as the kernel writes it.
-pub fn format_device_number(device: u64) -> String {
+pub(crate) fn format_device_number(device: u64) -> String {
     format!("{}:{}", major(device), minor(device))
 }

@@ -20,7 +20,7 @@ const REREAD_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Opens the disk exclusively, bypassing the page cache. The kernel grants that only if nothing has
 /// claimed the disk or a partition of it: no mount, not even in a container, no RAID and no LVM.
-pub fn open_exclusively(disk: &TargetDisk) -> Result<File> {
+pub(crate) fn open_exclusively(disk: &TargetDisk) -> Result<File> {
     let shown = disk.disk.path.display();
     let flags = (OFlags::EXCL | OFlags::DIRECT).bits();
     let flags = i32::try_from(flags).context("opening a disk")?;
@@ -44,7 +44,7 @@ pub fn open_exclusively(disk: &TargetDisk) -> Result<File> {
 }
 
 /// Fails if the device name belongs to another disk now than when `held` was opened.
-pub fn require_same_disk(held: &File, disk: &TargetDisk) -> Result<()> {
+pub(crate) fn require_same_disk(held: &File, disk: &TargetDisk) -> Result<()> {
     let found = held.metadata().context("looking at the open disk")?.rdev();
     if candidates::format_device_number(found) == disk.disk.device_number {
         return Ok(());
@@ -57,7 +57,7 @@ pub fn require_same_disk(held: &File, disk: &TargetDisk) -> Result<()> {
 
 /// Makes the kernel reread the partition table, after the disk was closed. Returns a note for the
 /// user if the kernel still shows the old partitions.
-pub fn reread_partitions(runner: &dyn Runner, disk: &TargetDisk) -> Option<String> {
+pub(crate) fn reread_partitions(runner: &dyn Runner, disk: &TargetDisk) -> Option<String> {
     let path = disk.disk.path.to_string_lossy();
     // udev examines each disk that was written. Without udev, `settle` fails and there is nothing
     // to wait for.

@@ -11,16 +11,16 @@ use crate::formats::iso9660::{ByteSource, IsoImage};
 use crate::image::manifest;
 
 /// An ISO that also boots from a USB drive.
-pub struct HybridIso {
+pub(crate) struct HybridIso {
     pub path: PathBuf,
-    pub source: Rc<dyn ByteSource>,
+    pub(crate) source: Rc<dyn ByteSource>,
     /// Whether `build` made the ISO.
     is_ours: bool,
 }
 
 impl HybridIso {
     /// Opens the ISO, and refuses one that boots only from a CD.
-    pub fn open(path: &Path) -> Result<Self> {
+    pub(crate) fn open(path: &Path) -> Result<Self> {
         let image = IsoImage::open(path)?;
         let sector = image.read_raw(0, 512, 512)?;
         if sector[510..] != [0x55, 0xAA] || sector[..440].iter().all(|byte| *byte == 0) {
@@ -39,17 +39,17 @@ impl HybridIso {
         })
     }
 
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.source.size()
     }
 
     /// The path, safe for messages.
-    pub fn display_path(&self) -> String {
+    pub(crate) fn display_path(&self) -> String {
         text::line(&self.path.display().to_string())
     }
 
     /// A note for the user if this ISO does not install unattended.
-    pub fn note(&self) -> Option<String> {
+    pub(crate) fn note(&self) -> Option<String> {
         if self.is_ours {
             return None;
         }

@@ -48,7 +48,7 @@ pub struct WriteArgs {
     ///
     /// A disk that is in use is refused all the same.
     #[arg(long, value_name = "DEVICE", requires = "device")]
-    pub fixed_disk: Option<PathBuf>,
+    pub(crate) fixed_disk: Option<PathBuf>,
     /// Do not ask before the disk is overwritten
     #[arg(long)]
     pub yes: bool,

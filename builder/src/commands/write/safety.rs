@@ -23,7 +23,7 @@ const WRITER_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// How a disk is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum DiskAttachment {
+pub(crate) enum DiskAttachment {
     /// A USB drive, or a card in a USB reader.
     #[serde(rename = "stick")]
     UsbFlash,
@@ -35,7 +35,7 @@ pub enum DiskAttachment {
 }
 
 /// Why a disk can't take the ISO, whatever the user says; `None` if it can.
-pub fn refusal_reason(
+pub(crate) fn refusal_reason(
     runner: &dyn Runner,
     root: &Sysroot,
     disk: &Disk,
@@ -179,7 +179,7 @@ fn backing_file(root: &Sysroot, name: &str) -> Option<String> {
 
 /// How a disk is attached. A USB flash drive reports that it is removable; a disk in a USB case
 /// does not.
-pub fn attachment(root: &Sysroot, disk: &Disk) -> DiskAttachment {
+pub(crate) fn attachment(root: &Sysroot, disk: &Disk) -> DiskAttachment {
     let name = disk.name.replace('/', "!");
     let has_attribute = |attribute: &str, value: &str| {
         root.read_trimmed(&format!("/sys/block/{name}/{attribute}"))

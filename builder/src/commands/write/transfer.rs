@@ -44,7 +44,7 @@ impl BlockDevice for File {
 }
 
 /// Writes `iso` to the open disk of `size` bytes that is called `name`, and compares.
-pub fn transfer(
+pub(crate) fn transfer(
     disk: &File,
     name: &Path,
     size: u64,

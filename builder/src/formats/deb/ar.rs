@@ -30,7 +30,7 @@ pub fn write(out: &mut impl Write, epoch: u64, members: &[(&str, &[u8])]) -> io:
 
 /// Splits an archive into names and contents. A truncated member is an error, unless `is_prefix`
 /// says that `archive` is only the beginning of a file: then it is left out.
-pub fn read(archive: &[u8], is_prefix: bool) -> Result<Vec<(&str, &[u8])>> {
+pub(crate) fn read(archive: &[u8], is_prefix: bool) -> Result<Vec<(&str, &[u8])>> {
     let Some(mut rest) = archive.strip_prefix(AR_MAGIC) else {
         bail!("found no ar archive")
     };

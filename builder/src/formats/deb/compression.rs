@@ -12,16 +12,16 @@ const TOO_LARGE: &str = "it unpacks to more than 2 GiB";
 
 /// The extensions of the data member that dpkg 1.16 reads (its `lib/dpkg/compress.c`). The control
 /// member must be gzip.
-pub const DPKG_1_16_EXTENSIONS: [&str; 5] = ["tar", "gz", "xz", "bz2", "lzma"];
+pub(crate) const DPKG_1_16_EXTENSIONS: [&str; 5] = ["tar", "gz", "xz", "bz2", "lzma"];
 
 /// The extension of the member `name`: `tar` if it is not compressed.
-pub fn extension(name: &str) -> &str {
+pub(crate) fn extension(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or_default()
 }
 
 /// The unpacked bytes of the member `name`. A wrong checksum is an error at the latest when all has
 /// been read.
-pub fn decompress<'a>(name: &str, content: &'a [u8]) -> Result<Box<dyn Read + 'a>> {
+pub(crate) fn decompress<'a>(name: &str, content: &'a [u8]) -> Result<Box<dyn Read + 'a>> {
     let mut plain = BoundedBuffer(Vec::new());
     match extension(name) {
         "tar" => return Ok(Box::new(content)),
@@ -82,7 +82,7 @@ fn decompress_zstd(mut content: &[u8], plain: &mut BoundedBuffer) -> Result<()> 
 }
 
 /// Compresses with gzip, reproducibly.
-pub fn gzip(mut plain: impl Read) -> io::Result<Vec<u8>> {
+pub(crate) fn gzip(mut plain: impl Read) -> io::Result<Vec<u8>> {
     let mut packed = GzBuilder::new()
         .mtime(0)
         .write(Vec::new(), Compression::default());

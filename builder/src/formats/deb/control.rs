@@ -20,7 +20,7 @@ impl ControlParagraph {
 
 /// All paragraphs of `text`. Lines that are neither a field nor a continuation are skipped, as
 /// dpkg's own files hold none.
-pub fn parse(text: &str) -> Vec<ControlParagraph> {
+pub(crate) fn parse(text: &str) -> Vec<ControlParagraph> {
     let mut paragraphs = Vec::new();
     let mut current = ControlParagraph::default();
     let mut last_field = String::new();

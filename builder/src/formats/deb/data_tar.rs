@@ -27,18 +27,18 @@ const LOSSLESS_PAX_KEYS: [&str; 11] = [
 pub struct PackagedFile {
     /// The absolute path.
     pub path: String,
-    pub is_link: bool,
+    pub(crate) is_link: bool,
 }
 
 #[derive(Debug, Default)]
-pub struct TarListing {
-    pub files: Vec<PackagedFile>,
+pub(crate) struct TarListing {
+    pub(crate) files: Vec<PackagedFile>,
     /// Whether there is an entry that dpkg 1.16 can't read.
-    pub has_new_headers: bool,
+    pub(crate) has_new_headers: bool,
 }
 
 /// Reads `tar` to its end, which also shows whether it is intact.
-pub fn list(mut tar: impl Read) -> Result<TarListing> {
+pub(crate) fn list(mut tar: impl Read) -> Result<TarListing> {
     let mut contents = TarListing::default();
     let mut archive = Archive::new(&mut tar);
     for entry in archive.entries()? {
@@ -71,7 +71,7 @@ fn absolute_path(path: &str) -> String {
 
 /// Rewrites the archive with headers that dpkg 1.16 reads, compressed with gzip. An attribute that
 /// would be lost is an error.
-pub fn rewrite_for_old_dpkg(mut tar: impl Read) -> Result<Vec<u8>> {
+pub(crate) fn rewrite_for_old_dpkg(mut tar: impl Read) -> Result<Vec<u8>> {
     let mut builder = Builder::new(
         GzBuilder::new()
             .mtime(0)

@@ -5,10 +5,10 @@ mod compression;
 pub mod control;
 mod data_tar;
 pub mod read;
-pub mod relation;
+pub(crate) mod relation;
 mod repack;
 mod write;
 
 pub use data_tar::PackagedFile;
-pub use repack::repack_for_old_dpkg;
+pub(crate) use repack::repack_for_old_dpkg;
 pub use write::{DebPackage, FileContent, PackageEntry};

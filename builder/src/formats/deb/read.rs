@@ -22,12 +22,12 @@ const PREFIX_SIZES: [u64; 3] = [8 << 10, 64 << 10, 4 << 20];
 pub struct DebContents {
     pub control: ControlParagraph,
     /// Empty if the package has no `preinst`.
-    pub preinst: String,
+    pub(crate) preinst: String,
     pub files: Vec<PackagedFile>,
     /// What dpkg 1.16 can't read in the package.
     pub incompatibility: DpkgIncompatibility,
     /// A directive in the list of triggers that dpkg 1.16 does not know.
-    pub unknown_trigger: Option<String>,
+    pub(crate) unknown_trigger: Option<String>,
 }
 
 /// What in a package is newer than dpkg 1.16.
@@ -119,14 +119,14 @@ pub fn read_contents(name: &str, deb: &[u8]) -> Result<DebContents> {
 
 /// The two archives in a package, each with the name of its member.
 pub(super) struct DebMembers<'a> {
-    pub control: (&'a str, &'a [u8]),
-    pub data: (&'a str, &'a [u8]),
+    pub(crate) control: (&'a str, &'a [u8]),
+    pub(crate) data: (&'a str, &'a [u8]),
     /// Whether the members are those that dpkg 1.16 knows, in its order (its `dpkg-deb/extract.c`).
-    pub suits_old_dpkg: bool,
+    pub(crate) suits_old_dpkg: bool,
 }
 
 impl<'a> DebMembers<'a> {
-    pub fn split(name: &str, deb: &'a [u8]) -> Result<Self> {
+    pub(crate) fn split(name: &str, deb: &'a [u8]) -> Result<Self> {
         let members =
             ar::read(deb, false).map_err(|error| damaged_deb_error(name, &error.to_string()))?;
         // Members that a reader may ignore have names that begin with `_` (deb(5)).

@@ -6,17 +6,17 @@ use super::control::ControlParagraph;
 
 /// One alternative of a relation: a name, and perhaps a version with how it is compared.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Relation {
+pub(crate) struct Relation {
     /// The package, or what packages provide.
-    pub name: String,
+    pub(crate) name: String,
     /// The comparison, such as `>=`, and the version.
-    pub version: Option<(String, Version)>,
+    pub(crate) version: Option<(String, Version)>,
 }
 
 impl Relation {
     /// Whether a package of `version` satisfies the relation. A provided name without a version
     /// satisfies only a relation without one.
-    pub fn accepts(&self, version: Option<&Version>) -> bool {
+    pub(crate) fn accepts(&self, version: Option<&Version>) -> bool {
         let Some((relation, wanted)) = &self.version else {
             return true;
         };
@@ -39,7 +39,7 @@ thread_local! {
 }
 
 /// Parses a field such as `Depends` into its clauses, each with its alternatives.
-pub fn clauses(field: &str) -> impl Iterator<Item = Vec<Relation>> {
+pub(crate) fn clauses(field: &str) -> impl Iterator<Item = Vec<Relation>> {
     #[cfg(test)]
     READ.set(READ.get() + 1);
     field
@@ -67,7 +67,7 @@ fn parse_relation(text: &str) -> Option<Relation> {
 }
 
 /// The clause as people write it.
-pub fn format_clause(clause: &[Relation]) -> String {
+pub(crate) fn format_clause(clause: &[Relation]) -> String {
     let format_one = |relation: &Relation| match &relation.version {
         Some((operator, version)) => format!("{} ({operator} {version})", relation.name),
         None => relation.name.clone(),
@@ -81,7 +81,7 @@ pub fn format_clause(clause: &[Relation]) -> String {
 
 /// May files of `new` replace those of `old`? Here dpkg compares package names only, not those in
 /// `Provides`.
-pub fn replaces(new: &ControlParagraph, old: &ControlParagraph) -> bool {
+pub(crate) fn replaces(new: &ControlParagraph, old: &ControlParagraph) -> bool {
     let version = old.field("Version").parse().ok();
     clauses(new.field("Replaces"))
         .flatten()

@@ -12,7 +12,7 @@ use crate::io::quote;
 
 /// The package `deb`, repacked with the same files, modes, owners and dates. `incompatibility` is
 /// what dpkg 1.16 can't read in it; `path` is for errors.
-pub fn repack_for_old_dpkg(
+pub(crate) fn repack_for_old_dpkg(
     path: &Path,
     deb: &[u8],
     incompatibility: DpkgIncompatibility,

@@ -34,13 +34,13 @@ pub struct DebPackage {
     /// Fields of the control file, in this order; `Installed-Size` is added.
     pub control: Vec<(String, String)>,
     /// Maintainer scripts by name, such as `postinst`.
-    pub scripts: Vec<(String, String)>,
+    pub(crate) scripts: Vec<(String, String)>,
     /// Absolute paths that dpkg treats as configuration.
-    pub conffiles: Vec<String>,
+    pub(crate) conffiles: Vec<String>,
     /// By absolute path; parents are added.
     pub files: BTreeMap<String, PackageEntry>,
     /// The date of every file, in seconds since 1970.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// gzip's level for the data, 1 to 9.
     pub gzip_level: u32,
 }

@@ -22,7 +22,7 @@ const FLAG_MORE_EXTENTS: u8 = 0x80;
 
 /// The entries of the tree below `root`, by path, and whether the image has Rock Ridge. Directories
 /// that `should_enter` rejects are listed, but their content is not.
-pub fn walk(
+pub(crate) fn walk(
     source: &dyn ByteSource,
     root: (u32, u32),
     should_enter: &dyn Fn(&str) -> bool,

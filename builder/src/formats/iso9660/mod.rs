@@ -22,7 +22,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 pub use content::StoredBytes;
-pub use partitions::MAX_PADDING_BYTES;
+pub(crate) use partitions::MAX_PADDING_BYTES;
 pub use source::{ByteSource, FileSource};
 pub use volume::{BootCatalog, BootImage, VolumeInfo};
 pub use zisofs::{MAGIC as ZISOFS_MAGIC, ZisofsParams};
@@ -87,7 +87,7 @@ impl IsoEntry {
     }
 
     /// Whether the entry's first extent begins at `block`.
-    pub fn starts_at_block(&self, block: u32) -> bool {
+    pub(crate) fn starts_at_block(&self, block: u32) -> bool {
         self.extents
             .first()
             .is_some_and(|extent| extent.block == block)
@@ -142,7 +142,7 @@ impl IsoImage {
 
     /// Like [`IsoImage::open`], but reads only the directories that `should_enter` accepts, so the
     /// image's size does not matter. It must accept their parents, too.
-    pub fn open_partially(path: &Path, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
+    pub(crate) fn open_partially(path: &Path, should_enter: &dyn Fn(&str) -> bool) -> Result<Self> {
         let source = FileSource::open(path)?;
         let reading = || format!("reading the ISO image {}", path.display());
         if let Some(error) = partitions::whole_drive_error(&source, path) {
@@ -204,7 +204,7 @@ impl IsoImage {
     }
 
     /// The regular file that begins at `block`.
-    pub fn file_at_block(&self, block: u32) -> Option<&IsoEntry> {
+    pub(crate) fn file_at_block(&self, block: u32) -> Option<&IsoEntry> {
         self.entries()
             .find(|entry| entry.kind == EntryKind::File && entry.starts_at_block(block))
     }
@@ -295,7 +295,7 @@ impl IsoImage {
     }
 
     /// Raw bytes of the image: `bytes` at `offset`, at most `limit`.
-    pub fn read_raw(&self, offset: u64, bytes: u64, limit: u64) -> Result<Vec<u8>> {
+    pub(crate) fn read_raw(&self, offset: u64, bytes: u64, limit: u64) -> Result<Vec<u8>> {
         source::read_range(
             self.source.as_ref(),
             offset,

@@ -15,11 +15,11 @@ const SECTOR_BYTES: u64 = 512;
 const MAX_PARTITIONS: u64 = 128;
 /// Up to this many bytes after the volume still belong to the image: ISOs are padded with some 300
 /// KiB or to the next MiB.
-pub const MAX_PADDING_BYTES: u64 = 64 << 20;
+pub(crate) const MAX_PADDING_BYTES: u64 = 64 << 20;
 
 /// The end of the image that begins at the first byte. In a hybrid image the partition table has
 /// it, with the padding.
-pub fn image_end(source: &dyn ByteSource, volume: &VolumeInfo) -> u64 {
+pub(crate) fn image_end(source: &dyn ByteSource, volume: &VolumeInfo) -> u64 {
     let min_end = u64::from(volume.blocks) * BLOCK_BYTES;
     let max_end = min_end.saturating_add(MAX_PADDING_BYTES).min(source.size());
     let partitions = read_partitions(source).unwrap_or_default();
@@ -34,7 +34,7 @@ pub fn image_end(source: &dyn ByteSource, volume: &VolumeInfo) -> u64 {
 
 /// Returns an error if `path` is a copy of a whole USB drive or disk. The error names the command
 /// that cuts the ISO image out.
-pub fn whole_drive_error(source: &dyn ByteSource, path: &Path) -> Option<anyhow::Error> {
+pub(crate) fn whole_drive_error(source: &dyn ByteSource, path: &Path) -> Option<anyhow::Error> {
     let what = "this is a copy of a whole USB drive or disk";
     let cut = |start: u64, bytes: u64| {
         ErrorClass::BadInput.error(format!(

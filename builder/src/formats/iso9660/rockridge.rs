@@ -15,28 +15,28 @@ const MAX_TARGET: usize = 4096;
 
 /// What the System Use area of one directory record says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RockRidgeAttributes {
+pub(crate) struct RockRidgeAttributes {
     /// Rock Ridge name, if any.
-    pub name: Option<Vec<u8>>,
-    pub posix: Option<PosixAttributes>,
+    pub(crate) name: Option<Vec<u8>>,
+    pub(crate) posix: Option<PosixAttributes>,
     /// Target of a symbolic link.
-    pub target: Option<Vec<u8>>,
+    pub(crate) target: Option<Vec<u8>>,
     /// The block of the directory that belongs here (`CL`), if it was relocated.
-    pub child_link: Option<u32>,
+    pub(crate) child_link: Option<u32>,
     /// Whether this is the relocated copy (`RE`), to be left out of listings.
-    pub relocated: bool,
+    pub(crate) relocated: bool,
     /// zisofs parameters.
-    pub zisofs: Option<ZisofsParams>,
+    pub(crate) zisofs: Option<ZisofsParams>,
     /// Bytes to skip at the start of each System Use area (`SP`, only in the root's first record).
-    pub skip: Option<u8>,
+    pub(crate) skip: Option<u8>,
 }
 
 /// The content of a `PX` entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PosixAttributes {
-    pub mode: u32,
-    pub uid: u32,
-    pub gid: u32,
+pub(crate) struct PosixAttributes {
+    pub(crate) mode: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
 }
 
 /// The content of a `CE` entry: where the System Use area continues.
@@ -47,7 +47,7 @@ struct Continuation {
 }
 
 /// Reads the entries in `area`, following continuations.
-pub fn parse(
+pub(crate) fn parse(
     source: &dyn ByteSource,
     area: &[u8],
     budget: &mut WalkBudget,

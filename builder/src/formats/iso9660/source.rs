@@ -30,7 +30,7 @@ pub struct FileSource {
 impl FileSource {
     /// Opens the image at `path`. On a drive, the source ends with the image if unreadable blocks
     /// follow, as on a disc, or a lot of other data, as on a USB drive.
-    pub fn open(path: &Path) -> Result<Self> {
+    pub(crate) fn open(path: &Path) -> Result<Self> {
         let (mut file, is_drive) = open_file_or_drive(path)?;
         // A drive has no length in its metadata.
         let size = file
@@ -113,7 +113,12 @@ impl ByteSource for Vec<u8> {
 }
 
 /// Fails unless `bytes` bytes at `offset` are inside the image. `what` names them in the error.
-pub fn check_range(source: &dyn ByteSource, offset: u64, bytes: u64, what: &str) -> Result<()> {
+pub(crate) fn check_range(
+    source: &dyn ByteSource,
+    offset: u64,
+    bytes: u64,
+    what: &str,
+) -> Result<()> {
     let size = source.size();
     if offset.checked_add(bytes).is_none_or(|end| end > size) {
         return Err(damaged_image_error(&format!(
@@ -125,7 +130,7 @@ pub fn check_range(source: &dyn ByteSource, offset: u64, bytes: u64, what: &str)
 
 /// Reads `bytes` bytes at `offset`; allocates only after the range was found to exist and to be at
 /// most `limit` bytes.
-pub fn read_range(
+pub(crate) fn read_range(
     source: &dyn ByteSource,
     offset: u64,
     bytes: u64,
@@ -146,7 +151,7 @@ pub fn read_range(
 }
 
 /// Little-endian u16 at `at`, if it is there.
-pub fn le16(bytes: &[u8], at: usize) -> Option<u16> {
+pub(crate) fn le16(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(
         bytes.get(at..at.checked_add(2)?)?.try_into().ok()?,
     ))
@@ -154,7 +159,7 @@ pub fn le16(bytes: &[u8], at: usize) -> Option<u16> {
 
 /// Little-endian u32 at `at`, if it is there. ISO 9660 stores most numbers twice, little-endian
 /// first.
-pub fn le32(bytes: &[u8], at: usize) -> Option<u32> {
+pub(crate) fn le32(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(
         bytes.get(at..at.checked_add(4)?)?.try_into().ok()?,
     ))

@@ -19,9 +19,9 @@ pub struct VolumeInfo {
     /// Blocks of 2048 bytes that the volume says it has. The file may be longer.
     pub blocks: u32,
     /// Creation date as 16 digits `YYYYMMDDhhmmsscc` (UTC offset left out).
-    pub created: String,
+    pub(crate) created: String,
     /// Modification date, as `created`.
-    pub modified: String,
+    pub(crate) modified: String,
     /// First block and length in bytes of the root directory.
     pub root: (u32, u32),
     /// Whether a Joliet tree exists besides the Rock Ridge one.
@@ -55,7 +55,7 @@ pub struct BootImage {
 }
 
 /// Whether a volume begins at the first byte of `source`.
-pub fn has_volume(source: &dyn ByteSource) -> bool {
+pub(crate) fn has_volume(source: &dyn ByteSource) -> bool {
     read_range(
         source,
         FIRST_DESCRIPTOR * BLOCK_BYTES,

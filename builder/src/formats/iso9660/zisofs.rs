@@ -18,7 +18,7 @@ const HEADER_BYTES: u64 = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZisofsParams {
     /// log2 of the block size: 15, 16 or 17.
-    pub block_log2: u8,
+    pub(crate) block_log2: u8,
     /// Unpacked length in bytes.
     pub size: u32,
 }
@@ -26,7 +26,7 @@ pub struct ZisofsParams {
 impl ZisofsParams {
     /// The parameters, or `None` if the entry is of a kind that Linux 2.6.32 would not unpack
     /// either.
-    pub fn from_entry(entry: &[u8]) -> Option<Self> {
+    pub(crate) fn from_entry(entry: &[u8]) -> Option<Self> {
         let block_log2 = *entry.get(7)?;
         let usable = entry.get(4..6) == Some(b"pz") && entry.get(6) == Some(&4);
         (usable && (15..=17).contains(&block_log2)).then_some(Self {
@@ -37,7 +37,7 @@ impl ZisofsParams {
 }
 
 /// Unpacks a zisofs file block by block; holds one block at a time.
-pub struct ZisofsReader<'a> {
+pub(crate) struct ZisofsReader<'a> {
     content: StoredBytes<'a>,
     parameters: ZisofsParams,
     next_block: u64,
@@ -48,7 +48,7 @@ pub struct ZisofsReader<'a> {
 
 impl<'a> ZisofsReader<'a> {
     /// Checks the header of the stored bytes.
-    pub fn new(content: StoredBytes<'a>, parameters: ZisofsParams) -> Result<Self> {
+    pub(crate) fn new(content: StoredBytes<'a>, parameters: ZisofsParams) -> Result<Self> {
         let mut header = [0; 16];
         content.fill_at(&mut header, 0)?;
         if header[..8] != MAGIC

@@ -21,7 +21,7 @@ const HYBRID_MAGIC_OFFSET: u64 = 64;
 
 /// How an image boots from a USB drive or a hard disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UsbBoot {
+pub(crate) enum UsbBoot {
     /// With boot code that the stock image has.
     StockCode,
     /// With the boot code that a build adds.
@@ -32,7 +32,7 @@ pub enum UsbBoot {
 
 impl UsbBoot {
     /// How an ISO that is built from the stock `image` will boot.
-    pub fn of(image: &IsoImage) -> Result<Self> {
+    pub(crate) fn of(image: &IsoImage) -> Result<Self> {
         if is_hybrid(image)? {
             return Ok(Self::StockCode);
         }
@@ -48,7 +48,7 @@ impl UsbBoot {
     }
 
     /// The boot code that has to be added.
-    pub fn code_to_add(self) -> Option<&'static [u8]> {
+    pub(crate) fn code_to_add(self) -> Option<&'static [u8]> {
         (self == Self::AddedCode).then_some(HYBRID_BOOT_CODE)
     }
 }
@@ -67,7 +67,7 @@ pub fn is_hybrid(image: &IsoImage) -> Result<bool> {
 }
 
 /// Fails unless `built`, which was just built from `source`, is a hybrid wherever that is possible.
-pub fn require_hybrid(source: &IsoImage, built: &IsoImage) -> Result<()> {
+pub(crate) fn require_hybrid(source: &IsoImage, built: &IsoImage) -> Result<()> {
     let is_right = UsbBoot::of(source)? == UsbBoot::Impossible || is_hybrid(built)?;
     ensure!(is_right, "the MBR does not point to the boot loader");
     Ok(())
@@ -75,7 +75,7 @@ pub fn require_hybrid(source: &IsoImage, built: &IsoImage) -> Result<()> {
 
 /// Fails unless the first sector of `built` has the boot code that a build from `source` gives it.
 /// If the stock image has no boot code, none is accepted, too: earlier releases added none.
-pub fn require_boot_code_unchanged(source: &IsoImage, built: &IsoImage) -> Result<()> {
+pub(crate) fn require_boot_code_unchanged(source: &IsoImage, built: &IsoImage) -> Result<()> {
     let code = |image: &IsoImage| image.read_raw(0, BOOT_CODE_BYTES, BOOT_CODE_BYTES);
     let before = code(source)?;
     let after = code(built)?;

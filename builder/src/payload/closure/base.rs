@@ -22,32 +22,32 @@ type EntryVisitor<'a> = dyn FnMut(&str, bool, &mut dyn Read) -> Result<ControlFl
 
 /// The owners of those files of the base system that were asked for.
 #[derive(Debug, Default)]
-pub struct BaseFileOwners {
+pub(crate) struct BaseFileOwners {
     /// By absolute path, the packages that have the file, in no order.
-    pub owners: BTreeMap<String, Vec<String>>,
+    pub(crate) owners: BTreeMap<String, Vec<String>>,
     /// Paths that are directories.
-    pub directories: BTreeSet<String>,
+    pub(crate) directories: BTreeSet<String>,
     /// By path, the package that has diverted it.
-    pub diverted: BTreeMap<String, String>,
+    pub(crate) diverted: BTreeMap<String, String>,
 }
 
 /// The installed packages, from dpkg's status file.
-pub fn base_status(tar: impl Read) -> Result<Vec<ControlParagraph>> {
+pub(crate) fn base_status(tar: impl Read) -> Result<Vec<ControlParagraph>> {
     collect_status(|visit| walk(tar, visit))
 }
 
 /// Like [`base_status`], but seeks past other files instead of reading them.
-pub fn base_status_seeking(tar: impl Read + Seek) -> Result<Vec<ControlParagraph>> {
+pub(crate) fn base_status_seeking(tar: impl Read + Seek) -> Result<Vec<ControlParagraph>> {
     collect_status(|visit| walk_seeking(tar, visit))
 }
 
 /// The owners of the files at the `wanted` paths.
-pub fn base_files(tar: impl Read, wanted: &BTreeSet<&str>) -> Result<BaseFileOwners> {
+pub(crate) fn base_files(tar: impl Read, wanted: &BTreeSet<&str>) -> Result<BaseFileOwners> {
     collect_owners(wanted, |visit| walk(tar, visit))
 }
 
 /// Like [`base_files`], but seeks past other files instead of reading them.
-pub fn base_files_seeking(
+pub(crate) fn base_files_seeking(
     tar: impl Read + Seek,
     wanted: &BTreeSet<&str>,
 ) -> Result<BaseFileOwners> {

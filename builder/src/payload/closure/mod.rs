@@ -9,27 +9,27 @@ mod providers;
 use std::collections::HashSet;
 
 use anyhow::Result;
-pub use base::{BaseFileOwners, base_files, base_files_seeking, base_status, base_status_seeking};
+pub(crate) use base::{base_files, base_files_seeking, base_status, base_status_seeking};
 use cias_host::outcome::ErrorClass;
-pub use overlap::{DebWithFiles, check_files};
-pub use providers::{ProviderIndex, has_dpkg_version};
+pub(crate) use overlap::{DebWithFiles, check_files};
+pub(crate) use providers::{ProviderIndex, has_dpkg_version};
 
 use crate::formats::deb::control::ControlParagraph;
 use crate::formats::deb::relation::{clauses, format_clause};
 
 /// A package that the installer unpacks from the image.
 #[derive(Clone, Debug)]
-pub struct UnpackedDeb {
+pub(crate) struct UnpackedDeb {
     /// The name of its file: files are unpacked in ASCII order.
-    pub file: String,
+    pub(crate) file: String,
     /// The package's control file.
-    pub control: ControlParagraph,
+    pub(crate) control: ControlParagraph,
 }
 
 /// Checks the relations between the `added` packages, the base system and the packages of the
 /// `image`, also those that break because `outdated` packages of the image are left out. One error
 /// names all problems.
-pub fn check_relations(
+pub(crate) fn check_relations(
     base: &[ControlParagraph],
     image: &[UnpackedDeb],
     outdated: &[UnpackedDeb],
@@ -155,7 +155,10 @@ fn problems_for_others(
 }
 
 /// The names in the Pre-Depends of `package` that `base` does not fulfil.
-pub fn missing_pre_depends(package: &ControlParagraph, base: &ProviderIndex<'_>) -> Vec<String> {
+pub(crate) fn missing_pre_depends(
+    package: &ControlParagraph,
+    base: &ProviderIndex<'_>,
+) -> Vec<String> {
     let missing = clauses(package.field("Pre-Depends")).filter(|clause| !base.satisfies(clause));
     missing.flatten().map(|relation| relation.name).collect()
 }

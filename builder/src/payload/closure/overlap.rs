@@ -13,13 +13,13 @@ use crate::formats::deb::relation::replaces;
 
 /// A package that the installer unpacks, with its files.
 #[derive(Clone, Debug)]
-pub struct DebWithFiles<'a> {
+pub(crate) struct DebWithFiles<'a> {
     /// The name of its file: files are unpacked in ASCII order.
-    pub file: &'a str,
-    pub contents: &'a DebContents,
+    pub(crate) file: &'a str,
+    pub(crate) contents: &'a DebContents,
     /// Whether the build adds the package. A file that only stock packages share is not the build's
     /// problem.
-    pub is_added: bool,
+    pub(crate) is_added: bool,
 }
 
 /// A package that has a certain file.
@@ -47,7 +47,7 @@ impl<'a> FileOwner<'a> {
 
 /// Simulates the unpacking of `packages` over the base system. One error names all files on which
 /// it would fail.
-pub fn check_files(
+pub(crate) fn check_files(
     base: &[ControlParagraph],
     files: &BaseFileOwners,
     mut packages: Vec<DebWithFiles<'_>>,

@@ -13,7 +13,7 @@ use crate::formats::deb::relation::{Relation, clauses};
 const VERSIONED_PROVIDES_SINCE: &str = "1.17.11";
 
 /// Whether the base system has this version of dpkg, or a later one.
-pub fn has_dpkg_version(base: &[ControlParagraph], version: &str) -> bool {
+pub(crate) fn has_dpkg_version(base: &[ControlParagraph], version: &str) -> bool {
     let dpkg = base
         .iter()
         .find(|package| package.field("Package") == "dpkg");
@@ -24,7 +24,7 @@ pub fn has_dpkg_version(base: &[ControlParagraph], version: &str) -> bool {
 }
 
 /// All packages, indexed by their own names and by the names that they provide.
-pub struct ProviderIndex<'a> {
+pub(crate) struct ProviderIndex<'a> {
     providers: HashMap<String, Vec<Provider<'a>>>,
 }
 
@@ -41,7 +41,7 @@ struct Provider<'a> {
 impl<'a> ProviderIndex<'a> {
     /// The base system and the packages unpacked over it. Of two packages with one name, dpkg keeps
     /// the later one.
-    pub fn new(
+    pub(crate) fn new(
         base: &'a [ControlParagraph],
         unpacked: impl Iterator<Item = &'a UnpackedDeb>,
     ) -> Self {
@@ -81,26 +81,30 @@ impl<'a> ProviderIndex<'a> {
     }
 
     /// Is one of the alternatives installed after all files are unpacked?
-    pub fn satisfies(&self, clause: &[Relation]) -> bool {
+    pub(crate) fn satisfies(&self, clause: &[Relation]) -> bool {
         self.any_provider(clause, |provider| provider.until.is_none())
     }
 
     /// Is one of the alternatives installed just before `file` is unpacked?
-    pub fn satisfies_before(&self, clause: &[Relation], file: &str) -> bool {
+    pub(crate) fn satisfies_before(&self, clause: &[Relation], file: &str) -> bool {
         self.any_provider(clause, |provider| {
             provider.since < file && provider.until.is_none_or(|until| until >= file)
         })
     }
 
     /// Does a package other than `own` fulfil `relation` after all files are unpacked?
-    pub fn satisfied_by_other_than(&self, relation: &Relation, own: &str) -> bool {
+    pub(crate) fn satisfied_by_other_than(&self, relation: &Relation, own: &str) -> bool {
         self.any_provider(std::slice::from_ref(relation), |provider| {
             provider.until.is_none() && provider.package != own
         })
     }
 
     /// Which of the packages in `among` fulfils `relation` after all files are unpacked?
-    pub fn provider_among(&self, relation: &Relation, among: &HashSet<String>) -> Option<&'a str> {
+    pub(crate) fn provider_among(
+        &self,
+        relation: &Relation,
+        among: &HashSet<String>,
+    ) -> Option<&'a str> {
         let is_eligible = |provider: &&Provider<'a>| {
             provider.until.is_none()
                 && among.contains(provider.package)

@@ -1,16 +1,16 @@
 //! Checks that a file can be the node program. `build.rs` applies the same check to the one it
 //! embeds.
 
-pub const NAME: &str = "cias-firstboot";
-pub const TARGET: &str = "x86_64-unknown-linux-musl";
+pub(crate) const NAME: &str = "cias-firstboot";
+pub(crate) const TARGET: &str = "x86_64-unknown-linux-musl";
 /// The program is on the ISO twice, and in the installer's memory.
-pub const MAX_BYTES: usize = 8 << 20;
+pub(crate) const MAX_BYTES: usize = 8 << 20;
 /// Program header types that a fully static binary must not have: dynamic section, interpreter.
 const DYNAMIC_SEGMENT_TYPES: [(u64, &str); 2] =
     [(2, "has a dynamic section"), (3, "has an interpreter")];
 
 /// Checks that `bytes` are a static x86-64 ELF program that is not too large. Layout: elf(5).
-pub fn check(bytes: &[u8]) -> Result<(), String> {
+pub(crate) fn check(bytes: &[u8]) -> Result<(), String> {
     if bytes.len() > MAX_BYTES {
         return Err(format!("is too large, wanted at most {MAX_BYTES} bytes"));
     }

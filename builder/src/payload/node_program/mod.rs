@@ -15,7 +15,7 @@ static EMBEDDED_NODE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/
 
 /// Reads the node program at `given`, or else takes the embedded one. Without either, looks for it
 /// next to this program and in the cargo target directory.
-pub fn load(given: Option<&Path>) -> Result<Vec<u8>> {
+pub(crate) fn load(given: Option<&Path>) -> Result<Vec<u8>> {
     let path = match given {
         Some(path) => path.to_owned(),
         None if !EMBEDDED_NODE_PROGRAM.is_empty() => return Ok(EMBEDDED_NODE_PROGRAM.to_vec()),

@@ -5,10 +5,10 @@ use crate::io::copy::hash_bytes;
 
 /// A file of `builder/storage` that is compiled into this program.
 #[derive(Clone, Copy, Debug)]
-pub struct EmbeddedFile {
+pub(crate) struct EmbeddedFile {
     /// The path below `builder/storage`.
     pub path: &'static str,
-    pub text: &'static str,
+    pub(crate) text: &'static str,
 }
 
 macro_rules! embedded {
@@ -21,45 +21,45 @@ macro_rules! embedded {
 }
 
 /// The settings that all recipes share.
-pub const COMMON_RECIPE: EmbeddedFile = embedded!("recipes/common.sh");
+pub(crate) const COMMON_RECIPE: EmbeddedFile = embedded!("recipes/common.sh");
 
 /// Says how to compile the programs again from the source that a package carries.
-pub const SOURCE_README: EmbeddedFile = embedded!("README");
+pub(crate) const SOURCE_README: EmbeddedFile = embedded!("README");
 
 /// A file of one of Debian's source packages.
 #[derive(Debug)]
-pub struct SourceArchive {
+pub(crate) struct SourceArchive {
     /// The path on a Debian mirror.
-    pub pool_path: &'static str,
+    pub(crate) pool_path: &'static str,
     /// As in Debian's signed index.
-    pub sha256: &'static str,
+    pub(crate) sha256: &'static str,
 }
 
 impl SourceArchive {
-    pub fn file_name(&self) -> &'static str {
+    pub(crate) fn file_name(&self) -> &'static str {
         self.pool_path.rsplit('/').next().unwrap_or(self.pool_path)
     }
 }
 
 /// A program or library that is compiled.
 #[derive(Debug)]
-pub struct UpstreamSource {
+pub(crate) struct UpstreamSource {
     /// The name of Debian's source package.
     /// The name of Debian's source package.
-    pub name: &'static str,
-    pub upstream: SourceArchive,
+    pub(crate) name: &'static str,
+    pub(crate) upstream: SourceArchive,
     /// Debian's packaging, if its patches are needed.
-    pub debian: Option<SourceArchive>,
+    pub(crate) debian: Option<SourceArchive>,
     /// Our patches, which are applied after Debian's.
-    pub patches: &'static [EmbeddedFile],
+    pub(crate) patches: &'static [EmbeddedFile],
     /// The script that compiles the source.
-    pub recipe: EmbeddedFile,
+    pub(crate) recipe: EmbeddedFile,
     /// The files of the release that state its licence.
-    pub licence_files: &'static [&'static str],
+    pub(crate) licence_files: &'static [&'static str],
 }
 
 impl UpstreamSource {
-    pub fn archives(&self) -> impl Iterator<Item = &SourceArchive> {
+    pub(crate) fn archives(&self) -> impl Iterator<Item = &SourceArchive> {
         std::iter::once(&self.upstream).chain(&self.debian)
     }
 }
@@ -138,14 +138,14 @@ const IPTABLES_SOURCE: UpstreamSource = UpstreamSource {
 
 /// Everything that goes into one package.
 #[derive(Debug)]
-pub struct PackageDefinition {
-    pub control: EmbeddedFile,
+pub(crate) struct PackageDefinition {
+    pub(crate) control: EmbeddedFile,
     /// What is compiled, libraries first.
-    pub sources: &'static [UpstreamSource],
+    pub(crate) sources: &'static [UpstreamSource],
     /// By script name, such as `postinst`.
-    pub maintainer_scripts: &'static [(&'static str, EmbeddedFile)],
+    pub(crate) maintainer_scripts: &'static [(&'static str, EmbeddedFile)],
     /// Our scripts that the package installs, by path.
-    pub installed_scripts: &'static [(&'static str, EmbeddedFile)],
+    pub(crate) installed_scripts: &'static [(&'static str, EmbeddedFile)],
 }
 
 const MOOSEFS_PACKAGE: PackageDefinition = PackageDefinition {

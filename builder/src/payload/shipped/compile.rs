@@ -31,7 +31,7 @@ const BUILD_DEPENDENCIES: [(&str, &str); 10] = [
 const COMPILE_TIMEOUT: Duration = Duration::from_hours(2);
 
 /// Fails with the packages to install if this host cannot compile the programs.
-pub fn require_build_tools() -> Result<()> {
+pub(crate) fn require_build_tools() -> Result<()> {
     let missing = BUILD_DEPENDENCIES
         .iter()
         .filter(|(path, _)| !Path::new(path).exists());
@@ -50,7 +50,7 @@ pub fn require_build_tools() -> Result<()> {
 
 /// Compiles `source` in `work`/NAME from its archives in `archives`. Programs end up in
 /// `work`/installed. If the recipe fails, its output is kept in `log`.
-pub fn compile(
+pub(crate) fn compile(
     runner: &dyn Runner,
     source: &UpstreamSource,
     archives: &Path,

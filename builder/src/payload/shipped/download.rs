@@ -19,7 +19,7 @@ const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// Returns the path of `archive` in `directory`, after downloading it unless it is there already.
-pub fn fetch_source_archive(
+pub(crate) fn fetch_source_archive(
     runner: &dyn Runner,
     archive: &SourceArchive,
     mirror: &MirrorArgs,

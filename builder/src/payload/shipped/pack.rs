@@ -10,13 +10,13 @@ use crate::formats::deb::{DebPackage, FileContent};
 use crate::payload::node_package::control_fields;
 
 /// The date of every file, in seconds since 1970: 1 January 2025.
-pub const EPOCH: u64 = 1_735_689_600;
+pub(crate) const EPOCH: u64 = 1_735_689_600;
 
 /// The control field that holds [`ShippedPackage::recipe_id`].
-pub const RECIPE_FIELD: &str = "Cias-Recipe";
+pub(crate) const RECIPE_FIELD: &str = "Cias-Recipe";
 
 /// The licence of the C library, which is linked into every program.
-pub const MUSL_LICENCE: &str = "/usr/share/doc/musl/copyright";
+pub(crate) const MUSL_LICENCE: &str = "/usr/share/doc/musl/copyright";
 
 /// The bytes of the package. `work` is where its sources were compiled, and `archives` holds their
 /// archives.

@@ -27,14 +27,14 @@ pub enum OmittedProgram {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackageSelection {
     /// The shipped packages that are added.
-    pub shipped: Vec<ShippedPackage>,
+    pub(crate) shipped: Vec<ShippedPackage>,
     /// The names of all packages that a node will have.
     installed: BTreeSet<String>,
 }
 
 impl PackageSelection {
     /// The selection for `image` with the user's packages `given`.
-    pub fn for_image(
+    pub(crate) fn for_image(
         image: &IsoImage,
         given: &[LocalDeb],
         without: &[OmittedProgram],
@@ -48,7 +48,7 @@ impl PackageSelection {
 
     /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as Debian 7
     /// does.
-    pub fn for_any_image(given: &[LocalDeb], without: &[OmittedProgram]) -> Result<Self> {
+    pub(crate) fn for_any_image(given: &[LocalDeb], without: &[OmittedProgram]) -> Result<Self> {
         let mut names = package_names(given)?;
         names.extend(["python", "iptables"].map(str::to_owned));
         Self::new(names, without)
@@ -89,22 +89,22 @@ impl PackageSelection {
         self.installed.contains(package)
     }
 
-    pub fn shipped_names(&self) -> Vec<&'static str> {
+    pub(crate) fn shipped_names(&self) -> Vec<&'static str> {
         self.shipped.iter().map(|package| package.name()).collect()
     }
 
     /// Will the nodes have keepalived, ours or the user's?
-    pub fn has_keepalived(&self) -> bool {
+    pub(crate) fn has_keepalived(&self) -> bool {
         self.has("keepalived") || self.has(ShippedPackage::Keepalived.name())
     }
 
     /// Will the nodes have `MooseFS`, ours or the user's?
-    pub fn has_moosefs(&self) -> bool {
+    pub(crate) fn has_moosefs(&self) -> bool {
         self.installed.iter().any(|name| is_moosefs(name))
     }
 
     /// One sentence for each thing that the cluster will not do.
-    pub fn limitations(&self) -> Vec<String> {
+    pub(crate) fn limitations(&self) -> Vec<String> {
         let has_python = self.installed.iter().any(|name| name.starts_with("python"));
         let sentence = match (self.has_keepalived(), self.has_moosefs()) {
             (true, true) if has_python => return Vec::new(),
@@ -129,7 +129,7 @@ impl PackageSelection {
     }
 
     /// Refuses a site that cannot work with this selection.
-    pub fn require_fits_site(&self, site: &Site) -> Result<()> {
+    pub(crate) fn require_fits_site(&self, site: &Site) -> Result<()> {
         if site.gateway.is_none() || self.has_keepalived() {
             return Ok(());
         }

@@ -17,7 +17,7 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// Fails unless the archive is intact. Only files that overlap the `runs` of zeros are compared
 /// with their checksums.
-pub fn check(
+pub(crate) fn check(
     content: impl Read + Seek + Clone,
     runs: &[Range<u64>],
     interrupt: &Interrupt,

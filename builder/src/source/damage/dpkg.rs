@@ -13,13 +13,13 @@ const DPKG_INFO_DIR: &str = "var/lib/dpkg/info/";
 const MAX_LIST_BYTES: u64 = 16 << 20;
 
 /// Whether the file at `path`, without a slash in front, is such a list.
-pub fn is_checksum_list(path: &str) -> bool {
+pub(crate) fn is_checksum_list(path: &str) -> bool {
     path.starts_with(DPKG_INFO_DIR) && path.ends_with(".md5sums")
 }
 
 /// Files to be compared with the lists, by path without a slash in front.
 #[derive(Debug, Default)]
-pub struct SuspectFiles(BTreeMap<String, SuspectFile>);
+pub(crate) struct SuspectFiles(BTreeMap<String, SuspectFile>);
 
 #[derive(Debug)]
 struct SuspectFile {
@@ -29,7 +29,7 @@ struct SuspectFile {
 }
 
 impl SuspectFiles {
-    pub fn add(&mut self, path: &str, mut content: impl Read) -> Result<()> {
+    pub(crate) fn add(&mut self, path: &str, mut content: impl Read) -> Result<()> {
         let mut hasher = Md5::new();
         std::io::copy(&mut content, &mut hasher)?;
         let suspect = SuspectFile {
@@ -41,13 +41,13 @@ impl SuspectFiles {
         Ok(())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Compares the files with a list. If two packages have the same path, one of the files was
     /// diverted, so one matching checksum is enough.
-    pub fn compare_with_list(&mut self, list: impl Read) -> Result<()> {
+    pub(crate) fn compare_with_list(&mut self, list: impl Read) -> Result<()> {
         let mut bytes = Vec::new();
         list.take(MAX_LIST_BYTES).read_to_end(&mut bytes)?;
         for (md5, path) in String::from_utf8_lossy(&bytes)
@@ -63,7 +63,7 @@ impl SuspectFiles {
     }
 
     /// A file that matches none of its checksums.
-    pub fn first_mismatch(&self) -> Option<&str> {
+    pub(crate) fn first_mismatch(&self) -> Option<&str> {
         self.0
             .iter()
             .find(|(_, suspect)| suspect.is_listed && !suspect.has_match)

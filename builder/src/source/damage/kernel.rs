@@ -15,7 +15,7 @@ const PARAGRAPH_BYTES: u64 = 16;
 
 /// Fails unless the kernel of `size` bytes is intact. `None` if it is not a kernel, or if something
 /// follows its checksum, such as a signature, which changes the header.
-pub fn check(mut content: impl Read, size: u64) -> Option<Result<()>> {
+pub(crate) fn check(mut content: impl Read, size: u64) -> Option<Result<()>> {
     let mut head = [0; 0x208];
     content.read_exact(&mut head).ok()?;
     let version = u16::from_le_bytes([head[0x206], head[0x207]]);

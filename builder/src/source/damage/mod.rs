@@ -31,14 +31,14 @@ const MIN_ZEROED_FILES: usize = 3;
 
 /// Collects the long runs of zeros in an image while it is fed the image from the first byte on.
 #[derive(Debug, Default)]
-pub struct ZeroRuns {
+pub(crate) struct ZeroRuns {
     position: u64,
     runs: Vec<Range<u64>>,
 }
 
 impl ZeroRuns {
     /// Takes the next bytes of the image.
-    pub fn update(&mut self, bytes: &[u8]) {
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
         for piece in bytes.chunks(usize::try_from(BLOCK_BYTES).unwrap_or(usize::MAX)) {
             let end = self.position + piece.len() as u64;
             let last = self
@@ -78,7 +78,11 @@ impl ZeroRuns {
 }
 
 /// Refuses an image with a hole. `zeros` must have seen the whole image.
-pub fn require_no_holes(image: &IsoImage, zeros: &ZeroRuns, interrupt: &Interrupt) -> Result<()> {
+pub(crate) fn require_no_holes(
+    image: &IsoImage,
+    zeros: &ZeroRuns,
+    interrupt: &Interrupt,
+) -> Result<()> {
     let refuse = |path: &str, why: &str| {
         ErrorClass::BadInput.error(format!(
             "{path} on the image {why}: a part of the image is missing, as after a broken \

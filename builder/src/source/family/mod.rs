@@ -7,12 +7,12 @@ use std::fmt;
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use serde::Serialize;
-pub use version::OtherVersionIso;
+pub(crate) use version::OtherVersionIso;
 
 use crate::formats::iso9660::IsoImage;
 
 /// The files by which the live-root layout is recognised.
-pub const LIVE_ROOT_FILES: [&str; 4] = [
+pub(crate) const LIVE_ROOT_FILES: [&str; 4] = [
     "/sbin/unconfigured.sh",
     "/usr/bin/proxinstall",
     "/proxmox/pve-base.tar",
@@ -100,7 +100,7 @@ pub fn detect(image: &IsoImage) -> Result<IsoFamily> {
 }
 
 /// Refuses a family that this version can't build.
-pub fn require_live_root(family: IsoFamily) -> Result<()> {
+pub(crate) fn require_live_root(family: IsoFamily) -> Result<()> {
     if family == IsoFamily::LiveRoot {
         return Ok(());
     }

@@ -17,19 +17,19 @@ const RELEASE_FILES: [&str; 2] = ["/.cd-info", "/.disk/info"];
 const RELEASE_FILE_LIMIT: u64 = 4096;
 
 /// An ISO of Proxmox that is not Proxmox VE 3.2.
-pub struct OtherVersionIso {
+pub(crate) struct OtherVersionIso {
     /// Names the ISO's version, and the one that is needed.
-    pub message: String,
+    pub(crate) message: String,
     /// Whether `build` accepts the ISO anyway: another release of Proxmox VE 3 that passes all
     /// probes.
-    pub is_buildable: bool,
+    pub(crate) is_buildable: bool,
 }
 
 impl OtherVersionIso {
     /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2, for an ISO that `build` made, and
     /// for a file that can't be identified, because the command itself reports what is wrong with
     /// that.
-    pub fn identify(path: &Path) -> Option<Self> {
+    pub(crate) fn identify(path: &Path) -> Option<Self> {
         let is_needed = |directory: &str| {
             [
                 "/.disk",

@@ -17,7 +17,7 @@ use crate::remaster::changes;
 use crate::remaster::changes::IsoAdditions;
 
 /// Whether the image installs with our own package and those that are `given`.
-pub fn probe_packages(image: &IsoImage, given: Vec<LocalDeb>) -> Result<ProbeFinding> {
+pub(crate) fn probe_packages(image: &IsoImage, given: Vec<LocalDeb>) -> Result<ProbeFinding> {
     let count = image
         .children(PACKAGES_DIR)
         .filter(|entry| is_package(Path::new(&entry.path)))
@@ -41,7 +41,7 @@ pub fn probe_packages(image: &IsoImage, given: Vec<LocalDeb>) -> Result<ProbeFin
 }
 
 /// The ranges of the image that a build overwrites, if no stock file is in the way.
-pub fn probe_additions(
+pub(crate) fn probe_additions(
     image: &IsoImage,
     boot: &BootFiles,
 ) -> Result<(Vec<ByteRange>, ProbeFinding)> {

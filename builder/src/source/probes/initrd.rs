@@ -24,7 +24,7 @@ const INIT_KEYWORDS: [(&str, &str); 5] = [
 ];
 
 /// The findings of probes 5 and 6.
-pub fn probe(image: &IsoImage, initrd: Option<&IsoEntry>) -> [Result<ProbeFinding>; 2] {
+pub(crate) fn probe(image: &IsoImage, initrd: Option<&IsoEntry>) -> [Result<ProbeFinding>; 2] {
     match read_and_scan(image, initrd) {
         Ok(scan) => {
             let text = format!("segments: {}", scan.formats.join(", "));

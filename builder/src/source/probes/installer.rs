@@ -75,7 +75,7 @@ const PERL_METHODS: [&str; 18] = [
 ];
 
 /// The installer's name, if it is a known one, and the finding.
-pub fn probe(image: &IsoImage) -> Result<(Option<&'static str>, ProbeFinding)> {
+pub(crate) fn probe(image: &IsoImage) -> Result<(Option<&'static str>, ProbeFinding)> {
     let entry = image
         .resolve(PROXINSTALL)
         .with_context(|| format!("{PROXINSTALL} is not on the image"))?;
@@ -209,7 +209,7 @@ fn prefix_while(text: &str, accept: impl Fn(char) -> bool) -> &str {
 }
 
 /// Finds perl, and any real Gtk3 module, which ours must precede in the search path (probe 10).
-pub fn probe_perl(image: &IsoImage) -> ProbeFinding {
+pub(crate) fn probe_perl(image: &IsoImage) -> ProbeFinding {
     let name = "perl";
     if image
         .resolve("/usr/bin/perl")

@@ -14,7 +14,7 @@ use crate::image::plan::PACKAGES_DIR;
 const HEADER_BYTES: u64 = 64 << 10;
 
 /// Version in the header of the bzImage.
-pub fn read_version(image: &IsoImage, kernel: Option<&IsoEntry>) -> Result<String> {
+pub(crate) fn read_version(image: &IsoImage, kernel: Option<&IsoEntry>) -> Result<String> {
     let entry = kernel.context("the kernel of the normal label is not on the image")?;
     let mut head = Vec::new();
     image
@@ -45,7 +45,7 @@ fn parse_version(head: &[u8]) -> Option<String> {
         .filter(|version| pointer != 0 && version.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-pub fn probe_package(image: &IsoImage, version: &str) -> ProbeFinding {
+pub(crate) fn probe_package(image: &IsoImage, version: &str) -> ProbeFinding {
     let prefix = format!("pve-kernel-{version}_");
     let kernels = image
         .children(PACKAGES_DIR)

@@ -8,7 +8,7 @@ use crate::formats::mbr::UsbBoot;
 use crate::image::plan::PACKAGES_DIR;
 use crate::io::progress::mebibytes;
 
-pub fn probe_compression(image: &IsoImage) -> ProbeFinding {
+pub(crate) fn probe_compression(image: &IsoImage) -> ProbeFinding {
     let files = || {
         image
             .entries()
@@ -24,7 +24,7 @@ pub fn probe_compression(image: &IsoImage) -> ProbeFinding {
     )
 }
 
-pub fn probe_usb_boot(image: &IsoImage) -> Result<ProbeFinding> {
+pub(crate) fn probe_usb_boot(image: &IsoImage) -> Result<ProbeFinding> {
     let (level, text) = match UsbBoot::of(image)? {
         UsbBoot::StockCode => (ProbeLevel::Ok, "hybrid MBR that points to the boot loader"),
         UsbBoot::AddedCode => (
@@ -41,7 +41,7 @@ pub fn probe_usb_boot(image: &IsoImage) -> Result<ProbeFinding> {
     Ok(ProbeFinding::new(4, "boot from USB", level, text))
 }
 
-pub fn probe_memory(image: &IsoImage) -> ProbeFinding {
+pub(crate) fn probe_memory(image: &IsoImage) -> ProbeFinding {
     // All packages are copied into a tmpfs, which holds half of the memory (docs/facts.md 3.5).
     let bytes = debs(image).map(IsoEntry::size).sum::<u64>();
     let text = format!(
@@ -51,7 +51,7 @@ pub fn probe_memory(image: &IsoImage) -> ProbeFinding {
     ProbeFinding::new(9, "memory", ProbeLevel::Ok, text)
 }
 
-pub fn probe_writable_paths(image: &IsoImage) -> ProbeFinding {
+pub(crate) fn probe_writable_paths(image: &IsoImage) -> ProbeFinding {
     let describe = |path: &str| match image.get(path).map(|entry| &entry.kind) {
         Some(EntryKind::Link(target)) => format!("{path} -> {target}"),
         Some(_) => format!("{path} on the read-only root"),
@@ -61,7 +61,7 @@ pub fn probe_writable_paths(image: &IsoImage) -> ProbeFinding {
     ProbeFinding::new(11, "writable places", ProbeLevel::Ok, places.join(", "))
 }
 
-pub fn probe_identity(image: &IsoImage) -> ProbeFinding {
+pub(crate) fn probe_identity(image: &IsoImage) -> ProbeFinding {
     let kept = ["/.cd-info", "/.pve-cd-id.txt", "/dists"]
         .into_iter()
         .filter(|path| image.get(path).is_some());

@@ -7,7 +7,7 @@ mod initrd;
 mod installer;
 mod kernel;
 mod layout;
-pub mod storage;
+pub(crate) mod storage;
 
 use std::path::{Path, PathBuf};
 
@@ -82,12 +82,12 @@ pub struct ProbeResults {
     /// Name of the installer, if it is a known one.
     pub installer: Option<&'static str>,
     /// What a build overwrites.
-    pub overwritten: Option<Vec<ByteRange>>,
+    pub(crate) overwritten: Option<Vec<ByteRange>>,
 }
 
 impl ProbeResults {
     /// An error with every fatal finding, if there is one.
-    pub fn require_usable(&self) -> Result<()> {
+    pub(crate) fn require_usable(&self) -> Result<()> {
         let fatal: Vec<_> = self
             .findings
             .iter()
@@ -123,7 +123,7 @@ impl ProbeResults {
 
 /// Opens the stock ISO at `path`, and fails unless servers can be installed from it with the
 /// packages in `package_dirs`. Also returns which shipped packages a build would add.
-pub fn open_usable_iso(
+pub(crate) fn open_usable_iso(
     path: &Path,
     package_dirs: &[PathBuf],
     without: &[OmittedProgram],
@@ -278,7 +278,7 @@ fn probe_boot_loader(
 }
 
 /// The finding on the checksum of the image (probe 16).
-pub fn probe_checksum(found: &str, wanted: Option<&str>) -> ProbeFinding {
+pub(crate) fn probe_checksum(found: &str, wanted: Option<&str>) -> ProbeFinding {
     let (level, text) = match wanted {
         Some(wanted) if wanted.eq_ignore_ascii_case(found) => {
             (ProbeLevel::Ok, format!("SHA-256 {found}, as wanted"))
@@ -296,7 +296,11 @@ pub fn probe_checksum(found: &str, wanted: Option<&str>) -> ProbeFinding {
 }
 
 /// The finding on parts that are missing inside the image. `zeros` must have seen the whole image.
-pub fn probe_holes(image: &IsoImage, zeros: &ZeroRuns, interrupt: &Interrupt) -> ProbeFinding {
+pub(crate) fn probe_holes(
+    image: &IsoImage,
+    zeros: &ZeroRuns,
+    interrupt: &Interrupt,
+) -> ProbeFinding {
     let name = "holes";
     match damage::require_no_holes(image, zeros, interrupt) {
         Ok(()) => ProbeFinding::new(

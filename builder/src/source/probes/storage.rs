@@ -10,7 +10,7 @@ const PROBE_NUMBER: u8 = 20;
 const PROBE_NAME: &str = "storage and failover";
 
 /// What `build` would add with this selection, and what the cluster would then lack.
-pub fn probe_selection(selection: Result<PackageSelection>) -> ProbeFinding {
+pub(crate) fn probe_selection(selection: Result<PackageSelection>) -> ProbeFinding {
     let selection = match selection {
         Ok(selection) => selection,
         Err(error) => {
@@ -43,7 +43,7 @@ pub fn probe_selection(selection: Result<PackageSelection>) -> ProbeFinding {
 
 /// What a cluster lacks that is installed from `built`, an ISO that `build` made. `None` if it
 /// lacks nothing.
-pub fn probe_built_iso(built: &IsoImage) -> Option<ProbeFinding> {
+pub(crate) fn probe_built_iso(built: &IsoImage) -> Option<ProbeFinding> {
     let text = match PackageSelection::for_image(
         built,
         &[],

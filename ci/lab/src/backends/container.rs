@@ -12,19 +12,19 @@ use cias_host::runner::Command;
 use nix::unistd::Pid;
 
 /// A stand-in for the hardware watchdog, which the boot scripts run as `watchdog`.
-pub const WATCHDOG_SCRIPT: &str = include_str!("watchdog.sh");
+pub(crate) const WATCHDOG_SCRIPT: &str = include_str!("watchdog.sh");
 
 /// The namespaces that every container has, as options of `unshare` and `nsenter`.
 const COMMON_NAMESPACES: [&str; 4] = ["--net", "--mount", "--pid", "--uts"];
 
 /// How one kind of container is booted and entered.
-pub struct ContainerKind {
+pub(crate) struct ContainerKind {
     /// The shell that runs the boot script.
-    pub shell: &'static str,
+    pub(crate) shell: &'static str,
     /// The text of the script that becomes the first process.
-    pub boot_script: &'static str,
+    pub(crate) boot_script: &'static str,
     /// The container is a whole system, with its own root directory and IPC namespace.
-    pub is_whole_system: bool,
+    pub(crate) is_whole_system: bool,
 }
 
 impl ContainerKind {
@@ -38,7 +38,7 @@ impl ContainerKind {
 
     /// The command that boots a container and appends its output to the file `console`. The caller
     /// adds the arguments of the boot script. The container dies with the lab.
-    pub fn boot_command(&self, console: &Path) -> Result<process::Command> {
+    pub(crate) fn boot_command(&self, console: &Path) -> Result<process::Command> {
         let console = File::options().create(true).append(true).open(console)?;
 
         let mut command = process::Command::new("setpriv");
@@ -54,7 +54,7 @@ impl ContainerKind {
 
     /// The command that enters the container of `first_process`. The caller adds the program to
     /// run.
-    pub fn enter_command(&self, first_process: Pid) -> Command {
+    pub(crate) fn enter_command(&self, first_process: Pid) -> Command {
         let command = Command::new("nsenter")
             .args(["--target", &first_process.to_string()])
             .args(self.namespaces());
@@ -68,37 +68,37 @@ impl ContainerKind {
 }
 
 /// A container that has been started. Killing its first process cuts its power.
-pub struct Container {
+pub(crate) struct Container {
     /// The parent of the first process, which ends with it.
     unshare: Child,
 }
 
 impl Container {
     /// Runs a command from [`ContainerKind::boot_command`].
-    pub fn start(boot_command: &mut process::Command) -> Result<Self> {
+    pub(crate) fn start(boot_command: &mut process::Command) -> Result<Self> {
         let unshare = boot_command.spawn().context("starting unshare")?;
         Ok(Self { unshare })
     }
 
     /// The host's id of the first process. `None` before it has been forked and after it has ended.
-    pub fn first_process(&self) -> Option<Pid> {
+    pub(crate) fn first_process(&self) -> Option<Pid> {
         let parent = self.unshare.id();
         let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()?;
         children.trim().parse().ok().map(Pid::from_raw)
     }
 
     /// The boot script's standard input, if the boot command has piped it.
-    pub fn take_stdin(&mut self) -> Option<ChildStdin> {
+    pub(crate) fn take_stdin(&mut self) -> Option<ChildStdin> {
         self.unshare.stdin.take()
     }
 
     /// How the first process has ended; `None` while it runs.
-    pub fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
+    pub(crate) fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.unshare.try_wait()?)
     }
 
     /// Waits until the first process has ended.
-    pub fn wait_for_exit(mut self) -> Result<()> {
+    pub(crate) fn wait_for_exit(mut self) -> Result<()> {
         self.unshare.wait()?;
         Ok(())
     }

@@ -1,5 +1,5 @@
 //! What servers run on: QEMU, which emulates their hardware, or a container at the speed of the
 //! host.
 
-pub mod container;
-pub mod qemu;
+pub(crate) mod container;
+pub(crate) mod qemu;

@@ -10,7 +10,7 @@ use super::{BUILD_EPOCH, BuildWorkspace, make_atomically, node, packages, strict
 use crate::cache::remove;
 
 /// Stand-ins by the path that they get in the installer's root.
-pub const INSTALLER_STANDINS: &[(&str, &str)] = &[
+pub(crate) const INSTALLER_STANDINS: &[(&str, &str)] = &[
     (
         "/sbin/unconfigured.sh",
         include_str!("../../standins/unconfigured.sh"),
@@ -81,21 +81,21 @@ const INSTALLER_PAGES: &[&str] = &[
 const CD_ID: &str = "5a885216-0000-0000-0000-1ab000000032\n";
 
 /// What an image is made of.
-pub struct ImageParts<'a> {
-    pub kernel: Kernel,
+pub(crate) struct ImageParts<'a> {
+    pub(crate) kernel: Kernel,
     /// Tar of the installer's root.
-    pub installer: PathBuf,
+    pub(crate) installer: PathBuf,
     /// Tar of the node's root.
-    pub node: PathBuf,
+    pub(crate) node: PathBuf,
     /// The static `pve-standins` program.
-    pub standins: &'a Path,
+    pub(crate) standins: &'a Path,
     /// A tree of the stock installer.
-    pub stock_installer: Option<&'a Path>,
-    pub variant: ImageVariant,
+    pub(crate) stock_installer: Option<&'a Path>,
+    pub(crate) variant: ImageVariant,
 }
 
 /// Builds the image at `iso`.
-pub fn build(shop: &BuildWorkspace, parts: &ImageParts, iso: &Path) -> Result<()> {
+pub(crate) fn build(shop: &BuildWorkspace, parts: &ImageParts, iso: &Path) -> Result<()> {
     make_atomically(iso, |part| {
         let tree = part.with_extension("tree");
         let result = populate_tree(shop, parts, &tree)

@@ -11,7 +11,7 @@ use crate::cache;
 /// Modules that the initrd loads to find the install media, in this order, each after its
 /// dependencies. The last two are for the installer: the kernel looks for a `modprobe` in the
 /// initrd, which has none.
-pub const INITRD_MODULES: &[&str] = &[
+pub(crate) const INITRD_MODULES: &[&str] = &[
     "virtio_pci",
     "virtio_scsi",
     "virtio_blk",
@@ -56,16 +56,16 @@ const NODE_MODULES: &[&str] = &[
 
 /// The kernel's release as `uname -r` says it, and its files.
 #[derive(Clone, Debug)]
-pub struct Kernel {
+pub(crate) struct Kernel {
     /// As `6.1.0-1-cloud-amd64`.
-    pub release: String,
+    pub(crate) release: String,
     /// Directory with `vmlinuz`, `config` and `lib/modules/RELEASE`.
-    pub directory: PathBuf,
+    pub(crate) directory: PathBuf,
 }
 
 /// Unpacks the kernel that apt would install for `package`, with only the modules of the lists
 /// above and of `more`.
-pub fn ensure(shop: &BuildWorkspace, package: &str, more: &[&str]) -> Result<Kernel> {
+pub(crate) fn ensure(shop: &BuildWorkspace, package: &str, more: &[&str]) -> Result<Kernel> {
     let release = shop.shell(&format!(
         "apt-cache depends {package} | sed -n 's/.*Depends: linux-image-\\([0-9].*-amd64\\).*/\\1/p' | head -n 1"
     ))?;
@@ -133,7 +133,7 @@ pub fn ensure(shop: &BuildWorkspace, package: &str, more: &[&str]) -> Result<Ker
 
 /// The files of `names` below `modules`, each after its dependencies. A name without a file is
 /// built in.
-pub fn modules_with_dependencies(modules: &Path, names: &[&str]) -> Result<Vec<String>> {
+pub(crate) fn modules_with_dependencies(modules: &Path, names: &[&str]) -> Result<Vec<String>> {
     let table = modules.join("modules.dep");
     let table =
         std::fs::read_to_string(&table).with_context(|| format!("reading {}", table.display()))?;

@@ -21,13 +21,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, HostRunner, Runner};
-pub use node::KERNEL_ARGS as KERNEL_WORDS;
+pub(crate) use node::KERNEL_ARGS as KERNEL_WORDS;
 pub use variant::ImageVariant;
 
 use crate::cache;
 
 /// The date of everything that the lab builds, in seconds since 1970: 10 March 2014.
-pub const BUILD_EPOCH: u64 = 1_394_409_600;
+pub(crate) const BUILD_EPOCH: u64 = 1_394_409_600;
 
 /// Where the lab works and what it builds from.
 #[derive(Clone, Debug)]
@@ -48,14 +48,14 @@ pub struct BaseImage {
     /// The image.
     pub iso: PathBuf,
     /// Directory with the Debian packages that a site adds, if it adds any.
-    pub site_packages: Option<PathBuf>,
+    pub(crate) site_packages: Option<PathBuf>,
     /// Which image it is.
     pub variant: ImageVariant,
 }
 
 impl BaseImage {
     /// The options with which `cias-builder build` gets the packages that this variant is to have.
-    pub fn package_options(&self) -> Vec<String> {
+    pub(crate) fn package_options(&self) -> Vec<String> {
         let mut options = Vec::new();
         if let Some(directory) = &self.site_packages {
             options.extend(["--packages".to_owned(), directory.display().to_string()]);
@@ -118,12 +118,12 @@ pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {
 }
 
 /// A tar of minimal Debian with apt, made once for each version; it lies beside the image.
-pub fn minimal_debian_tar(base: &BaseImage) -> Result<PathBuf> {
+pub(crate) fn minimal_debian_tar(base: &BaseImage) -> Result<PathBuf> {
     roots::ensure(&BuildWorkspace::for_image(base)?, "debian", &["apt"])
 }
 
 /// A directory beside the image with the `vmlinuz` and `initrd.img` that the nodes' guests boot.
-pub fn guest_boot_files(base: &BaseImage) -> Result<PathBuf> {
+pub(crate) fn guest_boot_files(base: &BaseImage) -> Result<PathBuf> {
     let shop = BuildWorkspace::for_image(base)?;
     let init = include_str!("../../standins/sibling");
     let kernel = kernel::ensure(

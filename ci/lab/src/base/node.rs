@@ -8,18 +8,18 @@ use super::variant::ImageVariant;
 use super::{strict, write_file};
 
 /// The stand-in for `postfix` and `postsuper` on images without postfix.
-pub const POSTFIX_STANDIN: &str = include_str!("../../standins/postfix");
+pub(crate) const POSTFIX_STANDIN: &str = include_str!("../../standins/postfix");
 
 /// A wrapper around the `MooseFS` daemons that every node runs.
-pub const COARSE_TIMERS: &str = include_str!("../../standins/coarse-timers");
+pub(crate) const COARSE_TIMERS: &str = include_str!("../../standins/coarse-timers");
 
 /// Kernel parameters of installed nodes and of the installer: fast under emulation, with output on
 /// both consoles. Without `no_timer_check` the kernel tests the timer by counting ticks, which
 /// fails in an emulator on a loaded machine: "IO-APIC + timer doesn't work", and a panic.
-pub const KERNEL_ARGS: &str = "console=tty0 console=ttyS0,115200 no_timer_check net.ifnames=0 mitigations=off nokaslr tsc=reliable audit=0 transparent_hugepage=never quiet";
+pub(crate) const KERNEL_ARGS: &str = "console=tty0 console=ttyS0,115200 no_timer_check net.ifnames=0 mitigations=off nokaslr tsc=reliable audit=0 transparent_hugepage=never quiet";
 
 /// Turns the unpacked minimal system at `root` into the base of a node.
-pub fn prepare(root: &Path, variant: ImageVariant) -> Result<()> {
+pub(crate) fn prepare(root: &Path, variant: ImageVariant) -> Result<()> {
     let grub = format!(
         "GRUB_DEFAULT=0\nGRUB_TIMEOUT=1\nGRUB_DISTRIBUTOR=Debian\nGRUB_CMDLINE_LINUX=\"{KERNEL_ARGS}\"\nGRUB_TERMINAL=\"console serial\"\nGRUB_SERIAL_COMMAND=\"serial --unit=0 --speed=115200\"\nGRUB_DISABLE_OS_PROBER=true\n"
     );

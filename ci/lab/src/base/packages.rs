@@ -15,7 +15,7 @@ use super::{BUILD_EPOCH, BuildWorkspace, apt, make_atomically, sources, write_fi
 use crate::cache;
 
 /// Stand-ins inside the packages; the image's cache key covers them.
-pub const INIT_SCRIPTS: &[&str] = &[
+pub(crate) const INIT_SCRIPTS: &[&str] = &[
     CLUSTER_INIT,
     MANAGER_INIT,
     BANNER_INIT,
@@ -62,7 +62,7 @@ fn stand_in_package(name: &str, version: &str, depends: &str) -> DebPackage {
 }
 
 /// The stock packages, as stand-ins, with the program `standins` in them: file name and bytes.
-pub fn stock_packages(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>> {
+pub(crate) fn stock_packages(kernel: &Kernel, standins: &Path) -> Result<Vec<(String, Vec<u8>)>> {
     let kernel_name = format!("pve-kernel-{}", kernel.release);
     let image = kernel_package(&kernel_name, kernel)?;
     let cluster = cluster_package(standins);
@@ -225,7 +225,7 @@ fn manager_package() -> DebPackage {
 /// The directory of real packages that the lab's site adds, with their dependencies that the image
 /// `iso` lacks. They are resolved and fetched as a user would, once for each version; downloads are
 /// cached.
-pub fn site_packages(
+pub(crate) fn site_packages(
     shop: &BuildWorkspace,
     iso: &Path,
     variant: ImageVariant,

@@ -8,7 +8,7 @@ use super::{BuildWorkspace, apt, make_atomically};
 use crate::cache;
 
 /// What the installer's root holds; it is minimal Debian plus these.
-pub const INSTALLER_PACKAGES: &[&str] = &[
+pub(crate) const INSTALLER_PACKAGES: &[&str] = &[
     "sysvinit-core",
     "sysv-rc",
     "initscripts",
@@ -30,7 +30,7 @@ pub const INSTALLER_PACKAGES: &[&str] = &[
 ];
 
 /// What the node's base system holds, besides what the image's packages install later.
-pub const NODE_PACKAGES: &[&str] = &[
+pub(crate) const NODE_PACKAGES: &[&str] = &[
     "sysvinit-core",
     "sysv-rc",
     "initscripts",
@@ -64,7 +64,7 @@ pub const NODE_PACKAGES: &[&str] = &[
 ];
 
 /// A tar of minimal Debian with `packages`; made once for each set of versions.
-pub fn ensure(shop: &BuildWorkspace, name: &str, packages: &[&str]) -> Result<PathBuf> {
+pub(crate) fn ensure(shop: &BuildWorkspace, name: &str, packages: &[&str]) -> Result<PathBuf> {
     let versions = apt::candidate_versions(shop, packages)?;
     let tar = shop.cache.join(format!(
         "{name}-{}.tar",

@@ -8,7 +8,7 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 /// One archive that apt knows here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AptSource {
+pub(crate) struct AptSource {
     uri: String,
     suite: String,
     components: Vec<String>,
@@ -18,7 +18,7 @@ pub struct AptSource {
 
 /// Reads a source list of apt: deb822 stanzas, or one source a line. Sources without components are
 /// left out.
-pub fn parse(text: &str) -> Vec<AptSource> {
+pub(crate) fn parse(text: &str) -> Vec<AptSource> {
     let plain: Vec<&str> = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'))
@@ -96,7 +96,7 @@ fn parse_one_line_entry(text: &str) -> Option<AptSource> {
 
 /// A `packages.toml` for a profile and `more` packages. `keys` are for sources that name none
 /// themselves. `expired` accepts outdated archives, as this machine's apt does then.
-pub fn packages_toml(
+pub(crate) fn packages_toml(
     sources: &[AptSource],
     keys: &[String],
     (profile, more): (Option<&str>, &[&str]),

@@ -11,19 +11,19 @@ use super::write_file;
 const MOUNT_WRAPPER: (&str, &str) = ("/bin/mount", include_str!("../../standins/mount"));
 
 /// Wrapped programs of the installer's root: path and wrapper.
-pub const INSTALLER_WRAPPERS: &[(&str, &str)] = &[
+pub(crate) const INSTALLER_WRAPPERS: &[(&str, &str)] = &[
     MOUNT_WRAPPER,
     ("/sbin/parted", include_str!("../../standins/parted")),
 ];
 
 /// Wrapped programs of the node's root.
-pub const NODE_WRAPPERS: &[(&str, &str)] = &[
+pub(crate) const NODE_WRAPPERS: &[(&str, &str)] = &[
     MOUNT_WRAPPER,
     ("/usr/sbin/service", include_str!("../../standins/service")),
 ];
 
 /// Moves each program in the tree at `root` to `NAME.real`, and puts its wrapper in its place.
-pub fn install_wrappers(root: &Path, standins: &[(&str, &str)]) -> Result<()> {
+pub(crate) fn install_wrappers(root: &Path, standins: &[(&str, &str)]) -> Result<()> {
     for (path, text) in standins {
         let program = root.join(path.trim_start_matches('/'));
         std::fs::rename(&program, program.with_extension("real"))

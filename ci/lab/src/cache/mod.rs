@@ -21,7 +21,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Fills `directory` by `make`, unless it was made from the same `parts` before. If another lab is
 /// making it, waits for that one.
-pub fn ensure(
+pub(crate) fn ensure(
     directory: &Path,
     parts: &[Vec<u8>],
     make: impl FnOnce() -> Result<()>,
@@ -45,7 +45,7 @@ pub fn ensure(
 }
 
 /// Locks `path` against other labs until the lock is dropped; waits while another lab holds it.
-pub fn lock(path: &Path) -> Result<Flock<File>> {
+pub(crate) fn lock(path: &Path) -> Result<Flock<File>> {
     let busy = || format!("{} is being made by another lab", path.display());
     let lock = path.with_extension("lock");
     let locked = wait::until(LOCK_TIMEOUT, || match files::try_lock(&lock, busy) {
@@ -56,7 +56,7 @@ pub fn lock(path: &Path) -> Result<Flock<File>> {
 }
 
 /// Removes a file or a directory tree, if it exists.
-pub fn remove(path: &Path) -> Result<()> {
+pub(crate) fn remove(path: &Path) -> Result<()> {
     let removed = if path.is_dir() {
         std::fs::remove_dir_all(path)
     } else {
@@ -71,7 +71,7 @@ pub fn remove(path: &Path) -> Result<()> {
 }
 
 /// The first 16 hexadecimal digits of the SHA-256 of `parts`.
-pub fn key(parts: &[&[u8]]) -> String {
+pub(crate) fn key(parts: &[&[u8]]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
         // Lengths keep two lists with the same concatenation apart.

@@ -19,7 +19,7 @@ pub struct CiJob {
     /// The job's duration in seconds, on a quick machine that also runs another job.
     pub seconds: u32,
     /// No other job may run at the same time.
-    pub runs_alone: bool,
+    pub(crate) runs_alone: bool,
     /// The job that makes what this one begins with.
     pub after: Option<&'static str>,
 }

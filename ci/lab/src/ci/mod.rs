@@ -3,7 +3,7 @@
 
 pub mod list;
 mod output;
-pub mod schedule;
+pub(crate) mod schedule;
 
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -9,21 +9,21 @@ const MAX_PARALLEL_JOBS: usize = 2;
 
 /// A job that is running.
 #[derive(Clone, Copy, Debug)]
-pub struct RunningJob {
-    pub job: CiJob,
+pub(crate) struct RunningJob {
+    pub(crate) job: CiJob,
     /// How long the job has been running.
-    pub elapsed: Duration,
+    pub(crate) elapsed: Duration,
 }
 
 /// How long a job takes on a machine that is so many times slower than a quick one.
-pub fn expected_duration(job: &CiJob, slower: f64) -> Duration {
+pub(crate) fn expected_duration(job: &CiJob, slower: f64) -> Duration {
     Duration::from_secs(job.seconds.into()).mul_f64(slower)
 }
 
 /// The index in `waiting` of the job to start now, if any: the first that fits into the time left.
 /// If that one needs the whole machine while another job still runs, a job that ends before the
 /// running one goes first.
-pub fn next_job(
+pub(crate) fn next_job(
     waiting: &[CiJob],
     running: &[RunningJob],
     left: Duration,

@@ -13,14 +13,14 @@ use crate::backends::qemu::guest::QemuGuest;
 use crate::site::ROOT_PASSWORD;
 
 /// Waits until the first boot has done its work: the node answers and reports that it is done.
-pub fn wait_until_done(run: &InstallRun, guest: &mut QemuGuest) -> Result<()> {
+pub(crate) fn wait_until_done(run: &InstallRun, guest: &mut QemuGuest) -> Result<()> {
     guest.wait_until("status done over ssh", BOOT_TIMEOUT, |_| {
         Ok(run.node().is_done()?.then_some(()))
     })
 }
 
 /// Logs in as a person would, on the serial console, with the site's password.
-pub fn password_login(guest: &mut QemuGuest) -> Result<()> {
+pub(crate) fn password_login(guest: &mut QemuGuest) -> Result<()> {
     guest.send("\nroot\n")?;
     guest.wait_for("Password: ", BOOT_TIMEOUT)?;
     guest.send(&format!("{ROOT_PASSWORD}\n"))?;
@@ -32,7 +32,7 @@ pub fn password_login(guest: &mut QemuGuest) -> Result<()> {
 
 /// A hash that changes with every byte of a file: SHA-256 over all pieces that are not all zero,
 /// with their offsets. Holes of a sparse image count as zeroes and are not read.
-pub fn fingerprint(path: &Path) -> Result<String> {
+pub(crate) fn fingerprint(path: &Path) -> Result<String> {
     let read = || -> Result<String> {
         let mut hash = Sha256::new();
         let mut file = File::open(path)?;

@@ -20,7 +20,7 @@ use crate::net::LabNetwork;
 use crate::site::{LabSite, SYSTEM_DISK_SERIAL};
 
 /// The site's file on an installed node.
-pub const SITE_FILE: &str = "/etc/cias/site.toml";
+pub(crate) const SITE_FILE: &str = "/etc/cias/site.toml";
 
 /// Serial number of the one data disk of each server, and its size in GiB.
 const DATA_DISK: (&str, u32) = ("DATA1", 1);
@@ -38,7 +38,7 @@ const RECIPE_SOURCES: [&str; 3] = [
 
 /// An installed system disk, from which servers are made.
 #[derive(Clone, Debug)]
-pub struct DiskTemplate {
+pub(crate) struct DiskTemplate {
     /// The disk image, which is no longer written to.
     image: PathBuf,
     /// The key for root on its nodes.
@@ -55,13 +55,13 @@ pub struct DiskTemplate {
 
 impl DiskTemplate {
     /// An installation of the lab's site, without a pinned founder.
-    pub fn unpinned(lab: &Lab) -> Result<Self> {
+    pub(crate) fn unpinned(lab: &Lab) -> Result<Self> {
         Self::with_site_change(lab, "unpinned", unpin_founder)
     }
 
     /// An installation of the lab's site whose file `change` has changed; each change needs its own
     /// `name`.
-    pub fn with_site_change(
+    pub(crate) fn with_site_change(
         lab: &Lab,
         name: &str,
         change: impl FnOnce(&mut DocumentMut),
@@ -92,7 +92,7 @@ impl DiskTemplate {
     }
 
     /// The installed disk `image`, on which root accepts `key`.
-    pub fn from_disk(lab: &Lab, image: PathBuf, key: PathBuf) -> Self {
+    pub(crate) fn from_disk(lab: &Lab, image: PathBuf, key: PathBuf) -> Self {
         Self {
             image,
             key,
@@ -104,7 +104,7 @@ impl DiskTemplate {
     }
 
     /// For servers that run with KVM.
-    pub fn with_kvm(self) -> Self {
+    pub(crate) fn with_kvm(self) -> Self {
         Self {
             uses_kvm: true,
             ..self
@@ -112,12 +112,12 @@ impl DiskTemplate {
     }
 
     /// For servers with so many MiB of memory.
-    pub fn with_memory(self, memory: u32) -> Self {
+    pub(crate) fn with_memory(self, memory: u32) -> Self {
         Self { memory, ..self }
     }
 
     /// For servers whose clocks run as slowly as this machine needs it.
-    pub fn in_slow_motion(self) -> Self {
+    pub(crate) fn in_slow_motion(self) -> Self {
         Self {
             slow_motion: Some(SlowMotion::for_this_host()),
             ..self
@@ -126,7 +126,7 @@ impl DiskTemplate {
 }
 
 /// Takes the pin out of a site.
-pub fn unpin_founder(site: &mut DocumentMut) {
+pub(crate) fn unpin_founder(site: &mut DocumentMut) {
     if let Some(role) = site["role"].as_table_like_mut() {
         role.remove("founder");
     }
@@ -134,28 +134,33 @@ pub fn unpin_founder(site: &mut DocumentMut) {
 
 /// A server of a fleet.
 #[derive(Clone, Debug)]
-pub struct FleetServer {
+pub(crate) struct FleetServer {
     /// The server's hardware.
-    pub machine: ServerHardware,
+    pub(crate) machine: ServerHardware,
     /// The saved state that it resumes from, if any.
     state: Option<PathBuf>,
 }
 
 /// Servers on one segment.
-pub struct Fleet {
+pub(crate) struct Fleet {
     /// Directory of this scenario.
-    pub directory: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The key for root on every node.
-    pub key: PathBuf,
+    pub(crate) key: PathBuf,
     /// The servers.
-    pub servers: Vec<FleetServer>,
+    pub(crate) servers: Vec<FleetServer>,
     /// The segment.
-    pub net: LabNetwork,
+    pub(crate) net: LabNetwork,
 }
 
 impl Fleet {
     /// `count` servers that were installed and never started.
-    pub fn new(lab: &Lab, name: &str, template: &DiskTemplate, count: usize) -> Result<Self> {
+    pub(crate) fn new(
+        lab: &Lab,
+        name: &str,
+        template: &DiskTemplate,
+        count: usize,
+    ) -> Result<Self> {
         let directory = lab.directory.join(name);
         std::fs::create_dir_all(&directory)
             .with_context(|| format!("making {}", directory.display()))?;
@@ -172,7 +177,7 @@ impl Fleet {
     }
 
     /// One more server that was installed and never started.
-    pub fn add(&mut self, template: &DiskTemplate) -> Result<()> {
+    pub(crate) fn add(&mut self, template: &DiskTemplate) -> Result<()> {
         let number = self.servers.len() + 1;
         let name = server_name(number);
         let machine = ServerHardware {
@@ -200,7 +205,7 @@ impl Fleet {
     }
 
     /// Resets a server to a fresh installation with a blank data disk.
-    pub fn reinstall(&self, index: usize, template: &DiskTemplate) -> Result<()> {
+    pub(crate) fn reinstall(&self, index: usize, template: &DiskTemplate) -> Result<()> {
         for disk in &self.servers[index].machine.disks {
             match disk.serial.as_str() {
                 SYSTEM_DISK_SERIAL => create_overlay(&template.image, "raw", &disk.image)?,
@@ -223,7 +228,7 @@ impl Fleet {
     }
 
     /// Powers servers on together; saved ones resume where they were.
-    pub fn start(&self, which: Range<usize>) -> Result<Vec<QemuGuest<'_>>> {
+    pub(crate) fn start(&self, which: Range<usize>) -> Result<Vec<QemuGuest<'_>>> {
         let servers = &self.servers[which];
         let mut guests = Vec::new();
         for server in servers {
@@ -254,7 +259,7 @@ impl Fleet {
     }
 
     /// Powers one server on, from its disks.
-    pub fn boot(&self, index: usize) -> Result<QemuGuest<'_>> {
+    pub(crate) fn boot(&self, index: usize) -> Result<QemuGuest<'_>> {
         QemuGuest::start(
             &self.net,
             &self.servers[index].machine,
@@ -264,7 +269,7 @@ impl Fleet {
     }
 
     /// The index of the server that has this address.
-    pub fn index_of(&self, address: &str) -> Result<usize> {
+    pub(crate) fn index_of(&self, address: &str) -> Result<usize> {
         let serial = self
             .node(address)
             .run("cat /sys/class/dmi/id/product_serial")?;
@@ -278,7 +283,7 @@ impl Fleet {
     }
 
     /// The node at an address, over ssh.
-    pub fn node<'a>(&'a self, address: &'a str) -> SshNode<'a> {
+    pub(crate) fn node<'a>(&'a self, address: &'a str) -> SshNode<'a> {
         SshNode {
             net: &self.net,
             key: &self.key,
@@ -288,7 +293,7 @@ impl Fleet {
 
     /// Servers in the state that `form` brings them to. The state is saved and reused while the
     /// programs are the same; each scenario resumes it with overlays of its own.
-    pub fn from_saved_state(
+    pub(crate) fn from_saved_state(
         lab: &Lab,
         template: &DiskTemplate,
         name: &str,

@@ -20,16 +20,16 @@ use crate::phases::PhaseTimes;
 use crate::site::{self, FOUNDER_SERIAL, LabSite, SYSTEM_DISK_SERIAL};
 
 /// The founder's address, by the address plan.
-pub const FOUNDER_ADDRESS: &str = "10.254.0.1";
+pub(crate) const FOUNDER_ADDRESS: &str = "10.254.0.1";
 
 /// The file in a scenario's directory that records how long each phase took.
-pub const PHASES_FILE: &str = "phases.json";
+pub(crate) const PHASES_FILE: &str = "phases.json";
 
 /// Five times the longest that an installation takes on a quick machine.
-pub const INSTALL_TIMEOUT: Duration = Duration::from_mins(12);
+pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_mins(12);
 
 /// Five times the longest that a boot takes on a quick machine.
-pub const BOOT_TIMEOUT: Duration = Duration::from_mins(6);
+pub(crate) const BOOT_TIMEOUT: Duration = Duration::from_mins(6);
 
 const GIB: u64 = 1 << 30;
 
@@ -45,7 +45,7 @@ const DISK_LAYOUT: [(&str, u64); 4] = [
 ];
 
 /// An empty disk of `gib` GiB in `directory`; `boot` makes the firmware start from it.
-pub fn disk(directory: &Path, serial: &str, gib: u64, boot: bool) -> Result<VirtualDisk> {
+pub(crate) fn disk(directory: &Path, serial: &str, gib: u64, boot: bool) -> Result<VirtualDisk> {
     let image = directory.join(format!("{serial}.raw"));
     crate::cache::remove(&image)?;
     File::create(&image)
@@ -83,7 +83,7 @@ pub fn ensure_installation(lab: &Lab) -> Result<PathBuf> {
 }
 
 /// What an installation is made from.
-pub fn installation_inputs(lab: &Lab) -> Result<Vec<Vec<u8>>> {
+pub(crate) fn installation_inputs(lab: &Lab) -> Result<Vec<Vec<u8>>> {
     let read =
         |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
     let mut parts = vec![read(&lab.programs.builder)?, read(&lab.programs.firstboot)?];
@@ -100,7 +100,7 @@ pub fn installation_inputs(lab: &Lab) -> Result<Vec<Vec<u8>>> {
 }
 
 /// Copies a disk image, and keeps it sparse.
-pub fn copy_sparse(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy_sparse(from: &Path, to: &Path) -> Result<()> {
     let call = Command::new("cp").args(["--sparse=always", "--reflink=auto", "--"]);
     let call = call.args([from, to].map(|path| path.display().to_string()));
     HostRunner::unrestricted()
@@ -126,25 +126,24 @@ fn server_hardware(serial: &str, disks: Vec<VirtualDisk>) -> ServerHardware {
 }
 
 /// A site, its image, and a server that can be powered on.
-pub struct InstallRun<'l> {
-    lab: &'l Lab,
+pub(crate) struct InstallRun {
     /// Directory of this scenario.
-    pub directory: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The site.
-    pub site: LabSite,
+    pub(crate) site: LabSite,
     /// The remastered image.
-    pub iso: PathBuf,
+    pub(crate) iso: PathBuf,
     /// The server.
-    pub machine: ServerHardware,
+    pub(crate) machine: ServerHardware,
     /// The network.
-    pub net: LabNetwork,
+    pub(crate) net: LabNetwork,
 }
 
-impl<'l> InstallRun<'l> {
+impl InstallRun {
     /// Makes the site and its image, and a server with two NICs, two blank data disks and one with
     /// foreign data; the disk that becomes the system's is the second one.
-    pub fn prepare(
-        lab: &'l Lab,
+    pub(crate) fn prepare(
+        lab: &Lab,
         name: &str,
         serial: &str,
         change: impl FnOnce(&mut DocumentMut),
@@ -158,7 +157,7 @@ impl<'l> InstallRun<'l> {
     }
 
     /// Like [`Self::prepare`], for a site that exists already.
-    pub fn from_site(lab: &'l Lab, name: &str, serial: &str, site: LabSite) -> Result<Self> {
+    pub(crate) fn from_site(lab: &Lab, name: &str, serial: &str, site: LabSite) -> Result<Self> {
         let directory = lab.directory.join(name);
         let start = Instant::now();
         let iso = directory.join(ISO_FILE);
@@ -173,7 +172,6 @@ impl<'l> InstallRun<'l> {
             .into_iter()
             .collect::<Result<Vec<_>>>()?;
         Ok(Self {
-            lab,
             directory,
             site,
             iso,
@@ -183,15 +181,14 @@ impl<'l> InstallRun<'l> {
     }
 
     /// A server with these `disks`, for an image that was built elsewhere from `site`.
-    pub fn from_iso(
-        lab: &'l Lab,
+    pub(crate) fn from_iso(
+        lab: &Lab,
         name: &str,
         site: LabSite,
         iso: PathBuf,
         disks: Vec<VirtualDisk>,
     ) -> Result<Self> {
         Ok(Self {
-            lab,
             directory: lab.directory.join(name),
             site,
             iso,
@@ -202,7 +199,7 @@ impl<'l> InstallRun<'l> {
 
     /// A server that was installed and never started since, with disks of its own. All scenarios
     /// that begin there share one installation.
-    pub fn installed(lab: &'l Lab, name: &str) -> Result<Self> {
+    pub(crate) fn installed(lab: &Lab, name: &str) -> Result<Self> {
         let shared = ensure_installation(lab)?;
         let directory = lab.directory.join(name);
         std::fs::create_dir_all(&directory)
@@ -223,7 +220,6 @@ impl<'l> InstallRun<'l> {
         let site = LabSite::in_directory(&shared);
         let iso = shared.join(ISO_FILE);
         Ok(Self {
-            lab,
             directory,
             site,
             iso,
@@ -233,7 +229,7 @@ impl<'l> InstallRun<'l> {
     }
 
     /// The founder, over ssh.
-    pub fn node(&self) -> SshNode<'_> {
+    pub(crate) fn node(&self) -> SshNode<'_> {
         SshNode {
             net: &self.net,
             key: &self.site.key,
@@ -242,7 +238,7 @@ impl<'l> InstallRun<'l> {
     }
 
     /// The image of the disk with this serial number.
-    pub fn disk_image(&self, serial: &str) -> Result<&Path> {
+    pub(crate) fn disk_image(&self, serial: &str) -> Result<&Path> {
         let found = self.machine.disks.iter().find(|disk| disk.serial == serial);
         found
             .map(|disk| disk.image.as_path())
@@ -250,7 +246,7 @@ impl<'l> InstallRun<'l> {
     }
 
     /// Writes bytes into a disk at an offset.
-    pub fn write_to_disk(&self, serial: &str, offset: u64, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn write_to_disk(&self, serial: &str, offset: u64, bytes: &[u8]) -> Result<()> {
         let path = self.disk_image(serial)?;
         let file = File::options()
             .write(true)
@@ -261,13 +257,13 @@ impl<'l> InstallRun<'l> {
     }
 
     /// Somebody's data, in the middle of a disk without any table or file system.
-    pub fn put_foreign_data(&self) -> Result<()> {
+    pub(crate) fn put_foreign_data(&self) -> Result<()> {
         self.write_to_disk("FOREIGN", 0, &[0xa5; 4096])?;
         self.write_to_disk("FOREIGN", 700 << 20, b"somebody's data")
     }
 
     /// Installs the server: from power-on to the stock reboot, with nobody at the keyboard.
-    pub fn install(&self) -> Result<()> {
+    pub(crate) fn install(&self) -> Result<()> {
         let start = Instant::now();
         let mut guest = self.boot_image()?;
         guest.wait_for("cias: installation done", INSTALL_TIMEOUT)?;
@@ -277,7 +273,7 @@ impl<'l> InstallRun<'l> {
     }
 
     /// Powers the server on, to boot from its disk.
-    pub fn start(&self) -> Result<QemuGuest<'_>> {
+    pub(crate) fn start(&self) -> Result<QemuGuest<'_>> {
         QemuGuest::start(
             &self.net,
             &self.machine,
@@ -287,7 +283,7 @@ impl<'l> InstallRun<'l> {
     }
 
     /// Boots the server from its disk up to the login prompt.
-    pub fn boot(&self) -> Result<QemuGuest<'_>> {
+    pub(crate) fn boot(&self) -> Result<QemuGuest<'_>> {
         let start = Instant::now();
         let mut guest = self.start()?;
         guest.wait_for_login(BOOT_TIMEOUT)?;
@@ -296,22 +292,17 @@ impl<'l> InstallRun<'l> {
     }
 
     /// Boots the image, and leaves the rest to the scenario.
-    pub fn boot_image(&self) -> Result<QemuGuest<'_>> {
+    pub(crate) fn boot_image(&self) -> Result<QemuGuest<'_>> {
         self.boot_media(BootMedia::Cd(&self.iso))
     }
 
     /// Boots install media that come before the disks, and leaves the rest to the scenario.
-    pub fn boot_media(&self, medium: BootMedia<'_>) -> Result<QemuGuest<'_>> {
+    pub(crate) fn boot_media(&self, medium: BootMedia<'_>) -> Result<QemuGuest<'_>> {
         QemuGuest::start(
             &self.net,
             &self.machine,
             BootSource::Media(medium),
             &self.directory.join("install"),
         )
-    }
-
-    /// The lab that this installation runs in.
-    pub fn lab(&self) -> &Lab {
-        self.lab
     }
 }

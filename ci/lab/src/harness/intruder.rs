@@ -21,16 +21,16 @@ const SHELL_MARK: &str = "LAB-42";
 const SHELL_PROBE: &str = "echo LAB-$((6*7))\n";
 
 /// The keys that the intruder tries.
-pub struct IntruderKeys {
+pub(crate) struct IntruderKeys {
     /// The site's join key, which the install media carry.
-    pub join: PathBuf,
+    pub(crate) join: PathBuf,
     /// A key that nobody knows.
-    pub wrong: PathBuf,
+    pub(crate) wrong: PathBuf,
 }
 
 impl IntruderKeys {
     /// Takes the join key from the lab's site, and makes another.
-    pub fn make(lab: &Lab, directory: &Path) -> Result<Self> {
+    pub(crate) fn make(lab: &Lab, directory: &Path) -> Result<Self> {
         let keys = Self {
             join: directory.join("join-key"),
             wrong: directory.join("wrong-key"),
@@ -48,7 +48,7 @@ impl IntruderKeys {
 }
 
 /// The private key that nodes of the lab's site join with, in PEM form.
-pub fn join_key(lab: &Lab) -> Result<String> {
+pub(crate) fn join_key(lab: &Lab) -> Result<String> {
     let file = LabSite::in_directory(&install_run::ensure_installation(lab)?).file;
     let text =
         std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
@@ -61,7 +61,7 @@ pub fn join_key(lab: &Lab) -> Result<String> {
 
 /// Tries everything at the enrolment's port at `address`, and the join key at port 22; all of it
 /// must fail.
-pub fn assert_kept_out(fleet: &Fleet, keys: &IntruderKeys, address: &str) -> Result<()> {
+pub(crate) fn assert_kept_out(fleet: &Fleet, keys: &IntruderKeys, address: &str) -> Result<()> {
     let join = &keys.join;
     let wrong = &keys.wrong;
     // The enrolment must run and accept the join key, or the attempts below would show nothing.
@@ -133,7 +133,7 @@ pub fn assert_kept_out(fleet: &Fleet, keys: &IntruderKeys, address: &str) -> Res
 }
 
 /// Sends `line` to the enrolment at `address` with the join key, and returns the answer.
-pub fn send_to_enrolment(
+pub(crate) fn send_to_enrolment(
     fleet: &Fleet,
     keys: &IntruderKeys,
     address: &str,

@@ -12,28 +12,28 @@ use crate::backends::qemu::hardware::{BootMedia, ServerHardware};
 use crate::site::{ROOT_PASSWORD, SYSTEM_DISK_SERIAL};
 
 /// What the stock X starter prints before the installer's pages.
-pub const XINIT_STARTED: &str = "LAB vendor xinit started with: -- -dpi 96";
+pub(crate) const XINIT_STARTED: &str = "LAB vendor xinit started with: -- -dpi 96";
 
 /// What the console shows once the lab's key is let in.
-pub const KEY_ACCEPTED: &str = "KEY-42";
+pub(crate) const KEY_ACCEPTED: &str = "KEY-42";
 
 /// The system's disk, the second one of the bus.
 const SYSTEM_DEVICE: &str = "/dev/vdb";
 
 /// A server that is installed by hand.
-pub struct ManualInstall {
+pub(crate) struct ManualInstall {
     /// The server's hardware.
-    pub machine: ServerHardware,
+    pub(crate) machine: ServerHardware,
     /// The address that the person enters.
-    pub address: &'static str,
+    pub(crate) address: &'static str,
     /// The host name that the person enters.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     directory: PathBuf,
 }
 
 impl ManualInstall {
     /// The server of the installation.
-    pub fn first(run: &InstallRun, name: &'static str, address: &'static str) -> Self {
+    pub(crate) fn first(run: &InstallRun, name: &'static str, address: &'static str) -> Self {
         Self {
             machine: run.machine.clone(),
             address,
@@ -43,7 +43,11 @@ impl ManualInstall {
     }
 
     /// Another server on the same wire, with an empty disk for the system and one for data.
-    pub fn second(run: &InstallRun, name: &'static str, address: &'static str) -> Result<Self> {
+    pub(crate) fn second(
+        run: &InstallRun,
+        name: &'static str,
+        address: &'static str,
+    ) -> Result<Self> {
         let directory = run.directory.join("second");
         std::fs::create_dir_all(&directory)
             .with_context(|| format!("making {}", directory.display()))?;
@@ -67,7 +71,7 @@ impl ManualInstall {
     }
 
     /// Boots the image, and types the stock label.
-    pub fn boot_stock_installer<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
+    pub(crate) fn boot_stock_installer<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
         let how = BootSource::Media(BootMedia::Cd(&run.iso));
         let mut guest = QemuGuest::start(
             &run.net,
@@ -82,7 +86,7 @@ impl ManualInstall {
     }
 
     /// Fills the stock pages.
-    pub fn fill_installer_pages(&self, guest: &mut QemuGuest) -> Result<()> {
+    pub(crate) fn fill_installer_pages(&self, guest: &mut QemuGuest) -> Result<()> {
         let answers = json!({
             "disk": SYSTEM_DEVICE, "country": "Germany", "timezone": "Europe/Berlin", "keymap": "German",
             "password": ROOT_PASSWORD, "mail": "person@example.com", "fqdn": format!("{}.example.com", self.name),
@@ -94,13 +98,13 @@ impl ManualInstall {
     }
 
     /// Waits until the stock installer is done and reboots.
-    pub fn wait_until_installed(guest: &mut QemuGuest) -> Result<()> {
+    pub(crate) fn wait_until_installed(guest: &mut QemuGuest) -> Result<()> {
         guest.wait_for("cias: installation done", INSTALL_TIMEOUT)?;
         guest.wait_for_exit(BOOT_TIMEOUT)
     }
 
     /// Boots the installed system.
-    pub fn power_on<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
+    pub(crate) fn power_on<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
         QemuGuest::start(
             &run.net,
             &self.machine,
@@ -110,7 +114,7 @@ impl ManualInstall {
     }
 
     /// Boots the installed system; the person logs in at the console, and lets the lab's key in.
-    pub fn boot_and_log_in<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
+    pub(crate) fn boot_and_log_in<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
         let mut guest = self.power_on(run)?;
         guest.wait_for_login(BOOT_TIMEOUT)?;
         asserts::password_login(&mut guest)?;
@@ -126,12 +130,17 @@ impl ManualInstall {
     }
 
     /// Standard output of a command at the person's address, which must be `wanted`.
-    pub fn assert_output(&self, run: &InstallRun, command: &str, wanted: &str) -> Result<()> {
+    pub(crate) fn assert_output(
+        &self,
+        run: &InstallRun,
+        command: &str,
+        wanted: &str,
+    ) -> Result<()> {
         self.assert_output_with_stdin(run, command, "", wanted)
     }
 
     /// As [`ManualInstall::assert_output`], with a standard input.
-    pub fn assert_output_with_stdin(
+    pub(crate) fn assert_output_with_stdin(
         &self,
         run: &InstallRun,
         command: &str,

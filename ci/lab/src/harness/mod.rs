@@ -1,14 +1,14 @@
 //! What several scenarios share: installed servers, saved clusters, and the checks on them.
 
-pub mod asserts;
-pub mod fleet;
+pub(crate) mod asserts;
+pub(crate) mod fleet;
 pub mod install_run;
-pub mod intruder;
-pub mod manual_install;
-pub mod notification_checks;
-pub mod saved_clusters;
-pub mod service_checks;
-pub mod service_cluster;
-pub mod ssh_node;
-pub mod unpack;
-pub mod workstation;
+pub(crate) mod intruder;
+pub(crate) mod manual_install;
+pub(crate) mod notification_checks;
+pub(crate) mod saved_clusters;
+pub(crate) mod service_checks;
+pub(crate) mod service_cluster;
+pub(crate) mod ssh_node;
+pub(crate) mod unpack;
+pub(crate) mod workstation;

@@ -17,7 +17,7 @@ const CRON_TABLE: &str = "/etc/cron.d/cias";
 
 /// Causes a test message, a refused connection and a failed step. Each must arrive by mail and by
 /// webhook.
-pub fn assert_notifications_arrive(
+pub(crate) fn assert_notifications_arrive(
     lab: &Lab,
     fleet: &Fleet,
     guests: &mut [QemuGuest],

@@ -12,16 +12,16 @@ use crate::context::Lab;
 use crate::phases::PhaseTimes;
 
 /// The cluster's name, by the site.
-pub const CLUSTER_NAME: &str = "DLLL-CIAS";
+pub(crate) const CLUSTER_NAME: &str = "DLLL-CIAS";
 
 /// The addresses that the first nodes get, by the plan.
-pub const NODE_ADDRESSES: [&str; 3] = [FOUNDER_ADDRESS, "10.254.1.1", "10.254.1.2"];
+pub(crate) const NODE_ADDRESSES: [&str; 3] = [FOUNDER_ADDRESS, "10.254.1.1", "10.254.1.2"];
 
 /// The directory of the saved cluster of three.
 const SAVED_THREE_NODES: &str = "saved-three";
 
 /// Two servers without a pinned founder, of which one was elected and has settled.
-pub fn saved_elected_pair(lab: &Lab, name: &str) -> Result<Fleet> {
+pub(crate) fn saved_elected_pair(lab: &Lab, name: &str) -> Result<Fleet> {
     Fleet::from_saved_state(
         lab,
         &DiskTemplate::unpinned(lab)?,
@@ -37,7 +37,7 @@ pub fn saved_elected_pair(lab: &Lab, name: &str) -> Result<Fleet> {
 }
 
 /// One server that was elected, has created its cluster and serves.
-pub fn saved_founder(lab: &Lab, name: &str) -> Result<Fleet> {
+pub(crate) fn saved_founder(lab: &Lab, name: &str) -> Result<Fleet> {
     Fleet::from_saved_state(
         lab,
         &DiskTemplate::unpinned(lab)?,
@@ -51,7 +51,7 @@ pub fn saved_founder(lab: &Lab, name: &str) -> Result<Fleet> {
 }
 
 /// Three servers that were powered on together and are one cluster.
-pub fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
+pub(crate) fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
     Fleet::from_saved_state(
         lab,
         &DiskTemplate::unpinned(lab)?,
@@ -75,7 +75,7 @@ fn wait_for_founder_ping(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> 
 }
 
 /// Waits until the founder assigns addresses.
-pub fn wait_until_founder_serves(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
+pub(crate) fn wait_until_founder_serves(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
     let node = fleet.node(FOUNDER_ADDRESS);
     guest::wait_until_all(guests, "founder that serves", BOOT_TIMEOUT, |_| {
         let quorate = read_members(fleet, FOUNDER_ADDRESS)?
@@ -89,7 +89,7 @@ pub fn wait_until_founder_serves(fleet: &Fleet, guests: &mut [QemuGuest]) -> Res
 
 /// Waits until the nodes at `addresses` form one cluster and all are done, and notes when each
 /// got there.
-pub fn wait_until_joined(
+pub(crate) fn wait_until_joined(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     addresses: &[&str],
@@ -140,7 +140,7 @@ pub fn wait_until_joined(
 
 /// Waits until a shell condition holds on the node at `address`. The node itself polls it, because
 /// a short moment would be over before ssh gets there.
-pub fn wait_for_condition(
+pub(crate) fn wait_for_condition(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     address: &str,
@@ -152,7 +152,7 @@ pub fn wait_for_condition(
 }
 
 /// Like [`wait_for_condition`], with a poll every `seconds`.
-pub fn wait_for_condition_every(
+pub(crate) fn wait_for_condition_every(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     address: &str,
@@ -170,7 +170,7 @@ pub fn wait_for_condition_every(
 
 /// The cluster's members as the node at `address` sees them; `None` while the node or its cluster
 /// file system does not answer.
-pub fn read_members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
+pub(crate) fn read_members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
     let text = fleet
         .node(address)
         .try_run("test -L /etc/pve/local && cat /etc/pve/.members")?;
@@ -179,7 +179,7 @@ pub fn read_members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
 }
 
 /// The ledger as the node at an address sees it.
-pub fn read_ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
+pub(crate) fn read_ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
     let text = fleet
         .node(address)
         .run("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
@@ -190,7 +190,7 @@ pub fn read_ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
 
 /// Every node at `addresses` sees all of them in one quorate cluster, and the ledger has each of
 /// them once, as a member.
-pub fn assert_cluster_complete(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+pub(crate) fn assert_cluster_complete(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for address in addresses {
         let found = read_members(fleet, address)?
             .with_context(|| format!("{address}: found no cluster"))?;

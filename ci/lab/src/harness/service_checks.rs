@@ -36,7 +36,7 @@ const STRANGER_ADDRESS: &str = "10.0.7.7";
 
 /// Only the Master, the first of `addresses`, has the VIP and the WAN address. Both answer, and
 /// replies from the WAN address go through the upstream router.
-pub fn check_addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+pub(crate) fn check_addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for (index, address) in addresses.iter().enumerate() {
         let listing = fleet.node(address).run("ip -4 -o addr show")?;
         for wanted in [VIP, WAN_ADDRESSES.0] {
@@ -78,7 +78,7 @@ pub fn check_addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
 
 /// The metadata server runs on the Master alone and knows a metalogger and a chunkserver on every
 /// node; new files get so many `copies`.
-pub fn check_moosefs(
+pub(crate) fn check_moosefs(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     addresses: &[&str],
@@ -148,7 +148,7 @@ fn is_connected(listing: &str, address: &str) -> bool {
 
 /// On every node, both management directories have the commands and links of the original plan, and
 /// the files that the Master keeps in them are the same everywhere.
-pub fn check_management_directories(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+pub(crate) fn check_management_directories(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     let print_checksums = "cd /data/cias && sha256sum cias-network.conf pve_master_vmid.conf";
     fleet.node(addresses[0]).run("cias export-vms")?;
     let wanted = fleet.node(addresses[0]).run(print_checksums)?;
@@ -171,7 +171,7 @@ pub fn check_management_directories(fleet: &Fleet, addresses: &[&str]) -> Result
 }
 
 /// A file that one node writes is read by every other one, and has its copies.
-pub fn check_shared_files(
+pub(crate) fn check_shared_files(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     addresses: &[&str],
@@ -208,7 +208,7 @@ pub fn check_shared_files(
 /// All storages are defined and active on each node, the NAS only if it is on. This is polled:
 /// Proxmox VE takes a NAS for off that needs more than two seconds to answer, as this one may on a
 /// busy machine.
-pub fn check_storages_defined(
+pub(crate) fn check_storages_defined(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     addresses: &[&str],
@@ -241,7 +241,7 @@ pub fn check_storages_defined(
 }
 
 /// All storages are active on each node, and all nodes share the one NAS.
-pub fn check_storages(
+pub(crate) fn check_storages(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     nas: &Nas,
@@ -278,7 +278,7 @@ pub fn check_storages(
 
 /// The schedules are in the cluster's shared table, which every node's cron reads. The gateway's
 /// own schedule is missing, because the lab has no gateway.
-pub fn check_backup_schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
+pub(crate) fn check_backup_schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for address in addresses {
         let node = fleet.node(address);
         node.assert_output("readlink /etc/cron.d/vzdump", "/etc/pve/vzdump.cron")?;
@@ -294,7 +294,7 @@ pub fn check_backup_schedules(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
 /// A mount that works for the node at `address` is refused for an address outside the cluster's
 /// network: by the Master's firewall, and on the Master itself, where the firewall passes
 /// everything, by the metadata server.
-pub fn check_strangers_refused(fleet: &Fleet, address: &str) -> Result<()> {
+pub(crate) fn check_strangers_refused(fleet: &Fleet, address: &str) -> Result<()> {
     let mount = |from: &str| {
         format!(
             "mkdir -p /root/probe && mfsmount /root/probe -o mfsmaster={VIP},mfsport=9421,mfsbind={from} 2>&1"
@@ -324,7 +324,7 @@ pub fn check_strangers_refused(fleet: &Fleet, address: &str) -> Result<()> {
 }
 
 /// A killed mfsmount comes back by itself with its files, and so do the other daemons of a node.
-pub fn check_killed_daemons_return(
+pub(crate) fn check_killed_daemons_return(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     address: &str,

@@ -20,28 +20,28 @@ use crate::sink::http::{self, WebhookPost};
 use crate::sink::smtp::{self, Mail};
 
 /// The VIP, by the address plan.
-pub const VIP: &str = "10.254.0.254";
+pub(crate) const VIP: &str = "10.254.0.254";
 
 /// The WAN address, and the upstream router.
-pub const WAN_ADDRESSES: (&str, &str) = ("192.168.56.101", "192.168.56.1");
+pub(crate) const WAN_ADDRESSES: (&str, &str) = ("192.168.56.101", "192.168.56.1");
 
 /// The site's NAS.
-pub const NAS: (&str, &str) = ("nas-1", "10.253.1.1");
+pub(crate) const NAS: (&str, &str) = ("nas-1", "10.253.1.1");
 
 /// Path of the site's webhook.
-pub const WEBHOOK_PATH: &str = "/hook/T0KEN";
+pub(crate) const WEBHOOK_PATH: &str = "/hook/T0KEN";
 
 /// The directory of the saved cluster of three.
-pub const SAVED_THREE_NODES: &str = "saved-services";
+pub(crate) const SAVED_THREE_NODES: &str = "saved-services";
 
 /// Memory of a server in MiB: with less the metadata server is killed at the first mount.
-pub const SERVICES_MEMORY_MIB: u32 = 1280;
+pub(crate) const SERVICES_MEMORY_MIB: u32 = 1280;
 
 /// The site's mail address.
 const ADMINISTRATOR: &str = "admin@example.com";
 
 /// The lab's site with a NAS, a gateway outside and notifications, without a pinned founder.
-pub fn template(lab: &Lab) -> Result<DiskTemplate> {
+pub(crate) fn template(lab: &Lab) -> Result<DiskTemplate> {
     Ok(
         DiskTemplate::with_site_change(lab, "services-site", add_services_to_site)?
             .with_memory(SERVICES_MEMORY_MIB),
@@ -61,18 +61,18 @@ fn add_services_to_site(site: &mut DocumentMut) {
 }
 
 /// What is beside the cluster on its segment.
-pub struct Surroundings<'n> {
+pub(crate) struct Surroundings<'n> {
     /// The NAS.
-    pub nas: Nas<'n>,
+    pub(crate) nas: Nas<'n>,
     /// The relay.
-    pub mails: MessageSink<Mail>,
+    pub(crate) mails: MessageSink<Mail>,
     /// The webhook's service.
-    pub posts: MessageSink<WebhookPost>,
+    pub(crate) posts: MessageSink<WebhookPost>,
 }
 
 impl<'n> Surroundings<'n> {
     /// Starts the NAS, the relay and the webhook receiver.
-    pub fn start(fleet: &'n Fleet) -> Result<Self> {
+    pub(crate) fn start(fleet: &'n Fleet) -> Result<Self> {
         let net: &LabNetwork = &fleet.net;
         net.run(&Command::new("ip").args([
             "address",
@@ -96,7 +96,7 @@ impl<'n> Surroundings<'n> {
 
     /// Waits until mail and webhook have told the administrator that the cluster was created and
     /// which nodes have joined.
-    pub fn wait_for_notifications(
+    pub(crate) fn wait_for_notifications(
         &self,
         fleet: &Fleet,
         guests: &mut [QemuGuest],
@@ -181,7 +181,7 @@ fn has_subject(mail: &Mail, subject: &str) -> bool {
 }
 
 /// Whether `post` reports this event for the lab's cluster.
-pub fn is_post_of_event(post: &WebhookPost, event: &str) -> bool {
+pub(crate) fn is_post_of_event(post: &WebhookPost, event: &str) -> bool {
     let json = post.json();
     post.path == WEBHOOK_PATH
         && post.content_type == "application/json"
@@ -191,7 +191,7 @@ pub fn is_post_of_event(post: &WebhookPost, event: &str) -> bool {
 
 /// Three servers that were powered on together and have all services; the administrator was told of
 /// it.
-pub fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
+pub(crate) fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
     Fleet::from_saved_state(
         lab,
         &template(lab)?.in_slow_motion(),
@@ -220,7 +220,7 @@ pub fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
 
 /// Waits until the nodes at `addresses` have all services and all is done, and notes when each got
 /// there.
-pub fn wait_until_services_up(
+pub(crate) fn wait_until_services_up(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     addresses: &[&str],

@@ -8,23 +8,23 @@ use crate::net::LabNetwork;
 
 /// A node that is reached over ssh.
 #[derive(Clone, Copy)]
-pub struct SshNode<'a> {
+pub(crate) struct SshNode<'a> {
     /// The network.
-    pub net: &'a LabNetwork,
+    pub(crate) net: &'a LabNetwork,
     /// The lab's key.
-    pub key: &'a Path,
+    pub(crate) key: &'a Path,
     /// The node's address.
-    pub address: &'a str,
+    pub(crate) address: &'a str,
 }
 
 impl SshNode<'_> {
     /// Standard output of a command that must succeed.
-    pub fn run(&self, command: &str) -> Result<String> {
+    pub(crate) fn run(&self, command: &str) -> Result<String> {
         self.run_with_stdin(command, "")
     }
 
     /// Standard output of a command that must succeed with `stdin` as its standard input.
-    pub fn run_with_stdin(&self, command: &str, stdin: &str) -> Result<String> {
+    pub(crate) fn run_with_stdin(&self, command: &str, stdin: &str) -> Result<String> {
         let output = self.net.ssh(self.address, self.key, command, stdin)?;
         ensure!(
             output.code == 0,
@@ -38,13 +38,13 @@ impl SshNode<'_> {
     }
 
     /// Standard output of a command; `None` if it fails, or the node does not answer.
-    pub fn try_run(&self, command: &str) -> Result<Option<String>> {
+    pub(crate) fn try_run(&self, command: &str) -> Result<Option<String>> {
         let output = self.net.ssh(self.address, self.key, command, "")?;
         Ok((output.code == 0).then(|| output.stdout.trim().to_owned()))
     }
 
     /// Whether the node answers, and reports that all is done.
-    pub fn is_done(&self) -> Result<bool> {
+    pub(crate) fn is_done(&self) -> Result<bool> {
         let output = self
             .net
             .ssh(self.address, self.key, "cias status --json", "")?;
@@ -53,7 +53,7 @@ impl SshNode<'_> {
     }
 
     /// A command's output must be exactly `wanted`.
-    pub fn assert_output(&self, command: &str, wanted: &str) -> Result<()> {
+    pub(crate) fn assert_output(&self, command: &str, wanted: &str) -> Result<()> {
         let found = self.run(command)?;
         ensure!(
             found == wanted,
@@ -64,7 +64,7 @@ impl SshNode<'_> {
     }
 
     /// A command's output must contain `wanted`.
-    pub fn assert_output_contains(&self, command: &str, wanted: &str) -> Result<()> {
+    pub(crate) fn assert_output_contains(&self, command: &str, wanted: &str) -> Result<()> {
         let found = self.run(command)?;
         ensure!(
             found.contains(wanted),

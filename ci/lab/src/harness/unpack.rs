@@ -9,7 +9,7 @@ use cias_host::runner::{Command, HostRunner, Runner};
 
 /// Unpacks the base system into `root`, copies the image's packages to its `/tmp`, and returns
 /// their names.
-pub fn unpack_base_system(image: &IsoImage, root: &Path) -> Result<Vec<String>> {
+pub(crate) fn unpack_base_system(image: &IsoImage, root: &Path) -> Result<Vec<String>> {
     std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
     let extract = |path: &str, to: &Path| -> Result<()> {
         let entry = image.get(path).with_context(|| format!("finding {path}"))?;

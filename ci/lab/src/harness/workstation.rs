@@ -18,11 +18,11 @@ const UNSHARE_ARGS: [&str; 4] = ["--pid", "--kill-child", "--mount-proc", "--roo
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// A freshly installed Debian in a directory, with the user `anna`.
-pub struct Workstation(PathBuf);
+pub(crate) struct Workstation(PathBuf);
 
 impl Workstation {
     /// Installs Debian in `root`. The user has the ISO under the name that the README uses.
-    pub fn new(lab: &Lab, root: &Path) -> Result<Self> {
+    pub(crate) fn new(lab: &Lab, root: &Path) -> Result<Self> {
         std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
         let tar = path_arg(&base::minimal_debian_tar(&lab.base)?);
         // The lab's roots leave out manuals and documents; the mirror is reached as from this
@@ -41,12 +41,12 @@ impl Workstation {
     }
 
     /// The user's home directory, as this machine sees it.
-    pub fn home(&self) -> PathBuf {
+    pub(crate) fn home(&self) -> PathBuf {
         self.0.join("home/anna")
     }
 
     /// Copies what `ci/package` has made into the user's home, and installs the .deb.
-    pub fn install_package(&self) -> Result<()> {
+    pub(crate) fn install_package(&self) -> Result<()> {
         run_script(
             "cp target/package/* \"$1\" && chmod -R a+rX \"$1\"",
             &[&path_arg(&self.home())],
@@ -57,7 +57,7 @@ impl Workstation {
 
     /// Runs lines of shell as the user at a terminal. `answer` is given all that was shown since
     /// the last answer, and says what the user types then.
-    pub fn user_at_terminal(
+    pub(crate) fn user_at_terminal(
         &self,
         lines: &str,
         answer: impl Fn(&str) -> Option<String>,
@@ -88,7 +88,7 @@ impl Workstation {
     }
 
     /// Runs a line of shell as the user.
-    pub fn run_as_user(&self, line: &str) -> Result<String> {
+    pub(crate) fn run_as_user(&self, line: &str) -> Result<String> {
         self.run_inside(&[
             "su",
             "--login",
@@ -99,7 +99,7 @@ impl Workstation {
     }
 
     /// Runs a line of shell as root.
-    pub fn run_as_root(&self, line: &str) -> Result<String> {
+    pub(crate) fn run_as_root(&self, line: &str) -> Result<String> {
         self.run_inside(&["bash", "-euc", line])
     }
 
@@ -113,24 +113,24 @@ impl Workstation {
 }
 
 /// A call of lines of shell with these arguments.
-pub fn bash_command(lines: &str, args: &[&str]) -> Command {
+pub(crate) fn bash_command(lines: &str, args: &[&str]) -> Command {
     Command::new("bash")
         .args(["-euo", "pipefail", "-c", lines, "lab"])
         .args(args.iter().copied())
 }
 
 /// Runs lines of shell on this machine, from the repository's directory.
-pub fn run_script(lines: &str, args: &[&str]) -> Result<String> {
+pub(crate) fn run_script(lines: &str, args: &[&str]) -> Result<String> {
     run(bash_command(lines, args))
 }
 
 /// Runs a call that may take long, and returns its standard output.
-pub fn run(call: Command) -> Result<String> {
+pub(crate) fn run(call: Command) -> Result<String> {
     let call = call.timeout(crate::wait::scaled(COMMAND_TIMEOUT));
     Ok(HostRunner::unrestricted().run(&call)?.stdout)
 }
 
 /// A path as an argument.
-pub fn path_arg(path: &Path) -> String {
+pub(crate) fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }

@@ -124,7 +124,7 @@ pub fn run(lab: &Lab, options: &NemesisOptions, lab_options: &str) -> Result<()>
 }
 
 /// The scenario `nemesis`.
-pub fn run_short(lab: &Lab) -> Result<()> {
+pub(crate) fn run_short(lab: &Lab) -> Result<()> {
     CI_PLAN.run(lab, "")
 }
 

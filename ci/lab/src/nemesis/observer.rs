@@ -23,9 +23,9 @@ const LONGEST_POLL: Duration = Duration::from_secs(1);
 /// How long a command that only reads may take.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub struct Observer<'r> {
-    pub rack: &'r Rack<'r>,
-    pub rules: RuleChecker,
+pub(crate) struct Observer<'r> {
+    pub(crate) rack: &'r Rack<'r>,
+    pub(crate) rules: RuleChecker,
     /// The trace of each node that is on.
     traces: Vec<Option<NodeTrace>>,
     directory: PathBuf,
@@ -42,22 +42,22 @@ struct NodeTrace {
 }
 
 /// A command that runs on a node.
-pub struct NodeCommand {
-    pub node: usize,
-    pub line: String,
+pub(crate) struct NodeCommand {
+    pub(crate) node: usize,
+    pub(crate) line: String,
     child: Child,
     output: File,
 }
 
 /// How a command has ended.
-pub struct CommandOutcome {
+pub(crate) struct CommandOutcome {
     /// None if it was killed.
-    pub code: Option<i32>,
-    pub text: String,
+    pub(crate) code: Option<i32>,
+    pub(crate) text: String,
 }
 
 /// Milliseconds since 1970, as in the traces.
-pub fn unix_millis() -> u64 {
+pub(crate) fn unix_millis() -> u64 {
     let elapsed = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -66,7 +66,7 @@ pub fn unix_millis() -> u64 {
 
 impl<'r> Observer<'r> {
     /// An observer that writes its files to `directory`.
-    pub fn new(rack: &'r Rack<'r>, directory: &Path) -> Result<Self> {
+    pub(crate) fn new(rack: &'r Rack<'r>, directory: &Path) -> Result<Self> {
         let slower = wait::scaled(Duration::from_secs(1)).as_secs_f64();
         Ok(Self {
             rack,
@@ -80,7 +80,7 @@ impl<'r> Observer<'r> {
 
     /// Adds a line to the timeline, with the time of day in UTC, by which it can be found in the
     /// nodes' logs.
-    pub fn log(&self, text: &str) {
+    pub(crate) fn log(&self, text: &str) {
         let seconds = unix_millis() / 1000;
         let time = format!(
             "{:02}:{:02}:{:02}",
@@ -98,7 +98,7 @@ impl<'r> Observer<'r> {
     }
 
     /// Waits until `condition` gives a value, or for `limit`. Fails as soon as a rule is broken.
-    pub fn until<T>(
+    pub(crate) fn until<T>(
         &mut self,
         limit: Duration,
         mut condition: impl FnMut(&mut Self) -> Result<Option<T>>,
@@ -110,7 +110,7 @@ impl<'r> Observer<'r> {
     }
 
     /// Reads what is new, boots the nodes that have asked for a reset, and checks the rules.
-    pub fn poll(&mut self) -> Result<()> {
+    pub(crate) fn poll(&mut self) -> Result<()> {
         let mut boots = Vec::new();
         let mut records = Vec::new();
         for (node, server) in self.rack.servers.iter().enumerate() {
@@ -201,7 +201,7 @@ impl<'r> Observer<'r> {
     }
 
     /// Starts a command on a node, unless that is off.
-    pub fn start(&self, node: usize, line: &str) -> Result<Option<NodeCommand>> {
+    pub(crate) fn start(&self, node: usize, line: &str) -> Result<Option<NodeCommand>> {
         let output = tempfile::tempfile()?;
         let child = self.rack.servers[node].spawn(line, output.try_clone()?)?;
         Ok(child.map(|child| NodeCommand {
@@ -214,7 +214,7 @@ impl<'r> Observer<'r> {
 
     /// Runs a command that only reads. A node that is off or does not answer gives an outcome
     /// without a code.
-    pub fn query(&mut self, node: usize, line: &str) -> Result<CommandOutcome> {
+    pub(crate) fn query(&mut self, node: usize, line: &str) -> Result<CommandOutcome> {
         let unanswered = |why: &str| CommandOutcome {
             code: None,
             text: format!("server {node} {why}"),
@@ -229,7 +229,7 @@ impl<'r> Observer<'r> {
 
 impl NodeCommand {
     /// How the command has ended; `None` while it runs.
-    pub fn outcome(&mut self) -> Result<Option<CommandOutcome>> {
+    pub(crate) fn outcome(&mut self) -> Result<Option<CommandOutcome>> {
         let Some(status) = self.child.try_wait()? else {
             return Ok(None);
         };

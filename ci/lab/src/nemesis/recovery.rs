@@ -32,7 +32,7 @@ struct NotRecovered(anyhow::Error);
 
 /// Waits for the recovery, checks the disks, and returns the Master. Guests are only unlocked if
 /// `may_unlock`.
-pub fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<usize> {
+pub(crate) fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Result<usize> {
     let mut reason = String::new();
     let mut next_check = Instant::now();
     let master = observer.until(RECOVERY_TIMEOUT, |observer| {

@@ -34,17 +34,17 @@ const RECENT_WRITE_MILLIS: u64 = 5000;
 
 /// What the faults and commands of the present round excuse. The numbers are those of nodes.
 #[derive(Debug, Default)]
-pub struct Excuses {
+pub(crate) struct Excuses {
     /// Nodes with a fault, whose guests with shared disks may be frozen.
-    pub faulty: BTreeSet<usize>,
+    pub(crate) faulty: BTreeSet<usize>,
     /// Nodes whose guests the operator stops or moves.
-    pub stopping_guests: BTreeSet<usize>,
+    pub(crate) stopping_guests: BTreeSet<usize>,
     /// Nodes that the operator or a power cut is about to take down.
-    pub going_down: BTreeSet<usize>,
+    pub(crate) going_down: BTreeSet<usize>,
     /// Nodes whose election daemon does not feed the watchdog.
-    pub starving_watchdog: BTreeSet<usize>,
+    pub(crate) starving_watchdog: BTreeSet<usize>,
     /// Nodes that the operator has declared dead, whose local guests may be restored from archives.
-    pub declared_dead: BTreeSet<usize>,
+    pub(crate) declared_dead: BTreeSet<usize>,
 }
 
 impl Excuses {
@@ -101,10 +101,10 @@ struct NodeReset {
 
 /// All that is known about the guests.
 #[derive(Debug)]
-pub struct RuleChecker {
-    pub excuses: Excuses,
+pub(crate) struct RuleChecker {
+    pub(crate) excuses: Excuses,
     /// The site has asked for local guests to be restored as soon as their node is unreachable.
-    pub restores_early: bool,
+    pub(crate) restores_early: bool,
     nodes: usize,
     /// How many times longer guests may stand still, because the machine is slow.
     slower: f64,
@@ -116,17 +116,17 @@ pub struct RuleChecker {
 
 /// The blocks that must be found, with the node and path of their disk. Any file will do for those
 /// without one.
-pub type ExpectedBlocks = Vec<(Option<(usize, String)>, BTreeSet<Block>)>;
+pub(crate) type ExpectedBlocks = Vec<(Option<(usize, String)>, BTreeSet<Block>)>;
 
 /// The blocks in each file, by node and path.
-pub type FoundBlocks = BTreeMap<(usize, String), BTreeSet<Block>>;
+pub(crate) type FoundBlocks = BTreeMap<(usize, String), BTreeSet<Block>>;
 
 fn is_shared(path: &str) -> bool {
     path.starts_with("/mnt/")
 }
 
 impl RuleChecker {
-    pub fn new(nodes: usize, slower: f64) -> Self {
+    pub(crate) fn new(nodes: usize, slower: f64) -> Self {
         Self {
             excuses: Excuses::default(),
             restores_early: false,
@@ -140,7 +140,7 @@ impl RuleChecker {
 
     /// Takes a line of a trace in, and fails if it shows that a guest runs twice or has lost a
     /// block.
-    pub fn record(&mut self, record: &TraceRecord) -> Result<()> {
+    pub(crate) fn record(&mut self, record: &TraceRecord) -> Result<()> {
         let guest = self.guests.entry(record.guest).or_default();
         // Until a run has opened its disks, it counts as being of its predecessor's kind.
         let is_local = guest
@@ -198,7 +198,7 @@ impl RuleChecker {
     }
 
     /// A node has lost power, was shut down or was reset.
-    pub fn node_went_down(&mut self, node: usize) {
+    pub(crate) fn node_went_down(&mut self, node: usize) {
         let mut ended = Vec::new();
         for (id, guest) in &mut self.guests {
             let mut runs = guest.runs.iter_mut().peekable();
@@ -223,7 +223,7 @@ impl RuleChecker {
     }
 
     /// Lets time pass, and fails if a guest stands still or has failed that should run.
-    pub fn advance(&mut self, elapsed: Duration) -> Result<()> {
+    pub(crate) fn advance(&mut self, elapsed: Duration) -> Result<()> {
         let has_healthy_majority = self.excuses.faulty.len() * 2 < self.nodes;
         for (id, guest) in &mut self.guests {
             let Some(run) = guest.runs.values_mut().next_back() else {
@@ -260,7 +260,7 @@ impl RuleChecker {
     }
 
     /// The node of each guest. Fails unless all guests have just written to all their disks.
-    pub fn working_guests(&self, now: u64) -> Result<BTreeMap<u32, usize>> {
+    pub(crate) fn working_guests(&self, now: u64) -> Result<BTreeMap<u32, usize>> {
         let mut nodes = BTreeMap::new();
         for (id, guest) in &self.guests {
             let Some(run) = guest.runs.values().next_back() else {
@@ -286,7 +286,7 @@ impl RuleChecker {
     }
 
     /// Every block that has been acknowledged so far, and where it must be.
-    pub fn expected_blocks(&self) -> ExpectedBlocks {
+    pub(crate) fn expected_blocks(&self) -> ExpectedBlocks {
         let mut expected = Vec::new();
         for guest in self.guests.values() {
             let Some(run) = guest.runs.values().next_back() else {
@@ -308,7 +308,7 @@ impl RuleChecker {
 
     /// Ends a round after the site has recovered. Fails if a node was reset or a guest restarted
     /// without need.
-    pub fn end_round(&mut self, now: u64) -> Result<()> {
+    pub(crate) fn end_round(&mut self, now: u64) -> Result<()> {
         for NodeReset { node, ended } in std::mem::take(&mut self.resets) {
             let has_moved_with_shared_disk = |(id, run): &(u32, RunId)| {
                 let runs = &self.guests[id].runs;
@@ -410,7 +410,7 @@ impl GuestHistory {
 }
 
 /// Rule 1: no acknowledged block has been overwritten or deleted.
-pub fn check_disks(expected: &ExpectedBlocks, found: &FoundBlocks) -> Result<()> {
+pub(crate) fn check_disks(expected: &ExpectedBlocks, found: &FoundBlocks) -> Result<()> {
     for (file, blocks) in expected {
         let is_there = |block: &Block| match file {
             Some(file) => found.get(file).is_some_and(|blocks| blocks.contains(block)),

@@ -21,7 +21,7 @@ const STEP_LENGTHS: [(RangeInclusive<u32>, u32); 4] =
 
 /// A daemon of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Daemon {
+pub(crate) enum Daemon {
     Elector,
     FailoverManager,
     Keepalived,
@@ -50,7 +50,7 @@ const RESTARTED_DAEMONS: [Daemon; 7] = [
 /// In a schedule, node 0 is the Master at the start of the round, and the other nodes follow in the
 /// rack's order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     PowerCut(usize),
     /// A power cut, and `cias dead` on another node.
     DeclareDead(usize),
@@ -76,21 +76,21 @@ pub enum Action {
 
 /// An action, and its time in seconds from the start of its round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
-    pub start: u32,
-    pub end: u32,
-    pub action: Action,
+pub(crate) struct Step {
+    pub(crate) start: u32,
+    pub(crate) end: u32,
+    pub(crate) action: Action,
 }
 
 /// Up to three steps, which may overlap. The site must recover before the next round begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Round {
-    pub number: u32,
-    pub steps: Vec<Step>,
+pub(crate) struct Round {
+    pub(crate) number: u32,
+    pub(crate) steps: Vec<Step>,
 }
 
 /// The rounds that fill about `minutes`. A longer schedule begins with the rounds of a shorter one.
-pub fn generate(seed: u64, nodes: usize, minutes: u32) -> Vec<Round> {
+pub(crate) fn generate(seed: u64, nodes: usize, minutes: u32) -> Vec<Round> {
     let mut rng = Rng::with_seed(seed);
     let mut rounds = Vec::new();
     let mut planned = 0;
@@ -191,7 +191,7 @@ fn weighted<T: Clone>(rng: &mut Rng, choices: &[(T, u32)]) -> T {
 
 impl Round {
     /// When its last step ends.
-    pub fn seconds(&self) -> u32 {
+    pub(crate) fn seconds(&self) -> u32 {
         self.steps
             .iter()
             .map(|step| step.end)
@@ -202,7 +202,7 @@ impl Round {
 
 impl Action {
     /// This action, applied to other nodes.
-    pub fn map_nodes(self, to: impl Fn(usize) -> usize) -> Self {
+    pub(crate) fn map_nodes(self, to: impl Fn(usize) -> usize) -> Self {
         match self {
             Self::PowerCut(node) => Self::PowerCut(to(node)),
             Self::DeclareDead(node) => Self::DeclareDead(to(node)),

@@ -49,7 +49,7 @@ struct RunningStep {
 
 /// Runs a round until all its faults are repaired. Returns whether a command that locks guests has
 /// failed.
-pub fn run(observer: &mut Observer, round: &Round, master: usize) -> Result<bool> {
+pub(crate) fn run(observer: &mut Observer, round: &Round, master: usize) -> Result<bool> {
     let nodes = observer.rack.servers.len();
     let mut steps = Vec::new();
     for step in &round.steps {
@@ -121,7 +121,7 @@ impl RunningStep {
                 None => {}
             },
             StepPhase::Retrying(time) if Instant::now() >= *time => {
-                self.phase = self.end(observer)?
+                self.phase = self.end(observer)?;
             }
             _ => {}
         }

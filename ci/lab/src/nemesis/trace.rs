@@ -6,21 +6,21 @@ use std::str::FromStr;
 use anyhow::{Context, Result, bail};
 
 /// One process of a guest, named by the time at which it began to run, in milliseconds since 1970.
-pub type RunId = u64;
+pub(crate) type RunId = u64;
 
 /// A line of a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TraceRecord {
+pub(crate) struct TraceRecord {
     /// Milliseconds since 1970. All nodes share one clock.
-    pub time: u64,
-    pub node: usize,
-    pub guest: u32,
-    pub run: RunId,
-    pub event: TraceEvent,
+    pub(crate) time: u64,
+    pub(crate) node: usize,
+    pub(crate) guest: u32,
+    pub(crate) run: RunId,
+    pub(crate) event: TraceEvent,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TraceEvent {
+pub(crate) enum TraceEvent {
     Alive,
     /// The guest has read a disk. `writers` has the run that wrote each block.
     Opened {
@@ -37,16 +37,16 @@ pub enum TraceEvent {
 
 /// A block that a guest has written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Block {
-    pub guest: u32,
-    pub disk: usize,
-    pub number: usize,
-    pub run: RunId,
+pub(crate) struct Block {
+    pub(crate) guest: u32,
+    pub(crate) disk: usize,
+    pub(crate) number: usize,
+    pub(crate) run: RunId,
 }
 
 impl TraceRecord {
     /// Reads a line of this node's trace.
-    pub fn parse(node: usize, line: &str) -> Result<Self> {
+    pub(crate) fn parse(node: usize, line: &str) -> Result<Self> {
         Self::parse_words(node, &mut line.split(' '))
             .with_context(|| format!("reading {line:?} in the trace of server {node}"))
     }
@@ -92,9 +92,9 @@ impl TraceRecord {
 
 impl Block {
     /// For `grep -E`: the part of a block that [`Self::parse`] reads.
-    pub const PATTERN: &str = "block( [0-9]+){4}";
+    pub(crate) const PATTERN: &str = "block( [0-9]+){4}";
 
-    pub fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         let words = &mut text.split(' ').skip(1);
         Ok(Self {
             guest: parse_next(words)?,

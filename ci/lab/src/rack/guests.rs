@@ -6,11 +6,11 @@ use super::Rack;
 
 /// The trace of all guests on a node since its boot. `ci/pve-standins/src/guests/kvm/traced.rs`
 /// describes its lines.
-pub const GUEST_TRACE: &str = "/run/guest-trace";
+pub(crate) const GUEST_TRACE: &str = "/run/guest-trace";
 
 /// Where a guest has its disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GuestDisks {
+pub(crate) enum GuestDisks {
     /// One on the storage `local`.
     Local,
     /// One on MooseFS.
@@ -37,7 +37,7 @@ impl Rack<'_> {
     /// that it runs.
     ///
     /// The disks are named as Proxmox VE names them: `vm-ID-disk-1.raw` on each storage.
-    pub fn create_guest(&self, index: usize, id: u32, disks: GuestDisks) -> Result<()> {
+    pub(crate) fn create_guest(&self, index: usize, id: u32, disks: GuestDisks) -> Result<()> {
         let [_, _, high, low] = id.to_be_bytes();
         let mut config = vec![
             format!("name: guest-{id}"),
@@ -67,7 +67,7 @@ impl Rack<'_> {
     }
 
     /// Waits until every node has a heartbeat with this guest, whichever of its lists that is in.
-    pub fn wait_until_guest_known(&self, id: u32) -> Result<()> {
+    pub(crate) fn wait_until_guest_known(&self, id: u32) -> Result<()> {
         self.wait_on_each(&format!(
             "grep -E '\"(guests|local|pinned)\":\\[([0-9]+,)*{id}[],]' /run/cias/guard.json"
         ))
@@ -75,7 +75,7 @@ impl Rack<'_> {
 
     /// How many blocks a guest of [`Self::create_guest`] has written on this server since the
     /// server's boot.
-    pub fn blocks_written(&self, index: usize, id: u32) -> Result<usize> {
+    pub(crate) fn blocks_written(&self, index: usize, id: u32) -> Result<usize> {
         let line =
             format!("cat {GUEST_TRACE} 2>/dev/null | grep -E '^[0-9]+ {id} [0-9]+ wrote ' | wc -l");
         Ok(self.servers[index].run(&line)?.parse()?)
@@ -83,7 +83,7 @@ impl Rack<'_> {
 
     /// Waits until such a guest writes more blocks on this server: it runs there, is not frozen,
     /// and its disks work.
-    pub fn wait_for_guest_writes(&self, index: usize, id: u32) -> Result<()> {
+    pub(crate) fn wait_for_guest_writes(&self, index: usize, id: u32) -> Result<()> {
         let before = self.retry(|| self.blocks_written(index, id))?;
         self.retry(|| {
             // A round has a block for each disk, so three blocks show that all disks work.

@@ -39,7 +39,7 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
 
 /// Makes the disks `system` and `data` in `directory` from the remastered image `iso`, and copies
 /// our package there.
-pub fn install(iso: &Path, directory: &Path) -> Result<()> {
+pub(crate) fn install(iso: &Path, directory: &Path) -> Result<()> {
     let root = directory.join("root");
     unpack_base_system(&IsoImage::open(iso)?, &root)?;
     write_file(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG_SCRIPT)?;

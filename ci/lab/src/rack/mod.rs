@@ -15,9 +15,9 @@ use anyhow::{Context, Result, ensure};
 use cias_host::runner::Command;
 use toml_edit::{DocumentMut, value};
 
-pub use self::guests::{GUEST_TRACE, GuestDisks};
-pub use self::network::Traffic;
-pub use self::server::RackServer;
+pub(crate) use self::guests::{GUEST_TRACE, GuestDisks};
+pub(crate) use self::network::Traffic;
+pub(crate) use self::server::RackServer;
 use crate::context::Lab;
 use crate::net::LabNetwork;
 use crate::node_shell::ELECTOR_PID;
@@ -29,16 +29,16 @@ use crate::{cache, wait};
 const WAIT_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// The lab's own address in the LAN, where the mail relay is.
-pub const MAIL_RELAY: &str = crate::net::LAB_ADDRESS;
+pub(crate) const MAIL_RELAY: &str = crate::net::LAB_ADDRESS;
 
 /// The upstream router, which the lab stands in for.
-pub const UPSTREAM_ROUTER: &str = "192.168.56.1";
+pub(crate) const UPSTREAM_ROUTER: &str = "192.168.56.1";
 
 /// The address by which the lab stands for the internet, once a scenario adds it.
-pub const INTERNET_ADDRESS: &str = "192.0.2.1";
+pub(crate) const INTERNET_ADDRESS: &str = "192.0.2.1";
 
 /// The names that the first nodes get, by the plan.
-pub const NODE_NAMES: [&str; 5] = [
+pub(crate) const NODE_NAMES: [&str; 5] = [
     "pve-rack-a-0-1",
     "pve-rack-a-1-1",
     "pve-rack-a-1-2",
@@ -47,15 +47,15 @@ pub const NODE_NAMES: [&str; 5] = [
 ];
 
 /// Servers on one segment.
-pub struct Rack<'n> {
+pub(crate) struct Rack<'n> {
     /// The servers, in the order of [`NODE_NAMES`] once they are a cluster.
-    pub servers: Vec<RackServer<'n>>,
+    pub(crate) servers: Vec<RackServer<'n>>,
     /// The segment.
-    pub net: &'n LabNetwork,
+    pub(crate) net: &'n LabNetwork,
     /// The site file that new servers get.
-    pub site: DocumentMut,
+    pub(crate) site: DocumentMut,
     /// An earlier release has mounted `MooseFS`, which the doctor reports while a guest uses it.
-    pub has_old_mounts: bool,
+    pub(crate) has_old_mounts: bool,
     lab: &'n Lab,
     name: &'n str,
     image: PathBuf,
@@ -65,7 +65,7 @@ pub struct Rack<'n> {
 
 impl<'n> Rack<'n> {
     /// An empty rack for the scenario `name`. The first server is the pinned founder.
-    pub fn new(lab: &'n Lab, net: &'n LabNetwork, name: &'n str) -> Result<Self> {
+    pub(crate) fn new(lab: &'n Lab, net: &'n LabNetwork, name: &'n str) -> Result<Self> {
         let image = image::ensure(lab)?;
         let mut site: DocumentMut = std::fs::read_to_string(image.join("site.toml"))?.parse()?;
         site["role"]["founder"]["serial"] = value("LAB-0");
@@ -81,7 +81,7 @@ impl<'n> Rack<'n> {
 
     /// An empty rack whose servers get copies of the disks in the directory `image`, and this site
     /// file.
-    pub fn with_site(
+    pub(crate) fn with_site(
         lab: &'n Lab,
         net: &'n LabNetwork,
         name: &'n str,
@@ -105,7 +105,7 @@ impl<'n> Rack<'n> {
     }
 
     /// Runs `ip address add` or `ip address delete` for an address of the lab itself.
-    pub fn change_lab_address(&self, verb: &str, address: &str) -> Result<()> {
+    pub(crate) fn change_lab_address(&self, verb: &str, address: &str) -> Result<()> {
         self.net
             .run(&Command::new("ip").args([
                 "address",
@@ -118,7 +118,7 @@ impl<'n> Rack<'n> {
     }
 
     /// Adds a server that was installed and never started.
-    pub fn add_server(&mut self) -> Result<&RackServer<'n>> {
+    pub(crate) fn add_server(&mut self) -> Result<&RackServer<'n>> {
         let disks = self.image.clone();
         let site = self.site.to_string();
         let server = self.add_server_with_disks(&disks)?;
@@ -147,7 +147,7 @@ impl<'n> Rack<'n> {
 
     /// Powers new servers on until there are so many, and waits until all are done. Each gets its
     /// name before the next one starts.
-    pub fn grow_to(&mut self, count: usize) -> Result<()> {
+    pub(crate) fn grow_to(&mut self, count: usize) -> Result<()> {
         for index in self.servers.len()..count {
             self.add_server()?.power_on()?;
             // A join that finds no sshd on the founder pauses for half a minute.
@@ -168,7 +168,7 @@ impl<'n> Rack<'n> {
     }
 
     /// Waits until a line succeeds on each server that is on.
-    pub fn wait_on_each(&self, line: &str) -> Result<()> {
+    pub(crate) fn wait_on_each(&self, line: &str) -> Result<()> {
         for (index, server) in self.servers.iter().enumerate() {
             if server.is_on()? {
                 self.wait_on(index, line)?;
@@ -179,7 +179,7 @@ impl<'n> Rack<'n> {
 
     /// Runs a line that edits the site file on all servers, and waits until their election daemons
     /// have started again. Meanwhile no Master would take their guests.
-    pub fn edit_site(&self, line: &str) -> Result<()> {
+    pub(crate) fn edit_site(&self, line: &str) -> Result<()> {
         let mut daemons = Vec::new();
         for server in &self.servers {
             daemons.push(server.run(&format!("echo {ELECTOR_PID}"))?);
@@ -197,14 +197,14 @@ impl<'n> Rack<'n> {
 
     /// Waits until the servers that are on are a cluster of so many, in which all vote and know
     /// each other's keys.
-    pub fn wait_until_joined(&self, count: usize) -> Result<()> {
+    pub(crate) fn wait_until_joined(&self, count: usize) -> Result<()> {
         self.wait_until_done()?;
         self.wait_on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
         self.wait_on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -o '<clusternode ' /etc/pve/cluster.conf | wc -l) = {count} ]"))
     }
 
     /// Waits like [`Self::wait_until_joined`], and then until the doctor finds nothing.
-    pub fn wait_until_healthy(&self, count: usize) -> Result<()> {
+    pub(crate) fn wait_until_healthy(&self, count: usize) -> Result<()> {
         self.wait_until_joined(count)?;
         let running = self
             .servers
@@ -235,7 +235,7 @@ impl<'n> Rack<'n> {
     }
 
     /// Waits until `attempt` succeeds. After the timeout its last error is returned.
-    pub fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    pub(crate) fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let found = wait::until(WAIT_TIMEOUT, || {
             // This also boots the servers that have asked for a reboot.
             for server in &self.servers {
@@ -253,12 +253,12 @@ impl<'n> Rack<'n> {
     }
 
     /// Waits until a line succeeds on a server.
-    pub fn wait_on(&self, index: usize, line: &str) -> Result<()> {
+    pub(crate) fn wait_on(&self, index: usize, line: &str) -> Result<()> {
         self.retry(|| self.servers[index].run(line).map(drop))
     }
 
     /// Waits until a server has switched itself off.
-    pub fn wait_until_off(&self, index: usize) -> Result<()> {
+    pub(crate) fn wait_until_off(&self, index: usize) -> Result<()> {
         self.retry(|| {
             ensure!(!self.servers[index].is_on()?, "server {index} is still on");
             Ok(())
@@ -266,7 +266,7 @@ impl<'n> Rack<'n> {
     }
 
     /// All mails so far.
-    pub fn mail_texts(&self) -> Vec<String> {
+    pub(crate) fn mail_texts(&self) -> Vec<String> {
         self.mail_sink
             .received()
             .iter()
@@ -275,7 +275,7 @@ impl<'n> Rack<'n> {
     }
 
     /// How many mails have each of `parts`.
-    pub fn count_mails(&self, parts: &[&str]) -> usize {
+    pub(crate) fn count_mails(&self, parts: &[&str]) -> usize {
         self.mail_sink
             .received()
             .iter()
@@ -284,7 +284,7 @@ impl<'n> Rack<'n> {
     }
 
     /// Waits for a mail that has each of `parts`.
-    pub fn wait_for_mail(&self, parts: &[&str]) -> Result<()> {
+    pub(crate) fn wait_for_mail(&self, parts: &[&str]) -> Result<()> {
         self.retry(|| {
             ensure!(
                 self.count_mails(parts) > 0,
@@ -297,7 +297,7 @@ impl<'n> Rack<'n> {
 
     /// Runs a line as an administrator does, and prints its output and duration. The output must
     /// have each of `parts`.
-    pub fn run_and_show(&self, index: usize, line: &str, parts: &[&str]) -> Result<()> {
+    pub(crate) fn run_and_show(&self, index: usize, line: &str, parts: &[&str]) -> Result<()> {
         let begin = Instant::now();
         let output = self.servers[index].run_expecting(line, 0, parts)?;
         self.note(&format!(
@@ -309,7 +309,7 @@ impl<'n> Rack<'n> {
     }
 
     /// Prints how far the scenario is.
-    pub fn note(&self, what: &str) {
+    pub(crate) fn note(&self, what: &str) {
         eprintln!(
             "lab: {}: at {} s: {what}",
             self.name,

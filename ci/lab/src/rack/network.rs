@@ -8,7 +8,7 @@ use super::Rack;
 
 /// Frames that the switch can drop. The numbers are those of servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Traffic {
+pub(crate) enum Traffic {
     /// Both directions of a server's port.
     Port(usize),
     /// What goes to a server: it sends, but does not receive.
@@ -29,7 +29,7 @@ const COROSYNC_MATCH: &str = "ether type ip udp dport 5404-5405";
 
 impl Rack<'_> {
     /// Makes the switch drop this traffic until [`Self::pass_traffic`].
-    pub fn drop_traffic(&self, traffic: Traffic) -> Result<()> {
+    pub(crate) fn drop_traffic(&self, traffic: Traffic) -> Result<()> {
         let from = |index: usize| format!("iifname {}", self.servers[index].port());
         let to = |index: usize| format!("oifname {}", self.servers[index].port());
         let conditions = match traffic {
@@ -64,7 +64,7 @@ impl Rack<'_> {
     }
 
     /// Ends a fault of [`Self::drop_traffic`], if it is there. Other faults stay.
-    pub fn pass_traffic(&self, traffic: Traffic) -> Result<()> {
+    pub(crate) fn pass_traffic(&self, traffic: Traffic) -> Result<()> {
         let table = table_name(traffic);
         self.nft(&format!(
             "add table bridge {table}\ndelete table bridge {table}"

@@ -11,7 +11,7 @@ impl Rack<'_> {
     ///
     /// The disks are cached beside the image, for each site file. A new program of `--unpacked`
     /// does not invalidate them.
-    pub fn form_cluster(&mut self, count: usize) -> Result<()> {
+    pub(crate) fn form_cluster(&mut self, count: usize) -> Result<()> {
         let directory = self.image.join(format!(
             "formed-{count}-{}",
             cache::key(&[self.site.to_string().as_bytes()])

@@ -40,7 +40,7 @@ const CONFINEMENT_PREFIX: [&str; 7] = [
 const DISK_FILES: [&str; 2] = ["system", "data"];
 
 /// A whole server in a container. Dropping it cuts the power and keeps only the logs.
-pub struct RackServer<'n> {
+pub(crate) struct RackServer<'n> {
     net: &'n LabNetwork,
     number: usize,
     directory: PathBuf,
@@ -101,12 +101,17 @@ impl<'n> RackServer<'n> {
     }
 
     /// The name of the server's port on the switch.
-    pub fn port(&self) -> String {
+    pub(crate) fn port(&self) -> String {
         format!("port{}", self.number)
     }
 
     /// Writes a file on the server: at once if it is on, otherwise at its next boot.
-    pub fn write_file(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) -> Result<()> {
+    pub(crate) fn write_file(
+        &self,
+        path: &str,
+        mode: u32,
+        content: impl AsRef<[u8]>,
+    ) -> Result<()> {
         let root = self
             .init_process()
             .map_or(self.directory.join("changes"), |init| {
@@ -116,7 +121,7 @@ impl<'n> RackServer<'n> {
     }
 
     /// Boots the server, and waits until init runs.
-    pub fn power_on(&self) -> Result<()> {
+    pub(crate) fn power_on(&self) -> Result<()> {
         self.wait_until_disks_free()?;
         // The kernel may have removed it already.
         let _ = self.net.remove_port(&self.port());
@@ -143,18 +148,18 @@ impl<'n> RackServer<'n> {
     }
 
     /// How often the server has booted. A reset is only noticed by [`Self::is_on`].
-    pub fn boot_count(&self) -> u32 {
+    pub(crate) fn boot_count(&self) -> u32 {
         self.boots.get()
     }
 
     /// Takes its link down until [`Self::plug_cable`], also over a reboot.
-    pub fn pull_cable(&self) -> Result<()> {
+    pub(crate) fn pull_cable(&self) -> Result<()> {
         self.is_cable_pulled.set(true);
         self.update_link()
     }
 
     /// Brings its link back.
-    pub fn plug_cable(&self) -> Result<()> {
+    pub(crate) fn plug_cable(&self) -> Result<()> {
         self.is_cable_pulled.set(false);
         self.update_link()
     }
@@ -181,7 +186,7 @@ impl<'n> RackServer<'n> {
     }
 
     /// Cuts its power. What its programs wrote stays, unlike on a real disk.
-    pub fn power_off(&self) -> Result<()> {
+    pub(crate) fn power_off(&self) -> Result<()> {
         if let Some(first) = self.first_process() {
             // The port goes first, so that the other servers hear nothing more. It may be gone
             // already.
@@ -197,7 +202,7 @@ impl<'n> RackServer<'n> {
 
     /// Whether the server is on. Boots it again if it has asked for a reboot, which the kernel
     /// reports as SIGHUP.
-    pub fn is_on(&self) -> Result<bool> {
+    pub(crate) fn is_on(&self) -> Result<bool> {
         let ended = self
             .running
             .borrow_mut()
@@ -215,7 +220,7 @@ impl<'n> RackServer<'n> {
     }
 
     /// All that its console has shown.
-    pub fn console(&self) -> String {
+    pub(crate) fn console(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.directory.join("console")).unwrap_or_default())
             .into_owned()
     }
@@ -227,7 +232,7 @@ impl<'n> RackServer<'n> {
     }
 
     /// Runs a line in root's shell, whatever its exit code.
-    pub fn output(&self, line: &str) -> Result<Output> {
+    pub(crate) fn output(&self, line: &str) -> Result<Output> {
         HostRunner::unrestricted().output(
             &self
                 .shell_command(line)?
@@ -237,7 +242,7 @@ impl<'n> RackServer<'n> {
 
     /// Starts a line in root's shell, unless the server is off. All that it prints goes to
     /// `output`.
-    pub fn spawn(&self, line: &str, output: File) -> Result<Option<Child>> {
+    pub(crate) fn spawn(&self, line: &str, output: File) -> Result<Option<Child>> {
         let Ok(shell) = self.shell_command(line) else {
             return Ok(None);
         };
@@ -262,7 +267,7 @@ impl<'n> RackServer<'n> {
 
     /// Runs a line that must end with `code` and print each of `parts`. Returns all that it
     /// printed.
-    pub fn run_expecting(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
+    pub(crate) fn run_expecting(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
         let output = self.output(line)?;
         let printed = output.stderr + &output.stdout;
         ensure!(
@@ -275,7 +280,7 @@ impl<'n> RackServer<'n> {
     }
 
     /// Runs a line that must succeed, and returns all that it printed.
-    pub fn run(&self, line: &str) -> Result<String> {
+    pub(crate) fn run(&self, line: &str) -> Result<String> {
         self.run_expecting(line, 0, &[])
     }
 }

@@ -35,7 +35,7 @@ const NONCE_BYTES: std::ops::Range<usize> = 32..40;
 const STRANGER: MachineId = MachineId([0xee; 16]);
 
 /// Recordings, forgeries, floods and a false Master keep nobody out and let nobody in.
-pub fn attacker(lab: &Lab) -> Result<()> {
+pub(crate) fn attacker(lab: &Lab) -> Result<()> {
     let mut fleet = saved_clusters::saved_founder(lab, "attacker")?;
     fleet.add(&DiskTemplate::unpinned(lab)?)?;
     let keys = IntruderKeys::make(lab, &fleet.directory)?;

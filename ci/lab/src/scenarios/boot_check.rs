@@ -11,11 +11,11 @@ use crate::harness::asserts;
 use crate::harness::install_run::{BOOT_TIMEOUT, InstallRun};
 
 /// What the boot check prints when it starts the installed system instead of the installer.
-pub const INSTALLED_SYSTEM_FOUND: &str = "carries the system that this build installed";
+pub(crate) const INSTALLED_SYSTEM_FOUND: &str = "carries the system that this build installed";
 
 /// Boots with the CD and twice with a USB drive, which the firmware makes its first disk; then both
 /// overrides.
-pub fn medium_left_in(lab: &Lab) -> Result<()> {
+pub(crate) fn medium_left_in(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "medium-left-in")?;
     let cd = BootMedia::Cd(&run.iso);
     let usb_drive = BootMedia::UsbDrive(&run.iso);

@@ -14,7 +14,7 @@ use crate::harness::manual_install::XINIT_STARTED;
 use crate::site::FOUNDER_SERIAL;
 
 /// A person types the stock label and gets the stock installer.
-pub fn vendor_label(lab: &Lab) -> Result<()> {
+pub(crate) fn vendor_label(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "vendor-label", FOUNDER_SERIAL, |_| ())?;
     let mut guest = run.boot_image()?;
     guest.wait_for("boot: ", Duration::from_mins(2))?;
@@ -31,7 +31,7 @@ pub fn vendor_label(lab: &Lab) -> Result<()> {
 
 /// No disk passes the filter: nothing is written, the console shows the reason, and the server
 /// stays up.
-pub fn refused(lab: &Lab) -> Result<()> {
+pub(crate) fn refused(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "refused", FOUNDER_SERIAL, |site| {
         site["install"]["disk"]["serial"] = value("NO-SUCH-DISK");
     })?;

@@ -33,7 +33,7 @@ const CARGO_INSTALL_SCRIPT: &str = "\
     shift && cd / && cargo \"+$toolchain\" install --locked --no-track \"$@\"\n";
 
 /// Each way to install, with a build after it.
-pub fn tool(lab: &Lab) -> Result<()> {
+pub(crate) fn tool(lab: &Lab) -> Result<()> {
     let directory = lab.directory.join("tool");
     cache::remove(&directory)?;
     pack_twice()?;

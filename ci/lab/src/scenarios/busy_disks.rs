@@ -53,7 +53,7 @@ const STOP_USING_DISKS: &str = "set -e; mdadm --stop /dev/md7; vgchange -q -an b
 
 /// Busy and broken disks are left alone even if the site may wipe all; busy ones only until they
 /// are free.
-pub fn busy_disks(lab: &Lab) -> Result<()> {
+pub(crate) fn busy_disks(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::installed(lab, "busy-disks")?;
     for (serial, _, fault, _) in BUSY_DISKS {
         let disk = install_run::disk(&run.directory, serial, 2, false)?;

@@ -7,7 +7,7 @@ use crate::harness::asserts;
 use crate::harness::install_run::{BOOT_TIMEOUT, InstallRun};
 
 /// From a standalone node to a cluster of one, as `pvecm create` leaves it.
-pub fn cluster_of_one(lab: &Lab) -> Result<()> {
+pub(crate) fn cluster_of_one(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "cluster-of-one")?;
     let mut guest = run.boot()?;
     asserts::wait_until_done(&run, &mut guest)?;

@@ -55,7 +55,7 @@ const PRINT_FILES: &str = "cd /mnt/mfs && files=$(find . -path ./cias -prune -o 
                      for file in $files; do mfsfileinfo $file | grep -o 'id:[0-9]*'; done; cat /etc/pve/priv/cias/moosefs-founded";
 
 /// In each order all nodes come up by themselves, and the files are what they were.
-pub fn cold_boot(lab: &Lab) -> Result<()> {
+pub(crate) fn cold_boot(lab: &Lab) -> Result<()> {
     for order in &BOOT_ORDERS {
         eprintln!("lab: services-cold-boot: {}", order.what);
         let fleet = service_cluster::saved_three_nodes(lab, "services-cold-boot")?;

@@ -39,17 +39,17 @@ enum MasterFault {
 }
 
 /// The Master loses power, and is powered on again.
-pub fn killed(lab: &Lab) -> Result<()> {
+pub(crate) fn killed(lab: &Lab) -> Result<()> {
     run(lab, "master-killed", MasterFault::Killed)
 }
 
 /// The Master's ports of the switch pass nothing for a while.
-pub fn isolated(lab: &Lab) -> Result<()> {
+pub(crate) fn isolated(lab: &Lab) -> Result<()> {
     run(lab, "master-isolated", MasterFault::Isolated)
 }
 
 /// The Master's machine does nothing for a while.
-pub fn hung(lab: &Lab) -> Result<()> {
+pub(crate) fn hung(lab: &Lab) -> Result<()> {
     run(lab, "master-hung", MasterFault::Hung)
 }
 

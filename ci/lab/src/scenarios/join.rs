@@ -21,7 +21,7 @@ const MAX_CLOCK_SKEW_SECS: i64 = 20;
 
 /// The power of a node is cut while it joins, then the Master's while another node joins: both
 /// recover, and nobody is listed twice.
-pub fn join_interrupted(lab: &Lab) -> Result<()> {
+pub(crate) fn join_interrupted(lab: &Lab) -> Result<()> {
     let template = DiskTemplate::unpinned(lab)?;
     let mut fleet = saved_clusters::saved_founder(lab, "join-interrupted")?;
     fleet.add(&template)?;
@@ -102,7 +102,7 @@ fn assert_no_duplicate_keys(fleet: &Fleet) -> Result<()> {
 }
 
 /// Servers whose clocks are years behind or days ahead get the time and an address, and join.
-pub fn late_joiner(lab: &Lab) -> Result<()> {
+pub(crate) fn late_joiner(lab: &Lab) -> Result<()> {
     let template = DiskTemplate::unpinned(lab)?;
     let mut fleet = saved_clusters::saved_founder(lab, "late-joiner")?;
     for clock in ["2000-01-01T00:00:00".to_owned(), future_date()?] {
@@ -162,7 +162,7 @@ fn future_date() -> Result<String> {
 }
 
 /// A reinstalled server gets its old address; after it was removed, another one.
-pub fn rejoin(lab: &Lab) -> Result<()> {
+pub(crate) fn rejoin(lab: &Lab) -> Result<()> {
     let template = DiskTemplate::unpinned(lab)?;
     let fleet = saved_clusters::saved_three_nodes(lab, "rejoin")?;
     let mut guests = fleet.start(0..3)?;

@@ -27,7 +27,7 @@ const NODES: [(&str, &str); 2] = [
 ];
 
 /// One becomes the founder, and the other joins it.
-pub fn manual_setup(lab: &Lab) -> Result<()> {
+pub(crate) fn manual_setup(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "manual-setup", FOUNDER_SERIAL, |_| ())?;
     run.put_foreign_data()?;
     let servers = [

@@ -15,7 +15,7 @@ const COUNTDOWN_SECS: i64 = 600;
 
 /// Builds from an image that only a CD drive can start, and starts the result from each kind of
 /// medium.
-pub fn media(lab: &Lab) -> Result<()> {
+pub(crate) fn media(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "media", FOUNDER_SERIAL, |site| {
         site["install"]["countdown"] = toml_edit::value(COUNTDOWN_SECS);
     })?;

@@ -8,7 +8,7 @@ use crate::harness::asserts;
 use crate::harness::install_run::{BOOT_TIMEOUT, FOUNDER_ADDRESS, InstallRun};
 
 /// Either NIC alone carries the address, and without both it is gone until they are back.
-pub fn nic_loss(lab: &Lab) -> Result<()> {
+pub(crate) fn nic_loss(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "nic-loss")?;
     let mut guest = run.boot()?;
     asserts::wait_until_done(&run, &mut guest)?;

@@ -10,7 +10,7 @@ use crate::site::{FOUNDER_SERIAL, SYSTEM_DISK_SERIAL};
 
 /// Installs without video and DHCP onto the second BIOS disk, which was used before; then checks
 /// everything that the first boot must have done.
-pub fn one_node(lab: &Lab) -> Result<()> {
+pub(crate) fn one_node(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "one-node", FOUNDER_SERIAL, |site| {
         site["install"]["filesystem"] = value("ext4");
         site["install"]["maxvz"] = value(1);
@@ -121,7 +121,7 @@ fn plant_old_signatures(run: &InstallRun) -> Result<()> {
 }
 
 /// Only installs onto the used disk and boots.
-pub fn used_disk(lab: &Lab) -> Result<()> {
+pub(crate) fn used_disk(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "used-disk", FOUNDER_SERIAL, |_| ())?;
     plant_old_signatures(&run)?;
     run.install()?;
@@ -131,7 +131,7 @@ pub fn used_disk(lab: &Lab) -> Result<()> {
 
 /// A server that is not pinned as the founder waits, says so, and holds back what needs an
 /// identity.
-pub fn not_founder(lab: &Lab) -> Result<()> {
+pub(crate) fn not_founder(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::installed(lab, "not-founder")?;
     // Only the serial number tells it from the founder, and nothing reads that before the first
     // boot.
@@ -161,7 +161,7 @@ pub fn not_founder(lab: &Lab) -> Result<()> {
 
 /// No founder is pinned: the agent hears no other server, elects its own, and brings it up under
 /// its name without a reboot. After a power cut it is still the founder.
-pub fn elected(lab: &Lab) -> Result<()> {
+pub(crate) fn elected(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "elected", "LAB-OTHER", |site| {
         if let Some(role) = site["role"].as_table_like_mut() {
             role.remove("founder");

@@ -65,7 +65,7 @@ impl Chroot<'_> {
 }
 
 /// The whole life of the package.
-pub fn package(lab: &Lab) -> Result<()> {
+pub(crate) fn package(lab: &Lab) -> Result<()> {
     let directory = lab.directory.join("package");
     let site = site::make(&lab.programs, &directory, |_| ())?;
     let iso = directory.join("cluster.iso");

@@ -83,7 +83,7 @@ const PROVISION: BootStage = BootStage {
 };
 
 /// Cuts the power while names and network are settled.
-pub fn identity(lab: &Lab) -> Result<()> {
+pub(crate) fn identity(lab: &Lab) -> Result<()> {
     let usual = ReferenceBoot::cached(lab)?;
     cut_during_stage(
         lab,
@@ -95,7 +95,7 @@ pub fn identity(lab: &Lab) -> Result<()> {
 }
 
 /// Cuts the power while data disks are formatted.
-pub fn disks(lab: &Lab) -> Result<()> {
+pub(crate) fn disks(lab: &Lab) -> Result<()> {
     let usual = ReferenceBoot::cached(lab)?;
     cut_during_stage(
         lab,
@@ -284,7 +284,7 @@ fn boot_until_stage(run: &InstallRun, guest: &mut QemuGuest, stage: &BootStage) 
 /// Cuts the power up to twice while the stock installer runs, at moments that the seed chooses, and
 /// once right after the marker was written. The install media stay in: a half-done installation
 /// starts afresh, a finished one boots.
-pub fn install(lab: &Lab) -> Result<()> {
+pub(crate) fn install(lab: &Lab) -> Result<()> {
     const NAME: &str = "power-cut-install";
     /// The share of an installation in which the disk is written, between the boot of the media and
     /// the reset.

@@ -29,7 +29,7 @@ const START_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Two servers install from one directory and then start their disks, with the network first in the
 /// boot order all the time. One comes by plain PXE, the other one by the iPXE in its firmware.
-pub fn pxe(lab: &Lab) -> Result<()> {
+pub(crate) fn pxe(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "pxe", FOUNDER_SERIAL, |_| ())?;
     let directory = run.directory.join("net");
     crate::cache::remove(&directory)?;

@@ -17,7 +17,7 @@ use crate::rack::{self, Rack};
 use crate::site::{self, LabSite, ROOT_PASSWORD};
 
 /// The scenario.
-pub const SCENARIO: Scenario = Scenario {
+pub(crate) const SCENARIO: Scenario = Scenario {
     name: "readme",
     description: "an ordinary user follows the README with the packaged tool; three nodes of that ISO share /mnt/mfs and outlive their Master",
     image: ImageVariant::Services,
@@ -25,25 +25,25 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 /// Writes a file on the shared storage. It fails until each of its chunks has two copies.
-pub const WRITE_FILE: &str = "rm -f /mnt/mfs/a/kept; seq 99999 | dd of=/mnt/mfs/a/kept conv=fsync && mfsfileinfo /mnt/mfs/a/kept | grep 'copy 2'";
+pub(crate) const WRITE_FILE: &str = "rm -f /mnt/mfs/a/kept; seq 99999 | dd of=/mnt/mfs/a/kept conv=fsync && mfsfileinfo /mnt/mfs/a/kept | grep 'copy 2'";
 
 /// Reads that file back, and writes another one.
-pub const READ_AND_WRITE: &str =
+pub(crate) const READ_AND_WRITE: &str =
     "seq 99999 | cmp - /mnt/mfs/a/kept && echo later | dd of=/mnt/mfs/a/$(hostname) conv=fsync";
 
 /// What the README's commands have made.
-pub struct ReadmeResult {
+pub(crate) struct ReadmeResult {
     /// The image.
-    pub iso: PathBuf,
+    pub(crate) iso: PathBuf,
     /// The site file, as `init` wrote it.
-    pub site: LabSite,
+    pub(crate) site: LabSite,
     /// All that the user's terminal showed.
-    pub screen: String,
+    pub(crate) screen: String,
 }
 
 /// Installs the .deb on a fresh Debian, and has its user type the README's commands. The results
 /// are moved to `directory`.
-pub fn follow_readme(lab: &Lab, directory: &Path) -> Result<ReadmeResult> {
+pub(crate) fn follow_readme(lab: &Lab, directory: &Path) -> Result<ReadmeResult> {
     let readme = std::fs::read_to_string("README.md").context("reading README.md")?;
     let commands = commands_for_an_iso(&readme)
         .context("found no block of README.md that runs `cias-builder init`")?;

@@ -9,7 +9,7 @@ use crate::harness::saved_clusters;
 
 /// A founder's processes and clocks resume twice from the same state, and both servers hear each
 /// other again.
-pub fn saved_fleet(lab: &Lab) -> Result<()> {
+pub(crate) fn saved_fleet(lab: &Lab) -> Result<()> {
     let mut before = None;
     for round in 0..2 {
         let fleet = saved_clusters::saved_elected_pair(lab, "saved-fleet")?;

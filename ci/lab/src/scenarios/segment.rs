@@ -20,7 +20,7 @@ const SITES: [(&str, &str, &str); 2] = [
 
 /// Two sites with their own keys and pools form two clusters; with equal pools the second founder
 /// stops.
-pub fn two_sites(lab: &Lab) -> Result<()> {
+pub(crate) fn two_sites(lab: &Lab) -> Result<()> {
     with_separate_addresses(lab)?;
     with_equal_addresses(lab)
 }
@@ -118,7 +118,7 @@ fn other_site_template(
 
 /// A switch that drops multicast is noticed before the join begins, and the message says what to
 /// do.
-pub fn multicast_dropped(lab: &Lab) -> Result<()> {
+pub(crate) fn multicast_dropped(lab: &Lab) -> Result<()> {
     let mut fleet = saved_clusters::saved_founder(lab, "multicast-dropped")?;
     fleet.add(&DiskTemplate::unpinned(lab)?)?;
     let mut guests = fleet.start(0..2)?;

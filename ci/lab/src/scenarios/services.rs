@@ -50,7 +50,7 @@ pub fn services(lab: &Lab) -> Result<()> {
 }
 
 /// A founder alone keeps one copy of all files, and has all services.
-pub fn one_node(lab: &Lab) -> Result<()> {
+pub(crate) fn one_node(lab: &Lab) -> Result<()> {
     let fleet = Fleet::new(
         lab,
         "services-one-node",

@@ -9,30 +9,30 @@ use super::MessageSink;
 use crate::net::LabNetwork;
 
 /// The TCP port of the service.
-pub const PORT: u16 = 8008;
+pub(crate) const PORT: u16 = 8008;
 
 /// Longest body that is taken, in bytes.
 const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// A POST request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WebhookPost {
+pub(crate) struct WebhookPost {
     /// The path of the request.
     pub path: String,
     /// The `Content-Type` of the body.
-    pub content_type: String,
-    pub body: String,
+    pub(crate) content_type: String,
+    pub(crate) body: String,
 }
 
 impl WebhookPost {
     /// The body as JSON; `Null` if it is something else.
-    pub fn json(&self) -> serde_json::Value {
+    pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.body).unwrap_or_default()
     }
 }
 
 /// Begins to listen on the segment.
-pub fn listen(net: &LabNetwork) -> Result<MessageSink<WebhookPost>> {
+pub(crate) fn listen(net: &LabNetwork) -> Result<MessageSink<WebhookPost>> {
     MessageSink::on_segment(net, PORT, serve_client)
 }
 

@@ -1,8 +1,8 @@
 //! Servers on the lab's side of the segment that keep what nodes send: a mail relay and a webhook's
 //! service.
 
-pub mod http;
-pub mod smtp;
+pub(crate) mod http;
+pub(crate) mod smtp;
 
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
@@ -21,7 +21,7 @@ const READ_TIMEOUT: Duration = Duration::from_mins(5);
 type ClientHandler<T> = fn(&TcpStream, &mut dyn FnMut(T)) -> std::io::Result<()>;
 
 /// A server that collects messages until it is dropped.
-pub struct MessageSink<T> {
+pub(crate) struct MessageSink<T> {
     listener: Arc<TcpListener>,
     received: Arc<Mutex<Vec<T>>>,
 }
@@ -65,7 +65,7 @@ impl<T: Clone + Send + 'static> MessageSink<T> {
     }
 
     /// The messages so far, in order.
-    pub fn received(&self) -> Vec<T> {
+    pub(crate) fn received(&self) -> Vec<T> {
         self.received
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -10,22 +10,22 @@ use super::MessageSink;
 use crate::net::LabNetwork;
 
 /// The TCP port of the relay.
-pub const PORT: u16 = 25;
+pub(crate) const PORT: u16 = 25;
 
 /// A mail that was taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mail {
+pub(crate) struct Mail {
     /// The envelope's sender.
-    pub from: String,
+    pub(crate) from: String,
     /// The envelope's recipients.
-    pub to: Vec<String>,
+    pub(crate) to: Vec<String>,
     /// Head and body, with a line feed behind each line.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 impl Mail {
     /// The value of a header field; folded lines are joined.
-    pub fn header(&self, name: &str) -> Option<String> {
+    pub(crate) fn header(&self, name: &str) -> Option<String> {
         let head = self.text.split("\n\n").next().unwrap_or_default();
         let plain = head.replace("\n ", " ").replace("\n\t", " ");
         plain.lines().find_map(|line| {
@@ -38,7 +38,7 @@ impl Mail {
 }
 
 /// Begins to listen on the segment.
-pub fn listen(net: &LabNetwork) -> Result<MessageSink<Mail>> {
+pub(crate) fn listen(net: &LabNetwork) -> Result<MessageSink<Mail>> {
     MessageSink::on_segment(net, PORT, serve_client)
 }
 

@@ -12,17 +12,17 @@ use super::{guests, handover, histories, metadata};
 use crate::node_shell::{ELECTOR_PID, FAILOVER_MANAGER_PID, moosefs_pid};
 
 /// One kind of round.
-pub struct SoakFault {
+pub(crate) struct SoakFault {
     /// The name on the command line.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// How many nodes the cluster has.
-    pub nodes: u8,
+    pub(crate) nodes: u8,
     /// Causes the fault, and waits for what must follow.
-    pub run: fn(&mut SoakRound) -> Result<()>,
+    pub(crate) run: fn(&mut SoakRound) -> Result<()>,
 }
 
 /// All faults.
-pub const ALL_FAULTS: &[SoakFault] = &[
+pub(crate) const ALL_FAULTS: &[SoakFault] = &[
     SoakFault {
         name: "killed",
         nodes: 3,
@@ -301,7 +301,7 @@ pub const ALL_FAULTS: &[SoakFault] = &[
 
 /// The fault that runs only if it is named, because it takes long, and needs a program with
 /// failpoints.
-pub const TAKEOVER_CUT: &str = "takeover-cut";
+pub(crate) const TAKEOVER_CUT: &str = "takeover-cut";
 
 fn elector_phase(round: &SoakRound, index: usize) -> Option<ElectorPhase> {
     round.nodes[index].view().map(|view| view.status.phase)

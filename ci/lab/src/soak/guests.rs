@@ -1,8 +1,8 @@
 //! Faults of nodes that have guests. Each guest writes blocks to its disk, and notes them in a
 //! journal that all nodes reach, whatever became of the network.
 
-pub mod election;
-pub mod leases;
+pub(crate) mod election;
+pub(crate) mod leases;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -176,7 +176,7 @@ fn wait_for_reset(round: &mut SoakRound, index: usize) -> Result<()> {
 }
 
 /// The Master loses power, with a guest of each kind, in a site that restores local guests at once.
-pub fn killed(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn killed(round: &mut SoakRound) -> Result<()> {
     add_site_keys_everywhere(
         round,
         &format!("{GATEWAY_KEYS}[guests]\nrestore_minutes = 0\n"),
@@ -236,7 +236,7 @@ pub fn killed(round: &mut SoakRound) -> Result<()> {
 
 /// A node is cut off and comes back, with a write of its guest still in its mount. Its local guest
 /// runs until the reset, and is started again although it does not start at boot.
-pub fn isolated(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn isolated(round: &mut SoakRound) -> Result<()> {
     add_site_keys_everywhere(round, GATEWAY_KEYS)?;
     start_guest(round, 2, 102, "local")?;
     round.nodes[2].run("sed -i /onboot/d /etc/pve/local/qemu-server/102.conf")?;
@@ -282,7 +282,7 @@ pub fn isolated(round: &mut SoakRound) -> Result<()> {
 
 /// An election daemon that is stopped cleanly disarms the watchdog. One that hangs leaves the
 /// guests to it.
-pub fn elector_hangs(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn elector_hangs(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
     round.nodes[2].run(&format!("touch /etc/no-guard && kill {ELECTOR_PID}"))?;
     round.let_time_pass(Duration::from_secs(15))?;
@@ -307,7 +307,7 @@ pub fn elector_hangs(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The gateway goes with the role, and other guests stay.
-pub fn by_hand(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn by_hand(round: &mut SoakRound) -> Result<()> {
     add_site_keys_everywhere(round, GATEWAY_KEYS)?;
     start_guest(round, 0, 100, "local")?;
     start_guest(round, 0, 101, "a_mfs")?;
@@ -325,7 +325,7 @@ pub fn by_hand(round: &mut SoakRound) -> Result<()> {
 
 /// The switch passes nothing for a minute. The shared guest freezes and goes on, the local one runs
 /// throughout, and no machine restarts.
-pub fn switch_off(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn switch_off(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 0, 102, "local")?;
     start_guest(round, 2, 101, "a_mfs")?;
     wait_until_classified(round, 0, 102, FencingClass::Local)?;
@@ -363,7 +363,7 @@ pub fn switch_off(round: &mut SoakRound) -> Result<()> {
 
 /// With `leave` the guests of the second of two nodes run on while it is cut off, and move on the
 /// administrator's command.
-pub fn left(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn left(round: &mut SoakRound) -> Result<()> {
     for node in &round.nodes {
         node.run("printf '[guests]\\ntakeover = \"leave\"\\n[master]\\nwatchdog = \"off\"\\n' >>/etc/cias/site.toml")?;
         round.wait_until("the new site", |_| {

@@ -24,7 +24,7 @@ fn assert_role_stays(round: &SoakRound, seconds: u64) -> Result<()> {
 }
 
 /// The metadata server hangs on a healthy node.
-pub fn server_hangs(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn server_hangs(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
         round.nodes[0]
             .run(&format!("kill -STOP {}", moosefs_pid("mfsmaster")))
@@ -37,7 +37,7 @@ pub fn server_hangs(round: &mut SoakRound) -> Result<()> {
 }
 
 /// All nodes lose `/etc/pve`, which moves nothing. Then all but the Master get it back.
-pub fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
     let give_back = |round: &SoakRound, index: usize| {
         round.nodes[index]
             .run("mv /etc/pve/gone /etc/pve/local")
@@ -57,7 +57,7 @@ pub fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The Master's system disk fills up. Later its successor dies while that disk is still full.
-pub fn disk_full(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn disk_full(round: &mut SoakRound) -> Result<()> {
     round.nodes[1].run(MOVE_METADATA_TO_SMALL_DISK)?;
     round.wait_for_writers()?;
     round.nodes[1].run("cias switch --force")?;
@@ -97,7 +97,7 @@ pub fn disk_full(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The Master can no longer store a vote.
-pub fn disk_read_only(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn disk_read_only(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run(
         "mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias",
     )?;
@@ -109,7 +109,7 @@ pub fn disk_read_only(round: &mut SoakRound) -> Result<()> {
 
 /// There is no Master for longer than a mount of earlier releases waited. A write of that time must
 /// not fail.
-pub fn master_away(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn master_away(round: &mut SoakRound) -> Result<()> {
     const AWAY: Duration = Duration::from_mins(4);
     round.nodes[1].run("echo before >/mnt/mfs/disk && mkfifo /run/opened /run/go")?;
     round.nodes[1].run(

@@ -14,7 +14,7 @@ const CHUNKSERVER_RUNS: &str = "mfschunkserver test 2>&1 | grep pid:";
 
 /// The founder of two is only cut off when the other node goes on alone, and both write to one
 /// chunk.
-pub fn rival_history(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
     let write = |text: &str| format!("echo {text} | dd of=/mnt/mfs/disk conv=fsync,notrunc");
     round.nodes[0].run(&format!(
         "{} && mfsfileinfo /mnt/mfs/disk | grep 'copy 2'",
@@ -70,7 +70,7 @@ pub fn rival_history(round: &mut SoakRound) -> Result<()> {
 
 /// The whole site shuts down, the Master last and after one more change. The other two start it
 /// again.
-pub fn final_metadata(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
     shutdown::announce_site_shutdown(&round.nodes[0].root()?)?;
     round.wait_until("the announcement", |round| {
         round
@@ -106,7 +106,7 @@ pub fn final_metadata(round: &mut SoakRound) -> Result<()> {
 
 /// The new metadata server skips its change log without an error. The takeover must notice, and
 /// restore first.
-pub fn log_skipped(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn log_skipped(round: &mut SoakRound) -> Result<()> {
     const SPOILER: &str = "#!/bin/sh\n# A stand-in for a metadata server that cannot read its log.\n\
         [ \"$1\" != -a ] || printf x 1<>/var/lib/mfs/changelog.0.mfs\nexec /usr/sbin/real/mfsmaster \"$@\"\n";
     for node in &round.nodes[1..] {
@@ -129,7 +129,7 @@ const PRINT_PEAK_MEMORY: &str = "for process in $(pgrep -ox mfsmaster) $(pgrep -
     grep -shE '^(Name|VmHWM)' /proc/$process/status | paste - -; done";
 
 /// The Master of a million files loses power. Prints how long each phase of the takeover has taken.
-pub fn million_files(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn million_files(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run(
         "mkdir -p /mnt/mfs/many/0/0 && cd /mnt/mfs/many/0/0 && seq -f file-%g 1000 | xargs touch",
     )?;

@@ -24,13 +24,13 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A file whose `fsync` has returned.
 #[derive(Clone, Debug)]
-pub struct WrittenFile {
+pub(crate) struct WrittenFile {
     /// The file's name.
-    pub name: String,
+    pub(crate) name: String,
     /// When the file was created.
-    pub begun: Instant,
+    pub(crate) begun: Instant,
     /// When `fsync` returned.
-    pub acknowledged: Instant,
+    pub(crate) acknowledged: Instant,
 }
 
 /// Each name has its own content and length.
@@ -40,17 +40,17 @@ fn content(name: &str) -> String {
 
 impl WrittenFile {
     /// Whether the file is intact in the file system that is mounted at `point`?
-    pub fn is_in(&self, point: &Path) -> bool {
+    pub(crate) fn is_in(&self, point: &Path) -> bool {
         fs::read_to_string(point.join(&self.name)).is_ok_and(|found| found == content(&self.name))
     }
 }
 
 /// A thread that writes one file after the other, until this is dropped.
-pub struct FileWriter(Arc<Mutex<Vec<WrittenFile>>>);
+pub(crate) struct FileWriter(Arc<Mutex<Vec<WrittenFile>>>);
 
 impl FileWriter {
     /// Writes files whose names begin with `prefix` below `point`.
-    pub fn start(point: PathBuf, prefix: String) -> Result<Self> {
+    pub(crate) fn start(point: PathBuf, prefix: String) -> Result<Self> {
         let all = Arc::new(Mutex::new(Vec::new()));
         let noted = Arc::downgrade(&all);
         let (sender, receiver) = mpsc::channel();
@@ -86,7 +86,7 @@ impl FileWriter {
     }
 
     /// The files written so far.
-    pub fn written(&self) -> Vec<WrittenFile> {
+    pub(crate) fn written(&self) -> Vec<WrittenFile> {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -95,14 +95,14 @@ impl FileWriter {
 }
 
 /// Tries the clients' port of all nodes, again and again.
-pub struct SplitBrainProbe {
+pub(crate) struct SplitBrainProbe {
     is_over: Arc<AtomicBool>,
     thread: JoinHandle<Result<()>>,
 }
 
 impl SplitBrainProbe {
     /// Begins with the nodes at these addresses.
-    pub fn start(net: &LabNetwork, addresses: Vec<Ipv4Addr>) -> Result<Self> {
+    pub(crate) fn start(net: &LabNetwork, addresses: Vec<Ipv4Addr>) -> Result<Self> {
         let is_over = Arc::new(AtomicBool::new(false));
         let flag = Arc::downgrade(&is_over);
         let watch = move || {
@@ -136,7 +136,7 @@ impl SplitBrainProbe {
     }
 
     /// Fails if two nodes ever answered at once.
-    pub fn finish(self) -> Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
         self.is_over.store(true, Ordering::Relaxed);
         self.thread
             .join()

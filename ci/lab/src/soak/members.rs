@@ -7,7 +7,7 @@ use serde_json::json;
 use super::node::SoakNode;
 
 /// Writes `.members` of each node that is on.
-pub fn write_members_files(nodes: &[SoakNode]) -> Result<()> {
+pub(crate) fn write_members_files(nodes: &[SoakNode]) -> Result<()> {
     for node in nodes {
         let Ok(root) = node.root() else { continue };
         let sees = |other: &&SoakNode| {

@@ -12,7 +12,7 @@ use crate::node_shell::{FAILOVER_MANAGER_PID, moosefs_pid};
 const BLOCK_METALOGGERS: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP";
 
 /// The end of a write reaches no metalogger, so that its chunk is locked in their copies.
-pub fn write_unfinished(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn write_unfinished(round: &mut SoakRound) -> Result<()> {
     const WRITE: &str = "echo line | timeout -s KILL 60 dd of=/mnt/mfs/locked conv=fsync,notrunc";
     let chunkservers = |round: &SoakRound, signal: &str| {
         let mut on = round.nodes.iter().filter(|node| node.is_reachable());
@@ -44,7 +44,7 @@ pub fn write_unfinished(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The role is moved by hand while the Master waits for one of the two chunkservers of new chunks.
-pub fn switch_unanswered(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn switch_unanswered(round: &mut SoakRound) -> Result<()> {
     round.nodes[0]
         .run("iptables -t raw -I PREROUTING -s 10.254.1.2 -p tcp --dport 9420 -j DROP")?;
     round.let_time_pass(Duration::from_secs(1))?;
@@ -54,7 +54,7 @@ pub fn switch_unanswered(round: &mut SoakRound) -> Result<()> {
 }
 
 /// A client goes on writing to a file whose creation no metalogger has got.
-pub fn file_unlogged(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn file_unlogged(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
         round.is_unlogged = true;
         round.nodes[0].run(BLOCK_METALOGGERS)?;
@@ -73,7 +73,7 @@ pub fn file_unlogged(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The only living chunkserver that has the chunks of the Master's last moment comes late.
-pub fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     const LATE: &str = "OUTPUT -p tcp --dport 9420 -j REJECT --reject-with tcp-reset";
     // A chunk that is being written there keeps one copy, which may be on the Master's node.
     round.inject_lossy_fault(|round| round.nodes[1].run("mfschunkserver stop").map(drop))?;
@@ -98,7 +98,7 @@ pub fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
 
 /// A Master that is cut off makes more changes than its successor, and is back when that one has
 /// died.
-pub fn old_history_longer(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn old_history_longer(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
     // By this address its lease does not end the changes, as if the machine were quicker.
     round.nodes[0].run(
@@ -117,7 +117,7 @@ pub fn old_history_longer(round: &mut SoakRound) -> Result<()> {
 
 /// The failover manager is killed after each write and each command of a takeover, one after the
 /// other.
-pub fn takeover_cut(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
     // The next failover manager starts with these variables, and takes over when the metadata
     // server is killed. Returns whether that manager has died meanwhile.
     let takeover = |round: &mut SoakRound, variables: &str| {

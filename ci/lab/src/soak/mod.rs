@@ -5,7 +5,7 @@ mod faults;
 mod guests;
 mod handover;
 mod histories;
-pub mod load;
+pub(crate) mod load;
 mod members;
 mod metadata;
 mod node;

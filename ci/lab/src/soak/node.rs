@@ -31,19 +31,19 @@ use crate::net::LabNetwork;
 use crate::wait;
 
 /// What the nodes of a round are made from.
-pub struct NodeRecipe<'a> {
+pub(crate) struct NodeRecipe<'a> {
     /// Where their directories are.
-    pub directory: &'a Path,
+    pub(crate) directory: &'a Path,
     /// The program under test.
-    pub firstboot: &'a Path,
+    pub(crate) firstboot: &'a Path,
     /// Their `MooseFS` and keepalived.
-    pub storage: &'a StoragePrograms,
+    pub(crate) storage: &'a StoragePrograms,
     /// The precaution that their program leaves out; mostly empty.
-    pub omitted_precaution: &'a str,
+    pub(crate) omitted_precaution: &'a str,
     /// The text of the site file.
-    pub site: String,
+    pub(crate) site: String,
     /// How many there are.
-    pub count: u8,
+    pub(crate) count: u8,
 }
 
 /// Makes a node's directory `$1` from this machine's files and the program `$2`.
@@ -61,13 +61,13 @@ const CONTAINER_KIND: ContainerKind = ContainerKind {
 };
 
 /// A node of a soak round. Dropping it cuts the power.
-pub struct SoakNode<'n> {
+pub(crate) struct SoakNode<'n> {
     net: &'n LabNetwork,
     number: u8,
     /// The node's name and address.
-    pub identity: NodeIdentity,
+    pub(crate) identity: NodeIdentity,
     /// The directory that stands in for the node's disk.
-    pub directory: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The container and its first process, while the node is on.
     running: Option<(Container, Pid)>,
     is_connected: Cell<bool>,
@@ -87,7 +87,7 @@ fn planned_identity(number: u8) -> NodeIdentity {
 impl<'n> SoakNode<'n> {
     /// A node with the files that `cias run` leaves on a member of the cluster; number 0 is the
     /// founder.
-    pub fn install(net: &'n LabNetwork, recipe: &NodeRecipe, number: u8) -> Result<Self> {
+    pub(crate) fn install(net: &'n LabNetwork, recipe: &NodeRecipe, number: u8) -> Result<Self> {
         let own = planned_identity(number);
         let directory = recipe.directory.join(format!("node-{number}"));
         let paths = [&directory, recipe.firstboot].map(|path| path.display().to_string());
@@ -193,7 +193,7 @@ impl<'n> SoakNode<'n> {
     }
 
     /// Boots the node. Only the election daemon and the failover manager start by themselves.
-    pub fn power_on(&mut self) -> Result<()> {
+    pub(crate) fn power_on(&mut self) -> Result<()> {
         let mut boot_command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
         boot_command
             .env("PATH", SEARCH_PATH)
@@ -231,7 +231,7 @@ impl<'n> SoakNode<'n> {
 
     /// Cuts its power. The others hear nothing of that; what its programs wrote stays, unlike on a
     /// real disk.
-    pub fn power_off(&mut self) -> Result<()> {
+    pub(crate) fn power_off(&mut self) -> Result<()> {
         let Some((container, first)) = self.running.take() else {
             return Ok(());
         };
@@ -242,18 +242,18 @@ impl<'n> SoakNode<'n> {
     }
 
     /// Makes the node's switch port pass everything or nothing. The link stays up.
-    pub fn set_connected(&self, is_connected: bool) -> Result<()> {
+    pub(crate) fn set_connected(&self, is_connected: bool) -> Result<()> {
         self.is_connected.set(is_connected);
         self.net.set_connected(&self.port(), is_connected)
     }
 
     /// Whether the node is on and connected.
-    pub fn is_reachable(&self) -> bool {
+    pub(crate) fn is_reachable(&self) -> bool {
         self.running.is_some() && self.is_connected.get()
     }
 
     /// Whether the watchdog or the failover manager would have reset a real server.
-    pub fn wants_reset(&self) -> bool {
+    pub(crate) fn wants_reset(&self) -> bool {
         self.root().is_ok_and(|root| root.exists("/run/reset"))
     }
 
@@ -265,7 +265,7 @@ impl<'n> SoakNode<'n> {
     }
 
     /// The node's files as its own programs see them.
-    pub fn root(&self) -> Result<Sysroot> {
+    pub(crate) fn root(&self) -> Result<Sysroot> {
         Ok(Sysroot::new(format!(
             "/proc/{}/root",
             self.first_process()?
@@ -273,7 +273,7 @@ impl<'n> SoakNode<'n> {
     }
 
     /// What the node's election daemon reports now.
-    pub fn view(&self) -> Option<ElectorView> {
+    pub(crate) fn view(&self) -> Option<ElectorView> {
         ElectorView::read_fresh(&self.root().ok()?)
     }
 
@@ -286,20 +286,20 @@ impl<'n> SoakNode<'n> {
     }
 
     /// The output of a line that must succeed there.
-    pub fn run(&self, line: &str) -> Result<String> {
+    pub(crate) fn run(&self, line: &str) -> Result<String> {
         Ok(HostRunner::unrestricted()
             .run(&self.shell_command(line)?)?
             .stdout)
     }
 
     /// Runs a line there, whatever its exit code.
-    pub fn output(&self, line: &str) -> Result<Output> {
+    pub(crate) fn output(&self, line: &str) -> Result<Output> {
         HostRunner::unrestricted().output(&self.shell_command(line)?)
     }
 
     /// Mounts `MooseFS` at `point`, which options may follow, as soon as the metadata server lets
     /// it.
-    pub fn mount(&self, point: &str) -> Result<()> {
+    pub(crate) fn mount(&self, point: &str) -> Result<()> {
         let address = self.identity.address;
         let line = format!(
             "mfsmount -o {RETRY_FOREVER} {point} -o mfsmaster=cias-pve-master,mfsbind={address}"
@@ -311,7 +311,7 @@ impl<'n> SoakNode<'n> {
     }
 
     /// All mails that it has sent.
-    pub fn mails(&self) -> String {
+    pub(crate) fn mails(&self) -> String {
         fs::read_to_string(self.directory.join("var/log/mails")).unwrap_or_default()
     }
 }

@@ -36,7 +36,7 @@ const STUB_SCRIPTS: [(&str, &str); 6] = [
 
 /// Installs the stand-in in the `directory` of a node, which sees that directory's parent as
 /// `/mnt/all`.
-pub fn install(directory: &Path, name: &str, address: &str) -> Result<()> {
+pub(crate) fn install(directory: &Path, name: &str, address: &str) -> Result<()> {
     let own = format!("../pve/nodes/{name}/qemu-server");
     for path in [
         &own,

@@ -33,29 +33,29 @@ const START_DAEMONS: &str = "service keepalived start && mfschunkserver start \
 
 /// What a round has measured.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct RoundFigures {
+pub(crate) struct RoundFigures {
     /// The longest pause of the quickest writer, in seconds.
-    pub quickest: f64,
+    pub(crate) quickest: f64,
     /// The longest pause of the slowest writer, in seconds.
-    pub slowest: f64,
+    pub(crate) slowest: f64,
     /// How many files were acknowledged.
-    pub files: usize,
+    pub(crate) files: usize,
     /// How many of them were lost, all within a second of a fault.
-    pub lost: usize,
+    pub(crate) lost: usize,
     /// After how many seconds guests wrote on their new nodes.
-    pub guests: Option<f64>,
+    pub(crate) guests: Option<f64>,
 }
 
 /// A cluster under load.
-pub struct SoakRound<'n> {
+pub(crate) struct SoakRound<'n> {
     /// The cluster's network.
-    pub net: &'n LabNetwork,
+    pub(crate) net: &'n LabNetwork,
     /// The nodes; the founder is the first.
-    pub nodes: Vec<SoakNode<'n>>,
+    pub(crate) nodes: Vec<SoakNode<'n>>,
     /// How long after the fault guests wrote on their new nodes.
-    pub guest_recovery_time: Option<Duration>,
+    pub(crate) guest_recovery_time: Option<Duration>,
     /// The fault keeps the whole last second from the metaloggers.
-    pub is_unlogged: bool,
+    pub(crate) is_unlogged: bool,
     /// The writers of each node that is on.
     writers: Vec<(usize, FileWriter)>,
     /// The files of writers that have ended.
@@ -69,7 +69,7 @@ pub struct SoakRound<'n> {
 impl<'n> SoakRound<'n> {
     /// Forms a cluster without election daemons, as earlier versions did, with writers on all nodes
     /// but the founder. Then the nodes get theirs one by one.
-    pub fn form(net: &'n LabNetwork, recipe: &NodeRecipe) -> Result<Self> {
+    pub(crate) fn form(net: &'n LabNetwork, recipe: &NodeRecipe) -> Result<Self> {
         let mut nodes: Vec<_> = (0..recipe.count)
             .map(|number| SoakNode::install(net, recipe, number))
             .collect::<Result<_>>()?;
@@ -178,7 +178,11 @@ impl<'n> SoakRound<'n> {
 
     /// Waits for a condition. Until the nodes vote it keeps the founder's verdict fresh, as its
     /// agent would.
-    pub fn wait_until(&self, what: &str, mut condition: impl FnMut(&Self) -> bool) -> Result<()> {
+    pub(crate) fn wait_until(
+        &self,
+        what: &str,
+        mut condition: impl FnMut(&Self) -> bool,
+    ) -> Result<()> {
         let poll = || {
             if !self.nodes[0].directory.join("var/lib/cias/votes").exists() {
                 verdict::write(&self.nodes[0].root()?, &UptimeInstant::now()?, None)?;
@@ -190,20 +194,20 @@ impl<'n> SoakRound<'n> {
     }
 
     /// Lets a fault last for so long.
-    pub fn let_time_pass(&self, time: Duration) -> Result<()> {
+    pub(crate) fn let_time_pass(&self, time: Duration) -> Result<()> {
         let begin = Instant::now();
         self.wait_until("the time to pass", |_| begin.elapsed() >= time)
     }
 
     /// The node that says that it is the Master.
-    pub fn master(&self) -> Option<usize> {
+    pub(crate) fn master(&self) -> Option<usize> {
         self.views()
             .find(|(_, view)| view.is_master)
             .map(|(index, _)| index)
     }
 
     /// The Master's term.
-    pub fn term(&self) -> Result<u64> {
+    pub(crate) fn term(&self) -> Result<u64> {
         self.views()
             .find(|(_, view)| view.is_master)
             .and_then(|(_, view)| view.serving_term)
@@ -211,7 +215,7 @@ impl<'n> SoakRound<'n> {
     }
 
     /// Waits until another node than `old` is the Master, and returns it.
-    pub fn wait_for_successor(&self, old: usize) -> Result<usize> {
+    pub(crate) fn wait_for_successor(&self, old: usize) -> Result<usize> {
         self.wait_until("another Master", |round| {
             round.master().is_some_and(|new| new != old)
         })?;
@@ -220,7 +224,7 @@ impl<'n> SoakRound<'n> {
 
     /// Waits until there are so many `voters` and a Master, and each node that is on could succeed
     /// it.
-    pub fn wait_until_healthy(&self, voters: usize) -> Result<()> {
+    pub(crate) fn wait_until_healthy(&self, voters: usize) -> Result<()> {
         self.wait_until(&format!("a whole cluster of {voters} voters"), |round| {
             let is_ready = |view: ElectorView| {
                 let follows = view
@@ -239,7 +243,7 @@ impl<'n> SoakRound<'n> {
     }
 
     /// Mounts the file system on a node, and starts two writers there.
-    pub fn start_writers_on(&mut self, index: usize) -> Result<()> {
+    pub(crate) fn start_writers_on(&mut self, index: usize) -> Result<()> {
         self.nodes[index].mount("/mnt/mfs")?;
         for number in 0..2 {
             let prefix = format!("{index}-{number}-{}", self.written.len());
@@ -252,7 +256,7 @@ impl<'n> SoakRound<'n> {
     }
 
     /// Waits until each writer has written some more files.
-    pub fn wait_for_writers(&self) -> Result<()> {
+    pub(crate) fn wait_for_writers(&self) -> Result<()> {
         let now = Instant::now();
         let goes_on = |writer: &FileWriter| {
             writer
@@ -268,7 +272,7 @@ impl<'n> SoakRound<'n> {
     }
 
     /// Makes a `fault` by which the Master's last changes may be lost.
-    pub fn inject_lossy_fault(
+    pub(crate) fn inject_lossy_fault(
         &mut self,
         fault: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<()> {
@@ -279,12 +283,12 @@ impl<'n> SoakRound<'n> {
     }
 
     /// Leaves the pauses so far out of the figures.
-    pub fn measure_from_now(&mut self) {
+    pub(crate) fn measure_from_now(&mut self) {
         self.measured_from = Some(Instant::now());
     }
 
     /// Cuts a node's power.
-    pub fn power_off(&mut self, index: usize) -> Result<()> {
+    pub(crate) fn power_off(&mut self, index: usize) -> Result<()> {
         self.nodes[index].power_off()?;
         let gone = self.writers.extract_if(.., |(node, _)| *node == index);
         self.written
@@ -293,20 +297,20 @@ impl<'n> SoakRound<'n> {
     }
 
     /// Powers a node on, with its daemons.
-    pub fn boot(&mut self, index: usize) -> Result<()> {
+    pub(crate) fn boot(&mut self, index: usize) -> Result<()> {
         self.nodes[index].power_on()?;
         self.nodes[index].run(START_DAEMONS).map(drop)
     }
 
     /// Waits until a node has mailed this text.
-    pub fn wait_for_mail(&self, index: usize, text: &str) -> Result<()> {
+    pub(crate) fn wait_for_mail(&self, index: usize, text: &str) -> Result<()> {
         self.wait_until(&format!("a mail with {text:?}"), |round| {
             round.nodes[index].mails().contains(text)
         })
     }
 
     /// Reads all acknowledged files through a new mount. Pauses count from `begin` on.
-    pub fn verify_files(mut self, begin: Instant) -> Result<RoundFigures> {
+    pub(crate) fn verify_files(mut self, begin: Instant) -> Result<RoundFigures> {
         let begin = self.measured_from.unwrap_or(begin);
         self.wait_for_writers()?;
         let mut pauses = Vec::new();

@@ -11,7 +11,7 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use crate::base::write_file;
 
 /// Where the programs come from.
-pub enum StoragePrograms {
+pub(crate) enum StoragePrograms {
     /// The packages that the builder ships, unpacked in this directory.
     Shipped(PathBuf),
     /// This machine's own packages: `MooseFS` 3.0 on Debian 12.
@@ -23,7 +23,7 @@ pub enum StoragePrograms {
 impl StoragePrograms {
     /// Puts the programs into the directory of a node, which begins as a copy of this machine's
     /// files.
-    pub fn install(&self, node: &Path) -> Result<()> {
+    pub(crate) fn install(&self, node: &Path) -> Result<()> {
         // A node has no /usr/bin of its own, and /usr/sbin comes first in its PATH.
         let programs = node.join("usr/sbin");
         match self {

@@ -49,7 +49,7 @@ impl FileTree {
     pub fn apply(&mut self, op: &Operation, stamp: WriteStamp) -> Result<(), Errno> {
         match op {
             Operation::Create(path) => {
-                self.create(path, EntryContent::File(Arc::default()), stamp)?
+                self.create(path, EntryContent::File(Arc::default()), stamp)?;
             }
             Operation::Mkdir(path) => self.create(path, EntryContent::Directory, stamp)?,
             Operation::Write(path, offset, data) => {

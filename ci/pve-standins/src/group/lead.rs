@@ -171,7 +171,7 @@ impl ReplicationGroup {
             let reply = self.call_member(*address, GroupRequest::GetRevision, PEER_TIMEOUT);
             match (delivery_of(&reply), reply) {
                 (Delivery::Confirmed, Ok(GroupReply::Revision(revision))) => {
-                    _ = revisions.insert(*id, revision)
+                    _ = revisions.insert(*id, revision);
                 }
                 (Delivery::NotListening, _) => {}
                 _ => return None,

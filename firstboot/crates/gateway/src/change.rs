@@ -287,7 +287,7 @@ pub struct GatewayStatus {
     /// The newest version that this machine knows.
     pub newest: u64,
     /// Seconds since the Master last heard from the gateway.
-    pub silent_for: Option<u64>,
+    pub(crate) silent_for: Option<u64>,
     /// Why the newest version is not active, or why that is unknown.
     pub problem: Option<String>,
 }

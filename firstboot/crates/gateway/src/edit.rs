@@ -182,7 +182,7 @@ pub fn edit_row(
 
 /// The text with these keys changed. Their paths start at the top of the file, as in
 /// `external.pve`.
-pub fn set_keys(text: &str, settings: &[Setting]) -> Result<String> {
+pub(crate) fn set_keys(text: &str, settings: &[Setting]) -> Result<String> {
     let mut document = parse(text)?;
     set_all(&mut document, settings)?;
     Ok(document.to_string())

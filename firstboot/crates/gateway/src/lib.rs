@@ -20,7 +20,7 @@ pub mod numbers;
 pub mod probe;
 mod read;
 pub mod render;
-pub mod schema;
+mod schema;
 pub mod script;
 pub mod serve;
 pub mod store;

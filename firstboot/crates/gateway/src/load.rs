@@ -11,7 +11,7 @@ use super::schema::RouterConfig;
 use super::{read, validate};
 
 /// Enough for all 124,245 guests with a name each.
-pub const MAX_FILE_BYTES: usize = 8 << 20;
+pub(crate) const MAX_FILE_BYTES: usize = 8 << 20;
 
 /// `cias gateway check --json` lists all findings; an error stops after this many.
 const MAX_SHOWN_FINDINGS: usize = 100;

@@ -16,7 +16,7 @@ pub struct HostRecord {
 }
 
 /// The published machines behind each name.
-pub fn published(router: &RouterConfig) -> BTreeMap<&str, Vec<&MachineRow>> {
+pub(crate) fn published(router: &RouterConfig) -> BTreeMap<&str, Vec<&MachineRow>> {
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for machine in router.machines.iter().filter(|machine| machine.publish) {
         for (_, name) in &machine.domains {

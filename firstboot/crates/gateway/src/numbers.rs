@@ -6,7 +6,7 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
-pub const MAX_GUEST_INDEX: u8 = 250;
+pub(crate) const MAX_GUEST_INDEX: u8 = 250;
 
 /// The first port of the block that is forwarded to the Master's VIP.
 pub const MASTER_PORT_BLOCK: u16 = 60_000;
@@ -27,7 +27,7 @@ pub struct Vmid {
 
 impl Vmid {
     /// Describes a valid id, for error messages.
-    pub const WANTED: &str = "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
+    pub(crate) const WANTED: &str = "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
 
     fn from_parts(index: u8, row: u8, position: u8) -> Option<Self> {
         (index <= MAX_GUEST_INDEX && has_block(row, position)).then_some(Self {
@@ -47,7 +47,7 @@ impl Vmid {
     }
 
     /// The guest with this address.
-    pub fn from_address(address: Ipv4Addr) -> Option<Self> {
+    pub(crate) fn from_address(address: Ipv4Addr) -> Option<Self> {
         let [10, index, row, position] = address.octets() else {
             return None;
         };
@@ -55,7 +55,7 @@ impl Vmid {
     }
 
     /// The guest of this index in whose block `port` lies.
-    pub fn from_port(index: u8, port: u16) -> Option<Self> {
+    pub(crate) fn from_port(index: u8, port: u16) -> Option<Self> {
         Self::new(u32::from(index) * 1000 + u32::from(port / 100))
     }
 
@@ -85,14 +85,14 @@ fn has_block(row: u8, position: u8) -> bool {
 }
 
 /// The first of the hundred ports of the guest or NAS at `address`.
-pub fn port_block(address: Ipv4Addr) -> Option<u16> {
+pub(crate) fn port_block(address: Ipv4Addr) -> Option<u16> {
     let [_, _, row, position] = address.octets();
     has_block(row, position).then(|| u16::from(row) * 10_000 + u16::from(position) * 100)
 }
 
 /// As [`port_block`], for a node. The blocks of row 0, the founder's row, follow the Master's
 /// block.
-pub fn node_port_block(address: Ipv4Addr) -> Option<u16> {
+pub(crate) fn node_port_block(address: Ipv4Addr) -> Option<u16> {
     match address.octets() {
         [_, _, 0, position @ 1..=LAST_OF_ROW_ZERO] => {
             Some(MASTER_PORT_BLOCK + u16::from(position) * 100)
@@ -102,7 +102,7 @@ pub fn node_port_block(address: Ipv4Addr) -> Option<u16> {
 }
 
 /// Whether this port is reserved on every WAN address, for the gateway, the Master or row 0.
-pub fn is_reserved(port: u16) -> bool {
+pub(crate) fn is_reserved(port: u16) -> bool {
     !(1024..MASTER_PORT_BLOCK).contains(&port) || port == ZENTYAL_SSH_PORT
 }
 

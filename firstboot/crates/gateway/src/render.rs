@@ -17,15 +17,15 @@ use super::forwards::ForwardTable;
 use super::names;
 use super::schema::{BackendScheme, ErrorPage, MachineKind, MachineRow, RouterConfig, TlsMode};
 
-pub const NFTABLES_CONF: &str = "nftables.conf";
+pub(crate) const NFTABLES_CONF: &str = "nftables.conf";
 
 /// `haproxy`'s main file, which refers to its maps and lists.
-pub const HAPROXY_CONF: &str = "haproxy.cfg";
+pub(crate) const HAPROXY_CONF: &str = "haproxy.cfg";
 
-pub const DNSMASQ_CONF: &str = "dnsmasq.conf";
+pub(crate) const DNSMASQ_CONF: &str = "dnsmasq.conf";
 
 /// The serialised [`NetworkPlan`].
-pub const NETWORK_JSON: &str = "network.json";
+pub(crate) const NETWORK_JSON: &str = "network.json";
 
 const NFTABLES_TEMPLATE: &str =
     include_str!("../../../../overlay/templates/gateway-nftables.conf.j2");
@@ -36,16 +36,16 @@ const DNSMASQ_TEMPLATE: &str =
     include_str!("../../../../overlay/templates/gateway-dnsmasq.conf.j2");
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct NicPlan {
-    pub device: String,
-    pub prefix: u8,
+pub(crate) struct NicPlan {
+    pub(crate) device: String,
+    pub(crate) prefix: u8,
     /// The gateway's own address comes first.
-    pub addresses: Vec<Ipv4Addr>,
+    pub(crate) addresses: Vec<Ipv4Addr>,
 }
 
 impl NicPlan {
     /// The NIC `device` with a single address.
-    pub fn new(device: &str, own: InterfaceAddress) -> Self {
+    pub(crate) fn new(device: &str, own: InterfaceAddress) -> Self {
         Self {
             device: device.to_owned(),
             prefix: own.network.prefix,
@@ -56,18 +56,18 @@ impl NicPlan {
 
 /// What the appliance needs to know to activate and test the rendered files.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct NetworkPlan {
-    pub lan: NicPlan,
-    pub wan: NicPlan,
+pub(crate) struct NetworkPlan {
+    pub(crate) lan: NicPlan,
+    pub(crate) wan: NicPlan,
     /// The upstream router.
-    pub gateway: Ipv4Addr,
+    pub(crate) gateway: Ipv4Addr,
     /// The Master's VIP.
-    pub master: Ipv4Addr,
+    pub(crate) master: Ipv4Addr,
     /// The gateway's fully qualified name.
-    pub name: String,
+    pub(crate) name: String,
     /// The proxy's port.
-    pub http_port: u16,
-    pub tls: TlsMode,
+    pub(crate) http_port: u16,
+    pub(crate) tls: TlsMode,
 }
 
 /// The text of each file, by its name.
@@ -117,7 +117,7 @@ impl RenderedFiles {
 }
 
 /// The firewall of a gateway that has no `router.toml` yet.
-pub fn closed_firewall(device: &str, master: Ipv4Addr) -> Result<String> {
+pub(crate) fn closed_firewall(device: &str, master: Ipv4Addr) -> Result<String> {
     render(
         NFTABLES_CONF,
         CLOSED_FIREWALL_TEMPLATE,

@@ -12,7 +12,7 @@ use super::numbers::{self, Vmid};
 pub const DEFAULT_HOSTNAME: &str = "cias-router";
 
 /// The host name of the Master's VIP.
-pub const MASTER_HOSTNAME: &str = "cias-pve-master";
+pub(crate) const MASTER_HOSTNAME: &str = "cias-pve-master";
 
 #[derive(Debug, Serialize)]
 pub struct RouterConfig {
@@ -25,13 +25,13 @@ pub struct RouterConfig {
     pub dns: DnsSection,
     pub proxy: ProxySection,
     #[serde(skip)]
-    pub error_page: ErrorPage,
+    pub(crate) error_page: ErrorPage,
     /// The enabled rows of `[[pve]]`, `[[nas]]` and `[[vm]]`, sorted by kind and address.
     #[serde(skip)]
     pub machines: Vec<MachineRow>,
     /// `[[redirect]]`, sorted by name.
     #[serde(skip)]
-    pub redirects: Vec<RedirectRow>,
+    pub(crate) redirects: Vec<RedirectRow>,
 }
 
 /// `[site]`
@@ -40,9 +40,9 @@ pub struct SiteSection {
     /// The zone that is served.
     pub domain: String,
     /// Whether the file is for a Zentyal rather than the appliance.
-    pub is_zentyal: bool,
+    pub(crate) is_zentyal: bool,
     /// The gateway's name in the LAN.
-    pub hostname: String,
+    pub(crate) hostname: String,
 }
 
 /// `[lan]`: the NIC that faces the site.
@@ -52,11 +52,11 @@ pub struct LanSection {
     pub address: InterfaceAddress,
     /// Whether only trusted hosts are connected to the LAN.
     pub isolated: bool,
-    pub master_vip: Ipv4Addr,
+    pub(crate) master_vip: Ipv4Addr,
     /// The addresses that may reach port 22.
-    pub mgmt_ssh: Vec<Ipv4Addr>,
+    pub(crate) mgmt_ssh: Vec<Ipv4Addr>,
     /// If not empty, only these MAC addresses may reach port 22.
-    pub mgmt_macs: Vec<String>,
+    pub(crate) mgmt_macs: Vec<String>,
 }
 
 /// `[wan]`: the NIC that faces the upstream network.
@@ -67,7 +67,7 @@ pub struct WanSection {
     /// The upstream router.
     pub gateway: Ipv4Addr,
     /// The resolvers for names outside our zones.
-    pub forwarders: Vec<Ipv4Addr>,
+    pub(crate) forwarders: Vec<Ipv4Addr>,
 }
 
 /// `[external]`: the WAN addresses.
@@ -97,9 +97,9 @@ pub struct AccessLists {
     /// Who reaches everything.
     pub admin: Vec<String>,
     /// Who reaches the level `workplace`.
-    pub workplace: Vec<String>,
+    pub(crate) workplace: Vec<String>,
     /// Who reaches nothing.
-    pub blacklist: Vec<String>,
+    pub(crate) blacklist: Vec<String>,
 }
 
 /// `[dhcp]`
@@ -111,18 +111,18 @@ pub struct DhcpSection {
     /// The lease time, such as `1h`.
     pub lease: String,
     /// Whether leases from other DHCP servers are revoked.
-    pub authoritative: bool,
+    pub(crate) authoritative: bool,
 }
 
 /// `[dns]`
 #[derive(Debug, Serialize)]
 pub struct DnsSection {
     /// Whether the zones are served on the WAN.
-    pub authoritative_on_wan: bool,
+    pub(crate) authoritative_on_wan: bool,
     /// The label of the name server.
-    pub nameserver: String,
+    pub(crate) nameserver: String,
     /// In seconds.
-    pub ttl: u32,
+    pub(crate) ttl: u32,
     /// `site.domain`, then the additional zones.
     pub zones: Vec<String>,
     /// `[[dns.record]]`
@@ -143,18 +143,18 @@ pub struct DnsRecord {
 #[derive(Debug, Serialize)]
 pub struct ProxySection {
     pub http_port: u16,
-    pub https_port: u16,
+    pub(crate) https_port: u16,
     /// Seconds between health checks of the machines that share a name.
-    pub alive: u32,
+    pub(crate) alive: u32,
     /// Seconds that a response may take.
     pub timeout: u32,
-    pub tls: TlsMode,
+    pub(crate) tls: TlsMode,
 }
 
 /// Where the proxy's certificates come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum TlsMode {
+pub(crate) enum TlsMode {
     /// No HTTPS.
     Off,
     /// The gateway creates a certificate.
@@ -165,15 +165,15 @@ pub enum TlsMode {
 
 /// `[error_page]`
 #[derive(Debug)]
-pub struct ErrorPage {
+pub(crate) struct ErrorPage {
     /// Title and heading.
-    pub title: String,
+    pub(crate) title: String,
     /// The text below it.
-    pub message: String,
+    pub(crate) message: String,
     /// Whether the message is HTML rather than plain text.
-    pub html: bool,
+    pub(crate) html: bool,
     /// Label and URL of each link.
-    pub links: Vec<(&'static str, String)>,
+    pub(crate) links: Vec<(&'static str, String)>,
 }
 
 /// Who may connect, from the widest audience to the narrowest.
@@ -231,7 +231,7 @@ pub struct MachineRow {
     /// The LAN name, without the domain.
     pub name: String,
     /// A second LAN name, which may contain dots.
-    pub legacy: Option<String>,
+    pub(crate) legacy: Option<String>,
     /// The public names from `domain` and `aliases`, each with its key.
     pub domains: Vec<(&'static str, String)>,
     /// The NIC that gets the address by DHCP.
@@ -251,7 +251,7 @@ pub struct MachineRow {
 
 impl MachineRow {
     /// The first of the machine's hundred WAN ports.
-    pub fn port_block(&self) -> Option<u16> {
+    pub(crate) fn port_block(&self) -> Option<u16> {
         if self.kind == MachineKind::Pve {
             numbers::node_port_block(self.address)
         } else {
@@ -278,9 +278,9 @@ pub struct ForwardedPort {
     /// Below 100, the last two digits of the WAN port; otherwise the WAN port itself.
     pub external: u16,
     /// The port on the machine.
-    pub internal: u16,
+    pub(crate) internal: u16,
     /// `tcp`, `udp` or both.
-    pub protocols: &'static [&'static str],
+    pub(crate) protocols: &'static [&'static str],
     /// Who may connect.
     pub level: AccessLevel,
     /// Whether new connections are logged.
@@ -300,13 +300,13 @@ impl ForwardedPort {
 
 /// A name that the proxy answers with a redirect.
 #[derive(Debug)]
-pub struct RedirectRow {
+pub(crate) struct RedirectRow {
     /// The row's path, such as `redirect[0]`.
     pub path: String,
-    pub domain: String,
-    pub url: String,
+    pub(crate) domain: String,
+    pub(crate) url: String,
     /// The HTTP status.
-    pub code: u16,
+    pub(crate) code: u16,
     /// Whether the request's path and query are appended to the URL.
-    pub append_path: bool,
+    pub(crate) append_path: bool,
 }

@@ -34,13 +34,13 @@ const ACCEPT_TIMEOUT_MS: u16 = 500;
 
 /// How far the gateway VM has got with activating versions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct GatewayProgress {
+pub(crate) struct GatewayProgress {
     /// The VM's last report; `None` if it has not polled this Master yet.
-    pub report: Option<GatewayReport>,
+    pub(crate) report: Option<GatewayReport>,
     /// The last version that was sent to the VM.
-    pub fetched: u64,
+    pub(crate) fetched: u64,
     /// Seconds since the VM last polled.
-    pub silent_for: Option<u64>,
+    pub(crate) silent_for: Option<u64>,
 }
 
 #[derive(Default)]

@@ -27,8 +27,8 @@ pub struct GatewayReport {
 /// What the gateway VM needs to follow a Master.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Handover {
-    pub key: String,
-    pub version: ConfigVersion,
+    pub(crate) key: String,
+    pub(crate) version: ConfigVersion,
 }
 
 pub(super) fn no_version_error() -> anyhow::Error {

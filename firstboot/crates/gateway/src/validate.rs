@@ -14,7 +14,7 @@ use super::schema::{
 };
 
 /// Reports conflicts between keys. The rows must still be in the order of the file.
-pub fn cross_check(router: &RouterConfig, findings: &Findings) {
+pub(crate) fn cross_check(router: &RouterConfig, findings: &Findings) {
     let are_valid = |paths: &[&str]| !paths.iter().any(|path| findings.has_error(path));
     // Skip checks that depend on an invalid key: they would report the same mistake again.
     let can_check_lan = are_valid(&["lan.address", "lan.master_vip"]);

@@ -9,7 +9,7 @@ use super::numbers::MAX_GUEST_INDEX;
 use super::schema::AccessLevel;
 
 /// Accepts one of `words`, in any case, and returns the value paired with it.
-pub fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated<T> {
+pub(crate) fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated<T> {
     move |text| {
         if let Some((_, value)) = words
             .iter()
@@ -23,7 +23,7 @@ pub fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated<T> {
     }
 }
 
-pub fn level(text: &str) -> Validated<AccessLevel> {
+pub(crate) fn level(text: &str) -> Validated<AccessLevel> {
     let levels = [
         AccessLevel::Public,
         AccessLevel::Workplace,
@@ -34,7 +34,7 @@ pub fn level(text: &str) -> Validated<AccessLevel> {
 }
 
 /// The protocols of a port.
-pub fn protocols(text: &str) -> Validated<&'static [&'static str]> {
+pub(crate) fn protocols(text: &str) -> Validated<&'static [&'static str]> {
     one_of::<&[&str]>(&[
         ("tcp", &["tcp"]),
         ("udp", &["udp"]),
@@ -59,7 +59,7 @@ pub fn host(text: &str) -> Validated<String> {
 }
 
 /// A name without the domain that may contain dots, as node names did in the original design.
-pub fn legacy_name(text: &str) -> Validated<String> {
+pub(crate) fn legacy_name(text: &str) -> Validated<String> {
     let text = text.to_ascii_lowercase();
     let is_valid = text.len() <= 63 && text.split('.').all(|part| dns_label(part).is_ok());
     accept_if(
@@ -70,7 +70,7 @@ pub fn legacy_name(text: &str) -> Validated<String> {
 }
 
 /// An interface name.
-pub fn device(text: &str) -> Validated<String> {
+pub(crate) fn device(text: &str) -> Validated<String> {
     let is_valid = text.len() <= 15
         && text != "lo"
         && text.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -81,7 +81,7 @@ pub fn device(text: &str) -> Validated<String> {
 }
 
 /// A netmask, returned as its prefix length.
-pub fn netmask(text: &str) -> Validated<u8> {
+pub(crate) fn netmask(text: &str) -> Validated<u8> {
     match text.parse().map(ipnet::ipv4_mask_to_prefix) {
         Ok(Ok(prefix @ 8..=30)) => Ok(prefix),
         _ => Err("a netmask such as 255.255.255.0".into()),
@@ -89,12 +89,12 @@ pub fn netmask(text: &str) -> Validated<u8> {
 }
 
 /// The mask of a prefix of 0 to 32 bits.
-pub fn mask(prefix: u8) -> Ipv4Addr {
+pub(crate) fn mask(prefix: u8) -> Ipv4Addr {
     cias_site::Network::containing(Ipv4Addr::UNSPECIFIED, prefix).mask()
 }
 
 /// An address or a network, returned in CIDR notation.
-pub fn source_network(text: &str) -> Validated<String> {
+pub(crate) fn source_network(text: &str) -> Validated<String> {
     let (base, prefix) = text.split_once('/').unwrap_or((text, "32"));
     let parse = || Ipv4Net::new(base.parse().ok()?, prefix.parse().ok()?).ok();
     let network = parse().ok_or("an IPv4 address, or a network such as 192.168.56.0/24")?;
@@ -106,7 +106,7 @@ pub fn source_network(text: &str) -> Validated<String> {
 }
 
 /// A guest index, without leading zeros.
-pub fn guest_index(text: &str) -> Validated<u8> {
+pub(crate) fn guest_index(text: &str) -> Validated<u8> {
     let index = text
         .parse::<u8>()
         .ok()
@@ -115,7 +115,7 @@ pub fn guest_index(text: &str) -> Validated<u8> {
 }
 
 /// `FIRST-LAST`.
-pub fn address_range(text: &str) -> Validated<(Ipv4Addr, Ipv4Addr)> {
+pub(crate) fn address_range(text: &str) -> Validated<(Ipv4Addr, Ipv4Addr)> {
     let ends = text
         .split_once('-')
         .and_then(|(a, b)| address(a.trim()).ok().zip(address(b.trim()).ok()));
@@ -124,7 +124,7 @@ pub fn address_range(text: &str) -> Validated<(Ipv4Addr, Ipv4Addr)> {
 }
 
 /// A DHCP lease time.
-pub fn lease_time(text: &str) -> Validated<String> {
+pub(crate) fn lease_time(text: &str) -> Validated<String> {
     let minutes = [("m", 1), ("h", 60), ("d", 1440)]
         .iter()
         .find_map(|(unit, minutes)| {
@@ -138,7 +138,7 @@ pub fn lease_time(text: &str) -> Validated<String> {
 }
 
 /// Text of at most `max_chars` characters.
-pub fn bounded_text(max_chars: usize) -> impl Fn(&str) -> Validated<String> {
+pub(crate) fn bounded_text(max_chars: usize) -> impl Fn(&str) -> Validated<String> {
     move |text| {
         let is_valid = text.chars().count() <= max_chars;
         accept_if(
@@ -150,7 +150,7 @@ pub fn bounded_text(max_chars: usize) -> impl Fn(&str) -> Validated<String> {
 }
 
 /// The target of a link or a redirect.
-pub fn link(text: &str) -> Validated<String> {
+pub(crate) fn link(text: &str) -> Validated<String> {
     let is_valid = url(text).is_ok() && text.len() <= 500 && !text.contains(['"', '<', '>']);
     accept_if(
         is_valid,
@@ -160,7 +160,7 @@ pub fn link(text: &str) -> Validated<String> {
 }
 
 /// A URL, or a mail address, which is returned as a `mailto:` URL.
-pub fn contact(text: &str) -> Validated<String> {
+pub(crate) fn contact(text: &str) -> Validated<String> {
     if text.len() <= 254 && mail(text).is_ok() {
         return Ok(format!("mailto:{text}"));
     }
@@ -168,7 +168,7 @@ pub fn contact(text: &str) -> Validated<String> {
 }
 
 /// `NEVER`, or a date as `2027-03-01` or `2027/3/1`, returned in the first form.
-pub fn expiry(text: &str) -> Validated<Option<String>> {
+pub(crate) fn expiry(text: &str) -> Validated<Option<String>> {
     if text.eq_ignore_ascii_case("never") {
         return Ok(None);
     }

@@ -61,15 +61,15 @@ impl ConfigVersion {
 
 /// Identifies a version without its text. Number 0 means no version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionId {
-    pub number: u64,
+pub(crate) struct VersionId {
+    pub(crate) number: u64,
     /// The SHA-256 of the text.
-    pub digest: String,
+    pub(crate) digest: String,
 }
 
 /// Either the cluster's store or this machine's own.
 #[derive(Clone, Copy)]
-pub struct VersionStore<'r> {
+pub(crate) struct VersionStore<'r> {
     root: &'r Sysroot,
     directory: &'static str,
     is_shared: bool,
@@ -77,7 +77,7 @@ pub struct VersionStore<'r> {
 
 impl<'r> VersionStore<'r> {
     /// The store on this machine's own disk.
-    pub fn local(root: &'r Sysroot) -> Self {
+    pub(crate) fn local(root: &'r Sysroot) -> Self {
         Self {
             root,
             directory: "/etc/cias-router",
@@ -86,7 +86,7 @@ impl<'r> VersionStore<'r> {
     }
 
     /// The cluster's store. Fails unless its file system is mounted (docs/facts.md 15).
-    pub fn shared(root: &'r Sysroot) -> Result<Self> {
+    pub(crate) fn shared(root: &'r Sysroot) -> Result<Self> {
         if !pmxcfs::is_mounted(root) {
             return Err(ErrorClass::TryLater
                 .error("/etc/pve is not mounted: `service pve-cluster status` shows why"));
@@ -99,7 +99,7 @@ impl<'r> VersionStore<'r> {
     }
 
     /// The cluster's store if it has a version, and otherwise this machine's.
-    pub fn preferred(root: &'r Sysroot) -> Self {
+    pub(crate) fn preferred(root: &'r Sysroot) -> Self {
         Self::shared(root)
             .ok()
             .filter(|store| store.newest_number() > 0)
@@ -107,7 +107,7 @@ impl<'r> VersionStore<'r> {
     }
 
     /// The version numbers, in ascending order.
-    pub fn numbers(&self) -> Vec<u64> {
+    pub(crate) fn numbers(&self) -> Vec<u64> {
         let names = self.root.list_dir(&format!("{}/versions", self.directory));
         let mut numbers: Vec<u64> = names
             .iter()
@@ -118,11 +118,11 @@ impl<'r> VersionStore<'r> {
     }
 
     /// The highest number, or 0.
-    pub fn newest_number(&self) -> u64 {
+    pub(crate) fn newest_number(&self) -> u64 {
         self.numbers().pop().unwrap_or_default()
     }
 
-    pub fn get(&self, number: u64) -> Result<ConfigVersion> {
+    pub(crate) fn get(&self, number: u64) -> Result<ConfigVersion> {
         let path = self.root.path(&self.version_path(number));
         let read = || -> Result<ConfigVersion> {
             let mut json = Vec::new();
@@ -133,7 +133,7 @@ impl<'r> VersionStore<'r> {
     }
 
     /// The version with the highest number.
-    pub fn newest(&self) -> Result<Option<ConfigVersion>> {
+    pub(crate) fn newest(&self) -> Result<Option<ConfigVersion>> {
         self.numbers()
             .pop()
             .map(|number| self.get(number))
@@ -141,7 +141,7 @@ impl<'r> VersionStore<'r> {
     }
 
     /// Adds a version, and drops the oldest beyond ten.
-    pub fn put(&self, version: &ConfigVersion) -> Result<()> {
+    pub(crate) fn put(&self, version: &ConfigVersion) -> Result<()> {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
         gzip.write_all(&serde_json::to_vec(version)?)?;
         let packed = gzip.finish()?;
@@ -163,7 +163,7 @@ impl<'r> VersionStore<'r> {
         Ok(())
     }
 
-    pub fn key(&self) -> Option<String> {
+    pub(crate) fn key(&self) -> Option<String> {
         self.root
             .read_trimmed(&format!("{}/key", self.directory))
             .filter(|key| !key.is_empty())
@@ -171,7 +171,7 @@ impl<'r> VersionStore<'r> {
 
     /// Sets the key. On a machine's own disk, the versions under another key belong to another
     /// site: they are deleted, and the working copy is moved aside.
-    pub fn set_key(&self, key: &str) -> Result<()> {
+    pub(crate) fn set_key(&self, key: &str) -> Result<()> {
         if self.key().is_some_and(|known| known == key) {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::version_store::{ConfigVersion, VersionId};
 
 /// The TCP port on the Master's VIP.
-pub const GATEWAY_SERVICE_PORT: u16 = 7790;
+pub(crate) const GATEWAY_SERVICE_PORT: u16 = 7790;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -28,7 +28,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A request to the Master.
 #[derive(Serialize, Deserialize)]
-pub enum GatewayRequest {
+pub(crate) enum GatewayRequest {
     /// The gateway VM reports its active version, and one that has `failed`. The reply is an
     /// `Option<ConfigVersion>` to activate.
     Poll {
@@ -44,7 +44,7 @@ pub enum GatewayRequest {
 }
 
 /// A new key of 256 bits, in base64.
-pub fn new_key() -> Result<String> {
+pub(crate) fn new_key() -> Result<String> {
     Ok(base64::engine::general_purpose::STANDARD.encode(random::bytes::<32>()?))
 }
 
@@ -113,16 +113,16 @@ impl Connection {
 }
 
 /// A client of the Master's gateway service.
-pub struct MasterClient {
+pub(crate) struct MasterClient {
     /// The Master's VIP.
-    pub address: Ipv4Addr,
-    pub key: String,
+    pub(crate) address: Ipv4Addr,
+    pub(crate) key: String,
 }
 
 impl MasterClient {
     /// Sends a request. A Master that is unreachable, or has another key, is
     /// [`ErrorClass::TryLater`].
-    pub fn request<T: DeserializeOwned>(&self, request: &GatewayRequest) -> Result<T> {
+    pub(crate) fn request<T: DeserializeOwned>(&self, request: &GatewayRequest) -> Result<T> {
         let reply = self.exchange(request).map_err(|error| {
             ErrorClass::TryLater.error(format!(
                 "the Master does not answer at {}:{GATEWAY_SERVICE_PORT}: {error:#}",
@@ -150,7 +150,7 @@ impl MasterClient {
 }
 
 /// The server side of [`MasterClient::request`].
-pub fn serve_request(
+pub(crate) fn serve_request(
     stream: TcpStream,
     key: &str,
     handle: impl FnOnce(GatewayRequest) -> Result<serde_json::Value>,

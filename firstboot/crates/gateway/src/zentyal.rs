@@ -22,7 +22,7 @@ use super::script::WanAddressChange;
 use super::{ROUTER_TOML_PATH, load, values};
 
 /// Runs Perl with Zentyal's modules loaded.
-pub const ZENTYAL_SHELL: &str = "/usr/share/zentyal/shell";
+pub(crate) const ZENTYAL_SHELL: &str = "/usr/share/zentyal/shell";
 
 /// Saves or revokes what the shell has changed.
 const GLOBAL_ACTION: &str = "/usr/share/zentyal/global-action";
@@ -38,12 +38,12 @@ const DEFAULT_WAN_INTERFACE: &str = "eth1";
 const CALLS_PER_BATCH: usize = 100;
 
 /// Whether this machine is a Zentyal.
-pub fn is_zentyal(root: &Sysroot) -> bool {
+pub(crate) fn is_zentyal(root: &Sysroot) -> bool {
     root.is_real() && root.exists(ZENTYAL_SHELL)
 }
 
 /// Sets the address and saves. On failure, Zentyal revokes all unsaved changes.
-pub fn set_wan_address(system: &System, change: WanAddressChange) -> Result<()> {
+pub(crate) fn set_wan_address(system: &System, change: WanAddressChange) -> Result<()> {
     let root = &system.root;
     let router = if root.exists(ROUTER_TOML_PATH) {
         Some(

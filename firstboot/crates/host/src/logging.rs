@@ -130,7 +130,7 @@ pub fn sync() {
 
 /// Where a thread's lines go. A worker thread enters the destination of the thread that spawned it.
 #[derive(Clone, Debug, Default)]
-pub enum Destination {
+pub(crate) enum Destination {
     #[default]
     OldestFile,
     /// Only the scope that opened the file keeps it open. A worker that hangs must not, since an
@@ -140,11 +140,11 @@ pub enum Destination {
 }
 
 impl Destination {
-    pub fn current() -> Self {
+    pub(crate) fn current() -> Self {
         DESTINATION.with_borrow(Self::clone)
     }
 
-    pub fn enter(self) -> LogScope {
+    pub(crate) fn enter(self) -> LogScope {
         install_sink();
         LogScope {
             previous: DESTINATION.replace(self),

@@ -7,7 +7,7 @@
 use std::fmt;
 
 /// Longer than any message of ours.
-pub const MAX_LINE_CHARS: usize = 8000;
+pub(crate) const MAX_LINE_CHARS: usize = 8000;
 
 /// Escapes line ends, control characters, invisible characters and direction overrides.
 pub fn escape_invisible(text: &str) -> String {

@@ -15,7 +15,7 @@ const FORCE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The services that the package holds back until the node has its identity, each after those that
 /// it needs (docs/facts.md 8).
-pub const PROXMOX_SERVICES: [&str; 11] = [
+pub(crate) const PROXMOX_SERVICES: [&str; 11] = [
     "pve-cluster",
     "cman",
     "clvm",

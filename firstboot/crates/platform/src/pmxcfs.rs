@@ -11,7 +11,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_host::failpoint;
-pub use cias_host::files::NO_QUORUM_MESSAGE;
+pub(crate) use cias_host::files::NO_QUORUM_MESSAGE;
 use cias_host::files::classify_write_error;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
@@ -22,7 +22,7 @@ pub const MOUNT_POINT: &str = "/etc/pve";
 pub const LOCAL_NODE_LINK: &str = "/etc/pve/local";
 
 /// Holds one directory for each node.
-pub const NODES_DIR: &str = "/etc/pve/nodes";
+pub(crate) const NODES_DIR: &str = "/etc/pve/nodes";
 
 /// pmxcfs's report of who is online, and of the quorum.
 pub const MEMBERS_FILE: &str = "/etc/pve/.members";
@@ -80,7 +80,7 @@ pub mod cias {
     pub const MAINTENANCE_DIR: &str = "/etc/pve/priv/cias/maintenance";
     pub const PENDING_REMOVALS: &str = "/etc/pve/priv/cias/going";
     pub const REMOVED_NODES_DIR: &str = "/etc/pve/priv/cias/removed";
-    pub const LIVENESS_PROBE: &str = "/etc/pve/priv/cias/liveness/probe";
+    pub(crate) const LIVENESS_PROBE: &str = "/etc/pve/priv/cias/liveness/probe";
 
     pub const MOVES_DIR: &str = "/etc/pve/priv/cias/moves";
     pub const TAKEN_DIR: &str = "/etc/pve/priv/cias/taken";
@@ -128,7 +128,7 @@ pub fn node_tls_certificate(node: &str) -> String {
     node_file(node, "pve-ssl.pem")
 }
 
-pub fn node_tls_key(node: &str) -> String {
+pub(crate) fn node_tls_key(node: &str) -> String {
     node_file(node, "pve-ssl.key")
 }
 
@@ -194,7 +194,7 @@ pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
 /// pmxcfs passes every change through corosync before it looks at it, so "not empty" is the
 /// cluster's answer. A real write would cost a disk write on every node, and would raise the
 /// version by which pmxcfs decides whose database survives when two sides meet.
-pub fn probe_shared(directory: &Path) -> io::Result<()> {
+pub(crate) fn probe_shared(directory: &Path) -> io::Result<()> {
     let answer = match std::fs::remove_dir(directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         // The first probe in a cluster creates the directory, which is a write, too.

@@ -113,10 +113,10 @@ pub fn display_path(path: &str) -> String {
 #[derive(Debug, Default)]
 pub(super) struct ValidationReport {
     /// In the order of the file.
-    pub findings: Vec<Finding>,
+    pub(crate) findings: Vec<Finding>,
     /// Lines about values that are allowed but may not be intended, in the order of the file.
-    pub warnings: Vec<String>,
-    pub locations: KeyLocations,
+    pub(crate) warnings: Vec<String>,
+    pub(crate) locations: KeyLocations,
 }
 
 /// What the checks of one file have found so far.

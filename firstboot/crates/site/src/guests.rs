@@ -23,7 +23,7 @@ pub struct GuestsConfig {
     /// `restart` or `leave`.
     pub takeover: String,
     /// After how many seconds the guests on shared storage start elsewhere.
-    pub takeover_seconds: u16,
+    pub(crate) takeover_seconds: u16,
     /// When the guests with a local disk are restored from a backup.
     pub restore_minutes: RestoreTime,
     /// The watchdog that resets a hung node: `softdog` or `hardware`.

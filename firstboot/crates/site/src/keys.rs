@@ -18,7 +18,7 @@ const ACCEPTED_KEY_TYPES: [&str; 2] = ["ecdsa-sha2-nistp256", "ssh-rsa"];
 const MIN_RSA_MODULUS_BYTES: usize = 384;
 
 /// Accepts a strong public key of a type that OpenSSH 6.0 knows (docs/facts.md 11), and trims it.
-pub fn public_key(text: &str) -> Validated<String> {
+pub(crate) fn public_key(text: &str) -> Validated<String> {
     let key = text.trim();
     let words: Vec<&str> = key.split_whitespace().collect();
     if key.contains(['\r', '\n']) && count_keys(&words) > 0 {
@@ -50,7 +50,7 @@ pub fn public_key(text: &str) -> Validated<String> {
 }
 
 /// Refuses several keys in one string: sshd would take all but the first for a comment.
-pub fn single_key(text: &str) -> Validated<&str> {
+pub(crate) fn single_key(text: &str) -> Validated<&str> {
     match count_keys(&text.split_whitespace().collect::<Vec<_>>()) {
         0 | 1 => Ok(text),
         count => Err(format!(
@@ -68,7 +68,7 @@ fn count_keys(words: &[&str]) -> usize {
 }
 
 /// Accepts a private key without a passphrase, in the PEM form that OpenSSH 6.0 reads.
-pub fn private_key(text: &str) -> Validated<String> {
+pub(crate) fn private_key(text: &str) -> Validated<String> {
     let is_valid = match decode_pem(text) {
         Some(("EC", der)) => contains_bytes(&der, P256_OID),
         Some((_, der)) => der.len() > 2 * MIN_RSA_MODULUS_BYTES,
@@ -85,7 +85,7 @@ pub fn private_key(text: &str) -> Validated<String> {
 pub const REMOVED_JOIN_KEY: &str = "removed from this node, which has joined";
 
 /// Accepts a join key: a private key, or [`REMOVED_JOIN_KEY`].
-pub fn private_or_removed_key(text: &str) -> Validated<String> {
+pub(crate) fn private_or_removed_key(text: &str) -> Validated<String> {
     if text == REMOVED_JOIN_KEY {
         Ok(text.to_owned())
     } else {

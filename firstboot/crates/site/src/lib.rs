@@ -188,7 +188,7 @@ pub struct NodesConfig {
     /// First and last position in a row.
     pub positions: (u8, u8),
     /// Host name with `{rack}`, `{row}` and `{pos}`.
-    pub name_pattern: String,
+    pub(crate) name_pattern: String,
     /// `[[nodes.machine]]`
     pub machine: Vec<MachineEntry>,
 }

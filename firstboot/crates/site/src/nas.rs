@@ -17,7 +17,7 @@ pub struct NasConfig {
 
 impl NasConfig {
     /// The allowed content types. Disk images are not, because a guest would stop with its NAS.
-    pub const CONTENT_TYPES: &[&str] = &["backup", "iso", "vztmpl"];
+    pub(crate) const CONTENT_TYPES: &[&str] = &["backup", "iso", "vztmpl"];
 
     /// The storage servers' network in the standard address plan, if the LAN contains it.
     pub const NETWORK: Network = Network {

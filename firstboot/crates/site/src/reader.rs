@@ -199,7 +199,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
     }
 
     /// As [`TableReader::text`], with a limit on how much of a wrong string a finding may show.
-    pub fn text_showing<T>(
+    pub(crate) fn text_showing<T>(
         &self,
         key: &'static str,
         disclosure: Disclosure,
@@ -230,7 +230,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
     }
 
     /// As [`TableReader::required`], with a limit on how much of a wrong string a finding may show.
-    pub fn required_showing<T>(
+    pub(crate) fn required_showing<T>(
         &self,
         key: &'static str,
         disclosure: Disclosure,
@@ -348,7 +348,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
     }
 
     /// A whole number inside `range`; `None` for the string `word`, which is also the default.
-    pub fn word_or_number(
+    pub(crate) fn word_or_number(
         &self,
         key: &'static str,
         word: &str,
@@ -358,7 +358,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
     }
 
     /// A whole number inside `range`; `None` for each of the strings `words`.
-    pub fn words_or_number(
+    pub(crate) fn words_or_number(
         &self,
         key: &'static str,
         words: &[&str],
@@ -385,7 +385,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
     }
 
     /// Whether the key's value is this string.
-    pub fn is_word(&self, key: &'static str, word: &str) -> bool {
+    pub(crate) fn is_word(&self, key: &'static str, word: &str) -> bool {
         self.item(key).and_then(Item::as_str) == Some(word)
     }
 

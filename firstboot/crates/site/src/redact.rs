@@ -9,7 +9,7 @@ use toml_edit::{DocumentMut, TableLike};
 pub const REDACTED: &str = "[redacted]";
 
 /// The keys of a site file whose values are secrets.
-pub const SECRET_KEYS: [&str; 10] = [
+pub(crate) const SECRET_KEYS: [&str; 10] = [
     "key",
     "disk_key",
     "join_key",

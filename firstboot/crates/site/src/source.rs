@@ -19,11 +19,11 @@ pub(super) const MAX_SITE_BYTES: usize = region::COPY_SIZE;
 
 pub(super) struct TextFile {
     /// The text up to the first byte that cannot be decoded.
-    pub text: String,
+    pub(crate) text: String,
     /// Describes the bytes at which decoding stopped, if it did not reach the end.
-    pub undecodable: Option<String>,
+    pub(crate) undecodable: Option<String>,
     /// The permission bits.
-    pub mode: u32,
+    pub(crate) mode: u32,
 }
 
 impl TextFile {

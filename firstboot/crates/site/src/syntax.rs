@@ -57,10 +57,10 @@ const BOOLEAN_WORDS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 /// The probable cause of a syntax error.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SyntaxProblem {
-    pub offset: usize,
+    pub(crate) offset: usize,
     /// Never includes a value, which may be a secret.
-    pub found: String,
-    pub wanted: String,
+    pub(crate) found: String,
+    pub(crate) wanted: String,
 }
 
 /// Diagnoses the error that the parser reports with `message` at `offset` of `text`.

@@ -75,11 +75,11 @@ impl InstallerTables {
 /// The names that a site may use.
 pub(super) struct KnownNames<'t> {
     /// Whose tables these are, for messages.
-    pub source: &'static str,
-    pub countries: BTreeSet<&'t str>,
-    pub keyboards: BTreeSet<&'t str>,
+    pub(crate) source: &'static str,
+    pub(crate) countries: BTreeSet<&'t str>,
+    pub(crate) keyboards: BTreeSet<&'t str>,
     /// Without [`UTC`].
-    pub zones: BTreeSet<&'t str>,
+    pub(crate) zones: BTreeSet<&'t str>,
 }
 
 impl LoadedSite {

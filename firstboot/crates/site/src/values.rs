@@ -15,7 +15,7 @@ pub use hash::password_hash;
 pub(crate) use network::PREFIX_LENGTHS;
 pub use network::{InterfaceAddress, Network, address, interface, network};
 use serde::{Serialize, Serializer};
-pub use ups::ups_name;
+pub(crate) use ups::ups_name;
 
 use super::address::is_placeholder;
 use super::shown::escape_invisible;
@@ -61,7 +61,7 @@ pub fn serial(text: &str) -> Validated<String> {
 }
 
 /// A serial number that is not a firmware placeholder.
-pub fn unique_serial(text: &str) -> Validated<&str> {
+pub(crate) fn unique_serial(text: &str) -> Validated<&str> {
     if !is_placeholder(text) {
         return Ok(text);
     }
@@ -91,7 +91,7 @@ pub fn host(text: &str) -> Validated<String> {
 }
 
 /// A mail relay's user name. A colon would end the name in postfix's password table.
-pub fn relay_user(text: &str) -> Validated<String> {
+pub(crate) fn relay_user(text: &str) -> Validated<String> {
     let is_valid =
         (1..=128).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic() && c != ':');
     accept_if(
@@ -101,7 +101,7 @@ pub fn relay_user(text: &str) -> Validated<String> {
     )
 }
 
-pub fn relay_password(text: &str) -> Validated<String> {
+pub(crate) fn relay_password(text: &str) -> Validated<String> {
     let is_valid = (1..=128).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic());
     accept_if(
         is_valid,
@@ -168,7 +168,7 @@ pub fn schedule(text: &str) -> Validated<String> {
 }
 
 /// `FIRST..LAST` between `min` and 254.
-pub fn octet_range(min: u8) -> impl Fn(&str) -> Validated<(u8, u8)> {
+pub(crate) fn octet_range(min: u8) -> impl Fn(&str) -> Validated<(u8, u8)> {
     move |text| {
         let parsed = text
             .split_once("..")
@@ -180,7 +180,7 @@ pub fn octet_range(min: u8) -> impl Fn(&str) -> Validated<(u8, u8)> {
 }
 
 /// How names are made from rack, row and position.
-pub fn name_pattern(text: &str) -> Validated<String> {
+pub(crate) fn name_pattern(text: &str) -> Validated<String> {
     let rendered = text
         .replace("{rack}", "a")
         .replace("{row}", "1")

@@ -7,7 +7,7 @@ use cias_host::files;
 use cias_host::ssh_keys::PublicKeyLine;
 
 /// Where the cluster's nodes find each other's keys.
-pub const CLUSTER_AUTHORIZED_KEYS: &str = cias_platform::pmxcfs::AUTHORIZED_KEYS;
+pub(crate) const CLUSTER_AUTHORIZED_KEYS: &str = cias_platform::pmxcfs::AUTHORIZED_KEYS;
 
 /// The key types that OpenSSH 6.0 and Proxmox's `ssh-keygen` generate (docs/facts.md 11).
 const KEY_TYPES: [&str; 4] = [
@@ -25,7 +25,7 @@ const MIN_RSA_MODULUS_BYTES: usize = 256;
 
 /// A public key that was parsed and found complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublicKey {
+pub(crate) struct PublicKey {
     key_type: &'static str,
     blob: String,
 }
@@ -33,7 +33,7 @@ pub struct PublicKey {
 impl PublicKey {
     /// Parses and validates one line: a type, a key, and maybe a comment, which is dropped. The
     /// error describes what was found instead.
-    pub fn parse(line: &str) -> Result<Self, String> {
+    pub(crate) fn parse(line: &str) -> Result<Self, String> {
         let line = line.trim_end_matches('\n');
         if line.len() > MAX_LINE_BYTES {
             return Err(format!("a line of {} bytes", line.len()));
@@ -70,23 +70,23 @@ impl PublicKey {
     }
 
     /// The `authorized_keys` line for the node `name`.
-    pub fn authorized_keys_line(&self, name: &str) -> String {
+    pub(crate) fn authorized_keys_line(&self, name: &str) -> String {
         format!("{} {} root@{name}", self.key_type, self.blob)
     }
 
     /// Type and key without a comment, as in `known_hosts`.
-    pub fn without_comment(&self) -> String {
+    pub(crate) fn without_comment(&self) -> String {
         format!("{} {}", self.key_type, self.blob)
     }
 
     /// A line of the file that has this key but is not the line for the node `name`.
-    pub fn conflicting_line<'t>(&self, text: &'t str, name: &str) -> Option<&'t str> {
+    pub(crate) fn conflicting_line<'t>(&self, text: &'t str, name: &str) -> Option<&'t str> {
         text.lines()
             .find(|line| self.is_on_line(line) && *line != self.authorized_keys_line(name))
     }
 
     /// The text of the file with this key for the node `name`, and without other keys of that node.
-    pub fn added_to(&self, text: &str, name: &str) -> String {
+    pub(crate) fn added_to(&self, text: &str, name: &str) -> String {
         let line = self.authorized_keys_line(name);
         let comment = format!("root@{name}");
         let is_wanted_line = |other: &str| other.trim_end() == line;
@@ -105,7 +105,7 @@ impl PublicKey {
     }
 
     /// The text of the file without this key.
-    pub fn removed_from(&self, text: &str) -> String {
+    pub(crate) fn removed_from(&self, text: &str) -> String {
         text.split_inclusive('\n')
             .filter(|line| !self.is_on_line(line))
             .collect()

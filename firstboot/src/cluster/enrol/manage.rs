@@ -19,7 +19,7 @@ use super::store;
 use crate::cluster::ledger_store;
 
 /// Opens the enrolment window for `minutes`, and returns the message to print.
-pub fn open_window(root: &Sysroot, minutes: u32) -> Result<String> {
+pub(crate) fn open_window(root: &Sysroot, minutes: u32) -> Result<String> {
     require_window_mode(&installed::load(root)?)?;
     let until = clock::unix_now() + u64::from(minutes) * 60;
     store::set_window(root, until)?;
@@ -30,7 +30,7 @@ pub fn open_window(root: &Sysroot, minutes: u32) -> Result<String> {
 }
 
 /// Closes the enrolment window, and returns the message to print.
-pub fn close_window(root: &Sysroot) -> Result<String> {
+pub(crate) fn close_window(root: &Sysroot) -> Result<String> {
     require_window_mode(&installed::load(root)?)?;
     store::set_window(root, 0)?;
     Ok("no more servers may join; joins that are under way go on".to_owned())
@@ -48,7 +48,7 @@ fn require_window_mode(site: &Site) -> Result<()> {
 }
 
 /// Approves or denies the one server that `selector` names, and returns the message to print.
-pub fn set_approval(root: &Sysroot, selector: &str, approval: Approval) -> Result<String> {
+pub(crate) fn set_approval(root: &Sysroot, selector: &str, approval: Approval) -> Result<String> {
     let site = installed::load(root)?;
     let ledger = ledger_store::read(root)?;
     let enrolment = store::read(root)?;
@@ -86,37 +86,37 @@ pub fn set_approval(root: &Sysroot, selector: &str, approval: Approval) -> Resul
 
 /// What `cias enrol list` shows.
 #[derive(Clone, Debug, Serialize)]
-pub struct EnrolmentList {
+pub(crate) struct EnrolmentList {
     /// `enrol.mode`.
-    pub mode: String,
+    pub(crate) mode: String,
     /// Until when the window is open, if it is, in Unix time.
-    pub open_until: Option<u64>,
+    pub(crate) open_until: Option<u64>,
     /// Sorted by address.
     #[serde(rename = "machines")]
-    pub servers: Vec<EnrolledServer>,
+    pub(crate) servers: Vec<EnrolledServer>,
 }
 
 /// A server that has an identity in the ledger.
 #[derive(Clone, Debug, Serialize)]
-pub struct EnrolledServer {
-    pub id: MachineId,
-    pub name: String,
-    pub address: Ipv4Addr,
+pub(crate) struct EnrolledServer {
+    pub(crate) id: MachineId,
+    pub(crate) name: String,
+    pub(crate) address: Ipv4Addr,
     /// Empty until the server has asked to join.
-    pub macs: Vec<String>,
-    pub serial: Option<String>,
+    pub(crate) macs: Vec<String>,
+    pub(crate) serial: Option<String>,
     /// `offered` or `member`.
     #[serde(rename = "place")]
-    pub ledger_state: &'static str,
+    pub(crate) ledger_state: &'static str,
     /// `pending`, `approved` or `denied`; `None` if the server has neither asked nor been decided
     /// about.
     #[serde(rename = "standing")]
-    pub approval: Option<Approval>,
+    pub(crate) approval: Option<Approval>,
     /// Since when the server has that approval, in Unix time.
-    pub since: Option<u64>,
+    pub(crate) since: Option<u64>,
 }
 
-pub fn list(root: &Sysroot) -> Result<EnrolmentList> {
+pub(crate) fn list(root: &Sysroot) -> Result<EnrolmentList> {
     let site = installed::load(root)?;
     let ledger = ledger_store::read(root)?;
     let enrolment = store::read(root)?;

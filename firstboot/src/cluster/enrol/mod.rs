@@ -2,13 +2,13 @@
 //! a time (docs/cluster.md).
 
 pub mod keys;
-pub mod manage;
+pub(crate) mod manage;
 pub mod policy;
 pub mod protocol;
-pub mod returning;
-pub mod serve;
+pub(crate) mod returning;
+pub(crate) mod serve;
 pub mod service;
-pub mod site_copy;
+pub(crate) mod site_copy;
 pub mod store;
 
 use anyhow::Result;
@@ -23,7 +23,7 @@ pub fn site_tag(key: &str) -> Result<String> {
 
 /// Removes the join key from this node once it is in the cluster, so that nobody can join with a
 /// stolen disk. Everything else in the site file stays as it is, comments included.
-pub fn remove_join_key(system: &System) -> Result<()> {
+pub(crate) fn remove_join_key(system: &System) -> Result<()> {
     files::remove(&system.root.path("/run/cias/join/key"))?;
     let path = system.root.path(installed::SITE_FILE);
     if path.exists() {

@@ -9,12 +9,12 @@ use cias_site::{HardwareId, Site};
 use serde::{Deserialize, Serialize};
 
 /// A window that seems to be longer was opened by a wrong clock, and counts as closed.
-pub const MAX_WINDOW_MINUTES: u32 = 1440;
+pub(crate) const MAX_WINDOW_MINUTES: u32 = 1440;
 
 /// What was decided about a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Approval {
+pub(crate) enum Approval {
     /// The server has asked, and nobody has answered yet.
     Pending,
     Approved,
@@ -23,7 +23,7 @@ pub enum Approval {
 }
 
 impl Approval {
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Approved => "approved",
@@ -34,32 +34,32 @@ impl Approval {
 
 /// A server that has asked to join or was decided about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JoinApplication {
-    pub machine: MachineId,
+pub(crate) struct JoinApplication {
+    pub(crate) machine: MachineId,
     #[serde(rename = "standing")]
-    pub approval: Approval,
+    pub(crate) approval: Approval,
     /// The server's host name in the ledger.
-    pub name: String,
+    pub(crate) name: String,
     /// The server's address in the ledger.
-    pub address: Ipv4Addr,
+    pub(crate) address: Ipv4Addr,
     /// NICs and serial number as the server reported them; empty until it has asked.
     #[serde(rename = "who")]
-    pub hardware: HardwareId,
+    pub(crate) hardware: HardwareId,
     /// When this was written, in Unix time.
-    pub since: u64,
+    pub(crate) since: u64,
 }
 
 /// The enrolment state that all nodes share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EnrolmentState {
+pub(crate) struct EnrolmentState {
     /// Until when the window is open, in Unix time; 0 if it is closed.
-    pub window_open_until: u64,
-    pub applications: BTreeMap<MachineId, JoinApplication>,
+    pub(crate) window_open_until: u64,
+    pub(crate) applications: BTreeMap<MachineId, JoinApplication>,
 }
 
 impl EnrolmentState {
     /// Is the window open at `now`, in Unix time?
-    pub fn is_window_open(&self, now: u64) -> bool {
+    pub(crate) fn is_window_open(&self, now: u64) -> bool {
         now < self.window_open_until
             && self.window_open_until - now <= u64::from(MAX_WINDOW_MINUTES) * 60
     }
@@ -67,7 +67,7 @@ impl EnrolmentState {
 
 /// Whether a server may join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PolicyVerdict {
+pub(crate) enum PolicyVerdict {
     Passes,
     /// Refused, with a keyword for the reason and the message.
     Refused(&'static str, String),
@@ -76,7 +76,7 @@ pub enum PolicyVerdict {
 }
 
 /// Applies the enrolment policy to the server that the ledger knows under `name`.
-pub fn apply_policy(
+pub(crate) fn apply_policy(
     site: &Site,
     enrolment: &EnrolmentState,
     machine: MachineId,

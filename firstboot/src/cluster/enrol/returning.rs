@@ -12,7 +12,7 @@ use super::keys::PublicKey;
 
 /// The end of the Master's refusal of a retired identity, if the server may come back. The
 /// agents of all releases recognise the refusal by this text, so it is part of the wire format.
-pub const REJOIN_INVITATION: &str =
+pub(crate) const REJOIN_INVITATION: &str =
     "this server restarts, sets its files aside and joins as a new node";
 
 fn key_file(machine: MachineId) -> String {
@@ -20,17 +20,17 @@ fn key_file(machine: MachineId) -> String {
 }
 
 /// Lets a server ask to join with this key.
-pub fn allow(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
+pub(crate) fn allow(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
     pmxcfs::write_shared(&root.path(&key_file(machine)), key)
 }
 
-pub fn is_allowed(root: &Sysroot, machine: MachineId) -> bool {
+pub(crate) fn is_allowed(root: &Sysroot, machine: MachineId) -> bool {
     root.exists(&key_file(machine))
 }
 
 /// Withdraws the permission once a server has joined with `key`. The key is compared as well as the
 /// machine id, because a server with a new main board has another id than the one that was removed.
-pub fn revoke(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
+pub(crate) fn revoke(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
     let without_comment = |line: &str| PublicKey::parse(line).ok().map(|key| key.without_comment());
     for name in root.list_dir(RETURNING_DIR) {
         let path = format!("{RETURNING_DIR}/{name}");
@@ -45,12 +45,12 @@ pub fn revoke(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
     Ok(())
 }
 
-pub fn revoke_all(root: &Sysroot) -> Result<()> {
+pub(crate) fn revoke_all(root: &Sysroot) -> Result<()> {
     files::remove_dir_all(&root.path(RETURNING_DIR))
 }
 
 /// The keys of all servers that may return.
-pub fn allowed_keys(root: &Sysroot) -> Vec<String> {
+pub(crate) fn allowed_keys(root: &Sysroot) -> Vec<String> {
     root.list_dir(RETURNING_DIR)
         .iter()
         .filter_map(|name| root.read_trimmed(&format!("{RETURNING_DIR}/{name}")))

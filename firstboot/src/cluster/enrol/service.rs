@@ -22,10 +22,10 @@ use serde_json::json;
 
 use crate::state::runtime;
 
-pub const ENROL_CONFIG_DIR: &str = "/etc/cias/enrol";
+pub(crate) const ENROL_CONFIG_DIR: &str = "/etc/cias/enrol";
 pub const ENROL_SSHD_CONFIG: &str = "/etc/cias/enrol/sshd_config";
 /// What the join key runs.
-pub const FORCED_COMMAND: &str = "/usr/sbin/cias-firstboot enrol serve";
+pub(crate) const FORCED_COMMAND: &str = "/usr/sbin/cias-firstboot enrol serve";
 
 /// Written by sshd once it listens.
 const PID_FILE: &str = "/run/cias/enrol-sshd.pid";
@@ -45,7 +45,7 @@ struct ServiceFile {
 
 /// Makes sure that the service runs with the site's keys at `listen`, an address that this node has
 /// now. A service that already runs with the same files is left alone.
-pub fn ensure_running(system: &System, site: &Site, listen: Ipv4Addr) -> Result<()> {
+pub(crate) fn ensure_running(system: &System, site: &Site, listen: Ipv4Addr) -> Result<()> {
     ensure_running_with_command(system, site, listen, FORCED_COMMAND)
 }
 

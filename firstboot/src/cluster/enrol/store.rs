@@ -18,7 +18,7 @@ struct WindowFile {
 }
 
 /// Reads everything; [`ErrorClass::TryLater`] without the cluster's file system.
-pub fn read(root: &Sysroot) -> Result<EnrolmentState> {
+pub(crate) fn read(root: &Sysroot) -> Result<EnrolmentState> {
     if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(
             "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: `service pve-cluster status` shows why",
@@ -58,11 +58,11 @@ fn read_json<T: for<'a> Deserialize<'a>>(root: &Sysroot, file: &str) -> Result<T
 }
 
 /// Opens the window until `until`, in Unix time; 0 closes it.
-pub fn set_window(root: &Sysroot, until: u64) -> Result<()> {
+pub(crate) fn set_window(root: &Sysroot, until: u64) -> Result<()> {
     write_durably(root, ENROL_WINDOW, &WindowFile { until })
 }
 
-pub fn save_application(root: &Sysroot, application: &JoinApplication) -> Result<()> {
+pub(crate) fn save_application(root: &Sysroot, application: &JoinApplication) -> Result<()> {
     write_durably(
         root,
         &format!("{ENROL_SERVERS_DIR}/{}", application.machine),
@@ -71,7 +71,7 @@ pub fn save_application(root: &Sysroot, application: &JoinApplication) -> Result
 }
 
 /// The public key with which a server was admitted.
-pub fn admitted_key(root: &Sysroot, machine: MachineId) -> Result<Option<String>> {
+pub(crate) fn admitted_key(root: &Sysroot, machine: MachineId) -> Result<Option<String>> {
     let file = format!("{ENROL_KEYS_DIR}/{machine}");
     if root.exists(&file) {
         read_json(root, &file).map(Some)
@@ -81,7 +81,7 @@ pub fn admitted_key(root: &Sysroot, machine: MachineId) -> Result<Option<String>
 }
 
 /// Stores the public key with which a server is admitted.
-pub fn save_admitted_key(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
+pub(crate) fn save_admitted_key(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
     write_durably(root, &format!("{ENROL_KEYS_DIR}/{machine}"), &key)
 }
 

@@ -3,7 +3,7 @@
 
 mod rollback;
 mod session;
-pub mod trust;
+pub(crate) mod trust;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::state::runtime::WAITING_FOR_FILE;
 use crate::state::step::{Step, StepFinding};
 
 /// How long `pvecm add` may take: by itself it waits for quorum for ever.
-pub const PVECM_ADD_TIMEOUT: Duration = Duration::from_mins(5);
+pub(crate) const PVECM_ADD_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Checks whether multicast passes; tests replace it.
 type MulticastProbe = fn(&str, &str, Ipv4Addr) -> Result<ProbeOutcome>;
@@ -36,7 +36,7 @@ type MulticastProbe = fn(&str, &str, Ipv4Addr) -> Result<ProbeOutcome>;
 /// Prepares the node for the cluster's storages, once its packages were compared with the Master's.
 type PrepareStorage = fn(&System) -> Result<()>;
 
-pub struct JoinClusterStep {
+pub(crate) struct JoinClusterStep {
     site: Site,
     identity: NodeIdentity,
     probe: MulticastProbe,
@@ -44,7 +44,7 @@ pub struct JoinClusterStep {
 }
 
 impl JoinClusterStep {
-    pub fn new(site: &Site, identity: &NodeIdentity, prepare: PrepareStorage) -> Self {
+    pub(crate) fn new(site: &Site, identity: &NodeIdentity, prepare: PrepareStorage) -> Self {
         Self {
             site: site.clone(),
             identity: identity.clone(),

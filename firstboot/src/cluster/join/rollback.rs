@@ -11,14 +11,14 @@ use crate::cluster::root_keys;
 const OLD_DATABASE_PREFIX: &str = "cias-before-";
 
 /// Is there anything of a cluster on this node?
-pub fn is_needed(root: &Sysroot) -> bool {
+pub(crate) fn is_needed(root: &Sysroot) -> bool {
     members::is_cluster_configured(root)
 }
 
 /// Takes this node out of the cluster that it is configured for. An interrupted rollback is
 /// repeated from the beginning: the configuration goes after the database, and until then the node
 /// counts as half-joined.
-pub fn roll_back(system: &System) -> Result<()> {
+pub(crate) fn roll_back(system: &System) -> Result<()> {
     let root = &system.root;
     log::info!("the join is rolled back: this node stands alone again");
 

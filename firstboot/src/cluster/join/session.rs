@@ -25,7 +25,7 @@ const HOST_KEY_ALIAS: &str = "cias-enrol";
 /// Covers this join and all that are queued before it.
 const SESSION_TIMEOUT: Duration = Duration::from_hours(2);
 
-pub struct JoinSession {
+pub(crate) struct JoinSession {
     ssh: RunningCommand,
     master: Ipv4Addr,
     _key: TemporaryKeyFile,
@@ -43,7 +43,7 @@ impl Drop for TemporaryKeyFile {
 }
 
 impl JoinSession {
-    pub fn open(system: &System, site: &Site, master: Ipv4Addr) -> Result<Self> {
+    pub(crate) fn open(system: &System, site: &Site, master: Ipv4Addr) -> Result<Self> {
         let path = |name: &str| system.root.path(&format!("{SESSION_DIR}/{name}"));
         let key = path("key");
         let known_hosts = path("known_hosts");
@@ -96,7 +96,7 @@ impl JoinSession {
 
     /// Sends the request, and waits until the Master admits this node. Reasons for waiting go to
     /// `on_wait`.
-    pub fn request_admission(
+    pub(crate) fn request_admission(
         mut self,
         request: JoinRequest,
         on_wait: impl Fn(&str) -> Result<()>,
@@ -133,17 +133,17 @@ impl JoinSession {
     }
 
     /// A signal that is set once the session has ended.
-    pub fn ended_signal(&self) -> CancelToken {
+    pub(crate) fn ended_signal(&self) -> CancelToken {
         self.ssh.exit_token()
     }
 
-    pub fn send(&mut self, message: &NodeMessage) -> Result<()> {
+    pub(crate) fn send(&mut self, message: &NodeMessage) -> Result<()> {
         protocol::write_message(&mut self.ssh.input(), message)
     }
 
     /// Tells the Master that this node has joined, and returns whether the Master confirms it. A
     /// session that has ended does no harm: what counts is `.members`.
-    pub fn report_joined(mut self) -> bool {
+    pub(crate) fn report_joined(mut self) -> bool {
         if self.send(&NodeMessage::Joined).is_err() {
             return false;
         }

@@ -24,7 +24,7 @@ const PARTIAL_KEY: &str = "/root/.ssh/.id_rsa.cias-new";
 
 /// The public key of this node's root, generated if there is none. `pvecm` expects it under this
 /// name.
-pub fn ensure_root_key(system: &System) -> Result<String> {
+pub(crate) fn ensure_root_key(system: &System) -> Result<String> {
     let root = &system.root;
     let shown = |path: &str| root.path(path).display().to_string();
     if !root.exists(ROOT_PRIVATE_KEY) {
@@ -58,7 +58,7 @@ pub fn ensure_root_key(system: &System) -> Result<String> {
 }
 
 /// Pins the Master's host keys from its welcome, and verifies that the Master lets root log in.
-pub fn trust_master(system: &System, welcome: &JoinWelcome) -> Result<()> {
+pub(crate) fn trust_master(system: &System, welcome: &JoinWelcome) -> Result<()> {
     write_host_keys(system, welcome)?;
     verify_login(system, welcome.address)
 }

@@ -119,12 +119,12 @@ impl PackageMismatch {
 
     /// Must the node stay away from `MooseFS`? If only keepalived differs, it stores chunks like
     /// any other.
-    pub fn excludes_storage(&self) -> bool {
+    pub(crate) fn excludes_storage(&self) -> bool {
         self.node.moosefs != self.cluster.moosefs
     }
 
     /// What the node lacks, in a few words for the list of nodes.
-    pub fn summary(&self) -> &'static str {
+    pub(crate) fn summary(&self) -> &'static str {
         if self.excludes_storage() {
             "without storage and failover"
         } else {
@@ -133,7 +133,7 @@ impl PackageMismatch {
     }
 
     /// What differs, what follows from it, and the remedy.
-    pub fn explanation(&self) -> String {
+    pub(crate) fn explanation(&self) -> String {
         let mut node_has = Vec::new();
         let mut cluster_has = Vec::new();
         if self.excludes_storage() {

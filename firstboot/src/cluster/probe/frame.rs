@@ -8,7 +8,7 @@ use cias_site::region;
 
 const FRAME_VERSION: u8 = 1;
 
-pub const FRAME_SIZE: usize = 64;
+pub(crate) const FRAME_SIZE: usize = 64;
 
 const MAGIC: &[u8; 4] = b"CIAP";
 const SIGNED_LENGTH: usize = 32;

@@ -20,7 +20,7 @@ use cias_platform::cluster::cman::multicast_group;
 use self::frame::{Nonce, ProbeFrame};
 
 /// cman has 5404 and 5405.
-pub const MULTICAST_PROBE_PORT: u16 = 5406;
+pub(crate) const MULTICAST_PROBE_PORT: u16 = 5406;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -115,7 +115,7 @@ pub fn probe(key: &str, cluster: &str, own: Ipv4Addr) -> Result<ProbeOutcome> {
 }
 
 /// Like [`probe`], for at most `timeout`.
-pub fn probe_within(
+pub(crate) fn probe_within(
     key: &str,
     cluster: &str,
     own: Ipv4Addr,

@@ -5,7 +5,7 @@
 
 mod preconditions;
 mod prompts;
-pub mod rename;
+pub(crate) mod rename;
 mod secrets;
 
 use std::io::Write;
@@ -33,19 +33,19 @@ use crate::state::journal::{self, Journal, JournalState, WorkProgress};
 
 /// What `cias setup` was asked for.
 #[derive(Clone, Debug)]
-pub struct SetupRequest {
+pub(crate) struct SetupRequest {
     /// Where the files are; `/` except in tests.
-    pub root: Sysroot,
+    pub(crate) root: Sysroot,
     /// The site file; by default the installed one, or `site.toml` in the current directory.
-    pub site: Option<PathBuf>,
+    pub(crate) site: Option<PathBuf>,
     /// Begins without waiting for Enter.
-    pub yes: bool,
+    pub(crate) yes: bool,
     /// Leaves the join key in the site file that was given.
-    pub keep_file: bool,
+    pub(crate) keep_file: bool,
 }
 
 /// Checks the server, asks, shows the plan, waits for Enter, and turns the server into a node.
-pub fn setup(request: &SetupRequest) -> Result<()> {
+pub(crate) fn setup(request: &SetupRequest) -> Result<()> {
     let root = &request.root;
     root.require_root("cias setup")?;
     let host = cias_platform::programs::runner();
@@ -142,7 +142,7 @@ fn continue_setup(system: &System) -> Result<()> {
 }
 
 /// Resumes what [`setup`] began, if it was interrupted.
-pub fn resume_setup(system: &System, journal: &mut Journal, site: &Site) -> Result<()> {
+pub(crate) fn resume_setup(system: &System, journal: &mut Journal, site: &Site) -> Result<()> {
     if is_setup_in_progress(journal.state()) {
         engine::run_stage(rename::SETUP_STAGE, &rename::steps(site), system, journal)?;
     }
@@ -151,7 +151,7 @@ pub fn resume_setup(system: &System, journal: &mut Journal, site: &Site) -> Resu
 
 /// Why the identity cannot be settled: Proxmox VE runs under another name, and `cias setup` was not
 /// started.
-pub fn setup_required_reason(root: &Sysroot, journal: &JournalState) -> Option<String> {
+pub(crate) fn setup_required_reason(root: &Sysroot, journal: &JournalState) -> Option<String> {
     let was_installed_by_hand =
         journal.identity.is_none() && init::is_enabled(root, PMXCFS_SERVICE);
     if !was_installed_by_hand || journal.stage(rename::SETUP_STAGE).is_some() {

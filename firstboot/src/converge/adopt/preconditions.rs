@@ -21,25 +21,25 @@ const CLUSTER_FILES: [&str; 3] = [pmxcfs::CLUSTER_CONF, conf::LOCAL_COPY, COROSY
 
 /// What the preconditions are checked against.
 #[derive(Clone, Debug, Default)]
-pub struct ServerSurvey {
+pub(crate) struct ServerSurvey {
     /// Version of pve-manager.
-    pub pve_version: Option<String>,
+    pub(crate) pve_version: Option<String>,
     /// Is `/etc/pve` mounted?
-    pub is_pmxcfs_mounted: bool,
+    pub(crate) is_pmxcfs_mounted: bool,
     /// Files that show that the server is, or was, in a cluster.
-    pub cluster_files: Vec<&'static str>,
+    pub(crate) cluster_files: Vec<&'static str>,
     /// The guests' ids; `None` if they cannot be read, which is itself a reason to refuse.
-    pub guests: Option<Vec<String>>,
+    pub(crate) guests: Option<Vec<String>>,
     /// What earlier runs did.
-    pub journal: JournalState,
+    pub(crate) journal: JournalState,
     /// The usable physical NICs.
-    pub nics: Vec<Nic>,
+    pub(crate) nics: Vec<Nic>,
     /// Addresses in `/etc/network/interfaces`.
-    pub addresses: Vec<Ipv4Addr>,
+    pub(crate) addresses: Vec<Ipv4Addr>,
 }
 
 impl ServerSurvey {
-    pub fn read(root: &Sysroot, facts: &ServerFacts) -> Result<Self> {
+    pub(crate) fn read(root: &Sysroot, facts: &ServerFacts) -> Result<Self> {
         Ok(Self {
             pve_version: facts.hardware.pve_version.clone(),
             is_pmxcfs_mounted: root.exists(pmxcfs::LOCAL_NODE_LINK),
@@ -61,7 +61,7 @@ impl ServerSurvey {
     }
 
     /// All reasons to refuse the setup, each with its remedy.
-    pub fn refusals(&self, site: &Site) -> Vec<String> {
+    pub(crate) fn refusals(&self, site: &Site) -> Vec<String> {
         let mut refusals = Vec::new();
         match &self.pve_version {
             None => refusals.push(format!("Proxmox VE: found no installed pve-manager, wanted version {SUPPORTED_PVE_RELEASE}: install Proxmox VE {SUPPORTED_PVE_RELEASE} first")),
@@ -113,7 +113,7 @@ impl ServerSurvey {
     }
 
     /// What an administrator should know before the setup begins.
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         self.nics
             .iter()
             .filter(|nic| nic.carrier != Some(true))
@@ -132,7 +132,7 @@ fn configured_addresses(text: &str) -> Vec<Ipv4Addr> {
 }
 
 /// The refusal for a server that is already a node.
-pub fn already_node_refusal(journal: &JournalState) -> Option<String> {
+pub(crate) fn already_node_refusal(journal: &JournalState) -> Option<String> {
     let identity = journal.identity.as_ref()?;
     Some(format!(
         "this server is already {} with {}: `cias status` shows how far it is, and `cias run` goes on",

@@ -43,12 +43,12 @@ const PROMPTS: [Prompt; 3] = [
 ];
 
 /// Is there a terminal, so that somebody can be asked?
-pub fn has_terminal() -> bool {
+pub(crate) fn has_terminal() -> bool {
     stdin().is_terminal() && stderr().is_terminal()
 }
 
 /// Loads the site file at `path`. Values that it lacks are asked for if there is a terminal.
-pub fn load_site_interactively(path: &Path) -> Result<LoadedSite> {
+pub(crate) fn load_site_interactively(path: &Path) -> Result<LoadedSite> {
     let findings = match cias_site::validate_for_setup(path, str::to_owned)? {
         Ok(loaded) => return Ok(loaded),
         Err(findings) => findings,
@@ -79,7 +79,7 @@ fn refusal(path: &Path, findings: &[Finding]) -> anyhow::Error {
 }
 
 /// Waits for Enter; any other answer is an error.
-pub fn confirm() -> Result<()> {
+pub(crate) fn confirm() -> Result<()> {
     let ctrl_c = ExitOnCtrlC::install()?;
     let answer =
         read_answer("Press Enter to do all this, or Ctrl-C to leave everything as it is: ")?;

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::step::{Step, StepFinding};
 
-pub const SETUP_STAGE: &str = "setup";
+pub(crate) const SETUP_STAGE: &str = "setup";
 
 /// Files of the old database that are copied into the new one, if they exist; none of them names
 /// the node.
@@ -43,7 +43,7 @@ const OLD_DATABASE: &str = "/var/lib/pve-cluster/config.db.before-cias";
 const ROOT_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
 
 /// The steps, in their order.
-pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
+pub(crate) fn steps(site: &Site) -> Vec<Box<dyn Step>> {
     vec![
         Box::new(SaveSettingsStep),
         Box::new(HoldServicesStep),
@@ -121,7 +121,7 @@ impl Step for SaveSettingsStep {
 }
 
 /// Keeps the services of Proxmox VE from starting until the identity is settled.
-pub fn hold_services(system: &System) -> Result<()> {
+pub(crate) fn hold_services(system: &System) -> Result<()> {
     HoldServicesStep.apply(system)?;
     Ok(())
 }

@@ -6,7 +6,7 @@ use cias_host::text::write_line;
 use crate::cluster::enrol::site_copy::{GivenSiteFiles, holds_join_key};
 
 /// What will happen to the join key, as shown below the plan.
-pub fn describe_plan(given: &GivenSiteFiles, keep_file: bool) -> String {
+pub(crate) fn describe_plan(given: &GivenSiteFiles, keep_file: bool) -> String {
     let mut text = String::new();
     for path in &given.local {
         let shown = path.display();
@@ -39,7 +39,7 @@ pub fn describe_plan(given: &GivenSiteFiles, keep_file: bool) -> String {
 }
 
 /// One sentence for each given file, saying which secrets it still holds after the setup.
-pub fn remaining_secrets(root: &Sysroot, given: &GivenSiteFiles) -> Vec<String> {
+pub(crate) fn remaining_secrets(root: &Sysroot, given: &GivenSiteFiles) -> Vec<String> {
     let is_redaction_pending = !GivenSiteFiles::recorded(root).local.is_empty();
     let existing = given
         .local

@@ -23,7 +23,7 @@ use crate::state::journal::{self, Journal, JournalState, MAC_PREFIX, SERIAL_PREF
 
 /// How this server compares with the one in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HardwareMatch {
+pub(crate) enum HardwareMatch {
     /// The same server, or nothing was settled yet.
     Same,
     /// The same server, with some of its NICs replaced.
@@ -35,18 +35,18 @@ pub enum HardwareMatch {
 
 /// What identifies a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerIds {
+pub(crate) struct ServerIds {
     /// Serial number and MAC addresses, as in [`JournalState::hardware_ids`].
-    pub hardware_ids: Vec<String>,
+    pub(crate) hardware_ids: Vec<String>,
     /// MAC addresses of NICs that exist but are not used, in the same form.
-    pub unused_nics: Vec<String>,
+    pub(crate) unused_nics: Vec<String>,
     /// As in [`JournalState::system_disk_ids`].
-    pub system_disk_ids: Vec<String>,
+    pub(crate) system_disk_ids: Vec<String>,
 }
 
 impl ServerIds {
     /// Reads this server's ids. A system disk that cannot be identified counts as another disk.
-    pub fn read(system: &System, facts: &ServerFacts) -> Self {
+    pub(crate) fn read(system: &System, facts: &ServerFacts) -> Self {
         let hardware = facts.hardware_id();
         let unused_nics = facts
             .nics
@@ -80,7 +80,7 @@ impl ServerIds {
 
 /// Has this node run under its name and address? That stays true even if the node is refused later.
 /// A server that waits for an identity never has the step that releases the services.
-pub fn has_run(state: &JournalState) -> bool {
+pub(crate) fn has_run(state: &JournalState) -> bool {
     let released = |stage: &journal::StageRecord| {
         stage
             .steps
@@ -93,7 +93,7 @@ pub fn has_run(state: &JournalState) -> bool {
 
 /// Is the identity complete? It is on a node that was refused later, but not after an interrupted
 /// `--again`.
-pub fn is_identity_complete(state: &JournalState) -> bool {
+pub(crate) fn is_identity_complete(state: &JournalState) -> bool {
     let is_complete =
         |stage: &journal::StageRecord| stage.steps.iter().all(|step| step.progress.is_done());
     has_run(state)
@@ -104,7 +104,7 @@ pub fn is_identity_complete(state: &JournalState) -> bool {
 
 /// Compares this server with the one in the journal. After a repair the same server may have
 /// another serial number or some other NICs.
-pub fn compare_hardware(known: &JournalState, ids: &ServerIds) -> HardwareMatch {
+pub(crate) fn compare_hardware(known: &JournalState, ids: &ServerIds) -> HardwareMatch {
     let with_prefix = |all_ids: &[String], prefix: &str| -> BTreeSet<String> {
         all_ids
             .iter()
@@ -147,7 +147,7 @@ pub fn compare_hardware(known: &JournalState, ids: &ServerIds) -> HardwareMatch 
 
 /// Refuses a system disk that was copied or moved here: the first server may still use its name and
 /// address.
-pub fn refuse_moved_disk(ids: &ServerIds, known: &JournalState) -> Result<()> {
+pub(crate) fn refuse_moved_disk(ids: &ServerIds, known: &JournalState) -> Result<()> {
     let Some(identity) = &known.identity else {
         return Ok(());
     };
@@ -176,7 +176,7 @@ pub fn refuse_moved_disk(ids: &ServerIds, known: &JournalState) -> Result<()> {
 }
 
 /// Refuses to start the agent under a node's name if the disk may have come from another server.
-pub fn require_same_server(
+pub(crate) fn require_same_server(
     system: &System,
     facts: &ServerFacts,
     known: &JournalState,
@@ -195,7 +195,7 @@ pub fn require_same_server(
 /// Switches a settled node to the NICs that it has now. No other file of its identity is written,
 /// since an administrator may have changed it. The site must still give the node the same name and
 /// address.
-pub fn switch_to_new_nics(
+pub(crate) fn switch_to_new_nics(
     system: &System,
     site: &Site,
     journal: &mut Journal,

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 /// The configuration of ifupdown.
-pub const INTERFACES_FILE: &str = "/etc/network/interfaces";
+pub(crate) const INTERFACES_FILE: &str = "/etc/network/interfaces";
 /// The udev rules that name the NICs.
-pub const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/70-persistent-net.rules";
+pub(crate) const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/70-persistent-net.rules";
 
 /// The keywords of the line that lists a bond's NICs.
 const BOND_MEMBER_KEYWORDS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"];
@@ -16,7 +16,7 @@ const BOND_MEMBER_KEYWORDS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"]
 /// Everything else stays, and a NIC that the file uses for something else is not taken. If
 /// `all_new`, surplus NICs join the bond too, since nobody can tell where the cables are. Otherwise
 /// the NICs in `unused`, which exist but are not used, do not count as missing.
-pub fn replace_bond_nics(text: &str, fresh: &str, unused: &[&str], all_new: bool) -> String {
+pub(crate) fn replace_bond_nics(text: &str, fresh: &str, unused: &[&str], all_new: bool) -> String {
     let present = bond_nics(fresh).unwrap_or_default();
     // The web interface writes a manual stanza for every NIC, even for one that has no use.
     let uses_nic = |line: &str, name: &str| {
@@ -145,7 +145,7 @@ fn is_manual_stanza(line: &str, name: &str) -> bool {
 }
 
 /// The NICs of the LAN's bond.
-pub fn bond_nics(text: &str) -> Option<Vec<&str>> {
+pub(crate) fn bond_nics(text: &str) -> Option<Vec<&str>> {
     find_bond(text).map(|(_, nics)| nics)
 }
 

@@ -5,10 +5,10 @@
 pub mod hardware;
 mod interfaces;
 mod merge;
-pub mod nic_names;
+pub(crate) mod nic_names;
 mod plan;
 mod role;
 mod steps;
 
 pub use plan::{ExistingFiles, IdentityPlan};
-pub use role::{SettledRole, decide_role};
+pub(crate) use role::decide_role;

@@ -77,7 +77,7 @@ fn with_final_names(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
 
 /// Gives free names to NICs whose names are left over from a failed rename, so that they are usable
 /// in this boot. Must run before the network comes up, because a NIC that is up cannot be renamed.
-pub fn repair_leftover_names(system: &System) {
+pub(crate) fn repair_leftover_names(system: &System) {
     let facts = ServerFacts::gather(&system.root, system.runner);
     for (nic, name) in with_final_names(&facts.nics).filter(|(nic, name)| nic.name != *name) {
         let rename = Command::new("ip").args(["link", "set", "dev", &nic.name, "name", &name]);

@@ -20,30 +20,30 @@ use crate::state::step::Step;
 #[derive(Clone, Debug, Default)]
 pub struct ExistingFiles {
     /// `/etc/postfix/main.cf`, if postfix is installed.
-    pub postfix: Option<String>,
+    pub(crate) postfix: Option<String>,
     /// `/etc/hosts`.
-    pub hosts: Option<String>,
+    pub(crate) hosts: Option<String>,
     /// `/etc/resolv.conf`.
-    pub resolvers: Option<String>,
+    pub(crate) resolvers: Option<String>,
 }
 
 /// `cias plan` prints this plan and `cias run` applies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityPlan {
-    pub role: NodeRole,
+    pub(crate) role: NodeRole,
     /// The node's name and address; `None` while it waits.
-    pub identity: Option<NodeIdentity>,
+    pub(crate) identity: Option<NodeIdentity>,
     /// Why the server waits.
-    pub waiting_reason: Option<String>,
+    pub(crate) waiting_reason: Option<String>,
     /// Which NICs are used, and why not the rest.
-    pub nic_summary: String,
+    pub(crate) nic_summary: String,
     files: Vec<(&'static str, Vec<u8>)>,
 }
 
 impl IdentityPlan {
     /// Plans for a server. The bridge of a waiting server gets no address, because the address that
     /// Proxmox's installer has set is the founder's.
-    pub fn new(
+    pub(crate) fn new(
         site: &Site,
         facts: &ServerFacts,
         settled: SettledRole,
@@ -83,13 +83,13 @@ impl IdentityPlan {
     }
 
     /// What the plan writes to the file at `path`, if anything.
-    pub fn content(&self, path: &str) -> Option<&str> {
+    pub(crate) fn content(&self, path: &str) -> Option<&str> {
         let (_, content) = self.files.iter().find(|(name, _)| *name == path)?;
         std::str::from_utf8(content).ok()
     }
 
     /// The steps that carry out the plan, in their order.
-    pub fn steps(&self) -> Vec<Box<dyn Step>> {
+    pub(crate) fn steps(&self) -> Vec<Box<dyn Step>> {
         let mut steps: Vec<Box<dyn Step>> = Vec::new();
         for (path, content) in &self.files {
             steps.push(Box::new(WriteFileStep::new(path, content.clone())));

@@ -12,7 +12,7 @@ use cias_site::{NodeIdentity, Site, values};
 use crate::state::agent::BootstrapDecision;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SettledRole {
+pub(crate) enum SettledRole {
     /// The server creates the cluster, with this identity.
     Founder(NodeIdentity),
     /// The server has this identity, and joins the cluster of the Master at that address.
@@ -27,7 +27,7 @@ pub enum SettledRole {
 ///
 /// `shortfalls` lists what the hardware lacks to be a Master, and is only called if nothing else
 /// decides.
-pub fn decide_role(
+pub(crate) fn decide_role(
     site: &Site,
     facts: &ServerFacts,
     decision: Option<&BootstrapDecision>,

@@ -24,7 +24,7 @@ use crate::state::runtime;
 use crate::state::step::{Step, StepFinding};
 
 /// How often the agent checks the settings.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the agent and `cias run` from applying a setting at the same time.
 const NETWORK_LOCK_FILE: &str = "/run/cias/network.lock";
@@ -60,14 +60,14 @@ const SETTINGS: [NetworkSetting; 4] = [
 ];
 
 /// A setting that fails is only a warning: the cluster and its guests work without it.
-pub struct NetworkSettingsStep {
+pub(crate) struct NetworkSettingsStep {
     site: Site,
     /// The actions that have failed in this run, each with its warning.
     failures: RefCell<Vec<(&'static str, String)>>,
 }
 
 impl NetworkSettingsStep {
-    pub fn new(site: &Site) -> Self {
+    pub(crate) fn new(site: &Site) -> Self {
         Self {
             site: site.clone(),
             failures: RefCell::default(),
@@ -147,7 +147,7 @@ impl Step for NetworkSettingsStep {
 
 /// Configures sshd before its first start, which spares it a reload. After a failure
 /// [`NetworkSettingsStep`] tries again.
-pub fn prepare_sshd(system: &System, site: &Site) {
+pub(crate) fn prepare_sshd(system: &System, site: &Site) {
     let configured = match sshd::is_due(system, site) {
         Ok(true) => sshd::apply(system, site),
         Ok(false) => Ok(()),
@@ -159,7 +159,7 @@ pub fn prepare_sshd(system: &System, site: &Site) {
 }
 
 /// Applies the settings that are due, for the agent.
-pub fn apply_due_settings(root: &Sysroot) -> Result<()> {
+pub(crate) fn apply_due_settings(root: &Sysroot) -> Result<()> {
     let host = cias_platform::programs::quiet_runner();
     let _muted = logging::mute();
     let system = System::new(root.clone(), &host);

@@ -11,23 +11,23 @@ use crate::cluster::peers::ClusterPeer;
 const MAX_CLOCK_SKEW_SECONDS: i64 = 5;
 
 /// One node, as the doctor has found it.
-pub struct ExaminedNode {
-    pub peer: ClusterPeer,
+pub(crate) struct ExaminedNode {
+    pub(crate) peer: ClusterPeer,
     /// The node's report, or why there is none.
-    pub report: Result<NodeReport, String>,
+    pub(crate) report: Result<NodeReport, String>,
     /// By how many seconds the node's clock is ahead of this node's.
-    pub clock_offset: i64,
+    pub(crate) clock_offset: i64,
     /// This node's elector hears the node.
-    pub is_heard: bool,
+    pub(crate) is_heard: bool,
     /// The guests that run on the node, as far as that is known.
-    pub guests: RunningGuests,
+    pub(crate) guests: RunningGuests,
 }
 
 /// A node that has answered, with its report.
 type ReportingNode<'a> = (&'a ExaminedNode, &'a NodeReport);
 
 /// All findings of the doctor on the node `me`.
-pub fn findings(me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
+pub(crate) fn findings(me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
     let answered: Vec<ReportingNode> = nodes
         .iter()
         .filter_map(|node| Some((node, node.report.as_ref().ok()?)))
@@ -65,7 +65,7 @@ pub fn findings(me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
     all
 }
 
-pub fn is_in_maintenance(nodes: &[ExaminedNode], name: &str) -> bool {
+pub(crate) fn is_in_maintenance(nodes: &[ExaminedNode], name: &str) -> bool {
     nodes
         .iter()
         .any(|node| node.peer.name == name && node.peer.in_maintenance)

@@ -19,7 +19,7 @@ use crate::cluster::enrol::keys;
 use crate::cluster::ledger_store;
 use crate::cluster::peers::NodeSshKeys;
 
-pub const CONFIGURATION_CHECKS: [(&str, Check); 6] = [
+pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 6] = [
     ("cluster.conf", check_cluster_conf),
     ("keys and certificates", check_credentials),
     ("the backups' schedule", check_backup_schedule),
@@ -79,7 +79,7 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
 }
 
 /// Whether this cluster's CA has not signed the certificate. The consoles of guests then fail.
-pub fn is_of_another_cluster(system: &System, certificate: &str) -> bool {
+pub(crate) fn is_of_another_cluster(system: &System, certificate: &str) -> bool {
     let paths = [pmxcfs::ROOT_CA_CERTIFICATE, certificate]
         .map(|path| system.root.path(path).display().to_string());
     let verified = system.runner.output(
@@ -169,7 +169,7 @@ fn is_valid_cron_field(field: &str, numbers: &RangeInclusive<u8>, names: &str) -
 }
 
 /// Turns each line that cron refuses into a comment, and ends the last line.
-pub fn comment_out_invalid_lines(crontab: &str) -> String {
+pub(crate) fn comment_out_invalid_lines(crontab: &str) -> String {
     let mut repaired = String::new();
     for line in crontab.split_terminator('\n') {
         if !is_valid_cron_line(line) {

@@ -11,7 +11,7 @@ use crate::status::votes::missing_votes;
 
 /// The members without a vote, as the election daemon of this node sees them. That includes nodes
 /// of release 0.1.0. A node that is off has a finding of its own.
-pub fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
+pub(crate) fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
     let Some(view) = ElectorView::read_fresh(root) else {
         return Vec::new();
     };
@@ -31,7 +31,7 @@ pub fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
 
 /// The disks that this node keeps of guests that were restored elsewhere.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-pub fn check_set_aside_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(crate) fn check_set_aside_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let copies = set_aside::on_node(&system.root, &node.identity.name);
     Ok(copies
         .iter()
@@ -41,7 +41,7 @@ pub fn check_set_aside_disks(system: &System, node: &CheckContext) -> Result<Vec
 
 /// A maintenance of the whole site, which is easily forgotten.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-pub fn check_site_maintenance(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(crate) fn check_site_maintenance(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     if !site_maintenance::is_active(&system.root) {
         return Ok(Vec::new());
     }

@@ -43,7 +43,7 @@ pub(super) enum FindingKind {
 
 impl FindingKind {
     /// The nearest kind that a doctor of release 0.1.0 can read.
-    pub fn in_first_release(self) -> Self {
+    pub(crate) fn in_first_release(self) -> Self {
         match self {
             Self::DiskFull | Self::SetAside => Self::Disk,
             Self::RunsTwice | Self::Frozen | Self::NoVote | Self::SiteMaintenance => Self::NoMaster,

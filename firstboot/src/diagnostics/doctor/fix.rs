@@ -36,7 +36,7 @@ pub(super) enum Fix {
 }
 
 impl Fix {
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
             Self::Restart => "restart pmxcfs and cman".to_owned(),
             Self::StartCman => "start cman".to_owned(),
@@ -63,7 +63,7 @@ impl Fix {
         }
     }
 
-    pub fn apply(&self, system: &System) -> Result<()> {
+    pub(crate) fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
             Self::Restart => database::restart_stack(system)

@@ -69,7 +69,7 @@ impl SpaceUsage {
     }
 }
 
-pub fn check_free_space(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(crate) fn check_free_space(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let mounts = mounts::all(&system.root);
     let mut findings = Vec::new();
     for (point, effect) in FILE_SYSTEMS {

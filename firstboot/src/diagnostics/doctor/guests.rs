@@ -24,14 +24,14 @@ const PMXCFS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(400);
 /// The guests that run on one node, by their processes. Frozen ones are left out, and so are both
 /// ends of a live migration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunningGuests {
-    pub vms: BTreeSet<u32>,
-    pub containers: BTreeSet<u32>,
+pub(crate) struct RunningGuests {
+    pub(crate) vms: BTreeSet<u32>,
+    pub(crate) containers: BTreeSet<u32>,
 }
 
 impl RunningGuests {
     /// The running guests of this node.
-    pub fn read(root: &Sysroot) -> Self {
+    pub(crate) fn read(root: &Sysroot) -> Self {
         let frozen = ElectorView::read_last(root)
             .map(|view| view.fencing.frozen)
             .unwrap_or_default();
@@ -43,7 +43,7 @@ impl RunningGuests {
     }
 
     /// The running VMs of a node that has not reported any. Its heartbeat does not name containers.
-    pub fn from_heartbeat(root: &Sysroot, heartbeat: &Heartbeat) -> Self {
+    pub(crate) fn from_heartbeat(root: &Sysroot, heartbeat: &Heartbeat) -> Self {
         let vms = &heartbeat.guests - &heartbeat.frozen_guests();
         Self {
             vms: without_migrating(root, vms),
@@ -83,7 +83,7 @@ pub fn owner(root: &Sysroot, kind: GuestKind, id: u32) -> Option<String> {
 }
 
 /// A finding for each copy of a guest that runs on several nodes, except for the copy on its owner.
-pub fn running_twice(
+pub(crate) fn running_twice(
     examined: &[ExaminedNode],
     owner: impl Fn(GuestKind, u32) -> Option<String>,
 ) -> Vec<Finding> {
@@ -133,7 +133,7 @@ pub fn running_twice(
 
 /// Names this node's frozen guests, and why they are frozen.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-pub fn check_frozen_guests(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(crate) fn check_frozen_guests(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let Some(view) =
         ElectorView::read_last(&system.root).filter(|view| !view.fencing.frozen.is_empty())
     else {
@@ -154,7 +154,7 @@ pub fn check_frozen_guests(system: &System, node: &CheckContext) -> Result<Vec<F
 }
 
 /// The finding about frozen guests for a node of release 0.1.0, which does not report them.
-pub fn frozen_by_heartbeat(node: &str, heartbeat: &Heartbeat) -> Option<Finding> {
+pub(crate) fn frozen_by_heartbeat(node: &str, heartbeat: &Heartbeat) -> Option<Finding> {
     let frozen = heartbeat.frozen_guests();
     if frozen.is_empty() {
         return None;

@@ -29,7 +29,7 @@ pub use self::finding::Finding;
 use self::fix::Fix;
 use self::guests::RunningGuests;
 use self::node_report::{NodeReport, Pace};
-pub use self::storage::shared_mounts;
+pub(crate) use self::storage::shared_mounts;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::probe::ProbeResponder;
 use crate::cluster::remote;
@@ -130,7 +130,7 @@ fn send_request<T: serde::de::DeserializeOwned>(
 }
 
 /// `cias consult`: answers another node's doctor.
-pub fn serve_request(root: &Sysroot) -> Result<()> {
+pub(crate) fn serve_request(root: &Sysroot) -> Result<()> {
     remote::serve(|request| {
         command::logged(root, "cias consult", OPERATIONS_LOG, |system| {
             handle_request(system, &request)
@@ -156,7 +156,7 @@ fn known_nodes(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
 
 /// Examines the cluster on behalf of the agent, which acts or mails on the result. Multicast is not
 /// tested, because a join at that moment needs the same port.
-pub fn examine(root: &Sysroot, site: &Site) -> Result<Vec<Finding>> {
+pub(crate) fn examine(root: &Sysroot, site: &Site) -> Result<Vec<Finding>> {
     examine_at_pace(root, site, Pace::Patient, false)
 }
 
@@ -255,13 +255,13 @@ fn guests_of(
 #[derive(Debug, Serialize)]
 pub struct Diagnosis {
     /// What `--fix` has done.
-    pub fixed: Vec<String>,
+    pub(crate) fixed: Vec<String>,
     /// What is wrong now.
     pub findings: Vec<Finding>,
 }
 
 impl Diagnosis {
-    pub fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let mut lines: Vec<String> = self
             .fixed
             .iter()
@@ -274,7 +274,7 @@ impl Diagnosis {
         lines.join("\n") + "\n"
     }
 
-    pub fn require_no_findings(&self) -> Result<()> {
+    pub(crate) fn require_no_findings(&self) -> Result<()> {
         match self.findings.len() {
             0 => Ok(()),
             count => Err(ErrorClass::Failed.error(format!(

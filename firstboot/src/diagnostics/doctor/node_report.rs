@@ -31,7 +31,7 @@ use crate::state::role::{MasterRole, is_voting};
 /// How long the doctor waits for what does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Pace {
+pub(crate) enum Pace {
     /// The administrator wants the answer in five seconds.
     Quick,
     /// A fix or a mail follows, so a busy node must not be taken for a broken one.
@@ -44,7 +44,7 @@ impl Pace {
     }
 
     /// For a file system or a server.
-    pub fn response_timeout(self) -> Duration {
+    pub(crate) fn response_timeout(self) -> Duration {
         self.scale(2000)
     }
 
@@ -54,7 +54,7 @@ impl Pace {
     }
 
     /// For another node's report.
-    pub fn report_timeout(self) -> Duration {
+    pub(crate) fn report_timeout(self) -> Duration {
         self.scale(4500)
     }
 }
@@ -62,7 +62,7 @@ impl Pace {
 /// The state of a node's `/etc/pve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum PmxcfsState {
+pub(crate) enum PmxcfsState {
     /// pmxcfs does not run, or hangs.
     Down,
     /// The database lacks the cluster's files.
@@ -79,31 +79,31 @@ pub enum PmxcfsState {
 
 /// What a node has found out about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct NodeReport {
+pub(crate) struct NodeReport {
     /// The node's Unix time when the report was complete.
-    pub time: i64,
-    pub pmxcfs: PmxcfsState,
+    pub(crate) time: i64,
+    pub(crate) pmxcfs: PmxcfsState,
     /// Why pmxcfs accepts no writes although it claims to have quorum. Version 0.1 does not test
     /// that.
     #[serde(default)]
-    pub false_quorum: Option<NotLive>,
+    pub(crate) false_quorum: Option<NotLive>,
     /// cman has ended while pmxcfs kept running.
     #[serde(default)]
-    pub has_cman_ended: bool,
+    pub(crate) has_cman_ended: bool,
     /// The nodes that pmxcfs has contact with, or had when it froze.
-    pub online: Vec<String>,
+    pub(crate) online: Vec<String>,
     #[serde(rename = "key")]
-    pub corosync_key_checksum: String,
-    pub is_master: bool,
+    pub(crate) corosync_key_checksum: String,
+    pub(crate) is_master: bool,
     /// Whether the node's elector hears a Master. `None` while the nodes do not vote.
-    pub hears_master: Option<bool>,
+    pub(crate) hears_master: Option<bool>,
     /// The node whose rebuild has dissolved this node's cluster.
-    pub rebuilder: Option<String>,
+    pub(crate) rebuilder: Option<String>,
     /// The guests that run on the node. Version 0.1 does not report them.
     #[serde(default)]
-    pub guests: Option<RunningGuests>,
+    pub(crate) guests: Option<RunningGuests>,
     /// What the node can tell without the others.
-    pub findings: Vec<Finding>,
+    pub(crate) findings: Vec<Finding>,
 }
 
 /// What every check knows about this node.
@@ -112,7 +112,7 @@ pub struct CheckContext {
     pub site: Site,
     pub identity: NodeIdentity,
     pub is_master: bool,
-    pub pace: Pace,
+    pub(crate) pace: Pace,
 }
 
 impl CheckContext {
@@ -124,7 +124,7 @@ impl CheckContext {
 pub type Check = fn(&System, &CheckContext) -> Result<Vec<Finding>>;
 
 /// This machine's clock, read by the program that also sets it.
-pub fn read_clock(system: &System) -> Result<i64> {
+pub(crate) fn read_clock(system: &System) -> Result<i64> {
     let output = system.runner.run(&Command::new("date").arg("+%s"))?.stdout;
     output
         .trim()
@@ -171,7 +171,7 @@ impl RunningCheck {
 }
 
 impl NodeReport {
-    pub fn examine_this_node(
+    pub(crate) fn examine_this_node(
         root: &Sysroot,
         site: &Site,
         pace: Pace,

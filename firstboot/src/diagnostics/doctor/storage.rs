@@ -19,7 +19,7 @@ use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::{detect, history, rival, soft_mount};
 use crate::state::role::is_voting;
 
-pub const STORAGE_CHECKS: [(&str, Check); 7] = [
+pub(crate) const STORAGE_CHECKS: [(&str, Check); 7] = [
     ("the packages", check_packages),
     ("the disks", check_disks),
     ("the free space", super::free_space::check_free_space),
@@ -30,7 +30,7 @@ pub const STORAGE_CHECKS: [(&str, Check); 7] = [
 ];
 
 /// Where `MooseFS` and each NAS are mounted now.
-pub fn shared_mounts(root: &Sysroot) -> Vec<String> {
+pub(crate) fn shared_mounts(root: &Sysroot) -> Vec<String> {
     mounts::all(root)
         .into_iter()
         .map(|mount| mount.point)

@@ -101,7 +101,7 @@ pub(super) struct RealMachine<'n> {
 
 impl<'n> RealMachine<'n> {
     /// Opens the sockets, and checks that the kernel has what the firewall rules need.
-    pub fn open(node: &'n VotingNode) -> Result<Self> {
+    pub(crate) fn open(node: &'n VotingNode) -> Result<Self> {
         let network = &node.site.network;
         let runner = cias_platform::programs::quiet_runner();
 
@@ -131,12 +131,12 @@ impl<'n> RealMachine<'n> {
     }
 
     /// Returns the frames that have arrived, after waiting at most `timeout` for the first one.
-    pub fn receive_frames(&mut self, timeout: Duration) -> Result<Vec<Vec<u8>>> {
+    pub(crate) fn receive_frames(&mut self, timeout: Duration) -> Result<Vec<Vec<u8>>> {
         self.sockets.receive(timeout)
     }
 
     /// Verifies and decodes a frame. If the handshake calls for a reply, sends it.
-    pub fn decode_frame(&mut self, frame: &[u8]) -> Result<DecodedFrame> {
+    pub(crate) fn decode_frame(&mut self, frame: &[u8]) -> Result<DecodedFrame> {
         let decoded = self.channel.decode(frame, clock::monotonic())?;
         if let DecodedFrame::Reply(reply) = &decoded {
             self.sockets.send(reply)?;

@@ -114,7 +114,7 @@ impl FencingState {
 
     /// Must the node be cut off from shared storage? Its mounts retry the last writes of frozen
     /// guests for ever.
-    pub fn must_block_writes(&self) -> bool {
+    pub(crate) fn must_block_writes(&self) -> bool {
         !self.heartbeat.has_lease
             && self
                 .frozen
@@ -195,9 +195,9 @@ impl FencingState {
 
 /// Freezes and thaws this node's guests, and looks after its watchdog.
 pub(super) struct GuestFencer {
-    pub state: FencingState,
+    pub(crate) state: FencingState,
     /// The guests that the last check has thawed, and why. For the log only.
-    pub thaw_reasons: BTreeMap<u32, &'static str>,
+    pub(crate) thaw_reasons: BTreeMap<u32, &'static str>,
     /// This process has opened the watchdog device.
     has_watchdog: bool,
     /// When this node last sent a heartbeat which promised that its guests will be fenced.
@@ -208,7 +208,7 @@ pub(super) struct GuestFencer {
 
 impl GuestFencer {
     /// Resumes from the state that the previous daemon of this boot has left.
-    pub fn new(state: FencingState, now: Duration) -> Self {
+    pub(crate) fn new(state: FencingState, now: Duration) -> Self {
         Self {
             state,
             thaw_reasons: BTreeMap::new(),
@@ -221,7 +221,7 @@ impl GuestFencer {
 
     /// Freezes or thaws the guests, and records the result in the heartbeat. `takes_over` is false
     /// if the site's `guests.takeover` is "leave".
-    pub fn fence_guests(
+    pub(crate) fn fence_guests(
         &mut self,
         environment: &mut impl DaemonEnvironment,
         hosted: &HostedGuests,
@@ -280,7 +280,7 @@ impl GuestFencer {
 
     /// Arms, feeds or disarms the watchdog. While guests run, it is disarmed only after a Master
     /// has heard that they are no longer fenced.
-    pub fn update_watchdog(
+    pub(crate) fn update_watchdog(
         &mut self,
         environment: &mut impl DaemonEnvironment,
         is_wanted: bool,
@@ -317,7 +317,7 @@ impl GuestFencer {
     }
 
     /// If a heartbeat is due, records that it is being sent, and returns its nonce.
-    pub fn begin_heartbeat_if_due(
+    pub(crate) fn begin_heartbeat_if_due(
         &mut self,
         environment: &mut impl DaemonEnvironment,
     ) -> Option<Nonce> {

@@ -73,7 +73,7 @@ const DIRECTIONS: [Direction; 2] = [
 
 /// Who may reach the metadata server while the lease lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Admission {
+pub(crate) enum Admission {
     /// Nobody: if a metadata server runs, it has the metadata of an earlier term.
     Nobody,
     /// Chunkservers and metaloggers.
@@ -83,7 +83,7 @@ pub enum Admission {
 }
 
 /// Controls the firewall rules of one node.
-pub struct FirewallLease {
+pub(crate) struct FirewallLease {
     root: Sysroot,
     /// The addresses at which this node's metadata server is reached.
     addresses: Vec<Ipv4Addr>,
@@ -95,7 +95,7 @@ pub struct FirewallLease {
 }
 
 impl FirewallLease {
-    pub fn new(root: &Sysroot, addresses: Vec<Ipv4Addr>) -> Self {
+    pub(crate) fn new(root: &Sysroot, addresses: Vec<Ipv4Addr>) -> Self {
         Self {
             root: root.clone(),
             addresses,
@@ -113,7 +113,7 @@ impl FirewallLease {
 
     /// Creates our chains without activating them, which proves that this kernel has what they
     /// need.
-    pub fn prepare(&mut self, runner: &dyn Runner) -> Result<()> {
+    pub(crate) fn prepare(&mut self, runner: &dyn Runner) -> Result<()> {
         // A daemon that has just started always replaces the rules, which may be another release's.
         if self.is_prepared && self.has_list("cias-clients") && self.has_list("cias-closed") {
             return Ok(());
@@ -126,7 +126,7 @@ impl FirewallLease {
     }
 
     /// Activates the rules, and restores them if somebody has removed them.
-    pub fn enforce(&mut self, runner: &dyn Runner) -> Result<()> {
+    pub(crate) fn enforce(&mut self, runner: &dyn Runner) -> Result<()> {
         self.prepare(runner)?;
 
         // Each of these rules names a list of its own, so a missing list reveals a missing rule.
@@ -173,23 +173,23 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
     }
 
     /// Clears the slot's grant, and then restarts its timer.
-    pub fn restart_slot(&self, slot: usize) -> Result<()> {
+    pub(crate) fn restart_slot(&self, slot: usize) -> Result<()> {
         self.set_flag(&format!("given{slot}"), false)?;
         self.set_flag(&format!("asked{slot}"), true)
     }
 
     /// Grants the slot: the ports are open until the slot's timer expires.
-    pub fn grant_slot(&self, slot: usize) -> Result<()> {
+    pub(crate) fn grant_slot(&self, slot: usize) -> Result<()> {
         self.set_flag(&format!("given{slot}"), true)
     }
 
     /// Clears the grants of all slots, which closes the ports at once.
-    pub fn revoke_slots(&self) -> Result<()> {
+    pub(crate) fn revoke_slots(&self) -> Result<()> {
         (0..LEASE_SLOTS).try_for_each(|slot| self.set_flag(&format!("given{slot}"), false))
     }
 
     /// Sets who may connect while the ports are open.
-    pub fn admit(&mut self, admitted: Admission) -> Result<()> {
+    pub(crate) fn admit(&mut self, admitted: Admission) -> Result<()> {
         if self.admitted == Some(admitted) {
             return Ok(());
         }
@@ -204,7 +204,7 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
 
     /// Cuts this node off from shared storage, or reconnects it. Its mounts retry the last writes
     /// of frozen guests for ever, and those guests may have run elsewhere since.
-    pub fn block_writes(&mut self, is_blocking: bool) -> Result<()> {
+    pub(crate) fn block_writes(&mut self, is_blocking: bool) -> Result<()> {
         if self.is_blocking_writes == Some(is_blocking) || is_left_out(Precaution::HoldWrites) {
             return Ok(());
         }
@@ -218,13 +218,13 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
     /// Drops the VRRP advertisements of `nodes` for the length of one lease. Otherwise keepalived
     /// would give the VIP up to any higher priority, such as that of a former Master that wakes
     /// from a hang.
-    pub fn ignore_adverts(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
+    pub(crate) fn ignore_adverts(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
         self.list_peers(IGNORED_ADVERT_LISTS, nodes)
     }
 
     /// Makes connections to the chunkservers of `nodes` fail at once, for the length of one lease.
     /// A write that is forwarded to a dead chunkserver would otherwise wait for 25 s.
-    pub fn refuse_chunkservers(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
+    pub(crate) fn refuse_chunkservers(&mut self, nodes: &[Ipv4Addr]) -> Result<()> {
         self.list_peers(UNREACHABLE_CHUNKSERVER_LISTS, nodes)
     }
 

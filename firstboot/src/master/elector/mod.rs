@@ -9,7 +9,7 @@ mod environment;
 pub mod fencing;
 mod firewall;
 pub mod shutdown;
-pub mod simulate;
+pub(crate) mod simulate;
 mod sockets;
 pub mod view;
 pub mod witness;

@@ -93,7 +93,7 @@ impl ElectorView {
 ///
 /// A single node is needed until a Master has removed it from the voter set. During a shutdown of
 /// the site, its vote is needed until the last node has ended its services.
-pub fn must_wait_before_power_off(view: &ElectorView) -> bool {
+pub(crate) fn must_wait_before_power_off(view: &ElectorView) -> bool {
     let Some(voter_set) = view
         .voter_set
         .as_ref()

@@ -17,7 +17,7 @@ use crate::services::keepalived::BRIDGE;
 /// cost the Master its lease.
 const MAX_FRAMES_PER_READ: usize = 256;
 
-pub struct ElectorSockets {
+pub(crate) struct ElectorSockets {
     /// Opened on demand, because the bridge may disappear and come back.
     link: Option<EthernetLink>,
     witness: Option<(UdpSocket, Ipv4Addr)>,
@@ -25,7 +25,7 @@ pub struct ElectorSockets {
 
 impl ElectorSockets {
     /// `witness` is the address of the site's witness, if it has one.
-    pub fn open(witness: Option<Ipv4Addr>) -> Result<Self> {
+    pub(crate) fn open(witness: Option<Ipv4Addr>) -> Result<Self> {
         let mut sockets = Self {
             link: None,
             witness: None,
@@ -38,7 +38,7 @@ impl ElectorSockets {
     }
 
     /// Sends a frame to all nodes and the witness. Delivery is not guaranteed.
-    pub fn send(&mut self, frame: &[u8]) -> Result<()> {
+    pub(crate) fn send(&mut self, frame: &[u8]) -> Result<()> {
         if self.link.is_none() {
             self.link = EthernetLink::open_with_ethertype(BRIDGE, ELECTOR_ETHERTYPE)?;
         }
@@ -57,7 +57,7 @@ impl ElectorSockets {
     }
 
     /// Returns the frames that have arrived, after waiting at most `timeout` for the first one.
-    pub fn receive(&mut self, timeout: Duration) -> Result<Vec<Vec<u8>>> {
+    pub(crate) fn receive(&mut self, timeout: Duration) -> Result<Vec<Vec<u8>>> {
         self.wait_until_readable(timeout)?;
 
         let mut frames = Vec::new();

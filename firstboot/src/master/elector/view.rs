@@ -26,7 +26,7 @@ use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
 use crate::state::role::{ELECTOR_VIEW_FILE, MAX_VIEW_AGE};
 
 /// How often both processes tick while a Master serves. The Master requests votes at this rate.
-pub const CALM_TICK_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const CALM_TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The shortest interval between two ticks, used while the Master's role is moving.
 const MIN_TICK_INTERVAL: Duration = Duration::from_millis(50);
@@ -35,19 +35,19 @@ const MIN_TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// takeover.
 const PAUSE_TO_WORK_RATIO: u32 = 30;
 
-pub const FAILOVER_REPORT_FILE: &str = "/run/cias/steward.json";
+pub(crate) const FAILOVER_REPORT_FILE: &str = "/run/cias/steward.json";
 
 /// Says why the election daemon is not taking part. Exists only as long as that is so.
-pub const ELECTOR_ERROR_FILE: &str = "/run/cias/guard-trouble";
+pub(crate) const ELECTOR_ERROR_FILE: &str = "/run/cias/guard-trouble";
 
 /// Says why the failover manager is not taking part. Exists only as long as that is so.
-pub const FAILOVER_ERROR_FILE: &str = "/run/cias/steward-trouble";
+pub(crate) const FAILOVER_ERROR_FILE: &str = "/run/cias/steward-trouble";
 
 /// `cias promote --alone` creates this file, and the election daemon removes it.
-pub const PROMOTE_ALONE_REQUEST: &str = "/run/cias/go-on-alone";
+pub(crate) const PROMOTE_ALONE_REQUEST: &str = "/run/cias/go-on-alone";
 
 /// `cias thaw` creates this file, and the election daemon removes it.
-pub const THAW_REQUEST: &str = "/run/cias/thaw";
+pub(crate) const THAW_REQUEST: &str = "/run/cias/thaw";
 
 /// The state that the election daemon publishes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ pub struct ElectorView {
 
 impl ElectorView {
     /// The last published view, however old.
-    pub fn read_last(root: &Sysroot) -> Option<Self> {
+    pub(crate) fn read_last(root: &Sysroot) -> Option<Self> {
         root.read_json(ELECTOR_VIEW_FILE)
     }
 
@@ -93,12 +93,12 @@ impl ElectorView {
         Self::read_last(root).filter(Self::is_fresh)
     }
 
-    pub fn is_fresh(&self) -> bool {
+    pub(crate) fn is_fresh(&self) -> bool {
         clock::since(self.written_at) < MAX_VIEW_AGE
     }
 
     /// This node, followed by all reachable peers.
-    pub fn reachable(&self) -> impl Iterator<Item = (MachineId, &PeerStatus)> {
+    pub(crate) fn reachable(&self) -> impl Iterator<Item = (MachineId, &PeerStatus)> {
         let others = self
             .peers
             .iter()
@@ -138,7 +138,7 @@ impl ElectorView {
     }
 
     /// How long to pause after a tick that used `cpu_time`.
-    pub fn tick_interval(&self, cpu_time: Duration) -> Duration {
+    pub(crate) fn tick_interval(&self, cpu_time: Duration) -> Duration {
         if self.is_calm() {
             CALM_TICK_INTERVAL
         } else {
@@ -170,12 +170,12 @@ impl ElectorView {
     }
 
     /// The term for which this node is taking the Master's role over, if it is.
-    pub fn takeover_term(&self) -> Option<Term> {
+    pub(crate) fn takeover_term(&self) -> Option<Term> {
         (self.status.phase == ElectorPhase::TakingOver).then_some(self.status.ballot.term)
     }
 
     /// Is the machine `id` a voter of this cluster, or a peer that has voted in it?
-    pub fn is_in_same_cluster(&self, id: MachineId) -> bool {
+    pub(crate) fn is_in_same_cluster(&self, id: MachineId) -> bool {
         self.is_voter(id)
             || self
                 .peers
@@ -269,12 +269,12 @@ pub enum FencingCertainty {
 
 impl FailoverReport {
     /// The last published report, however old.
-    pub fn read_last(root: &Sysroot) -> Self {
+    pub(crate) fn read_last(root: &Sysroot) -> Self {
         root.read_json(FAILOVER_REPORT_FILE).unwrap_or_default()
     }
 
     /// How far the failover manager has got with the takeover for `term`.
-    pub fn stage_of(&self, term: Term) -> Option<TakeoverStage> {
+    pub(crate) fn stage_of(&self, term: Term) -> Option<TakeoverStage> {
         match self.takeover_stage {
             Some((reported_term, stage)) if reported_term == term => Some(stage),
             _ => None,
@@ -283,7 +283,7 @@ impl FailoverReport {
 }
 
 /// Writes the view or the report to its `file`.
-pub fn publish(root: &Sysroot, file: &str, state: &impl Serialize) -> Result<()> {
+pub(crate) fn publish(root: &Sysroot, file: &str, state: &impl Serialize) -> Result<()> {
     files::write(&root.path(file), serde_json::to_vec(state)?, 0o644)
 }
 

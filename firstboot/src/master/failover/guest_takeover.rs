@@ -56,7 +56,11 @@ struct StrandedGuest {
 }
 
 impl GuestTakeover {
-    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
+    pub(crate) fn poll(
+        &mut self,
+        manager: &Arc<FailoverManager>,
+        view: &ElectorView,
+    ) -> Result<()> {
         let root = &manager.node.root;
         let site = &manager.node.site;
         let Some(members) = Members::read(root)? else {
@@ -431,7 +435,7 @@ pub(super) fn will_report_guests(manager: &FailoverManager, view: &ElectorView) 
 }
 
 /// The nodes that can take guests, and their free memory. `gateway` is the id of the gateway VM.
-pub fn cluster_capacity(
+pub(crate) fn cluster_capacity(
     root: &Sysroot,
     view: &ElectorView,
     open_moves: &[GuestMove],

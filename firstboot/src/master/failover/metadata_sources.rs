@@ -26,9 +26,9 @@ const DOWNLOAD_GRACE: Duration = Duration::from_secs(5);
 
 /// A node that has metadata.
 pub(super) struct MetadataSource<'v> {
-    pub id: MachineId,
-    pub status: &'v PeerStatus,
-    pub summary: MetadataSummary,
+    pub(crate) id: MachineId,
+    pub(crate) status: &'v PeerStatus,
+    pub(crate) summary: MetadataSummary,
 }
 
 /// Sends a request to another node's failover manager. It is abandoned once that node has sent

@@ -37,7 +37,7 @@ use cias_host::{clock, files};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_platform::command;
-pub use guest_takeover::cluster_capacity;
+pub(crate) use guest_takeover::cluster_capacity;
 use nix::sys::signal::Signal;
 
 use self::stop_server::stop_metadata_server;

@@ -29,7 +29,11 @@ pub(super) struct OldCopyWorkers {
 impl OldCopyWorkers {
     /// Starts the work that is due. Returns the first error of the threads that have finished since
     /// the last call.
-    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
+    pub(crate) fn poll(
+        &mut self,
+        manager: &Arc<FailoverManager>,
+        view: &ElectorView,
+    ) -> Result<()> {
         let root = &manager.node.root;
         let own_name = &view.status.name;
         if !view.fencing.heartbeat.has_lease || view.status.is_leaving {

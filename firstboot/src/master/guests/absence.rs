@@ -19,7 +19,7 @@ const ONLINE_WITHOUT_DAEMON: Duration = Duration::from_secs(45);
 /// What the election daemon cannot know about the other nodes, by node name. All times are
 /// `clock::monotonic`.
 #[derive(Debug, Default)]
-pub struct AbsenceTracker {
+pub(crate) struct AbsenceTracker {
     /// When each node was last online in Proxmox VE.
     last_online: BTreeMap<String, Duration>,
     /// When this node was last without quorum. Any other node may have had quorum at that time.
@@ -34,21 +34,21 @@ pub struct AbsenceTracker {
 
 /// A node that is offline, and that this Master has not heard for `guests.takeover_seconds`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LostNode {
+pub(crate) struct LostNode {
     /// When the node was last heard.
-    pub last_heard: Duration,
+    pub(crate) last_heard: Duration,
     /// The guests that were running there at that time. `None` if the Master has booted since.
-    pub running_guests: Option<BTreeMap<u32, FencingClass>>,
+    pub(crate) running_guests: Option<BTreeMap<u32, FencingClass>>,
     /// The node's election daemon or its watchdog stops those guests as announced.
-    pub is_fenced: bool,
-    pub local_guests: LocalGuestState,
+    pub(crate) is_fenced: bool,
+    pub(crate) local_guests: LocalGuestState,
     /// When the administrator declared the node dead.
-    pub declared_dead_at: Option<Duration>,
+    pub(crate) declared_dead_at: Option<Duration>,
 }
 
 /// The state of the guests with a local disk on a [`LostNode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LocalGuestState {
+pub(crate) enum LocalGuestState {
     /// They may still run.
     MayRun,
     /// They are frozen if the node is fenced, and their restore is not due yet.
@@ -61,7 +61,7 @@ pub enum LocalGuestState {
 
 impl LostNode {
     /// How certain it is that the node's guests stop by themselves.
-    pub fn certainty(&self) -> FencingCertainty {
+    pub(crate) fn certainty(&self) -> FencingCertainty {
         if self.declared_dead_at.is_some() {
             return FencingCertainty::Declared;
         }
@@ -78,7 +78,7 @@ impl LostNode {
     }
 
     /// The node's state for the log, as the rest of a sentence that begins with its name.
-    pub fn describe(&self) -> &'static str {
+    pub(crate) fn describe(&self) -> &'static str {
         match (self.declared_dead_at, self.is_fenced, self.local_guests) {
             (Some(_), ..) => "was declared dead",
             (None, false, _) => "is unreachable, and not known to be fenced",
@@ -92,7 +92,7 @@ impl LostNode {
 
 impl AbsenceTracker {
     /// Records who is online in this site's cluster.
-    pub fn observe_members(&mut self, site: &Site, members: &Members, now: Duration) {
+    pub(crate) fn observe_members(&mut self, site: &Site, members: &Members, now: Duration) {
         // Nothing is known about the time before the first call.
         if self.last_online.is_empty() || !members.is_quorate_in(&site.site.cluster_name) {
             self.last_without_quorum = now;
@@ -102,29 +102,29 @@ impl AbsenceTracker {
     }
 
     /// The administrator has declared the node dead. That holds until the node is seen again.
-    pub fn declare_dead(&mut self, name: &str, now: Duration) {
+    pub(crate) fn declare_dead(&mut self, name: &str, now: Duration) {
         self.declared_dead_at.insert(name.to_owned(), now);
     }
 
     /// The node watcher has no reason to wait any longer. That holds until the node is seen again.
-    pub fn request_restore(&mut self, name: &str, now: Duration) {
+    pub(crate) fn request_restore(&mut self, name: &str, now: Duration) {
         self.restore_requested.insert(name.to_owned(), now);
     }
 
     /// The Master has recorded the moves for the node's local guests, or found that they cannot be
     /// restored.
-    pub fn record_restore_begun(&mut self, name: &str, now: Duration) {
+    pub(crate) fn record_restore_begun(&mut self, name: &str, now: Duration) {
         self.restore_begun.insert(name.to_owned(), now);
     }
 
     /// Has the restore begun since the node was last online?
-    pub fn has_restore_begun(&self, name: &str) -> bool {
+    pub(crate) fn has_restore_begun(&self, name: &str) -> bool {
         self.restore_begun.get(name) > self.last_online.get(name)
     }
 
     /// The lost nodes by name. A new Master starts its wait afresh, because its predecessor may
     /// have heard them later.
-    pub fn lost_nodes(
+    pub(crate) fn lost_nodes(
         &self,
         site: &Site,
         view: &ElectorView,
@@ -245,7 +245,7 @@ fn local_stop_delay(heartbeat: &Heartbeat, takeover_delay: Duration) -> Option<D
 
 /// May the Master lower the expected votes, so that `/etc/pve` works without the offline nodes? Not
 /// if those could have a quorum themselves.
-pub fn may_lower_quorum(members: &Members, lost: &BTreeMap<String, LostNode>) -> bool {
+pub(crate) fn may_lower_quorum(members: &Members, lost: &BTreeMap<String, LostNode>) -> bool {
     let offline = members
         .nodes
         .keys()
@@ -259,7 +259,11 @@ pub fn may_lower_quorum(members: &Members, lost: &BTreeMap<String, LostNode>) ->
 }
 
 /// Fails if the Master has evidence that the node `name` is not off.
-pub fn ensure_no_sign_of_life(view: &ElectorView, members: &Members, name: &str) -> Result<()> {
+pub(crate) fn ensure_no_sign_of_life(
+    view: &ElectorView,
+    members: &Members,
+    name: &str,
+) -> Result<()> {
     ensure!(
         !view.is_reachable(name),
         "the Master hears the election daemon of {name}"

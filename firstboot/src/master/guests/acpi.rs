@@ -13,7 +13,7 @@ use cias_platform::guests::local::VM_PID_DIR;
 use super::processes;
 
 /// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `timeout`.
-pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
+pub(crate) fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
     let socket = format!("{VM_PID_DIR}/{id}.qmp");
     let mut monitor = UnixStream::connect(system.root.path(&socket))
         .with_context(|| format!("connecting to {socket}"))?;
@@ -32,7 +32,7 @@ pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
 }
 
 /// Returns whether the VM's process on this node exits within `timeout`.
-pub fn wait_for_exit(system: &System, id: u32, timeout: Duration) -> Result<bool> {
+pub(crate) fn wait_for_exit(system: &System, id: u32, timeout: Duration) -> Result<bool> {
     Wait::new(system.runner, timeout)
         .until(|| Ok(!processes::running(&system.root).contains_key(&id)))
 }

@@ -32,7 +32,7 @@ const CONTAINER_CONFIG: &str = "./etc/vzdump/vps.conf";
 
 /// Who wants a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RestoreTrigger {
+pub(crate) enum RestoreTrigger {
     /// No administrator is involved, so any doubt about an archive is a refusal.
     Automatic,
     /// The administrator has run `cias dead`, `cias remove` or `cias rebuild`.
@@ -41,18 +41,23 @@ pub enum RestoreTrigger {
 
 /// An archive that belongs to the guest.
 #[derive(Clone, Debug)]
-pub struct BackupArchive {
+pub(crate) struct BackupArchive {
     pub path: String,
     /// The guest as it was backed up.
-    pub guest: GuestConfig,
+    pub(crate) guest: GuestConfig,
     /// What the administrator should know about this choice.
-    pub notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 /// The finished archives with a guest's id on `MooseFS` and on each NAS that answers, the newest
 /// first. For the site's `gateway`, this node's own copy comes before them. Only file names are
 /// read.
-pub fn candidates(root: &Sysroot, kind: GuestKind, id: u32, gateway: Option<u32>) -> Vec<String> {
+pub(crate) fn candidates(
+    root: &Sysroot,
+    kind: GuestKind,
+    id: u32,
+    gateway: Option<u32>,
+) -> Vec<String> {
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::quiet_runner();
     let system = System::new(root.clone(), &runner);
@@ -85,7 +90,12 @@ pub fn candidates(root: &Sysroot, kind: GuestKind, id: u32, gateway: Option<u32>
 }
 
 /// The first of the [`candidates`]. For the gateway this does not wait for `MooseFS`.
-pub fn newest(root: &Sysroot, kind: GuestKind, id: u32, gateway: Option<u32>) -> Option<String> {
+pub(crate) fn newest(
+    root: &Sysroot,
+    kind: GuestKind,
+    id: u32,
+    gateway: Option<u32>,
+) -> Option<String> {
     local_gateway_archive(root, kind, id, gateway)
         .or_else(|| candidates(root, kind, id, gateway).into_iter().next())
 }
@@ -113,7 +123,7 @@ fn sort_newest_first(paths: &mut [String]) {
 }
 
 /// An archive's path with its age, for a message.
-pub fn path_with_age(root: &Sysroot, path: &str) -> String {
+pub(crate) fn path_with_age(root: &Sysroot, path: &str) -> String {
     let Some(made) = backup_time(root, path) else {
         return format!("{path} (age unknown)");
     };
@@ -158,25 +168,25 @@ fn backup_time(root: &Sysroot, path: &str) -> Option<SystemTime> {
 }
 
 /// Chooses among the archives of one guest.
-pub struct ArchiveChooser<'a> {
-    pub system: &'a System<'a>,
+pub(crate) struct ArchiveChooser<'a> {
+    pub(crate) system: &'a System<'a>,
     /// The guest's current configuration.
-    pub guest: &'a GuestConfig,
+    pub(crate) guest: &'a GuestConfig,
     /// The id of the site's gateway VM, if it has one.
-    pub gateway: Option<u32>,
-    pub trigger: RestoreTrigger,
+    pub(crate) gateway: Option<u32>,
+    pub(crate) trigger: RestoreTrigger,
 }
 
 impl ArchiveChooser<'_> {
     /// The newest archive that belongs to the guest, for a plan. A VM's archive is not read to its
     /// end.
-    pub fn newest_matching(&self) -> Result<BackupArchive> {
+    pub(crate) fn newest_matching(&self) -> Result<BackupArchive> {
         self.newest_passing(None, |path| self.read_and_match(path))
     }
 
     /// The newest archive that belongs to the guest and is intact. `planned` is the one that
     /// another node has found.
-    pub fn newest_verified(&self, planned: &str) -> Result<BackupArchive> {
+    pub(crate) fn newest_verified(&self, planned: &str) -> Result<BackupArchive> {
         self.newest_passing(Some(planned), |path| {
             // A transient read error must not make an older archive the choice.
             with_retries(self.system, || {
@@ -326,7 +336,7 @@ fn check_same_guest(
 
 /// Whether two configurations describe the same guest: by a common MAC address, or by name if
 /// either has no NIC.
-pub fn is_same_guest(one: &GuestConfig, other: &GuestConfig) -> bool {
+pub(crate) fn is_same_guest(one: &GuestConfig, other: &GuestConfig) -> bool {
     if one.kind != other.kind {
         false
     } else if one.macs.is_empty() || other.macs.is_empty() {
@@ -337,7 +347,7 @@ pub fn is_same_guest(one: &GuestConfig, other: &GuestConfig) -> bool {
 }
 
 /// A guest's name and MAC addresses, for a message.
-pub fn describe_identity(guest: &GuestConfig) -> String {
+pub(crate) fn describe_identity(guest: &GuestConfig) -> String {
     let macs: Vec<&str> = guest.macs.iter().map(String::as_str).collect();
     if macs.is_empty() {
         format!("{:?} without a MAC address", guest.name)

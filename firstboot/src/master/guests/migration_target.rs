@@ -23,7 +23,7 @@ const LIST_EXISTING_SCRIPT: &str = r#"while IFS= read -r p; do if [ -e "$p" ] ||
 const IMAGE_EXTENSIONS: [&str; 3] = [".raw", ".qcow2", ".vmdk"];
 
 /// Refuses if migrating the guest `id` from this node would overwrite something on `target`.
-pub fn check(
+pub(crate) fn check(
     system: &System,
     kind: GuestKind,
     id: u32,
@@ -39,7 +39,7 @@ pub fn check(
 }
 
 /// Like [`check`], for a target of which only the name is known.
-pub fn check_by_name(
+pub(crate) fn check_by_name(
     system: &System,
     kind: GuestKind,
     id: u32,

@@ -13,27 +13,27 @@
 //! [`guest_lease`]: cias_election::master::guest_lease
 //! [`fencing_policy`]: cias_election::master::fencing_policy
 
-pub mod absence;
-pub mod acpi;
+pub(crate) mod absence;
+pub(crate) mod acpi;
 pub mod archive;
-pub mod migration_target;
-pub mod move_steps;
-pub mod moves;
-pub mod opt_out;
-pub mod ownership_check;
-pub mod placement;
+pub(crate) mod migration_target;
+pub(crate) mod move_steps;
+pub(crate) mod moves;
+pub(crate) mod opt_out;
+pub(crate) mod ownership_check;
+pub(crate) mod placement;
 pub mod processes;
 mod reattach;
-pub mod restore;
+pub(crate) mod restore;
 #[cfg(test)]
 mod restore_tests;
-pub mod returned;
-pub mod set_aside;
+pub(crate) mod returned;
+pub(crate) mod set_aside;
 #[cfg(test)]
 mod set_aside_tests;
 pub mod site_maintenance;
-pub mod superseded;
-pub mod taken_from;
-pub mod takeover;
+pub(crate) mod superseded;
+pub(crate) mod taken_from;
+pub(crate) mod takeover;
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use cias_platform::guests::{GuestKind, commands, config, local};
 
 use super::archive::{self, RestoreTrigger, with_retries};
 use super::moves::{self, GuestMove, MoveMethod};
-pub use super::restore::DISK_COPY_TIMEOUT;
+pub(crate) use super::restore::DISK_COPY_TIMEOUT;
 use super::restore::GuestRestore;
 use super::{migration_target, processes, reattach};
 
@@ -23,7 +23,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// What a node does next for a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MoveStep<'m> {
+pub(crate) enum MoveStep<'m> {
     /// Shut the guest down, and migrate it.
     HandOver,
     /// Restore the guest from this archive, or from an older one if this one fails the checks.
@@ -32,7 +32,7 @@ pub enum MoveStep<'m> {
 }
 
 /// The step that the node `own_name` has to do now for an open move, if any.
-pub fn next_step<'m>(
+pub(crate) fn next_step<'m>(
     root: &Sysroot,
     own_name: &str,
     guest_move: &'m GuestMove,
@@ -54,7 +54,7 @@ pub fn next_step<'m>(
 }
 
 /// Does a step, and records how far the move has got. `gateway` is the id of the site's gateway VM.
-pub fn carry_out(
+pub(crate) fn carry_out(
     system: &System,
     guest_move: &GuestMove,
     step: MoveStep,
@@ -192,7 +192,7 @@ fn start_on_new_node(
 
 /// Empties each CD drive of a stopped guest whose image or disc was on its old node, because the
 /// guest could not start otherwise. Returns a note for each drive.
-pub fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<String>> {
+pub(crate) fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<String>> {
     let guest = GuestConfig::read(root, file)?;
     let is_missing = |medium: &&Volume| {
         let path = if medium.name == "cdrom" {
@@ -254,7 +254,7 @@ fn hand_over(system: &System, guest_move: &GuestMove) -> Result<()> {
 }
 
 /// Whether a guest runs on this node.
-pub fn is_running(system: &System, kind: GuestKind, id: u32) -> Result<bool> {
+pub(crate) fn is_running(system: &System, kind: GuestKind, id: u32) -> Result<bool> {
     Ok(match kind {
         GuestKind::Vm => processes::running(&system.root).contains_key(&id),
         GuestKind::Container => local::running_guests(system, kind)?.contains(&id),
@@ -262,7 +262,7 @@ pub fn is_running(system: &System, kind: GuestKind, id: u32) -> Result<bool> {
 }
 
 /// Starts a guest of this node, unless it is running.
-pub fn start(system: &System, own_name: &str, id: u32) -> Result<()> {
+pub(crate) fn start(system: &System, own_name: &str, id: u32) -> Result<()> {
     let root = &system.root;
     let kind = if root.exists(&GuestKind::Container.config_file(own_name, id)) {
         GuestKind::Container

@@ -22,7 +22,7 @@ const CONTAINER_SCRIPT_EXTENSIONS: [&str; 6] =
 /// How a guest gets to its new node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum MoveMethod {
+pub(crate) enum MoveMethod {
     /// The guest's disks are on shared storage, so only its configuration moves.
     Shared,
     /// The guest is restored from this archive.
@@ -33,25 +33,25 @@ pub enum MoveMethod {
 
 /// One guest's move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GuestMove {
-    pub id: u32,
+pub(crate) struct GuestMove {
+    pub(crate) id: u32,
     /// The name of the old node.
-    pub from: String,
+    pub(crate) from: String,
     /// The name of the new node.
-    pub to: String,
+    pub(crate) to: String,
     #[serde(rename = "way")]
-    pub method: MoveMethod,
+    pub(crate) method: MoveMethod,
     /// The result, as a line for the mail. `None` while the move is open.
-    pub outcome: Option<String>,
+    pub(crate) outcome: Option<String>,
     /// Earlier versions move only VMs, and do not write this field.
     #[serde(default = "vm")]
-    pub kind: GuestKind,
+    pub(crate) kind: GuestKind,
     /// The administrator has declared the old node dead.
     #[serde(default)]
-    pub is_requested: bool,
+    pub(crate) is_requested: bool,
     /// What a finished restore has to tell the administrator; `None` until then.
     #[serde(default)]
-    pub notes: Option<Vec<String>>,
+    pub(crate) notes: Option<Vec<String>>,
 }
 
 const fn vm() -> GuestKind {
@@ -59,7 +59,7 @@ const fn vm() -> GuestKind {
 }
 
 /// A line about a guest of `node` for the mail and the log, with the current time.
-pub fn timeline_line(id: u32, node: &str, what: &str) -> String {
+pub(crate) fn timeline_line(id: u32, node: &str, what: &str) -> String {
     let now = humantime::format_rfc3339_millis(SystemTime::now());
     format!("{now} guest {id} of {node} {what}")
 }
@@ -71,7 +71,7 @@ fn taken_marker(root: &Sysroot, node: &str, id: u32) -> PathBuf {
 }
 
 /// All moves that have not been reported to the administrator yet, in the order of their guest ids.
-pub fn all(root: &Sysroot) -> Vec<GuestMove> {
+pub(crate) fn all(root: &Sysroot) -> Vec<GuestMove> {
     let ids: BTreeSet<u32> = root
         .list_dir(MOVES_DIR)
         .iter()
@@ -83,7 +83,7 @@ pub fn all(root: &Sysroot) -> Vec<GuestMove> {
 }
 
 /// The moves that have no outcome yet.
-pub fn open(root: &Sysroot) -> Vec<GuestMove> {
+pub(crate) fn open(root: &Sysroot) -> Vec<GuestMove> {
     all(root)
         .into_iter()
         .filter(|guest_move| guest_move.outcome.is_none())
@@ -92,7 +92,7 @@ pub fn open(root: &Sysroot) -> Vec<GuestMove> {
 
 impl GuestMove {
     /// An automatic move of a VM.
-    pub fn new(id: u32, from: &str, to: &str, method: MoveMethod) -> Self {
+    pub(crate) fn new(id: u32, from: &str, to: &str, method: MoveMethod) -> Self {
         Self {
             id,
             from: from.to_owned(),
@@ -107,7 +107,7 @@ impl GuestMove {
 
     /// A copy of this move with an outcome.
     #[must_use]
-    pub fn with_outcome(&self, outcome: &str) -> Self {
+    pub(crate) fn with_outcome(&self, outcome: &str) -> Self {
         Self {
             outcome: Some(timeline_line(self.id, &self.from, outcome)),
             ..self.clone()
@@ -115,7 +115,7 @@ impl GuestMove {
     }
 
     /// Writes this move to the journal.
-    pub fn write(&self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn write(&self, root: &Sysroot) -> Result<()> {
         cias_platform::pmxcfs::write_shared(
             &root.path(&format!("{MOVES_DIR}/{}", self.id)),
             serde_json::to_vec(self)?,
@@ -123,12 +123,12 @@ impl GuestMove {
     }
 
     /// Removes this move from the journal.
-    pub fn remove(&self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn remove(&self, root: &Sysroot) -> Result<()> {
         files::remove(&root.path(&format!("{MOVES_DIR}/{}", self.id)))
     }
 
     /// Takes the guest away from its dead node. Idempotent.
-    pub fn take_guest(&self, root: &Sysroot, disks: DiskSharing) -> Result<()> {
+    pub(crate) fn take_guest(&self, root: &Sysroot, disks: DiskSharing) -> Result<()> {
         let Self {
             id, kind, from, to, ..
         } = self;
@@ -153,7 +153,7 @@ impl GuestMove {
     }
 
     /// Gives a guest that has not run on its new node back to the old one.
-    pub fn undo(&self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn undo(&self, root: &Sysroot) -> Result<()> {
         let Self {
             id, kind, from, to, ..
         } = self;
@@ -188,12 +188,18 @@ impl GuestMove {
 
 /// The file that exists while `cias remove` restores a guest of `node`, which it does without a
 /// [`GuestMove`].
-pub fn adoption_marker(kind: GuestKind, node: &str, id: u32) -> String {
+pub(crate) fn adoption_marker(kind: GuestKind, node: &str, id: u32) -> String {
     format!("{}.adopting", kind.config_file(node, id))
 }
 
 /// Moves the configuration of a guest to the node `to`, which must be able to reach its disks.
-pub fn reassign(root: &Sysroot, kind: GuestKind, id: u32, from: &str, to: &str) -> Result<()> {
+pub(crate) fn reassign(
+    root: &Sysroot,
+    kind: GuestKind,
+    id: u32,
+    from: &str,
+    to: &str,
+) -> Result<()> {
     if kind == GuestKind::Container {
         for extension in CONTAINER_SCRIPT_EXTENSIONS {
             let script = |node| {
@@ -216,7 +222,7 @@ pub fn reassign(root: &Sysroot, kind: GuestKind, id: u32, from: &str, to: &str) 
 ///
 /// pmxcfs allows one configuration for each id. So either this rename or the last step of the
 /// restore fails, and the guest never belongs to two nodes.
-pub fn cancel_restores(root: &Sysroot, node: &str) -> Result<Vec<u32>> {
+pub(crate) fn cancel_restores(root: &Sysroot, node: &str) -> Result<Vec<u32>> {
     let mut cancelled = Vec::new();
     for guest_move in open(root) {
         let aside = config::set_aside_file(guest_move.kind, node, guest_move.id);
@@ -245,7 +251,7 @@ pub fn cancel_restores(root: &Sysroot, node: &str) -> Result<Vec<u32>> {
 }
 
 /// Removes the markers of taken guests for each node that `has_no_old_writes` any more.
-pub fn forget_taken(root: &Sysroot, has_no_old_writes: impl Fn(&str) -> bool) -> Result<()> {
+pub(crate) fn forget_taken(root: &Sysroot, has_no_old_writes: impl Fn(&str) -> bool) -> Result<()> {
     for marker in root.list_dir(TAKEN_DIR) {
         if marker.split('.').next().is_some_and(&has_no_old_writes) {
             files::remove(&root.path(&format!("{TAKEN_DIR}/{marker}")))?;
@@ -256,19 +262,19 @@ pub fn forget_taken(root: &Sysroot, has_no_old_writes: impl Fn(&str) -> bool) ->
 
 /// What the Master tells a node whose guests are frozen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GuestOwnership {
+pub(crate) struct GuestOwnership {
     /// The guests that still belong to the node.
-    pub owned: BTreeSet<u32>,
+    pub(crate) owned: BTreeSet<u32>,
     /// The guests with a shared disk that were taken from the node.
-    pub taken: BTreeSet<u32>,
+    pub(crate) taken: BTreeSet<u32>,
     /// The guests with only local disks that were restored elsewhere. The node shuts its copies
     /// down cleanly.
     #[serde(default)]
-    pub superseded: BTreeSet<u32>,
+    pub(crate) superseded: BTreeSet<u32>,
 }
 
 impl GuestOwnership {
-    pub fn read(root: &Sysroot, node: &str) -> Result<Self> {
+    pub(crate) fn read(root: &Sysroot, node: &str) -> Result<Self> {
         let markers = root.list_dir(TAKEN_DIR);
         let owned = config::vms_of_node(root, node)?;
         let taken = markers

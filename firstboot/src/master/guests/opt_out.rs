@@ -15,7 +15,7 @@ use cias_platform::pmxcfs::cias::NO_TAKEOVER_DIR;
 use cias_site::Site;
 
 /// Records whether this node's `site` file opts out. Needs quorum.
-pub fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {
+pub(crate) fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {
     let has_opted_out = !site.guests.restarts_elsewhere() || !site.master.wants_watchdog();
     if has_opted_out == is_recorded(root, own_name) {
         return Ok(());
@@ -30,15 +30,15 @@ pub fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {
 }
 
 /// The members that had opted out when the records were read.
-pub struct OptedOutNodes(BTreeSet<String>);
+pub(crate) struct OptedOutNodes(BTreeSet<String>);
 
 impl OptedOutNodes {
-    pub fn read(root: &Sysroot, members: &Members) -> Self {
+    pub(crate) fn read(root: &Sysroot, members: &Members) -> Self {
         let names = members.nodes.keys().filter(|name| is_recorded(root, name));
         Self(names.cloned().collect())
     }
 
-    pub fn contains(&self, node: &str) -> bool {
+    pub(crate) fn contains(&self, node: &str) -> bool {
         self.0.contains(node)
     }
 }

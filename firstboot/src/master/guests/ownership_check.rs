@@ -9,30 +9,30 @@ use super::moves::GuestOwnership;
 
 /// The Master's reply. Earlier versions send and read only `ownership`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OwnershipReply {
+pub(crate) struct OwnershipReply {
     /// Which guests belong to the node, and which were taken from it.
     #[serde(flatten)]
-    pub ownership: GuestOwnership,
+    pub(crate) ownership: GuestOwnership,
     /// The taken guests that their new node is still trying to start. If that fails, they are given
     /// back.
     #[serde(default)]
-    pub starting: BTreeSet<u32>,
+    pub(crate) starting: BTreeSet<u32>,
 }
 
 /// The guests on a node.
 #[derive(Clone, Debug, Default)]
-pub struct PresentGuests {
+pub(crate) struct PresentGuests {
     /// The virtual machines that have a process, frozen or not.
-    pub vms: BTreeSet<u32>,
+    pub(crate) vms: BTreeSet<u32>,
     /// The VMs that were frozen, even if they have exited since.
-    pub frozen: BTreeSet<u32>,
+    pub(crate) frozen: BTreeSet<u32>,
     /// The containers that run.
-    pub containers: BTreeSet<u32>,
+    pub(crate) containers: BTreeSet<u32>,
 }
 
 /// What the node does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OwnershipAction {
+pub(crate) enum OwnershipAction {
     /// Ask again later, because these frozen guests may yet be given back.
     Wait(BTreeSet<u32>),
     /// Reset the node, because its mounts may hold old writes to the shared disks of these guests.
@@ -49,7 +49,11 @@ pub enum OwnershipAction {
 
 /// Compares the guests on a node with the Master's reply. [`OwnershipAction::Wait`] is returned
 /// only if `may_wait`.
-pub fn decide(reply: &OwnershipReply, present: &PresentGuests, may_wait: bool) -> OwnershipAction {
+pub(crate) fn decide(
+    reply: &OwnershipReply,
+    present: &PresentGuests,
+    may_wait: bool,
+) -> OwnershipAction {
     let GuestOwnership {
         owned,
         taken,
@@ -80,7 +84,7 @@ pub fn decide(reply: &OwnershipReply, present: &PresentGuests, may_wait: bool) -
 /// The guests that the node's own `/etc/pve` still lists, although they have moved. Such a node has
 /// formed a cluster apart from the Master. It gets no lease, because Proxmox VE could start those
 /// guests there at any time.
-pub fn stale_guests(reply: &OwnershipReply, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
+pub(crate) fn stale_guests(reply: &OwnershipReply, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
     let GuestOwnership {
         taken, superseded, ..
     } = &reply.ownership;

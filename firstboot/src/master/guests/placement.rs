@@ -18,18 +18,18 @@ const NO_ARCHIVE: &str =
 /// The free memory of the reachable nodes. We add it up ourselves, because the figures of Proxmox
 /// VE lag.
 #[derive(Clone, Debug)]
-pub struct ClusterCapacity {
+pub(crate) struct ClusterCapacity {
     /// The Master's name.
-    pub master: String,
+    pub(crate) master: String,
     /// Each node's memory minus that of its guests, in MiB.
-    pub free_mib: BTreeMap<String, u64>,
+    pub(crate) free_mib: BTreeMap<String, u64>,
     /// The id of the site's gateway VM, if it has one.
-    pub gateway: Option<u32>,
+    pub(crate) gateway: Option<u32>,
 }
 
 /// The memory of a node's containers in MiB. Heartbeats do not say which containers run, so those
 /// that start at boot are counted.
-pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
+pub(crate) fn container_memory(root: &Sysroot, node: &str) -> u64 {
     let ids = config::guests_of_node(root, node, GuestKind::Container).unwrap_or_default();
     let containers = ids.iter().filter_map(|id| {
         GuestConfig::read(root, &GuestKind::Container.config_file(node, *id)).ok()
@@ -43,7 +43,7 @@ pub fn container_memory(root: &Sysroot, node: &str) -> u64 {
 impl ClusterCapacity {
     /// Returns the node for a guest and how it gets there, or why it stays down. `newest_archive`
     /// is called only if the guest needs a restore.
-    pub fn schedule(
+    pub(crate) fn schedule(
         &mut self,
         id: u32,
         guest: &GuestConfig,
@@ -64,7 +64,7 @@ impl ClusterCapacity {
 
     /// Chooses the node with the most free memory, and reserves `memory` there. The gateway goes to
     /// the Master, and any other guest only if no other node has enough memory.
-    pub fn reserve(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
+    pub(crate) fn reserve(&mut self, id: u32, memory: u64) -> Result<String, &'static str> {
         let fitting = self.free_mib.iter_mut().filter(|(name, free)| {
             if self.gateway == Some(id) {
                 **name == self.master

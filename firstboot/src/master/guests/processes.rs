@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 
 /// The process of each VM, by guest id. It is found by QEMU's lock on its pid file, because the
 /// number in that file may belong to another process by now.
-pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
+pub(crate) fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
     let mut processes = BTreeMap::new();
     for name in root.list_dir(VM_PID_DIR) {
         if let Some(id) = name.strip_suffix(".pid").and_then(|id| id.parse().ok())
@@ -24,7 +24,7 @@ pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
 
 /// Sends a signal to a guest's process. Errors are ignored, because the process may have exited
 /// just now.
-pub fn signal(process: Pid, signal: Signal) {
+pub(crate) fn signal(process: Pid, signal: Signal) {
     let _ = kill(process, signal);
 
     // The kernel delivers SIGSTOP to one thread, and stops the others only once that thread has
@@ -50,7 +50,7 @@ fn threads(process: Pid) -> Vec<Pid> {
 
 /// Was this QEMU started with its processors stopped? vzdump does that to back up a guest that is
 /// off. So does the target of a migration, whose guest runs later.
-pub fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
+pub(crate) fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
     let command_line = root
         .read_trimmed(&format!("/proc/{process}/cmdline"))
         .unwrap_or_default();
@@ -59,7 +59,7 @@ pub fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
 }
 
 /// The files that a process has open below `/mnt`, where `MooseFS` and each NAS are mounted.
-pub fn mounted_files(root: &Sysroot, process: Pid) -> Vec<String> {
+pub(crate) fn mounted_files(root: &Sysroot, process: Pid) -> Vec<String> {
     let directory = format!("/proc/{process}/fd");
     let target = |name: &String| std::fs::read_link(root.path(&format!("{directory}/{name}"))).ok();
 

@@ -9,12 +9,12 @@ use cias_platform::guests::volume::{Volume, VolumeRole};
 
 /// A restored VM's configuration.
 #[derive(Debug, Default)]
-pub struct MergedConfig {
-    pub text: String,
+pub(crate) struct MergedConfig {
+    pub(crate) text: String,
     /// What the administrator should know about its disks.
-    pub notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
     /// Files that the restore has just created for disks whose current version stays attached.
-    pub needless_copies: Vec<String>,
+    pub(crate) needless_copies: Vec<String>,
 }
 
 /// Returns the configuration `current`, whose file contains `text`, with the disks of `restored` in
@@ -22,7 +22,7 @@ pub struct MergedConfig {
 ///
 /// `archived` is the configuration in the archive. Without it, disks are matched by their keys
 /// alone, and no restored file counts as needless.
-pub fn merge_vm(
+pub(crate) fn merge_vm(
     text: &str,
     current: &GuestConfig,
     archived: Option<&GuestConfig>,
@@ -177,7 +177,7 @@ fn drive_with_copy(disk: &Volume, copy: &Volume) -> String {
 }
 
 /// A container's `current` configuration with the directories of the `restored` one.
-pub fn merge_container(current: &str, restored: &str) -> String {
+pub(crate) fn merge_container(current: &str, restored: &str) -> String {
     let is_directory =
         |line: &&str| line.starts_with("VE_PRIVATE=") || line.starts_with("VE_ROOT=");
     let mut lines: Vec<&str> = current.lines().filter(|line| !is_directory(line)).collect();
@@ -186,7 +186,7 @@ pub fn merge_container(current: &str, restored: &str) -> String {
 }
 
 /// The `text` of a VM's configuration with these CD drives empty. Its snapshots are unchanged.
-pub fn eject(text: &str, drives: &[&Volume]) -> String {
+pub(crate) fn eject(text: &str, drives: &[&Volume]) -> String {
     let current_count = current_lines(text).count();
     let mut lines = Vec::new();
     for (number, line) in text.lines().enumerate() {

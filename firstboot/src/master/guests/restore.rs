@@ -18,27 +18,27 @@ use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries
 use super::reattach;
 
 /// How long copying the disks of a guest may take.
-pub const DISK_COPY_TIMEOUT: Duration = Duration::from_hours(12);
+pub(crate) const DISK_COPY_TIMEOUT: Duration = Duration::from_hours(12);
 
 /// The restore of one guest.
-pub struct GuestRestore<'a> {
-    pub system: &'a System<'a>,
+pub(crate) struct GuestRestore<'a> {
+    pub(crate) system: &'a System<'a>,
     /// This node's name.
-    pub node_name: &'a str,
+    pub(crate) node_name: &'a str,
     /// The file with the guest's configuration, which was renamed to free the guest's id. If the
     /// file disappears, the guest has been given back to its old node.
-    pub previous_config: &'a str,
+    pub(crate) previous_config: &'a str,
     /// Whether this node cannot use a volume of that configuration.
-    pub is_lost: &'a dyn Fn(&Volume) -> bool,
+    pub(crate) is_lost: &'a dyn Fn(&Volume) -> bool,
     /// The id of the site's gateway VM, if it has one.
-    pub gateway: Option<u32>,
-    pub trigger: RestoreTrigger,
+    pub(crate) gateway: Option<u32>,
+    pub(crate) trigger: RestoreTrigger,
 }
 
 impl GuestRestore<'_> {
     /// Restores the newest archive that passes all checks, and returns it with all notes for the
     /// administrator. `planned` is the archive that another node has found.
-    pub fn run(&self, planned: &str) -> Result<BackupArchive> {
+    pub(crate) fn run(&self, planned: &str) -> Result<BackupArchive> {
         let root = &self.system.root;
         let text = root.read_text(self.previous_config)?;
         let guest = GuestConfig::read(root, self.previous_config)?;
@@ -59,7 +59,7 @@ impl GuestRestore<'_> {
 
     /// Finishes a restore that was interrupted after its disks were written, and returns notes for
     /// the administrator.
-    pub fn finish(&self) -> Result<Vec<String>> {
+    pub(crate) fn finish(&self) -> Result<Vec<String>> {
         let root = &self.system.root;
         self.apply_settings(
             &root.read_text(self.previous_config)?,
@@ -201,7 +201,7 @@ fn created_images(output: &Output) -> impl Iterator<Item = &str> {
 }
 
 /// The temporary configurations that qmrestore has on a node while it restores the VM `id`.
-pub fn unfinished_configurations(system: &System, node: &str, id: u32) -> Vec<String> {
+pub(crate) fn unfinished_configurations(system: &System, node: &str, id: u32) -> Vec<String> {
     let directory = GuestKind::Vm.config_dir(node);
     let is_temporary = |name: &&String| {
         name.starts_with(&format!("{id}.conf.")) && name.rsplit('.').next() == Some("tmp")

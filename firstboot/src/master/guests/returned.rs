@@ -15,8 +15,8 @@ use crate::cluster::ledger_store;
 
 /// The configuration that a guest had on this node before it was taken for a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeftoverConfig {
-    pub id: u32,
+pub(crate) struct LeftoverConfig {
+    pub(crate) id: u32,
     kind: GuestKind,
     file: String,
     /// The name that this server had at that time, if it has been removed and has joined again
@@ -25,7 +25,7 @@ pub struct LeftoverConfig {
 }
 
 /// The names under which this server was removed from the cluster.
-pub fn former_names(root: &Sysroot, own_name: &str) -> Result<Vec<String>> {
+pub(crate) fn former_names(root: &Sysroot, own_name: &str) -> Result<Vec<String>> {
     let ledger = ledger_store::read(root)?;
     let own = ledger
         .entries()
@@ -42,7 +42,11 @@ pub fn former_names(root: &Sysroot, own_name: &str) -> Result<Vec<String>> {
 }
 
 /// The leftovers of this node, including those from when it had one of its `former_names`.
-pub fn leftovers(root: &Sysroot, own_name: &str, former_names: &[String]) -> Vec<LeftoverConfig> {
+pub(crate) fn leftovers(
+    root: &Sysroot,
+    own_name: &str,
+    former_names: &[String],
+) -> Vec<LeftoverConfig> {
     let mut leftovers = Vec::new();
     for kind in GuestKind::ALL {
         for id in config::set_aside_guests(root, own_name, kind) {
@@ -77,7 +81,7 @@ pub fn leftovers(root: &Sysroot, own_name: &str, former_names: &[String]) -> Vec
 
 /// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the
 /// copy once it is done. The caller has proven that `/etc/pve` is current.
-pub fn retire_old_copy(
+pub(crate) fn retire_old_copy(
     system: &System,
     own_name: &str,
     leftover: &LeftoverConfig,

@@ -25,29 +25,29 @@ use serde::{Deserialize, Serialize};
 
 /// A disk or a container's directory that was renamed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RenamedFile {
+pub(crate) struct RenamedFile {
     /// The path in the guest's configuration.
-    pub original: String,
+    pub(crate) original: String,
     /// The current path.
-    pub kept: String,
+    pub(crate) kept: String,
 }
 
 /// One copy of a guest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetAsideCopy {
+pub(crate) struct SetAsideCopy {
     /// The argument for `cias revert`: the guest's id, the time in UTC and the node.
-    pub name: String,
-    pub id: u32,
-    pub kind: GuestKind,
+    pub(crate) name: String,
+    pub(crate) id: u32,
+    pub(crate) kind: GuestKind,
     /// The node that has the files.
-    pub node: String,
+    pub(crate) node: String,
     /// The text of the guest's configuration, with its snapshots.
-    pub config: String,
+    pub(crate) config: String,
     /// Disks on shared storage and volumes that are not files keep their names, and are not listed
     /// here.
-    pub files: Vec<RenamedFile>,
+    pub(crate) files: Vec<RenamedFile>,
     /// Whether all `files` have been renamed.
-    pub is_complete: bool,
+    pub(crate) is_complete: bool,
 }
 
 fn record_file(name: &str) -> String {
@@ -55,7 +55,7 @@ fn record_file(name: &str) -> String {
 }
 
 /// The copies on all nodes, including those whose files the administrator has deleted.
-pub fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
+pub(crate) fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
     let mut copies = Vec::new();
     for name in root.list_dir(SET_ASIDE_DIR) {
         if let Some(copy) = root.read_json::<SetAsideCopy>(&record_file(&name))
@@ -68,7 +68,7 @@ pub fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
 }
 
 /// The copies of which this node still has files.
-pub fn on_node(root: &Sysroot, own_name: &str) -> Vec<SetAsideCopy> {
+pub(crate) fn on_node(root: &Sysroot, own_name: &str) -> Vec<SetAsideCopy> {
     let mut copies = all(root);
     copies.retain(|copy| {
         copy.node == own_name && copy.files.iter().any(|file| root.exists(&file.kept))
@@ -77,7 +77,7 @@ pub fn on_node(root: &Sysroot, own_name: &str) -> Vec<SetAsideCopy> {
 }
 
 /// Removes the record of each copy on this node whose files the administrator has deleted.
-pub fn forget_deleted(root: &Sysroot, own_name: &str) -> Result<()> {
+pub(crate) fn forget_deleted(root: &Sysroot, own_name: &str) -> Result<()> {
     // A file on a storage that is not mounted does not count as deleted.
     let is_deleted = |file: &RenamedFile| {
         let storage_is_there = root
@@ -115,7 +115,7 @@ fn moved_at_rejoin(root: &Sysroot, former: &str, path: &str) -> Option<String> {
 }
 
 /// The disks of `guest` that this server moved away when it gave up the name `former`.
-pub fn files_moved_at_rejoin(
+pub(crate) fn files_moved_at_rejoin(
     root: &Sysroot,
     former: &str,
     guest: &GuestConfig,
@@ -132,7 +132,7 @@ pub fn files_moved_at_rejoin(
 }
 
 /// Assigns the copies that this server had under the name `former` to its new name.
-pub fn follow_rejoin(root: &Sysroot, former: &str, own_name: &str) -> Result<()> {
+pub(crate) fn follow_rejoin(root: &Sysroot, former: &str, own_name: &str) -> Result<()> {
     for mut copy in all(root).into_iter().filter(|copy| copy.node == former) {
         own_name.clone_into(&mut copy.node);
         for file in &mut copy.files {
@@ -146,12 +146,12 @@ pub fn follow_rejoin(root: &Sysroot, former: &str, own_name: &str) -> Result<()>
 }
 
 /// Keeps the failover manager and `cias revert` from renaming this node's disks at the same time.
-pub fn lock(root: &Sysroot) -> Result<Flock<File>> {
+pub(crate) fn lock(root: &Sysroot) -> Result<Flock<File>> {
     files::lock_blocking(&root.path("/run/cias/set-aside.lock"))
 }
 
 /// The volumes of `guest` that only this node has, and that none of this node's guests uses now.
-pub fn abandoned_volumes(
+pub(crate) fn abandoned_volumes(
     root: &Sysroot,
     own_name: &str,
     guest: &GuestConfig,
@@ -189,7 +189,7 @@ pub fn abandoned_volumes(
 /// Sets the stopped `guest` aside on this node, and removes `file`, its renamed configuration. This
 /// can safely be repeated after a crash. `moved` are the files that already have new names. The
 /// caller holds the [`lock`].
-pub fn set_guest_aside(
+pub(crate) fn set_guest_aside(
     root: &Sysroot,
     own_name: &str,
     guest: &GuestConfig,
@@ -217,7 +217,7 @@ pub fn set_guest_aside(
 }
 
 /// The copy of the guest `id` on this node whose renaming was interrupted.
-pub fn unfinished_copy(root: &Sysroot, own_name: &str, id: u32) -> Option<SetAsideCopy> {
+pub(crate) fn unfinished_copy(root: &Sysroot, own_name: &str, id: u32) -> Option<SetAsideCopy> {
     all(root)
         .into_iter()
         .find(|copy| copy.node == own_name && copy.id == id && !copy.is_complete)
@@ -288,7 +288,7 @@ impl SetAsideCopy {
     }
 
     /// The guest as it was.
-    pub fn guest(&self, root: &Sysroot) -> Result<GuestConfig> {
+    pub(crate) fn guest(&self, root: &Sysroot) -> Result<GuestConfig> {
         Ok(GuestConfig::parse(
             self.kind,
             self.id,
@@ -298,12 +298,12 @@ impl SetAsideCopy {
     }
 
     /// The command that goes back to this copy.
-    pub fn revert_command(&self) -> String {
+    pub(crate) fn revert_command(&self) -> String {
         format!("cias revert {}", self.name)
     }
 
     /// Describes this copy for the administrator. Call this on the node that has it.
-    pub fn describe(&self, root: &Sysroot) -> String {
+    pub(crate) fn describe(&self, root: &Sysroot) -> String {
         let with_size = |file: &RenamedFile| match root.path(&file.kept).metadata() {
             Ok(metadata) if metadata.is_file() => {
                 format!(
@@ -331,7 +331,7 @@ impl SetAsideCopy {
 
     /// Fails unless this node has everything that the copy needs, and can give the files their
     /// names back once the guest's current copy has been set aside.
-    pub fn ensure_usable(&self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn ensure_usable(&self, root: &Sysroot) -> Result<()> {
         let config_file = self.kind.config_file(&self.node, self.id);
         let mut paths_in_use = Vec::new();
         if root.exists(&config_file) {
@@ -370,7 +370,7 @@ impl SetAsideCopy {
 
     /// Makes this copy the guest again. No node may have the guest's id. The caller holds the
     /// [`lock`].
-    pub fn reinstate(&self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn reinstate(&self, root: &Sysroot) -> Result<()> {
         if let Some((owner, _)) = config::find_guest(root, self.id) {
             bail!("guest {} belongs to {owner}", self.id);
         }

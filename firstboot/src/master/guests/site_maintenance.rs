@@ -20,6 +20,6 @@ pub fn end(root: &Sysroot) -> Result<()> {
     files::remove(&root.path(MARKER_FILE))
 }
 
-pub fn is_active(root: &Sysroot) -> bool {
+pub(crate) fn is_active(root: &Sysroot) -> bool {
     root.exists(MARKER_FILE)
 }

@@ -24,7 +24,7 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Takes a VM off the network, where its restored copy has the same addresses. Call this before the
 /// VM thaws.
-pub fn disconnect(system: &System, id: u32) -> Result<()> {
+pub(crate) fn disconnect(system: &System, id: u32) -> Result<()> {
     let prefix = format!("tap{id}i");
     for interface in system.root.list_dir("/sys/class/net") {
         if interface.starts_with(&prefix) {
@@ -37,7 +37,7 @@ pub fn disconnect(system: &System, id: u32) -> Result<()> {
 }
 
 /// Stops `guest` if it runs on this node.
-pub fn shut_down(system: &System, guest: &GuestConfig) -> Result<()> {
+pub(crate) fn shut_down(system: &System, guest: &GuestConfig) -> Result<()> {
     match guest.kind {
         GuestKind::Vm if guest.disk_sharing == DiskSharing::Local => {
             shut_down_local_vm(system, guest.id)
@@ -51,7 +51,7 @@ pub fn shut_down(system: &System, guest: &GuestConfig) -> Result<()> {
 
 /// Shuts down the old copy of a VM that has only local disks, and kills it if it does not stop by
 /// itself.
-pub fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
+pub(crate) fn shut_down_local_vm(system: &System, id: u32) -> Result<()> {
     if !processes::running(&system.root).contains_key(&id) {
         return Ok(());
     }

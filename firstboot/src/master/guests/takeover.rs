@@ -11,7 +11,7 @@ use super::absence::{LocalGuestState, LostNode};
 
 /// What the Master does with one guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TakeoverDecision {
+pub(crate) enum TakeoverDecision {
     /// Nothing, because the guest was not running.
     Ignore,
     /// Start or restore the guest on another node.
@@ -22,7 +22,7 @@ pub enum TakeoverDecision {
 
 /// Why a guest stays on a lost node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReasonToLeave {
+pub(crate) enum ReasonToLeave {
     /// Nothing is known to have stopped the node's guests.
     NotFenced,
     /// Containers are not frozen.
@@ -39,7 +39,7 @@ pub enum ReasonToLeave {
 
 impl ReasonToLeave {
     /// The text for the administrator, about a guest of the node `node`.
-    pub fn explain(self, node: &str) -> String {
+    pub(crate) fn explain(self, node: &str) -> String {
         let advice = format!("if it is off, say `cias dead {node}`");
         match self {
             Self::NotFenced => {
@@ -75,17 +75,17 @@ impl ReasonToLeave {
 }
 
 /// A guest of a lost node.
-pub struct TakeoverCandidate<'a> {
-    pub id: u32,
-    pub config: &'a GuestConfig,
+pub(crate) struct TakeoverCandidate<'a> {
+    pub(crate) id: u32,
+    pub(crate) config: &'a GuestConfig,
     /// The guest was on its way to that node, which may have started it.
-    pub was_arriving: bool,
+    pub(crate) was_arriving: bool,
 }
 
 /// Decides for one guest. `restore_delay` is what [`automatic_restore_delay`] returns for its node.
 ///
 /// [`automatic_restore_delay`]: cias_election::master::fencing_policy::automatic_restore_delay
-pub fn decide(
+pub(crate) fn decide(
     site: &Site,
     lost: &LostNode,
     restore_delay: Option<Duration>,

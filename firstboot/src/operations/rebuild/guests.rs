@@ -22,7 +22,7 @@ use crate::services::moosefs::mount_point::is_moosefs_mounted;
 const SET_ASIDE_SUFFIX: &str = ".gone";
 
 /// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
-pub fn restore_and_start_guests(local_node: &LocalNode) -> Result<OperationReport> {
+pub(crate) fn restore_and_start_guests(local_node: &LocalNode) -> Result<OperationReport> {
     let root = local_node.root;
     let me = &local_node.identity.name;
     let mut done = OperationReport::default();

@@ -25,23 +25,23 @@ impl NodeHoldings {
 
 /// The new `/etc/pve`.
 #[derive(Debug, Default)]
-pub struct MergedFiles {
+pub(crate) struct MergedFiles {
     /// The text of each path.
-    pub files: BTreeMap<String, String>,
+    pub(crate) files: BTreeMap<String, String>,
     /// The nodes whose copies were used.
-    pub sources: Vec<String>,
+    pub(crate) sources: Vec<String>,
     /// What the administrator should check.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The parts of `nodes/NODE/DIRECTORY/ID.conf`.
-pub struct GuestPath<'a> {
-    pub node: &'a str,
+pub(crate) struct GuestPath<'a> {
+    pub(crate) node: &'a str,
     directory: &'a str,
-    pub id: u32,
+    pub(crate) id: u32,
 }
 
-pub fn parse_guest_path(path: &str) -> Option<GuestPath<'_>> {
+pub(crate) fn parse_guest_path(path: &str) -> Option<GuestPath<'_>> {
     match path.split('/').collect::<Vec<_>>()[..] {
         ["nodes", node, directory @ ("qemu-server" | "openvz"), name] => {
             let id = name.strip_suffix(".conf")?.parse().ok()?;
@@ -63,7 +63,7 @@ struct FileVersion<'a> {
 }
 
 /// Merges the holdings of all nodes. The error says why the administrator must decide.
-pub fn merge(all: &BTreeMap<String, NodeHoldings>) -> Result<MergedFiles, String> {
+pub(crate) fn merge(all: &BTreeMap<String, NodeHoldings>) -> Result<MergedFiles, String> {
     // Oldest first. A copy without a ledger is an empty database, and has no history.
     let mut by_age: Vec<_> = all
         .iter()

@@ -31,7 +31,7 @@ const SAVED_HOLDINGS: &str = "/var/lib/cias/rebuild-holdings.json";
 const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// What this node has: its `/etc/pve`, or else its last copy of that. Changes nothing.
-pub fn holdings(local_node: &LocalNode) -> NodeHoldings {
+pub(crate) fn holdings(local_node: &LocalNode) -> NodeHoldings {
     let root = local_node.root;
     let obstacle = stack::require_stoppable(root)
         .err()
@@ -119,7 +119,7 @@ fn running_guests(root: &Sysroot) -> BTreeSet<u32> {
 }
 
 /// Leaves the old cluster and starts with an empty database, for the rebuild by `founder`.
-pub fn dissolve(local_node: &LocalNode, founder: &str) -> Result<()> {
+pub(crate) fn dissolve(local_node: &LocalNode, founder: &str) -> Result<()> {
     // The new cluster is made from these holdings, even if another node has to start the rebuild
     // over.
     files::write_if_changed(
@@ -133,7 +133,7 @@ pub fn dissolve(local_node: &LocalNode, founder: &str) -> Result<()> {
 }
 
 /// Joins the new cluster, unless this node is in it.
-pub fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> {
+pub(crate) fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> {
     let has_joined = || {
         local_node
             .proven_quorum()
@@ -179,7 +179,7 @@ pub fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> {
 }
 
 /// Starts this node's services and guests again after the rebuild.
-pub fn resume(local_node: &LocalNode) -> Result<OperationReport> {
+pub(crate) fn resume(local_node: &LocalNode) -> Result<OperationReport> {
     files::remove(&local_node.root.path(REBUILDING_MARKER))?;
     files::remove(&local_node.root.path(SAVED_HOLDINGS))?;
     local_node.wait_for("a quorum", SETTLE_TIMEOUT, || {

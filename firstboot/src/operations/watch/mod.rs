@@ -47,7 +47,7 @@ impl Watcher {
         }
     }
 
-    pub fn interval(self) -> Duration {
+    pub(crate) fn interval(self) -> Duration {
         match self {
             Self::Power | Self::Mounts => Duration::from_mins(3),
             Self::Nodes | Self::Health => Duration::from_mins(5),

@@ -25,7 +25,7 @@ const UPSMON_CONF: &str = "/etc/nut/upsmon.conf";
 
 /// What a UPS says, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum UpsStatus {
+pub(crate) enum UpsStatus {
     Mains,
     Battery,
     LowBattery,
@@ -33,7 +33,7 @@ pub enum UpsStatus {
 
 /// Whether something answers now, and whether it ever has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reachability {
+pub(crate) enum Reachability {
     /// Not seen since the boot, so that its absence means nothing.
     #[default]
     #[serde(rename = "Never")]
@@ -56,27 +56,27 @@ impl Reachability {
 
 /// Everything that a node can observe about the power.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PowerSigns {
+pub(crate) struct PowerSigns {
     #[serde(skip)]
-    pub ups: Option<UpsStatus>,
-    pub carrier: Reachability,
+    pub(crate) ups: Option<UpsStatus>,
+    pub(crate) carrier: Reachability,
     /// The upstream router, and those of `power.targets` that are in the LAN.
-    pub upstream: Reachability,
+    pub(crate) upstream: Reachability,
     /// Whether any other of `power.targets` answers.
-    pub internet: bool,
+    pub(crate) internet: bool,
     /// On the Master, whether it hears any other node. Elsewhere, whether the node hears the
     /// Master.
     #[serde(rename = "others")]
-    pub hears_others: bool,
-    pub is_master: bool,
+    pub(crate) hears_others: bool,
+    pub(crate) is_master: bool,
     /// In a cluster of several nodes: how many of this node's guests need no other node.
     #[serde(skip)]
-    pub independent_guests: usize,
+    pub(crate) independent_guests: usize,
 }
 
 impl PowerSigns {
     /// Why the power counts as off, if it does. docs/operations.md has these rules as a table.
-    pub fn power_cut_reason(self) -> Option<&'static str> {
+    pub(crate) fn power_cut_reason(self) -> Option<&'static str> {
         match self.ups {
             Some(UpsStatus::Mains) => None,
             Some(_) => Some("the UPS runs on its battery"),
@@ -96,7 +96,7 @@ impl PowerSigns {
     }
 
     /// Observes the signs again. `self` remembers what has answered before.
-    pub fn observe(self, local_node: &LocalNode) -> Self {
+    pub(crate) fn observe(self, local_node: &LocalNode) -> Self {
         let root = local_node.root;
         let network = &local_node.site.network;
         let all = peers::all(local_node.root);
@@ -235,7 +235,7 @@ fn belongs_to_guest(root: &Sysroot, address: Ipv4Addr, mac: Option<String>) -> b
 
 /// What apcupsd or NUT say. Of several UPSes the best counts, because a server with two power
 /// supplies needs only one.
-pub fn read_ups(local_node: &LocalNode) -> Option<UpsStatus> {
+pub(crate) fn read_ups(local_node: &LocalNode) -> Option<UpsStatus> {
     let stdout_of = |command: Command| {
         local_node
             .system

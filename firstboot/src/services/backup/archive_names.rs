@@ -11,7 +11,7 @@ const TIMESTAMP_PARTS: [(usize, &str); 6] =
 
 /// The gateway VM's newest finished archive. Only uncompressed ones count, because the schedule
 /// makes no others.
-pub fn newest_gateway_archive(names: &[String]) -> Option<&str> {
+pub(crate) fn newest_gateway_archive(names: &[String]) -> Option<&str> {
     finished_archives(names, GuestKind::Vm, GATEWAY_VM_ID)
         .into_iter()
         .find(|name| name.rsplit('.').next() == Some("vma"))
@@ -56,7 +56,7 @@ pub fn finished_archives(names: &[String], kind: GuestKind, id: u32) -> Vec<&str
 }
 
 /// The time in the name or path of an archive, read as if the node's time zone were UTC.
-pub fn time_as_utc(archive: &str) -> Option<SystemTime> {
+pub(crate) fn time_as_utc(archive: &str) -> Option<SystemTime> {
     let stem = archive.rsplit('/').next()?.split('.').next()?;
     let mut parts = stem.rsplit('-');
     let time = parts.next()?;

@@ -50,7 +50,7 @@ const UNVERIFIED_COPY: &str = "/var/lib/vz/dump/zentyal.tar.vma.part";
 const REJECTED_ARCHIVE_FILE: &str = "/run/cias/backup-gateway.rejected";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CopyOutcome {
+pub(crate) enum CopyOutcome {
     /// This archive was copied.
     Copied(String),
     /// This archive is the newest one, and has been copied before.
@@ -91,7 +91,7 @@ fn wait_and_copy(system: &System, wait: Duration) -> Result<CopyOutcome> {
 }
 
 /// The name of the archive that this node's copy was made from.
-pub fn source_of_local_copy(root: &Sysroot) -> Option<String> {
+pub(crate) fn source_of_local_copy(root: &Sysroot) -> Option<String> {
     root.read_trimmed(&format!("{LOCAL_GATEWAY_ARCHIVE}.from"))?
         .split(' ')
         .next()
@@ -99,7 +99,7 @@ pub fn source_of_local_copy(root: &Sysroot) -> Option<String> {
 }
 
 /// Whether there is a finished archive that this node has not copied.
-pub fn is_local_copy_outdated(root: &Sysroot) -> bool {
+pub(crate) fn is_local_copy_outdated(root: &Sysroot) -> bool {
     let is_new = |name: &str| {
         source_of_local_copy(root).as_deref() != Some(name)
             && root.read_trimmed(REJECTED_ARCHIVE_FILE).as_deref() != Some(name)

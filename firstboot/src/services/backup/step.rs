@@ -37,12 +37,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// failure goes to the copy's own log, and must not keep later steps from starting the guests.
 const START_GRACE_PERIOD: Duration = Duration::from_mins(1);
 
-pub struct KeepGatewayArchive {
+pub(crate) struct KeepGatewayArchive {
     has_gateway: bool,
 }
 
 impl KeepGatewayArchive {
-    pub fn new(site: &Site) -> Self {
+    pub(crate) fn new(site: &Site) -> Self {
         Self {
             has_gateway: site.gateway_vm().is_some(),
         }

@@ -29,12 +29,12 @@ type DiskFailures = BTreeMap<PathBuf, String>;
 
 /// The result of formatting or mounting several disks.
 #[derive(Default)]
-pub struct BatchOutcome {
-    pub failures: DiskFailures,
+pub(crate) struct BatchOutcome {
+    pub(crate) failures: DiskFailures,
     /// The failed disks that were left untouched, because they no longer match the plan.
-    pub refused: BTreeSet<PathBuf>,
+    pub(crate) refused: BTreeSet<PathBuf>,
     /// Set if this program was asked to stop. No disk is at fault, and the next run does the rest.
-    pub interrupted: Option<anyhow::Error>,
+    pub(crate) interrupted: Option<anyhow::Error>,
 }
 
 impl BatchOutcome {
@@ -55,7 +55,7 @@ impl BatchOutcome {
 }
 
 /// Formats all disks of `plan` in parallel. A dead disk must not hold up the others.
-pub fn format_disks(
+pub(crate) fn format_disks(
     system: &System,
     plan: &[&PlannedDisk],
     settings: &cias_site::DisksConfig,
@@ -112,7 +112,7 @@ fn bytes_per_inode(size: u64, settings: &cias_site::DisksConfig) -> u64 {
 }
 
 /// Adds the disks of `plan` that have one of our file systems to fstab, and mounts them.
-pub fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<BatchOutcome> {
+pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<BatchOutcome> {
     let original = system.root.read_text("/etc/fstab")?;
     let mut fstab = Fstab::parse(&original);
     let mut outcome = BatchOutcome::default();

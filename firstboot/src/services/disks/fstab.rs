@@ -13,19 +13,19 @@ use cias_machine::facts::signatures;
 /// not stop the boot of a remote server, and ext3 replays its journal by itself.
 const DATA_DISK_OPTIONS: &str = "noatime,nofail 0 0";
 
-pub struct Fstab {
+pub(crate) struct Fstab {
     text: String,
 }
 
 impl Fstab {
-    pub fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         Self {
             text: text.to_owned(),
         }
     }
 
     /// The directory names below [`DATA_DIR`] that are in use, by UUID.
-    pub fn data_disk_names(&self) -> BTreeMap<String, String> {
+    pub(crate) fn data_disk_names(&self) -> BTreeMap<String, String> {
         let entry = |line: &str| {
             let mut fields = line.split_ascii_whitespace();
             let uuid = fields.next()?.strip_prefix("UUID=")?.replace('"', "");
@@ -42,7 +42,7 @@ impl Fstab {
     /// The device of every entry, swap included: a path, or a label or UUID in the form in which
     /// [`signatures`] reads it from a disk. Entries below [`DATA_DIR`] count too, because an
     /// administrator may have mounted a disk of their own there.
-    pub fn listed_devices(&self) -> Vec<String> {
+    pub(crate) fn listed_devices(&self) -> Vec<String> {
         let entry = |line: &str| {
             let mut fields = line
                 .split_ascii_whitespace()
@@ -55,7 +55,7 @@ impl Fstab {
     }
 
     /// Adds a file system, unless its UUID is listed already.
-    pub fn add(&mut self, uuid: &str, name: &str) {
+    pub(crate) fn add(&mut self, uuid: &str, name: &str) {
         if self.data_disk_names().contains_key(uuid) {
             return;
         }
@@ -73,7 +73,7 @@ impl Fstab {
         ]);
     }
 
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 }

@@ -36,7 +36,7 @@ const DISK_LOCK_PATH: &str = "/var/lib/cias/look";
 
 /// Mount points of this node's data disks, including those that are missing or cannot be mounted
 /// now.
-pub fn data_mount_points(root: &Sysroot) -> Result<Vec<String>> {
+pub(crate) fn data_mount_points(root: &Sysroot) -> Result<Vec<String>> {
     let names = Fstab::parse(&root.read_text("/etc/fstab")?).data_disk_names();
     Ok(names
         .into_values()

@@ -27,7 +27,7 @@ fn inform_request(client: Ipv4Addr, transaction_id: [u8; 4]) -> Vec<u8> {
 }
 
 /// Fails unless `server` answers the host with the address `client`.
-pub fn probe(client: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
+pub(crate) fn probe(client: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
     let transaction_id = std::process::id().to_be_bytes();
     let request = inform_request(client, transaction_id);
 

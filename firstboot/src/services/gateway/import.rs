@@ -24,10 +24,10 @@ use crate::services::storage::step::sync_gateway_backup_job;
 use crate::state::step::{Step, StepFinding};
 
 /// How long downloading, restoring or writing an archive may take.
-pub const ARCHIVE_TIMEOUT: Duration = Duration::from_hours(2);
+pub(crate) const ARCHIVE_TIMEOUT: Duration = Duration::from_hours(2);
 
 /// The step that creates the VM from its archive, once in the life of a cluster.
-pub struct ImportGateway(pub GatewayVm);
+pub(crate) struct ImportGateway(pub(crate) GatewayVm);
 
 fn local_archive(root: &Sysroot) -> Option<String> {
     ARCHIVE_EXTENSIONS
@@ -208,7 +208,7 @@ fn download_archive(
 
 /// The step that writes the seed. A disk with another seed or none comes from a new image, so the
 /// VM is then set up from scratch.
-pub struct WriteSeed(pub GatewayVm);
+pub(crate) struct WriteSeed(pub(crate) GatewayVm);
 
 impl WriteSeed {
     fn seed(&self, login_key: &SshKeyPair, host_key: &SshKeyPair) -> Result<Vec<u8>> {

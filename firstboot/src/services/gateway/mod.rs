@@ -3,10 +3,10 @@
 //! makes it follow the Master.
 
 mod dhcp;
-pub mod duties;
+pub(crate) mod duties;
 mod import;
-pub mod rotation;
-pub mod seed;
+pub(crate) mod rotation;
+pub(crate) mod seed;
 mod setup;
 mod ssh;
 #[cfg(test)]
@@ -28,7 +28,7 @@ use vm::GatewayVm;
 use crate::state::step::{Step, StepFinding};
 
 /// The Master's steps for the gateway VM, in order. Empty for a site without one.
-pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
+pub(crate) fn steps(site: &Site) -> Vec<Box<dyn Step>> {
     let Some(vm) = GatewayVm::of(site) else {
         return Vec::new();
     };

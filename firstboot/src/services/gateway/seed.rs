@@ -15,7 +15,7 @@ const SEED_OFFSET: u64 = SEED_LABEL_OFFSET + 512;
 const SEED_BYTES: usize = 31 * 512;
 
 /// Builds a seed with these files: a tar archive, padded with zeros to the full length.
-pub fn build(files: &[(&str, &str)]) -> Result<Vec<u8>> {
+pub(crate) fn build(files: &[(&str, &str)]) -> Result<Vec<u8>> {
     let mut tar = tar::Builder::new(Vec::new());
     for (name, text) in files {
         let mut header = tar::Header::new_ustar();
@@ -38,7 +38,7 @@ pub fn build(files: &[(&str, &str)]) -> Result<Vec<u8>> {
 }
 
 /// The seed on a disk, or `None` if the disk is not one of our images.
-pub fn read(disk: &Path) -> Result<Option<Vec<u8>>> {
+pub(crate) fn read(disk: &Path) -> Result<Option<Vec<u8>>> {
     let file = File::open(disk).with_context(|| format!("opening {}", disk.display()))?;
     let read_at = |offset, length| {
         let mut bytes = vec![0; length];
@@ -57,6 +57,6 @@ pub fn read(disk: &Path) -> Result<Option<Vec<u8>>> {
 
 /// Writes the seed. One that a power cut has torn differs from the wanted one, and is written
 /// again.
-pub fn write(disk: &Path, seed: &[u8]) -> Result<()> {
+pub(crate) fn write(disk: &Path, seed: &[u8]) -> Result<()> {
     files::overwrite(disk, SEED_OFFSET, seed)
 }

@@ -22,7 +22,7 @@ use crate::services::storage::schedule::GATEWAY_STORAGE;
 use crate::state::step::{Step, StepFinding};
 
 /// The key of [`SetupTask::Configure`] in the record.
-pub const CONFIGURED_KEY: &str = "configuration";
+pub(crate) const CONFIGURED_KEY: &str = "configuration";
 
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
@@ -32,7 +32,7 @@ const PROBE_ATTEMPTS: u32 = 7;
 
 /// What one setup step does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SetupTask {
+pub(crate) enum SetupTask {
     /// Gives an appliance `router.toml`, and a Zentyal the scripts and its addresses.
     Configure,
     /// Creates the administrator's account.
@@ -43,9 +43,9 @@ pub enum SetupTask {
     Backup,
 }
 
-pub struct SetupStep {
-    pub vm: GatewayVm,
-    pub task: SetupTask,
+pub(crate) struct SetupStep {
+    pub(crate) vm: GatewayVm,
+    pub(crate) task: SetupTask,
 }
 
 impl SetupStep {

@@ -16,9 +16,9 @@ use cias_site::gateway::GatewayKind;
 use super::vm::{self, GATEWAY_STATE_DIR, GatewayVm};
 
 /// The key with which a Master logs in.
-pub const LOGIN_KEY: &str = "key";
+pub(crate) const LOGIN_KEY: &str = "key";
 /// The appliance's host key.
-pub const HOST_KEY: &str = "host_key";
+pub(crate) const HOST_KEY: &str = "host_key";
 
 /// How long the VM may take to boot, and how long one command in it may take.
 const SSH_TIMEOUT: Duration = Duration::from_mins(5);
@@ -27,16 +27,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The exit code with which ssh reports a failure of its own.
 const SSH_FAILED: i32 = 255;
 
-pub struct SshKeyPair {
+pub(crate) struct SshKeyPair {
     /// PEM.
-    pub private: String,
+    pub(crate) private: String,
     /// As a line of `authorized_keys`.
-    pub public: String,
+    pub(crate) public: String,
 }
 
 impl SshKeyPair {
     /// The key pair with this name, if it exists.
-    pub fn read(root: &Sysroot, name: &str) -> Option<Self> {
+    pub(crate) fn read(root: &Sysroot, name: &str) -> Option<Self> {
         let read = |suffix| {
             root.read_text(&format!("{GATEWAY_STATE_DIR}/{name}{suffix}"))
                 .ok()
@@ -48,13 +48,13 @@ impl SshKeyPair {
     }
 
     /// Makes the key pair count as missing, so that [`SshKeyPair::ensure`] replaces it.
-    pub fn discard(root: &Sysroot, name: &str) -> Result<()> {
+    pub(crate) fn discard(root: &Sysroot, name: &str) -> Result<()> {
         files::remove(&root.path(&format!("{GATEWAY_STATE_DIR}/{name}.pub")))
     }
 
     /// Reads the key pair, or generates it if it is missing. The public key is written last, so its
     /// presence proves that the pair is complete.
-    pub fn ensure(system: &System, name: &str) -> Result<Self> {
+    pub(crate) fn ensure(system: &System, name: &str) -> Result<Self> {
         let root = &system.root;
         if let Some(key) = Self::read(root, name) {
             return Ok(key);
@@ -128,7 +128,12 @@ impl GatewayVm {
     }
 
     /// Runs a shell command `line` in the VM. Whatever it wrote is on disk when this returns.
-    pub fn run_remote(&self, system: &System, line: &str, input: impl Into<Vec<u8>>) -> Result<()> {
+    pub(crate) fn run_remote(
+        &self,
+        system: &System,
+        line: &str,
+        input: impl Into<Vec<u8>>,
+    ) -> Result<()> {
         let output = system.runner.output(
             &self
                 .ssh_command(&system.root, &format!("{line} && sync"))
@@ -151,7 +156,7 @@ impl GatewayVm {
 
     /// Starts the VM if it is not running, and waits for SSH. The inner error says why the Master
     /// cannot log in.
-    pub fn start_and_wait_for_ssh(&self, system: &System) -> Result<Result<(), String>> {
+    pub(crate) fn start_and_wait_for_ssh(&self, system: &System) -> Result<Result<(), String>> {
         if !vm::is_running(&system.root) {
             log::info!("gateway: starts the guest {GATEWAY_VM_ID}, and waits for its SSH");
             vm::start(system)?;

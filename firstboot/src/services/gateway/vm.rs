@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 use super::seed;
 
 /// Holds the record and the keys. Every node has them, so that any Master can continue the setup.
-pub const GATEWAY_STATE_DIR: &str = pmxcfs::cias::GATEWAY_VM_DIR;
+pub(crate) const GATEWAY_STATE_DIR: &str = pmxcfs::cias::GATEWAY_VM_DIR;
 
 /// Where the storage `local` has the disks of guests.
-pub const LOCAL_IMAGES_DIR: &str = "/var/lib/vz/images";
+pub(crate) const LOCAL_IMAGES_DIR: &str = "/var/lib/vz/images";
 
 /// How long starting, stopping or reconfiguring the VM may take.
 const VM_COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
@@ -30,20 +30,20 @@ const VM_COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 /// How far the VM has been set up.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SetupRecord {
+pub(crate) struct SetupRecord {
     /// An import began while the VM had no disks, so any disks there now are leftovers of that
     /// import.
-    pub is_importing: bool,
+    pub(crate) is_importing: bool,
     /// The VM has existed. If it is missing now, it is being migrated or somebody has removed it.
-    pub is_imported: bool,
+    pub(crate) is_imported: bool,
     /// The finished setup tasks, each with a hash of its inputs.
-    pub done: BTreeMap<String, String>,
+    pub(crate) done: BTreeMap<String, String>,
 }
 
 impl SetupRecord {
     /// Reads the record. An unreadable one is an error, because the VM must never be imported
     /// twice.
-    pub fn read(root: &Sysroot) -> Result<Self> {
+    pub(crate) fn read(root: &Sysroot) -> Result<Self> {
         let file = format!("{GATEWAY_STATE_DIR}/record.json");
         if !root.exists(&file) {
             return Ok(Self::default());
@@ -52,7 +52,7 @@ impl SetupRecord {
     }
 
     /// Changes the record and syncs it to disk.
-    pub fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
+    pub(crate) fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
         let mut record = Self::read(root)?;
         change(&mut record);
         pmxcfs::write_shared(
@@ -65,14 +65,14 @@ impl SetupRecord {
 
 /// The gateway VM of a site.
 #[derive(Clone)]
-pub struct GatewayVm {
-    pub site: Site,
+pub(crate) struct GatewayVm {
+    pub(crate) site: Site,
     /// The site's `[gateway]` section.
-    pub gateway: GatewayConfig,
+    pub(crate) gateway: GatewayConfig,
 }
 
 impl GatewayVm {
-    pub fn of(site: &Site) -> Option<Self> {
+    pub(crate) fn of(site: &Site) -> Option<Self> {
         Some(Self {
             gateway: site.gateway.clone()?,
             site: site.clone(),
@@ -80,7 +80,7 @@ impl GatewayVm {
     }
 
     /// The VM's address in the LAN.
-    pub fn lan(&self) -> InterfaceAddress {
+    pub(crate) fn lan(&self) -> InterfaceAddress {
         InterfaceAddress {
             address: self.site.network.gateway,
             network: self.site.network.lan,
@@ -89,7 +89,7 @@ impl GatewayVm {
 
     /// Whether the VM is on this node and of the kind that the site names. Any other VM with that
     /// ID is never changed.
-    pub fn is_ours(&self, root: &Sysroot) -> Result<bool> {
+    pub(crate) fn is_ours(&self, root: &Sysroot) -> Result<bool> {
         if !is_on_this_node(root) {
             return Ok(false);
         }
@@ -108,16 +108,16 @@ fn read_settings(root: &Sysroot) -> Result<GuestSettings> {
 }
 
 /// Whether the VM belongs to this node.
-pub fn is_on_this_node(root: &Sysroot) -> bool {
+pub(crate) fn is_on_this_node(root: &Sysroot) -> bool {
     root.exists(&config_file())
 }
 
-pub fn starts_at_boot(root: &Sysroot) -> Result<bool> {
+pub(crate) fn starts_at_boot(root: &Sysroot) -> Result<bool> {
     Ok(read_settings(root)?.has_onboot())
 }
 
 /// The VM's disk file and the seed on it, if the disk is one of our images on the storage `local`.
-pub fn disk_and_seed(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
+pub(crate) fn disk_and_seed(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
     let settings = read_settings(root)?;
     let drive = settings.get("virtio0").unwrap_or_default();
     let Some(name) = drive
@@ -131,11 +131,11 @@ pub fn disk_and_seed(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
 }
 
 /// Whether the VM is running on this node. QEMU holds a lock on its PID file while it runs.
-pub fn is_running(root: &Sysroot) -> bool {
+pub(crate) fn is_running(root: &Sysroot) -> bool {
     files::lock_holder(&root.path(&local::vm_pid_file(GATEWAY_VM_ID))).is_some()
 }
 
-pub fn start(system: &System) -> Result<()> {
+pub(crate) fn start(system: &System) -> Result<()> {
     system
         .runner
         .run(&commands::start(GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
@@ -143,14 +143,14 @@ pub fn start(system: &System) -> Result<()> {
 }
 
 /// Shuts the VM down, and kills it if that takes too long.
-pub fn shut_down(system: &System) -> Result<()> {
+pub(crate) fn shut_down(system: &System) -> Result<()> {
     system.runner.run(
         &commands::shut_down_or_kill(GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT),
     )?;
     Ok(())
 }
 
-pub fn enable_start_at_boot(system: &System) -> Result<()> {
+pub(crate) fn enable_start_at_boot(system: &System) -> Result<()> {
     system
         .runner
         .run(&commands::enable_start_at_boot(GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;

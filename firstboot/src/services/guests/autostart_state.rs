@@ -13,21 +13,21 @@ use serde::{Deserialize, Serialize};
 use crate::state::runtime;
 
 /// This file exists once the guests have been started. A boot removes it.
-pub const GUESTS_STARTED_MARKER: &str = "/run/cias/guests-started";
+pub(crate) const GUESTS_STARTED_MARKER: &str = "/run/cias/guests-started";
 
 const STATE_FILE: &str = "/run/cias/guests.json";
 
 /// The progress of starting guests since the boot.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct AutostartState {
+pub(crate) struct AutostartState {
     /// Whether the locks of interrupted backups have been removed.
-    pub is_unlocked: bool,
+    pub(crate) is_unlocked: bool,
     /// The guests that were set to start at boot when the cluster first had quorum; `None` before
     /// that. Guests that appear later, such as a restored copy, are left to the administrator.
-    pub due: Option<BTreeSet<u32>>,
+    pub(crate) due: Option<BTreeSet<u32>>,
     /// The guests that have been seen running.
     #[serde(rename = "ran")]
-    pub seen_running: BTreeSet<u32>,
+    pub(crate) seen_running: BTreeSet<u32>,
     /// How many attempts have left a guest not running.
     #[serde(rename = "tries")]
     failed_attempts: u32,
@@ -35,7 +35,7 @@ pub struct AutostartState {
 
 impl AutostartState {
     /// Reads the state, which is empty before the first attempt.
-    pub fn read(root: &Sysroot) -> Self {
+    pub(crate) fn read(root: &Sysroot) -> Self {
         root.read_json(STATE_FILE).unwrap_or_default()
     }
 
@@ -45,7 +45,11 @@ impl AutostartState {
     }
 
     /// Records which of `guests` are to be started. Only the first call after a boot has an effect.
-    pub fn record_due_guests(&mut self, root: &Sysroot, guests: &[LocalGuest]) -> Result<()> {
+    pub(crate) fn record_due_guests(
+        &mut self,
+        root: &Sysroot,
+        guests: &[LocalGuest],
+    ) -> Result<()> {
         if self.due.is_some() {
             return Ok(());
         }
@@ -60,13 +64,17 @@ impl AutostartState {
     }
 
     /// Whether `guest` is to be started, and has not been seen running yet.
-    pub fn is_waiting(&self, guest: &LocalGuest) -> bool {
+    pub(crate) fn is_waiting(&self, guest: &LocalGuest) -> bool {
         let is_due = self.due.as_ref().is_none_or(|due| due.contains(&guest.id));
         guest.starts_at_boot && is_due && !self.seen_running.contains(&guest.id)
     }
 
     /// Records which of `guests` are running.
-    pub fn record_running_guests(&mut self, system: &System, guests: &[LocalGuest]) -> Result<()> {
+    pub(crate) fn record_running_guests(
+        &mut self,
+        system: &System,
+        guests: &[LocalGuest],
+    ) -> Result<()> {
         for kind in GuestKind::ALL {
             if guests
                 .iter()
@@ -80,7 +88,7 @@ impl AutostartState {
     }
 
     /// Counts an attempt that left a guest not running, and returns the new total.
-    pub fn count_failed_attempt(root: &Sysroot) -> Result<u32> {
+    pub(crate) fn count_failed_attempt(root: &Sysroot) -> Result<u32> {
         let mut state = Self::read(root);
         state.failed_attempts += 1;
         state.write(root)?;
@@ -88,7 +96,7 @@ impl AutostartState {
     }
 
     /// Records that nothing is left to do until the next boot.
-    pub fn mark_finished(root: &Sysroot) -> Result<()> {
+    pub(crate) fn mark_finished(root: &Sysroot) -> Result<()> {
         files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
         files::write(&root.path(GUESTS_STARTED_MARKER), "", 0o644)
     }

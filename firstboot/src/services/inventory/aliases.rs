@@ -23,7 +23,7 @@ pub const COMMAND_ALIASES: &[(&str, &str)] = &[
 ];
 
 /// The name and target of every link in a management directory.
-pub fn links() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(crate) fn links() -> impl Iterator<Item = (&'static str, &'static str)> {
     let configurations = [
         ("keepalived.conf", conf::KEEPALIVED_CONF),
         ("keepalived-manual.conf", conf::MANUAL_SWITCH_CONF),
@@ -36,7 +36,10 @@ pub fn links() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// The arguments that replace the program's `name`, to be put before those that were typed. `None`
 /// if the name is no alias.
-pub fn alias_arguments(name: &OsStr, first_argument: Option<&OsString>) -> Option<Vec<OsString>> {
+pub(crate) fn alias_arguments(
+    name: &OsStr,
+    first_argument: Option<&OsString>,
+) -> Option<Vec<OsString>> {
     let (_, command) = COMMAND_ALIASES.iter().find(|(alias, _)| name == *alias)?;
     let mut arguments: Vec<OsString> = vec!["cias".into(), command.into()];
 
@@ -51,7 +54,7 @@ pub fn alias_arguments(name: &OsStr, first_argument: Option<&OsString>) -> Optio
 
 /// The path and target of each link in `directory` that is missing or wrong. Links whose target
 /// this node lacks are skipped.
-pub fn missing_links(
+pub(crate) fn missing_links(
     root: &Sysroot,
     directory: &str,
 ) -> impl Iterator<Item = (String, &'static str)> {
@@ -70,7 +73,7 @@ fn needs_link(path: &Path, target: &str) -> bool {
 }
 
 /// Creates or corrects the links in `directory`.
-pub fn create_links(root: &Sysroot, directory: &str) -> Result<()> {
+pub(crate) fn create_links(root: &Sysroot, directory: &str) -> Result<()> {
     for (path, target) in missing_links(root, directory) {
         let path = root.path(&path);
         files::remove(&path)?;

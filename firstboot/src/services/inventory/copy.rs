@@ -18,18 +18,18 @@ const SSH_COMMAND: &str = "ssh -o BatchMode=yes -o ConnectTimeout=10";
 
 /// The direction of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyDirection {
+pub(crate) enum CopyDirection {
     To(Ipv4Addr),
     From(Ipv4Addr),
 }
 
 /// The names of the files that differ.
-pub fn differing_files(system: &System, direction: CopyDirection) -> Result<Vec<String>> {
+pub(crate) fn differing_files(system: &System, direction: CopyDirection) -> Result<Vec<String>> {
     rsync(system, direction, true)
 }
 
 /// Copies the files that differ, and returns their names.
-pub fn copy_files(system: &System, direction: CopyDirection) -> Result<Vec<String>> {
+pub(crate) fn copy_files(system: &System, direction: CopyDirection) -> Result<Vec<String>> {
     let copied = rsync(system, direction, false)?;
     if !copied.is_empty() {
         let still_differing = differing_files(system, direction)?;

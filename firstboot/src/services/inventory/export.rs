@@ -131,19 +131,19 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
 }
 
 /// What the Master's management directories should contain.
-pub struct InventoryFiles {
+pub(crate) struct InventoryFiles {
     /// The text of [`network::NETWORK_CONF_NAME`], as [`files::decode_lossless`] returns it.
     network_conf: String,
     /// The text of [`guests::GUEST_LIST_NAME`].
     guest_list: String,
     /// Whether `MooseFS` is mounted, so that the shared directory exists too.
-    pub has_shared_dir: bool,
+    pub(crate) has_shared_dir: bool,
 }
 
 impl InventoryFiles {
     /// Derives the contents from `/etc/pve` and the site file. Without a cluster there are no
     /// guests.
-    pub fn of(root: &Sysroot, site: &Site) -> Result<Self> {
+    pub(crate) fn of(root: &Sysroot, site: &Site) -> Result<Self> {
         let existing = files::read_editable(&root.path(&format!(
             "{LOCAL_INVENTORY_DIR}/{}",
             network::NETWORK_CONF_NAME
@@ -198,7 +198,7 @@ impl InventoryFiles {
     }
 
     /// Describes what [`Self::write`] would change.
-    pub fn todo(&self, root: &Sysroot) -> Vec<String> {
+    pub(crate) fn todo(&self, root: &Sysroot) -> Vec<String> {
         let mut todo = Vec::new();
         for (path, text) in self.files() {
             if !files::has_content(&root.path(&path), files::encode_lossless(text), 0o644) {
@@ -214,7 +214,7 @@ impl InventoryFiles {
     }
 
     /// Writes the files and links.
-    pub fn write(&self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn write(&self, root: &Sysroot) -> Result<()> {
         files::create_dir(&root.path(LOCAL_INVENTORY_DIR), 0o755)?;
         if self.has_shared_dir {
             files::create_dir(&root.path(SHARED_INVENTORY_DIR), 0o755)?;

@@ -10,14 +10,14 @@ use cias_platform::guests::settings::GuestSettings;
 use cias_site::escape_invisible;
 
 /// The file's name in the management directories.
-pub const GUEST_LIST_NAME: &str = "pve_master_vmid.conf";
+pub(crate) const GUEST_LIST_NAME: &str = "pve_master_vmid.conf";
 
 /// The first line, and the only one if there are no guests.
-pub const GUEST_LIST_HEADER: &str =
+pub(crate) const GUEST_LIST_HEADER: &str =
     "# The guests of the cluster, written by `cias export-vms`: VMID NODE TYPE NAME\n";
 
 /// The text that the file should have now.
-pub fn render(root: &Sysroot) -> Result<String> {
+pub(crate) fn render(root: &Sysroot) -> Result<String> {
     let mut text = GUEST_LIST_HEADER.to_owned();
     for (id, guest) in GuestList::read(root)?.ids {
         let node = escape_invisible(&guest.node);
@@ -29,7 +29,7 @@ pub fn render(root: &Sysroot) -> Result<String> {
 }
 
 /// Whether the file's `text` lists the guest `id`.
-pub fn lists_guest(text: &str, id: u32) -> bool {
+pub(crate) fn lists_guest(text: &str, id: u32) -> bool {
     let id = id.to_string();
     text.lines().any(|line| line.split(' ').next() == Some(&id))
 }

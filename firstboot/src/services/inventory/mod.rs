@@ -7,7 +7,7 @@
 
 pub mod aliases;
 mod copy;
-pub mod export;
+pub(crate) mod export;
 pub mod guests;
 pub mod network;
 pub mod step;
@@ -16,10 +16,10 @@ mod tests;
 pub mod wan;
 
 /// The directory on every node's own disk.
-pub const LOCAL_INVENTORY_DIR: &str = "/data/cias";
+pub(crate) const LOCAL_INVENTORY_DIR: &str = "/data/cias";
 
 /// The directory on `MooseFS`.
-pub const SHARED_INVENTORY_DIR: &str = "/mnt/mfs/cias";
+pub(crate) const SHARED_INVENTORY_DIR: &str = "/mnt/mfs/cias";
 
 /// The files that the Master writes and copies to the other nodes.
-pub const INVENTORY_FILES: &[&str] = &[network::NETWORK_CONF_NAME, guests::GUEST_LIST_NAME];
+pub(crate) const INVENTORY_FILES: &[&str] = &[network::NETWORK_CONF_NAME, guests::GUEST_LIST_NAME];

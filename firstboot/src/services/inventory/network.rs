@@ -7,7 +7,7 @@ use cias_host::files;
 use cias_site::{Site, web_console_url};
 
 /// The file's name in the management directories.
-pub const NETWORK_CONF_NAME: &str = "cias-network.conf";
+pub(crate) const NETWORK_CONF_NAME: &str = "cias-network.conf";
 
 const HEADER_COMMENT: &str = "# The cluster's addresses. cias writes the keys that it knows; add others, and \
                     PAGE_NAME for each management page of yours.";
@@ -74,7 +74,7 @@ fn has_exactly(text: &str, key: &str, wanted: Option<&str>) -> bool {
 }
 
 /// The file with the site's values and all foreign lines, or `None` if it is already correct.
-pub fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
+pub(crate) fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
     let wanted = wanted_values(site);
     if let Some(existing) = existing
         && wanted
@@ -102,7 +102,7 @@ pub fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
 }
 
 /// The management pages that the file names.
-pub fn management_pages(text: &str) -> Vec<String> {
+pub(crate) fn management_pages(text: &str) -> Vec<String> {
     let pairs = text.lines().filter_map(parse_assignment);
     let is_page = |(key, value): &(&str, &str)| {
         key.starts_with(PAGE_KEY_PREFIX) && value.starts_with("https://")

@@ -26,13 +26,13 @@ const EXPORT_CRON: CronEntry = CronEntry {
     command: "export-vms",
 };
 
-pub struct MaintainInventory {
+pub(crate) struct MaintainInventory {
     site: Site,
     role: MasterRole,
 }
 
 impl MaintainInventory {
-    pub fn new(site: &Site, role: MasterRole) -> Self {
+    pub(crate) fn new(site: &Site, role: MasterRole) -> Self {
         Self {
             site: site.clone(),
             role,

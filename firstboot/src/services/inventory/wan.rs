@@ -77,10 +77,10 @@ const WAN_SERVICES: [WanService; 5] = [
 
 /// An address that can be reached from the WAN.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct WanUrl {
-    pub url: String,
+pub(crate) struct WanUrl {
+    pub(crate) url: String,
     /// What answers there.
-    pub description: &'static str,
+    pub(crate) description: &'static str,
 }
 
 impl std::fmt::Display for WanUrl {
@@ -163,7 +163,7 @@ fn current_router(root: &Sysroot) -> anyhow::Result<Option<load::LoadedRouter>> 
 
 /// The addresses in this node's `cias-network.conf`, which every user may read. Until that file has
 /// any, they come from the site file.
-pub fn read_wan_urls(root: &Sysroot) -> Vec<WanUrl> {
+pub(crate) fn read_wan_urls(root: &Sysroot) -> Vec<WanUrl> {
     let conf = root
         .read_text(&format!(
             "{LOCAL_INVENTORY_DIR}/{}",

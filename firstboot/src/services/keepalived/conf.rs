@@ -17,21 +17,21 @@ use super::{BOND, BRIDGE};
 pub const KEEPALIVED_CONF: &str = "/etc/keepalived/keepalived.conf";
 
 /// The configuration for a manual switch, which applies until `cias release`.
-pub const MANUAL_SWITCH_CONF: &str = "/etc/cias/keepalived-manual.conf";
+pub(crate) const MANUAL_SWITCH_CONF: &str = "/etc/cias/keepalived-manual.conf";
 
 /// The program that keepalived runs.
 pub const SCRIPT_PROGRAM: &str = "/usr/sbin/cias-firstboot";
 
 /// The first characters of every file that this program has written.
-pub const GENERATED_HEADER: &str = "! Written by cias ";
+pub(crate) const GENERATED_HEADER: &str = "! Written by cias ";
 
 /// How often the health script runs, in seconds. keepalived 1.2.2 counts a run that takes longer as
 /// failed.
-pub const HEALTH_CHECK_SECONDS: u64 = 2;
+pub(crate) const HEALTH_CHECK_SECONDS: u64 = 2;
 
 /// The priority during a manual switch, above any that can be configured. It is not 255, which
 /// marks the owner of an address, because two nodes could then both claim to be the owner.
-pub const MANUAL_SWITCH_PRIORITY: u8 = 254;
+pub(crate) const MANUAL_SWITCH_PRIORITY: u8 = 254;
 
 /// How a node takes part in VRRP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub fn render_config(site: &Site, name: &str, mode: VrrpMode, program: &str) -> 
 }
 
 /// The addresses that a configuration gives to the Master, with their prefix lengths.
-pub fn configured_addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
+pub(crate) fn configured_addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
     let inside_blocks = |entries: Vec<ConfigEntry>, name: &'static str| {
         entries
             .into_iter()
@@ -94,7 +94,7 @@ pub fn configured_addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
 }
 
 /// The priority in a configuration, or 0 if it has none.
-pub fn configured_priority(text: &str) -> u8 {
+pub(crate) fn configured_priority(text: &str) -> u8 {
     let entries = parse(text)
         .unwrap_or_default()
         .into_iter()

@@ -2,17 +2,17 @@
 //! knows (docs/facts.md 17).
 
 #[derive(Debug)]
-pub struct KnownKeyword {
+pub(crate) struct KnownKeyword {
     /// The keyword of the block that it belongs to; empty at the top level.
-    pub block: &'static str,
-    pub keyword: &'static str,
+    pub(crate) block: &'static str,
+    pub(crate) keyword: &'static str,
     /// `Some(true)` for a block of keywords, `Some(false)` for a block with a list, else `None`.
-    pub opens: Option<bool>,
+    pub(crate) opens: Option<bool>,
     #[expect(
         dead_code,
         reason = "documents the table, and is shown when a test fails"
     )]
-    pub why: &'static str,
+    pub(crate) why: &'static str,
 }
 
 const fn plain_keyword(
@@ -42,7 +42,7 @@ const fn block_keyword(
     }
 }
 
-pub const KNOWN_KEYWORDS: &[KnownKeyword] = &[
+pub(crate) const KNOWN_KEYWORDS: &[KnownKeyword] = &[
     block_keyword("", "global_defs", true, "the name in the log"),
     block_keyword("", "vrrp_instance", true, "the Master's addresses"),
     block_keyword("", "vrrp_script", true, "may this node be Master?"),

@@ -4,7 +4,7 @@
 //! FAULT, so a node that may not be Master has no address either. Until the nodes vote, the script
 //! passes only on the founder.
 
-pub mod advert;
+pub(crate) mod advert;
 pub mod conf;
 #[cfg(test)]
 mod keywords;
@@ -14,7 +14,7 @@ pub mod service;
 pub mod step;
 
 /// The bridge that carries the addresses.
-pub const BRIDGE: &str = "vmbr0";
+pub(crate) const BRIDGE: &str = "vmbr0";
 
 /// The bond below the bridge. The bridge itself stays up without a link while a guest is attached.
-pub const BOND: &str = "bond0";
+pub(crate) const BOND: &str = "bond0";

@@ -18,7 +18,7 @@ use cias_site::{HardwareId, NodeIdentity, Site};
 ///
 /// `missing_hardware` lists the minimum requirements that the server fails, and is called only if
 /// they matter. A server that is pinned as the founder may be Master with any hardware.
-pub fn vrrp_priority(
+pub(crate) fn vrrp_priority(
     site: &Site,
     hardware: &HardwareId,
     identity: &NodeIdentity,

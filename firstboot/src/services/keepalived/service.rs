@@ -14,13 +14,13 @@ use rustix::process::{Pid, setpriority_process};
 
 use crate::cluster::mismatch;
 
-pub const KEEPALIVED_PROGRAM: &str = mismatch::KEEPALIVED_PROGRAM;
+pub(crate) const KEEPALIVED_PROGRAM: &str = mismatch::KEEPALIVED_PROGRAM;
 
 /// The name of the init script and of the processes.
-pub const KEEPALIVED_SERVICE: &str = "keepalived";
+pub(crate) const KEEPALIVED_SERVICE: &str = "keepalived";
 
 /// Written by the parent process, which removes it on a normal exit.
-pub const PID_FILE: &str = "/run/keepalived.pid";
+pub(crate) const PID_FILE: &str = "/run/keepalived.pid";
 
 /// The PID files of the children. In 1.2.2 the children outlive a killed parent, and no other
 /// keepalived starts while one of them is running.
@@ -28,12 +28,12 @@ const CHILD_PID_FILES: [&str; 2] = ["/run/vrrp.pid", "/run/checkers.pid"];
 
 /// This file exists while the running keepalived may not have read its current configuration. A
 /// boot removes it.
-pub const RELOAD_MARKER: &str = "/run/cias/keepalived-unread";
+pub(crate) const RELOAD_MARKER: &str = "/run/cias/keepalived-unread";
 
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum KeepalivedState {
+pub(crate) enum KeepalivedState {
     Running,
     /// Nobody has started keepalived since the boot, or somebody has stopped it.
     #[default]
@@ -42,7 +42,7 @@ pub enum KeepalivedState {
     Crashed,
 }
 
-pub fn keepalived_state(root: &Sysroot) -> KeepalivedState {
+pub(crate) fn keepalived_state(root: &Sysroot) -> KeepalivedState {
     if root.is_process_running(PID_FILE, KEEPALIVED_SERVICE) {
         KeepalivedState::Running
     } else if root.exists(PID_FILE) || running_child_pid_files(root).next().is_some() {
@@ -61,7 +61,7 @@ fn running_child_pid_files(root: &Sysroot) -> impl Iterator<Item = &'static str>
 /// Gives the advertisements and the health script the highest CPU priority, above the -19 of the
 /// `MooseFS` daemons. A script that takes more than 2 s counts as failed, so a busy Master would
 /// otherwise lose its role, and no busy node could take it.
-pub fn raise_cpu_priority(root: &Sysroot) {
+pub(crate) fn raise_cpu_priority(root: &Sysroot) {
     let processes = running_child_pid_files(root)
         .filter_map(|file| Pid::from_raw(root.read_trimmed(file)?.parse().ok()?));
     for process in processes {
@@ -73,7 +73,7 @@ pub fn raise_cpu_priority(root: &Sysroot) {
 }
 
 /// Stops all keepalived processes.
-pub fn stop_keepalived(system: &System) -> Result<()> {
+pub(crate) fn stop_keepalived(system: &System) -> Result<()> {
     match keepalived_state(&system.root) {
         KeepalivedState::Stopped => Ok(()),
         KeepalivedState::Running => control(system, ServiceAction::Stop),
@@ -83,7 +83,7 @@ pub fn stop_keepalived(system: &System) -> Result<()> {
 
 /// Starts keepalived. If somebody else has started it meanwhile, only reloads a changed
 /// configuration.
-pub fn start(system: &System) -> Result<()> {
+pub(crate) fn start(system: &System) -> Result<()> {
     if keepalived_state(&system.root) == KeepalivedState::Running {
         if system.root.exists(RELOAD_MARKER) {
             reload(system)?;
@@ -98,7 +98,7 @@ pub fn start(system: &System) -> Result<()> {
 }
 
 /// Has keepalived read its configuration again. The addresses stay where they are.
-pub fn reload(system: &System) -> Result<()> {
+pub(crate) fn reload(system: &System) -> Result<()> {
     control(system, ServiceAction::Reload)
 }
 

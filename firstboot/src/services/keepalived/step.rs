@@ -32,9 +32,9 @@ const FOREIGN_CONF_BACKUP: &str = "/etc/keepalived/keepalived.conf.before";
 const SECRETS_DIR: &str = "/etc/cias";
 
 /// This file exists from `cias switch` to this node until `cias release`.
-pub const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
+pub(crate) const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
 
-pub struct ConfigureKeepalived {
+pub(crate) struct ConfigureKeepalived {
     site: Site,
     identity: NodeIdentity,
 }
@@ -174,7 +174,7 @@ impl CurrentSetup {
 }
 
 impl ConfigureKeepalived {
-    pub fn new(site: &Site, identity: &NodeIdentity) -> Self {
+    pub(crate) fn new(site: &Site, identity: &NodeIdentity) -> Self {
         Self {
             site: site.clone(),
             identity: identity.clone(),
@@ -182,7 +182,7 @@ impl ConfigureKeepalived {
     }
 
     /// Makes this node preempt any other, or gives it its normal priority back.
-    pub fn set_manual(&self, system: &System, is_manual: bool) -> Result<()> {
+    pub(crate) fn set_manual(&self, system: &System, is_manual: bool) -> Result<()> {
         let path = system.root.path(MANUAL_SWITCH_MARKER);
         if is_manual {
             files::write(&path, "", 0o644)?;

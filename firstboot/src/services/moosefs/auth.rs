@@ -17,7 +17,7 @@ use super::parse::{normalized_lines, split_setting};
 use super::{MFS_DATA_DIR, metadata};
 
 /// The setting that holds the code, in the configuration of both daemons.
-pub const AUTH_CODE_KEY: &str = "AUTH_CODE";
+pub(crate) const AUTH_CODE_KEY: &str = "AUTH_CODE";
 
 /// Derives the site's code from the one key that `cias rotate` leaves unchanged, so that all nodes
 /// agree on the code at all times.
@@ -27,7 +27,7 @@ pub fn site_auth_code(site: &Site) -> Result<String> {
 }
 
 /// The code in the text of a configuration file, if it has one.
-pub fn parse_auth_code(text: &str) -> Option<String> {
+pub(crate) fn parse_auth_code(text: &str) -> Option<String> {
     let lines = normalized_lines(text);
     let (_, code) = lines
         .iter()
@@ -37,13 +37,13 @@ pub fn parse_auth_code(text: &str) -> Option<String> {
 }
 
 /// The code in this node's `file`, if it has one.
-pub fn configured_code(root: &Sysroot, file: ConfigFile) -> Option<String> {
+pub(crate) fn configured_code(root: &Sysroot, file: ConfigFile) -> Option<String> {
     parse_auth_code(&root.read_trimmed(&file.path())?)
 }
 
 /// Whether the metadata server must require the code. While `/etc/pve` is unavailable, this node
 /// keeps its current setting.
-pub fn is_required(root: &Sysroot) -> bool {
+pub(crate) fn is_required(root: &Sysroot) -> bool {
     cluster_setting(root).unwrap_or_else(|| configured_code(root, ConfigFile::Master).is_some())
 }
 
@@ -66,7 +66,7 @@ fn cluster_setting(root: &Sysroot) -> Option<bool> {
 }
 
 /// Turns authentication on or off for the cluster. Each node follows at its next `cias run`.
-pub fn set_required(root: &Sysroot, is_required: bool) -> Result<()> {
+pub(crate) fn set_required(root: &Sysroot, is_required: bool) -> Result<()> {
     let path = root.path(CHUNKSERVER_AUTH);
     if is_required {
         pmxcfs::write_shared(

@@ -9,14 +9,14 @@ use anyhow::{Result, ensure};
 const CHUNK_LOCK_SECONDS: u64 = 120;
 
 /// The number of the change in a line.
-pub fn change_number(line: &[u8]) -> Option<u64> {
+pub(crate) fn change_number(line: &[u8]) -> Option<u64> {
     let word = line.split(|byte| *byte == b':').next()?;
     std::str::from_utf8(word).ok()?.parse().ok()
 }
 
 /// The intact lines of a log, with their change numbers. A power cut can leave zeros, or a line
 /// without a newline.
-pub fn intact_lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+pub(crate) fn intact_lines(log: &[u8]) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
     let all = log.split_inclusive(|byte| *byte == b'\n');
     all.filter(|line| line.ends_with(b"\n") && !line.contains(&0) && !is_torn(line))
         .filter_map(|line| Some((change_number(line)?, line)))
@@ -61,7 +61,7 @@ fn parse_change(line: &[u8]) -> Option<Change<'_>> {
 
 /// Whether the line changes something that a user can see. A metadata server logs the other
 /// operations by itself, even without clients.
-pub fn is_user_change(line: &[u8]) -> bool {
+pub(crate) fn is_user_change(line: &[u8]) -> bool {
     const OPERATIONS: [&str; 11] = [
         "APPEND", "ATTR", "CREATE", "LENGTH", "LINK", "MOVE", "SNAPSHOT", "SYMLINK", "TRUNC",
         "UNLINK", "WRITE",
@@ -70,30 +70,30 @@ pub fn is_user_change(line: &[u8]) -> bool {
 }
 
 /// The Unix time of the change in a line.
-pub fn change_time(line: &[u8]) -> Option<u64> {
+pub(crate) fn change_time(line: &[u8]) -> Option<u64> {
     parse_change(line).map(|change| change.time)
 }
 
 /// Whether the line begins a write to a chunk.
-pub fn is_chunk_write(line: &[u8]) -> bool {
+pub(crate) fn is_chunk_write(line: &[u8]) -> bool {
     parse_change(line).is_some_and(|change| matches!(change.operation, "WRITE" | "TRUNC"))
 }
 
 /// The changes that several logs together add to a metadata file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct MergedChanges {
+pub(crate) struct MergedChanges {
     /// The changes that the file lacks, each once, up to the first one that no log has.
-    pub log: Vec<u8>,
+    pub(crate) log: Vec<u8>,
     /// The number of the next change, which is the version of the metadata after `log`.
-    pub next_version: u64,
+    pub(crate) next_version: u64,
     /// Lines to append to `log` that unlock every chunk that was being written. The writer may
     /// never have learned that it got the lock, and would wait two minutes for it.
-    pub unlocks: Vec<u8>,
+    pub(crate) unlocks: Vec<u8>,
 }
 
 /// Merges `logs` for a metadata file of version `base`. Two different lines with the same number
 /// come from two histories, which is an error.
-pub fn merge_logs<'a>(
+pub(crate) fn merge_logs<'a>(
     logs: impl IntoIterator<Item = &'a [u8]>,
     base: u64,
 ) -> Result<MergedChanges> {

@@ -36,7 +36,7 @@ pub struct ChunkserverUsage {
     pub address: Ipv4Addr,
     pub is_connected: bool,
     /// An upper bound on the data that the chunkserver stores.
-    pub stored: u64,
+    pub(crate) stored: u64,
     /// The total size of its disks, excluding those that are being drained.
     pub size: u64,
     /// The free space on the disks that count towards `size`.
@@ -63,7 +63,7 @@ impl ChunkMatrix {
     }
 
     /// How many chunks in use have at most `copies` copies, whatever their goal.
-    pub fn with_at_most(&self, copies: usize) -> u64 {
+    pub(crate) fn with_at_most(&self, copies: usize) -> u64 {
         self.0
             .chunks(MATRIX_SIDE)
             .skip(1)
@@ -89,7 +89,7 @@ impl MetadataClient {
     }
 
     /// The metadata server on this node, reached over loopback even before clients are let in.
-    pub fn on_loopback(dialect: &'static dyn Dialect) -> Self {
+    pub(crate) fn on_loopback(dialect: &'static dyn Dialect) -> Self {
         Self {
             address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, protocol::MASTER_CLIENT_PORT),
             dialect,
@@ -101,7 +101,7 @@ impl MetadataClient {
     ///
     /// After a start, 1.6.27 creates no chunk until some chunkserver reports its size a second
     /// time, which takes up to a minute (docs/facts.md 18).
-    pub fn repeat_size_report(&self) -> Result<bool> {
+    pub(crate) fn repeat_size_report(&self) -> Result<bool> {
         let sizes = self
             .usage()?
             .into_iter()
@@ -177,7 +177,7 @@ impl MetadataClient {
 
     /// Removes a disconnected chunkserver from the list, so that 3.0 and 4 stop waiting for it
     /// before they replicate its chunks.
-    pub fn remove_chunkserver(&self, node: Ipv4Addr) -> Result<()> {
+    pub(crate) fn remove_chunkserver(&self, node: Ipv4Addr) -> Result<()> {
         let address_and_port = [&node.octets()[..], &CHUNKSERVER_PORT.to_be_bytes()].concat();
         protocol::send_request(self.address, REMOVE_CHUNKSERVER, &address_and_port)?;
         Ok(())

@@ -11,7 +11,7 @@ use super::dialect::Dialect;
 use super::{MASTER_HOSTNAME, MFS_DATA_DIR, MFS_USER, auth, retention};
 
 /// While this file exists, the chunks of all disks of this node are copied to other nodes.
-pub const DRAIN_MARKER: &str = "/var/lib/cias/draining";
+pub(crate) const DRAIN_MARKER: &str = "/var/lib/cias/draining";
 
 const MIB: u64 = 1 << 20;
 
@@ -22,7 +22,7 @@ const MAX_RESERVE_MIB: u64 = 16 * 1024;
 
 /// The space in MiB that the chunkserver leaves free on a disk of `size` bytes: 5 %, but at least
 /// one chunk and at most 16 GiB.
-pub fn reserve_mib(size: u64) -> u64 {
+pub(crate) fn reserve_mib(size: u64) -> u64 {
     (size / MIB / 20).clamp(MIN_RESERVE_MIB, MAX_RESERVE_MIB)
 }
 

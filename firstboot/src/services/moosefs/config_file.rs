@@ -1,9 +1,9 @@
 //! Names the configuration files of `MooseFS`.
 
-pub const MFS_CONFIG_DIR: &str = "/etc/mfs";
+pub(crate) const MFS_CONFIG_DIR: &str = "/etc/mfs";
 
 /// The first characters of every file that this program has written.
-pub const GENERATED_HEADER: &str = "# Written by cias ";
+pub(crate) const GENERATED_HEADER: &str = "# Written by cias ";
 
 /// A configuration file of `MooseFS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

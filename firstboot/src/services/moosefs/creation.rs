@@ -25,14 +25,17 @@ use super::{MFS_DATA_DIR, metadata};
 use crate::services::disks;
 
 /// This node's marker of a creation that it has not completed.
-pub const CREATION_MARKER: &str = "/var/lib/cias/moosefs-begun";
+pub(crate) const CREATION_MARKER: &str = "/var/lib/cias/moosefs-begun";
 
 /// How long another node may take to answer.
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Collects every sign of existing metadata. Other nodes are asked only if this one has no usable
 /// metadata of its own.
-pub fn collect_evidence(system: &System, identity: &NodeIdentity) -> Result<MetadataEvidence> {
+pub(crate) fn collect_evidence(
+    system: &System,
+    identity: &NodeIdentity,
+) -> Result<MetadataEvidence> {
     let root = &system.root;
     let names = metadata::list_directory(root, MFS_DATA_DIR)?;
     let evidence = MetadataEvidence {
@@ -168,7 +171,7 @@ fn peer_has_metadata(system: &System, address: &str) -> Result<Option<bool>> {
 }
 
 /// Writes this node's marker, then the cluster's record. Both are on disk when this returns.
-pub fn record_start(root: &Sysroot, identity: &NodeIdentity) -> Result<()> {
+pub(crate) fn record_start(root: &Sysroot, identity: &NodeIdentity) -> Result<()> {
     let existing_marker = read_marker(root, CREATION_MARKER)?.filter(|text| !text.is_empty());
     let text = existing_marker.unwrap_or_else(|| {
         let now = clock::unix_now();
@@ -190,6 +193,6 @@ pub fn record_start(root: &Sysroot, identity: &NodeIdentity) -> Result<()> {
 }
 
 /// Marks the creation as complete. The file system's first changes must be on disk by then.
-pub fn record_completion(root: &Sysroot) -> Result<()> {
+pub(crate) fn record_completion(root: &Sysroot) -> Result<()> {
     files::remove(&root.path(CREATION_MARKER))
 }

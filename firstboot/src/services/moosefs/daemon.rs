@@ -37,23 +37,23 @@ pub(super) fn mark_services_stopped(root: &Sysroot) -> Result<()> {
 }
 
 /// Whether all services were stopped on purpose, and none has been started since.
-pub fn services_were_stopped(root: &Sysroot) -> bool {
+pub(crate) fn services_were_stopped(root: &Sysroot) -> bool {
     root.exists(SERVICES_STOPPED_MARKER)
 }
 
 /// Waits for the lock for starting or stopping the metadata server.
-pub fn lock_metadata_server(root: &Sysroot) -> Result<Flock<File>> {
+pub(crate) fn lock_metadata_server(root: &Sysroot) -> Result<Flock<File>> {
     files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
     files::lock_blocking(&root.path(MASTER_LOCK_FILE))
 }
 
 /// The process that writes the log of the metadata server; 1.6.27 has none.
-pub fn log_writer_pid(root: &Sysroot) -> Option<Pid> {
+pub(crate) fn log_writer_pid(root: &Sysroot) -> Option<Pid> {
     files::lock_holder(&root.path(&format!("{MFS_DATA_DIR}/.bgwriter.lock")))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MfsDaemon {
+pub(crate) enum MfsDaemon {
     /// The metadata server.
     Master,
     /// Keeps a copy of the metadata.
@@ -64,7 +64,7 @@ pub enum MfsDaemon {
 
 impl MfsDaemon {
     /// The name of the daemon's program.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Master => "mfsmaster",
             Self::Metalogger => "mfsmetalogger",
@@ -72,7 +72,7 @@ impl MfsDaemon {
         }
     }
 
-    pub fn is_installed(self, root: &Sysroot) -> bool {
+    pub(crate) fn is_installed(self, root: &Sysroot) -> bool {
         root.exists(&format!("/usr/sbin/{}", self.name()))
     }
 
@@ -89,20 +89,20 @@ impl MfsDaemon {
 
     /// Whether the daemon is running. `test` has opposite exit codes in 1.6.27 and 3.0, but the
     /// same output.
-    pub fn is_running(self, runner: &dyn Runner) -> Result<bool> {
+    pub(crate) fn is_running(self, runner: &dyn Runner) -> Result<bool> {
         let output = runner.output(&self.command(&["test"]))?;
         let pid_prefix = format!("{} pid: ", self.name());
         Ok(output.stdout.contains(&pid_prefix) || output.stderr.contains(&pid_prefix))
     }
 
     /// The process that holds the daemon's lock file. Runs no program.
-    pub fn pid(self, root: &Sysroot) -> Option<Pid> {
+    pub(crate) fn pid(self, root: &Sysroot) -> Option<Pid> {
         files::lock_holder(&root.path(&format!("{MFS_DATA_DIR}/.{}.lock", self.name())))
     }
 
     /// Sends `signal` to the daemon and returns as soon as it has exited. The daemon's own `stop`
     /// command is slower, because it polls only once a second.
-    pub fn stop_with_signal(
+    pub(crate) fn stop_with_signal(
         self,
         system: &System,
         signal: Signal,
@@ -129,28 +129,28 @@ impl MfsDaemon {
 
     /// The path of a marker that exists while the failover manager keeps the daemon stopped. Nobody
     /// else may start it then.
-    pub fn hold_marker(self) -> String {
+    pub(crate) fn hold_marker(self) -> String {
         format!("/run/cias/{}-held", self.name())
     }
 
     /// Starts the daemon and waits until it is running.
-    pub fn start(self, system: &System) -> Result<()> {
+    pub(crate) fn start(self, system: &System) -> Result<()> {
         self.control(system, "start", true)
     }
 
     /// Stops the daemon and waits until it has exited.
-    pub fn stop(self, system: &System) -> Result<()> {
+    pub(crate) fn stop(self, system: &System) -> Result<()> {
         self.control(system, "stop", false)
     }
 
     /// Runs the daemon's program with `action`, and checks that the daemon then runs or not, as
     /// `should_run` says.
-    pub fn control(self, system: &System, action: &str, should_run: bool) -> Result<()> {
+    pub(crate) fn control(self, system: &System, action: &str, should_run: bool) -> Result<()> {
         self.control_with_args(system, &[action], should_run)
     }
 
     /// Like [`Self::control`], with several `arguments`.
-    pub fn control_with_args(
+    pub(crate) fn control_with_args(
         self,
         system: &System,
         arguments: &[&str],
@@ -196,14 +196,14 @@ impl MfsDaemon {
     }
 
     /// Records that the daemon needs a reload. Call this before changing one of its files.
-    pub fn mark_needs_reload(self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn mark_needs_reload(self, root: &Sysroot) -> Result<()> {
         files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
         files::write(&root.path(&self.reload_marker()), "", 0o644)
     }
 
     /// The action, `start` or `reload`, that would have the daemon run with its current
     /// configuration.
-    pub fn pending_action(self, system: &System) -> Result<Option<&'static str>> {
+    pub(crate) fn pending_action(self, system: &System) -> Result<Option<&'static str>> {
         let root = &system.root;
         if self.is_running(system.runner)? {
             return Ok(root.exists(&self.reload_marker()).then_some("reload"));
@@ -215,7 +215,7 @@ impl MfsDaemon {
     }
 
     /// Describes an action from [`Self::pending_action`] for a step's plan.
-    pub fn describe_action(self, action: &str) -> String {
+    pub(crate) fn describe_action(self, action: &str) -> String {
         match action {
             "start" => format!("start {}", self.name()),
             _ => format!("have {} read its configuration again", self.name()),

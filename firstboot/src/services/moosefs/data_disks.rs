@@ -20,7 +20,7 @@ pub struct DataDisk {
 
 impl DataDisk {
     /// Whether a chunkserver can at least read the disk.
-    pub fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         self.access != DiskAccess::Unreadable
     }
 }
@@ -35,7 +35,7 @@ pub enum DiskAccess {
 }
 
 /// The data disks that are mounted now, sorted by mount point.
-pub fn mounted_data_disks(system: &System) -> Result<Vec<DataDisk>> {
+pub(crate) fn mounted_data_disks(system: &System) -> Result<Vec<DataDisk>> {
     let mut data_disks = Vec::new();
     for disk in DiskSource::of_this_server(system.runner)
         .with_root(&system.root)

@@ -9,31 +9,31 @@ use super::metadata;
 
 /// Every sign of existing metadata that the founder could collect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MetadataEvidence {
+pub(crate) struct MetadataEvidence {
     /// Version of [`metadata::SAVED_FILE`], if there is such a file.
-    pub saved_version: Option<u64>,
+    pub(crate) saved_version: Option<u64>,
     /// Version of [`metadata::RUNNING_FILE`], if there is such a file.
-    pub running_version: Option<u64>,
+    pub(crate) running_version: Option<u64>,
     /// Names of all files on this node that are a sign of metadata.
-    pub local_files: Vec<String>,
+    pub(crate) local_files: Vec<String>,
     /// This node's data disks that have chunks on them.
-    pub disks_with_chunks: Vec<String>,
+    pub(crate) disks_with_chunks: Vec<String>,
     /// This node's data disks that cannot be read, and so may have chunks.
-    pub unreadable_disks: Vec<String>,
+    pub(crate) unreadable_disks: Vec<String>,
     /// Other nodes that have metadata, such as a metalogger's copy.
-    pub nodes_with_metadata: Vec<String>,
+    pub(crate) nodes_with_metadata: Vec<String>,
     /// Nodes that could not be asked.
-    pub unreachable_nodes: Vec<String>,
+    pub(crate) unreachable_nodes: Vec<String>,
     /// The cluster's record of who began to create a file system.
-    pub cluster_record: Option<String>,
+    pub(crate) cluster_record: Option<String>,
     /// This node's marker of a creation that it has not completed. The marker is written before
     /// `cluster_record`.
-    pub local_marker: Option<String>,
+    pub(crate) local_marker: Option<String>,
 }
 
 /// What the metadata server starts from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MetadataSource {
+pub(crate) enum MetadataSource {
     /// The file that the server saved at a clean stop.
     CleanStop,
     /// The file that the server keeps while running, left behind by a crash.
@@ -46,7 +46,9 @@ pub enum MetadataSource {
 ///
 /// Chunkservers delete every chunk that the metadata does not know, so an empty start while
 /// metadata exists anywhere would lose all data. Any doubt is therefore an error.
-pub fn choose_metadata_source(evidence: &MetadataEvidence) -> anyhow::Result<MetadataSource> {
+pub(crate) fn choose_metadata_source(
+    evidence: &MetadataEvidence,
+) -> anyhow::Result<MetadataSource> {
     // A file system that this node began to create and that has no change yet has nothing to lose.
     let is_own_creation =
         evidence.local_marker.is_some() && evidence.local_marker == evidence.cluster_record;
@@ -131,7 +133,7 @@ pub struct Chunkserver {
 
 /// How many of the `wanted` copies are possible now: one for each connected chunkserver, but at
 /// least one.
-pub fn achievable_copies(wanted: u8, servers: &[Chunkserver]) -> u8 {
+pub(crate) fn achievable_copies(wanted: u8, servers: &[Chunkserver]) -> u8 {
     let connected = servers.iter().filter(|server| server.is_connected).count();
     u8::try_from(connected)
         .unwrap_or(u8::MAX)
@@ -140,14 +142,19 @@ pub fn achievable_copies(wanted: u8, servers: &[Chunkserver]) -> u8 {
 
 /// The goal to set, or `None` if `current` can stay. The goal is lowered only in a new, empty file
 /// system: a chunkserver may be down for a while, and an administrator may have raised the goal.
-pub fn goal_to_set(wanted: u8, current: u8, servers: &[Chunkserver], is_new: bool) -> Option<u8> {
+pub(crate) fn goal_to_set(
+    wanted: u8,
+    current: u8,
+    servers: &[Chunkserver],
+    is_new: bool,
+) -> Option<u8> {
     let possible = achievable_copies(wanted, servers);
     let must_change = possible > current || (is_new && possible != current);
     must_change.then_some(possible)
 }
 
 /// The trash time in seconds, rounded up to the dialect's `unit`.
-pub fn round_trash_time(wanted: u32, unit: u32) -> u32 {
+pub(crate) fn round_trash_time(wanted: u32, unit: u32) -> u32 {
     wanted.div_ceil(unit).saturating_mul(unit)
 }
 

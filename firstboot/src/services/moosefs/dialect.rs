@@ -82,14 +82,14 @@ pub struct V1_6;
 
 /// 3.0.
 #[derive(Debug)]
-pub struct V3_0;
+pub(crate) struct V3_0;
 
 /// 4, as the package `cias-moosefs` has it. It behaves like 3.0 in most things.
 #[derive(Debug)]
 pub struct V4;
 
 /// All dialects, oldest first.
-pub const ALL_DIALECTS: [&dyn Dialect; 3] = [&V1_6, &V3_0, &V4];
+pub(crate) const ALL_DIALECTS: [&dyn Dialect; 3] = [&V1_6, &V3_0, &V4];
 
 impl Dialect for V1_6 {
     fn version(&self) -> &'static str {

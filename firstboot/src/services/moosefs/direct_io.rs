@@ -24,13 +24,13 @@ fn is_openvz(root: &Sysroot) -> bool {
 
 /// The mount option that allows `O_DIRECT`, if this kernel needs it and this `mfsmount` can pass it
 /// on.
-pub fn mount_option(root: &Sysroot, dialect: &dyn Dialect) -> Option<&'static str> {
+pub(crate) fn mount_option(root: &Sysroot, dialect: &dyn Dialect) -> Option<&'static str> {
     (is_openvz(root) && dialect.passes_direct_enable()).then_some(DIRECT_IO_OPTION)
 }
 
 /// Whether `O_DIRECT` works on this node's mount, or on the next one if nothing is mounted. Does
 /// not touch the mount, which may hang.
-pub fn is_supported(root: &Sysroot) -> Result<bool> {
+pub(crate) fn is_supported(root: &Sysroot) -> Result<bool> {
     if !is_openvz(root) {
         return Ok(true);
     }

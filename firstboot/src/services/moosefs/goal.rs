@@ -21,7 +21,11 @@ const CHANGE_TIMEOUT: Duration = Duration::from_mins(10);
 const CLASS_SUFFIX: &str = "CP";
 
 /// The goal of `directory`, or `None` if an administrator has given it a custom storage class.
-pub fn get(runner: &dyn Runner, dialect: &dyn Dialect, directory: &str) -> Result<Option<u8>> {
+pub(crate) fn get(
+    runner: &dyn Runner,
+    dialect: &dyn Dialect,
+    directory: &str,
+) -> Result<Option<u8>> {
     let command = if dialect.needs_storage_classes() {
         Command::new("mfsgetsclass")
     } else {
@@ -35,7 +39,12 @@ pub fn get(runner: &dyn Runner, dialect: &dyn Dialect, directory: &str) -> Resul
 }
 
 /// Sets the goal of all files below `mount_point`.
-pub fn set(runner: &dyn Runner, dialect: &dyn Dialect, mount_point: &str, goal: u8) -> Result<()> {
+pub(crate) fn set(
+    runner: &dyn Runner,
+    dialect: &dyn Dialect,
+    mount_point: &str,
+    goal: u8,
+) -> Result<()> {
     let command = if dialect.needs_storage_classes() {
         let class = ensure_class(runner, mount_point, goal)?;
         Command::new("mfssetsclass").args(["-r", &class])

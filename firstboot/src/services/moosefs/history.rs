@@ -22,7 +22,7 @@ use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
 use super::{MFS_DATA_DIR, account, changelog, restore};
 
 /// The term of the history that the founder began.
-pub const FIRST_TERM: u64 = 1;
+pub(crate) const FIRST_TERM: u64 = 1;
 
 const LABEL_FILE: &str = "history.json";
 
@@ -35,7 +35,7 @@ pub(super) const TRIAL_MARKER: &str = "history.trial";
 pub(super) const UNDO_MARKER: &str = "history.undo";
 
 /// Where the files of a new history are prepared.
-pub const INCOMING_DIR: &str = "/var/lib/mfs/incoming";
+pub(crate) const INCOMING_DIR: &str = "/var/lib/mfs/incoming";
 /// What [`INCOMING_DIR`] is renamed to once it is complete.
 const INCOMING_COMPLETE_DIR: &str = "/var/lib/mfs/incoming.complete";
 /// What [`INCOMING_COMPLETE_DIR`] is renamed to once the old files are set aside.
@@ -54,46 +54,46 @@ pub(super) const SET_ASIDE_PREFIX: &str = "before-reign-";
 const MAX_ANCESTORS: usize = 100;
 
 /// The files in which the metadata server and the metalogger of 1.6.27 keep the client sessions.
-pub const SESSION_FILES: [&str; 2] = ["sessions.mfs", "sessions_ml.mfs"];
+pub(crate) const SESSION_FILES: [&str; 2] = ["sessions.mfs", "sessions_ml.mfs"];
 
 /// A takeover by `cias promote --alone`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HistoryFork {
+pub(crate) struct HistoryFork {
     /// The term that the takeover began.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Where the takeover branched off the previous history.
     #[serde(rename = "left")]
-    pub branch_point: MetadataPosition,
+    pub(crate) branch_point: MetadataPosition,
     /// The Unix time of the last change before the fork, or 0 if unknown.
-    pub time: u64,
+    pub(crate) time: u64,
     /// The nodes that took no part, and have not been seen with the new history since.
-    pub absent: BTreeSet<Ipv4Addr>,
+    pub(crate) absent: BTreeSet<Ipv4Addr>,
 }
 
 impl HistoryFork {
     /// Whether a node whose metadata is of `history` has joined `label`'s side of this fork.
-    pub fn is_followed_by(&self, label: &HistoryLabel, history: u64) -> bool {
+    pub(crate) fn is_followed_by(&self, label: &HistoryLabel, history: u64) -> bool {
         history >= self.term && label.descends_from(history)
     }
 }
 
 /// Which history the files belong to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HistoryLabel {
+pub(crate) struct HistoryLabel {
     /// The term that began the history.
     #[serde(rename = "reign")]
-    pub term: u64,
+    pub(crate) term: u64,
     /// Where each earlier history was left, latest first.
     #[serde(rename = "after")]
-    pub ancestors: Vec<MetadataPosition>,
+    pub(crate) ancestors: Vec<MetadataPosition>,
     /// The takeovers without a majority that some node may not know of yet, the earliest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub forks: Vec<HistoryFork>,
+    pub(crate) forks: Vec<HistoryFork>,
 }
 
 impl HistoryLabel {
     /// Reads this node's label. Metadata without a label belongs to the first history.
-    pub fn read(root: &Sysroot) -> Result<Self> {
+    pub(crate) fn read(root: &Sysroot) -> Result<Self> {
         Ok(Self::read_from(root, MFS_DATA_DIR)?.unwrap_or(Self {
             term: FIRST_TERM,
             ..Self::default()
@@ -111,7 +111,7 @@ impl HistoryLabel {
 
     /// The label of the history that `term` begins at `version` of this one.
     #[must_use]
-    pub fn followed_by(&self, term: u64, version: u64) -> Self {
+    pub(crate) fn followed_by(&self, term: u64, version: u64) -> Self {
         let branch_point = MetadataPosition {
             history: self.term,
             version,
@@ -128,7 +128,7 @@ impl HistoryLabel {
     }
 
     /// Whether `history` is this one or one of its ancestors.
-    pub fn descends_from(&self, history: u64) -> bool {
+    pub(crate) fn descends_from(&self, history: u64) -> bool {
         self.term == history
             || self
                 .ancestors
@@ -139,22 +139,22 @@ impl HistoryLabel {
 
 /// A summary of the metadata that a node has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MetadataSummary {
-    pub label: HistoryLabel,
+pub(crate) struct MetadataSummary {
+    pub(crate) label: HistoryLabel,
     /// The version to which the metadata can be restored.
-    pub version: u64,
+    pub(crate) version: u64,
     /// The metadata server of this history ran on this node.
-    pub is_origin: bool,
+    pub(crate) is_origin: bool,
     /// That server stopped cleanly or left a complete log, so no change is missing.
-    pub is_complete: bool,
+    pub(crate) is_complete: bool,
     /// The Unix time of the last change; 0 if no log has it, or if an earlier release sent this.
     #[serde(default)]
-    pub changed_at: u64,
+    pub(crate) changed_at: u64,
 }
 
 impl MetadataSummary {
     /// The position that the metadata can be restored to.
-    pub fn position(&self) -> MetadataPosition {
+    pub(crate) fn position(&self) -> MetadataPosition {
         MetadataPosition {
             history: self.label.term,
             version: self.version,
@@ -163,19 +163,19 @@ impl MetadataSummary {
 }
 
 /// The metadata that a node has.
-pub struct LocalMetadata {
-    pub summary: MetadataSummary,
+pub(crate) struct LocalMetadata {
+    pub(crate) summary: MetadataSummary,
     /// The newest complete metadata file.
-    pub base: File,
-    pub base_name: &'static str,
+    pub(crate) base: File,
+    pub(crate) base_name: &'static str,
     /// The changes made after `base`.
-    pub changes: MergedChanges,
+    pub(crate) changes: MergedChanges,
     /// The client sessions of 1.6.27. Later versions keep them in the metadata.
-    pub sessions: Vec<u8>,
+    pub(crate) sessions: Vec<u8>,
 }
 
 /// The path of the file `name` in [`MFS_DATA_DIR`].
-pub fn data_path(root: &Sysroot, name: &str) -> PathBuf {
+pub(crate) fn data_path(root: &Sysroot, name: &str) -> PathBuf {
     root.path(&format!("{MFS_DATA_DIR}/{name}"))
 }
 
@@ -202,7 +202,7 @@ fn newest_base_file(root: &Sysroot) -> Option<BaseFile> {
 }
 
 /// Reads the metadata that this node has. An error says why nothing can be restored from it.
-pub fn read_local_metadata(root: &Sysroot) -> Result<LocalMetadata> {
+pub(crate) fn read_local_metadata(root: &Sysroot) -> Result<LocalMetadata> {
     let base = newest_base_file(root).with_context(|| {
         format!("{MFS_DATA_DIR}: found no whole file of metadata with a change in it")
     })?;
@@ -281,7 +281,7 @@ pub(super) fn history_files(root: &Sysroot) -> Result<Vec<String>> {
 }
 
 /// Flushes the files of this node's history to disk.
-pub fn sync_files(root: &Sysroot) -> Result<()> {
+pub(crate) fn sync_files(root: &Sysroot) -> Result<()> {
     for name in history_files(root)? {
         let synced = File::open(data_path(root, &name)).and_then(|file| file.sync_all());
         synced.with_context(|| format!("syncing {MFS_DATA_DIR}/{name}"))?;
@@ -290,7 +290,7 @@ pub fn sync_files(root: &Sysroot) -> Result<()> {
 }
 
 /// Records that the metadata server has exited after logging every change that it made.
-pub fn mark_log_complete(root: &Sysroot) -> Result<()> {
+pub(crate) fn mark_log_complete(root: &Sysroot) -> Result<()> {
     let position = MetadataPosition {
         history: HistoryLabel::read(root)?.term,
         version: server_version(root).unwrap_or_default(),
@@ -338,7 +338,7 @@ pub(super) fn last_change_number(path: &Path) -> Option<u64> {
 }
 
 /// The version that this node's metadata server has reached, or `None` if its current log is empty.
-pub fn server_version(root: &Sysroot) -> Option<u64> {
+pub(crate) fn server_version(root: &Sysroot) -> Option<u64> {
     last_change_number(&data_path(root, "changelog.0.mfs")).map(|last| last + 1)
 }
 
@@ -359,7 +359,7 @@ pub(super) fn changes_from(root: &Sysroot, from: u64, prefix: &str) -> Result<Ve
 }
 
 /// The user-visible changes that this node has and the history `new` lacks.
-pub fn lost_changes(root: &Sysroot, new: &HistoryLabel) -> Result<Vec<u8>> {
+pub(crate) fn lost_changes(root: &Sysroot, new: &HistoryLabel) -> Result<Vec<u8>> {
     let own_term = HistoryLabel::read(root)?.term;
     let Some(branch_point) = new
         .ancestors
@@ -381,7 +381,7 @@ pub fn lost_changes(root: &Sysroot, new: &HistoryLabel) -> Result<Vec<u8>> {
 }
 
 /// Creates an empty [`INCOMING_DIR`], discarding any earlier one.
-pub fn create_incoming(root: &Sysroot) -> Result<PathBuf> {
+pub(crate) fn create_incoming(root: &Sysroot) -> Result<PathBuf> {
     let incoming = root.path(INCOMING_DIR);
     files::remove_dir_all(&incoming)?;
     files::create_dir(&incoming, 0o750)?;
@@ -391,7 +391,7 @@ pub fn create_incoming(root: &Sysroot) -> Result<PathBuf> {
 
 /// Replaces this node's metadata by the files in [`INCOMING_DIR`]. Neither metalogger nor metadata
 /// server may run.
-pub fn replace_with_incoming(root: &Sysroot, label: &HistoryLabel) -> Result<()> {
+pub(crate) fn replace_with_incoming(root: &Sysroot, label: &HistoryLabel) -> Result<()> {
     files::write(
         &root.path(INCOMING_DIR).join(LABEL_FILE),
         serde_json::to_vec(label)?,
@@ -402,22 +402,22 @@ pub fn replace_with_incoming(root: &Sysroot, label: &HistoryLabel) -> Result<()>
 }
 
 /// Whether a trial has begun that was neither confirmed nor completely undone.
-pub fn is_trial_open(root: &Sysroot) -> bool {
+pub(crate) fn is_trial_open(root: &Sysroot) -> bool {
     data_path(root, TRIAL_MARKER).exists() || data_path(root, UNDO_MARKER).exists()
 }
 
 /// Whether a [`replace_with_incoming`] was interrupted, or its history is still on trial.
-pub fn is_unfinished(root: &Sysroot) -> bool {
+pub(crate) fn is_unfinished(root: &Sysroot) -> bool {
     root.exists(INCOMING_COMPLETE_DIR) || root.exists(INCOMING_CLEARED_DIR) || is_trial_open(root)
 }
 
 /// The directory with the files that `term` has replaced.
-pub fn set_aside_dir(term: u64) -> String {
+pub(crate) fn set_aside_dir(term: u64) -> String {
     format!("{MFS_DATA_DIR}/{SET_ASIDE_PREFIX}{term}")
 }
 
 /// Completes a committed [`replace_with_incoming`]. Safe to repeat after an interruption.
-pub fn finish_replacement(root: &Sysroot) -> Result<()> {
+pub(crate) fn finish_replacement(root: &Sysroot) -> Result<()> {
     if let Some(label) = HistoryLabel::read_from(root, INCOMING_COMPLETE_DIR)? {
         let aside = root.path(&set_aside_dir(label.term));
         files::create_dir(&aside, 0o750)?;
@@ -439,7 +439,7 @@ pub fn finish_replacement(root: &Sysroot) -> Result<()> {
 }
 
 /// The version that the metalogger of this node has reached.
-pub fn metalogger_version(root: &Sysroot) -> u64 {
+pub(crate) fn metalogger_version(root: &Sysroot) -> u64 {
     // Changes from before the metalogger's start are only in the log that it has fetched.
     let log_versions = [
         "changelog_ml.0.mfs",

@@ -5,18 +5,18 @@
 use super::config_file::ConfigFile;
 
 #[derive(Debug)]
-pub struct KnownSetting {
-    pub file: ConfigFile,
-    pub key: &'static str,
+pub(crate) struct KnownSetting {
+    pub(crate) file: ConfigFile,
+    pub(crate) key: &'static str,
     /// 1.6.27 knows it.
-    pub in_v1_6: bool,
+    pub(crate) in_v1_6: bool,
     /// 3.0 and 4 know it.
-    pub in_v3_and_later: bool,
+    pub(crate) in_v3_and_later: bool,
     #[expect(
         dead_code,
         reason = "documents the table, and is shown when a test fails"
     )]
-    pub why: &'static str,
+    pub(crate) why: &'static str,
 }
 
 const fn all_versions(file: ConfigFile, key: &'static str, why: &'static str) -> KnownSetting {
@@ -49,7 +49,7 @@ const fn since_v3(file: ConfigFile, key: &'static str, why: &'static str) -> Kno
     }
 }
 
-pub const KNOWN_SETTINGS: &[KnownSetting] = &[
+pub(crate) const KNOWN_SETTINGS: &[KnownSetting] = &[
     all_versions(
         ConfigFile::Master,
         "WORKING_USER",

@@ -10,14 +10,14 @@ use cias_host::system::Sysroot;
 use super::MFS_DATA_DIR;
 
 /// The complete metadata file of a new file system.
-pub const EMPTY_METADATA: &[u8] = b"MFSM NEW";
+pub(crate) const EMPTY_METADATA: &[u8] = b"MFSM NEW";
 
 /// The file that the metadata server keeps while it runs. It remains if the server did not stop
 /// cleanly.
-pub const RUNNING_FILE: &str = "metadata.mfs.back";
+pub(crate) const RUNNING_FILE: &str = "metadata.mfs.back";
 
 /// The file that the metadata server writes when it stops, and the only one that it starts from.
-pub const SAVED_FILE: &str = "metadata.mfs";
+pub(crate) const SAVED_FILE: &str = "metadata.mfs";
 
 /// The metalogger's copy.
 pub const METALOGGER_FILE: &str = "metadata_ml.mfs.back";
@@ -26,7 +26,7 @@ pub const METALOGGER_FILE: &str = "metadata_ml.mfs.back";
 const HEADER_BYTES: usize = 24;
 
 /// The version in a file's first bytes: the number of changes in it, 0 for a new file system.
-pub fn parse_version(bytes: &[u8]) -> Result<u64> {
+pub(crate) fn parse_version(bytes: &[u8]) -> Result<u64> {
     if bytes == EMPTY_METADATA {
         return Ok(0);
     }
@@ -101,7 +101,7 @@ pub fn is_restorable(version: Option<u64>) -> bool {
 }
 
 /// Those of `names` that are a sign of metadata, usable or not. The package's sample file is not.
-pub fn metadata_files<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
+pub(crate) fn metadata_files<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
     let is_metadata = |name: &&str| {
         let is_harmless = ["metadata.mfs.empty", "metadata.crc"].contains(name);
         (name.starts_with("metadata") && !is_harmless) || name.starts_with("changelog")

@@ -4,20 +4,20 @@
 //! The supported dialects differ in names, settings and answers ([`dialect`]). Decisions are pure
 //! functions ([`decide`]); the [`steps`] only inspect the node and act on it.
 
-pub mod account;
+pub(crate) mod account;
 pub mod auth;
-pub mod changelog;
+pub(crate) mod changelog;
 pub mod chunks;
 pub mod conf;
 pub mod config_file;
-pub mod creation;
+pub(crate) mod creation;
 pub mod daemon;
 pub mod data_disks;
 pub mod decide;
 pub mod detect;
 pub mod dialect;
-pub mod direct_io;
-pub mod goal;
+pub(crate) mod direct_io;
+pub(crate) mod goal;
 pub mod history;
 #[cfg(test)]
 mod known_settings;
@@ -25,30 +25,30 @@ pub mod metadata;
 pub mod mount_point;
 pub mod parse;
 pub mod protocol;
-pub mod restore;
-pub mod resume;
-pub mod retention;
-pub mod rival;
+pub(crate) mod restore;
+pub(crate) mod resume;
+pub(crate) mod retention;
+pub(crate) mod rival;
 pub mod shutdown;
 pub mod soft_mount;
 pub mod steps;
-pub mod trial;
-pub mod web;
+pub(crate) mod trial;
+pub(crate) mod web;
 
 /// The only name by which the metadata server is reached. `/etc/hosts` resolves it to the VIP.
-pub const MASTER_HOSTNAME: &str = "cias-pve-master";
+pub(crate) const MASTER_HOSTNAME: &str = "cias-pve-master";
 
 /// Where all daemons keep their data.
-pub const MFS_DATA_DIR: &str = "/var/lib/mfs";
+pub(crate) const MFS_DATA_DIR: &str = "/var/lib/mfs";
 
 /// The account that the daemons run as.
-pub const MFS_USER: &str = "mfs";
+pub(crate) const MFS_USER: &str = "mfs";
 
 /// The port of the metadata server for metaloggers.
-pub const MASTER_METALOGGER_PORT: u16 = 9419;
+pub(crate) const MASTER_METALOGGER_PORT: u16 = 9419;
 
 /// The port of the metadata server for chunkservers.
-pub const MASTER_CHUNKSERVER_PORT: u16 = 9420;
+pub(crate) const MASTER_CHUNKSERVER_PORT: u16 = 9420;
 
 /// The port of a chunkserver.
-pub const CHUNKSERVER_PORT: u16 = 9422;
+pub(crate) const CHUNKSERVER_PORT: u16 = 9422;

@@ -8,14 +8,14 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 
 /// Where `MooseFS` is mounted on every node.
-pub const MFS_MOUNT_POINT: &str = cias_platform::storage::MOOSEFS_MOUNT_POINT;
+pub(crate) const MFS_MOUNT_POINT: &str = cias_platform::storage::MOOSEFS_MOUNT_POINT;
 
 /// How long unmounting may take. Pending writes have to reach the chunkservers first.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// What is mounted at [`MFS_MOUNT_POINT`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MountState {
+pub(crate) enum MountState {
     Nothing,
     MooseFs,
     /// Another file system, of this type.
@@ -24,7 +24,7 @@ pub enum MountState {
 
 /// What the kernel says is mounted at [`MFS_MOUNT_POINT`]. The last mount counts, because it hides
 /// the others.
-pub fn mount_state(root: &Sysroot) -> MountState {
+pub(crate) fn mount_state(root: &Sysroot) -> MountState {
     let Some(mount) = mounts::all(root)
         .into_iter()
         .rfind(|mount| mount.point == MFS_MOUNT_POINT)
@@ -42,7 +42,7 @@ pub fn mount_state(root: &Sysroot) -> MountState {
 }
 
 /// Whether `MooseFS` is mounted at [`MFS_MOUNT_POINT`]. Does not touch the mount, which may hang.
-pub fn is_moosefs_mounted(root: &Sysroot) -> bool {
+pub(crate) fn is_moosefs_mounted(root: &Sysroot) -> bool {
     mount_state(root) == MountState::MooseFs
 }
 

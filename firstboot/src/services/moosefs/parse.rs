@@ -3,7 +3,7 @@
 
 /// The lines of `text` without comments and with whitespace collapsed. `A=1` stays different from
 /// `A = 1`, because 1.6.27 rejects a whole file that lacks the spaces (docs/facts.md 18).
-pub fn normalized_lines(text: &str) -> Vec<String> {
+pub(crate) fn normalized_lines(text: &str) -> Vec<String> {
     let lines = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
@@ -12,7 +12,7 @@ pub fn normalized_lines(text: &str) -> Vec<String> {
 }
 
 /// Splits a normalised line into key and value.
-pub fn split_setting(line: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_setting(line: &str) -> Option<(&str, &str)> {
     line.split_once(" = ")
 }
 

@@ -75,7 +75,7 @@ fn server_log_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<&'a 
 }
 
 /// Restores [`metadata::SAVED_FILE`] from the server's files, and makes `account` its owner.
-pub fn restore_after_crash(
+pub(crate) fn restore_after_crash(
     system: &System,
     dialect: &dyn Dialect,
     account: (u32, u32),
@@ -146,7 +146,7 @@ pub fn restore_after_crash(
 /// Replays `logs` onto [`metadata::RUNNING_FILE`] in `stage`, giving [`metadata::SAVED_FILE`] of
 /// version `wanted`. The inner error says why these files do not yield that; the outer one is an
 /// I/O failure.
-pub fn replay(
+pub(crate) fn replay(
     system: &System,
     dialect: &dyn Dialect,
     stage: &Path,
@@ -184,7 +184,7 @@ pub fn replay(
 /// Renames the files that a server of 3.0 or 4 saved outside its directory when its disk was full.
 /// A restore would prefer them to its own base, whichever history they belong to
 /// (docs/facts.md 18).
-pub fn hide_emergency_files(root: &Sysroot) -> Result<()> {
+pub(crate) fn hide_emergency_files(root: &Sysroot) -> Result<()> {
     for directory in [
         "",
         "/tmp",

@@ -14,7 +14,10 @@ use crate::state::role::MasterRole;
 ///
 /// The nodes do not vote yet, so that file is the newest. Anything else, such as a restore, is left
 /// to `cias run`, which may be about to configure `MooseFS`.
-pub fn resume_metadata_server(system: &System, has_vip: impl Fn() -> Result<bool>) -> Result<bool> {
+pub(crate) fn resume_metadata_server(
+    system: &System,
+    has_vip: impl Fn() -> Result<bool>,
+) -> Result<bool> {
     let root = &system.root;
     let state = journal::read(root)?.unwrap_or_default();
     let Some(dialect) = detect::installed_dialect(root)? else {

@@ -13,7 +13,7 @@ use super::{MFS_DATA_DIR, restore};
 
 /// How many hourly logs the server and the metalogger each keep in addition to the current one. The
 /// metalogger of every dialect refuses fewer.
-pub const BACK_LOGS: u32 = 5;
+pub(crate) const BACK_LOGS: u32 = 5;
 
 /// How many directories with set-aside metadata are kept.
 const MAX_SET_ASIDE_DIRS: usize = 5;
@@ -23,7 +23,7 @@ const MAX_SET_ASIDE_BYTES: u64 = 2 << 30;
 
 /// Removes the files that no restore needs, and returns the terms whose set-aside directories
 /// exceed the bound. The caller deletes those, after it has announced what is lost with them.
-pub fn trim(root: &Sysroot) -> Result<Vec<u64>> {
+pub(crate) fn trim(root: &Sysroot) -> Result<Vec<u64>> {
     remove_abandoned_logs(root)?;
 
     let names = metadata::list_directory(root, MFS_DATA_DIR)?;

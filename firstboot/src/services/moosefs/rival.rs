@@ -14,7 +14,7 @@ use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
 use super::config_file::ConfigFile;
-pub use super::history::HistoryFork;
+pub(crate) use super::history::HistoryFork;
 use super::history::{self, HistoryLabel};
 use super::parse::normalized_lines;
 use super::{MFS_DATA_DIR, changelog, metadata};
@@ -31,16 +31,20 @@ const CLOCK_MARGIN_SECONDS: u64 = 60;
 
 /// Why a chunkserver is kept out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChunkQuarantine {
+pub(crate) struct ChunkQuarantine {
     /// The term in which this node gave up its own history.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Chunks changed at or after this Unix time may belong to the rival history.
-    pub since: u64,
+    pub(crate) since: u64,
 }
 
 impl ChunkQuarantine {
     /// The quarantine that the node at `address` needs before it follows the history `new`.
-    pub fn needed(root: &Sysroot, address: Ipv4Addr, new: &HistoryLabel) -> Result<Option<Self>> {
+    pub(crate) fn needed(
+        root: &Sysroot,
+        address: Ipv4Addr,
+        new: &HistoryLabel,
+    ) -> Result<Option<Self>> {
         let own_term = HistoryLabel::read(root)?.term;
         for fork in &new.forks {
             let missed_the_fork =
@@ -63,7 +67,7 @@ impl ChunkQuarantine {
     }
 
     /// This node's quarantine, if it has one.
-    pub fn read(root: &Sysroot) -> Result<Option<Self>> {
+    pub(crate) fn read(root: &Sysroot) -> Result<Option<Self>> {
         let Some(text) = files::read_editable(&root.path(QUARANTINE_FILE))? else {
             return Ok(None);
         };
@@ -73,7 +77,7 @@ impl ChunkQuarantine {
     }
 
     /// Begins the quarantine. If one is still undecided, its earlier start time is kept.
-    pub fn begin(self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn begin(self, root: &Sysroot) -> Result<()> {
         let since = Self::read(root)?.map_or(self.since, |earlier| earlier.since.min(self.since));
         files::write(
             &root.path(QUARANTINE_FILE),
@@ -83,25 +87,25 @@ impl ChunkQuarantine {
     }
 
     /// Lets the chunkserver start again.
-    pub fn end(root: &Sysroot) -> Result<()> {
+    pub(crate) fn end(root: &Sysroot) -> Result<()> {
         files::remove(&root.path(QUARANTINE_FILE))?;
         files::sync_parent_dir(&root.path(QUARANTINE_FILE))
     }
 
     /// The directory with the rival history's metadata. Only an administrator deletes it.
-    pub fn metadata_directory(self) -> String {
+    pub(crate) fn metadata_directory(self) -> String {
         format!("{MFS_DATA_DIR}/{}", self.directory_name())
     }
 
     /// The name of that directory, and of the one on each data disk for the chunks that are set
     /// aside.
-    pub fn directory_name(self) -> String {
+    pub(crate) fn directory_name(self) -> String {
         format!("rival-{}", self.term)
     }
 
     /// Moves the rival history's metadata out of the set-aside directories, which are pruned over
     /// time.
-    pub fn keep_metadata(self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn keep_metadata(self, root: &Sysroot) -> Result<()> {
         let aside = history::set_aside_dir(self.term);
         if root.exists(&aside) {
             files::rename(&root.path(&aside), &root.path(&self.metadata_directory()))?;
@@ -111,7 +115,7 @@ impl ChunkQuarantine {
 
     /// The chunks on a data `disk` that may belong to the rival history, as paths relative to the
     /// disk.
-    pub fn suspect_chunks(self, root: &Sysroot, disk: &str) -> Result<Vec<String>> {
+    pub(crate) fn suspect_chunks(self, root: &Sysroot, disk: &str) -> Result<Vec<String>> {
         let mut suspects = Vec::new();
         for directory in (0..=u8::MAX).map(|number| format!("{number:02X}")) {
             for name in metadata::list_directory(root, &format!("{disk}/{directory}"))? {
@@ -130,7 +134,7 @@ impl ChunkQuarantine {
 
     /// Moves the suspect chunks of a `disk` to a directory on it that the chunkserver ignores.
     /// Returns their count.
-    pub fn set_aside(self, root: &Sysroot, disk: &str) -> Result<usize> {
+    pub(crate) fn set_aside(self, root: &Sysroot, disk: &str) -> Result<usize> {
         // MooseFS 4 would trust this cached list of chunks instead of scanning the directories.
         files::remove(&root.path(&format!("{disk}/.chunkdb")))?;
 
@@ -165,7 +169,7 @@ fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
 }
 
 /// The data disks of this node's chunkserver.
-pub fn configured_disks(root: &Sysroot) -> Vec<String> {
+pub(crate) fn configured_disks(root: &Sysroot) -> Vec<String> {
     let lines = normalized_lines(
         &root
             .read_trimmed(&ConfigFile::Disks.path())
@@ -181,12 +185,12 @@ pub fn configured_disks(root: &Sysroot) -> Vec<String> {
 }
 
 /// Whether this node's chunkserver must stay stopped.
-pub fn is_quarantined(root: &Sysroot) -> bool {
+pub(crate) fn is_quarantined(root: &Sysroot) -> bool {
     root.exists(QUARANTINE_FILE)
 }
 
 /// A warning for the administrator while the chunkserver is quarantined.
-pub fn quarantine_warning(root: &Sysroot) -> Option<String> {
+pub(crate) fn quarantine_warning(root: &Sysroot) -> Option<String> {
     const WARNING: &str = "its chunkserver is kept out, because it has chunks that were written \
                            under a rival history: `cias rival-chunks` on that node shows the choices";
     is_quarantined(root).then(|| WARNING.to_owned())

@@ -11,7 +11,7 @@ use super::{mount_point, protocol, web};
 use crate::state::role;
 
 /// Stops the metadata server, which then writes its metadata, and the web view.
-pub fn stop_master_services(system: &System) -> Result<()> {
+pub(crate) fn stop_master_services(system: &System) -> Result<()> {
     let _lock = lock_metadata_server(&system.root)?;
     let server_result = stop_if_running(system, MfsDaemon::Master);
     // Stop the web view even if the server failed to stop.
@@ -30,7 +30,7 @@ fn stop_if_running(system: &System, daemon: MfsDaemon) -> Result<()> {
 
 /// Stops only the metadata server, unless the nodes vote. In that case the server keeps running
 /// behind closed ports until the failover manager stops it.
-pub fn stop_metadata_server(system: &System) -> Result<()> {
+pub(crate) fn stop_metadata_server(system: &System) -> Result<()> {
     if role::is_voting(&system.root) {
         return Ok(());
     }
@@ -39,7 +39,7 @@ pub fn stop_metadata_server(system: &System) -> Result<()> {
 }
 
 /// Stops all of `MooseFS` when the node shuts down.
-pub fn stop_all(system: &System) -> Result<()> {
+pub(crate) fn stop_all(system: &System) -> Result<()> {
     // The marker comes first, so that the agent does not restart what is being stopped.
     daemon::mark_services_stopped(&system.root)?;
 

@@ -47,7 +47,7 @@ pub(super) fn can_be_replaced(root: &Sysroot) -> bool {
 }
 
 /// A warning that names the guests at risk, if the mount is soft and cannot be replaced now.
-pub fn warning(root: &Sysroot) -> Option<String> {
+pub(crate) fn warning(root: &Sysroot) -> Option<String> {
     if !is_soft(root) || can_be_replaced(root) {
         return None;
     }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::Sysroot;
 
-pub use super::history::is_trial_open;
+pub(crate) use super::history::is_trial_open;
 use super::history::{self, HistoryLabel, INCOMING_DIR, TRIAL_MARKER, UNDO_MARKER, data_path};
 use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE};
 use super::{MFS_DATA_DIR, changelog};
@@ -23,7 +23,7 @@ const CURRENT_LOG: &str = "changelog.0.mfs";
 /// Replaces this node's metadata with [`METALOGGER_FILE`] from [`INCOMING_DIR`] and the changes in
 /// `log`, laid out as a killed server would have left them. Neither metalogger nor metadata server
 /// may be running.
-pub fn begin(root: &Sysroot, label: &HistoryLabel, log: &[u8]) -> Result<()> {
+pub(crate) fn begin(root: &Sysroot, label: &HistoryLabel, log: &[u8]) -> Result<()> {
     let incoming = root.path(INCOMING_DIR);
     files::hard_link(
         &incoming.join(METALOGGER_FILE),
@@ -36,7 +36,7 @@ pub fn begin(root: &Sysroot, label: &HistoryLabel, log: &[u8]) -> Result<()> {
 
 /// The number of the first change that the server has appended to a log of `length` bytes. That
 /// number equals the version that the server has loaded.
-pub fn first_own_change(root: &Sysroot, length: usize) -> Option<u64> {
+pub(crate) fn first_own_change(root: &Sysroot, length: usize) -> Option<u64> {
     const LONGEST_LINE: u64 = 1 << 16;
 
     let mut log = File::open(data_path(root, CURRENT_LOG)).ok()?;
@@ -49,13 +49,13 @@ pub fn first_own_change(root: &Sysroot, length: usize) -> Option<u64> {
 }
 
 /// Commits the new history.
-pub fn confirm(root: &Sysroot) -> Result<()> {
+pub(crate) fn confirm(root: &Sysroot) -> Result<()> {
     files::remove(&data_path(root, TRIAL_MARKER))?;
     files::sync_parent_dir(&data_path(root, TRIAL_MARKER))
 }
 
 /// Brings the old files back if a trial is open. Neither metalogger nor metadata server may run.
-pub fn undo(root: &Sysroot) -> Result<()> {
+pub(crate) fn undo(root: &Sysroot) -> Result<()> {
     if data_path(root, TRIAL_MARKER).exists() {
         for name in history::history_files(root)? {
             files::remove(&data_path(root, &name))?;

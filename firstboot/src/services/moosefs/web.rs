@@ -26,10 +26,10 @@ const PYTHON_LAUNCHER: &str = "/usr/lib/cias-moosefs/python";
 
 const PYTHON_INTERPRETERS: [&str; 2] = ["/usr/bin/python2.7", "/usr/bin/python3"];
 
-pub const WEB_VIEW_PORT: u16 = 9425;
+pub(crate) const WEB_VIEW_PORT: u16 = 9425;
 
 /// The address at which the web view is probed.
-pub const PROBE_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
+pub(crate) const PROBE_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 /// The file that the web view keeps locked while it runs.
 pub(super) const LOCK_FILE: &str = "/var/lib/mfs/.mfscgiserv.lock";
@@ -69,13 +69,17 @@ fn parse_lock_holder(locks: &str, file: &Metadata) -> Option<u32> {
 }
 
 /// Whether the web view has no interpreter. Only the shipped package can be installed without one.
-pub fn lacks_python(root: &Sysroot) -> bool {
+pub(crate) fn lacks_python(root: &Sysroot) -> bool {
     root.exists(PYTHON_LAUNCHER) && !PYTHON_INTERPRETERS.iter().any(|python| root.exists(python))
 }
 
 /// Starts the web view and waits until it `listens`. Does nothing without Python, because the
 /// storage works without a web view.
-pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool) -> Result<()> {
+pub(crate) fn start(
+    system: &System,
+    dialect: &dyn Dialect,
+    listens: impl Fn() -> bool,
+) -> Result<()> {
     if lacks_python(&system.root) {
         return Ok(());
     }
@@ -126,7 +130,7 @@ pub fn start(system: &System, dialect: &dyn Dialect, listens: impl Fn() -> bool)
 }
 
 /// Stops the web view if it is running.
-pub fn stop(system: &System) -> Result<()> {
+pub(crate) fn stop(system: &System) -> Result<()> {
     let Some(pid) = lock_holder(&system.root) else {
         return Ok(());
     };

@@ -14,9 +14,9 @@ pub struct WantedStorage {
     /// `dir` or `nfs`.
     pub kind: &'static str,
     /// Properties that cannot be changed once the storage is defined.
-    pub fixed: Vec<(&'static str, String)>,
+    pub(crate) fixed: Vec<(&'static str, String)>,
     /// Properties that can be changed.
-    pub changeable: Vec<(&'static str, String)>,
+    pub(crate) changeable: Vec<(&'static str, String)>,
 }
 
 /// The storages of a site: two on `MooseFS`, if the cluster has it, and each NAS.
@@ -154,7 +154,7 @@ fn with_added_content(wanted: &str, found: &str) -> String {
 
 /// A warning for each NAS that is defined but disabled: by a person, or because the power failed
 /// before it was enabled.
-pub fn disabled_nas_warnings(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
+pub(crate) fn disabled_nas_warnings(found: &BTreeMap<String, Storage>, site: &Site) -> Vec<String> {
     site.nas
         .iter()
         .map(|nas| &nas.name)

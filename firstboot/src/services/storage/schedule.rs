@@ -12,7 +12,7 @@ use cias_platform::guests::BACKUP_PROGRAM;
 use cias_site::BackupConfig;
 
 /// The storage for the gateway's backups.
-pub const GATEWAY_STORAGE: &str = "mfs-backup";
+pub(crate) const GATEWAY_STORAGE: &str = "mfs-backup";
 
 /// The storage for the backups of all other guests.
 const GUESTS_STORAGE: &str = "a_mfs";
@@ -185,7 +185,7 @@ fn matching_own_job(job: &BackupJob, settings: &ScheduleSettings) -> Option<OwnJ
 }
 
 /// A function that returns the corrected file, or `None` if the file is already correct.
-pub type Correction = fn(Option<&[u8]>, &ScheduleSettings) -> Option<Vec<u8>>;
+pub(crate) type Correction = fn(Option<&[u8]>, &ScheduleSettings) -> Option<Vec<u8>>;
 
 /// The file with both jobs corrected, or `None` if it is already correct.
 ///
@@ -198,7 +198,10 @@ pub fn corrected(text: Option<&[u8]>, settings: &ScheduleSettings) -> Option<Vec
 }
 
 /// Like [`corrected`], for the gateway VM's job alone. That job exists only while the VM does.
-pub fn correct_gateway_job(text: Option<&[u8]>, settings: &ScheduleSettings) -> Option<Vec<u8>> {
+pub(crate) fn correct_gateway_job(
+    text: Option<&[u8]>,
+    settings: &ScheduleSettings,
+) -> Option<Vec<u8>> {
     if settings.gateway == GatewayPresence::Present {
         return correct_job(text, settings, OwnJob::GatewayVm);
     }

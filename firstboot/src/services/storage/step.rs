@@ -28,12 +28,12 @@ const DUMP_TARGET: &str = "backup/dump";
 /// How long one `pvesm` command may take. It accesses the storage that it defines.
 const PVESM_TIMEOUT: Duration = Duration::from_mins(2);
 
-pub struct DefineStorages {
+pub(crate) struct DefineStorages {
     site: Site,
 }
 
 impl DefineStorages {
-    pub fn new(site: &Site) -> Self {
+    pub(crate) fn new(site: &Site) -> Self {
         Self { site: site.clone() }
     }
 
@@ -85,7 +85,7 @@ fn corrected_schedule(
 /// Adds the gateway VM's backup job when the VM appears, and removes it with the VM. Returns
 /// whether the file has changed. Other lines may have been edited by hand, and are left until the
 /// next boot.
-pub fn sync_gateway_backup_job(root: &Sysroot, site: &Site) -> Result<bool> {
+pub(crate) fn sync_gateway_backup_job(root: &Sysroot, site: &Site) -> Result<bool> {
     let Some(text) = corrected_schedule(root, site, schedule::correct_gateway_job)? else {
         return Ok(false);
     };

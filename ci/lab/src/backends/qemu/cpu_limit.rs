@@ -12,11 +12,11 @@ const QUOTA_PERIOD_MICROS: u32 = 100_000;
 
 /// A control group that is removed when this is dropped.
 #[derive(Debug)]
-pub struct CpuLimit(PathBuf);
+pub(crate) struct CpuLimit(PathBuf);
 
 impl CpuLimit {
     /// Limits a process and its threads to so many percent of one processor.
-    pub fn apply(pid: u32, percent: u8) -> Result<Self> {
+    pub(crate) fn apply(pid: u32, percent: u8) -> Result<Self> {
         let quota = QUOTA_PERIOD_MICROS / 100 * u32::from(percent);
         let cgroup_v1_cpu = Path::new(CGROUP_ROOT).join("cpu");
         let (parent, limits) = if cgroup_v1_cpu.join("cpu.cfs_quota_us").exists() {

@@ -32,7 +32,7 @@ const PROMPT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How a server is powered on.
 #[derive(Clone, Copy, Debug)]
-pub enum BootSource<'a> {
+pub(crate) enum BootSource<'a> {
     /// From the server's disks.
     Disk,
     /// From a medium that comes before the disks in the boot order.
@@ -44,7 +44,7 @@ pub enum BootSource<'a> {
 }
 
 /// A running server. Dropping it kills QEMU, which is like a power cut.
-pub struct QemuGuest<'n> {
+pub(crate) struct QemuGuest<'n> {
     net: &'n LabNetwork,
     taps: Vec<String>,
     qemu: Child,
@@ -58,7 +58,7 @@ pub struct QemuGuest<'n> {
 
 impl<'n> QemuGuest<'n> {
     /// Powers a server on.
-    pub fn start(
+    pub(crate) fn start(
         net: &'n LabNetwork,
         machine: &ServerHardware,
         boot_source: BootSource<'_>,
@@ -174,13 +174,13 @@ impl<'n> QemuGuest<'n> {
     }
 
     /// What the console showed so far, without colours and control characters.
-    pub fn console(&self) -> String {
+    pub(crate) fn console(&self) -> String {
         let bytes = std::fs::read(self.file("console")).unwrap_or_default();
         strip_control_characters(&String::from_utf8_lossy(&bytes))
     }
 
     /// Waits until the console shows `text`; past `limit` the error ends with its last lines.
-    pub fn wait_for(&mut self, text: &str, limit: Duration) -> Result<()> {
+    pub(crate) fn wait_for(&mut self, text: &str, limit: Duration) -> Result<()> {
         self.wait_until(&format!("{text:?} on the console"), limit, |guest| {
             Ok(guest.console().contains(text).then_some(()))
         })
@@ -188,7 +188,7 @@ impl<'n> QemuGuest<'n> {
 
     /// Waits for the login prompt. The agent writes to the same console and may split the prompt;
     /// then Enter makes getty print it again.
-    pub fn wait_for_login(&mut self, limit: Duration) -> Result<()> {
+    pub(crate) fn wait_for_login(&mut self, limit: Duration) -> Result<()> {
         let mut last_enter = Instant::now();
         self.wait_until(
             &format!("{LOGIN_PROMPT:?} on the console"),
@@ -212,7 +212,7 @@ impl<'n> QemuGuest<'n> {
 
     /// Waits until `condition` gives a value. Fails after `limit`, or when QEMU ends or the guest
     /// runs out of memory; the error ends with the last lines of the console.
-    pub fn wait_until<T>(
+    pub(crate) fn wait_until<T>(
         &mut self,
         what: &str,
         limit: Duration,
@@ -244,7 +244,7 @@ impl<'n> QemuGuest<'n> {
 
     /// Waits until QEMU ends: the guest has powered off, or has rebooted with the image in the
     /// drive.
-    pub fn wait_for_exit(&mut self, limit: Duration) -> Result<()> {
+    pub(crate) fn wait_for_exit(&mut self, limit: Duration) -> Result<()> {
         if wait::until(limit, || Ok(self.qemu.try_wait()?))?.is_none() {
             let picture = self.screenshot();
             let message = format!(
@@ -259,7 +259,7 @@ impl<'n> QemuGuest<'n> {
     }
 
     /// Types on the console.
-    pub fn send(&mut self, text: &str) -> Result<()> {
+    pub(crate) fn send(&mut self, text: &str) -> Result<()> {
         self.console
             .write_all(text.as_bytes())
             .with_context(|| format!("typing on the console of {}", self.name))
@@ -267,14 +267,14 @@ impl<'n> QemuGuest<'n> {
 
     /// Pulls the cable of a NIC, or puts it back. The bridge's port follows, and forgets what was
     /// behind it.
-    pub fn set_link(&self, nic: usize, up: bool) -> Result<()> {
+    pub(crate) fn set_link(&self, nic: usize, up: bool) -> Result<()> {
         self.qmp("set_link", &json!({"name": format!("nic{nic}"), "up": up}))?;
         self.net.set_link(&self.taps[nic], up)
     }
 
     /// Limits each disk to so many operations a second; 0 means no limit. Slow disks make short
     /// stages long enough for a power cut to hit them.
-    pub fn throttle_disks(&self, count: usize, operations: u32) -> Result<()> {
+    pub(crate) fn throttle_disks(&self, count: usize, operations: u32) -> Result<()> {
         for index in 0..count {
             let limits = json!({"device": format!("d{index}"), "bps": 0, "bps_rd": 0, "bps_wr": 0,
                 "iops": operations, "iops_rd": 0, "iops_wr": 0});
@@ -284,13 +284,17 @@ impl<'n> QemuGuest<'n> {
     }
 
     /// Runs a QMP command.
-    pub fn qmp(&self, command: &str, arguments: &serde_json::Value) -> Result<serde_json::Value> {
+    pub(crate) fn qmp(
+        &self,
+        command: &str,
+        arguments: &serde_json::Value,
+    ) -> Result<serde_json::Value> {
         QmpClient::connect(&self.file("qmp"))?.run(command, arguments)
     }
 
     /// The video card's text screen: 25 lines of 80 characters, each followed by a byte for its
     /// colour.
-    pub fn screen(&self) -> Result<String> {
+    pub(crate) fn screen(&self) -> Result<String> {
         let memory = self.file("screen");
         self.qmp(
             "pmemsave",
@@ -309,23 +313,23 @@ impl<'n> QemuGuest<'n> {
     }
 
     /// The server's name in files and messages.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// The tap devices of the server's NICs.
-    pub fn ports(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn ports(&self) -> impl Iterator<Item = &str> {
         self.taps.iter().map(String::as_str)
     }
 
     /// Resumes or pauses the server; the guest does not notice.
-    pub fn set_running(&self, on: bool) -> Result<()> {
+    pub(crate) fn set_running(&self, on: bool) -> Result<()> {
         self.qmp(if on { "cont" } else { "stop" }, &json!({}))
             .map(drop)
     }
 
     /// Freezes or thaws QEMU itself. Unlike in a pause, the server's clock runs on.
-    pub fn set_hung(&self, hangs: bool) -> Result<()> {
+    pub(crate) fn set_hung(&self, hangs: bool) -> Result<()> {
         let signal = if hangs {
             Signal::SIGSTOP
         } else {
@@ -336,7 +340,7 @@ impl<'n> QemuGuest<'n> {
 
     /// Saves the state of a paused server to a file. The state only fits the disks as they are now,
     /// so the server must not be resumed.
-    pub fn save(&mut self, state: &Path) -> Result<()> {
+    pub(crate) fn save(&mut self, state: &Path) -> Result<()> {
         self.qmp(
             "migrate-set-parameters",
             &json!({"max-bandwidth": 10_000_000_000_u64}),
@@ -358,7 +362,7 @@ impl<'n> QemuGuest<'n> {
     }
 
     /// Waits until QEMU has loaded the saved state that the server was started from.
-    pub fn wait_until_loaded(&mut self) -> Result<()> {
+    pub(crate) fn wait_until_loaded(&mut self) -> Result<()> {
         self.wait_until("state taken in", STATE_TRANSFER_TIMEOUT, |guest| {
             let found = guest.qmp("query-status", &json!({}))?;
             Ok((found["status"] != "inmigrate").then_some(()))
@@ -393,7 +397,7 @@ impl<'n> QemuGuest<'n> {
 
 /// As [`QemuGuest::wait_until`], for several servers; after `limit` the error ends with the last lines of
 /// each.
-pub fn wait_until_all<'n, T>(
+pub(crate) fn wait_until_all<'n, T>(
     guests: &mut [QemuGuest<'n>],
     what: &str,
     limit: Duration,

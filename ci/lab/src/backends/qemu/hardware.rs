@@ -5,23 +5,23 @@ use std::path::{Path, PathBuf};
 use crate::backends::qemu::slow_motion::SlowMotion;
 
 /// File extension of overlay images.
-pub const OVERLAY_FORMAT: &str = "qcow2";
+pub(crate) const OVERLAY_FORMAT: &str = "qcow2";
 
 /// A disk of a server.
 #[derive(Clone, Debug)]
-pub struct VirtualDisk {
+pub(crate) struct VirtualDisk {
     /// Image file: qcow2 if it has that extension, as overlays have, else raw.
-    pub image: PathBuf,
+    pub(crate) image: PathBuf,
     /// The serial number that the server sees.
-    pub serial: String,
+    pub(crate) serial: String,
     /// Whether the firmware boots from this disk.
-    pub is_bootable: bool,
-    pub fault: DiskFault,
+    pub(crate) is_bootable: bool,
+    pub(crate) fault: DiskFault,
 }
 
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DiskFault {
+pub(crate) enum DiskFault {
     /// The disk works.
     #[default]
     None,
@@ -59,35 +59,35 @@ impl VirtualDisk {
 
 /// The hardware of a virtual server.
 #[derive(Clone, Debug)]
-pub struct ServerHardware {
+pub(crate) struct ServerHardware {
     /// Name for files and messages.
-    pub name: String,
+    pub(crate) name: String,
     /// Serial number in the firmware.
-    pub serial: String,
+    pub(crate) serial: String,
     /// Memory in MiB.
-    pub memory_mib: u32,
+    pub(crate) memory_mib: u32,
     /// Disks in the order of the bus.
-    pub disks: Vec<VirtualDisk>,
+    pub(crate) disks: Vec<VirtualDisk>,
     /// MAC addresses, one for each NIC.
-    pub nics: Vec<String>,
+    pub(crate) nics: Vec<String>,
     /// Whether there is a video card.
-    pub has_video: bool,
+    pub(crate) has_video: bool,
     /// Whether the NICs have cables.
-    pub has_link: bool,
+    pub(crate) has_link: bool,
     /// Limit on the processor time, in percent of one processor; `None` is no limit.
-    pub cpu_percent: Option<u8>,
+    pub(crate) cpu_percent: Option<u8>,
     /// Where the clock starts, as `2000-01-01T00:00:00`; `None` is now.
-    pub clock: Option<String>,
+    pub(crate) clock: Option<String>,
     /// How much slower than real time the clocks run, if they do.
-    pub slow_motion: Option<SlowMotion>,
+    pub(crate) slow_motion: Option<SlowMotion>,
     /// Whether the server runs on the host's processor. Scenarios never do, so that they behave
     /// alike everywhere.
-    pub uses_kvm: bool,
+    pub(crate) uses_kvm: bool,
 }
 
 /// Whether the host can run servers with KVM. The device may exist without the processor's support,
 /// as in some sandboxes.
-pub fn has_kvm() -> bool {
+pub(crate) fn has_kvm() -> bool {
     let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let is_supported = processors
         .split_whitespace()
@@ -151,7 +151,7 @@ impl ServerHardware {
 
 /// Install media that come first in the boot order, before the disks.
 #[derive(Clone, Copy, Debug)]
-pub enum BootMedia<'a> {
+pub(crate) enum BootMedia<'a> {
     /// A CD in the drive.
     Cd(&'a Path),
     /// A USB drive.

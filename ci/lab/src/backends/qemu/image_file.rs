@@ -19,7 +19,7 @@ const MAGIC_OFFSET: usize = 56;
 
 /// The file `path` in one of the file systems of `image`, which nothing else may use at the same
 /// time.
-pub struct FileInImage<'a> {
+pub(crate) struct FileInImage<'a> {
     image: &'a Path,
     path: &'a str,
     offset: u64,
@@ -27,7 +27,7 @@ pub struct FileInImage<'a> {
 
 impl<'a> FileInImage<'a> {
     /// Finds the file system of the image that has the file.
-    pub fn find(image: &'a Path, path: &'a str) -> Result<Self> {
+    pub(crate) fn find(image: &'a Path, path: &'a str) -> Result<Self> {
         for offset in file_system_offsets(image)? {
             let inside = Self {
                 image,
@@ -45,12 +45,12 @@ impl<'a> FileInImage<'a> {
     }
 
     /// Reads the file.
-    pub fn read(&self) -> Result<String> {
+    pub(crate) fn read(&self) -> Result<String> {
         self.debugfs(&["-R", &format!("cat {}", self.path)])
     }
 
     /// Replaces the file's text, and sets the mode 0600.
-    pub fn write(&self, text: &str) -> Result<()> {
+    pub(crate) fn write(&self, text: &str) -> Result<()> {
         let source = PathBuf::from(format!("{}.file", self.image.display()));
         cias_host::files::write(&source, text, 0o600)?;
 

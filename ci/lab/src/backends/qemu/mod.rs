@@ -1,8 +1,8 @@
 //! Servers in QEMU: their hardware, their consoles and their clocks.
-pub mod cpu_limit;
-pub mod guest;
-pub mod hardware;
-pub mod image_file;
-pub mod qmp;
-pub mod sibling;
-pub mod slow_motion;
+pub(crate) mod cpu_limit;
+pub(crate) mod guest;
+pub(crate) mod hardware;
+pub(crate) mod image_file;
+pub(crate) mod qmp;
+pub(crate) mod sibling;
+pub(crate) mod slow_motion;

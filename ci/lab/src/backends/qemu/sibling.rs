@@ -32,7 +32,7 @@ impl Drop for GuestRun {
 }
 
 /// One guest, which starts whenever a node asks for it, until this is dropped.
-pub struct SiblingGuest {
+pub(crate) struct SiblingGuest {
     port: u16,
     listener: Arc<TcpListener>,
     starts: Arc<Mutex<Vec<GuestRun>>>,
@@ -40,7 +40,12 @@ pub struct SiblingGuest {
 
 impl SiblingGuest {
     /// The guest with the VMID `id`, whose consoles go to `directory`.
-    pub fn new(net: &LabNetwork, base: &BaseImage, id: u16, directory: &Path) -> Result<Self> {
+    pub(crate) fn new(
+        net: &LabNetwork,
+        base: &BaseImage,
+        id: u16,
+        directory: &Path,
+    ) -> Result<Self> {
         let port = 10_000 + id;
         let listener = Arc::new(net.enter(|| Ok(TcpListener::bind((LAB_ADDRESS, port))?))?);
         let sibling = Self {
@@ -67,7 +72,7 @@ impl SiblingGuest {
     }
 
     /// The options with which the stand-in for `kvm` runs this guest.
-    pub fn kvm_options(&self) -> String {
+    pub(crate) fn kvm_options(&self) -> String {
         format!("-sibling {LAB_ADDRESS}:{}", self.port)
     }
 
@@ -83,7 +88,7 @@ impl SiblingGuest {
     }
 
     /// The nodes on which the guest was started, in order.
-    pub fn nodes(&self) -> Vec<String> {
+    pub(crate) fn nodes(&self) -> Vec<String> {
         locked(&self.starts)
             .iter()
             .map(|start| start.node.clone())
@@ -91,7 +96,7 @@ impl SiblingGuest {
     }
 
     /// How many blocks the guest has written on this node.
-    pub fn blocks_on(&self, node: &str) -> usize {
+    pub(crate) fn blocks_on(&self, node: &str) -> usize {
         self.consoles()
             .iter()
             .filter(|(on, _)| on == node)
@@ -100,7 +105,7 @@ impl SiblingGuest {
     }
 
     /// Whether the guest has noticed that it runs twice.
-    pub fn has_seen_corruption(&self) -> bool {
+    pub(crate) fn has_seen_corruption(&self) -> bool {
         self.consoles()
             .iter()
             .any(|(_, console_text)| console_text.contains("spoilt"))
@@ -108,7 +113,7 @@ impl SiblingGuest {
 
     /// Fails unless each of the disk's `blocks` has its checksum, and no acknowledged block is
     /// missing.
-    pub fn verify_blocks(&self, blocks: &str) -> Result<()> {
+    pub(crate) fn verify_blocks(&self, blocks: &str) -> Result<()> {
         for block in blocks.lines() {
             let (text, checksum) = block.rsplit_once(' ').unwrap_or_default();
             let wanted = format!("{:x}", Sha256::digest(format!("{text}\n")));

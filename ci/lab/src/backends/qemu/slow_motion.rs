@@ -21,21 +21,21 @@ const BASE_SECOND: Duration = Duration::from_secs(2);
 
 /// How much slower than real time a server's clocks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlowMotion {
+pub(crate) struct SlowMotion {
     /// The real length of one second on the server.
     second: Duration,
 }
 
 impl SlowMotion {
     /// The rate that this host needs, so that every host seems equally quick to its nodes.
-    pub fn for_this_host() -> Self {
+    pub(crate) fn for_this_host() -> Self {
         Self {
             second: wait::scaled(BASE_SECOND),
         }
     }
 
     /// How much time has passed for the server within the `real` one.
-    pub fn to_server_time(self, real: Duration) -> Duration {
+    pub(crate) fn to_server_time(self, real: Duration) -> Duration {
         real.div_f64(self.second.as_secs_f64())
     }
 

@@ -38,7 +38,7 @@ fn stdout_of(program: &str, args: &[&str]) -> Result<String> {
 }
 
 /// Makes the image with the program under test. Debian is installed once for each set of versions.
-pub fn build_gateway_image(lab: &Lab) -> Result<GatewayImageReport> {
+pub(crate) fn build_gateway_image(lab: &Lab) -> Result<GatewayImageReport> {
     let policy = stdout_of(
         "apt-cache",
         &[&["policy", "linux-image-cloud-amd64"], &DEBIAN_PACKAGES[..]].concat(),
@@ -70,7 +70,7 @@ pub fn build_gateway_image(lab: &Lab) -> Result<GatewayImageReport> {
 }
 
 /// Gives a server this machine's QEMU, with which its stand-in for `qm` really runs guests.
-pub fn install_qemu(server: &RackServer) -> Result<()> {
+pub(crate) fn install_qemu(server: &RackServer) -> Result<()> {
     let libraries = stdout_of("ldd", &[QEMU])?;
     // The C library belongs to the loader, which is the node's own.
     let libraries = libraries
@@ -90,7 +90,7 @@ pub fn install_qemu(server: &RackServer) -> Result<()> {
 }
 
 /// Answers each request with `body`, as long as the lab runs.
-pub fn serve_http(listener: TcpListener, body: Vec<u8>) {
+pub(crate) fn serve_http(listener: TcpListener, body: Vec<u8>) {
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             // Reads up to the end of the request's header, whose content does not matter.
@@ -109,7 +109,7 @@ pub fn serve_http(listener: TcpListener, body: Vec<u8>) {
 
 /// A stand-in for a guest at `address`: port 80 in a network namespace of its own, which lasts as
 /// long as the listener.
-pub fn listen_as_guest(net: &LabNetwork, address: &str) -> Result<TcpListener> {
+pub(crate) fn listen_as_guest(net: &LabNetwork, address: &str) -> Result<TcpListener> {
     let lab = net.name();
     let lines = [
         format!("link add eth0 type veth peer name guest netns {lab}"),

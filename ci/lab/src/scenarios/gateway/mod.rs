@@ -3,7 +3,7 @@
 //! and a client on the internet.
 
 mod fixtures;
-pub mod on_iso;
+pub(crate) mod on_iso;
 
 use std::net::TcpListener;
 use std::time::Instant;
@@ -29,7 +29,7 @@ const SSH_FROM: &str = "cd /etc/pve/priv/cias/gateway-machine; ssh -i key -o Use
 const VIP_TO_GATEWAY: &str = "10.254.0.254 10.0.0.254";
 
 /// The scenario.
-pub const SCENARIO: Scenario = Scenario {
+pub(crate) const SCENARIO: Scenario = Scenario {
     name: "gateway",
     description: "the founder brings the gateway VM up, a client outside reaches a guest through it, and again after the Master's death",
     image: ImageVariant::Services,

@@ -13,7 +13,7 @@ use crate::rack::UPSTREAM_ROUTER;
 use crate::site::{self, FOUNDER_SERIAL, LabSite};
 
 /// The scenario.
-pub const SCENARIO: Scenario = Scenario {
+pub(crate) const SCENARIO: Scenario = Scenario {
     name: "gateway-on-iso",
     description: "a server installs itself from an ISO with the gateway's image, keeps that, and imports it as the guest 100",
     image: ImageVariant::Services,

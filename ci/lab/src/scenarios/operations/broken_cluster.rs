@@ -14,7 +14,7 @@ const DAMAGE_DATABASE: &str = "service pve-cluster stop && echo rubbish >/var/li
 const MOVE_ARCHIVE_TO_NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
     && pvesm add nas -type dir -path /mnt/pve/nas -content backup && : >/mnt/pve/nas/dump/vzdump-qemu-103-2099_01_01-00_00_00.vma.dat";
 
-pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
+pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
     for (index, id, storage) in [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")] {
         start_guest(rack, index, id, storage)?;
     }
@@ -53,7 +53,7 @@ pub fn database_corrupt(rack: &mut Rack) -> Result<()> {
 
 /// Neither of two nodes has quorum without the other, and after a boot without databases nothing is
 /// mounted.
-pub fn databases_of_two(rack: &mut Rack) -> Result<()> {
+pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
     let guests = [(0, 101, "a_mfs"), (1, 102, "local")];
     for (index, id, storage) in guests {
         start_guest(rack, index, id, storage)?;
@@ -85,7 +85,7 @@ pub fn databases_of_two(rack: &mut Rack) -> Result<()> {
         .try_for_each(|(at, id, _)| assert_runs_on(rack, id, at))
 }
 
-pub fn two_histories(rack: &mut Rack) -> Result<()> {
+pub(crate) fn two_histories(rack: &mut Rack) -> Result<()> {
     start_guest(rack, 1, 101, "a_mfs")?;
     rack.servers[2].run("service cman stop; service pve-cluster stop; pmxcfs -l")?;
     rack.wait_on(0, "echo 'user:ann@pve:1:0::::::' >/etc/pve/user.cfg")?;
@@ -133,7 +133,7 @@ const FREEZE_LOCAL_GUESTS: &str =
 const KILL_COROSYNC: &str = "kill -KILL $(cat /run/corosync.pid)";
 
 /// When cman ends, pmxcfs keeps its last state. Nothing may act on that state.
-pub fn cman_dead(rack: &mut Rack) -> Result<()> {
+pub(crate) fn cman_dead(rack: &mut Rack) -> Result<()> {
     rack.wait_on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
     frozen_master_spares_a_guest_that_it_does_not_know(rack)?;
     fix_spares_the_only_live_database(rack)?;
@@ -213,7 +213,7 @@ fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
     rack.wait_until_healthy(3)
 }
 
-pub fn one_left(rack: &mut Rack) -> Result<()> {
+pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run("mfssetsclass -r 3CP /mnt/mfs/a")?;
     (0..3)
         .zip(101..)
@@ -249,7 +249,7 @@ pub fn one_left(rack: &mut Rack) -> Result<()> {
     (101..104).try_for_each(|id| assert_runs_on(rack, id, 2))
 }
 
-pub fn half_joined(rack: &mut Rack) -> Result<()> {
+pub(crate) fn half_joined(rack: &mut Rack) -> Result<()> {
     // The third server's join stops once it is in cluster.conf.
     let third = rack.add_server()?;
     third.write_file("/usr/sbin/rsync", 0o755, "#!/bin/sh\ncase $* in *corosync.authkey*) rm /usr/sbin/rsync; exec sleep 999 ;; esac\nexec /usr/bin/rsync \"$@\"\n")?;

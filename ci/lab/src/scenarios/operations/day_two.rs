@@ -16,12 +16,13 @@ const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";
 const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
 
 /// Writes `/root/new.toml`, with another priority.
-pub const WRITE_NEW_SITE: &str =
+pub(crate) const WRITE_NEW_SITE: &str =
     "umask 077; sed 's/^priority = 50/priority = 60/' /etc/cias/site.toml >/root/new.toml";
 
 /// Succeeds on a node that has applied that file. Each node has another priority, from the site's
 /// downwards.
-pub const HAS_NEW_SITE: &str = "grep -E 'priority (60|59|58)$' /etc/keepalived/keepalived.conf";
+pub(crate) const HAS_NEW_SITE: &str =
+    "grep -E 'priority (60|59|58)$' /etc/keepalived/keepalived.conf";
 
 /// Makes the versions 8 and 9 of the package, and a version 10 whose program fails.
 const BUILD_PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/cias-firstboot tree/usr/sbin && for version in 8 9 10; do \
@@ -53,7 +54,7 @@ fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
         .map(drop)
 }
 
-pub fn run(rack: &mut Rack) -> Result<()> {
+pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     start_writer(rack)?;
 
     let first_term = master_term(rack)?;
@@ -188,7 +189,7 @@ fn toggle_chunkserver_auth(rack: &Rack) -> Result<()> {
 }
 
 /// The founder stays the Master with the same metadata server, and hands over once all nodes vote.
-pub fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
+pub(crate) fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
     let earlier = std::path::absolute(EARLIER_RELEASE_DIR)?;
     let programs = ProgramsUnderTest {
         builder: earlier.join("cias-builder"),

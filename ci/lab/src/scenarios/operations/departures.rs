@@ -15,7 +15,7 @@ const START_LOCAL_CONTAINER: &str = "mkdir -p /var/lib/vz/private/111/srv && hea
 /// Gives the site a gateway, so that VM 100 goes with the Master's role.
 const ADD_GATEWAY: &str = "sed -i 's/^\\[gateway\\]$/&\\nkind = \"appliance\"\\nproxmox_address = \"192.168.56.102\"/' /etc/cias/site.toml";
 
-pub fn leave(rack: &mut Rack) -> Result<()> {
+pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     let first = &rack.servers[0];
     for (id, storage) in [
         (100, "local"),
@@ -102,7 +102,7 @@ pub fn leave(rack: &mut Rack) -> Result<()> {
 }
 
 /// Gives a node one guest of each fate: it runs on, is restored, or is lost with the node.
-pub fn populate(rack: &Rack, index: usize) -> Result<()> {
+pub(crate) fn populate(rack: &Rack, index: usize) -> Result<()> {
     for (id, storage) in [
         (101, "a_mfs"),
         (102, "local"),
@@ -116,13 +116,13 @@ pub fn populate(rack: &Rack, index: usize) -> Result<()> {
 }
 
 /// Checks what has become of the guests of [`populate`] after their node's removal.
-pub fn check_guests_adopted(rack: &Rack, on: usize, name: &str) -> Result<()> {
+pub(crate) fn check_guests_adopted(rack: &Rack, on: usize, name: &str) -> Result<()> {
     wait_for_guest_host(rack, 101)?;
     rack.servers[on].run(&format!("cd /etc/pve && ls nodes/*/qemu-server/{{102,104}}.conf nodes/*/openvz/110.conf priv/cias/removed/{name}/qemu-server-103.conf && [ ! -e nodes/{name} ] && ! grep {name} priv/authorized_keys"))?;
     rack.wait_for_mail(&[&format!("{name} was removed"), "qemu-server-103.conf"])
 }
 
-pub fn remove_dead(rack: &mut Rack) -> Result<()> {
+pub(crate) fn remove_dead(rack: &mut Rack) -> Result<()> {
     populate(rack, 0)?;
     let starts = "grep -c pve-rack-a-0-1 /var/lib/pve-cluster/started-as";
     let before = rack.servers[0].run(starts)?;
@@ -160,7 +160,7 @@ pub fn remove_dead(rack: &mut Rack) -> Result<()> {
     Ok(())
 }
 
-pub fn remove_living(rack: &mut Rack) -> Result<()> {
+pub(crate) fn remove_living(rack: &mut Rack) -> Result<()> {
     start_guest(rack, 1, 101, "a_mfs")?;
     rack.run_and_show(
         0,
@@ -173,7 +173,7 @@ pub fn remove_living(rack: &mut Rack) -> Result<()> {
     assert_runs_on(rack, 101, 0)
 }
 
-pub fn maintenance(rack: &mut Rack) -> Result<()> {
+pub(crate) fn maintenance(rack: &mut Rack) -> Result<()> {
     start_guest(rack, 0, 101, "a_mfs")?;
     rack.run_and_show(
         0,

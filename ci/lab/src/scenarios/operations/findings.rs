@@ -104,12 +104,12 @@ esac
 
 /// A finding as `cias doctor --json` has it.
 #[derive(Debug, Deserialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     kind: String,
-    pub node: String,
+    pub(crate) node: String,
     found: String,
     #[serde(rename = "cure")]
-    pub remedy: Option<String>,
+    pub(crate) remedy: Option<String>,
 }
 
 fn run_doctor(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
@@ -126,7 +126,7 @@ fn run_doctor(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
 }
 
 /// Waits until the doctor `on` a server has a finding of this kind.
-pub fn wait_for_finding(rack: &Rack, on: usize, kind: &str) -> Result<Finding> {
+pub(crate) fn wait_for_finding(rack: &Rack, on: usize, kind: &str) -> Result<Finding> {
     let finding = rack.retry(|| {
         let mut all = run_doctor(rack, on)?;
         let at = all
@@ -153,7 +153,7 @@ fn wait_until_finding_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
 
 /// Waits for a finding, runs its remedy with this `answer` to its question, and waits until the
 /// finding is gone.
-pub fn apply_remedy(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
+pub(crate) fn apply_remedy(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
     let Finding {
         node, remedy: cure, ..
     } = wait_for_finding(rack, on, kind)?;
@@ -171,7 +171,7 @@ pub fn apply_remedy(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<
     wait_until_finding_gone(rack, on, kind)
 }
 
-pub fn every_finding(rack: &mut Rack) -> Result<()> {
+pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
     start_guest(rack, 1, 101, "local")?;
     rack.servers[2].write_file("/usr/local/sbin/date", 0o755, DATE_STANDIN)?;
     rack.servers[2].write_file("/usr/sbin/date", 0o755, DATE_STANDIN)?;

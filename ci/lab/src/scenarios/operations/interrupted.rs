@@ -34,7 +34,7 @@ pub(super) fn run_with_kills(rack: &Rack, index: usize, line: &str) -> Result<()
     rack.wait_on_each(": >/etc/environment")
 }
 
-pub fn rebuild(rack: &mut Rack) -> Result<()> {
+pub(crate) fn rebuild(rack: &mut Rack) -> Result<()> {
     for (id, storage) in [(101, "a_mfs"), (102, "local")] {
         start_guest(rack, 1, id, storage)?;
     }

@@ -6,7 +6,7 @@ use super::interrupted::run_with_kills;
 use super::{assert_runs_on, departures, start_guest};
 use crate::rack::{NODE_NAMES, Rack};
 
-pub fn leave(rack: &mut Rack) -> Result<()> {
+pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     departures::populate(rack, 2)?;
     rack.servers[2].power_off()?;
     rack.wait_on(0, "cias status | grep '2 of 3 voters'")?;

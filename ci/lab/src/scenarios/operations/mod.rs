@@ -34,7 +34,7 @@ macro_rules! scenario {
 }
 
 /// All scenarios of this module.
-pub const ALL: &[Scenario] = &[
+pub(crate) const ALL: &[Scenario] = &[
     scenario!(
         "leave",
         3,

@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::rack::Rack;
 
-pub fn hangs(rack: &mut Rack) -> Result<()> {
+pub(crate) fn hangs(rack: &mut Rack) -> Result<()> {
     rack.run_and_show(1, "cias watch mounts", &["no mount hangs"])?;
     rack.servers[1].run("kill -STOP $(pgrep mfsmount)")?;
     rack.run_and_show(

@@ -23,7 +23,7 @@ const IS_WITHOUT_STORAGE: &str = "! pgrep '^(mfs|keepalived)' && ! grep ' /mnt/m
 
 const REMEDY: &str = "`cias-builder build`";
 
-pub fn run(lab: &Lab) -> Result<()> {
+pub(crate) fn run(lab: &Lab) -> Result<()> {
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "package-mismatch")?;
     rack.grow_to(1)?;

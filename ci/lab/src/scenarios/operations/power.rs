@@ -20,7 +20,7 @@ fn set_ups_status(rack: &Rack, index: usize, status: &str) -> Result<()> {
     )
 }
 
-pub fn flicker(rack: &mut Rack) -> Result<()> {
+pub(crate) fn flicker(rack: &mut Rack) -> Result<()> {
     let is_on = "cias watch power && cias watch power --later 99 | grep 'the power is on'";
     rack.change_lab_address("add", INTERNET_ADDRESS)?;
     rack.wait_on_each(is_on)?;
@@ -73,7 +73,7 @@ pub fn flicker(rack: &mut Rack) -> Result<()> {
     rack.wait_until_healthy(2)
 }
 
-pub fn loss(rack: &mut Rack) -> Result<()> {
+pub(crate) fn loss(rack: &mut Rack) -> Result<()> {
     (0..3)
         .zip(101..)
         .try_for_each(|(index, id)| start_guest(rack, index, id, "a_mfs"))?;

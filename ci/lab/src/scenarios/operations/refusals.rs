@@ -21,7 +21,7 @@ const OBSTACLES: [(&str, &str); 4] = [
 ];
 
 /// Guests that Proxmox VE cannot migrate, and files that a migration would overwrite.
-pub fn migrations(rack: &mut Rack) -> Result<()> {
+pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
     let node = &rack.servers[2];
     start_guest(rack, 2, 101, "a_mfs")?;
     start_guest(rack, 2, 100, "local")?;
@@ -81,7 +81,7 @@ pub fn migrations(rack: &mut Rack) -> Result<()> {
 }
 
 /// A node that has the only copy of a chunk.
-pub fn last_copy(rack: &mut Rack) -> Result<()> {
+pub(crate) fn last_copy(rack: &mut Rack) -> Result<()> {
     // Some of these files have their only copy on each node.
     let first = &rack.servers[0];
     first.run(&format!(

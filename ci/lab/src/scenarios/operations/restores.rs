@@ -26,7 +26,7 @@ fn back_up(node: &RackServer, id: u32) -> Result<()> {
         .map(drop)
 }
 
-pub fn run(rack: &mut Rack) -> Result<()> {
+pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     cut_off_node_keeps_the_newest_disk(rack)?;
     dead_node_with_mixed_disks_and_a_container(rack)?;
     migration_overwrites_nothing(rack)?;

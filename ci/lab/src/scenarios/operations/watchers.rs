@@ -8,7 +8,7 @@ use super::{assert_runs_on, start_guest, wait_for_guest_host};
 use crate::rack::{NODE_NAMES, Rack};
 
 /// A cable is pulled for longer than a takeover waits, while the site is in maintenance.
-pub fn site_maintenance(rack: &mut Rack) -> Result<()> {
+pub(crate) fn site_maintenance(rack: &mut Rack) -> Result<()> {
     start_guest(rack, 2, 101, "a_mfs")?;
     rack.run_and_show(
         1,
@@ -43,7 +43,7 @@ pub fn site_maintenance(rack: &mut Rack) -> Result<()> {
 }
 
 /// The watcher restores the local guests of a dead node, and removes it once none is left.
-pub fn watcher_restores(rack: &mut Rack) -> Result<()> {
+pub(crate) fn watcher_restores(rack: &mut Rack) -> Result<()> {
     rack.edit_site("sed -i 's/^\\[watch\\]$/&\\nminutes = 1/' /etc/cias/site.toml")?;
     for id in [102, 103] {
         start_guest(rack, 2, id, "local")?;
@@ -74,7 +74,7 @@ pub fn watcher_restores(rack: &mut Rack) -> Result<()> {
 }
 
 /// The doctor's findings about a full system disk and about guests.
-pub fn doctor(rack: &mut Rack) -> Result<()> {
+pub(crate) fn doctor(rack: &mut Rack) -> Result<()> {
     let third = &rack.servers[2];
     let fill = |file: &str, spare: &str| {
         third.run(&format!(

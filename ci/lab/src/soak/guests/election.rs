@@ -50,7 +50,7 @@ fn has_frozen_guests(view: &ElectorView) -> bool {
 }
 
 /// The Master can send, but receives nothing.
-pub fn master_deaf(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn master_deaf(round: &mut SoakRound) -> Result<()> {
     let tc = |round: &SoakRound, line: &str| {
         round
             .net
@@ -76,7 +76,7 @@ pub fn master_deaf(round: &mut SoakRound) -> Result<()> {
 }
 
 /// A node is cut off for 8 s and reboots later. The site must still survive the Master's death.
-pub fn vote_kept(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn vote_kept(round: &mut SoakRound) -> Result<()> {
     round.nodes[2].set_connected(false)?;
     assert_never_seen(round, 2, 8, "a raised term", |view| {
         view.status.ballot.term > 1
@@ -101,7 +101,7 @@ pub fn vote_kept(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The founder of two is repaired after the other node was promoted, and boots without network.
-pub fn founder_boots_alone(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn founder_boots_alone(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run("touch /etc/no-guard")?;
     round.inject_lossy_fault(|round| round.power_off(0))?;
     wait_for_status(round, 1, "no majority is heard")?;
@@ -137,7 +137,7 @@ pub fn founder_boots_alone(round: &mut SoakRound) -> Result<()> {
 }
 
 /// All nodes end their services at once. The site starts again without its last Master.
-pub fn site_shutdown(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn site_shutdown(round: &mut SoakRound) -> Result<()> {
     // The writers would hold their mounts.
     for index in 1..3 {
         round.power_off(index)?;
@@ -166,7 +166,7 @@ pub fn site_shutdown(round: &mut SoakRound) -> Result<()> {
 }
 
 /// A node cannot save its vote for a new Master. Its guest must run on.
-pub fn votes_read_only(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn votes_read_only(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
     round.nodes[2].run(
         "mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias",
@@ -188,7 +188,7 @@ pub fn votes_read_only(round: &mut SoakRound) -> Result<()> {
 
 /// The Master reboots, and the other nodes have the priority 0. Nobody can take their guests, so
 /// none freezes.
-pub fn no_successor(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn no_successor(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
     for node in &round.nodes[1..] {
         node.run("service keepalived stop && rm /etc/keepalived/keepalived.conf")?;

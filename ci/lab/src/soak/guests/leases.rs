@@ -46,7 +46,7 @@ fn wait_for_new_lease(round: &SoakRound, index: usize) -> Result<()> {
 
 /// A node with a local guest is cut off for a while. The guest has an archive, and is not rolled
 /// back to it.
-pub fn cable_pulled(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn cable_pulled(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 100, "local")?;
     back_up(round, 2, 100)?;
     wait_until_classified(round, 2, 100, FencingClass::Local)?;
@@ -64,7 +64,7 @@ pub fn cable_pulled(round: &mut SoakRound) -> Result<()> {
 
 /// The node stays cut off until the node watcher's time is over. It freezes its guest before the
 /// copy starts.
-pub fn restored_late(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn restored_late(round: &mut SoakRound) -> Result<()> {
     add_site_keys_everywhere(round, "[watch]\nminutes = 2\n")?;
     start_guest(round, 2, 102, "local")?;
     back_up(round, 2, 102)?;
@@ -99,7 +99,7 @@ pub fn restored_late(round: &mut SoakRound) -> Result<()> {
 
 /// `guests.takeover = "leave"` is set on a node that is cut off, and whose guest already runs
 /// elsewhere.
-pub fn setting_changed(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn setting_changed(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
     round.nodes[2].set_connected(false)?;
     wait_for_guest_move(round, 1, 101)?;
@@ -118,7 +118,7 @@ pub fn setting_changed(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The founder of two is off, and the administrator thaws the other node's guest.
-pub fn thawed_by_hand(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn thawed_by_hand(round: &mut SoakRound) -> Result<()> {
     add_site_keys_everywhere(round, "[guests]\nrestore_minutes = 0\n")?;
     start_guest(round, 1, 102, "local")?;
     wait_until_classified(round, 1, 102, FencingClass::Movable)?;
@@ -144,7 +144,7 @@ pub fn thawed_by_hand(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The switch comes back from an outage and no longer passes corosync's multicast.
-pub fn no_quorum(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn no_quorum(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
     round.inject_lossy_fault(|round| {
         round
@@ -173,7 +173,7 @@ pub fn no_quorum(round: &mut SoakRound) -> Result<()> {
 }
 
 /// In a site without a gateway, VM 100 stays on its healthy node when the Master changes.
-pub fn no_gateway(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn no_gateway(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 100, "a_mfs")?;
     round.nodes[1].run("cias switch")?;
     round.wait_for_mail(1, "no change is missing")?;
@@ -186,7 +186,7 @@ pub fn no_gateway(round: &mut SoakRound) -> Result<()> {
 
 /// While the whole site is in maintenance nothing is frozen or taken, not even by a Master that
 /// does not know of it.
-pub fn site_maintenance(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn site_maintenance(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
     site_maintenance::begin(&round.nodes[2].root()?)?;
     round.wait_until("the maintenance", |round| {
@@ -208,7 +208,7 @@ pub fn site_maintenance(round: &mut SoakRound) -> Result<()> {
 
 /// A node is cut off with a guest that cannot start elsewhere, and one that only a backup has
 /// started.
-pub fn not_startable(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn not_startable(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
     round.nodes[2].run(&create_guest_command(102, "a_mfs", "-S"))?;
     round.nodes[2].run(
@@ -233,7 +233,7 @@ pub fn not_startable(round: &mut SoakRound) -> Result<()> {
 
 /// A node dies during a live migration, whose target process waits on. That delays neither another
 /// guest nor the mail.
-pub fn move_stuck(round: &mut SoakRound) -> Result<()> {
+pub(crate) fn move_stuck(round: &mut SoakRound) -> Result<()> {
     const PID_FILE: &str = "/var/run/qemu-server/103.pid";
     start_guest(round, 2, 101, "a_mfs")?;
     round.nodes[2].run(&create_guest_command(103, "a_mfs", ""))?;

@@ -14,16 +14,16 @@ use super::wire::{BodyReader, BodyWriter};
 use super::{MachineId, Nonce};
 
 /// The highest supported version.
-pub const PROTOCOL_VERSION: u8 = 1;
+pub(crate) const PROTOCOL_VERSION: u8 = 1;
 
 /// In bytes, without the Ethernet header.
 pub const MAX_FRAME_SIZE: usize = 1500;
 
 /// The most nonces that one frame echoes.
-pub const MAX_ECHOES: usize = 128;
+pub(crate) const MAX_ECHOES: usize = 128;
 
 /// The most servers that one frame challenges to prove that they are alive.
-pub const MAX_CHALLENGED: usize = 4;
+pub(crate) const MAX_CHALLENGED: usize = 4;
 
 const MAGIC: &[u8; 4] = b"CIAS";
 const HEADER_SIZE: usize = 40;
@@ -240,7 +240,7 @@ impl FrameCodec {
 
 /// Compares two signatures in constant time, so that timing does not reveal how much of a forgery
 /// was right.
-pub fn signatures_match(expected: &[u8], found: &[u8]) -> bool {
+pub(crate) fn signatures_match(expected: &[u8], found: &[u8]) -> bool {
     expected.len() == found.len()
         && expected
             .iter()

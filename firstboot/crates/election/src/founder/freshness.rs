@@ -7,23 +7,28 @@ use super::{MachineId, Nonce};
 
 /// The nonces that this server has sent in the last few seconds, oldest first.
 #[derive(Debug, Default)]
-pub struct SentNonces(VecDeque<(Duration, Nonce)>);
+pub(crate) struct SentNonces(VecDeque<(Duration, Nonce)>);
 
 impl SentNonces {
-    pub fn record(&mut self, nonce: Nonce, now: Duration, lifetime: Duration) {
+    pub(crate) fn record(&mut self, nonce: Nonce, now: Duration, lifetime: Duration) {
         self.expire(now, lifetime);
         self.0.push_back((now, nonce));
     }
 
     /// Is one of `echoes` a nonce that this server has sent recently?
-    pub fn contains_any(&mut self, echoes: &[Nonce], now: Duration, lifetime: Duration) -> bool {
+    pub(crate) fn contains_any(
+        &mut self,
+        echoes: &[Nonce],
+        now: Duration,
+        lifetime: Duration,
+    ) -> bool {
         self.expire(now, lifetime);
         self.0.iter().any(|(_, nonce)| echoes.contains(nonce))
     }
 
     /// Did this server send `nonce`? A frame that carries it is then its own, reflected by the
     /// network.
-    pub fn is_own(&self, nonce: Nonce) -> bool {
+    pub(crate) fn is_own(&self, nonce: Nonce) -> bool {
         self.0.iter().any(|(_, own)| *own == nonce)
     }
 
@@ -40,14 +45,14 @@ impl SentNonces {
 
 /// Other servers' nonces that are still to be echoed, the latest of each server.
 #[derive(Debug, Default)]
-pub struct EchoQueue {
+pub(crate) struct EchoQueue {
     queue: VecDeque<(MachineId, Nonce)>,
 }
 
 impl EchoQueue {
     /// Queues the nonce that a server has just sent. Beyond `limit` the oldest are dropped, and
     /// their senders ask again.
-    pub fn push(&mut self, from: MachineId, nonce: Nonce, limit: usize) {
+    pub(crate) fn push(&mut self, from: MachineId, nonce: Nonce, limit: usize) {
         if let Some(known) = self.queue.iter_mut().find(|(id, _)| *id == from) {
             known.1 = nonce;
             return;
@@ -59,12 +64,12 @@ impl EchoQueue {
     }
 
     /// Removes up to `limit` nonces, the longest waiting first.
-    pub fn take(&mut self, limit: usize) -> Vec<Nonce> {
+    pub(crate) fn take(&mut self, limit: usize) -> Vec<Nonce> {
         let count = self.queue.len().min(limit);
         self.queue.drain(..count).map(|(_, nonce)| nonce).collect()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 }

@@ -13,7 +13,7 @@
 //! reason to challenge its sender for one.
 
 pub mod frame;
-pub mod freshness;
+pub(crate) mod freshness;
 pub mod ledger;
 pub mod link;
 pub mod output;
@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// The first local experimental Ethernet type of IEEE 802.
-pub const DISCOVERY_ETHERTYPE: u16 = 0x88B5;
+pub(crate) const DISCOVERY_ETHERTYPE: u16 = 0x88B5;
 
 /// Identifies a server on the wire, whatever else about it changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

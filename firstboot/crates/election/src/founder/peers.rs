@@ -19,19 +19,19 @@ const COUNTER_BITS: usize = 8192;
 
 #[derive(Clone, Debug)]
 pub(super) struct DiscoveredPeer {
-    pub rank: Rank,
+    pub(crate) rank: Rank,
     /// The nonce of the peer's last proof. A later frame may have been a replay.
-    pub nonce: Nonce,
+    pub(crate) nonce: Nonce,
     /// When the last signed frame arrived, which may have been a replay.
-    pub last_heard: Duration,
+    pub(crate) last_heard: Duration,
     /// When the peer last proved that it is alive.
-    pub proved_at: Option<Duration>,
+    pub(crate) proved_at: Option<Duration>,
     /// When the peer was first challenged for a proof that it has not given yet.
     challenged_at: Option<Duration>,
 }
 
 impl DiscoveredPeer {
-    pub fn is_alive(&self, now: Duration, timing: &DiscoveryTiming) -> bool {
+    pub(crate) fn is_alive(&self, now: Duration, timing: &DiscoveryTiming) -> bool {
         self.proved_at
             .is_some_and(|proved| now.saturating_sub(proved) <= timing.proof_lifetime)
     }
@@ -89,13 +89,13 @@ pub(super) struct PeerTable {
 
 impl PeerTable {
     /// About how many servers were ever heard.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
     /// Records a signed frame. It `is_proof` if it echoes a recent nonce of this server, and
     /// `is_relevant` if its sender is a founder or outranks this server.
-    pub fn record_frame(
+    pub(crate) fn record_frame(
         &mut self,
         rank: Rank,
         nonce: Nonce,
@@ -156,7 +156,7 @@ impl PeerTable {
 
     /// Drops the peers that are gone: those that ignored a challenge, and unproved ones that fell
     /// silent.
-    pub fn expire(&mut self, now: Duration, timing: &DiscoveryTiming) {
+    pub(crate) fn expire(&mut self, now: Duration, timing: &DiscoveryTiming) {
         let unresponsive = &mut self.unresponsive;
         self.known.retain_mut(|peer| {
             if peer.is_alive(now, timing) {
@@ -180,7 +180,7 @@ impl PeerTable {
     }
 
     /// The highest-ranking peer that is alive and outranks `own_rank`.
-    pub fn best(
+    pub(crate) fn best(
         &self,
         own_rank: &Rank,
         now: Duration,
@@ -192,7 +192,7 @@ impl PeerTable {
             .max_by_key(|peer| peer.rank.sort_key())
     }
 
-    pub fn alive<'a>(
+    pub(crate) fn alive<'a>(
         &'a self,
         now: Duration,
         timing: &'a DiscoveryTiming,
@@ -203,7 +203,7 @@ impl PeerTable {
     }
 
     /// The peers that outrank `own_rank`, but have yet to prove that they are alive.
-    pub fn unproved(
+    pub(crate) fn unproved(
         &self,
         own_rank: &Rank,
         now: Duration,
@@ -216,7 +216,7 @@ impl PeerTable {
 
     /// Picks the `limit` highest-ranking unproved peers to challenge, and starts their time to
     /// answer.
-    pub fn challenge(
+    pub(crate) fn challenge(
         &mut self,
         own_rank: &Rank,
         limit: usize,

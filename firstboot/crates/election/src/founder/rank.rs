@@ -115,7 +115,7 @@ impl Rank {
 
     /// Must `other` yield to this server? Of two that serve, neither must, because both have a
     /// cluster.
-    pub fn outranks(&self, other: &Self) -> bool {
+    pub(crate) fn outranks(&self, other: &Self) -> bool {
         let both_serve =
             self.phase == DiscoveryPhase::Serving && other.phase == DiscoveryPhase::Serving;
         !both_serve && self.precedence() > 0 && self.sort_key() > other.sort_key()

@@ -11,37 +11,37 @@ pub struct DiscoveryTiming {
     /// How long a claim must stand unopposed.
     pub claim: Duration,
     /// How long a peer counts as alive after a proof.
-    pub proof_lifetime: Duration,
+    pub(crate) proof_lifetime: Duration,
     /// How long after its last proof a founder that has taken its identity is waited for. It may be
     /// rebooting, which takes a server minutes.
-    pub wait_for_founder: Duration,
+    pub(crate) wait_for_founder: Duration,
     /// How long a challenged peer has to give a proof.
-    pub challenge_timeout: Duration,
+    pub(crate) challenge_timeout: Duration,
     /// How long a peer without a proof may be silent before it is forgotten.
     pub peer_timeout: Duration,
     /// How long an echo of this server's nonce counts as a proof.
-    pub nonce_lifetime: Duration,
+    pub(crate) nonce_lifetime: Duration,
     /// The time between two frames of a server that must be heard or needs an answer.
-    pub fast_interval: Duration,
+    pub(crate) fast_interval: Duration,
     /// The minimum time between two frames of any other server.
-    pub slow_interval: Duration,
+    pub(crate) slow_interval: Duration,
     /// What each known peer adds to the slow interval, so that a thousand servers together send
     /// only a few hundred frames a second.
-    pub slow_per_peer: Duration,
+    pub(crate) slow_per_peer: Duration,
     /// The minimum time between two frames of a node that has its identity.
-    pub settled_interval: Duration,
+    pub(crate) settled_interval: Duration,
     /// What each known peer adds to that interval, so that a thousand nodes together send about
     /// twenty frames a second in the long run.
-    pub settled_per_peer: Duration,
+    pub(crate) settled_per_peer: Duration,
     /// The minimum delay before a challenge is answered.
-    pub answer_delay: Duration,
+    pub(crate) answer_delay: Duration,
     /// The minimum time between two requests of one server.
-    pub request_interval: Duration,
+    pub(crate) request_interval: Duration,
     /// How often a node asks whether its identity is still valid.
-    pub confirmation_interval: Duration,
+    pub(crate) confirmation_interval: Duration,
     /// The pause after the first refusal. It doubles with each further one.
-    pub refusal_backoff: Duration,
-    pub max_refusal_backoff: Duration,
+    pub(crate) refusal_backoff: Duration,
+    pub(crate) max_refusal_backoff: Duration,
 }
 
 impl Default for DiscoveryTiming {

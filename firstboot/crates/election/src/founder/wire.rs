@@ -3,33 +3,33 @@
 use cias_host::text::escape_invisible;
 
 /// Parses a body. Every method returns `None` if too few bytes are left or the value is invalid.
-pub(super) struct BodyReader<'a>(pub &'a [u8]);
+pub(super) struct BodyReader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> BodyReader<'a> {
-    pub fn take(&mut self, count: usize) -> Option<&'a [u8]> {
+    pub(crate) fn take(&mut self, count: usize) -> Option<&'a [u8]> {
         let (head, rest) = self.0.split_at_checked(count)?;
         self.0 = rest;
         Some(head)
     }
 
-    pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.take(N)?.try_into().ok()
     }
 
-    pub fn byte(&mut self) -> Option<u8> {
+    pub(crate) fn byte(&mut self) -> Option<u8> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    pub fn read_u16(&mut self) -> Option<u16> {
+    pub(crate) fn read_u16(&mut self) -> Option<u16> {
         self.array().map(u16::from_be_bytes)
     }
 
-    pub fn read_u64(&mut self) -> Option<u64> {
+    pub(crate) fn read_u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_be_bytes)
     }
 
     /// A list whose length is given in one byte, and is at most `limit`.
-    pub fn list<T>(
+    pub(crate) fn list<T>(
         &mut self,
         limit: usize,
         mut item: impl FnMut(&mut Self) -> Option<T>,
@@ -43,7 +43,7 @@ impl<'a> BodyReader<'a> {
 
     /// A text of at most `limit` bytes. Control characters are rejected, because the text is shown
     /// to people.
-    pub fn text(&mut self, limit: usize) -> Option<String> {
+    pub(crate) fn text(&mut self, limit: usize) -> Option<String> {
         let length = usize::from(self.read_u16()?);
         if length > limit {
             return None;
@@ -56,26 +56,26 @@ impl<'a> BodyReader<'a> {
     }
 
     /// Nothing may follow the last field.
-    pub fn end(self) -> Option<()> {
+    pub(crate) fn end(self) -> Option<()> {
         self.0.is_empty().then_some(())
     }
 }
 
 #[derive(Default)]
-pub(super) struct BodyWriter(pub Vec<u8>);
+pub(super) struct BodyWriter(pub(crate) Vec<u8>);
 
 impl BodyWriter {
-    pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
     }
 
-    pub fn byte(&mut self, byte: u8) -> &mut Self {
+    pub(crate) fn byte(&mut self, byte: u8) -> &mut Self {
         self.bytes(&[byte])
     }
 
     /// Writes at most `limit` of the `items`.
-    pub fn list<T>(
+    pub(crate) fn list<T>(
         &mut self,
         limit: usize,
         items: &[T],
@@ -92,7 +92,7 @@ impl BodyWriter {
     /// Writes the first `limit` bytes of a text, cut at a character boundary. Control characters,
     /// which [`BodyReader::text`] rejects, are escaped: a server must not be ignored because of
     /// what its firmware calls it.
-    pub fn text(&mut self, limit: usize, text: &str) -> &mut Self {
+    pub(crate) fn text(&mut self, limit: usize, text: &str) -> &mut Self {
         let text = escape_invisible(text);
         let end = (0..=text.len().min(limit))
             .rev()

@@ -222,14 +222,14 @@ impl Elector {
     }
 
     /// Replaces the voters. Answers to earlier requests no longer count.
-    pub fn set_voters(&mut self, voters: VoteWeights) {
+    pub(crate) fn set_voters(&mut self, voters: VoteWeights) {
         self.setup.voters = voters;
         self.rounds.clear();
     }
 
     /// Is this the Master, and has a majority of the current voters voted for it since they were
     /// set?
-    pub fn may_change_voters(&self) -> bool {
+    pub(crate) fn may_change_voters(&self) -> bool {
         self.phase == ElectorPhase::Master && self.rounds.iter().any(|round| round.is_won)
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub struct ElectorTiming {
     /// The time between two vote requests.
-    pub request_interval: Duration,
+    pub(crate) request_interval: Duration,
     /// How long the firewall admits clients, counted from just before the vote request that won the
     /// lease.
     pub lease: Duration,
@@ -14,7 +14,7 @@ pub struct ElectorTiming {
     /// Master's ports are closed before another node can have a majority.
     pub vote_binding: Duration,
     /// How long a candidate requests votes without success before it releases the VIP.
-    pub campaign_timeout: Duration,
+    pub(crate) campaign_timeout: Duration,
     /// How long keepalived is stopped after a failed campaign. Another node takes the VIP within
     /// 5 s. If all nodes pause, as after an outage of the switch, the site has no Master for this
     /// long.
@@ -22,9 +22,9 @@ pub struct ElectorTiming {
     /// How long keepalived is stopped after a failed takeover, so that another node tries.
     pub pause_after_failed_takeover: Duration,
     /// How long a Master may be without the VIP, which keepalived moves within a second.
-    pub vip_grace: Duration,
+    pub(crate) vip_grace: Duration,
     /// How long a node must have heard a majority before it may get the VIP.
-    pub min_majority_contact: Duration,
+    pub(crate) min_majority_contact: Duration,
     /// A peer that has not been heard for this long is unreachable.
     pub peer_timeout: Duration,
     /// How long a node waits after its boot for the last Master, whose disk has the newest

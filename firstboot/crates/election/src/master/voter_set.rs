@@ -54,7 +54,7 @@ pub struct ClusterCensus {
     /// The nodes of the cluster that have not given their vote back.
     pub members: BTreeSet<MachineId>,
     /// The founder is no longer a node of the cluster.
-    pub is_founder_removed: bool,
+    pub(crate) is_founder_removed: bool,
     /// The site's witness, if the site file names one.
     pub witness: Option<MachineId>,
     /// The machines that currently vote for this Master.
@@ -106,7 +106,7 @@ impl VoterSet {
     /// A node that was a majority by itself skips fewer terms. If another node was promoted too,
     /// that happened because this one was away, so the other node's history is the one to keep.
     #[must_use]
-    pub fn forced(&self, me: MachineId, term: Term) -> Self {
+    pub(crate) fn forced(&self, me: MachineId, term: Term) -> Self {
         let skip = if self.voters.is_majority_alone(me) {
             FORCED_TERM_SKIP / 2
         } else {
@@ -124,7 +124,7 @@ impl VoterSet {
 
     /// Does the `newer` set descend from another node's `cias promote --alone`? `me` has this set,
     /// and last voted in `term`.
-    pub fn is_overruled_by(&self, newer: &Self, me: MachineId, term: Term) -> bool {
+    pub(crate) fn is_overruled_by(&self, newer: &Self, me: MachineId, term: Term) -> bool {
         let was_bypassed = self.voters.is_majority_alone(me) && newer.version.0 > term;
         newer.is_forced || was_bypassed || is_forced_between(self.version.0, newer.version.0)
     }

@@ -30,7 +30,7 @@ impl VoteWeights {
 
     /// All sets that differ from this one by one vote and are closer to `target`. Those with a vote
     /// less come first, so that no set is larger than necessary.
-    pub fn steps_towards<'v>(&'v self, target: &'v Self) -> impl Iterator<Item = Self> + 'v {
+    pub(crate) fn steps_towards<'v>(&'v self, target: &'v Self) -> impl Iterator<Item = Self> + 'v {
         let lowered = self
             .0
             .iter()
@@ -72,7 +72,7 @@ impl VoteWeights {
 
     /// Is this voter a majority by itself? That is true of the founder of two, and of an only
     /// voter.
-    pub fn is_majority_alone(&self, id: MachineId) -> bool {
+    pub(crate) fn is_majority_alone(&self, id: MachineId) -> bool {
         self.is_majority(&BTreeSet::from([id]))
     }
 
@@ -82,7 +82,7 @@ impl VoteWeights {
     }
 
     /// Are the voters that are neither `me` nor in `others` still a majority?
-    pub fn is_majority_without(&self, me: MachineId, others: &BTreeSet<MachineId>) -> bool {
+    pub(crate) fn is_majority_without(&self, me: MachineId, others: &BTreeSet<MachineId>) -> bool {
         let rest = self
             .0
             .keys()

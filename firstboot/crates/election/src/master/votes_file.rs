@@ -32,7 +32,7 @@ pub struct PersistentState {
     /// The cluster has other nodes, with or without a vote. Earlier releases neither write nor read
     /// this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_peers: bool,
+    pub(crate) has_peers: bool,
 }
 
 /// Writes the state durably: it is on disk when the call returns.
@@ -47,7 +47,7 @@ pub(super) struct StateDisk {
 
 impl StateDisk {
     /// `saved` is what the disk holds now.
-    pub fn new(save: SaveState, saved: Option<PersistentState>) -> Self {
+    pub(crate) fn new(save: SaveState, saved: Option<PersistentState>) -> Self {
         Self {
             save,
             saved,
@@ -55,7 +55,7 @@ impl StateDisk {
         }
     }
 
-    pub fn write(&mut self, state: PersistentState) -> Result<()> {
+    pub(crate) fn write(&mut self, state: PersistentState) -> Result<()> {
         let result = (self.save)(&state);
         self.error = result.as_ref().err().map(|error| format!("{error:#}"));
         if result.is_ok() {
@@ -65,17 +65,17 @@ impl StateDisk {
     }
 
     /// What a restarted daemon would find.
-    pub fn saved(&self) -> Option<&PersistentState> {
+    pub(crate) fn saved(&self) -> Option<&PersistentState> {
         self.saved.as_ref()
     }
 
     /// Why the last write failed; `None` if it succeeded.
-    pub fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         self.error.as_deref()
     }
 }
 
-pub struct VotesFile {
+pub(crate) struct VotesFile {
     path: PathBuf,
     /// How often the file was written. The record with the higher count is the newer one.
     writes: usize,
@@ -83,7 +83,7 @@ pub struct VotesFile {
 
 impl VotesFile {
     /// Reads the file at `path`, which does not exist before the nodes vote.
-    pub fn open(path: PathBuf) -> Result<(Self, Option<PersistentState>)> {
+    pub(crate) fn open(path: PathBuf) -> Result<(Self, Option<PersistentState>)> {
         let bytes = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Ok((Self { path, writes: 0 }, None));
@@ -111,7 +111,7 @@ impl VotesFile {
     }
 
     /// Writes `state` over the older record, and flushes it.
-    pub fn save(&mut self, state: &PersistentState) -> Result<()> {
+    pub(crate) fn save(&mut self, state: &PersistentState) -> Result<()> {
         let count = self.writes + 1;
         let text = serde_json::to_string(&(count, state))?;
         let record = format!(

@@ -30,7 +30,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the files that the configurations in `directory` refer to, and has both daemons check
 /// them.
-pub fn prepare_and_check(system: &System, directory: &str, network: &NetworkPlan) -> Result<()> {
+pub(crate) fn prepare_and_check(
+    system: &System,
+    directory: &str,
+    network: &NetworkPlan,
+) -> Result<()> {
     let root = &system.root;
     files::create_dir(&root.path("/var/lib/cias-router"), 0o755)?;
     files::create_dir(&root.path(CERTIFICATES_DIR), 0o700)?;
@@ -82,12 +86,12 @@ pub fn prepare_and_check(system: &System, directory: &str, network: &NetworkPlan
 }
 
 /// Whether either daemon has died.
-pub fn has_any_died(root: &Sysroot) -> bool {
+pub(crate) fn has_any_died(root: &Sysroot) -> bool {
     running_pid(root, HAPROXY_PROGRAM).is_none() || running_pid(root, DNSMASQ_PROGRAM).is_none()
 }
 
 /// Starts or reloads both daemons with the configurations in `directory`.
-pub fn reload(system: &System, directory: &str) -> Result<()> {
+pub(crate) fn reload(system: &System, directory: &str) -> Result<()> {
     let root = &system.root;
 
     // dnsmasq reads its file only at start. It runs on a copy, which therefore shows what it has
@@ -129,7 +133,7 @@ pub fn reload(system: &System, directory: &str) -> Result<()> {
     Ok(())
 }
 
-pub fn stop(system: &System) -> Result<()> {
+pub(crate) fn stop(system: &System) -> Result<()> {
     terminate(system, HAPROXY_PROGRAM)?;
     terminate(system, DNSMASQ_PROGRAM)
 }

@@ -51,7 +51,7 @@ const MANY_MACHINES: usize = 5000;
 
 /// A version failed, and the previous one is still active.
 #[derive(Debug)]
-pub struct ActivationFailed(pub String);
+pub(crate) struct ActivationFailed(pub(crate) String);
 
 impl fmt::Display for ActivationFailed {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -62,7 +62,7 @@ impl fmt::Display for ActivationFailed {
 impl std::error::Error for ActivationFailed {}
 
 /// Whether this machine is the appliance.
-pub fn is_appliance(root: &Sysroot) -> bool {
+pub(crate) fn is_appliance(root: &Sysroot) -> bool {
     root.is_real() && root.exists(APPLIANCE_MARKER)
 }
 

@@ -24,7 +24,7 @@ const NIC_SYSCTLS: [(&str, &str); 7] = [
 ];
 
 /// Fails unless all these NICs exist.
-pub fn require_nics(nics: &[&NicPlan]) -> Result<()> {
+pub(crate) fn require_nics(nics: &[&NicPlan]) -> Result<()> {
     for nic in nics {
         if nix::net::if_::if_nametoindex(&*nic.device).is_err() {
             anyhow::bail!(
@@ -37,7 +37,7 @@ pub fn require_nics(nics: &[&NicPlan]) -> Result<()> {
 }
 
 /// Gives both NICs their addresses, and enables forwarding between them.
-pub fn configure_routing(system: &System, network: &NetworkPlan) -> Result<()> {
+pub(crate) fn configure_routing(system: &System, network: &NetworkPlan) -> Result<()> {
     let NetworkPlan {
         lan, wan, gateway, ..
     } = network;
@@ -64,7 +64,7 @@ pub fn configure_routing(system: &System, network: &NetworkPlan) -> Result<()> {
 
 /// Gives each NIC exactly its addresses, without disturbing those that it already has, and brings
 /// it up. `last_command` is appended to the batch for `ip`.
-pub fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -> Result<()> {
+pub(crate) fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -> Result<()> {
     let configured = interfaces::local_addresses();
     for device in nics.iter().map(|nic| &*nic.device).chain(["all"]) {
         for (name, value) in NIC_SYSCTLS {

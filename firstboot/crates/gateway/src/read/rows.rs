@@ -335,7 +335,7 @@ fn wan_port(section: &TableReader) -> Option<u16> {
 }
 
 /// `[[redirect]]`
-pub fn redirects(root: &TableReader) -> Vec<RedirectRow> {
+pub(crate) fn redirects(root: &TableReader) -> Vec<RedirectRow> {
     enabled_rows(root, "redirect", |row| {
         let domain = row.required(
             "domain",
@@ -370,7 +370,7 @@ pub fn redirects(root: &TableReader) -> Vec<RedirectRow> {
 }
 
 /// `[[dns.record]]`
-pub fn records(dns: &TableReader) -> Vec<DnsRecord> {
+pub(crate) fn records(dns: &TableReader) -> Vec<DnsRecord> {
     enabled_rows(dns, "record", |row| {
         let domain = row.required("domain", "a name such as mail.example.com", values::domain);
         let ip = row.required("ip", "its address, such as 192.168.56.250", address);

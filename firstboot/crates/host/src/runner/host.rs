@@ -20,7 +20,7 @@ use crate::outcome::ErrorClass;
 
 /// How many bytes of each stream are kept. The rest is read and dropped, so that the command goes
 /// on.
-pub const MAX_STREAM_BYTES: usize = 4 << 20;
+pub(crate) const MAX_STREAM_BYTES: usize = 4 << 20;
 
 /// How long to wait for the streams of a command that has exited. Only a daemon that it left behind
 /// keeps them open.

@@ -18,7 +18,7 @@ pub use cancel::CancelToken;
 pub use conversation::RunningCommand;
 pub use host::HostRunner;
 
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_mins(2);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long to wait for a killed command to exit. Only one that hangs in the kernel takes longer.
 const KILL_GRACE: Duration = Duration::from_secs(10);

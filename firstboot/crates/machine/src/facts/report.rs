@@ -15,7 +15,7 @@ pub struct FactsReport {
     pub facts: ServerFacts,
     pub disks: Vec<Disk>,
     /// What the server lacks to be a Master.
-    pub below_minimum: Vec<String>,
+    pub(crate) below_minimum: Vec<String>,
 }
 
 impl FactsReport {

@@ -28,7 +28,7 @@ fn with_site_args(line: &str, install: &InstallConfig) -> String {
 }
 
 /// Bind-mounts a copy with the site's arguments over `/proc/cmdline`.
-pub fn override_cmdline(runner: &dyn Runner, install: &InstallConfig) -> Result<()> {
+pub(crate) fn override_cmdline(runner: &dyn Runner, install: &InstallConfig) -> Result<()> {
     let line =
         std::fs::read_to_string(PROC_CMDLINE).with_context(|| format!("reading {PROC_CMDLINE}"))?;
     let extended_copy = Path::new(WORK_DIR).join("cmdline");
@@ -42,7 +42,7 @@ pub fn override_cmdline(runner: &dyn Runner, install: &InstallConfig) -> Result<
 }
 
 /// Undoes [`override_cmdline`], because Proxmox's script unmounts `/proc` before it reboots.
-pub fn restore_cmdline(runner: &dyn Runner) -> Result<()> {
+pub(crate) fn restore_cmdline(runner: &dyn Runner) -> Result<()> {
     runner.run(&Command::new("umount").args(["-l", PROC_CMDLINE]))?;
     Ok(())
 }

@@ -144,7 +144,7 @@ fn exec_stock_init() -> Result<std::convert::Infallible> {
 }
 
 /// The memory that the kernel counts, in MiB.
-pub fn total_memory_mib() -> u64 {
+pub(crate) fn total_memory_mib() -> u64 {
     nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total() >> 20)
 }
 

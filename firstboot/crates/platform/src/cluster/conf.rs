@@ -36,7 +36,7 @@ pub fn parse_cluster_name(text: &str) -> String {
 }
 
 /// The `name` of each `clusternode` element.
-pub fn parse_node_names(text: &str) -> Vec<String> {
+pub(crate) fn parse_node_names(text: &str) -> Vec<String> {
     elements(text, "clusternode")
         .filter_map(|element| attribute_value(element, "name"))
         .map(ToOwned::to_owned)

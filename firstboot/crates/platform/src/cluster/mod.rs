@@ -26,7 +26,7 @@ pub const COROSYNC_LOG: &str = "/var/log/cluster/corosync.log";
 
 const CMAN_SERVICE: &str = "cman";
 
-pub fn is_cman_installed(root: &Sysroot) -> bool {
+pub(crate) fn is_cman_installed(root: &Sysroot) -> bool {
     init::is_installed(root, CMAN_SERVICE)
 }
 

@@ -46,7 +46,7 @@ pub struct LocalGuest {
     /// Whether Proxmox VE starts the guest at boot. One that rgmanager manages does not count.
     pub starts_at_boot: bool,
     /// Guests with a lower number start first.
-    pub startup_order: u32,
+    pub(crate) startup_order: u32,
     /// How long to wait after the guest's start.
     pub startup_delay: Duration,
     /// Whether the guest needs a file on `MooseFS`.

@@ -43,7 +43,7 @@ impl GuestKind {
     }
 
     /// The directory with the configurations of such guests that belong to this node.
-    pub fn local_config_dir(self) -> String {
+    pub(crate) fn local_config_dir(self) -> String {
         format!("{}/{}", pmxcfs::LOCAL_NODE_LINK, self.dir_name())
     }
 

@@ -79,7 +79,7 @@ pub struct Volume {
     /// The name of the storage, unless the volume is given by a path.
     pub storage: Option<String>,
     /// The type of that storage; empty if there is none.
-    pub storage_type: String,
+    pub(crate) storage_type: String,
     /// The volume's file or directory, if it has one.
     pub path: Option<String>,
     pub location: VolumeLocation,
@@ -87,7 +87,7 @@ pub struct Volume {
 
 impl Volume {
     /// The volume in a line of a VM's configuration. Other settings and empty drives have none.
-    pub fn from_setting(key: &str, value: &str, storages: &Storages) -> Option<Self> {
+    pub(crate) fn from_setting(key: &str, value: &str, storages: &Storages) -> Option<Self> {
         let role = match key.trim_end_matches(char::is_numeric) {
             "ide" | "sata" | "scsi" | "virtio" if value.contains("media=cdrom") => VolumeRole::Cd,
             "ide" | "sata" | "scsi" | "virtio" | "vmstate" => VolumeRole::Disk,
@@ -130,7 +130,7 @@ impl Volume {
     }
 
     /// A container's private directory.
-    pub fn from_container_dir(directory: &str, storages: &Storages) -> Self {
+    pub(crate) fn from_container_dir(directory: &str, storages: &Storages) -> Self {
         let mut volume = Self::at_path("VE_PRIVATE", VolumeRole::Disk, directory, storages);
         if let Some((name, storage)) = storage_containing(directory, storages) {
             volume.storage = Some(name.clone());

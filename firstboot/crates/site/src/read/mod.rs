@@ -41,11 +41,11 @@ const WANTED_ROOT_HASH: &str = "the hash of root's password, as `openssl passwd 
 #[derive(Clone, Default)]
 pub(super) struct SecretsFile {
     /// `site.root_password_hash`
-    pub root_password_hash: Option<String>,
+    pub(crate) root_password_hash: Option<String>,
     /// `[site.secrets]`
-    pub secrets: SiteSecrets,
+    pub(crate) secrets: SiteSecrets,
     /// `notify.webhook`
-    pub webhook: Option<String>,
+    pub(crate) webhook: Option<String>,
 }
 
 impl SecretsFile {

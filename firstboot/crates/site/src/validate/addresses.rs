@@ -9,7 +9,7 @@ use crate::{MachineEntry, NasConfig};
 /// A host outside the cluster that the nodes use: a name server, the witness or the mail relay.
 pub(super) struct ExternalHost {
     key: &'static str,
-    pub address: Ipv4Addr,
+    pub(crate) address: Ipv4Addr,
     wanted: &'static str,
 }
 

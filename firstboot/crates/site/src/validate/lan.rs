@@ -13,9 +13,9 @@ type OctetRange = (u8, u8);
 
 /// A finding that is reported last, because the other checks skip a key that has one.
 pub(super) struct DeferredFinding {
-    pub key: &'static str,
-    pub found: String,
-    pub wanted: String,
+    pub(crate) key: &'static str,
+    pub(crate) found: String,
+    pub(crate) wanted: String,
 }
 
 /// Moves the gateway, the founder, the VIP and the pool into the LAN if they lie outside it.

@@ -7,7 +7,7 @@ use crate::{DiskFilter, Site, keys, values};
 
 /// What a site file is read for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoadPurpose {
+pub(crate) enum LoadPurpose {
     /// A node reads its own copy.
     Running,
     /// A server on which Proxmox VE is installed becomes a node.
@@ -17,7 +17,7 @@ pub enum LoadPurpose {
 }
 
 /// Reports what the installer, or a new node, could not use.
-pub fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings: &Findings) {
+pub(crate) fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings: &Findings) {
     if purpose == LoadPurpose::Running {
         return;
     }

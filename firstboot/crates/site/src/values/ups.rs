@@ -4,7 +4,7 @@ use super::{Validated, dns_label, host, parse_digits};
 
 /// Validates `NAME[@HOST[:PORT]]`. The name becomes an argument of `upsc`, so it must not look like
 /// an option.
-pub fn ups_name(text: &str) -> Validated<String> {
+pub(crate) fn ups_name(text: &str) -> Validated<String> {
     let (name, server) = text.split_once('@').unwrap_or((text, "localhost"));
     let (server, port) = server.split_once(':').unwrap_or((server, "3493"));
 

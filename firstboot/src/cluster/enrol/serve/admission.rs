@@ -12,31 +12,31 @@ use crate::cluster::enrol::protocol::{JoinRequest, PROTOCOL_VERSION};
 use crate::cluster::enrol::site_tag;
 
 /// What the Master knows.
-pub struct AdmissionContext<'a> {
-    pub site: &'a Site,
+pub(crate) struct AdmissionContext<'a> {
+    pub(crate) site: &'a Site,
     /// The Master's own version of Proxmox VE.
-    pub pve_version: Option<&'a str>,
+    pub(crate) pve_version: Option<&'a str>,
     /// `None` if the cluster file system is not mounted.
-    pub members: Option<&'a Members>,
-    pub ledger: &'a Ledger,
-    pub enrolment: &'a EnrolmentState,
+    pub(crate) members: Option<&'a Members>,
+    pub(crate) ledger: &'a Ledger,
+    pub(crate) enrolment: &'a EnrolmentState,
     /// When the node asked, in Unix time.
-    pub requested_at: u64,
+    pub(crate) requested_at: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AdmissionRefusal {
+pub(crate) struct AdmissionRefusal {
     /// A keyword for the reason, used in the log and to deduplicate mails.
-    pub kind: &'static str,
-    pub reason: String,
+    pub(crate) kind: &'static str,
+    pub(crate) reason: String,
     /// Asking again is useless.
-    pub is_final: bool,
+    pub(crate) is_final: bool,
     /// The request is to be stored for an administrator's approval.
-    pub needs_approval: bool,
+    pub(crate) needs_approval: bool,
 }
 
 impl AdmissionRefusal {
-    pub fn temporary(kind: &'static str, reason: impl Into<String>) -> Self {
+    pub(crate) fn temporary(kind: &'static str, reason: impl Into<String>) -> Self {
         Self {
             kind,
             reason: reason.into(),
@@ -56,7 +56,7 @@ impl AdmissionRefusal {
 const REINSTALL_REMEDY: &str = "reinstall the node, with cias.reinstall on the kernel line of its install media: it then asks for a new identity";
 
 /// Returns the server's entry in the ledger and its key if it may join, else the refusal.
-pub fn decide_admission(
+pub(crate) fn decide_admission(
     request: &JoinRequest,
     context: &AdmissionContext,
 ) -> Result<(LedgerEntry, PublicKey), AdmissionRefusal> {

@@ -12,7 +12,7 @@ use crate::cluster::enrol::protocol::{
 };
 
 #[derive(Debug)]
-pub enum Received {
+pub(crate) enum Received {
     Message(NodeMessage),
     /// The node or its connection has ended.
     Closed,
@@ -21,14 +21,14 @@ pub enum Received {
     TimedOut,
 }
 
-pub struct NodeConnection<W> {
+pub(crate) struct NodeConnection<W> {
     lines: Receiver<Result<NodeMessage>>,
     out: W,
 }
 
 impl<W: Write> NodeConnection<W> {
     /// Starts a thread that reads `input` until it ends.
-    pub fn new(input: impl Read + Send + 'static, out: W) -> Self {
+    pub(crate) fn new(input: impl Read + Send + 'static, out: W) -> Self {
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             let mut input = BufReader::new(input);
@@ -45,7 +45,7 @@ impl<W: Write> NodeConnection<W> {
     }
 
     /// Waits for the next line, at most for `timeout`.
-    pub fn receive(&self, timeout: Duration) -> Received {
+    pub(crate) fn receive(&self, timeout: Duration) -> Received {
         match self.lines.recv_timeout(timeout) {
             Ok(Ok(line)) => Received::Message(line),
             Ok(Err(error)) => Received::Invalid(error),
@@ -55,12 +55,12 @@ impl<W: Write> NodeConnection<W> {
     }
 
     /// Sends a message. Returns false if the node is gone.
-    pub fn send(&mut self, message: &MasterMessage) -> bool {
+    pub(crate) fn send(&mut self, message: &MasterMessage) -> bool {
         write_message(&mut self.out, message).is_ok()
     }
 
     /// Sends a refusal, which ends the session. A node that is already gone does not need it.
-    pub fn refuse(&mut self, reason: &str, is_final: bool) {
+    pub(crate) fn refuse(&mut self, reason: &str, is_final: bool) {
         self.send(&MasterMessage::Refused(RefusalMessage {
             reason: reason.to_owned(),
             is_final,

@@ -53,15 +53,15 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What `cias enrol serve` was asked for.
 #[derive(Clone, Debug)]
-pub struct ServeRequest {
+pub(crate) struct ServeRequest {
     /// Where the files are; `/` except in tests.
-    pub root: Sysroot,
+    pub(crate) root: Sysroot,
     /// Divides all waits; 1 except in tests.
-    pub time_scale: u32,
+    pub(crate) time_scale: u32,
 }
 
 /// Serves one session on standard input and output. Failures are sent to the node and logged.
-pub fn serve(request: &ServeRequest) -> Result<()> {
+pub(crate) fn serve(request: &ServeRequest) -> Result<()> {
     command::logged(
         &request.root,
         "cias enrol serve",

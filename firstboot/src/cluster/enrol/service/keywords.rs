@@ -4,7 +4,7 @@
 //! sshd exits on a keyword that it does not know, and the tests run on a much newer version.
 
 /// Each keyword, sorted, with the reason why the service sets it.
-pub const ALLOWED_KEYWORDS: &[(&str, &str)] = &[
+pub(crate) const ALLOWED_KEYWORDS: &[(&str, &str)] = &[
     ("AllowAgentForwarding", "the join key forwards nothing"),
     ("AllowTcpForwarding", "the join key forwards nothing"),
     ("AllowUsers", "one user, whatever accounts the node has"),

@@ -90,7 +90,7 @@ pub(super) fn contradicted_by<'a>(
 
 impl Finding {
     /// Why cman must not be restarted automatically on the node `me`, given all `findings` there.
-    pub fn obstacle_to_cman_start(findings: &[Self], me: &str) -> Option<String> {
+    pub(crate) fn obstacle_to_cman_start(findings: &[Self], me: &str) -> Option<String> {
         let needs_rebuild = |finding: &Self| finding.remedy.as_deref() == Some("cias rebuild");
         // A live node that cannot be asked may have a history of its own. A node that is off is
         // reported on `me`.

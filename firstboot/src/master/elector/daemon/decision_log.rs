@@ -63,7 +63,7 @@ pub(super) struct DecisionLog {
 }
 
 impl DecisionLog {
-    pub fn new(queue: SyncSender<String>) -> Self {
+    pub(crate) fn new(queue: SyncSender<String>) -> Self {
         Self {
             queue,
             previous: None,
@@ -74,12 +74,12 @@ impl DecisionLog {
     }
 
     /// Sets the state that a restarted daemon has found, so that what it freezes at once is logged.
-    pub fn resume_from(&mut self, fencing: FencingState) {
+    pub(crate) fn resume_from(&mut self, fencing: FencingState) {
         self.fencing = fencing;
     }
 
     /// Logs `decisions`, and whatever else has changed since the previous `view`.
-    pub fn record(
+    pub(crate) fn record(
         &mut self,
         decisions: &[ElectionDecision],
         thaw_reasons: &BTreeMap<u32, &str>,
@@ -120,7 +120,7 @@ impl DecisionLog {
     }
 
     /// Logs a problem, unless it was logged recently.
-    pub fn report_problem(&mut self, problem: String) {
+    pub(crate) fn report_problem(&mut self, problem: String) {
         self.problems
             .retain(|_, logged_at| clock::since(*logged_at) < PROBLEM_REPEAT_INTERVAL);
         if self.problems.contains_key(&problem) {

@@ -32,7 +32,7 @@ pub(super) fn server_name(server: usize) -> &'static str {
 pub(super) struct ServerSet(u8);
 
 impl ServerSet {
-    pub fn matching(test: impl Fn(usize) -> bool) -> Self {
+    pub(crate) fn matching(test: impl Fn(usize) -> bool) -> Self {
         let mut group = Self::default();
         for server in 0..SERVER_COUNT {
             group.set(server, test(server));
@@ -40,41 +40,41 @@ impl ServerSet {
         group
     }
 
-    pub fn set(&mut self, server: usize, is_in: bool) {
+    pub(crate) fn set(&mut self, server: usize, is_in: bool) {
         self.0 = (self.0 & !(1 << server)) | (u8::from(is_in) << server);
     }
 
-    pub fn contains(self, server: usize) -> bool {
+    pub(crate) fn contains(self, server: usize) -> bool {
         (self.0 >> server) & 1 == 1
     }
 
-    pub fn is_superset(self, other: Self) -> bool {
+    pub(crate) fn is_superset(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    pub fn without(self, other: Self) -> Self {
+    pub(crate) fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    pub fn count(self) -> usize {
+    pub(crate) fn count(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    pub fn servers(self) -> impl Iterator<Item = usize> {
+    pub(crate) fn servers(self) -> impl Iterator<Item = usize> {
         (0..SERVER_COUNT).filter(move |server| self.contains(*server))
     }
 
     /// The servers in this set, except the witness.
-    pub fn nodes(self) -> impl Iterator<Item = usize> {
+    pub(crate) fn nodes(self) -> impl Iterator<Item = usize> {
         (0..WITNESS_INDEX).filter(move |server| self.contains(*server))
     }
 
-    pub fn ids(self) -> BTreeSet<MachineId> {
+    pub(crate) fn ids(self) -> BTreeSet<MachineId> {
         self.servers().map(machine_id).collect()
     }
 
     /// All non-empty subsets.
-    pub fn subsets(self) -> impl Iterator<Item = Self> {
+    pub(crate) fn subsets(self) -> impl Iterator<Item = Self> {
         (1..=self.0)
             .map(Self)
             .filter(move |subset| self.is_superset(*subset))

@@ -48,12 +48,12 @@ pub(super) enum DaemonEffect {
 /// What a daemon has done that has not taken effect yet. All times are the simulation's.
 pub(super) struct Timeline {
     /// How far the daemon has got.
-    pub now: Duration,
-    pub effects: VecDeque<(Duration, DaemonEffect)>,
-    pub longest_stall: Duration,
+    pub(crate) now: Duration,
+    pub(crate) effects: VecDeque<(Duration, DaemonEffect)>,
+    pub(crate) longest_stall: Duration,
     /// The disk refuses writes.
-    pub is_read_only: bool,
-    pub rng: fastrand::Rng,
+    pub(crate) is_read_only: bool,
+    pub(crate) rng: fastrand::Rng,
 }
 
 impl Default for Timeline {
@@ -70,7 +70,7 @@ impl Default for Timeline {
 }
 
 impl Timeline {
-    pub fn add(&mut self, effect: DaemonEffect) {
+    pub(crate) fn add(&mut self, effect: DaemonEffect) {
         if !self.longest_stall.is_zero() && self.rng.u16(..EFFECTS_PER_STALL) == 0 {
             self.now += self.longest_stall.mul_f64(self.rng.f64());
         }
@@ -82,14 +82,14 @@ impl Timeline {
 #[derive(Clone, Copy, Default)]
 pub(super) struct DriftingClock {
     /// When the machine's programs started, in the simulation's time.
-    pub booted: Duration,
+    pub(crate) booted: Duration,
     /// How many milliseconds this clock counts in a second.
-    pub speed: u32,
+    pub(crate) speed: u32,
 }
 
 impl DriftingClock {
     /// What this clock shows at the simulation's time `now`.
-    pub fn read(self, now: Duration) -> Duration {
+    pub(crate) fn read(self, now: Duration) -> Duration {
         BOOT_TIME + now.saturating_sub(self.booted) * self.speed / 1000
     }
 }
@@ -104,23 +104,23 @@ pub(super) enum GuestState {
 /// What the daemon can read from its machine. Each boot begins with a new one.
 #[derive(Default)]
 pub(super) struct SimulatedMachine {
-    pub clock: DriftingClock,
-    pub timeline: Rc<RefCell<Timeline>>,
-    pub report: FailoverReport,
+    pub(crate) clock: DriftingClock,
+    pub(crate) timeline: Rc<RefCell<Timeline>>,
+    pub(crate) report: FailoverReport,
     /// The files by which commands ask the daemon for something.
-    pub requests: BTreeSet<&'static str>,
-    pub guests: BTreeMap<u32, GuestState>,
-    pub has_vip: bool,
-    pub shutdown: Option<ShutdownScope>,
+    pub(crate) requests: BTreeSet<&'static str>,
+    pub(crate) guests: BTreeMap<u32, GuestState>,
+    pub(crate) has_vip: bool,
+    pub(crate) shutdown: Option<ShutdownScope>,
     /// init has told the daemon to exit.
-    pub is_ending: bool,
+    pub(crate) is_ending: bool,
     /// The daemon that runs now has opened the watchdog.
-    pub has_watchdog: bool,
+    pub(crate) has_watchdog: bool,
 }
 
 impl SimulatedMachine {
     /// Saves the daemon's state to the simulated disk. A write takes a few milliseconds.
-    pub fn state_saver(&self) -> SaveState {
+    pub(crate) fn state_saver(&self) -> SaveState {
         let timeline = self.timeline.clone();
         Box::new(move |state| {
             let mut timeline = timeline.borrow_mut();
@@ -133,7 +133,7 @@ impl SimulatedMachine {
         })
     }
 
-    pub fn queue_effect(&self, effect: DaemonEffect) {
+    pub(crate) fn queue_effect(&self, effect: DaemonEffect) {
         self.timeline.borrow_mut().add(effect);
     }
 }

@@ -18,16 +18,16 @@ mod world;
 use anyhow::Result;
 use cias_election::founder::simulate::runs;
 pub use plan::{ElectorRunPlan, ElectorSeededDefect};
-pub use report::ElectorSimulationReport;
+pub(crate) use report::ElectorSimulationReport;
 
 #[derive(Clone, Copy, Debug)]
-pub struct ElectorSimulationOptions {
-    pub runs: u64,
+pub(crate) struct ElectorSimulationOptions {
+    pub(crate) runs: u64,
     /// The seed of the first run. The others use the following seeds.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// The maximum number of nodes in each run; drawn at random if not given.
-    pub nodes: Option<u8>,
-    pub defect: Option<ElectorSeededDefect>,
+    pub(crate) nodes: Option<u8>,
+    pub(crate) defect: Option<ElectorSeededDefect>,
 }
 
 impl ElectorSimulationOptions {
@@ -37,7 +37,7 @@ impl ElectorSimulationOptions {
 }
 
 /// Does all runs. `progress` is called with the number of finished ones.
-pub fn simulate(
+pub(crate) fn simulate(
     options: &ElectorSimulationOptions,
     progress: impl Fn(u64) + Sync,
 ) -> Result<ElectorSimulationReport> {
@@ -52,6 +52,6 @@ pub fn simulate(
 }
 
 /// The events of the first run.
-pub fn trace(options: &ElectorSimulationOptions) -> Vec<String> {
+pub(crate) fn trace(options: &ElectorSimulationOptions) -> Vec<String> {
     world::run(&options.plan(0), true).events
 }

@@ -100,15 +100,15 @@ pub(super) enum StepAction {
 /// One entry of the schedule.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ScheduleStep {
-    pub from: Duration,
+    pub(crate) from: Duration,
     /// When the fault is over, or the administrator gives up a command that is refused.
-    pub until: Duration,
-    pub target: StepTarget,
-    pub action: StepAction,
+    pub(crate) until: Duration,
+    pub(crate) target: StepTarget,
+    pub(crate) action: StepAction,
 }
 
 impl ScheduleStep {
-    pub fn fault(from: Duration, until: Duration, target: StepTarget, fault: Fault) -> Self {
+    pub(crate) fn fault(from: Duration, until: Duration, target: StepTarget, fault: Fault) -> Self {
         Self {
             from,
             until,
@@ -117,7 +117,7 @@ impl ScheduleStep {
         }
     }
 
-    pub fn command(from: Duration, target: StepTarget, command: AdminCommand) -> Self {
+    pub(crate) fn command(from: Duration, target: StepTarget, command: AdminCommand) -> Self {
         Self {
             from,
             until: from + Duration::from_secs(40),
@@ -149,10 +149,10 @@ impl fmt::Display for ScheduleStep {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct BackgroundNoise {
     /// The share of frames that are lost.
-    pub loss: f64,
-    pub max_delay: Duration,
+    pub(crate) loss: f64,
+    pub(crate) max_delay: Duration,
     /// Now and then a daemon stalls for up to this long between two of its effects.
-    pub max_stall: Duration,
+    pub(crate) max_stall: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -190,7 +190,7 @@ impl ElectorRunPlan {
     }
 
     /// Draws a plan, with `nodes` nodes if given.
-    pub fn draw(seed: u64, nodes: Option<u8>, defect: Option<ElectorSeededDefect>) -> Self {
+    pub(crate) fn draw(seed: u64, nodes: Option<u8>, defect: Option<ElectorSeededDefect>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let drawn_nodes = [2, 2, 3, 3, 3, 4, 5][rng.usize(..7)];
         let nodes = nodes.map_or(drawn_nodes, usize::from);

@@ -12,39 +12,39 @@ use super::{ElectorSimulationOptions, trace};
 
 /// How long nobody could write after the Master alone had lost power, in seconds.
 #[derive(Clone, Debug, Serialize)]
-pub struct OutageTimes {
-    pub runs: usize,
+pub(crate) struct OutageTimes {
+    pub(crate) runs: usize,
     #[serde(rename = "least")]
-    pub min: f64,
-    pub median: f64,
+    pub(crate) min: f64,
+    pub(crate) median: f64,
     #[serde(rename = "most")]
-    pub max: f64,
+    pub(crate) max: f64,
 }
 
 /// A run that broke a rule.
 #[derive(Clone, Debug, Serialize)]
-pub struct CounterExample {
-    pub seed: u64,
-    pub nodes: usize,
+pub(crate) struct CounterExample {
+    pub(crate) seed: u64,
+    pub(crate) nodes: usize,
     /// The command that repeats the run.
     #[serde(rename = "again")]
-    pub command: String,
+    pub(crate) command: String,
     /// The rule that was broken.
     #[serde(rename = "broken")]
-    pub violation: String,
+    pub(crate) violation: String,
     /// The faults and commands of the run.
-    pub schedule: Vec<String>,
-    pub events: Vec<String>,
+    pub(crate) schedule: Vec<String>,
+    pub(crate) events: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct ElectorSimulationReport {
-    pub runs: usize,
-    pub defect: Option<ElectorSeededDefect>,
+pub(crate) struct ElectorSimulationReport {
+    pub(crate) runs: usize,
+    pub(crate) defect: Option<ElectorSeededDefect>,
     #[serde(rename = "gap")]
-    pub outage: Option<OutageTimes>,
+    pub(crate) outage: Option<OutageTimes>,
     /// The run with the lowest seed that broke a rule.
-    pub counter_example: Option<CounterExample>,
+    pub(crate) counter_example: Option<CounterExample>,
 }
 
 impl ElectorSimulationReport {
@@ -88,7 +88,7 @@ impl ElectorSimulationReport {
         }
     }
 
-    pub fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let mut text = format!("{} runs\n", self.runs);
         if let Some(OutageTimes {
             runs,

@@ -34,15 +34,15 @@ use crate::state::role::MAX_VIEW_AGE;
 pub(super) struct SimulatedKernel {
     slot_timers: [Option<Duration>; LEASE_SLOTS],
     grants: [bool; LEASE_SLOTS],
-    pub admitted: Option<Admission>,
+    pub(crate) admitted: Option<Admission>,
     /// The nodes whose VRRP advertisements are dropped, and until when.
     ignored_adverts: (Vec<Ipv4Addr>, Duration),
     /// When the watchdog resets the machine, if it is armed.
-    pub reset_at: Option<Duration>,
+    pub(crate) reset_at: Option<Duration>,
 }
 
 impl SimulatedKernel {
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         change: FirewallChange,
         clock: Duration,
@@ -69,7 +69,7 @@ impl SimulatedKernel {
     }
 
     /// Are the metadata server's ports open? They are if some slot has a grant and a running timer.
-    pub fn is_open(&self, clock: Duration, defect: Option<ElectorSeededDefect>) -> bool {
+    pub(crate) fn is_open(&self, clock: Duration, defect: Option<ElectorSeededDefect>) -> bool {
         let lease = match defect {
             Some(ElectorSeededDefect::NoLease) => Duration::MAX,
             Some(ElectorSeededDefect::LongGate) => Duration::from_secs(10),
@@ -80,7 +80,7 @@ impl SimulatedKernel {
         (0..LEASE_SLOTS).any(|slot| self.grants[slot] && is_running(self.slot_timers[slot]))
     }
 
-    pub fn drops_adverts_of(&self, address: Ipv4Addr, clock: Duration) -> bool {
+    pub(crate) fn drops_adverts_of(&self, address: Ipv4Addr, clock: Duration) -> bool {
         clock < self.ignored_adverts.1 && self.ignored_adverts.0.contains(&address)
     }
 }
@@ -88,23 +88,23 @@ impl SimulatedKernel {
 /// What survives a power cut.
 #[derive(Default)]
 pub(super) struct SimulatedDisk {
-    pub votes: Option<PersistentState>,
+    pub(crate) votes: Option<PersistentState>,
     /// The terms of all histories that the local metadata descends from, the newest last.
-    pub histories: Vec<Term>,
-    pub cluster_files: ClusterFiles,
+    pub(crate) histories: Vec<Term>,
+    pub(crate) cluster_files: ClusterFiles,
     /// The nodes from which this one has taken guests as the Master.
-    pub taken_from: ServerSet,
+    pub(crate) taken_from: ServerSet,
     /// `cias switch` has chosen this node.
-    pub is_manual: bool,
+    pub(crate) is_manual: bool,
 }
 
 impl SimulatedDisk {
     /// The term that began the history of the local metadata.
-    pub fn history(&self) -> Term {
+    pub(crate) fn history(&self) -> Term {
         self.histories.last().copied().unwrap_or_default()
     }
 
-    pub fn voter_set(&self) -> Option<&VoterSet> {
+    pub(crate) fn voter_set(&self) -> Option<&VoterSet> {
         self.votes.as_ref().map(|votes| &votes.voter_set)
     }
 }
@@ -118,48 +118,48 @@ pub(super) enum SimulatedDaemon<'s> {
 /// What a power cut wipes out.
 #[derive(Default)]
 pub(super) struct VolatileState<'s> {
-    pub is_on: bool,
-    pub machine: SimulatedMachine,
-    pub kernel: SimulatedKernel,
-    pub daemon: Option<SimulatedDaemon<'s>>,
+    pub(crate) is_on: bool,
+    pub(crate) machine: SimulatedMachine,
+    pub(crate) kernel: SimulatedKernel,
+    pub(crate) daemon: Option<SimulatedDaemon<'s>>,
     /// When init starts the daemon.
-    pub respawn: Option<Duration>,
-    pub next_tick: Duration,
-    pub inbox: Inbox,
+    pub(crate) respawn: Option<Duration>,
+    pub(crate) next_tick: Duration,
+    pub(crate) inbox: Inbox,
     /// The last view that the daemon has published.
-    pub view: Option<Rc<ElectorView>>,
-    pub keepalived: SimulatedKeepalived,
-    pub metadata: SimulatedMetadataServer,
-    pub corosync: SimulatedCorosync,
-    pub guest_manager: GuestManager,
+    pub(crate) view: Option<Rc<ElectorView>>,
+    pub(crate) keepalived: SimulatedKeepalived,
+    pub(crate) metadata: SimulatedMetadataServer,
+    pub(crate) corosync: SimulatedCorosync,
+    pub(crate) guest_manager: GuestManager,
     /// When a clean shutdown ends the services, or has done so.
-    pub shutdown: Option<Duration>,
+    pub(crate) shutdown: Option<Duration>,
     /// The server has voted for another node or been the Master since its boot.
-    pub has_taken_part: bool,
+    pub(crate) has_taken_part: bool,
 }
 
 pub(super) struct SimulatedServer<'s> {
-    pub index: usize,
-    pub identity: &'s NodeIdentity,
-    pub disk: SimulatedDisk,
-    pub boot: VolatileState<'s>,
+    pub(crate) index: usize,
+    pub(crate) identity: &'s NodeIdentity,
+    pub(crate) disk: SimulatedDisk,
+    pub(crate) boot: VolatileState<'s>,
 }
 
 impl<'s> SimulatedServer<'s> {
     /// What the server's own clock shows.
-    pub fn clock(&self, now: Duration) -> Duration {
+    pub(crate) fn clock(&self, now: Duration) -> Duration {
         self.boot.machine.clock.read(now)
     }
 
     /// The daemon's view, unless it is stale.
-    pub fn fresh_view(&self, now: Duration) -> Option<Rc<ElectorView>> {
+    pub(crate) fn fresh_view(&self, now: Duration) -> Option<Rc<ElectorView>> {
         self.boot
             .view
             .clone()
             .filter(|view| self.clock(now).saturating_sub(view.written_at) < MAX_VIEW_AGE)
     }
 
-    pub fn power_on(&mut self, now: Duration, rng: &mut fastrand::Rng) {
+    pub(crate) fn power_on(&mut self, now: Duration, rng: &mut fastrand::Rng) {
         self.boot.is_on = true;
         self.boot.machine.clock = DriftingClock {
             booted: now,
@@ -170,13 +170,13 @@ impl<'s> SimulatedServer<'s> {
     }
 
     /// Kills the daemon. Its queued effects never happen.
-    pub fn kill_daemon(&mut self) {
+    pub(crate) fn kill_daemon(&mut self) {
         self.boot.daemon = None;
         self.boot.machine.has_watchdog = false;
         self.boot.machine.timeline.borrow_mut().effects.clear();
     }
 
-    pub fn start_daemon(
+    pub(crate) fn start_daemon(
         &mut self,
         site: &'s Site,
         now: Duration,
@@ -226,7 +226,7 @@ impl<'s> SimulatedServer<'s> {
 
     /// Lends the machine to the node's daemon for one call. Between calls, the stand-ins change the
     /// machine.
-    pub fn with_daemon<T>(
+    pub(crate) fn with_daemon<T>(
         &mut self,
         call: impl FnOnce(&mut ElectionDaemon<'s, SimulatedMachine>) -> T,
     ) -> Option<T> {
@@ -240,7 +240,7 @@ impl<'s> SimulatedServer<'s> {
     }
 
     /// Hands a frame to the daemon. Returns whether a tick is due at once.
-    pub fn deliver(&mut self, from: MachineId, frame: SimulatedFrame) -> Result<bool> {
+    pub(crate) fn deliver(&mut self, from: MachineId, frame: SimulatedFrame) -> Result<bool> {
         if let Some(SimulatedDaemon::Witness(participant)) = &mut self.boot.daemon {
             let machine = &self.boot.machine;
             let reply = match frame {
@@ -280,7 +280,7 @@ impl<'s> SimulatedServer<'s> {
     }
 
     /// The server that this one last voted for.
-    pub fn voted_for(&self) -> Option<usize> {
+    pub(crate) fn voted_for(&self) -> Option<usize> {
         self.disk.votes.as_ref()?.ballot.voted_for.map(server_index)
     }
 }

@@ -43,15 +43,15 @@ const SECOND: Duration = Duration::from_secs(1);
 const RESET_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug)]
-pub struct ElectorRunOutcome {
-    pub seed: u64,
-    pub nodes: usize,
+pub(crate) struct ElectorRunOutcome {
+    pub(crate) seed: u64,
+    pub(crate) nodes: usize,
     /// How long nobody could write after the Master alone had lost power.
-    pub outage: Option<Duration>,
+    pub(crate) outage: Option<Duration>,
     /// The first rule that was broken.
-    pub violation: Option<String>,
+    pub(crate) violation: Option<String>,
     /// What happened, if the run was traced.
-    pub events: Vec<String>,
+    pub(crate) events: Vec<String>,
 }
 
 /// A fault that has begun and is not over yet.

@@ -33,7 +33,7 @@ pub(super) struct GuestMailQueue {
 
 impl GuestMailQueue {
     /// Queues a line about a guest that stays on `node`.
-    pub fn add(&mut self, node: &str, id: u32, outcome: &str) {
+    pub(crate) fn add(&mut self, node: &str, id: u32, outcome: &str) {
         let previous = self
             .reported
             .insert((node.to_owned(), id), outcome.to_owned());
@@ -43,12 +43,12 @@ impl GuestMailQueue {
     }
 
     /// Forgets what was reported about each node that `is_back`.
-    pub fn forget_returned(&mut self, is_back: impl Fn(&str) -> bool) {
+    pub(crate) fn forget_returned(&mut self, is_back: impl Fn(&str) -> bool) {
         self.reported.retain(|(node, _), _| !is_back(node));
     }
 
     /// Sends the mail if it is due, and removes the moves that have ended from the journal.
-    pub fn send_if_due(
+    pub(crate) fn send_if_due(
         &mut self,
         manager: &Arc<FailoverManager>,
         view: &ElectorView,

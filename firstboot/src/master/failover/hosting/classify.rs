@@ -27,7 +27,7 @@ pub(super) struct GuestClassifier {
 
 impl GuestClassifier {
     /// Brings the report up to date. If `/etc/pve` cannot be read, the last classification stays.
-    pub fn poll(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
+    pub(crate) fn poll(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
         let root = &manager.node.root;
         let is_in_maintenance = site_maintenance::is_active(root);
         let was_in_maintenance = lock(&manager.report).hosted.is_site_in_maintenance;

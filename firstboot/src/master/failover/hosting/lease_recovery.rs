@@ -39,7 +39,7 @@ pub(super) struct LeaseRecovery {
 }
 
 impl LeaseRecovery {
-    pub fn poll(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
+    pub(crate) fn poll(&mut self, manager: &FailoverManager, view: &ElectorView) -> Result<()> {
         if !view.fencing.heartbeat.has_lease {
             let result = self.regain_lease(manager, view);
             let reason = result.as_ref().err().map(|error| format!("{error:#}"));

@@ -27,7 +27,11 @@ struct MoveWorker {
 impl MoveWorkers {
     /// Starts a thread for each step that is due. Returns the first error of the threads that have
     /// finished; a failed step is repeated.
-    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
+    pub(crate) fn poll(
+        &mut self,
+        manager: &Arc<FailoverManager>,
+        view: &ElectorView,
+    ) -> Result<()> {
         let finished: Vec<_> = self
             .0
             .extract_if(.., |_, worker| worker.thread.is_finished())

@@ -26,7 +26,11 @@ pub(super) struct StorageProbes(BTreeMap<u32, JoinHandle<()>>);
 
 impl StorageProbes {
     /// Starts a probe for each guest that is still frozen although the node has its lease back.
-    pub fn poll(&mut self, manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
+    pub(crate) fn poll(
+        &mut self,
+        manager: &Arc<FailoverManager>,
+        view: &ElectorView,
+    ) -> Result<()> {
         self.0.retain(|_, probe| !probe.is_finished());
         let fencing = &view.fencing;
         if !fencing.heartbeat.has_lease {

@@ -33,8 +33,8 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{hosts, interfaces};
 use cias_site::{NodeIdentity, Site};
 use nix::errno::Errno;
-pub use protect::ProtectMountPoint;
-pub use stopped::needed_repairs;
+pub(crate) use protect::ProtectMountPoint;
+pub(crate) use stopped::needed_repairs;
 
 use super::decide::Chunkserver;
 use super::dialect::Dialect;

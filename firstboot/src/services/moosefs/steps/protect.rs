@@ -15,7 +15,7 @@ use crate::services::moosefs::detect;
 use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
 use crate::state::step::{Step, StepFinding};
 
-pub struct ProtectMountPoint;
+pub(crate) struct ProtectMountPoint;
 
 /// The plan's line for a mount point that is not immutable yet.
 pub(super) const PROTECT_TODO: &str =

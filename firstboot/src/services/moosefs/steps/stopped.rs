@@ -15,7 +15,7 @@ use crate::state::role::MasterRole;
 ///
 /// The metadata server counts only on the node with the VIP, and the mount only while a metadata
 /// server answers. Otherwise they could not be brought back now.
-pub fn needed_repairs(
+pub(crate) fn needed_repairs(
     site: &Site,
     identity: &NodeIdentity,
     role: MasterRole,

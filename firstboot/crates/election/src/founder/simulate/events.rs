@@ -78,7 +78,7 @@ pub(super) struct EventQueue {
 }
 
 impl EventQueue {
-    pub fn add(&mut self, at: Duration, event: SimulationEvent) {
+    pub(crate) fn add(&mut self, at: Duration, event: SimulationEvent) {
         self.sequence += 1;
         self.heap.push(Reverse(ScheduledEvent {
             at,
@@ -87,12 +87,12 @@ impl EventQueue {
         }));
     }
 
-    pub fn pop(&mut self) -> Option<(Duration, SimulationEvent)> {
+    pub(crate) fn pop(&mut self) -> Option<(Duration, SimulationEvent)> {
         self.heap.pop().map(|Reverse(due)| (due.at, due.event))
     }
 
     /// Sends a frame to all servers. Each batch gets it after a random time of up to `delay`.
-    pub fn broadcast(
+    pub(crate) fn broadcast(
         &mut self,
         frame: &Rc<DiscoveryFrame>,
         sender: Option<usize>,

@@ -12,31 +12,31 @@ use crate::founder::{MachineId, Nonce, NonceSource};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SimulatedDisk {
-    pub progress: FounderProgress,
-    pub identity: Option<NodeIdentity>,
-    pub is_member: bool,
+    pub(crate) progress: FounderProgress,
+    pub(crate) identity: Option<NodeIdentity>,
+    pub(crate) is_member: bool,
     /// The cluster that the server has created, or that has assigned its identity.
-    pub cluster: Option<usize>,
+    pub(crate) cluster: Option<usize>,
 }
 
 pub(super) struct SimulatedNode {
-    pub number: usize,
-    pub priority: u8,
-    pub disk: SimulatedDisk,
+    pub(crate) number: usize,
+    pub(crate) priority: u8,
+    pub(crate) disk: SimulatedDisk,
     /// `None` while the node is off.
-    pub election: Option<FounderElection>,
+    pub(crate) election: Option<FounderElection>,
     /// Counts the boots, so that events of an earlier one are ignored.
-    pub boot_count: u32,
-    pub next_tick: Option<Duration>,
+    pub(crate) boot_count: u32,
+    pub(crate) next_tick: Option<Duration>,
     /// The server has yielded, and its setup as the founder may still be running.
-    pub is_setup_stopping: bool,
-    pub is_plugged: bool,
+    pub(crate) is_setup_stopping: bool,
+    pub(crate) is_plugged: bool,
     /// When its switch port begins to forward frames.
-    pub port_opens_at: Duration,
+    pub(crate) port_opens_at: Duration,
 }
 
 impl SimulatedNode {
-    pub fn new(number: usize, priority: u8) -> Self {
+    pub(crate) fn new(number: usize, priority: u8) -> Self {
         Self {
             number,
             priority,
@@ -51,12 +51,12 @@ impl SimulatedNode {
     }
 
     /// Does the server's switch port forward frames now?
-    pub fn is_connected(&self, now: Duration) -> bool {
+    pub(crate) fn is_connected(&self, now: Duration) -> bool {
         self.is_plugged && now >= self.port_opens_at
     }
 
     /// Plugs the network cable in, or pulls it.
-    pub fn plug(&mut self, is_plugged: bool, plan: &RunPlan, now: Duration) {
+    pub(crate) fn plug(&mut self, is_plugged: bool, plan: &RunPlan, now: Duration) {
         self.is_plugged = is_plugged;
         self.port_opens_at = now + plan.port_delay;
         if let Some(election) = &mut self.election {
@@ -65,30 +65,30 @@ impl SimulatedNode {
     }
 
     /// An id that follows from the node's number, but not in the same order.
-    pub fn id(&self) -> MachineId {
+    pub(crate) fn id(&self) -> MachineId {
         let number = u64::try_from(self.number).unwrap_or_default();
         let mixed = fastrand::Rng::with_seed(number).u128(..);
         MachineId(mixed.to_be_bytes())
     }
 
-    pub fn hardware(&self) -> HardwareId {
+    pub(crate) fn hardware(&self) -> HardwareId {
         HardwareId {
             macs: Vec::new(),
             serial: Some(format!("S{}", self.number)),
         }
     }
 
-    pub fn phase(&self) -> Option<DiscoveryPhase> {
+    pub(crate) fn phase(&self) -> Option<DiscoveryPhase> {
         self.election.as_ref().map(|election| election.rank().phase)
     }
 
-    pub fn is_founder(&self) -> bool {
+    pub(crate) fn is_founder(&self) -> bool {
         self.election
             .as_ref()
             .is_some_and(|election| election.rank().is_founder())
     }
 
-    pub fn power_on(&mut self, plan: &RunPlan, now: Duration) {
+    pub(crate) fn power_on(&mut self, plan: &RunPlan, now: Duration) {
         self.boot_count += 1;
         self.is_setup_stopping = false;
 

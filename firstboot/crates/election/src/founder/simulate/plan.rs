@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use serde::Serialize;
 
 /// The size of the largest address pool (docs/facts.md 12).
-pub const MAX_NODES: u16 = 1270;
+pub(crate) const MAX_NODES: u16 = 1270;
 
 const LARGE_SITE_NODES: usize = 256;
 
@@ -31,7 +31,7 @@ impl SeededDefect {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Victim {
+pub(crate) enum Victim {
     /// A node by its number.
     Node(usize),
     /// The founder or Master of that time, if there is one.
@@ -39,59 +39,59 @@ pub enum Victim {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Crash {
-    pub at: Duration,
-    pub victim: Victim,
+pub(crate) struct Crash {
+    pub(crate) at: Duration,
+    pub(crate) victim: Victim,
     /// When the server is powered on again. A Master always is.
-    pub returns_at: Option<Duration>,
+    pub(crate) returns_at: Option<Duration>,
     /// The server comes back with wiped disks and a new installation.
-    pub reinstalled: bool,
+    pub(crate) reinstalled: bool,
 }
 
 /// A period in which two parts of the network do not hear each other.
 #[derive(Clone, Copy, Debug)]
-pub struct Partition {
-    pub from: Duration,
-    pub to: Duration,
+pub(crate) struct Partition {
+    pub(crate) from: Duration,
+    pub(crate) to: Duration,
     /// Nodes below this number are on one side.
-    pub split_at: usize,
+    pub(crate) split_at: usize,
 }
 
 /// A period in which one server's cable is unplugged.
 #[derive(Clone, Copy, Debug)]
-pub struct LooseCable {
-    pub node: usize,
-    pub from: Duration,
-    pub to: Duration,
+pub(crate) struct LooseCable {
+    pub(crate) node: usize,
+    pub(crate) from: Duration,
+    pub(crate) to: Duration,
 }
 
 #[derive(Clone, Debug)]
 pub struct RunPlan {
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// When each server is powered on.
-    pub boots: Vec<Duration>,
-    pub priorities: Vec<u8>,
+    pub(crate) boots: Vec<Duration>,
+    pub(crate) priorities: Vec<u8>,
     /// The share of frames that are lost on their way to one receiver.
-    pub loss: f64,
+    pub(crate) loss: f64,
     /// The share of frames that arrive twice.
-    pub duplication: f64,
+    pub(crate) duplication: f64,
     /// Each frame has a delay of its own, so frames overtake each other.
-    pub max_delay: Duration,
-    pub crashes: Vec<Crash>,
-    pub partition: Option<Partition>,
+    pub(crate) max_delay: Duration,
+    pub(crate) crashes: Vec<Crash>,
+    pub(crate) partition: Option<Partition>,
     /// How long a switch port forwards nothing after its link came up.
-    pub port_delay: Duration,
-    pub loose_cable: Option<LooseCable>,
+    pub(crate) port_delay: Duration,
+    pub(crate) loose_cable: Option<LooseCable>,
     /// The time between two frames that an attacker replays.
-    pub replay_interval: Option<Duration>,
+    pub(crate) replay_interval: Option<Duration>,
     /// The attacker also replays an old frame of a leader right behind each new one.
-    pub replays_behind_leaders: bool,
-    pub defect: Option<SeededDefect>,
+    pub(crate) replays_behind_leaders: bool,
+    pub(crate) defect: Option<SeededDefect>,
 }
 
 impl RunPlan {
     /// Draws a plan, with `nodes` nodes if given.
-    pub fn draw(seed: u64, nodes: Option<u16>, defect: Option<SeededDefect>) -> Self {
+    pub(crate) fn draw(seed: u64, nodes: Option<u16>, defect: Option<SeededDefect>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         // Always drawn, so that a seed gives the same plan whether or not the number is given.
         let drawn_nodes = rng.u16(2..=32);
@@ -201,7 +201,7 @@ impl RunPlan {
     }
 
     /// The time of the plan's last event.
-    pub fn last_event(&self) -> Duration {
+    pub(crate) fn last_event(&self) -> Duration {
         let crashes = self
             .crashes
             .iter()
@@ -217,12 +217,12 @@ impl RunPlan {
     }
 
     /// Does nothing fail in this run? Frames may still be lost or late.
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.crashes.is_empty() && self.partitioned_period().is_none()
     }
 
     /// The start and the end of the period in which not all servers hear each other.
-    pub fn partitioned_period(&self) -> Option<(Duration, Duration)> {
+    pub(crate) fn partitioned_period(&self) -> Option<(Duration, Duration)> {
         let partition = self
             .partition
             .map(|partition| (partition.from, partition.to));
@@ -237,7 +237,7 @@ impl RunPlan {
     }
 
     /// Are all servers powered on within a second?
-    pub fn boots_together(&self) -> bool {
+    pub(crate) fn boots_together(&self) -> bool {
         self.boots.iter().all(|at| *at <= Duration::from_secs(1))
     }
 }

@@ -28,7 +28,7 @@ pub struct SettleTimes {
     #[serde(rename = "most")]
     pub max: f64,
     /// The median over all runs.
-    pub frames_per_node: f64,
+    pub(crate) frames_per_node: f64,
 }
 
 /// A run that broke a rule.

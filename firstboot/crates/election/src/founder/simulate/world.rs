@@ -35,11 +35,11 @@ pub struct RunOutcome {
     pub seed: u64,
     pub nodes: usize,
     /// Nothing failed in this run.
-    pub is_quiet: bool,
+    pub(crate) is_quiet: bool,
     /// All servers were powered on within a second.
-    pub booted_together: bool,
+    pub(crate) booted_together: bool,
     /// From the last boot until all had settled.
-    pub settle_time: Option<Duration>,
+    pub(crate) settle_time: Option<Duration>,
     /// The number of frames sent.
     pub frames: u64,
     /// The first rule that was broken.
@@ -51,21 +51,21 @@ pub struct RunOutcome {
 /// The members of a cluster share one ledger.
 #[derive(Default)]
 pub(super) struct SimulatedCluster {
-    pub ledger: Ledger,
+    pub(crate) ledger: Ledger,
     /// The current Master, or the last one.
-    pub master: Option<usize>,
+    pub(crate) master: Option<usize>,
 }
 
 pub(super) struct Simulation<'a> {
-    pub plan: &'a RunPlan,
-    pub rng: fastrand::Rng,
-    pub now: Duration,
-    pub nodes: Vec<SimulatedNode>,
+    pub(crate) plan: &'a RunPlan,
+    pub(crate) rng: fastrand::Rng,
+    pub(crate) now: Duration,
+    pub(crate) nodes: Vec<SimulatedNode>,
     by_id: BTreeMap<MachineId, usize>,
-    pub queue: EventQueue,
-    pub clusters: Vec<SimulatedCluster>,
+    pub(crate) queue: EventQueue,
+    pub(crate) clusters: Vec<SimulatedCluster>,
     /// Which server accepted the offer of an address, by cluster and address.
-    pub assigned: BTreeMap<(usize, Ipv4Addr), usize>,
+    pub(crate) assigned: BTreeMap<(usize, Ipv4Addr), usize>,
     /// The frames that the attacker recorded: those of leaders, then the others.
     recorded: [Vec<(Duration, Rc<DiscoveryFrame>)>; 2],
     frames: u64,

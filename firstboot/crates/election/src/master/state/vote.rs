@@ -26,7 +26,7 @@ impl Elector {
     }
 
     /// Has this node's vote been bound to nobody, not even to itself, for the last `period`?
-    pub fn has_been_free_for(&self, period: Duration, now: Duration) -> bool {
+    pub(crate) fn has_been_free_for(&self, period: Duration, now: Duration) -> bool {
         now >= self.vote_bound_until + period
     }
 

@@ -38,9 +38,9 @@ struct TestNode {
     paused_until: Duration,
 }
 
-pub struct MixedCluster {
+pub(crate) struct MixedCluster {
     /// Pairs of sender and receiver between which no frame passes.
-    pub blocked: BTreeSet<(u8, u8)>,
+    pub(crate) blocked: BTreeSet<(u8, u8)>,
     nodes: Vec<TestNode>,
     votes_file: PersistentState,
     now: Duration,
@@ -51,7 +51,7 @@ pub struct MixedCluster {
 impl MixedCluster {
     /// One node for each letter of `releases`: `o` is the old release, `n` the new one. Node 0 is
     /// the Master.
-    pub fn new(releases: &str) -> Self {
+    pub(crate) fn new(releases: &str) -> Self {
         let state = votes_file(u8::try_from(releases.len()).unwrap());
         let node = |(number, release): (u8, char)| {
             let priority = 50 - number;
@@ -100,7 +100,7 @@ impl MixedCluster {
         cluster
     }
 
-    pub fn numbers(&self) -> std::ops::Range<u8> {
+    pub(crate) fn numbers(&self) -> std::ops::Range<u8> {
         0..u8::try_from(self.nodes.len()).unwrap()
     }
 
@@ -112,7 +112,7 @@ impl MixedCluster {
         &self.nodes[usize::from(number)].election
     }
 
-    pub fn ballot(&self, number: u8) -> Ballot {
+    pub(crate) fn ballot(&self, number: u8) -> Ballot {
         call!(self.election(number), ballot())
     }
 
@@ -120,14 +120,14 @@ impl MixedCluster {
         call!(self.election(number), holds_lease(self.now))
     }
 
-    pub fn master(&self) -> Option<u8> {
+    pub(crate) fn master(&self) -> Option<u8> {
         self.numbers().find(|at| {
             self.leads(*at) && call!(self.election(*at), phase()) == ElectorPhase::Master
         })
     }
 
     /// Is there a Master for which all nodes vote?
-    pub fn is_unanimous(&self) -> bool {
+    pub(crate) fn is_unanimous(&self) -> bool {
         self.master().is_some_and(|master| {
             self.numbers()
                 .all(|at| self.ballot(at) == self.ballot(master))
@@ -135,13 +135,13 @@ impl MixedCluster {
     }
 
     /// Blocks all frames to this node.
-    pub fn deafen(&mut self, number: u8) {
+    pub(crate) fn deafen(&mut self, number: u8) {
         self.blocked
             .extend(self.numbers().map(|other| (other, number)));
     }
 
     /// Blocks all frames to and from this node.
-    pub fn cut_off(&mut self, number: u8) {
+    pub(crate) fn cut_off(&mut self, number: u8) {
         self.blocked.extend(
             self.numbers()
                 .flat_map(|other| [(other, number), (number, other)]),
@@ -149,7 +149,7 @@ impl MixedCluster {
     }
 
     /// Lets time pass. Panics if two nodes have a majority at once, or win the same term.
-    pub fn run(&mut self, time: Duration) {
+    pub(crate) fn run(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
             self.now += TIME_STEP;

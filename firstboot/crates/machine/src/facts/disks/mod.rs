@@ -122,14 +122,14 @@ impl Disk {
     }
 
     /// Whether both may be paths to the same physical disk.
-    pub fn may_be_same_disk(&self, other: &Self) -> bool {
+    pub(crate) fn may_be_same_disk(&self, other: &Self) -> bool {
         let same =
             |mine: &Option<String>, theirs: &Option<String>| mine.is_some() && mine == theirs;
         same(&self.serial, &other.serial) || same(&self.wwn, &other.wwn)
     }
 
     /// The first partition that can't be read, and why.
-    pub fn unreadable_partition(&self) -> Option<(&Path, &str)> {
+    pub(crate) fn unreadable_partition(&self) -> Option<(&Path, &str)> {
         self.partitions
             .iter()
             .find_map(|part| match &part.contents {
@@ -166,7 +166,7 @@ pub fn format_gigabytes(bytes: u64) -> String {
 }
 
 /// The size in bytes of the system disk, or of the largest if there are several. Reads only sysfs.
-pub fn system_disk_size(root: &Sysroot) -> Result<Option<u64>> {
+pub(crate) fn system_disk_size(root: &Sysroot) -> Result<Option<u64>> {
     let udev: UdevQuery = Box::new(|_| Ok(BTreeMap::new()));
     sysfs::system_disk_size(&DiskSource {
         root: root.path("/"),

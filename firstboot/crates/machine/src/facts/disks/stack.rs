@@ -50,12 +50,12 @@ pub(super) struct DeviceStack {
 /// What uses one disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DiskUsage {
-    pub system: bool,
-    pub iso: bool,
-    pub mounts: Vec<String>,
-    pub swap: bool,
-    pub holders: Vec<String>,
-    pub sibling_disks: Vec<String>,
+    pub(crate) system: bool,
+    pub(crate) iso: bool,
+    pub(crate) mounts: Vec<String>,
+    pub(crate) swap: bool,
+    pub(crate) holders: Vec<String>,
+    pub(crate) sibling_disks: Vec<String>,
 }
 
 impl DeviceStack {

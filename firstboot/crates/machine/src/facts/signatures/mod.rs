@@ -126,7 +126,7 @@ pub struct PartitionTable {
     /// Whether the disk is bootable: a partition is marked so, or the first sector has a Linux boot
     /// loader.
     #[serde(rename = "boots")]
-    pub is_bootable: bool,
+    pub(crate) is_bootable: bool,
 }
 
 /// One signature that was found.
@@ -310,7 +310,7 @@ pub fn decode_label(bytes: &[u8]) -> String {
 }
 
 /// 16 bytes as 8-4-4-4-12 hexadecimal digits.
-pub fn format_uuid(bytes: &[u8]) -> String {
+pub(crate) fn format_uuid(bytes: &[u8]) -> String {
     let mut out = String::new();
     for (at, byte) in bytes.iter().enumerate() {
         if [4, 6, 8, 10].contains(&at) {

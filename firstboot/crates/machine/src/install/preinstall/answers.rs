@@ -17,7 +17,7 @@ pub struct Answers {
     pub disk: String,
     pub country: String,
     pub timezone: String,
-    pub keymap: String,
+    pub(crate) keymap: String,
     pub password: String,
     pub mail: String,
     pub fqdn: String,
@@ -25,7 +25,7 @@ pub struct Answers {
     pub netmask: String,
     pub gateway: String,
     pub dns: String,
-    pub late_command: String,
+    pub(crate) late_command: String,
 }
 
 /// The answers for one server, except for the disk and the password. A code that is not in the

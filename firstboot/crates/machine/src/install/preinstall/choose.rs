@@ -179,7 +179,7 @@ pub struct DiskChoice<'a> {
 
 impl<'a> DiskChoice<'a> {
     /// The disk, or a refusal with the table.
-    pub fn disk_or_refusal(&self) -> Result<&'a Disk> {
+    pub(crate) fn disk_or_refusal(&self) -> Result<&'a Disk> {
         self.disk.ok_or_else(|| {
             let lines = if self.table.is_empty() {
                 vec!["  no disk at all".into()]
@@ -278,7 +278,7 @@ pub fn choose_system_disk<'a>(
 /// Is there a fit disk that the site names by its own serial number or world wide name, and that is
 /// no member of an array or volume group? Then a late disk is neither the one that was meant nor at
 /// risk.
-pub fn has_named_standalone_disk(disks: &[Disk], filter: &DiskFilter) -> bool {
+pub(crate) fn has_named_standalone_disk(disks: &[Disk], filter: &DiskFilter) -> bool {
     disks.iter().any(|disk| {
         is_named_by_id(disk, filter)
             && unusable_reason(disk, disks)
@@ -422,7 +422,7 @@ fn wwn_digits(name: &str) -> String {
 }
 
 /// Does `text` fit a pattern with `*` (any characters) and `?` (one)?
-pub fn glob_matches(pattern: &str, text: &str) -> bool {
+pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
     let text: Vec<char> = text.chars().collect();
 
     // row[n]: whether the pattern so far matches the first n characters.

@@ -31,7 +31,7 @@ const REREAD_ATTEMPTS: u32 = 10;
 const REREAD_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Stops the volume groups `groups`, all of which lie on this disk alone, and the arrays on it.
-pub fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Result<()> {
+pub(crate) fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Result<()> {
     for group in groups {
         system
             .runner

@@ -73,7 +73,7 @@ impl DiskContent {
 }
 
 /// Whether the disk's partition table is bootable.
-pub fn is_bootable(disk: &Disk) -> bool {
+pub(crate) fn is_bootable(disk: &Disk) -> bool {
     disk.contents
         .signatures()
         .iter()

@@ -34,7 +34,7 @@ pub struct DiskInspection {
     pub installations: Vec<Installation>,
     /// The operating system and its file system, such as `Debian 7 on ext3`.
     #[serde(rename = "system")]
-    pub operating_system: Option<String>,
+    pub(crate) operating_system: Option<String>,
     /// Why there may be more than was found.
     pub doubt: Option<String>,
 }

@@ -20,7 +20,7 @@ const MAX_MARKER_SIZE: u64 = 4096;
 const MAX_NAME_LEN: usize = 64;
 
 /// How many installations on one disk are shown; more than one is rare.
-pub const MAX_INSTALLATIONS_SHOWN: usize = 4;
+pub(crate) const MAX_INSTALLATIONS_SHOWN: usize = 4;
 
 /// How many installations are counted at most, to limit the use of memory.
 const MAX_MARKERS: usize = 10_000;
@@ -48,7 +48,7 @@ impl std::fmt::Display for Installation {
 }
 
 /// Appends the installations whose markers are in the root directory or in `boot` to `found`.
-pub fn collect_installations<D: Read + Seek>(
+pub(crate) fn collect_installations<D: Read + Seek>(
     file_system: &mut ExtReader<D>,
     found: &mut Vec<Installation>,
 ) -> io::Result<()> {

@@ -36,7 +36,7 @@ use crate::facts::ServerFacts;
 use crate::facts::disks::{Disk, DiskSource};
 
 /// The directory for all files of the installation, since the installer's own root is read-only.
-pub const WORK_DIR: &str = "/tmp/cias";
+pub(crate) const WORK_DIR: &str = "/tmp/cias";
 
 #[derive(Clone, Debug)]
 pub struct PreinstallOptions {
@@ -63,16 +63,16 @@ impl Default for PreinstallOptions {
 
 /// Our arguments on the kernel command line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KernelArgs {
+pub(crate) struct KernelArgs {
     /// `cias.reinstall`: a finished installation may be overwritten.
-    pub reinstall: bool,
+    pub(crate) reinstall: bool,
     /// `cias.countdown=N`: seconds, instead of the site's.
-    pub countdown: Option<u16>,
+    pub(crate) countdown: Option<u16>,
 }
 
 impl KernelArgs {
     /// If the countdown is not a number, the site's is used: a typing error must not shorten it.
-    pub fn parse(line: &str) -> Self {
+    pub(crate) fn parse(line: &str) -> Self {
         let mut args = line.split_whitespace();
         Self {
             reinstall: args.clone().any(|arg| arg == "cias.reinstall"),
@@ -89,7 +89,7 @@ pub struct InstallDecision {
     /// Volume groups to stop first; all of them lie on that disk alone.
     pub volume_groups: Vec<String>,
     /// Describes the CIAS installations on the disk, if any.
-    pub old_installations: Option<String>,
+    pub(crate) old_installations: Option<String>,
     /// What the disk holds.
     pub content: DiskContent,
     /// One line for each disk seen.
@@ -99,11 +99,11 @@ pub struct InstallDecision {
     /// Disks that had no block device by then.
     pub late_disks: Vec<String>,
     /// How many seconds a person has to cancel.
-    pub countdown: u16,
+    pub(crate) countdown: u16,
 }
 
 /// Reads the site's region.
-pub fn read_site_region(path: &Path) -> Result<(RegionPayload, Site)> {
+pub(crate) fn read_site_region(path: &Path) -> Result<(RegionPayload, Site)> {
     let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     let payload = region::decode(&bytes)?;
     let site = payload.site()?;
@@ -193,13 +193,13 @@ pub fn system_disk_filter<'a>(site: &'a Site, machine: Option<&'a MachineEntry>)
 }
 
 /// The UUID of a device mapper device, which begins with its kind.
-pub fn device_mapper_uuid(root: &Sysroot, name: &str) -> Option<String> {
+pub(crate) fn device_mapper_uuid(root: &Sysroot, name: &str) -> Option<String> {
     root.read_trimmed(&format!("/sys/block/{name}/dm/uuid"))
 }
 
 /// The command that lists the volume groups and what they lie on, for
 /// [`preconditions::check_volume_groups`].
-pub fn list_volume_groups() -> Command {
+pub(crate) fn list_volume_groups() -> Command {
     Command::new("vgs").args(["--noheadings", "--separator", ",", "-o", "vg_name,pv_name"])
 }
 

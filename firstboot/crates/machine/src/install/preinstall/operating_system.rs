@@ -11,7 +11,7 @@ const MAX_RELEASE_FILE_SIZE: u64 = 4096;
 const MAX_NAME_LEN: usize = 40;
 
 /// Names the Linux whose root or boot file system this is. `top_level` lists its root directory.
-pub fn detect_linux<D: Read + Seek>(
+pub(crate) fn detect_linux<D: Read + Seek>(
     file_system: &mut ExtReader<D>,
     top_level: &[String],
 ) -> io::Result<Option<String>> {
@@ -27,7 +27,7 @@ pub fn detect_linux<D: Read + Seek>(
 }
 
 /// Returns "Windows" if `top_level` has its directories.
-pub fn detect_windows(top_level: &[String]) -> Option<String> {
+pub(crate) fn detect_windows(top_level: &[String]) -> Option<String> {
     let has = |wanted: &str| {
         top_level
             .iter()

@@ -18,7 +18,7 @@ const PROXMOX_VOLUME_GROUP: &str = "pve";
 ///
 /// `mapper_uuid` returns the UUID of a device mapper device, and `run_vgs` the output that
 /// [`check_volume_groups`] reads.
-pub fn check_all(
+pub(crate) fn check_all(
     disk: &Disk,
     inventory: &DiskInventory,
     build_id: &str,
@@ -46,7 +46,7 @@ pub fn check_has_nic(facts: &ServerFacts) -> Result<()> {
 
 /// Refuses if clearing `disk` would damage something on another disk, or if another disk would make
 /// Proxmox's installer fail later.
-pub fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
+pub(crate) fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
     let here = disk.path.display();
     if !disk.sibling_disks.is_empty() {
         let lie = if disk.holders.len() == 1 {
@@ -119,14 +119,17 @@ fn check_no_members_missing(disk: &Disk) -> Result<()> {
 
 /// Whether the installer can stop this holder of a disk, which it can only for md arrays and LVM
 /// volumes. `mapper_uuid` returns the UUID of a device mapper device, which begins with its kind.
-pub fn can_be_stopped(holder: &str, mapper_uuid: impl Fn(&str) -> Option<String>) -> bool {
+pub(crate) fn can_be_stopped(holder: &str, mapper_uuid: impl Fn(&str) -> Option<String>) -> bool {
     let after_md = holder.strip_prefix("md");
     after_md.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit() || c == '_'))
         || mapper_uuid(holder).is_some_and(|uuid| uuid.starts_with("LVM-"))
 }
 
 /// Refuses a disk that is in use by something that can't be stopped.
-pub fn check_holders(disk: &Disk, mapper_uuid: impl Fn(&str) -> Option<String>) -> Result<()> {
+pub(crate) fn check_holders(
+    disk: &Disk,
+    mapper_uuid: impl Fn(&str) -> Option<String>,
+) -> Result<()> {
     let Some(holder) = disk
         .holders
         .iter()
@@ -150,7 +153,7 @@ fn is_in_proxmox_group(found: &Signature) -> bool {
 
 /// The name of the group that both signatures belong to, if any. Pools and firmware arrays whose id
 /// is not read all count as one.
-pub fn shared_group(mine: &Signature, theirs: &Signature) -> Option<String> {
+pub(crate) fn shared_group(mine: &Signature, theirs: &Signature) -> Option<String> {
     if mine.kind != theirs.kind {
         return None;
     }
@@ -182,7 +185,7 @@ pub fn shared_group(mine: &Signature, theirs: &Signature) -> Option<String> {
 /// before it is cleared.
 ///
 /// Refuses a group that lies both on this disk and elsewhere, and a group named `pve` elsewhere.
-pub fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
+pub(crate) fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
     let mut own_devices = vec![disk.path.to_string_lossy().into_owned()];
     own_devices.extend(
         disk.partitions
@@ -239,7 +242,7 @@ pub fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
 
 /// The volume groups that the disk's signatures name and that LVM must list. LVM ignores members of
 /// an array, and labels that an earlier use left in front of partitions.
-pub fn volume_groups_on(disk: &Disk) -> impl Iterator<Item = &str> {
+pub(crate) fn volume_groups_on(disk: &Disk) -> impl Iterator<Item = &str> {
     let whole = disk.contents.signatures();
     let parts = disk
         .partitions
@@ -263,7 +266,7 @@ pub fn volume_groups_on(disk: &Disk) -> impl Iterator<Item = &str> {
 /// Refuses a disk that has or may have a finished CIAS installation, and any disk if this very
 /// build is already installed on the server. `reinstall` (`cias.reinstall` on the kernel command
 /// line) overrides both.
-pub fn check_not_installed(
+pub(crate) fn check_not_installed(
     disk: &Disk,
     inspections: &[(Disk, DiskInspection)],
     build_id: &str,

@@ -8,7 +8,10 @@ use crate::facts::disks::{Disk, format_gigabytes};
 
 /// Refuses if `now`, decided again after the countdown, differs from `before`. Other disks may
 /// change as long as the choice stays the same; `now` has already passed the preconditions.
-pub fn ensure_unchanged(before: &InstallDecision, now: &InstallDecision) -> anyhow::Result<()> {
+pub(crate) fn ensure_unchanged(
+    before: &InstallDecision,
+    now: &InstallDecision,
+) -> anyhow::Result<()> {
     match decision_difference(before, now) {
         Some(difference) => {
             Err(ErrorClass::Refused
@@ -45,7 +48,7 @@ fn decision_difference(before: &InstallDecision, now: &InstallDecision) -> Optio
 }
 
 /// The first difference between two states of one disk, in words.
-pub fn disk_difference(before: &Disk, now: &Disk) -> Option<String> {
+pub(crate) fn disk_difference(before: &Disk, now: &Disk) -> Option<String> {
     let first_change = labelled_properties(before)
         .into_iter()
         .zip(labelled_properties(now))

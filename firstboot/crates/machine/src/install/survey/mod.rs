@@ -45,7 +45,7 @@ pub struct InstallerFacts {
     pub physical_volumes: Option<Vec<String>>,
     /// UUIDs of the device mapper devices that are built on the disks, by their names.
     #[serde(rename = "mapped")]
-    pub mapper_uuids: BTreeMap<String, String>,
+    pub(crate) mapper_uuids: BTreeMap<String, String>,
 }
 
 impl Survey {

@@ -32,7 +32,7 @@ pub const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The directory that a probe tries to remove. The kernel locks its parent while a probe hangs, so
 /// the parent holds nothing else.
-pub const PROBE_DIR: &str = pmxcfs::cias::LIVENESS_PROBE;
+pub(crate) const PROBE_DIR: &str = pmxcfs::cias::LIVENESS_PROBE;
 
 const PROBE_TIMING: ProbeTiming = ProbeTiming {
     renew_after: Duration::from_secs(10),

@@ -9,11 +9,11 @@ use super::NotLive;
 #[derive(Clone, Copy)]
 pub(super) struct ProbeTiming {
     /// An older success is renewed in the background.
-    pub renew_after: Duration,
+    pub(crate) renew_after: Duration,
     /// An older success does not count, and a probe that takes longer counts as hanging.
-    pub trust_for: Duration,
+    pub(crate) trust_for: Duration,
     /// An older failure does not count.
-    pub retry_after: Duration,
+    pub(crate) retry_after: Duration,
 }
 
 /// The probes of one file system, which all threads of a process share.
@@ -38,7 +38,7 @@ struct FinishedProbe {
 }
 
 impl LivenessProber {
-    pub fn new(
+    pub(crate) fn new(
         timing: ProbeTiming,
         probe: impl Fn() -> Result<(), NotLive> + Send + Sync + 'static,
     ) -> Arc<Self> {
@@ -51,7 +51,7 @@ impl LivenessProber {
     }
 
     /// The result of a probe that begins after this call, if that comes within `timeout`.
-    pub fn prove(self: &Arc<Self>, timeout: Duration) -> Result<(), NotLive> {
+    pub(crate) fn prove(self: &Arc<Self>, timeout: Duration) -> Result<(), NotLive> {
         let requested_at = Instant::now();
         let mut state = self.lock();
         loop {
@@ -75,7 +75,7 @@ impl LivenessProber {
     }
 
     /// The last result if it is recent, else that of a new probe.
-    pub fn poll(self: &Arc<Self>) -> Result<(), NotLive> {
+    pub(crate) fn poll(self: &Arc<Self>) -> Result<(), NotLive> {
         let mut state = self.lock();
         match state
             .last

@@ -8,9 +8,9 @@ use super::{AdminCommand, CLUSTER_FORMED_AT, Fault, NEVER, ScheduleStep, StepTar
 use crate::master::elector::simulate::group::WITNESS_INDEX;
 
 pub(super) struct ScheduleGenerator {
-    pub rng: fastrand::Rng,
-    pub nodes: usize,
-    pub has_witness: bool,
+    pub(crate) rng: fastrand::Rng,
+    pub(crate) nodes: usize,
+    pub(crate) has_witness: bool,
 }
 
 impl ScheduleGenerator {
@@ -18,7 +18,7 @@ impl ScheduleGenerator {
         Duration::from_millis(self.rng.u64(range.start * 1000..range.end * 1000))
     }
 
-    pub fn start_time(&mut self) -> Duration {
+    pub(crate) fn start_time(&mut self) -> Duration {
         CLUSTER_FORMED_AT + self.seconds(0..60)
     }
 
@@ -44,7 +44,7 @@ impl ScheduleGenerator {
         }
     }
 
-    pub fn random_step(&mut self) -> ScheduleStep {
+    pub(crate) fn random_step(&mut self) -> ScheduleStep {
         let from = self.start_time() + self.seconds(0..40);
         let target = match self.rng.u8(..10) {
             0..4 => StepTarget::Master,
@@ -89,7 +89,7 @@ impl ScheduleGenerator {
 
     /// All nodes but one fail. That one is promoted, and the others return, some of them with a
     /// broken network.
-    pub fn last_node(&mut self) -> Vec<ScheduleStep> {
+    pub(crate) fn last_node(&mut self) -> Vec<ScheduleStep> {
         let survivor = self.node();
         let failure = self.start_time();
         let promotion = failure + self.seconds(5..30);
@@ -132,7 +132,7 @@ impl ScheduleGenerator {
     }
 
     /// A node fails and is removed. Its server may be installed again.
-    pub fn replacement(&mut self) -> Vec<ScheduleStep> {
+    pub(crate) fn replacement(&mut self) -> Vec<ScheduleStep> {
         let target = StepTarget::Server(self.node());
         let failure = self.start_time();
         let removal = failure + self.seconds(20..60);
@@ -157,7 +157,7 @@ impl ScheduleGenerator {
     }
 
     /// A voter's daemon restarts again and again while the Master and another node compete for it.
-    pub fn contested_voter(&mut self) -> Vec<ScheduleStep> {
+    pub(crate) fn contested_voter(&mut self) -> Vec<ScheduleStep> {
         let from = self.start_time();
         let until = from + self.seconds(15..30);
         vec![
@@ -172,7 +172,7 @@ impl ScheduleGenerator {
     }
 
     /// The Master fails, and the network fails while the others elect a new one.
-    pub fn disturbed_election(&mut self) -> Vec<ScheduleStep> {
+    pub(crate) fn disturbed_election(&mut self) -> Vec<ScheduleStep> {
         let failure = self.start_time();
         let from = failure + self.seconds(0..6);
         let target = if self.rng.bool() {
@@ -193,7 +193,7 @@ impl ScheduleGenerator {
     }
 
     /// The first Master is cut off and replaced. It returns after the others have lost power.
-    pub fn former_master_returns(&mut self) -> Vec<ScheduleStep> {
+    pub(crate) fn former_master_returns(&mut self) -> Vec<ScheduleStep> {
         let from = self.start_time();
         let outage = from + self.seconds(10..30);
         let returns_at = outage + self.seconds(5..30);
@@ -215,7 +215,7 @@ impl ScheduleGenerator {
     }
 
     /// Nodes shut down in quick succession, so that one change of the voters follows another.
-    pub fn shutdowns(&mut self) -> Vec<ScheduleStep> {
+    pub(crate) fn shutdowns(&mut self) -> Vec<ScheduleStep> {
         let first = self.start_time();
         let mut steps = Vec::new();
         for _ in 0..self.nodes {

@@ -35,9 +35,9 @@ pub(super) struct LivenessState {
     leaderless_for: BTreeMap<ServerSet, Duration>,
     last_problem: Duration,
     /// The node of the last `cias promote --alone`, and the version of its voter set before that.
-    pub promotion: Option<(usize, Option<(Term, u64)>)>,
+    pub(crate) promotion: Option<(usize, Option<(Term, u64)>)>,
     /// The run is over, and has kept all promises.
-    pub is_settled: bool,
+    pub(crate) is_settled: bool,
 }
 
 impl ClusterSimulation<'_> {

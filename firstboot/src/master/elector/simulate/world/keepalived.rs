@@ -14,7 +14,7 @@ const SUCCESSES_TO_RISE: u8 = 2;
 /// All times are the simulation's.
 #[derive(Default)]
 pub(crate) struct SimulatedKeepalived {
-    pub is_running: bool,
+    pub(crate) is_running: bool,
     /// What the health check says; `None` before its first run.
     is_healthy: Option<bool>,
     /// How many results in a row have said otherwise.

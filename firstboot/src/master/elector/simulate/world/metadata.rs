@@ -20,7 +20,7 @@ const TAKEOVER_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct SimulatedMetadataServer {
-    pub is_running: bool,
+    pub(crate) is_running: bool,
     /// The term of the takeover that is under way, and the deadline of its current stage.
     takeover: Option<(Term, Duration)>,
 }

@@ -35,7 +35,7 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    pub fn new(started: Duration) -> Self {
+    pub(crate) fn new(started: Duration) -> Self {
         Self {
             started,
             ..Self::default()

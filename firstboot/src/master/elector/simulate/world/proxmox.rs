@@ -22,19 +22,19 @@ const JOIN_TIME: Duration = Duration::from_secs(2);
 #[derive(Clone, Default)]
 pub(crate) struct ClusterFiles {
     /// Of two copies, the one that was changed later wins.
-    pub changed: Duration,
-    pub members: ServerSet,
+    pub(crate) changed: Duration,
+    pub(crate) members: ServerSet,
     /// The node of each guest.
-    pub owners: BTreeMap<u32, usize>,
+    pub(crate) owners: BTreeMap<u32, usize>,
     /// The guests that were moved and that their new node has not yet started.
-    pub open_moves: BTreeSet<u32>,
+    pub(crate) open_moves: BTreeSet<u32>,
     /// The nodes that may still have a copy of a guest that was taken from them, each with that
     /// guest.
-    pub taken: BTreeSet<(usize, u32)>,
+    pub(crate) taken: BTreeSet<(usize, u32)>,
 }
 
 impl ClusterFiles {
-    pub fn guests_of(&self, node: usize) -> impl Iterator<Item = u32> {
+    pub(crate) fn guests_of(&self, node: usize) -> impl Iterator<Item = u32> {
         self.owners
             .iter()
             .filter(move |(_, owner)| **owner == node)
@@ -45,11 +45,11 @@ impl ClusterFiles {
 #[derive(Default)]
 pub(crate) struct SimulatedCorosync {
     /// The nodes that corosync counts as online.
-    pub ring: ServerSet,
+    pub(crate) ring: ServerSet,
     /// Since when the reachable nodes have differed from `ring`.
     unsettled_since: Option<Duration>,
     /// `pvecm expected 1` is in force, until a node joins the ring.
-    pub expects_one: bool,
+    pub(crate) expects_one: bool,
     /// `/etc/pve/.members`, and the members, ring and quorum for which it was made.
     members: Option<((ServerSet, ServerSet, bool), Rc<Members>)>,
 }

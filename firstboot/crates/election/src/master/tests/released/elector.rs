@@ -23,7 +23,7 @@ struct Round {
     is_won: bool,
 }
 
-pub struct ReleasedElector {
+pub(crate) struct ReleasedElector {
     start: ElectorSetup,
     started: Duration,
     ballot: Ballot,
@@ -44,7 +44,7 @@ pub struct ReleasedElector {
 }
 
 impl ReleasedElector {
-    pub fn new(start: ElectorSetup, now: Duration) -> Self {
+    pub(crate) fn new(start: ElectorSetup, now: Duration) -> Self {
         Self {
             started: now,
             ballot: start.ballot,
@@ -66,19 +66,19 @@ impl ReleasedElector {
         }
     }
 
-    pub fn phase(&self) -> ElectorPhase {
+    pub(crate) fn phase(&self) -> ElectorPhase {
         self.phase
     }
 
-    pub fn holds_lease(&self, now: Duration) -> bool {
+    pub(crate) fn holds_lease(&self, now: Duration) -> bool {
         matches!(self.phase, ElectorPhase::TakingOver | ElectorPhase::Master) && now < self.open
     }
 
-    pub fn ballot(&self) -> Ballot {
+    pub(crate) fn ballot(&self) -> Ballot {
         self.ballot
     }
 
-    pub fn may_have_vip(&self, now: Duration) -> bool {
+    pub(crate) fn may_have_vip(&self, now: Duration) -> bool {
         let ElectorTiming {
             min_majority_contact: steady,
             peer_timeout: silent,
@@ -105,7 +105,7 @@ impl ReleasedElector {
         }
     }
 
-    pub fn tick(&mut self, now: Duration, has_address: bool) -> Vec<ElectorAction> {
+    pub(crate) fn tick(&mut self, now: Duration, has_address: bool) -> Vec<ElectorAction> {
         let mut out = Vec::new();
         let ElectorTiming {
             request_interval: ask,
@@ -165,7 +165,7 @@ impl ReleasedElector {
         (self.open_slot + 1) % LEASE_SLOTS
     }
 
-    pub fn on_slot_restarted(&mut self, now: Duration) -> Vec<ElectorAction> {
+    pub(crate) fn on_slot_restarted(&mut self, now: Duration) -> Vec<ElectorAction> {
         let mut out = Vec::new();
         let me = self.start.me;
         let reign = self.wanted();
@@ -213,7 +213,7 @@ impl ReleasedElector {
         *self.campaign.insert(asked.unwrap_or(reign + 1))
     }
 
-    pub fn on_metadata_restored(
+    pub(crate) fn on_metadata_restored(
         &mut self,
         reign: Term,
         copies: &BTreeSet<MachineId>,
@@ -267,7 +267,7 @@ impl ReleasedElector {
         }
     }
 
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         from: MachineId,
         message: ElectionMessage,

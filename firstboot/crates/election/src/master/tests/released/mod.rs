@@ -15,7 +15,10 @@ use crate::founder::{MachineId, Nonce};
 
 /// What is left of `value` after a released node has read it as a `Released` and written it again.
 /// Panics if either release cannot read what the other one has written.
-pub fn pass_through<Released: Serialize + DeserializeOwned, T: Serialize + DeserializeOwned>(
+pub(crate) fn pass_through<
+    Released: Serialize + DeserializeOwned,
+    T: Serialize + DeserializeOwned,
+>(
     value: &T,
 ) -> T {
     let released: Released = serde_json::from_slice(&serde_json::to_vec(value).unwrap()).unwrap();
@@ -23,14 +26,14 @@ pub fn pass_through<Released: Serialize + DeserializeOwned, T: Serialize + Deser
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Letter {
+pub(crate) struct Letter {
     card: Card,
     roster: Option<Roster>,
     message: Message,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Memory {
+pub(crate) struct Memory {
     ballot: Ballot,
     roster: Roster,
     mark: Mark,
