@@ -295,7 +295,7 @@ fn keepalived_is_neither_started_nor_reloaded_without_the_bridge() {
         "its configuration is ready"
     );
     assert!(
-        warnings(&tree)[0].contains("found no NIC vmbr0"),
+        warnings(&tree)[0].contains("found no interface vmbr0"),
         "{:?}",
         warnings(&tree)
     );
