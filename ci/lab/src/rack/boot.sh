@@ -6,16 +6,13 @@ cd "$1"
 mac=52:54:00:cd:00:0$2
 ip link add bond0 address "$mac" type veth peer name "port$2" netns "$3"
 ip -n "$3" link set "port$2" master lan up
-
 system=$(losetup --show -f system) data=$(losetup --show -P -f data)
-# The loop devices are released when the server's last process has ended.
 exec 8<"$system" 9<"$data"
-losetup -d "$system" "$data"
+losetup -d "$system" "$data" # They are released when the last process of the server has ended.
 mount -o barrier=0 "$system" root
 tar -C changes -c . | tar -C root -x --no-overwrite-dir
 rm -rf changes/*
 cd root
-
 # A private /dev, /sys and /run that show only this server's hardware.
 for directory in dev sys run; do mount -t tmpfs -o mode=755 tmpfs $directory; done
 mkdir -p sys/{.kernel,class/{dmi/id,watchdog/watchdog0,net/eth0/device}} dev/{net,shm,pts} run/lock
@@ -36,7 +33,6 @@ echo 1 | tee sys/class/net/eth0/type >sys/class/net/eth0/carrier
 echo "LAB-$2" >sys/class/dmi/id/product_serial
 echo 10 | tee sys/panic >sys/class/watchdog/watchdog0/timeout
 cp /proc/sys/kernel/random/uuid sys/boot_id
-
 # A /proc in which the host's kernel settings are read-only.
 mount -t proc proc proc
 mount --bind -o ro proc/sys proc/sys
@@ -44,7 +40,6 @@ mount --bind /proc/sys/net proc/sys/net
 mount --bind sys/panic proc/sys/kernel/panic
 mount --bind sys/boot_id proc/sys/kernel/random/boot_id
 for file in cmdline swaps partitions sysrq-trigger; do [ ! -e proc/$file ] || mount --bind /dev/null proc/$file; done
-
 pivot_root . .
 umount -l .
 cd /
