@@ -1,6 +1,8 @@
 //! The gateway: its configuration file, and the real daemons and clients in namespaces.
 
+mod admin_page;
 mod apply;
+mod certificates;
 mod editing;
 mod file;
 mod forwards;
@@ -8,6 +10,7 @@ mod master;
 mod names;
 mod proxy;
 mod scripts;
+mod stale_state;
 mod world;
 
 /// Two nodes, a NAS, three guests and two redirects.

@@ -1,0 +1,1 @@
+//! The status page of a cluster: its data, HTML, JSON and metrics.

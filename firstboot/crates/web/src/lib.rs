@@ -1,0 +1,1 @@
+//! The HTTP server and the page layout that all of CIAS shares.

@@ -1,0 +1,1 @@
+//! Certificates: adding them from a node, and ACME.

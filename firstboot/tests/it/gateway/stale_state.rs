@@ -1,0 +1,1 @@
+//! No lease, tracked flow or ARP entry outlives its entry in `router.toml`.
