@@ -46,14 +46,14 @@ impl Rack<'_> {
             format!("net0: virtio=52:54:00:CE:{high:02X}:{low:02X},bridge=vmbr0"),
             format!("args: -trace {GUEST_TRACE}"),
         ];
-        for (index, (storage, images)) in disks.storages().iter().enumerate() {
+        for (slot, (storage, images)) in disks.storages().iter().enumerate() {
             // A disk has its size from the start, like a real one, so that a write changes no
             // metadata of MooseFS.
             let file = format!("{id}/vm-{id}-disk-1.raw");
             self.servers[index].run(&format!(
                 "mkdir -p {images}/{id} && dd if=/dev/zero of={images}/{file} bs=512K count=1 conv=fsync"
             ))?;
-            config.push(format!("virtio{index}: {storage}:{file},size=512K"));
+            config.push(format!("virtio{slot}: {storage}:{file},size=512K"));
         }
 
         let config = config.join("\n");
