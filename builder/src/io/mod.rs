@@ -1,8 +1,9 @@
-//! Copying, hashing, work directories, progress and output.
+//! Copying, hashing, work directories, progress, output, and the tools of the workstation.
 
 pub mod cache;
 pub mod copy;
 pub(crate) mod hasher;
+pub mod host_tools;
 pub mod output;
 pub mod progress;
 pub mod quote;
