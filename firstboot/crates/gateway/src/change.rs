@@ -106,11 +106,9 @@ pub fn apply(system: &System, path: &Path) -> Result<ChangeOutcome> {
 
     let (made_from, text) = working_copy::split_header(&contents);
     let outcome = commit_change(system, |base| {
-        let versions = VersionStore::preferred(&system.root);
         if let Some((old, base)) = made_from.zip(base)
-            && old != base.number
             && text != base.text
-            && !versions.get(old).is_ok_and(|old| old.text == base.text)
+            && !has_text_of(&system.root, base, old)
         {
             return Err(ErrorClass::Refused.error(format!(
                 "{file}: found a copy of version {old}, wanted one of version {}, whose changes it would undo: \
@@ -150,6 +148,38 @@ pub fn rollback(system: &System, number: Option<u64>) -> Result<ChangeOutcome> {
             &format!("rollback to {}", old.number),
         ))
     })
+}
+
+/// Restores the version `target` for somebody who saw `base` as the newest. Refuses if that would
+/// undo a change that they have not seen.
+pub fn rollback_from(system: &System, target: u64, base: u64, note: &str) -> Result<ChangeOutcome> {
+    let versions = VersionStore::preferred(&system.root);
+    commit_change(system, |newest| {
+        let newest = newest.ok_or_else(store::no_version_error)?;
+        if !has_text_of(&system.root, newest, base) {
+            return Err(ErrorClass::Refused.error(format!(
+                "version {} was made meanwhile: look at its changes, and then roll back again",
+                newest.number
+            )));
+        }
+        if !versions.numbers().contains(&target) {
+            return Err(store::unknown_version_error(&format!(
+                "no version {target}"
+            )));
+        }
+
+        let old = versions.get(target)?;
+        log_warnings(&load::load(ROUTER_TOML, &old.text)?.warnings);
+        Ok(restored_version(&old, 0, note))
+    })
+}
+
+/// Whether `version` is the version `number`, or has the same text.
+fn has_text_of(root: &Sysroot, version: &ConfigVersion, number: u64) -> bool {
+    version.number == number
+        || VersionStore::preferred(root)
+            .get(number)
+            .is_ok_and(|other| other.text == version.text)
 }
 
 fn restored_version(old: &ConfigVersion, number: u64, note: &str) -> ConfigVersion {

@@ -109,23 +109,30 @@ impl std::fmt::Display for RowSelector {
 /// A key such as `services.rdp.enable` with its new value; `None` deletes the key.
 pub type Setting = (String, Option<Value>);
 
-/// Parses `KEY=VALUE`. A value that is not a TOML integer, boolean, array or table is a string.
+/// Keys whose value is a string, even if it looks like a number. So are all notes but the list
+/// `meta.files`.
+const TEXT_KEYS: [&str; 6] = ["domain", "legacy", "mac", "node", "text", "url"];
+
+/// Parses `KEY=VALUE`. A value that is not a TOML integer, boolean, array or table is a string, and
+/// so is every value of a key that takes only strings.
 pub fn parse_setting(input: &str) -> Result<Setting, String> {
     let (key, text) = input
         .split_once('=')
         .ok_or("wanted KEY=VALUE, such as services.rdp.enable=true")?;
-    let value = text
-        .trim()
-        .parse::<Value>()
-        .ok()
-        .filter(|value| !value.is_datetime() && !value.is_float());
-    Ok((
-        key.trim().to_owned(),
-        Some(value.unwrap_or_else(|| text.into())),
-    ))
+    let key = key.trim();
+    let takes_only_text =
+        TEXT_KEYS.contains(&key) || (key.starts_with("meta.") && key != "meta.files");
+
+    let value = match text.trim().parse::<Value>() {
+        Ok(value) if value.is_str() => value,
+        Ok(value) if !takes_only_text && !value.is_datetime() && !value.is_float() => value,
+        _ => text.into(),
+    };
+    Ok((key.to_owned(), Some(value)))
 }
 
-fn parse(text: &str) -> Result<DocumentMut> {
+/// Parses the text for editing. Only syntax errors are reported.
+pub fn parse(text: &str) -> Result<DocumentMut> {
     text.parse().map_err(|_| {
         load::findings_error(
             ROUTER_TOML,
@@ -250,7 +257,7 @@ fn is_auto(row: &Table) -> bool {
 }
 
 /// The array of tables at `path`, created if missing. An inline list is converted to `[[path]]`.
-fn rows_mut<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOfTables> {
+pub fn rows_mut<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut ArrayOfTables> {
     let mut item = document.as_item_mut();
     let wrong = || {
         ErrorClass::BadInput.error(format!(
@@ -284,7 +291,7 @@ fn rows_mut<'d>(document: &'d mut DocumentMut, path: &str) -> Result<&'d mut Arr
 }
 
 /// Deletes a row and the comment right above it. Comments that a blank line separates from it stay.
-fn remove_row(document: &mut DocumentMut, table: &str, index: usize) -> Result<()> {
+pub fn remove_row(document: &mut DocumentMut, table: &str, index: usize) -> Result<()> {
     let row = rows_mut(document, table)?.remove(index);
     let above = row
         .decor()
@@ -348,7 +355,8 @@ fn set_all(table: &mut Table, settings: &[Setting]) -> Result<()> {
     Ok(())
 }
 
-fn set_key(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<()> {
+/// Sets the key at the dotted `path` below `table`, keeping its comments. `None` deletes it.
+pub fn set_key(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> Result<()> {
     if let Some((key, rest)) = path.split_once('.') {
         if !table.contains_key(key) {
             if value.is_none() {

@@ -12,6 +12,7 @@
 pub mod appliance;
 pub mod change;
 pub mod edit;
+pub mod entries;
 pub mod forwards;
 pub mod initial;
 pub mod load;

@@ -192,6 +192,11 @@ impl GatewayServer {
                     )));
                 }
                 store::add(&self.root, base, &version)?;
+                log::info!(
+                    "gateway: stored version {} of {ROUTER_TOML}: {}",
+                    version.number,
+                    version.note
+                );
                 Value::Null
             }
             GatewayRequest::Progress => {

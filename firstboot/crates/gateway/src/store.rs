@@ -49,6 +49,11 @@ pub fn newest(root: &Sysroot) -> Result<Option<ConfigVersion>> {
     VersionStore::preferred(root).newest()
 }
 
+/// The number of the newest version, or 0. This is cheaper to read than the version.
+pub fn newest_number(root: &Sysroot) -> u64 {
+    VersionStore::preferred(root).newest_number()
+}
+
 /// All versions that this machine knows, the oldest first.
 pub fn versions(root: &Sysroot) -> Result<Vec<ConfigVersion>> {
     let versions = VersionStore::preferred(root);
