@@ -97,7 +97,7 @@ impl SiteChange {
         } = args;
         let loaded = cias_site::load(site_path)?;
         let cias_files = IsoImage::open_partially(iso, &|directory| directory == plan::CIAS_DIR)?;
-        let medium = LockedImage::open(iso)?;
+        let target = LockedImage::open(iso)?;
 
         // Read the site only now that the lock keeps others from changing it.
         let (current_copy, payload) =
@@ -125,7 +125,7 @@ impl SiteChange {
         )?;
 
         let (build_id, files) = screen.site_files(&loaded.site, &loaded.text, &manifest_bytes)?;
-        let mut notes: Vec<String> = medium.permission_warning().into_iter().collect();
+        let mut notes: Vec<String> = target.permission_warning().into_iter().collect();
         if loaded.site.secrets.key != payload.site()?.secrets.key {
             notes.push(
                 "the site key is another one: with this ISO left in, servers that it installed \
@@ -137,7 +137,7 @@ impl SiteChange {
         let site = loaded.site.site.cluster_name;
         Ok(Self {
             writes: plan_writes(&image, files, current_copy)?,
-            target: medium,
+            target,
             site,
             build_id,
             notes,

@@ -24,8 +24,6 @@ pub(crate) const GATEWAY_VM_CONFIG: &str =
 const MAX_ARCHIVE_BYTES: u64 = (4 << 30) - BLOCK_BYTES;
 /// In an unpacked archive, the VM's configuration is within this many bytes from the start.
 const CONFIG_SEARCH_BYTES: u64 = 80 << 10;
-/// The capacity of an 80-minute CD, and of a single-layer DVD.
-const DISC_CAPACITIES: [(u64, &str); 2] = [(737_280_000, "CD"), (4_700_372_992, "DVD")];
 
 /// The archive's location: a whole file, or a range of an ISO that was built before.
 #[derive(Clone, Debug)]
@@ -212,26 +210,5 @@ pub(crate) fn require_gateway_for_site(
                  `build` with --gateway FILE, or set gateway.url"
             )))
         }
-    }
-}
-
-/// The smallest kind of install media that holds an ISO of this length.
-pub(crate) fn smallest_media(bytes: u64) -> &'static str {
-    DISC_CAPACITIES
-        .iter()
-        .find(|(capacity, _)| bytes <= *capacity)
-        .map_or("USB stick", |(_, name)| name)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_medium_is_the_smallest_that_holds_the_iso() {
-        assert_eq!(
-            [737_280_000, 737_280_001, 4_700_372_993].map(smallest_media),
-            ["CD", "DVD", "USB stick"]
-        );
     }
 }

@@ -3,7 +3,7 @@
 //! A build overwrites only the head and the tail of the stock ISO, and saves their bytes in a file.
 
 use std::io::{Error, Read};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 
@@ -12,7 +12,7 @@ use crate::image::plan::ByteRange;
 
 /// A source of bytes that several images read.
 #[derive(Clone)]
-pub(crate) struct SharedSource(pub(crate) Rc<dyn ByteSource>);
+pub(crate) struct SharedSource(pub(crate) Arc<dyn ByteSource>);
 
 impl ByteSource for SharedSource {
     fn size(&self) -> u64 {
@@ -28,7 +28,7 @@ impl ByteSource for SharedSource {
 pub(crate) struct StockView {
     built: SharedSource,
     size: u64,
-    saved_ranges: Rc<[(ByteRange, Vec<u8>)]>,
+    saved_ranges: Arc<[(ByteRange, Vec<u8>)]>,
 }
 
 impl StockView {
@@ -141,7 +141,7 @@ mod tests {
                 bytes: *bytes,
             })
             .collect();
-        StockView::new(SharedSource(Rc::new(made)), size, &ranges, kept)
+        StockView::new(SharedSource(Arc::new(made)), size, &ranges, kept)
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The stock ISO from which a build starts. It may be embedded in an ISO that was built before.
 
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
@@ -35,7 +35,7 @@ pub(crate) struct StockIso {
     pub(crate) inherited_gateway: Option<GatewayArchive>,
     /// The file or drive that was opened, and all of its bytes.
     path: PathBuf,
-    file: Rc<dyn ByteSource>,
+    file: Arc<dyn ByteSource>,
 }
 
 impl StockIso {

@@ -82,7 +82,7 @@ pub fn live_root_tree(root: &Path) {
         root,
         "usr/bin/xinit",
         0o755,
-        &b"the vendor's X starter\n".repeat(4000),
+        &b"the original X starter\n".repeat(4000),
     );
     put(root, "usr/bin/perl", 0o755, b"\x7fELF perl");
     put(root, "usr/share/perl/5.14.2/strict.pm", 0o644, b"1;\n");
@@ -111,6 +111,7 @@ pub fn live_root_tree(root: &Path) {
         0o644,
         &deb(&format!("pve-kernel-{KERNEL}"), "2.6.32-121"),
     );
+
     for (name, version) in [
         ("pve-cluster", "3.0-12"),
         ("pve-manager", "3.2-1"),
@@ -119,6 +120,7 @@ pub fn live_root_tree(root: &Path) {
         let path = format!("proxmox/packages/{name}_{version}_amd64.deb");
         put(root, &path, 0o644, &deb(name, version));
     }
+
     put(root, ".cd-info", 0o644, b"product='pve'\nrelease='3.2'\n");
     put(
         root,
@@ -240,6 +242,7 @@ pub fn deb(name: &str, version: &str) -> Vec<u8> {
         ("data.tar.gz", gzip(&tar_of(&[]))),
     ];
     let mut archive = b"!<arch>\n".to_vec();
+
     for (member, data) in members {
         archive.extend_from_slice(
             format!(

@@ -48,6 +48,7 @@ fn bash_completes_commands_options_and_values() {
             .write_all(script.as_bytes())
             .unwrap();
         let output = bash.wait_with_output().unwrap();
+
         assert_eq!(
             String::from_utf8_lossy(&output.stdout).trim(),
             wanted,
@@ -69,6 +70,7 @@ fn every_shell_knows_every_command() {
         .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
         .filter_map(|line| line.split_whitespace().next())
         .collect();
+
     assert!(commands.contains(&"build"), "{help}");
     for shell in SHELLS {
         let script = script(shell);

@@ -30,6 +30,7 @@ pub fn another_site(bench: &TestBench) {
         "--password-hash",
         HASH,
     ];
+
     assert_success(&bench.run(&args));
     change(
         bench,
@@ -77,6 +78,7 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
         ];
         bench.run(&[&args[..], &more].concat())
     };
+
     assert_success(&build("site.toml", "old.iso"));
     assert_success(&build("new.toml", "new.iso"));
     let streamed = build("new.toml", "-");
@@ -85,10 +87,12 @@ fn a_new_image_a_stream_and_a_change_in_place_are_the_same_bytes() {
         streamed.status.success() && printed.contains("bytes, packages added: 1, build "),
         "{printed}"
     );
+
     let old = bench.bytes("old.iso");
     let new = bench.bytes("new.iso");
     assert!(streamed.stdout == new, "the stream differs from the file");
     assert!(old != new && old.len() == new.len());
+
     for (site, wanted) in [("new.toml", &new), ("new.toml", &new), ("site.toml", &old)] {
         let printed =
             assert_success(&bench.run(&["customize", "old.iso", "--site", site, "--json"]));
@@ -143,6 +147,7 @@ fn after_a_power_cut_the_old_or_the_new_site_is_valid_and_a_second_run_completes
             .site
             .cluster_name
     };
+
     let mut names = Vec::new();
     for whole in 0..steps.len() {
         for torn in [0, 512, 8192, region::COPY_SIZE - 512] {
@@ -153,6 +158,7 @@ fn after_a_power_cut_the_old_or_the_new_site_is_valid_and_a_second_run_completes
             let (current, _) =
                 region::decode_with_index(&read(&image, region::REGION_PATH)).unwrap();
             let again = plan_writes(&image, files.clone(), current).unwrap();
+
             for whole in 0..again.len() {
                 name(&cut_off(&left, &again, whole, 512));
             }
@@ -162,6 +168,7 @@ fn after_a_power_cut_the_old_or_the_new_site_is_valid_and_a_second_run_completes
             );
         }
     }
+
     assert!(
         names.first().unwrap() == "DLLL-CIAS" && names.last().unwrap() == "rack-b",
         "{names:?}"
@@ -170,6 +177,7 @@ fn after_a_power_cut_the_old_or_the_new_site_is_valid_and_a_second_run_completes
         names.is_sorted(),
         "from the old site to the new one, and not back: {names:?}"
     );
+
     fs::write(bench.path().join("out.iso"), cut_off(&old, &steps, 0, 8192)).unwrap();
     assert_success(&bench.run(&["customize", "out.iso", "--site", "new.toml"]));
     assert!(bench.bytes("out.iso") == new);
@@ -204,6 +212,7 @@ fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
     changed[at + 12] ^= 1;
     fs::write(bench.path().join("changed.iso"), changed).unwrap();
     let before = bench.names();
+
     for (iso, site, code, wanted) in [
         (
             "in.iso",
@@ -247,6 +256,7 @@ fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
         );
         assert!(bench.bytes(iso) == bytes, "{iso} was written to");
     }
+
     let file = File::open(bench.path().join("out.iso")).unwrap();
     flock(&file, FlockOperation::LockExclusive).unwrap();
     let output = bench.run(&["customize", "out.iso", "--site", "site.toml"]);
@@ -269,6 +279,7 @@ fn a_new_site_key_and_a_world_readable_iso_are_reported() {
         assert!(output.status.success());
         String::from_utf8(output.stderr).unwrap()
     };
+
     change(
         &bench,
         "site.toml",
@@ -288,12 +299,13 @@ fn a_usb_drive_is_customized_like_a_file_unless_it_is_in_use() {
     another_site(&bench);
     bench.built();
     let builder = env!("CARGO_BIN_EXE_cias-builder");
+
     // The drive is larger than the ISO. Not every kernel can mount an ISO, so perl opens the drive
     // exclusively, as `mount` does.
     let text = in_namespace(
         &bench,
         &format!(
-            "cp out.iso stick.img\ntruncate -s 100M stick.img\ndrive=$(losetup --find --show stick.img)\n\
+            "cp out.iso usb.img\ntruncate -s 100M usb.img\ndrive=$(losetup --find --show usb.img)\n\
              trap 'losetup --detach \"$drive\"' EXIT\n\
              perl -e 'use Fcntl; sysopen(my $held, shift, O_RDONLY | O_EXCL) or die $!; system(@ARGV); print $? >> 8, \"\\n\"' \
              \"$drive\" {builder} customize \"$drive\" --site new.toml 2>&1\n\
@@ -301,6 +313,7 @@ fn a_usb_drive_is_customized_like_a_file_unless_it_is_in_use() {
              cmp --bytes=$(stat -c %s out.iso) \"$drive\" out.iso && echo same\n"
         ),
     );
+
     assert!(
         text.contains("can't be changed (") && text.contains("unmount it first\n5\n"),
         "{text}"
@@ -324,6 +337,7 @@ fn a_stream_whose_reader_ends_or_stops_leaves_nothing_behind() {
             .spawn()
             .unwrap()
     };
+
     let mut child = start();
     drop(child.stdout.take());
     let output = child.wait_with_output().unwrap();
@@ -333,6 +347,7 @@ fn a_stream_whose_reader_ends_or_stops_leaves_nothing_behind() {
         "{error}"
     );
     assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
+
     // This reader takes one byte and no more, so the builder blocks.
     let mut child = start();
     let mut pipe = child.stdout.take().unwrap();
@@ -344,6 +359,7 @@ fn a_stream_whose_reader_ends_or_stops_leaves_nothing_behind() {
             .unwrap()
             .success()
     );
+
     let output = child.wait_with_output().unwrap();
     assert_eq!(
         output.status.code(),
@@ -352,6 +368,7 @@ fn a_stream_whose_reader_ends_or_stops_leaves_nothing_behind() {
         String::from_utf8_lossy(&output.stderr)
     );
     assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
+
     let before = bench.names();
     assert_refused(
         &bench,

@@ -49,6 +49,7 @@ fn dpkg_reads_the_package_and_everything_belongs_to_root() {
     let path = dir.path().join("demo.deb");
     std::fs::write(&path, package().to_bytes().unwrap()).unwrap();
     let deb = path.to_str().unwrap();
+
     // Check the numeric owners too: dpkg uses them where it does not know the names.
     for archive in ["--fsys-tarfile", "--ctrl-tarfile"] {
         let line = format!("dpkg-deb {archive} \"$0\" | tar --numeric-owner -tvf -");
@@ -62,6 +63,7 @@ fn dpkg_reads_the_package_and_everything_belongs_to_root() {
             "{archive}: {foreign:?}"
         );
     }
+
     assert_eq!(
         output("ar", &["t", deb]),
         "debian-binary\ncontrol.tar.gz\ndata.tar.gz\n"
@@ -70,6 +72,7 @@ fn dpkg_reads_the_package_and_everything_belongs_to_root() {
         output("dpkg-deb", &["-f", deb, "Package", "Installed-Size"]),
         "Package: demo\nInstalled-Size: 1\n"
     );
+
     let listing = output("dpkg-deb", &["-c", deb]);
     let lines: Vec<String> = listing
         .lines()
@@ -88,6 +91,7 @@ fn dpkg_reads_the_package_and_everything_belongs_to_root() {
             "lrwxrwxrwx root/root 0 2014-05-13 16:53 usr/share/demo/link -> file",
         ]
     );
+
     output(
         "dpkg-deb",
         &["-x", deb, dir.path().join("out").to_str().unwrap()],

@@ -23,10 +23,12 @@ fn equal_isos_are_the_same_and_only_exit_code_makes_a_difference_fail() {
     bench.built();
     fs::copy(bench.path().join("out.iso"), bench.path().join("copy.iso")).unwrap();
     assert_eq!(lines(&bench, "out.iso", "copy.iso"), ["same"]);
+
     for (after, wanted) in [("copy.iso", 0), ("in.iso", 1)] {
         let output = bench.run(&["diff", "--exit-code", "out.iso", after]);
         assert_eq!(output.status.code(), Some(wanted), "{after}");
     }
+
     let before = bench.names();
     assert_refused(
         &bench,
@@ -45,7 +47,7 @@ fn what_a_build_adds_moves_and_replaces_is_listed() {
     for wanted in [
         "moved    /usr/bin/xinit to /usr/bin/xinit.vendor",
         "moved    /boot/isolinux/isolinux.cfg to /boot/isolinux/isolinux.cfg.vendor",
-        "added    /cias, a folder",
+        "added    /cias, a directory",
         "added    /cias/site.bin, a file of 524288 bytes",
     ] {
         assert!(
@@ -53,6 +55,7 @@ fn what_a_build_adds_moves_and_replaces_is_listed() {
             "{wanted}: {lines:#?}"
         );
     }
+
     let begins = |start: &str| lines.iter().filter(|line| line.starts_with(start)).count();
     assert_eq!(
         (
@@ -95,6 +98,7 @@ fn each_kind_of_difference_is_named_also_in_compressed_files() {
         {"path": "/sbin/perl", "what": ["a link to ../usr/bin/perl, now a link to /usr/bin/perl"]},
         {"path": "/usr/share/large", "what": ["mode 0644, now 0600", "another content of the same length"]},
     ]);
+
     assert_eq!(printed["changed"], changed);
     assert_eq!(
         printed["moved"],
@@ -128,6 +132,7 @@ fn a_file_that_is_only_compressed_on_one_image_is_the_same() {
         .arg("/")
         .output()
         .unwrap();
+
     assert!(output.status.success());
     let lines = lines(&bench, "packed.iso", "plain.iso");
     assert!(
@@ -148,6 +153,7 @@ fn differing_site_keys_are_listed_without_their_secrets() {
     );
     bench.built();
     fs::copy(bench.path().join("out.iso"), bench.path().join("old.iso")).unwrap();
+
     assert_success(&bench.run(&["customize", "out.iso", "--site", "new.toml"]));
     let text = assert_success(&bench.run(&["diff", "old.iso", "out.iso"]));
     for wanted in [
@@ -159,11 +165,13 @@ fn differing_site_keys_are_listed_without_their_secrets() {
     ] {
         assert!(text.contains(wanted), "{wanted} is not in {text}");
     }
+
     assert!(!text.contains("boot  "), "{text}");
     let site = cias_site::load(&bench.path().join("new.toml"))
         .unwrap()
         .site;
     let secrets = site.secrets;
+
     for secret in [
         &secrets.key,
         &secrets.vrrp_password,

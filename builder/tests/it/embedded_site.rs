@@ -21,10 +21,12 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
     );
     bench.built();
     let text = assert_success(&bench.run(&["inspect", "--site", "out.iso"]));
+
     assert_eq!(
         text,
         assert_success(&bench.run(&["inspect", "out.iso", "--site"]))
     );
+
     let json = assert_success(&bench.run(&["inspect", "--site", "out.iso", "--json"]));
     let printed: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(
@@ -35,18 +37,21 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
         (&text.as_str().into(), &"DLLL-CIAS".into())
     );
     assert_eq!(printed["build_id"].as_str().unwrap().len(), 16);
+
     let loaded = cias_site::load(&bench.path().join("site.toml")).unwrap();
     let secrets = &loaded.site.secrets;
     let keys = [&secrets.join_key, &secrets.enrol_host_key];
     let lines = keys
         .into_iter()
         .flat_map(|key| key.lines().filter(|line| !line.starts_with("-----")));
+
     for secret in lines.chain([&*secrets.key, &secrets.vrrp_password, HASH, "oldPW123"]) {
         assert!(
             !text.contains(secret) && !json.contains(secret),
             "{secret} in {text}"
         );
     }
+
     // Everything else is printed unchanged.
     let hidden: Vec<&str> = text
         .lines()
@@ -85,6 +90,7 @@ fn the_site_option_takes_a_file_only_with_verify() {
             &before,
         );
     }
+
     assert_refused(
         &bench,
         &bench.run(&["inspect", "--site", "in.iso"]),
@@ -92,6 +98,7 @@ fn the_site_option_takes_a_file_only_with_verify() {
         "found no /cias/site.bin",
         &before,
     );
+
     for args in [
         ["--verify", "--site", "site.toml", "out.iso"],
         ["--verify", "out.iso", "--site", "site.toml"],

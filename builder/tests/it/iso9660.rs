@@ -41,6 +41,7 @@ fn every_file_reads_as_it_was_put_in() {
     let tree = directory.path().join("tree");
     let mut compressed = 0;
     let mut files = 0;
+
     for entry in image
         .entries()
         .filter(|entry| entry.kind == EntryKind::File)
@@ -59,6 +60,7 @@ fn every_file_reads_as_it_was_put_in() {
         files += 1;
         compressed += usize::from(entry.zisofs.is_some());
     }
+
     assert!(
         files > 15 && compressed >= 2,
         "{files} files, {compressed} compressed"
@@ -84,6 +86,7 @@ fn modes_links_and_directories_are_as_in_the_tree() {
         "/usr/bin/perl"
     );
     assert!(image.resolve("/debian/nothing").is_none());
+
     let names: Vec<_> = image.children("/proxmox").map(IsoEntry::name).collect();
     assert_eq!(
         names,
@@ -142,6 +145,7 @@ fn no_broken_image_makes_the_reader_panic() {
         .collect();
     let mut opened = 0;
     let mut refused = 0;
+
     for seed in 1..=800 {
         let mut random = XorShift(0x9E37_79B9_7F4A_7C15 ^ (seed << 20));
         let mut broken = bytes.clone();
@@ -151,6 +155,7 @@ fn no_broken_image_makes_the_reader_panic() {
             broken[at] =
                 [0, 1, 0x7F, 0xFF, u8::try_from(random.below(256)).unwrap()][random.below(5)];
         }
+
         match open(&broken) {
             Ok(image) => {
                 opened += 1;
@@ -169,6 +174,7 @@ fn no_broken_image_makes_the_reader_panic() {
             }
         }
     }
+
     assert!(
         opened > 100 && refused > 40,
         "{opened} opened, {refused} refused"
@@ -181,6 +187,7 @@ fn a_directory_that_contains_itself_is_refused() {
     let image = open(&bytes).unwrap();
     let root = image.volume().root.0;
     let target = image.get("/target").unwrap().extents[0].block;
+
     // Make every record that points to /target point to the root.
     let mut changed = 0;
     for at in 0..bytes.len() - 8 {
@@ -191,6 +198,7 @@ fn a_directory_that_contains_itself_is_refused() {
             changed += 1;
         }
     }
+
     assert!(changed > 0);
     let error = format!("{:#}", open(&bytes).err().expect("a loop must be refused"));
     assert!(error.contains("contains itself"), "{error}");

@@ -16,6 +16,7 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
     .unwrap();
     let shown = root.display();
     let mut inside = text;
+
     for path in [
         "/etc/",
         "/var/",
@@ -26,6 +27,7 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
     ] {
         inside = inside.replace(path, &format!("{shown}{path}"));
     }
+
     let path = root.join(script);
     fs::write(&path, inside).unwrap();
     let calls = root.join("calls");
@@ -48,6 +50,7 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
         .env("PATH", search)
         .output()
         .unwrap();
+
     assert!(
         output.status.success(),
         "{script} {args:?}: {}",
@@ -78,11 +81,13 @@ fn root(install: Option<&str>) -> tempfile::TempDir {
     ] {
         fs::create_dir_all(root.path().join(dir)).unwrap();
     }
+
     for service in HELD.split(' ') {
         let path = root.path().join("etc/init.d").join(service);
         fs::write(&path, "#!/bin/sh\n").unwrap();
         Command::new("chmod").arg("+x").arg(&path).status().unwrap();
     }
+
     if install.is_some() {
         fs::write(root.path().join("proxmox_install_mode"), "").unwrap();
     }
@@ -180,6 +185,7 @@ fn inittab_starts_the_daemons_before_the_boot_scripts_and_the_banner_before_the_
             .map(|line| line.split(':').next().unwrap().to_owned())
             .collect::<Vec<_>>()
     };
+
     for version in ["", "0.1.0"] {
         run(root.path(), "postinst", &["configure", version]);
         assert_eq!(
@@ -190,11 +196,13 @@ fn inittab_starts_the_daemons_before_the_boot_scripts_and_the_banner_before_the_
             "{version:?}"
         );
     }
+
     let whole = fs::read_to_string(&inittab).unwrap();
     assert!(
         whole.contains("\nciab:2345:wait:/usr/sbin/cias-firstboot write-issue\n"),
         "{whole}"
     );
+
     // An upgrade keeps the administrator's change to one of our lines.
     fs::write(&inittab, whole.replace("ciab:2345:wait", "ciab:2345:off")).unwrap();
     run(root.path(), "postinst", &["configure", "0.1.0"]);
@@ -203,6 +211,7 @@ fn inittab_starts_the_daemons_before_the_boot_scripts_and_the_banner_before_the_
             .unwrap()
             .contains("\nciab:2345:off:")
     );
+
     run(root.path(), "prerm", &["remove"]);
     assert_eq!(fs::read_to_string(&inittab).unwrap(), INITTAB);
     // A custom inittab has other ids.
@@ -236,9 +245,11 @@ fn only_a_purge_removes_the_site_and_what_cron_runs() {
     ]
     .map(|name| root.path().join(name));
     fs::create_dir(root.path().join("etc/cron.d")).unwrap();
+
     for file in &files {
         fs::write(file, "x").unwrap();
     }
+
     let keys = root.path().join("root/.ssh/authorized_keys2");
     fs::create_dir_all(keys.parent().unwrap()).unwrap();
     fs::write(

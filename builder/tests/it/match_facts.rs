@@ -88,6 +88,7 @@ fn run_match(code: i32, dir: &Path, args: &[&str], input: &str) -> (String, Stri
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+
     // A run that needs no input may have ended before it came.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     let output = child.wait_with_output().unwrap();
@@ -226,6 +227,7 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
         let busy = with(one_disk(), "/disks/0/mounts", json!(["/", "/boot"]));
         with(busy, "/installer/looks", json!({"sda": look}))
     };
+
     let group = json!({"kind": "lvm_pv", "offset": 512, "group": {"name": "old", "id": "id"}});
     let members = || facts(&[disk("sda", 146 * GB), holding("sdb", 2000 * GB, &group)]);
     let serial = "install.disk.serial = \"SERIAL-sdb\"\n";
@@ -235,6 +237,7 @@ fn the_site_file_and_the_facts_decide_about_the_disks() {
     let newer = with(one_disk(), "/kernel", json!("6.1.0-40-amd64"));
     let uefi = with(one_disk(), "/installer/by_uefi", json!(true));
     let yes = &["--reinstall"][..];
+
     assert_cases([
         (
             "two disks",
@@ -401,6 +404,7 @@ Master gives
 b.json: /dev/sda, 146.0 GB, model \"ST1000\", serial \"SERIAL-sda\"; 0 data disks; bond0 of eth0, eth1; the next free address and name, which the \
 Master gives
 ";
+
     assert_eq!(text, wanted);
     let (text, error) = run_match(5, dir.path(), &["a.json", "c.json"], "");
     assert!(
@@ -424,11 +428,13 @@ fn the_forecast_is_available_as_json() {
     ))
     .unwrap();
     let machine = &found["machines"][0];
+
     assert_eq!(
         (&machine["refusal"], &machine["system"]["path"]),
         (&Value::Null, &json!("/dev/sda"))
     );
     assert_eq!(machine["ports"][0]["mac"], "e4:11:5b:aa:00:01");
+
     let found: Value = serde_json::from_str(&match_one(5, "", &facts(&[]), &["--json"])).unwrap();
     assert_eq!(found["machines"][0]["system"], Value::Null);
     assert!(
@@ -483,6 +489,7 @@ fn unusable_facts_are_refused_with_a_remedy() {
             "{what}: {error}"
         );
     }
+
     let (text, error) = run_match(
         3,
         site_dir("").path(),
@@ -495,6 +502,7 @@ fn unusable_facts_are_refused_with_a_remedy() {
             && error.contains("b.json: "),
         "{error}"
     );
+
     let twice = "[[nodes.machine]]\nserial = \"CZ3104ABCD\"\n[[nodes.machine]]\nmac = \"e4:11:5b:aa:00:01\"\n";
     let (_, error) = run_match(3, site_dir(twice).path(), &["-"], &good().to_string());
     assert!(

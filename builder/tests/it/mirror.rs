@@ -67,6 +67,7 @@ impl Signer {
             .args(args)
             .output()
             .expect("gpg is installed by ci/setup");
+
         assert!(
             output.status.success(),
             "{}",
@@ -121,12 +122,14 @@ impl Mirror {
         let rest = [("Maintainer", "a <a@example.com>"), ("Description", "x")];
         let fields = [&always[..], fields, &rest].concat();
         let deb = DebPackage::new(0, &fields).to_bytes().unwrap();
+
         // As Debian writes an epoch into a file's name.
         let path = format!("pool/{name}_{}_amd64.deb", version.replace(':', "%3a"));
         fs::write(self.root.join(&path), &deb).unwrap();
         for (name, value) in fields {
             writeln!(self.list, "{name}: {value}").unwrap();
         }
+
         let size = deb.len();
         let checksum = hash_bytes(&deb);
         let path = path.replace("%3a", "%253a");

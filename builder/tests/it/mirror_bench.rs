@@ -101,6 +101,7 @@ impl MirrorBench {
             .arg("packages")
             .args(args)
             .current_dir(self.bench.path());
+
         // The user's own apt configuration must have no effect.
         fs::write(
             self.bench.path().join("host.conf"),

@@ -12,20 +12,20 @@ fn the_stock_iso_is_restored_to_a_file_to_a_stream_and_in_place() {
     let bench = TestBench::new();
     bench.built();
     let stock = bench.bytes("in.iso");
-    let printed =
-        assert_success(&bench.run(&["reset", "out.iso", "--out", "vendor.iso", "--json"]));
+    let printed = assert_success(&bench.run(&["reset", "out.iso", "--out", "stock.iso", "--json"]));
     let printed: serde_json::Value = serde_json::from_str(&printed).unwrap();
     assert_eq!(
         (&printed["sha256"], &printed["bytes"]),
         (&hash_bytes(&stock).into(), &stock.len().into())
     );
-    assert!(bench.bytes("vendor.iso") == stock);
+    assert!(bench.bytes("stock.iso") == stock);
+
     let output = bench.run(&["reset", "out.iso", "--out", "-"]);
     assert!(output.status.success() && output.stdout == stock);
     let before = bench.names();
     assert_refused(
         &bench,
-        &bench.run(&["reset", "out.iso", "--out", "vendor.iso"]),
+        &bench.run(&["reset", "out.iso", "--out", "stock.iso"]),
         5,
         "exists already",
         &before,
@@ -57,7 +57,8 @@ fn a_modified_iso_is_refused_and_left_unchanged() {
     bytes[usize::try_from(u64::from(entry.extents[0].block) * 2048 + 20).unwrap()] ^= 1;
     fs::write(bench.path().join("out.iso"), &bytes).unwrap();
     let before = bench.names();
-    for more in [&[][..], &["--out", "vendor.iso"]] {
+
+    for more in [&[][..], &["--out", "stock.iso"]] {
         let output = bench.run(&[&["reset", "out.iso"], more].concat());
         assert_refused(
             &bench,

@@ -73,6 +73,7 @@ fn the_plan_as_json_carries_no_secret() {
         .find_map(|line| line.strip_prefix("key = "))
         .unwrap()
         .trim_matches('"');
+
     for secret in [key, HASH, "PRIVATE KEY"] {
         assert!(
             site.contains(secret) && !json.contains(secret),
@@ -93,6 +94,7 @@ fn ssh_reads_the_private_keys_and_gives_the_same_public_ones() {
         .unwrap()
         .parse()
         .unwrap();
+
     for name in ["join_key", "enrol_host_key"] {
         let secrets = &site["site"]["secrets"];
         let private = dir.path().join(name);
@@ -138,6 +140,7 @@ fn findings_are_listed_and_end_with_bad_input() {
     .unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
     let output = builder(dir.path(), &["check", "site.toml"]);
+
     assert_eq!(output.status.code(), Some(3));
     let errors = text(&output.stderr);
     for wanted in [
@@ -163,6 +166,7 @@ fn a_bad_hash_names_the_command_that_makes_a_good_one() {
             "$y$j9T$abc$def",
         ],
     );
+
     assert_eq!(output.status.code(), Some(3));
     assert!(
         text(&output.stderr).contains("openssl passwd -6"),
@@ -185,12 +189,14 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
         HASH,
     ];
     let output = builder(dir.path(), &[&args[..], &["--accept-eula"]].concat());
+
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     assert!(
         !text(&output.stderr).contains("still to do"),
         "{}",
         text(&output.stderr)
     );
+
     let mode = |name: &str| {
         std::fs::metadata(dir.path().join(name))
             .unwrap()
@@ -198,6 +204,7 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
             .mode()
             & 0o777
     };
+
     assert_eq!((mode("site.toml"), mode("keys.toml")), (0o644, 0o600));
     let first = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
     assert!(
@@ -208,6 +215,7 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
         builder(dir.path(), &["check", "site.toml"]).status.code(),
         Some(0)
     );
+
     // The second file alone is enough to stop a second init.
     std::fs::remove_file(dir.path().join("site.toml")).unwrap();
     let output = builder(dir.path(), &[&args[..], &["--accept-eula"]].concat());
@@ -219,17 +227,20 @@ fn without_a_terminal_nothing_is_asked_and_missing_values_are_named() {
     let dir = tempfile::tempdir().unwrap();
     let output = builder(dir.path(), &["init", "--out", "new.toml"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+
     let missing = [
         "site.mail",
         "site.root_password_hash",
         "install.accept_eula",
     ];
+
     for key in missing {
         assert!(
             text(&output.stderr).contains(&format!(": {key}: found")),
             "{key}"
         );
     }
+
     let output = builder(dir.path(), &["check", "--json", "new.toml"]);
     assert_eq!(output.status.code(), Some(3));
     let found: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -256,6 +267,7 @@ fn the_plan_names_every_server_that_the_site_names() {
     std::fs::write(&path, site).unwrap();
     let output = builder(dir.path(), &["check", "site.toml"]);
     let plan = text(&output.stdout);
+
     for line in [
         "founder   pve-rack-a-1-1.example.com at 10.254.0.1, pinned by serial F",
         "nodes     10.254.1.1 to 10.254.5.99, room for 495",
@@ -297,6 +309,7 @@ fn a_password_where_a_hash_is_wanted_is_not_shown() {
             "hunter2Kq7",
         ],
     );
+
     assert_eq!(output.status.code(), Some(3));
     let printed = text(&output.stderr) + &text(&output.stdout);
     assert!(
@@ -321,6 +334,7 @@ fn a_secrets_file_name_that_check_would_refuse_is_never_written() {
         std::fs::create_dir(dir.path().join("sub")).unwrap();
         let output = builder(dir.path(), &["init", "--secrets", name, "--force"]);
         assert_eq!(output.status.code(), Some(3), "{name:?}");
+
         let errors = text(&output.stderr);
         assert!(
             errors.contains("--secrets: found") && errors.contains("in this directory"),
@@ -339,13 +353,14 @@ fn a_secrets_file_name_that_check_would_refuse_is_never_written() {
 fn only_a_regular_file_is_replaced_even_with_force() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
-    std::fs::create_dir(at("folder")).unwrap();
+    std::fs::create_dir(at("directory")).unwrap();
     std::fs::write(at("kept.toml"), "kept").unwrap();
     std::os::unix::fs::symlink("kept.toml", at("link")).unwrap();
     std::os::unix::fs::symlink("nowhere", at("dangling")).unwrap();
     drop(std::os::unix::net::UnixListener::bind(at("socket")).unwrap());
     let kind = |name: &str| at(name).symlink_metadata().unwrap().file_type();
-    for name in ["folder", "link", "dangling", "socket"] {
+
+    for name in ["directory", "link", "dangling", "socket"] {
         let before = kind(name);
         for args in [["--out", name, "--force"], ["--secrets", name, "--force"]] {
             let output = builder(dir.path(), &[&["init"], &args[..]].concat());
@@ -389,6 +404,7 @@ fn no_umask_opens_secrets_to_others() {
             .mode()
             & 0o777
     };
+
     for (args, file, wanted) in [
         ("--out one.toml", "one.toml", 0o600),
         ("--out two.toml --secrets keys.toml", "keys.toml", 0o600),
@@ -424,6 +440,7 @@ fn a_closed_pipe_is_no_failure_but_a_full_disk_is() {
             .output()
             .unwrap()
     };
+
     for args in [
         &["check", "site.toml"][..],
         &["check", "--json", "site.toml"],
@@ -436,6 +453,7 @@ fn a_closed_pipe_is_no_failure_but_a_full_disk_is() {
             (Some(0), String::new()),
             "{args:?}"
         );
+
         let full = std::fs::File::options()
             .write(true)
             .open("/dev/full")
@@ -531,6 +549,7 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
             site.replace(&format!("#~ {key} = "), &format!("{key} = "))
         })
     };
+
     let output = check_changed(dir.path(), gateway, &[]);
     let plan = text(&output.stdout);
     for line in [
@@ -632,6 +651,7 @@ fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
             .output()
             .unwrap();
         let errors = text(&pasted.stderr);
+
         assert_eq!(pasted.status.code(), Some(3), "{next}: {errors}");
         // The findings end with the same command.
         assert!(
@@ -654,6 +674,7 @@ fn files_with_secrets_are_created_with_mode_0600() {
         .output()
         .unwrap()
         .status;
+
     assert_eq!(status.code(), Some(0));
     let calls = std::fs::read_to_string(&trace).unwrap();
     let made: Vec<&str> = calls
@@ -661,6 +682,7 @@ fn files_with_secrets_are_created_with_mode_0600() {
         .filter(|line| line.contains("O_CREAT"))
         .collect();
     assert_eq!(made.len(), 2, "{calls}");
+
     for (call, name) in made.iter().zip(["keys", "new"]) {
         // The temporary file is in the same directory as the file that it replaces.
         assert!(
@@ -683,6 +705,7 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
         let hash = std::fs::File::open(dir.path().join("hash")).unwrap();
         command.stdin(hash).output().unwrap()
     };
+
     file(&format!("{HASH}\n"));
     for option in ["hash", "-"] {
         let output = run(option);
@@ -693,6 +716,7 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
                 .contains(HASH)
         );
     }
+
     file("hunter2Kq7\n");
     for option in ["hash", "-", "nowhere"] {
         let output = run(option);
@@ -741,6 +765,7 @@ fn every_question_has_an_option() {
         ("Etc/UTC", "fr-ch")
     );
     assert_eq!(site.secrets.gateway_password_hash.as_deref(), Some(HASH));
+
     let gateway = site.gateway.unwrap();
     let addresses = [
         gateway.proxmox_address,
@@ -879,6 +904,7 @@ fn a_gateway_archive_that_only_the_gateway_could_fetch_gets_a_warning() {
                 site.replace(&format!("#~ {key} = "), &format!("{key} = "))
             })
         });
+
         assert_eq!(
             warnings.iter().any(|line| line.contains(": gateway.url: ")),
             is_warned,

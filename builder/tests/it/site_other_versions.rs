@@ -81,6 +81,7 @@ fn every_command_that_takes_an_iso_names_its_version() {
         code == 3 && errors.ends_with(&format!("error: {sentence}\n")),
         "{errors}"
     );
+
     let report: serde_json::Value = serde_json::from_str(&json).unwrap();
     let probes = report["probes"].as_array().unwrap();
     let fatal: Vec<_> = probes

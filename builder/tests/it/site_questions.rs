@@ -114,6 +114,7 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
     ] {
         terminal.answer(prompt, answer);
     }
+
     let seen = terminal.end();
     for wanted in [
         "at least eight characters",
@@ -132,11 +133,13 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
     ] {
         assert!(seen.contains(wanted), "{wanted} in {seen}");
     }
+
     assert!(
         !seen.contains("hunter2") && !seen.contains("still to do"),
         "{seen}"
     );
     assert_eq!(files(dir.path()), ["site.toml"]);
+
     let site = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
     for line in [
         "domain = \"cluster.example.com\"",
@@ -170,11 +173,13 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
     ] {
         terminal.answer(prompt, answer);
     }
+
     let seen = terminal.end();
     assert!(
         seen.contains("code 0\n") && seen.contains("still to do: site.toml:"),
         "{seen}"
     );
+
     let site = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
     for line in [
         "domain = \"example.com\"",
@@ -194,6 +199,7 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         "a".repeat(86)
     );
     let mut terminal = Terminal::with(dir.path(), &options);
+
     for (prompt, answer) in [
         ("mail address: ", "a@example.com\r"),
         ("[10.0.0.254/8]: ", "\r"),
@@ -212,17 +218,20 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
     ] {
         terminal.answer(prompt, answer);
     }
+
     let seen = terminal.end();
     assert!(
         seen.contains("code 0\n") && !seen.contains("hunter2") && !seen.contains("still to do"),
         "{seen}"
     );
+
     let site = cias_site::load(&dir.path().join("site.toml")).unwrap().site;
     assert!(
         site.secrets
             .gateway_password_hash
             .is_some_and(|hash| hash != site.site.root_password_hash)
     );
+
     let gateway = site.gateway.unwrap();
     let found = [
         gateway.proxmox_address,
@@ -276,6 +285,7 @@ fn an_interrupted_question_leaves_the_terminal_as_it_was_and_no_file() {
             terminal.answer("for all nodes: ", key);
         }
         let seen = terminal.end();
+
         assert!(
             seen.contains("code 130\n") && seen.contains("as it was\n"),
             "{seen}"
@@ -303,6 +313,7 @@ fn sigterm_during_a_question_restores_the_terminal() {
             .unwrap()
             .success()
     );
+
     let seen = terminal.end();
     assert!(
         seen.contains("code 130\n") && seen.contains("as it was\n"),

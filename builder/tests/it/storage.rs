@@ -30,6 +30,7 @@ fn added_packages(bench: &TestBench, output: &Output) -> Vec<String> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     let names = |iso: &str| -> Vec<String> {
         let image = IsoImage::open(&bench.path().join(iso)).unwrap();
         let files = image.children("/proxmox/packages");
@@ -189,6 +190,7 @@ fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
             .current_dir(bench.path())
             .status();
         assert!(unpacked.unwrap().success());
+
         let headers = Command::new("readelf")
             .arg("--program-headers")
             .arg(bench.path().join("tree").join(program))
@@ -205,10 +207,12 @@ fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
             licences.contains("==== musl") && licences.contains("Version 2, June 1991"),
             "{file}"
         );
+
         let archives = documents.join("source").read_dir().unwrap();
         let archives: Vec<String> = archives
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
+
         for source in sources {
             assert!(licences.contains(&format!("==== {source}\n")), "{source}");
             assert!(
@@ -242,6 +246,7 @@ fn a_source_that_is_missing_or_changed_on_the_mirror_is_never_compiled() {
             .output()
             .unwrap()
     };
+
     fs::create_dir(bench.path().join("cache")).unwrap();
     fs::create_dir(bench.path().join("mirror")).unwrap();
     let before = bench.names();

@@ -34,6 +34,7 @@ fn quiet_hides_progress_but_not_the_result_or_warnings() {
         assert_success(&quiet).starts_with("quiet.iso: "),
         "{quiet:?}"
     );
+
     let stderr = text(&quiet.stderr);
     assert!(stderr.contains("warning: without keepalived"), "{stderr}");
     assert!(

@@ -83,6 +83,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
         "--yes",
     ]);
     let (code, out, errors) = decode(&output);
+
     assert_eq!(code, Some(0), "{errors}");
     assert!(
         errors.contains("ALL DATA ON IT IS LOST") && errors.contains("unknown data"),
@@ -93,6 +94,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
         "no progress: {errors}"
     );
     assert!(out.contains("of out.iso written and compared"), "{out}");
+
     let bytes = disk.bytes();
     let iso = bench.bytes("out.iso");
     assert!(
@@ -105,6 +107,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
             .all(|byte| *byte == 0),
         "the end was not cleared"
     );
+
     // Write again, now over an ISO and with --json.
     let again = [
         "write",
@@ -116,16 +119,19 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
         "--yes",
     ];
     let (code, out, errors) = decode(&bench.run(&again));
+
     assert!(
         code == Some(0) && errors.contains("iso9660 \"PVE\""),
         "{errors}"
     );
+
     let report: serde_json::Value = serde_json::from_str(&out).unwrap();
     assert_eq!(
         (&report["device"], &report["bytes"]),
         (&disk.device.as_str().into(), &iso.len().into())
     );
     assert_eq!(report["warnings"], serde_json::json!([]));
+
     // The stock ISO can be written too, with a warning.
     let (code, _, errors) = decode(&bench.run(&[
         "write",
@@ -135,6 +141,7 @@ fn an_iso_is_written_and_compared_and_an_old_table_at_the_disks_end_is_erased() 
         &disk.device,
         "--yes",
     ]));
+
     assert!(
         code == Some(0) && errors.contains("installs nothing by itself"),
         "{errors}"
@@ -154,6 +161,7 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
     let _above = Loop::of(PathBuf::from(&below.device), &[]);
     let pool = Loop::new(&bench, "pool", DISK_BYTES);
     let label = File::options().write(true).open(&pool.device).unwrap();
+
     // The magic number and version of an md RAID superblock 1.2.
     label
         .write_all_at(&[0xfc, 0x4e, 0x2b, 0xa9, 1, 0, 0, 0], 4096)
@@ -170,6 +178,7 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
         .stdout(writer)
         .spawn()
         .unwrap();
+
     // The mount is in another namespace, so only the kernel's refusal reveals it.
     let line = format!(
         "mount -r {} point && echo ready && read -r line",
@@ -199,6 +208,7 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
             "{args:?}: {found:?}, {errors}"
         );
     };
+
     assert_refused(
         &disk.device,
         &["--yes"],
@@ -217,6 +227,7 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
         2,
         "names another disk",
     );
+
     for (device, wanted) in [
         (partition.as_str(), "is a partition"),
         (&small.device, "too small: it has 1048576 bytes"),
@@ -229,6 +240,7 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
     ] {
         assert_refused(device, &["--fixed-disk", device, "--yes"], 5, wanted);
     }
+
     assert_refused("no-such-disk", &["--yes"], 3, "can't be looked at");
     assert_refused("out.iso", &["--yes"], 3, "is no disk");
     sleeper.kill().unwrap();
@@ -253,6 +265,7 @@ fn an_image_that_cannot_boot_is_refused() {
     let mut plain = bench.bytes("in.iso");
     plain[..512].fill(0);
     fs::write(bench.path().join("plain.iso"), plain).unwrap();
+
     for (iso, wanted) in [
         ("plain.iso", "has no boot code"),
         ("site.toml", "site.toml"),
@@ -298,6 +311,7 @@ fn at_a_terminal_only_a_yes_overwrites_the_disk() {
     bench.built();
     let disk = Loop::new(&bench, "disk", DISK_BYTES);
     let line = format!("write out.iso {0} --fixed-disk {0}", disk.device);
+
     for (answer, wanted) in [
         ("no\r", "code 5"),
         ("\r", "code 5"),

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
@@ -21,6 +21,8 @@ use crate::source::stock_iso::StockIso;
 
 /// The work of a build's copy thread.
 pub(crate) struct CopyJob<'a> {
+    pub(crate) stock_iso: &'a StockIso,
+    /// The path of the ISO, for messages.
     pub(crate) iso: &'a Path,
     /// The value of `--sha256`.
     pub(crate) expected_sha256: Option<&'a str>,
@@ -53,15 +55,13 @@ impl CopyJob<'_> {
     /// Copies the ISO unless that was done by reflink. Refuses one that is damaged or has another
     /// SHA-256 than expected.
     pub(crate) fn run(&self) -> Result<CopiedIso> {
-        // An open image holds an `Rc<dyn ByteSource>`, so this thread opens its own. Sharing one
-        // would require every source of bytes to be `Send + Sync`, for this one use.
-        let stock_iso = StockIso::open(self.iso)?;
+        let stock_iso = self.stock_iso;
         let image = &stock_iso.image;
 
         let mut crcs = CrcTable::new(crc_table::data_ranges(image)?);
         let mut zero_runs = ZeroRuns::default();
         let mut phase = self.progress.start_phase("copy", image.size());
-        let sha256 = self.read_all(&stock_iso, &mut phase, |bytes| {
+        let sha256 = self.read_all(&mut phase, |bytes| {
             crcs.update(bytes);
             zero_runs.update(bytes);
         })?;
@@ -86,12 +86,7 @@ impl CopyJob<'_> {
     }
 
     /// Passes every byte of the stock ISO to `on_bytes`, and returns its SHA-256.
-    fn read_all(
-        &self,
-        stock_iso: &StockIso,
-        phase: &mut ProgressPhase,
-        on_bytes: impl FnMut(&[u8]),
-    ) -> Result<String> {
+    fn read_all(&self, phase: &mut ProgressPhase, on_bytes: impl FnMut(&[u8])) -> Result<String> {
         let mut target = self.target;
         if let Some(assumed) = self.assumed_sha256() {
             copy::scan(&mut target, on_bytes, self.interrupt, phase)?;
@@ -100,7 +95,7 @@ impl CopyJob<'_> {
             let (sha256, _) = copy::hash_and_scan(&mut target, on_bytes, self.interrupt, phase)?;
             Ok(sha256)
         } else {
-            let source = stock_iso.image.source();
+            let source = self.stock_iso.image.source();
             copy::copy_and_hash(
                 &mut SourceReader::new(source.as_ref()),
                 target,
@@ -136,7 +131,7 @@ pub(crate) fn hash_stock_iso_in_copy(
     interrupt: &Interrupt,
 ) -> Result<String> {
     let stock = StockView::new(
-        SharedSource(Rc::new(FileSource::open(copy)?)),
+        SharedSource(Arc::new(FileSource::open(copy)?)),
         size,
         overwritten,
         overwritten_bytes,

@@ -17,6 +17,7 @@ use serde::Serialize;
 use steps::BuildSteps;
 
 use crate::formats::{checksum, kernel_args};
+use crate::image::media::MediaKind;
 use crate::io::progress::Progress;
 use crate::io::{output, runner, stdout_image, workdir};
 use crate::payload::shipped;
@@ -100,7 +101,8 @@ pub(crate) struct BuildReport {
     /// Whether the gateway VM is on the ISO.
     pub(crate) gateway: bool,
     /// The smallest kind of install media that holds the ISO.
-    pub(crate) medium: &'static str,
+    #[serde(rename = "medium")]
+    pub(crate) media: MediaKind,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -167,7 +169,7 @@ impl BuildReport {
             parts.push(format!("packages added: {}", self.packages));
         }
         if self.gateway {
-            parts.push(format!("with the gateway VM, fits on a {}", self.medium));
+            parts.push(format!("with the gateway VM, fits on a {}", self.media));
         }
         parts.push(format!("build {}", self.build_id));
         format!("{}: {}", self.out, parts.join(", "))

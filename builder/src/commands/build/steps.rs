@@ -15,9 +15,10 @@ use crate::commands::build::copy_source::{CopiedIso, CopyJob};
 use crate::formats::iso9660::IsoImage;
 use crate::formats::isolinux;
 use crate::image::manifest::{Manifest, StockFileRecord};
+use crate::image::media::MediaKind;
 use crate::image::plan::{AddedFile, BuildPlan};
 use crate::image::site_files::BootScreen;
-use crate::image::{crc_table, gateway_archive, manifest};
+use crate::image::{crc_table, manifest};
 use crate::io::copy;
 use crate::io::progress::Progress;
 use crate::io::workdir::WorkDir;
@@ -63,6 +64,7 @@ impl BuildSteps<'_> {
         // Stops the background threads if planning fails.
         let background = self.interrupt.nested();
         let job = CopyJob {
+            stock_iso: &self.inputs.stock_iso,
             iso: &self.args.iso,
             expected_sha256: self.args.sha256.as_deref(),
             target: &self.workdir.image_file,
@@ -357,7 +359,7 @@ impl BuildSteps<'_> {
             shipped: selection.shipped_names(),
             limitations: selection.limitations(),
             gateway: planned.plan.added.iter().any(|file| file.archive.is_some()),
-            medium: gateway_archive::smallest_media(bytes),
+            media: MediaKind::smallest_for(bytes),
             warnings,
         }
     }

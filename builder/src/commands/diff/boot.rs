@@ -58,7 +58,7 @@ fn boot_properties(image: &IsoImage) -> Result<Vec<(String, String)>> {
     if sector[..BOOT_CODE_BYTES].iter().any(|byte| *byte != 0) {
         let checksum = &copy::hash_bytes(&sector[..BOOT_CODE_BYTES])[..16];
         properties.push((
-            "boot code for sticks and disks".to_owned(),
+            "boot code for USB drives and disks".to_owned(),
             format!("one with the SHA-256 {checksum}..."),
         ));
     }
@@ -67,7 +67,7 @@ fn boot_properties(image: &IsoImage) -> Result<Vec<(String, String)>> {
         bytes
             .iter()
             .rev()
-            .fold(0_u64, |checksum, byte| checksum << 8 | u64::from(*byte))
+            .fold(0_u64, |number, byte| number << 8 | u64::from(*byte))
     };
     for (index, entry) in sector
         [PARTITION_TABLE_OFFSET..PARTITION_TABLE_OFFSET + 4 * PARTITION_ENTRY_BYTES]

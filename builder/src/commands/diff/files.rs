@@ -142,7 +142,7 @@ fn attribute_changes(old: &IsoEntry, new: &IsoEntry) -> Vec<String> {
 
 fn describe_kind(entry: &IsoEntry) -> String {
     match &entry.kind {
-        EntryKind::Directory => "a folder".to_owned(),
+        EntryKind::Directory => "a directory".to_owned(),
         EntryKind::File => format!("a file of {} bytes", entry.size()),
         EntryKind::Link(target) => format!("a link to {target}"),
         EntryKind::Special => "a device, socket or pipe".to_owned(),

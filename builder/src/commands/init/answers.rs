@@ -9,7 +9,7 @@ use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_site::{known_keyboard, known_timezone, values};
 
-use super::InitArgs;
+use super::args::InitArgs;
 use super::disk::{self, SystemDiskRule};
 use super::gateway::GatewayAnswers;
 use super::network::{self, SiteAddresses};

@@ -3,6 +3,8 @@
 use cias_site::values;
 use toml_edit::Value;
 
+use super::template::replace_line;
+
 /// The default rule. It lets a server with an SSD and larger data disks install. Like every rule
 /// but `serial` and `wwn`, it never takes a disk that has data and no operating system.
 pub(crate) const DEFAULT_RULE: &str = "smallest";
@@ -57,7 +59,7 @@ impl SystemDiskRule {
             return site.to_owned();
         };
         let line = format!("{key} = {}", Value::from(value));
-        let section = super::file::replace_line(section, &format!("#~ {key} = "), &line);
+        let section = replace_line(section, &format!("#~ {key} = "), &line);
         [head, DISK_SECTION, &section].concat()
     }
 }

@@ -7,6 +7,7 @@ use toml_edit::Value;
 use super::answers::SiteAnswers;
 use super::gateway::GatewayAnswers;
 use super::keys;
+use super::template::{fill_template, set_unless_default};
 
 /// How to treat a file with secrets.
 const SECRETS_WARNING: &str =
@@ -105,39 +106,6 @@ fn site_template(given: &SiteAnswers) -> String {
     match &given.gateway {
         Some(gateway) => gateway.apply_to(&site),
         None => site,
-    }
-}
-
-/// Replaces the comment with the default of `key` by `line`, unless `line` is that default.
-pub(crate) fn set_unless_default(site: &str, key: &str, line: &str) -> String {
-    if site.lines().any(|old| old.strip_prefix("# ") == Some(line)) {
-        return site.to_owned();
-    }
-    replace_line(site, &format!("# {key} = "), line)
-}
-
-/// Replaces the first line that begins with `start`.
-pub(crate) fn replace_line(text: &str, start: &str, line: &str) -> String {
-    match text.lines().find(|old| old.starts_with(start)) {
-        Some(old) => text.replacen(old, line, 1),
-        None => text.to_owned(),
-    }
-}
-
-/// Fills in a template in one pass, so that a value that looks like a placeholder stays as it is.
-fn fill_template(template: &str, values: &[(&str, &str)]) -> String {
-    let mut text = String::new();
-    let mut rest = template;
-    loop {
-        let found = values.iter().filter_map(|(name, value)| {
-            let mark = format!("@{name}@");
-            Some((rest.find(&mark)?, mark.len(), value))
-        });
-        let Some((at, length, value)) = found.min() else {
-            return text + rest;
-        };
-        text += &[&rest[..at], value].concat();
-        rest = &rest[at + length..];
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use cias_site::values::{self, InterfaceAddress};
 use cias_site::{NasConfig, Network};
 
-use super::file::set_unless_default;
+use super::template::set_unless_default;
 
 /// The gateway of the original plan, whose addresses are the defaults of a site file (docs/facts.md
 /// 12).

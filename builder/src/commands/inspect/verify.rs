@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
@@ -55,18 +55,18 @@ pub(crate) fn verify_iso(
 ) -> Result<VerifyReport> {
     let verifying = || format!("verifying {}", path.display());
     let source = FileSource::open(path).with_context(verifying)?;
-    verify_source(Rc::new(source), key, progress, interrupt).with_context(verifying)
+    verify_source(Arc::new(source), key, progress, interrupt).with_context(verifying)
 }
 
 /// Like [`verify_iso`], for an image that is a [`ByteSource`].
 pub fn verify_source(
-    source: Rc<dyn ByteSource>,
+    source: Arc<dyn ByteSource>,
     key: Option<&str>,
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<VerifyReport> {
     let built = BuiltImage {
-        bytes: SharedSource(Rc::clone(&source)),
+        bytes: SharedSource(Arc::clone(&source)),
         image: IsoImage::from_source(Box::new(SharedSource(source)))?,
     };
     let (payload, manifest_bytes) = built.read_signed_manifest(key)?;

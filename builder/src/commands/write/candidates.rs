@@ -9,12 +9,10 @@ use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
 use cias_machine::facts::disks::{Disk, DiskSignatures, DiskSource, format_gigabytes};
 use cias_machine::facts::signatures::Signature;
-use rustix::fs::{major, minor};
 use serde::Serialize;
 
 use super::image::HybridIso;
-use super::safety::DiskAttachment;
-use super::{safety, write_command};
+use super::safety::{self, DiskAttachment, format_device_number};
 use crate::io::quote;
 use crate::io::quote::own_command;
 
@@ -217,6 +215,16 @@ impl TargetDisk {
     }
 }
 
+/// The command that writes `iso` to `device`, as a user of this program would type it.
+fn write_command(iso: &HybridIso, device: &Path) -> String {
+    format!(
+        "{} write {} {}",
+        own_command(),
+        quote::path(&iso.path),
+        quote::path(device)
+    )
+}
+
 /// What is on a disk: each table and file system on its own.
 fn describe_contents(disk: &Disk) -> Vec<String> {
     let describe = |contents: &DiskSignatures| match contents {
@@ -263,9 +271,4 @@ fn whole_disk_of(number: &str) -> Option<(String, bool)> {
         disk.file_name()?.to_string_lossy().into_owned(),
         is_partition,
     ))
-}
-
-/// A device's number as the kernel writes it.
-pub(crate) fn format_device_number(device: u64) -> String {
-    format!("{}:{}", major(device), minor(device))
 }

@@ -10,7 +10,8 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use rustix::fs::OFlags;
 
-use super::candidates::{self, TargetDisk};
+use super::candidates::TargetDisk;
+use super::safety::format_device_number;
 
 /// How often the kernel is asked to read the new partition table. It refuses while another program
 /// has a partition open.
@@ -46,7 +47,7 @@ pub(crate) fn open_exclusively(disk: &TargetDisk) -> Result<File> {
 /// Fails if the device name belongs to another disk now than when `held` was opened.
 pub(crate) fn require_same_disk(held: &File, disk: &TargetDisk) -> Result<()> {
     let found = held.metadata().context("looking at the open disk")?.rdev();
-    if candidates::format_device_number(found) == disk.disk.device_number {
+    if format_device_number(found) == disk.disk.device_number {
         return Ok(());
     }
     let shown = disk.disk.path.display();

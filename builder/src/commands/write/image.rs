@@ -1,7 +1,7 @@
 //! The ISO that is written.
 
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
@@ -13,7 +13,7 @@ use crate::image::manifest;
 /// An ISO that also boots from a USB drive.
 pub(crate) struct HybridIso {
     pub path: PathBuf,
-    pub(crate) source: Rc<dyn ByteSource>,
+    pub(crate) source: Arc<dyn ByteSource>,
     /// Whether `build` made the ISO.
     is_ours: bool,
 }

@@ -10,7 +10,7 @@ mod safety;
 mod transfer;
 
 use std::io::{IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use candidates::TargetDisks;
@@ -20,9 +20,8 @@ use clap::Args;
 use image::HybridIso;
 use serde::Serialize;
 
+use crate::io::output;
 use crate::io::progress::Progress;
-use crate::io::quote::own_command;
-use crate::io::{output, quote};
 
 /// Arguments of `write`.
 #[derive(Debug, Args)]
@@ -158,14 +157,4 @@ fn confirm_overwrite(iso: &HybridIso) -> Result<()> {
         "yes" | "y" => Ok(()),
         _ => Err(refused("the answer was not yes")),
     }
-}
-
-/// The command that writes `iso` to `device`, as a user of this program would type it.
-fn write_command(iso: &HybridIso, device: &Path) -> String {
-    format!(
-        "{} write {} {}",
-        own_command(),
-        quote::path(&iso.path),
-        quote::path(device)
-    )
 }

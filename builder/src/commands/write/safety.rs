@@ -11,9 +11,9 @@ use cias_host::wait::Wait;
 use cias_machine::facts::disks::Disk;
 use cias_machine::facts::signatures::{Signature, SignatureKind};
 use cias_machine::install::preinstall::writers;
+use rustix::fs::{major, minor};
 use serde::Serialize;
 
-use super::candidates;
 use super::image::HybridIso;
 use crate::io::quote;
 
@@ -120,7 +120,7 @@ fn holds_iso(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool 
         iso.dev()
     };
     let backing_file = backing_file(root, &disk.name).and_then(|path| std::fs::metadata(path).ok());
-    numbers.contains(&candidates::format_device_number(device).as_str())
+    numbers.contains(&format_device_number(device).as_str())
         || backing_file.is_some_and(|backing_file| {
             (backing_file.dev(), backing_file.ino()) == (iso.dev(), iso.ino())
         })
@@ -133,7 +133,7 @@ fn hidden_user(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<
         let found = backing_file(root, name).and_then(|path| std::fs::metadata(path).ok());
         found.is_some_and(|found| {
             found.file_type().is_block_device()
-                && numbers.contains(&candidates::format_device_number(found.rdev()).as_str())
+                && numbers.contains(&format_device_number(found.rdev()).as_str())
         })
     };
     if let Some(name) = root
@@ -170,6 +170,11 @@ fn persistent_writers(
         Ok(programs.is_empty())
     })?;
     Ok(programs)
+}
+
+/// A device's number as the kernel writes it.
+pub(crate) fn format_device_number(device: u64) -> String {
+    format!("{}:{}", major(device), minor(device))
 }
 
 /// The backing file of a loop device.
@@ -216,7 +221,7 @@ mod tests {
     use super::*;
 
     /// A USB drive that nothing uses.
-    fn stick() -> Disk {
+    fn usb_drive() -> Disk {
         Disk {
             name: "sdb".into(),
             path: "/dev/sdb".into(),
@@ -268,8 +273,8 @@ mod tests {
             (|disk| disk.boot_medium = true, None),
             (|disk| disk.system = true, Some("the system is on it")),
             (
-                |disk| disk.mounts = vec!["/media/my stick".into()],
-                Some("`umount '/media/my stick'`"),
+                |disk| disk.mounts = vec!["/media/my drive".into()],
+                Some("`umount '/media/my drive'`"),
             ),
             (|disk| disk.swap = true, Some("`swapoff`")),
             (
@@ -286,7 +291,7 @@ mod tests {
             (|disk| holding(disk, b"LUKS\xba\xbe"), None),
         ];
         for (change, wanted) in table {
-            let mut disk = stick();
+            let mut disk = usb_drive();
             change(&mut disk);
             let found = refusal_from_facts(&disk, 100);
             let fits = match (&found, wanted) {
@@ -339,7 +344,7 @@ mod tests {
             fs::create_dir_all(directory.path().join("sys/block")).unwrap();
             symlink(&device, directory.path().join("sys/block/sdb")).unwrap();
             assert_eq!(
-                attachment(&Sysroot::new(directory.path()), &stick()),
+                attachment(&Sysroot::new(directory.path()), &usb_drive()),
                 wanted,
                 "{place} {attributes:?}"
             );

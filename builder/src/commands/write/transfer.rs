@@ -334,7 +334,7 @@ mod tests {
     /// Writes the ISO to a USB drive that is full of old data.
     fn written(fault: Fault) -> (Vec<u8>, Result<()>) {
         let interrupt = Interrupt::default();
-        let stick = FakeDrive {
+        let drive = FakeDrive {
             bytes: RefCell::new(vec![7; SIZE]),
             fault,
             interrupt: interrupt.clone(),
@@ -342,7 +342,7 @@ mod tests {
         let name = Path::new("/dev/sdx");
         let iso = iso();
         let transfer = IsoTransfer {
-            disk: &stick,
+            disk: &drive,
             name,
             size: SIZE as u64,
             sector: 512,
@@ -350,7 +350,7 @@ mod tests {
             interrupt: &interrupt,
         };
         let result = transfer.run(Progress::new());
-        (stick.bytes.into_inner(), result)
+        (drive.bytes.into_inner(), result)
     }
 
     #[test]

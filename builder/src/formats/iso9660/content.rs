@@ -4,8 +4,14 @@ use std::io::{ErrorKind, Read, Seek, SeekFrom};
 
 use anyhow::{Context, Result};
 
-use super::source::ByteSource;
-use super::{BLOCK_BYTES, Extent, damaged_image_error};
+use super::source::{BLOCK_BYTES, ByteSource, damaged_image_error};
+
+/// A piece of the image that holds bytes of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extent {
+    pub block: u32,
+    pub bytes: u64,
+}
 
 /// Reads the stored bytes of a file. The extents were checked against the image when it was opened.
 #[derive(Clone)]

@@ -5,9 +5,11 @@ use std::fmt::Write as _;
 
 use anyhow::Result;
 
+use super::budget::WalkBudget;
+use super::content::Extent;
+use super::entry::{EntryKind, IsoEntry};
 use super::rockridge::{self, PosixAttributes, RockRidgeAttributes};
-use super::source::{ByteSource, check_range, le32, read_range};
-use super::{BLOCK_BYTES, EntryKind, Extent, IsoEntry, WalkBudget, damaged_image_error};
+use super::source::{BLOCK_BYTES, ByteSource, check_range, damaged_image_error, le32, read_range};
 
 /// Longest directory, in bytes: some 200 000 records.
 const MAX_DIRECTORY_BYTES: u64 = 32 << 20;

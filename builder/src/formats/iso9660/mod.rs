@@ -5,8 +5,11 @@
 //! UDF, sparse files or time stamps. Images are untrusted: every length is checked against the
 //! image before memory is allocated, and every walk has a budget.
 
+mod budget;
 mod content;
 mod directory;
+mod entry;
+mod file_source;
 mod partitions;
 mod rockridge;
 mod source;
@@ -14,121 +17,27 @@ mod volume;
 mod zisofs;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io::Read;
 use std::path::Path;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
-pub use content::StoredBytes;
+pub use content::{Extent, StoredBytes};
+pub use entry::{EntryKind, IsoEntry};
+pub use file_source::FileSource;
 pub(crate) use partitions::MAX_PADDING_BYTES;
-pub use source::{ByteSource, FileSource};
+use source::damaged_image_error;
+pub use source::{BLOCK_BYTES, ByteSource};
 pub use volume::{BootCatalog, BootImage, VolumeInfo};
 pub use zisofs::{MAGIC as ZISOFS_MAGIC, ZisofsParams};
 
-pub const BLOCK_BYTES: u64 = 2048;
 /// A path that needs more links than this counts as a loop.
 const MAX_LINKS: usize = 16;
 
-/// A piece of the image that holds bytes of a file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extent {
-    pub block: u32,
-    pub bytes: u64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EntryKind {
-    Directory,
-    File,
-    /// A symbolic link with its target.
-    Link(String),
-    Special,
-}
-
-/// One entry of the tree.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IsoEntry {
-    /// Absolute path inside the image.
-    pub path: String,
-    pub kind: EntryKind,
-    /// Permission bits, without the file type.
-    pub mode: u32,
-    /// Owner.
-    pub uid: u32,
-    /// Group.
-    pub gid: u32,
-    /// Where the stored bytes are.
-    pub extents: Vec<Extent>,
-    /// Set if the stored bytes are compressed.
-    pub zisofs: Option<ZisofsParams>,
-}
-
-impl IsoEntry {
-    fn root((block, bytes): (u32, u32)) -> Self {
-        Self {
-            path: "/".to_owned(),
-            kind: EntryKind::Directory,
-            mode: 0o555,
-            uid: 0,
-            gid: 0,
-            extents: vec![Extent {
-                block,
-                bytes: bytes.into(),
-            }],
-            zisofs: None,
-        }
-    }
-
-    /// Name without its directory.
-    pub fn name(&self) -> &str {
-        self.path.rsplit('/').next().unwrap_or_default()
-    }
-
-    /// Whether the entry's first extent begins at `block`.
-    pub(crate) fn starts_at_block(&self, block: u32) -> bool {
-        self.extents
-            .first()
-            .is_some_and(|extent| extent.block == block)
-    }
-
-    /// Stored length in bytes.
-    pub fn stored_size(&self) -> u64 {
-        self.extents.iter().map(|extent| extent.bytes).sum()
-    }
-
-    /// Length in bytes as the installer's kernel sees it.
-    pub fn size(&self) -> u64 {
-        self.zisofs
-            .map_or_else(|| self.stored_size(), |zisofs| zisofs.size.into())
-    }
-}
-
-/// Kind, position, mode and owner, for error messages.
-impl fmt::Display for IsoEntry {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.kind {
-            EntryKind::Directory => write!(out, "a directory")?,
-            EntryKind::File => write!(out, "a file of {} bytes", self.stored_size())?,
-            EntryKind::Link(target) => write!(out, "a link to {target}")?,
-            EntryKind::Special => write!(out, "a device, socket or pipe")?,
-        }
-
-        if let (EntryKind::File, Some(extent)) = (&self.kind, self.extents.first()) {
-            write!(out, " at block {}", extent.block)?;
-        }
-        write!(
-            out,
-            ", mode {:04o}, owner {}:{}",
-            self.mode, self.uid, self.gid
-        )
-    }
-}
-
 /// An opened image: its descriptors and its whole tree.
 pub struct IsoImage {
-    source: Rc<dyn ByteSource>,
+    source: Arc<dyn ByteSource>,
     volume: VolumeInfo,
     entries: BTreeMap<String, IsoEntry>,
     rock_ridge: bool,
@@ -173,8 +82,8 @@ impl IsoImage {
     }
 
     /// All bytes of the image.
-    pub fn source(&self) -> Rc<dyn ByteSource> {
-        Rc::clone(&self.source)
+    pub fn source(&self) -> Arc<dyn ByteSource> {
+        Arc::clone(&self.source)
     }
 
     /// What the volume descriptors say.
@@ -303,45 +212,5 @@ impl IsoImage {
             limit,
             "a range of the image",
         )
-    }
-}
-
-/// The error for an image that is not valid ISO 9660.
-fn damaged_image_error(what: &str) -> anyhow::Error {
-    ErrorClass::BadInput.error(format!(
-        "the image is damaged or no ISO 9660 image: {what}; get it again and compare its checksum"
-    ))
-}
-
-/// What one walk over an image may use up, so that a hostile image ends in an error instead of a
-/// long wait.
-struct WalkBudget {
-    entries: u32,
-    bytes: u64,
-}
-
-impl WalkBudget {
-    /// Ten times what the largest Proxmox ISO needs.
-    fn new() -> Self {
-        Self {
-            entries: 500_000,
-            bytes: 256 << 20,
-        }
-    }
-
-    fn count_entry(&mut self) -> Result<()> {
-        self.entries = self
-            .entries
-            .checked_sub(1)
-            .ok_or_else(|| damaged_image_error("it has more than 500000 files"))?;
-        Ok(())
-    }
-
-    fn spend(&mut self, bytes: u64) -> Result<()> {
-        self.bytes = self
-            .bytes
-            .checked_sub(bytes)
-            .ok_or_else(|| damaged_image_error("its directories are longer than 256 MiB"))?;
-        Ok(())
     }
 }

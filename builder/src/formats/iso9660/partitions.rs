@@ -6,8 +6,8 @@ use std::path::Path;
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 
-use super::source::{ByteSource, le32, read_range};
-use super::{BLOCK_BYTES, VolumeInfo, volume};
+use super::source::{BLOCK_BYTES, ByteSource, le32, read_range};
+use super::volume::{self, VolumeInfo};
 use crate::io::quote;
 
 /// Bytes of a sector of a partition table.
@@ -167,7 +167,7 @@ mod tests {
     }
 
     fn explained(bytes: &Vec<u8>) -> Option<String> {
-        whole_drive_error(bytes, Path::new("my stick.img")).map(|error| error.to_string())
+        whole_drive_error(bytes, Path::new("my drive.img")).map(|error| error.to_string())
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
             let text = explained(&[table.clone(), volume()].concat()).unwrap();
             assert!(
                 text.contains(
-                    "`dd if='my stick.img' of=proxmox.iso conv=excl bs=512 skip=64 count=80`"
+                    "`dd if='my drive.img' of=proxmox.iso conv=excl bs=512 skip=64 count=80`"
                 ),
                 "{text}"
             );

@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 
-use super::source::{ByteSource, le32, read_range};
+use super::budget::WalkBudget;
+use super::source::{BLOCK_BYTES, ByteSource, damaged_image_error, le32, read_range};
 use super::zisofs::ZisofsParams;
-use super::{BLOCK_BYTES, WalkBudget, damaged_image_error};
 
 /// Continuation areas that one record may chain.
 const MAX_CONTINUATIONS: usize = 32;

@@ -2,8 +2,7 @@
 
 use anyhow::Result;
 
-use super::source::{ByteSource, le16, le32, read_range};
-use super::{BLOCK_BYTES, damaged_image_error};
+use super::source::{BLOCK_BYTES, ByteSource, damaged_image_error, le16, le32, read_range};
 
 /// Block of the first volume descriptor; the 16 blocks before it are the system area (MBR and
 /// such).

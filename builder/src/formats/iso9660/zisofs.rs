@@ -6,8 +6,7 @@ use std::io::Read;
 use anyhow::Result;
 
 use super::content::StoredBytes;
-use super::damaged_image_error;
-use super::source::le32;
+use super::source::{damaged_image_error, le32};
 
 /// First bytes of a zisofs file. Source: zisofs-tools, linux/fs/isofs/compress.c.
 pub const MAGIC: [u8; 8] = [0x37, 0xE4, 0x53, 0x96, 0xC9, 0xDB, 0xD6, 0x07];

@@ -17,7 +17,7 @@ const CPIO_HEADER_BYTES: usize = 110;
 /// The strings that `/init` is searched for, and what each one means.
 const INIT_KEYWORDS: [(&str, &str); 5] = [
     ("proxmox.iso", "takes /proxmox.iso (netboot)"),
-    ("cd-id", "compares the medium's id"),
+    ("cd-id", "compares the id of the install media"),
     ("/sys/block", "looks at block devices"),
     ("unconfigured.sh", "starts unconfigured.sh"),
     ("root=", "knows root= (never pass it)"),
@@ -39,7 +39,7 @@ pub(crate) fn probe(image: &IsoImage, initrd: Option<&IsoEntry>) -> [Result<Prob
                 Err(error),
                 Ok(ProbeFinding::new(
                     6,
-                    "search for the medium",
+                    "search for the install media",
                     ProbeLevel::Note,
                     unknown,
                 )),
@@ -55,7 +55,7 @@ fn read_and_scan(image: &IsoImage, initrd: Option<&IsoEntry>) -> Result<InitrdCo
 }
 
 fn media_search_finding(scan: &InitrdContents) -> ProbeFinding {
-    let name = "search for the medium";
+    let name = "search for the install media";
     let Some(init) = &scan.init else {
         return ProbeFinding::new(6, name, ProbeLevel::Note, "found no /init that can be read");
     };

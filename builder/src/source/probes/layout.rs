@@ -71,7 +71,7 @@ pub(crate) fn probe_identity(image: &IsoImage) -> ProbeFinding {
         image.volume().label,
         kept.join(", ")
     );
-    ProbeFinding::new(17, "identity of the medium", ProbeLevel::Ok, text)
+    ProbeFinding::new(17, "identity of the install media", ProbeLevel::Ok, text)
 }
 
 fn debs(image: &IsoImage) -> impl Iterator<Item = &IsoEntry> {

@@ -180,7 +180,7 @@ pub fn run_probes(image: &IsoImage, given: Option<Vec<LocalDeb>>) -> ProbeResult
     findings.push(ProbeFinding::or_fatal(5, "initrd format", format));
     findings.push(ProbeFinding::or_fatal(
         6,
-        "search for the medium",
+        "search for the install media",
         media_search,
     ));
 

@@ -37,12 +37,14 @@ fn enlarge(path: &Path) {
         header.set_mode(0o644);
         archive.append_data(&mut header, name, bytes).unwrap();
     };
+
     for entry in tar::Archive::new(&old[..]).entries().unwrap() {
         let mut entry = entry.unwrap();
         let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).unwrap();
         add(&format!("./{}", entry.path().unwrap().display()), &bytes);
     }
+
     let large = noise(200_000);
     add("./lib/large.so", &large);
     add("./lib/zeros", &vec![0; 100_000]);
@@ -100,6 +102,7 @@ fn bench() -> TestBench {
         0o644,
         md5sums_line("lib/noise.so", &noise(200_000)).as_bytes(),
     );
+
     for name in 'a'..='p' {
         common::put(&tree, &format!("opt/{name}"), 0o644, &noise(3000));
     }
@@ -119,6 +122,7 @@ fn a_hole_is_found_in_every_kind_of_file_but_legitimate_zeros_pass() {
     let whole = bench.bytes("in.iso");
     let image = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     assert!(image.get("/usr/share/noise").unwrap().zisofs.is_some());
+
     for (path, from, bytes) in [
         ("/proxmox/packages/large_1_all.deb", 64 << 10, 32 << 10),
         ("/boot/isolinux/linux26", 64 << 10, 32 << 10),
@@ -139,6 +143,7 @@ fn a_hole_is_found_in_every_kind_of_file_but_legitimate_zeros_pass() {
         file.write_all_at(&vec![0; bytes], at).unwrap();
         let before = bench.names();
         let wanted = format!("{path} on the image ");
+
         assert_refused(&bench, &bench.build("out.iso", &[]), 3, &wanted, &before);
         let inspected = bench.run(&["inspect", "in.iso"]);
         let text = String::from_utf8(inspected.stdout).unwrap();

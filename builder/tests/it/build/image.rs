@@ -17,12 +17,14 @@ fn the_built_iso_has_our_files_and_keeps_the_stock_ones() {
     let before = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let image = bench.built();
     assert_eq!(bench.bytes("in.iso"), source, "the source was written to");
+
     let mode = fs::metadata(bench.path().join("out.iso"))
         .unwrap()
         .permissions()
         .mode()
         & 0o777;
     assert_eq!(mode, 0o600);
+
     for path in [
         "/cias/cias-firstboot",
         "/cias/perl/Gtk3.pm",
@@ -31,6 +33,7 @@ fn the_built_iso_has_our_files_and_keeps_the_stock_ones() {
     ] {
         assert!(image.get(path).is_some(), "{path}");
     }
+
     for path in [
         "/usr/bin/xinit",
         "/etc/network/interfaces",
@@ -44,6 +47,7 @@ fn the_built_iso_has_our_files_and_keeps_the_stock_ones() {
         );
         assert_eq!(read(&before, path), read(&image, &format!("{path}.vendor")));
     }
+
     for path in [
         "/usr/bin/proxinstall",
         "/sbin/unconfigured.sh",
@@ -55,6 +59,7 @@ fn the_built_iso_has_our_files_and_keeps_the_stock_ones() {
             "{path}"
         );
     }
+
     let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     assert_eq!(
         payload.site_toml,
@@ -69,6 +74,7 @@ fn the_menu_starts_the_installation_and_keeps_the_stock_labels() {
     let menu = String::from_utf8(read(&image, "/boot/isolinux/isolinux.cfg")).unwrap();
     assert!(menu.contains("default cias\n"), "{menu}");
     assert!(menu.contains("cias.auto"), "{menu}");
+
     let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     let boot_check = read(&image, "/boot/isolinux/cias.lnx");
     assert_eq!(
@@ -85,6 +91,7 @@ fn the_menu_starts_the_installation_and_keeps_the_stock_labels() {
             .children("/cias")
             .any(|entry| entry.name().starts_with("medium-"))
     );
+
     let stock_labels = common::ISOLINUX_CFG.split_once("label linux").unwrap().1;
     assert!(
         menu.contains(stock_labels),
@@ -101,6 +108,7 @@ fn only_the_saved_sectors_of_the_stock_iso_are_overwritten() {
     let manifest: serde_json::Value =
         serde_json::from_slice(&read(&image, "/cias/manifest.json")).unwrap();
     assert!(!manifest.to_string().contains("$6$"));
+
     let kept = read(&image, "/cias/vendor-sectors.bin");
     let head = usize::try_from(32 * BLOCK_BYTES).unwrap();
     assert_eq!(
@@ -108,6 +116,7 @@ fn only_the_saved_sectors_of_the_stock_iso_are_overwritten() {
         source[..head],
         "the sectors for a reset are not the source's"
     );
+
     let end = usize::try_from(
         u64::from(
             IsoImage::open(&bench.path().join("in.iso"))
@@ -117,10 +126,12 @@ fn only_the_saved_sectors_of_the_stock_iso_are_overwritten() {
         ) * BLOCK_BYTES,
     )
     .unwrap();
+
     assert!(
         source[head..end] == made[head..end],
         "a byte between the head and the end of the volume was changed"
     );
+
     let mut reset = made[..source.len()].to_vec();
     reset[..head].copy_from_slice(&kept[..head]);
     reset[end..].copy_from_slice(&kept[head..]);
@@ -137,11 +148,13 @@ fn the_hybrid_boot_record_covers_the_whole_new_volume() {
     let made = bench.bytes("out.iso");
     let source = bench.bytes("in.iso");
     assert_eq!(made[510..512], [0x55, 0xaa]);
+
     let end = |image: &[u8]| {
         let number =
             |at: usize| u64::from(u32::from_le_bytes(image[at..at + 4].try_into().unwrap()));
         (number(446 + 8) + number(446 + 12)) * 512
     };
+
     // Only padding follows the volume.
     assert!(
         end(&made) >= volume,
@@ -164,6 +177,7 @@ fn inspect_prints_every_probe_and_its_json() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["usable"], true);
     let text = String::from_utf8(bench.run(&["inspect", "in.iso"]).stdout).unwrap();
@@ -185,6 +199,7 @@ fn an_iso_without_a_hybrid_boot_record_gets_one_and_saves_the_stock_sectors() {
     fs::write(bench.path().join("in.iso"), &source).unwrap();
     let probe = String::from_utf8(bench.run(&["inspect", "in.iso"]).stdout).unwrap();
     assert!(probe.contains("`build` adds one"), "{probe}");
+
     let image = bench.built();
     let made = bench.bytes("out.iso");
     assert!(mbr::is_hybrid(&image).unwrap());
@@ -193,12 +208,14 @@ fn an_iso_without_a_hybrid_boot_record_gets_one_and_saves_the_stock_sectors() {
         (0x80, &[0x55, 0xaa][..]),
         "no partition to start from"
     );
+
     let loader = image.get("/boot/isolinux/isolinux.bin").unwrap().extents[0].block;
     assert_eq!(
         image.volume().boot.as_ref().unwrap().images[0].block,
         loader
     );
     assert_eq!(read(&image, "/cias/vendor-sectors.bin")[..512], [0; 512]);
+
     // Building from the result gives the same bytes, and `--verify` covers the new boot record.
     let again = bench.run(
         &[
@@ -208,6 +225,7 @@ fn an_iso_without_a_hybrid_boot_record_gets_one_and_saves_the_stock_sectors() {
         ]
         .concat(),
     );
+
     assert_eq!(
         again.status.code(),
         Some(0),
@@ -218,10 +236,12 @@ fn an_iso_without_a_hybrid_boot_record_gets_one_and_saves_the_stock_sectors() {
         made == bench.bytes("again.iso"),
         "a second build gave other bytes"
     );
+
     let verify = |bytes: &[u8]| {
         fs::write(bench.path().join("out.iso"), bytes).unwrap();
         bench.run(&["inspect", "--verify", "out.iso"]).status.code()
     };
+
     assert_eq!(verify(&made), Some(0));
     for at in [100, 432] {
         let mut changed = made.clone();
@@ -244,6 +264,7 @@ fn an_isolinux_that_cannot_boot_from_usb_is_reported() {
     )
     .unwrap();
     source[..512].fill(0);
+
     // Destroy the hybrid signature by swapping two words, which keeps the loader's checksum.
     let (signature, next) = source[at + 64..at + 72].split_at_mut(4);
     signature.swap_with_slice(next);
@@ -271,11 +292,13 @@ fn a_secrets_file_is_merged_into_the_site_on_the_iso() {
         "--accept-eula",
     ];
     let output = bench.run(&[&args[..], &["--password-hash", HASH]].concat());
+
     assert!(
         output.status.success(),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     let payload = region::decode(&read(&bench.built(), region::REGION_PATH)).unwrap();
     let site = payload.site().unwrap();
     assert_eq!(site.site.root_password_hash, HASH);

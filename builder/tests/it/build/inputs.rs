@@ -37,6 +37,7 @@ fn a_checksum_is_accepted_as_sha256sum_prints_it_and_anything_else_is_refused() 
             "{given}"
         );
     }
+
     fs::remove_file(bench.path().join("out.iso")).unwrap();
     let before = bench.names();
     for (given, wanted) in [
@@ -73,6 +74,7 @@ fn a_pipe_or_a_directory_as_input_is_refused_with_a_message() {
                 .unwrap()
                 .success()
         );
+
         let before = bench.names();
         assert_refused(
             &bench,
@@ -84,6 +86,7 @@ fn a_pipe_or_a_directory_as_input_is_refused_with_a_message() {
         fs::remove_file(bench.path().join(name)).unwrap();
         fs::write(bench.path().join(name), bytes).unwrap();
     }
+
     for (input, wanted) in [
         ("tree", "tree is a directory, wanted an ISO image"),
         ("/dev/null", "neither a file nor a drive"),
@@ -106,12 +109,13 @@ fn an_iso_can_be_read_from_a_drive() {
     let bench = TestBench::new();
     bench.built();
     let builder = env!("CARGO_BIN_EXE_cias-builder");
+
     // A USB drive is larger than the ISO on it.
     let text = in_namespace(
         &bench,
         &format!(
-            "cp in.iso stick.img\ntruncate -s 100M stick.img\n\
-             for file in in.iso stick.img; do\ndrive=$(losetup --find --show --read-only $file)\n\
+            "cp in.iso usb.img\ntruncate -s 100M usb.img\n\
+             for file in in.iso usb.img; do\ndrive=$(losetup --find --show --read-only $file)\n\
              trap 'losetup --detach \"$drive\"' EXIT\n\
              {builder} inspect \"$drive\" | tail -n 1\n\
              {builder} build --iso \"$drive\" --site site.toml --firstboot cias-firstboot --without=keepalived --out $file.made >report\n\
@@ -148,6 +152,7 @@ fn file_names_on_an_iso_cannot_forge_lines_or_control_a_terminal() {
         );
         text
     };
+
     assert!(named("tree").contains("\\u{1b}[2Jdebug"));
     // For an ISO that is not Proxmox's, the message lists the names at its root.
     assert!(named("other").contains("error: b"));
@@ -159,9 +164,11 @@ fn file_names_that_are_not_utf_8_are_distinguished() {
     let tree = bench.path().join("tree");
     // "Köln" and "Kæln" in Latin-1, and the lossy form of both.
     let names = [&b"K\xf6ln"[..], b"K\xe6ln", "K\u{fffd}ln".as_bytes()];
+
     for name in names {
         fs::write(tree.join(OsStr::from_bytes(name)), name.repeat(1000)).unwrap();
     }
+
     fs::remove_file(bench.path().join("in.iso")).unwrap();
     crate::common::master(bench.path(), &tree);
     let before = fs::read(bench.path().join("in.iso")).unwrap();
@@ -170,6 +177,7 @@ fn file_names_that_are_not_utf_8_are_distinguished() {
         bench.run(&["inspect", "--verify", "out.iso"]).status.code(),
         Some(0)
     );
+
     for name in names {
         let content = name.repeat(1000);
         let at = before
@@ -183,6 +191,7 @@ fn file_names_that_are_not_utf_8_are_distinguished() {
         file.write_all_at(b"x", at as u64).unwrap();
         let found = bench.run(&["inspect", "--verify", "out.iso"]);
         let text = String::from_utf8(found.stderr).unwrap();
+
         assert!(
             found.status.code() == Some(3) && text.matches("was changed after").count() == 1,
             "{text}"
@@ -201,11 +210,12 @@ fn a_drive_without_file_modes_gets_the_iso_and_no_leftovers() {
     let bench = TestBench::new();
     let text = in_namespace(
         &bench,
-        "mkdir stick\ntruncate -s 60M stick.img\nmkntfs -F -Q stick.img >report 2>&1\nntfs-3g stick.img stick\n\
-         trap 'umount stick' EXIT\nbuilder --out stick/out.iso 2>&1\nls -A stick\n\
-         ! builder --out stick/other.iso --sha256 $(printf %064d 0) 2>&1\nls -A stick\n",
+        "mkdir usb\ntruncate -s 60M usb.img\nmkntfs -F -Q usb.img >report 2>&1\nntfs-3g usb.img usb\n\
+         trap 'umount usb' EXIT\nbuilder --out usb/out.iso 2>&1\nls -A usb\n\
+         ! builder --out usb/other.iso --sha256 $(printf %064d 0) 2>&1\nls -A usb\n",
     );
-    let wanted = "note: stick/out.iso: it holds secrets, and others could read it: FUSE (as NTFS by ntfs-3g) keeps no modes";
+    let wanted = "note: usb/out.iso: it holds secrets, and others could read it: FUSE (as NTFS by ntfs-3g) keeps no modes";
+
     assert!(
         text.contains(wanted) && text.contains("\nout.iso\ncopy: "),
         "{text}"
@@ -248,12 +258,14 @@ fn errors_are_json_with_the_json_option() {
             (&class.into(), &code.into()),
             "{printed}"
         );
+
         let message = printed["error"]["message"].as_str().unwrap();
         assert!(
             message.len() > 10 && !message.contains("error: "),
             "{message}"
         );
     }
+
     // A control character is escaped for the terminal, but JSON has its own escapes.
     let output = bench.run(&["inspect", "--json", "no\u{7}ne.iso"]);
     let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -265,6 +277,7 @@ fn errors_are_json_with_the_json_option() {
         "{printed}"
     );
     assert!(String::from_utf8_lossy(&output.stderr).contains("no\\u{7}ne.iso"));
+
     // A report stays the only JSON document, even if an error follows it.
     fs::write(bench.path().join("tree/usr/bin/proxinstall"), "").unwrap();
     fs::remove_file(bench.path().join("in.iso")).unwrap();

@@ -28,6 +28,7 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
         )
         .unwrap();
     }
+
     let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     let mut percentages = Vec::new();
     let count = verify(&root, &payload, |percent| percentages.push(percent)).unwrap();
@@ -35,6 +36,7 @@ fn whatever_the_installer_starts_or_installs_is_compared_before_a_disk_is_touche
         count > 20 && percentages.last() == Some(&100),
         "{count} files, {percentages:?}"
     );
+
     for path in [
         "/cias/cias-firstboot",
         "/cias/perl/Gtk3.pm",

@@ -15,6 +15,7 @@ fn arguments(bench: &TestBench, name: &str) -> (String, Value) {
         menu.ends_with(ISOLINUX_CFG.split_once("label linux").unwrap().1),
         "the stock labels: {menu}"
     );
+
     let (_, label) = menu.split_once("label cias-direct\n").unwrap();
     let line = label
         .lines()
@@ -37,12 +38,14 @@ fn kernel_arguments_are_added_to_our_labels_and_survive_a_rebuild() {
             "nomodeset",
         ],
     ));
+
     let (line, noted) = arguments(&bench, "out.iso");
     assert!(
         line.ends_with("console=ttyS0 console=ttyS1,9600 nomodeset cias.auto"),
         "{line}"
     );
     assert_eq!(noted, json!(["console=ttyS1,9600", "nomodeset"]));
+
     let again = [
         "build",
         "--iso",
@@ -54,6 +57,7 @@ fn kernel_arguments_are_added_to_our_labels_and_survive_a_rebuild() {
         "--without=keepalived",
         "--out",
     ];
+
     assert_success(&bench.run(&[&again[..], &["again.iso"]].concat()));
     assert!(bench.bytes("again.iso") == bench.bytes("out.iso"));
     assert_success(&bench.run(&[&again[..], &["other.iso", "--kernel-arg", "acpi=off"]].concat()));

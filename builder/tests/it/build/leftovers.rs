@@ -39,6 +39,7 @@ impl XorrisoWrapper {
                 .unwrap()
                 .success()
         );
+
         let ready = fs::File::options()
             .read(true)
             .write(true)
@@ -124,6 +125,7 @@ fn one_or_more_signals_while_xorriso_runs_kill_it_and_leave_nothing() {
             let child = wrapper.start(&bench, "out.iso");
             let xorriso = wrapper.wait_for_pause();
             signal(child.id(), signals);
+
             // The wrapper is never resumed.
             assert_refused(
                 &bench,
@@ -179,6 +181,7 @@ fn a_killed_or_failing_xorriso_is_an_error_and_leaves_nothing() {
             "the MBR does not point",
         ),
     ];
+
     for (before, after, wanted) in cases {
         let bench = TestBench::new();
         let wrapper = XorrisoWrapper::new(before, after);
@@ -196,14 +199,17 @@ fn concurrent_builds_in_one_directory_do_not_clash() {
         wrapper.start(&bench, "one.iso"),
         wrapper.start(&bench, "two.iso"),
     ];
+
     // Both builds are paused now.
     let paused = [wrapper.wait_for_pause(), wrapper.wait_for_pause()];
     assert_ne!(paused[0], paused[1]);
+
     wrapper.resume(paused[0]);
     wrapper.resume(paused[1]);
     for child in &mut children {
         assert!(child.wait().unwrap().success());
     }
+
     assert!(bench.bytes("one.iso") == bench.bytes("two.iso"));
     assert_eq!(
         bench.run(&["inspect", "--verify", "one.iso"]).status.code(),
@@ -226,6 +232,7 @@ fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
     ];
     let paused = [wrapper.wait_for_pause(), wrapper.wait_for_pause()];
     assert_ne!(paused[0], paused[1]);
+
     wrapper.resume(paused[0]);
     wrapper.resume(paused[1]);
     let mut codes: Vec<i32> = children
@@ -240,6 +247,7 @@ fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
         })
         .into();
     codes.sort_unstable();
+
     assert_eq!(codes, [0, 5]);
     assert_eq!(
         bench.run(&["inspect", "--verify", "out.iso"]).status.code(),
@@ -259,6 +267,7 @@ fn an_input_is_never_overwritten_as_the_output() {
     fs::hard_link(bench.path().join("in.iso"), bench.path().join("hard.iso")).unwrap();
     let before = bench.names();
     let bytes = bench.bytes("in.iso");
+
     for (out, wanted) in [
         ("in.iso", "the same file as in.iso"),
         ("hard.iso", "the same file as in.iso"),
@@ -285,6 +294,7 @@ fn temporary_files_are_readable_only_by_their_owner() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     let modes = fs::read_to_string(wrapper.path("modes")).unwrap();
     let lines: Vec<&str> = modes.lines().collect();
     assert!(lines.len() > 40, "{lines:?}");
@@ -346,6 +356,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
     let need = fs::metadata(bench.path().join("out.iso")).unwrap().len() / 1024;
     let tmpfs = "mount -t tmpfs -o size=KIBk,mode=0755 none disk";
     let ext4 = "truncate -s $((KIB + 200))K disk.img\nmke2fs -q -t ext4 -m 0 -O ^has_journal disk.img\nmount -o loop disk.img disk";
+
     for (name, mount) in [("tmpfs", tmpfs), ("ext4", ext4)] {
         // As the disk grows, the copy, the staged files and the final additions fail in turn.
         let mut codes = Vec::new();
@@ -366,6 +377,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
                 rest.starts_with("error: "),
                 "{name} of {kib} KiB: left behind: {rest}"
             );
+
             phases.insert(
                 rest.split_whitespace()
                     .take(4)
@@ -373,6 +385,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
                     .join(" "),
             );
         }
+
         for phase in [
             "error: writing the copy",
             "error: writing the files",
@@ -380,6 +393,7 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
         ] {
             assert!(phases.contains(phase), "{name}: no {phase} in {phases:?}");
         }
+
         assert!(
             codes.len() > 5 && codes.last() == Some(&0),
             "{name}: {codes:?}"
@@ -394,6 +408,7 @@ fn the_source_is_never_opened_for_writing() {
     let source = bench.path().join("in.iso");
     let bytes = bench.bytes("in.iso");
     let before = fs::metadata(&source).unwrap();
+
     // Root ignores mode bits, but not a read-only mount.
     let text = in_namespace(
         &bench,
@@ -401,6 +416,7 @@ fn the_source_is_never_opened_for_writing() {
          ! { printf x >>read/in.iso; } 2>/dev/null\ncd read\nbuilder --out ../made.iso 2>&1\n",
     );
     assert!(text.contains("made.iso: "), "{text}");
+
     let after = fs::metadata(&source).unwrap();
     assert_eq!(
         (after.mtime(), after.mtime_nsec()),

@@ -48,6 +48,7 @@ fn a_reflinked_copy_gives_the_same_iso_and_a_wrong_checksum_leaves_nothing() {
     );
     let refusal =
         format!("error: in.iso has the SHA-256 {right}, wanted {wrong}; get the image again");
+
     assert_eq!(
         text,
         format!("3\n{refusal}\ncias-firstboot\nin.iso\nsite.toml\nshared\nshared\n")

@@ -34,6 +34,7 @@ fn a_package_with_a_missing_dependency_is_refused() {
     fs::write(bench.path().join("debs/needy_1_all.deb"), deb).unwrap();
     let before = bench.names();
     let output = bench.build("out.iso", &["--packages", "debs"]);
+
     assert_refused(&bench, &output, 3, "needy needs libmissing (>= 2)", &before);
     fs::write(bench.path().join("debs/broken_1_all.deb"), "no package").unwrap();
     let output = bench.build("out.iso", &["--packages", "debs"]);
@@ -89,6 +90,7 @@ fn a_site_that_the_installer_could_not_carry_out_is_refused_by_check_and_build()
     let site = fs::read_to_string(&path).unwrap();
     let changed = site.replace("# keyboard = \"en-us\"", "keyboard = \"fr\"");
     assert_ne!(site, changed);
+
     fs::write(&path, changed).unwrap();
     let before = bench.names();
     let wanted = "site.keyboard: found \"fr\", wanted one that the image knows: de, en-us";
@@ -139,9 +141,10 @@ fn what_would_fail_in_the_installation_is_refused_with_its_probe() {
         (
             "has /boot/isolinux/cias.txt already",
             "boot/isolinux/cias.txt",
-            b"the vendor's",
+            b"stock",
         ),
     ];
+
     for (wanted, path, bytes) in cases {
         let bench = changed(|tree| common::put(tree, path, 0o644, bytes));
         let before = bench.names();

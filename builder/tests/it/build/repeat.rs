@@ -86,6 +86,7 @@ fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
     if environment.backwards {
         packages.reverse();
     }
+
     for (subdir, name) in &packages {
         common::put(
             &dir,
@@ -94,6 +95,7 @@ fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
             &common::deb(name, "1"),
         );
     }
+
     for (name, mode) in [
         ("in.iso", 0o444),
         ("site.toml", 0o600),
@@ -101,6 +103,7 @@ fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
     ] {
         common::put(&dir, name, mode, &bench.bytes(name));
     }
+
     // Copy the program, because other users may be unable to reach the target directory. `cp` does
     // it, since a child forked by another test would inherit our open file and cause "Text file
     // busy".
@@ -109,6 +112,7 @@ fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
         .arg(dir.join("builder"))
         .status();
     assert!(copied.unwrap().success());
+
     for entry in walkdir::WalkDir::new(&dir).contents_first(true) {
         let path = entry.unwrap().into_path();
         if environment.nobody {
@@ -116,6 +120,7 @@ fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
         }
         set_date(&path, environment.written);
     }
+
     let dirs = if environment.backwards {
         ["y", "x"]
     } else {
@@ -135,12 +140,14 @@ fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
         command.uid(NOBODY).gid(NOBODY);
     }
     let output = command.output().unwrap();
+
     assert!(
         output.status.success(),
         "{}: {}",
         environment.name,
         String::from_utf8_lossy(&output.stderr)
     );
+
     let made = dir.join("out.iso");
     assert_eq!(
         fs::metadata(&made).unwrap().mode() & 0o777,
@@ -161,11 +168,13 @@ fn builds_at_other_times_by_other_users_in_other_directories_give_the_same_bytes
             testing::skip("building as another user needs root");
             continue;
         }
+
         // Wait for the next second, so that a timestamp from the clock would show.
         let start = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap()
             .as_secs();
+
         while SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap()
@@ -174,6 +183,7 @@ fn builds_at_other_times_by_other_users_in_other_directories_give_the_same_bytes
         {
             std::thread::yield_now();
         }
+
         let made = build(&bench, environment);
         match &first {
             None => first = Some(made),
@@ -205,6 +215,7 @@ fn no_date_on_the_iso_is_the_day_of_the_build() {
     let day = today();
     let image = bench.built();
     let mut bytes = bench.bytes("out.iso");
+
     // Blank the files' content, which the test above shows to be independent of the time.
     for entry in image
         .entries()
@@ -215,6 +226,7 @@ fn no_date_on_the_iso_is_the_day_of_the_build() {
             bytes[start..start + usize::try_from(extent.bytes).unwrap()].fill(0);
         }
     }
+
     for (text, short) in [day, today()] {
         let found = bytes
             .windows(8)
@@ -223,6 +235,7 @@ fn no_date_on_the_iso_is_the_day_of_the_build() {
         let found = bytes.windows(3).position(|window| window == short);
         assert_eq!(found, None, "{short:?} in a directory");
     }
+
     let release = [114, 3, 10];
     assert!(
         bytes.windows(3).filter(|window| *window == release).count() > 100,

@@ -99,6 +99,7 @@ fn an_unusable_iso_is_refused_by_every_command_for_the_same_reason() {
             },
         ),
     ];
+
     for (wanted, spoil) in cases {
         let bench = TestBench::new();
         spoil(&bench);
@@ -111,6 +112,7 @@ fn an_unusable_iso_is_refused_by_every_command_for_the_same_reason() {
             wanted,
             &before,
         );
+
         let inspected = bench.run(&["inspect", "in.iso"]);
         let text = [inspected.stdout, inspected.stderr]
             .map(|text| String::from_utf8(text).unwrap())
@@ -125,11 +127,11 @@ fn the_suggested_command_extracts_the_iso_from_a_copy_of_a_usb_drive() {
     let bench = TestBench::new();
     let source = bench.bytes("in.iso");
     fs::write(
-        bench.path().join("it's a stick.img"),
+        bench.path().join("it's a drive.img"),
         [&source[..], &vec![7; 66 << 20]].concat(),
     )
     .unwrap();
-    let output = bench.run(&["inspect", "it's a stick.img"]);
+    let output = bench.run(&["inspect", "it's a drive.img"]);
     let error = String::from_utf8(output.stderr).unwrap();
     let command = error
         .split('`')
@@ -140,11 +142,13 @@ fn the_suggested_command_extracts_the_iso_from_a_copy_of_a_usb_drive() {
         .current_dir(bench.path())
         .output()
         .unwrap();
+
     assert!(
         cut.status.success(),
         "{command}: {}",
         String::from_utf8_lossy(&cut.stderr)
     );
+
     // Only trailing padding, which no table records, may be missing.
     assert!(source.starts_with(&bench.bytes("proxmox.iso")), "{command}");
     assert_eq!(
@@ -167,11 +171,13 @@ fn a_built_iso_can_replace_the_stock_iso_as_input_unless_it_was_changed() {
             .code(),
         Some(0)
     );
+
     bench.built();
     assert!(
         bench.bytes("out.iso") == made,
         "the result differs from a build from the stock ISO"
     );
+
     // With one stock byte changed, the stock ISO can no longer be recovered.
     let at = offset_of(&bench, "/usr/share/large") + 200;
     let byte = made[usize::try_from(at).unwrap()];

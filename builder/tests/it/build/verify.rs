@@ -1,9 +1,9 @@
 //! `inspect --verify`: whatever is changed on a built image is found and named.
 
-use std::cell::Cell;
 use std::fs;
 use std::process::{Command, Output};
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cias_builder::commands::inspect::verify;
 use cias_builder::formats::iso9660::{BLOCK_BYTES, ByteSource, EntryKind, IsoEntry, IsoImage};
@@ -22,7 +22,12 @@ fn built() -> (TestBench, Vec<u8>, IsoImage) {
 }
 
 fn audit_bytes(bytes: Vec<u8>) -> Result<verify::VerifyReport, anyhow::Error> {
-    verify::verify_source(Rc::new(bytes), None, Progress::new(), &Interrupt::default())
+    verify::verify_source(
+        Arc::new(bytes),
+        None,
+        Progress::new(),
+        &Interrupt::default(),
+    )
 }
 
 /// The ISO with one bit flipped at offset `at` of a file's stored bytes.
@@ -60,6 +65,7 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
         .map(|file| file["path"].as_str().unwrap().to_owned())
         .collect();
     paths.push("/cias/manifest.json".into());
+
     // Check independently that the manifest lists every added file.
     let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     let moved = |path: &str| path.ends_with(".vendor");
@@ -78,6 +84,7 @@ fn one_flipped_bit_in_any_added_file_is_found_and_the_file_is_named() {
             entry.path
         );
     }
+
     for path in &paths {
         let entry = image.get(path).unwrap();
         // An empty file has no bit to flip.
@@ -111,6 +118,7 @@ fn one_flipped_bit_in_any_stock_file_is_found_and_the_file_is_named() {
         } else {
             4096
         };
+
         for at in (0..64).step_by(step).chain([new.stored_size() - 1]) {
             // The ISO reader already rejects an invalid catalog, and does not know its file name.
             let wanted = if old.path.ends_with("/boot.cat") && at < 33 {
@@ -145,11 +153,13 @@ fn a_changed_boot_record_mode_or_name_is_found() {
     let mut changed = bytes.clone();
     changed[432] ^= 1;
     assert_detected(changed, "MBR");
+
     let mut changed = bytes.clone();
     let catalog =
         usize::try_from(u64::from(image.volume().boot.as_ref().unwrap().block) * BLOCK_BYTES)
             .unwrap();
     assert_eq!(changed[catalog + 40..catalog + 44], loader.to_le_bytes());
+
     changed[catalog + 40] ^= 1;
     assert_detected(changed, "");
     // Change a file's name and mode, which are in Rock Ridge's NM and PX entries.
@@ -161,6 +171,7 @@ fn a_changed_boot_record_mode_or_name_is_found() {
         + 5;
     let mut changed = bytes.clone();
     changed[end] ^= 1;
+
     assert_detected(
         changed,
         "/sbin/tnconfigured.sh is on the new image but not on the old one",
@@ -178,9 +189,11 @@ fn an_intact_image_passes_with_its_site_and_no_other() {
     let (bench, bytes, _image) = built();
     let line = bench.run(&["inspect", "--verify", "out.iso", "--site", "site.toml"]);
     assert_prints(&line, 0, "out.iso: intact, build ");
+
     let json = bench.run(&["inspect", "--verify", "--json", "out.iso"]);
     let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(report["build_id"].as_str().unwrap().len(), 16);
+
     let args = [
         "init",
         "--force",
@@ -190,6 +203,7 @@ fn an_intact_image_passes_with_its_site_and_no_other() {
         "--password-hash",
         HASH,
     ];
+
     assert!(bench.run(&args).status.success());
     assert_prints(
         &bench.run(&["inspect", "--verify", "out.iso", "--site", "site.toml"]),
@@ -211,12 +225,14 @@ fn an_intact_image_passes_with_its_site_and_no_other() {
         3,
         "none.iso can't be opened",
     );
+
     fs::write(bench.path().join("out.iso"), &bytes[..bytes.len() * 3 / 4]).unwrap();
     assert_prints(
         &bench.run(&["inspect", "--verify", "out.iso"]),
         3,
         "out.iso",
     );
+
     fs::write(bench.path().join("out.iso"), flipped_middle(&bytes)).unwrap();
     assert_prints(
         &bench.run(&["inspect", "--verify", "out.iso"]),
@@ -235,7 +251,7 @@ fn flipped_middle(bytes: &[u8]) -> Vec<u8> {
 /// Counts what is read.
 struct Counted {
     bytes: Vec<u8>,
-    read: Rc<Cell<usize>>,
+    read: Arc<AtomicUsize>,
 }
 
 impl ByteSource for Counted {
@@ -243,7 +259,7 @@ impl ByteSource for Counted {
         self.bytes.size()
     }
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> std::io::Result<()> {
-        self.read.set(self.read.get() + buffer.len());
+        self.read.fetch_add(buffer.len(), Ordering::Relaxed);
         self.bytes.read_exact_at(buffer, offset)
     }
 }
@@ -252,20 +268,17 @@ impl ByteSource for Counted {
 fn the_image_is_read_once() {
     let (_bench, bytes, image) = built();
     let size = bytes.len();
-    let read = Rc::new(Cell::new(0));
-    let source = Rc::new(Counted {
+    let read = Arc::new(AtomicUsize::new(0));
+    let source = Arc::new(Counted {
         bytes,
-        read: Rc::clone(&read),
+        read: Arc::clone(&read),
     });
     verify::verify_source(source, None, Progress::new(), &Interrupt::default()).unwrap();
     // Read twice: both directory trees, the boot loader, and the saved stock sectors.
     let kept = image.get("/cias/vendor-sectors.bin").unwrap().size() + (512 << 10);
     let most = size + usize::try_from(kept).unwrap();
-    assert!(
-        read.get() <= most,
-        "{} bytes were read of {size}",
-        read.get()
-    );
+    let read = read.load(Ordering::Relaxed);
+    assert!(read <= most, "{read} bytes were read of {size}");
 }
 
 /// Checked with other programs: xorriso locates the region, and openssl computes its HMAC.
@@ -288,10 +301,12 @@ fn the_site_region_is_signed_and_stored_where_its_readers_expect_it() {
     let [start, blocks, size] = numbers[..] else {
         panic!("{report}")
     };
+
     assert_eq!((blocks, size), (256, 512 << 10));
     let (region, copy) = bytes[start * 2048..start * 2048 + size].split_at(256 << 10);
     assert!(region == copy);
     assert!(region.starts_with(b"CIAS-SITE-v1\n\0\0\0"));
+
     let payload = region::decode(region).unwrap();
     let key = payload.site().unwrap().secrets.key;
     let hmac = |key: &str, message: &[u8]| {
@@ -317,6 +332,7 @@ fn the_site_region_is_signed_and_stored_where_its_readers_expect_it() {
             .unwrap()
             .to_owned()
     };
+
     let derived = hmac(&key, b"cias site region");
     assert_eq!(
         hmac(&derived, &region[..region.len() - 32]),

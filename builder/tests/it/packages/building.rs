@@ -107,6 +107,7 @@ fn assert_old(dir: &Path, deb: &[u8]) {
         assert!(output.status.success(), "{}", text(&output.stderr));
         output.stdout
     };
+
     let members = text(&run("ar", &["t", "old.deb"]));
     let members: Vec<&str> = members.lines().collect();
     assert_eq!(members[..2], ["debian-binary", "control.tar.gz"]);
@@ -114,6 +115,7 @@ fn assert_old(dir: &Path, deb: &[u8]) {
         ["data.tar", "data.tar.gz", "data.tar.xz"].contains(&members[2]),
         "{members:?}"
     );
+
     let tar = run("dpkg-deb", &["--fsys-tarfile", "old.deb"]);
     for entry in tar::Archive::new(&tar[..]).entries().unwrap().raw(true) {
         let kind = entry.unwrap().header().entry_type().as_byte();
@@ -141,6 +143,7 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
     ] {
         fixture.deb(kind, "1.0", &format!("usr/share/{kind}/file"), "", options);
     }
+
     let ordered = "debian-binary control.tar.gz data.tar.gz";
     for (kind, format, order) in [
         ("pax", "posix", ordered),
@@ -149,12 +152,14 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
     ] {
         fixture.by_hand(kind, format, order);
     }
+
     let output = fixture.build();
     assert!(
         assert_success(&output).contains(", packages added: 8, build "),
         "{}",
         text(&output.stdout)
     );
+
     let image = fixture.image();
     let entries: Vec<_> = image.children("/proxmox/packages").collect();
     for kind in [
@@ -174,6 +179,7 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
             .unwrap_or_else(|| panic!("no {name}"));
         let deb = image.read(entry, 1 << 24).unwrap();
         assert_old(fixture.bench.path(), &deb);
+
         let is_same = deb == fs::read(fixture.bench.path().join("debs").join(&name)).unwrap();
         let was_readable = ["gz-xz_1.0_all", "ustar"].contains(&kind);
         assert_eq!(is_same, was_readable, "{kind}");
@@ -183,6 +189,7 @@ fn packages_that_the_installer_cannot_read_are_repacked_with_the_same_files() {
             "{kind}: {}",
             text(&output.stderr)
         );
+
         fixture.sh(
             "ar p debs/$1 $(ar t debs/$1 | grep ^data) >before; dpkg-deb --fsys-tarfile old.deb >after",
             &[&name],
@@ -206,6 +213,7 @@ fn damaged_packages_are_refused_by_their_path() {
     let mut flipped = good.clone();
     let at = flipped.len() - 40;
     flipped[at] ^= 0xff;
+
     for bytes in [
         &flipped[..],
         &good[..good.len() - 60],
@@ -297,6 +305,7 @@ fn two_packages_with_the_same_file_are_refused_unless_one_replaces_the_other() {
         "Replaces: tool-a (<< 2)\n",
         "-Zgzip",
     );
+
     assert_success(&fixture.build());
     fs::remove_file(fixture.bench.path().join("out.iso")).unwrap();
     // No package may overwrite our own program.
@@ -309,6 +318,7 @@ fn only_a_newer_package_replaces_the_isos_own() {
     let fixture = DebBench::new();
     fixture.deb("pve-manager", "3.2-2", "usr/share/pve", "", "-Zgzip");
     fixture.deb("vzctl", "4.0-1pve3", "usr/share/vzctl", "", "-Zgzip");
+
     // bridge-utils is in the base system.
     fixture.deb("bridge-utils", "1.5-5", "usr/share/bridge", "", "-Zgzip");
     let output = fixture.build();
@@ -317,6 +327,7 @@ fn only_a_newer_package_replaces_the_isos_own() {
         "{}",
         text(&output.stdout)
     );
+
     let printed = text(&output.stderr);
     assert!(
         printed.contains(
@@ -328,11 +339,13 @@ fn only_a_newer_package_replaces_the_isos_own() {
         printed.contains("not added, because the same or a newer version is there: bridge-utils_1.5-5_all.deb, vzctl_4.0-1pve3_all.deb\n"),
         "{printed}"
     );
+
     let image = fixture.image();
     let names: Vec<&str> = image
         .children("/proxmox/packages")
         .map(IsoEntry::name)
         .collect();
+
     for (name, is_there) in [
         ("pve-manager_3.2-2_all.deb", true),
         ("pve-manager_3.2-1_amd64.deb", false),
@@ -359,6 +372,7 @@ fn every_command_accepts_a_missing_package_from_a_directory_and_the_built_iso_ke
         &["check", "site.toml", "--iso", "in.iso"],
         &build,
     ];
+
     for args in commands {
         let output = fixture.bench.run(args);
         let printed = text(&output.stdout) + &text(&output.stderr);
@@ -369,6 +383,7 @@ fn every_command_accepts_a_missing_package_from_a_directory_and_the_built_iso_ke
         );
         assert_success(&fixture.bench.run(&[args, &["--packages", "debs"]].concat()));
     }
+
     fs::rename(dir.join("out.iso"), dir.join("in.iso")).unwrap();
     for args in commands {
         assert_success(&fixture.bench.run(args));
@@ -387,6 +402,7 @@ fn package_file_names_are_normalised() {
     for name in ["demo", "epoch", "plain"] {
         fixture.deb(name, "1.0", &format!("usr/share/{name}"), "", "-Zgzip");
     }
+
     let script = "cd debs; mv demo_1.0_all.deb DEMO.DEB; mv epoch_1.0_all.deb epoch_1%3a1.0_all.deb; echo x >._plain_1.0_all.deb";
     fixture.sh(script, &[]);
     let output = fixture
@@ -394,6 +410,7 @@ fn package_file_names_are_normalised() {
         .build("out.iso", &["--json", "--packages", "debs"]);
     let json: serde_json::Value = serde_json::from_str(&assert_success(&output)).unwrap();
     assert_eq!(json["packages"], 3);
+
     let image = fixture.image();
     for name in ["DEMO.deb", "epoch_1.0_all.deb", "plain_1.0_all.deb"] {
         assert!(

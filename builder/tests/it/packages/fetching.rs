@@ -24,12 +24,14 @@ fn what_was_fetched_is_built_in_and_a_second_run_needs_no_network() {
     let server = Server::new(&fixture.mirror.root, false);
     fixture.write_request_for(&server.uri, r#"packages = ["keepalived"]"#, "");
     assert_success(&fixture.resolve());
+
     let printed = assert_success(&fixture.fetch(&[]));
     assert!(
         printed.starts_with("packages: 3 packages, ") && printed.ends_with(", 3 downloaded now\n"),
         "{printed}"
     );
     assert_eq!(fixture.names("packages"), FILES);
+
     drop(server);
     fs::rename(&fixture.mirror.root, fixture.bench.path().join("elsewhere")).unwrap();
     fs::remove_dir_all(fixture.bench.path().join("packages")).unwrap();
@@ -50,6 +52,7 @@ fn a_damaged_copy_is_downloaded_again() {
     assert_success(&fixture.fetch(&[]));
     let path = fixture.bench.path().join("packages").join(FILES[1]);
     let good = fs::read(&path).unwrap();
+
     for dir in ["packages", "cache"] {
         for name in fixture.names(dir).iter().filter(|name| *name != "lock") {
             let path = fixture.bench.path().join(dir).join(name);
@@ -75,10 +78,12 @@ fn a_file_that_vanished_or_changed_on_the_mirror_is_refused_and_not_saved() {
         "wanted ",
         "the file was changed",
     ];
+
     assert_refused(&fixture.fetch(&[]), 3, &wanted);
     bytes.push(0);
     fs::write(&path, &bytes).unwrap();
     assert_refused(&fixture.fetch(&[]), 3, &wanted);
+
     fs::remove_file(&path).unwrap();
     assert_refused(
         &fixture.fetch(&[]),
@@ -88,6 +93,7 @@ fn a_file_that_vanished_or_changed_on_the_mirror_is_refused_and_not_saved() {
             "run `cias-builder packages resolve` again",
         ],
     );
+
     // Only the package before it in the lock file was saved.
     assert_eq!(fixture.names("packages"), FILES[1..2]);
     assert_eq!(
@@ -104,6 +110,7 @@ fn an_interruption_leaves_nothing_half_made() {
     let server = Server::new(&fixture.mirror.root, true);
     fixture.write_request_for(&server.uri, r#"packages = ["keepalived"]"#, "");
     assert_success(&fixture.resolve());
+
     let mut fetch = fixture.command(&["fetch", "--cache", "cache", "packages.toml"]);
     let fetch = fetch
         .stdout(Stdio::piped())
@@ -111,6 +118,7 @@ fn an_interruption_leaves_nothing_half_made() {
         .spawn()
         .unwrap();
     server.halves.recv().unwrap();
+
     // Use the shell's `kill`, as a minimal Debian has no other.
     assert!(
         Command::new("sh")
@@ -119,6 +127,7 @@ fn an_interruption_leaves_nothing_half_made() {
             .unwrap()
             .success()
     );
+
     let output = fetch.wait_with_output().unwrap();
     assert_refused(&output, 130, &["interrupted"]);
     assert_eq!(fixture.names("packages"), [""; 0]);
@@ -137,17 +146,20 @@ fn a_lock_file_that_does_not_match_packages_toml_is_refused() {
         ],
     );
     assert_success(&fixture.resolve());
+
     fixture.write_request(r#"packages = ["libnl1"]"#, "");
     assert_refused(
         &fixture.fetch(&[]),
         3,
         &["packages.lock: found the packages of an earlier packages.toml"],
     );
+
     fixture.write_request(
         "# Comments change nothing.\npackages = [\"keepalived\"]",
         "allow_expired = false",
     );
     assert_success(&fixture.fetch(&[]));
+
     let lock = fixture
         .lock()
         .replace("file = \"keepalived", "file = \"../keepalived");

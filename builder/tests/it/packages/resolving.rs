@@ -17,6 +17,7 @@ fn what_is_needed_is_locked_and_what_the_image_has_is_not() {
         "{}",
         text(&output.stderr)
     );
+
     let lock = fixture.lock();
     let names: Vec<&str> = lock
         .lines()
@@ -30,6 +31,7 @@ fn what_is_needed_is_locked_and_what_the_image_has_is_not() {
     );
     assert_success(&fixture.resolve());
     assert_eq!(fixture.lock(), lock, "the same packages gave another lock");
+
     let json = fixture
         .command(&["resolve", "--json", "--iso", "in.iso", "packages.toml"])
         .output()
@@ -67,6 +69,7 @@ fn a_profile_takes_the_version_that_is_configured_and_refuses_others() {
             ", which no source has",
         ],
     );
+
     let mut fixture = MirrorBench::new();
     for name in [
         "master",
@@ -80,6 +83,7 @@ fn a_profile_takes_the_version_that_is_configured_and_refuses_others() {
         fixture.mirror.add(&format!("mfs-{name}"), "1.6.27-1", &[]);
         fixture.mirror.add(&format!("mfs-{name}"), "3.0.1-1", &[]);
     }
+
     fixture.mirror.release("");
     fixture.mirror.sign(&fixture.signer, "SHA256");
     fixture.write_request(r#"profile = "pve-3.2""#, "");
@@ -93,6 +97,7 @@ fn a_profile_takes_the_version_that_is_configured_and_refuses_others() {
         "{}",
         fixture.lock()
     );
+
     fixture.write_request(
         "profile = \"pve-3.2\"\npackages = [\"mfs-cgi=3.0.1-1\"]",
         "",
@@ -152,6 +157,7 @@ fn an_uninstallable_package_is_refused_with_the_reason() {
         fixture.write_request(&format!("packages = [\"{wanted}\"]"), "");
         assert_refused(&fixture.resolve(), 3, parts);
     }
+
     assert!(
         !fixture.bench.path().join("packages.lock").exists(),
         "a refusal wrote a lock"
@@ -164,6 +170,7 @@ fn a_package_that_replaces_one_of_the_iso_is_reported_and_built_in() {
     fixture.write_request(r#"packages = ["needs-bridge", "needs-manager"]"#, "");
     let output = fixture.resolve();
     assert_success(&output);
+
     let printed = text(&output.stderr);
     // One is in the base system, and the other among the ISO's packages.
     for wanted in [
@@ -172,6 +179,7 @@ fn a_package_that_replaces_one_of_the_iso_is_reported_and_built_in() {
     ] {
         assert!(printed.contains(wanted), "{printed}");
     }
+
     assert_success(&fixture.fetch(&[]));
     let output = fixture.bench.build("out.iso", &["--packages", "packages"]);
     assert!(assert_success(&output).contains(", packages added: 4, build "));
@@ -209,6 +217,7 @@ fn every_finding_in_the_file_has_its_line_and_column() {
         "packages.toml:3:1: profil: found an unknown key, wanted a known key; did you mean profile?",
         "source.allow_expird: found an unknown key, wanted a known key; did you mean source.allow_expired?",
     ];
+
     assert_refused(&fixture.resolve(), 3, &wanted);
     assert_refused(&fixture.fetch(&[]), 3, &wanted);
     fixture.write_request_for(
@@ -217,6 +226,7 @@ fn every_finding_in_the_file_has_its_line_and_column() {
         "",
     );
     let output = fixture.resolve();
+
     assert_refused(
         &output,
         3,
@@ -234,6 +244,7 @@ fn init_writes_a_file_for_a_profile_and_replaces_one_only_with_force() {
             .output()
             .unwrap()
     };
+
     assert_success(&init(&[]));
     assert_refused(
         &init(&["--profile", "lab"]),

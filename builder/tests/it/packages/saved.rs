@@ -118,6 +118,7 @@ fn the_request_is_the_same_however_the_file_was_saved_or_the_cause_is_named() {
     )
     .unwrap();
     let wanted = asked(dir.path(), SAMPLE.as_bytes()).unwrap();
+
     for (name, save, cause) in VARIANTS {
         match asked(dir.path(), &save(SAMPLE)) {
             Ok(id) => assert!(

@@ -16,12 +16,14 @@ fn only_the_keys_that_the_file_names_are_trusted() {
     )
     .unwrap();
     assert_refused(&fixture.resolve(), 3, &[UNSIGNED, "NO_PUBKEY"]);
+
     fs::write(
         fixture.bench.path().join("mirror.asc"),
         fixture.signer.public(false),
     )
     .unwrap();
     assert_success(&fixture.resolve());
+
     fs::remove_file(fixture.bench.path().join("mirror.asc")).unwrap();
     assert_refused(
         &fixture.resolve(),
@@ -37,6 +39,7 @@ fn an_unsigned_or_changed_archive_is_refused() {
     let signed = fs::read_to_string(&release).unwrap();
     fs::write(&release, signed.replace("Suite: test", "Suite: tess")).unwrap();
     assert_refused(&fixture.resolve(), 3, &[UNSIGNED, "BADSIG"]);
+
     fs::remove_file(&release).unwrap();
     assert_refused(&fixture.resolve(), 3, &[UNSIGNED]);
     fs::write(&release, signed).unwrap();
@@ -72,6 +75,7 @@ fn a_flat_repository_is_accepted() {
     let root = &fixture.mirror.root;
     let list =
         fs::read_to_string(fixture.mirror.dist().join("main/binary-amd64/Packages")).unwrap();
+
     // As dpkg-scanpackages writes it.
     let list = list.replace("Filename: pool", "Filename: ./pool");
     fs::remove_dir_all(fixture.mirror.dist()).unwrap();
@@ -115,6 +119,7 @@ fn a_component_that_the_archive_lacks_is_refused() {
         3,
         &["source mirror: found no component mian with packages for amd64 in the suite test"],
     );
+
     let lists = fixture.mirror.dist().join("mian/binary-amd64");
     fs::create_dir_all(&lists).unwrap();
     fs::write(lists.join("Packages"), "").unwrap();
@@ -153,12 +158,14 @@ fn an_expired_key_is_accepted_only_with_allow_expired() {
         3,
         &["source mirror: ", "`allow_expired = true`", "EXPKEYSIG"],
     );
+
     fixture.write_request(r#"packages = ["keepalived"]"#, "allow_expired = true");
     assert_success(&fixture.resolve());
     let release = fixture.mirror.dist().join("InRelease");
     let signed = fs::read_to_string(&release).unwrap();
     fs::write(&release, signed.replace("Suite: test", "Suite: tess")).unwrap();
     assert_refused(&fixture.resolve(), 3, &[UNSIGNED, "BADSIG"]);
+
     fs::write(&release, signed).unwrap();
     fs::write(
         fixture.bench.path().join("mirror.asc"),

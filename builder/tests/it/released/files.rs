@@ -84,10 +84,12 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
     for name in ["packages.toml", "packages.lock", "mirror.asc"] {
         fs::copy(own.join(name), dir.path().join(name)).unwrap();
     }
+
     fs::create_dir(dir.path().join("cache")).unwrap();
     for file in fs::read_dir(own.join("cache")).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), dir.path().join("cache").join(file.file_name())).unwrap();
     }
+
     // Everything is in the cache, so the mirror, which no longer exists, is not contacted.
     let args = [
         "packages",
@@ -100,6 +102,7 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
     let printed: Value =
         serde_json::from_str(&assert_success(&builder(dir.path(), &args))).unwrap();
     let numbers = ["packages", "downloaded", "bytes"].map(|key| printed[key].as_u64().unwrap());
+
     assert_eq!(
         numbers,
         [
@@ -110,6 +113,7 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
                 .unwrap()
         ]
     );
+
     for package in release::printed_json("packages-resolve")["packages"]
         .as_array()
         .unwrap()
@@ -147,18 +151,22 @@ fn an_iso_of_the_release_verifies_and_its_site_is_read() {
     ];
     let printed: Value =
         serde_json::from_str(&assert_success(&builder(dir.path(), &verify))).unwrap();
+
     assert_eq!(
         changed(&release::printed_json("inspect-verify"), &printed, ""),
         [""; 0]
     );
+
     let output = builder(dir.path(), &["inspect", "--json", "cluster.iso"]);
     let (released, printed): (_, Value) = (
         release::printed_json("inspect"),
         serde_json::from_slice(&output.stdout).unwrap(),
     );
+
     for key in ["family", "sha256"] {
         assert_eq!(printed[key], released[key], "{key}");
     }
+
     // The release did not check for missing packages, and its stand-in ISO lacks one.
     let probes = printed["probes"].as_array().unwrap().iter();
     let fatal: Vec<_> = probes.filter(|probe| probe["level"] == "fatal").collect();
@@ -180,6 +188,7 @@ fn an_iso_of_the_release_verifies_and_its_site_is_read() {
         payload.site_toml,
         fs::read_to_string(dir.path().join("site.toml")).unwrap()
     );
+
     let site = payload.site().unwrap();
     assert_eq!(
         (site.site.domain.as_str(), site.site.mail.as_str()),
@@ -215,6 +224,7 @@ fn each_json_field_that_the_release_printed_is_still_there() {
                 .build("out.iso", &["--json", "--packages", "packages"]),
         ),
     );
+
     for (name, args) in [
         ("check-site", &["check", "--json", "site.toml"][..]),
         ("inspect", &["inspect", "--json", "out.iso"]),

@@ -1,0 +1,105 @@
+//! The command line of `cias-builder init`.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::gateway::GatewayVmArgs;
+
+/// Arguments of `init`.
+#[derive(Args)]
+pub struct InitArgs {
+    /// Where the site file goes
+    #[arg(long, value_name = "FILE", default_value = "site.toml")]
+    pub out: PathBuf,
+    /// Put all secrets into a second file of this name, in the directory of the site file
+    #[arg(long, value_name = "NAME")]
+    pub secrets: Option<String>,
+    /// Root's password as a $6$ or $5$ hash; `openssl passwd -6` makes one
+    #[arg(long, value_name = "HASH")]
+    pub(crate) password_hash: Option<String>,
+    /// Read that hash from a file, or from standard input with `-`
+    ///
+    /// This keeps it out of the shell's history and the process list.
+    #[arg(long, value_name = "FILE", conflicts_with = "password_hash")]
+    pub(crate) password_hash_file: Option<PathBuf>,
+    /// The administrator's mail address
+    #[arg(long, value_name = "ADDRESS")]
+    pub mail: Option<String>,
+    /// The DNS domain of the nodes [default: example.com]
+    #[arg(long, value_name = "DOMAIN")]
+    pub domain: Option<String>,
+    /// The servers' default gateway, with the prefix length of their network
+    /// [default: 10.0.0.254/8]
+    ///
+    /// The other addresses follow from it: the default ones in 10.254.0.0/16 if the network
+    /// includes them, or else the highest addresses of the gateway's /24.
+    #[arg(long, value_name = "ADDRESS/PREFIX")]
+    pub gateway: Option<String>,
+    /// The disk that each server erases for its system [default: smallest]
+    ///
+    /// One of smallest, largest, first, only (stop if several would do), a path such as /dev/sda,
+    /// model=PATTERN, serial=NUMBER or wwn=NAME. An operating system on that disk is lost. A disk
+    /// that has data and no operating system is only taken if serial or wwn names it.
+    #[arg(long, value_name = "RULE")]
+    pub system_disk: Option<String>,
+    /// The time zone of the nodes, such as Asia/Tokyo or UTC [default: Europe/Berlin]
+    #[arg(long, value_name = "ZONE")]
+    pub timezone: Option<String>,
+    /// The keyboard layout at the servers, such as de, fr or en-gb [default: en-us]
+    #[arg(long, value_name = "LAYOUT")]
+    pub keyboard: Option<String>,
+    /// The gateway VM.
+    #[command(flatten)]
+    pub(crate) gateway_vm: GatewayVmArgs,
+    /// Accept the licence of Proxmox VE, which the installer would ask for
+    #[arg(long)]
+    pub(crate) accept_eula: bool,
+    /// Replace files that exist; nodes of the old secrets are locked out
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl fmt::Debug for InitArgs {
+    /// Leaves out the password hash.
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            out: file, secrets, ..
+        } = self;
+        out.debug_struct("InitArgs")
+            .field("out", file)
+            .field("secrets", secrets)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_options_show_no_hash() {
+        let hash = Some("$6$hunter2".to_owned());
+        let args = InitArgs {
+            out: "site.toml".into(),
+            secrets: None,
+            password_hash: hash,
+            password_hash_file: None,
+            mail: None,
+            domain: None,
+            gateway: None,
+            system_disk: None,
+            timezone: None,
+            keyboard: None,
+            gateway_vm: GatewayVmArgs::default(),
+            accept_eula: false,
+            force: false,
+        };
+        let shown = format!("{args:?} {args:#?}");
+        assert!(
+            shown.contains("site.toml") && !shown.contains("hunter2"),
+            "{shown}"
+        );
+    }
+}
