@@ -5,12 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde::Serialize;
 
-use super::numbers::MASTER_PORT_BLOCK;
-use super::schema::{AccessLevel, MASTER_HOSTNAME, RouterConfig};
-
-/// The ports forwarded to the Master's VIP: name, last two digits on the WAN, and port in the LAN.
-const MASTER_SERVICES: [(&str, u16, u16); 3] =
-    [("ssh", 22, 22), ("moosefs", 25, 9425), ("web", 43, 8006)];
+use super::schema::{AccessLevel, RouterConfig};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct PortForward<'r> {
@@ -47,19 +42,10 @@ pub struct ForwardTable<'r> {
 
 impl<'r> ForwardTable<'r> {
     pub fn of(router: &'r RouterConfig) -> Self {
-        let master_forwards = MASTER_SERVICES.map(|(service, digits, inside)| PortForward {
-            outside: SocketAddrV4::new(router.external.pve, MASTER_PORT_BLOCK + digits),
-            protocol: "tcp",
-            inside: SocketAddrV4::new(router.lan.master_vip, inside),
-            level: AccessLevel::Admin,
-            machine: MASTER_HOSTNAME,
-            service,
-            log: false,
-        });
-        let mut forwards = Vec::from(master_forwards);
+        let mut forwards = Vec::new();
         let mut direct = Vec::new();
 
-        for row in router.machines.iter().filter(|row| row.publish) {
+        for row in router.all_machines().filter(|row| row.publish) {
             let inside = row.address;
             let machine = &*row.name;
             direct.extend(row.direct.map(|outside| DirectMapping {

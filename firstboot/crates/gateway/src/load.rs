@@ -6,8 +6,12 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_site::{Finding, document};
 
-pub use super::read::{DEFAULT_LAN_ADDRESS, DEFAULT_MASTER_VIP};
-use super::schema::RouterConfig;
+pub use super::read::{DEFAULT_LAN_ADDRESS, DEFAULT_MASTER_VIP, ServiceDefaults, service_defaults};
+pub use super::schema::{
+    AccessLevel, AcmeSection, BackendScheme, DnsRecord, ExternalAddresses, ForwardedPort,
+    MachineKind, MachineRow, RouterConfig, TlsMode,
+};
+pub use super::values::expiry;
 use super::{read, validate};
 
 /// Enough for all 124,245 guests with a name each.

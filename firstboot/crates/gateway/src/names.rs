@@ -1,11 +1,11 @@
 //! Derives the DNS records, and the machines behind each name at the proxy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use serde::Serialize;
 
-use super::schema::{MASTER_HOSTNAME, MachineRow, RouterConfig};
+use super::schema::{BackendScheme, MASTER_HOSTNAME, MachineRow, RouterConfig};
 
 /// An address with its names.
 #[derive(Debug, Serialize)]
@@ -18,12 +18,23 @@ pub struct HostRecord {
 /// The published machines behind each name.
 pub(crate) fn published(router: &RouterConfig) -> BTreeMap<&str, Vec<&MachineRow>> {
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
-    for machine in router.machines.iter().filter(|machine| machine.publish) {
+    for machine in router.all_machines().filter(|machine| machine.publish) {
         for (_, name) in &machine.domains {
             by_name.entry(&**name).or_default().push(machine);
         }
     }
     by_name
+}
+
+/// The names for which the proxy needs a certificate, sorted.
+pub fn proxied(router: &RouterConfig) -> Vec<&str> {
+    let mut names: BTreeSet<&str> = router.redirects.iter().map(|row| &*row.domain).collect();
+    for machine in router.all_machines() {
+        if machine.is_proxied() && machine.scheme != BackendScheme::Passthrough {
+            names.extend(machine.domains.iter().map(|(_, name)| &**name));
+        }
+    }
+    names.into_iter().collect()
 }
 
 /// The public names, with their WAN addresses.

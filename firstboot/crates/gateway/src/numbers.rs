@@ -4,12 +4,18 @@
 //! address with index N. N is 0 to 250 and omitted if 0, C is 1 to 5, and D is 1 to 99.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 pub(crate) const MAX_GUEST_INDEX: u8 = 250;
 
 /// The first port of the block that is forwarded to the Master's VIP.
 pub const MASTER_PORT_BLOCK: u16 = 60_000;
+
+/// The HTTPS port of the admin page. The original module has Zentyal's interface there.
+pub const ADMIN_PAGE_PORT: u16 = 64_443;
+
+/// Where the admin page listens for the proxy, which does its TLS.
+pub const ADMIN_PAGE_BACKEND: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7792);
 
 /// The last position in row 0 that has a block: Zentyal uses the ports from 64400 on.
 const LAST_OF_ROW_ZERO: u8 = 43;
@@ -27,7 +33,7 @@ pub struct Vmid {
 
 impl Vmid {
     /// Describes a valid id, for error messages.
-    pub(crate) const WANTED: &str = "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
+    pub const WANTED: &str = "a VMID such as 101 or 10501: an index up to 250 or none, a digit from 1 to 5, and 01 to 99";
 
     fn from_parts(index: u8, row: u8, position: u8) -> Option<Self> {
         (index <= MAX_GUEST_INDEX && has_block(row, position)).then_some(Self {
@@ -85,14 +91,14 @@ fn has_block(row: u8, position: u8) -> bool {
 }
 
 /// The first of the hundred ports of the guest or NAS at `address`.
-pub(crate) fn port_block(address: Ipv4Addr) -> Option<u16> {
+pub fn port_block(address: Ipv4Addr) -> Option<u16> {
     let [_, _, row, position] = address.octets();
     has_block(row, position).then(|| u16::from(row) * 10_000 + u16::from(position) * 100)
 }
 
 /// As [`port_block`], for a node. The blocks of row 0, the founder's row, follow the Master's
 /// block.
-pub(crate) fn node_port_block(address: Ipv4Addr) -> Option<u16> {
+pub fn node_port_block(address: Ipv4Addr) -> Option<u16> {
     match address.octets() {
         [_, _, 0, position @ 1..=LAST_OF_ROW_ZERO] => {
             Some(MASTER_PORT_BLOCK + u16::from(position) * 100)

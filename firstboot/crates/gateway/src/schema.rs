@@ -1,7 +1,7 @@
 //! `router.toml`, schema 1, with all defaults filled in. docs/gateway.md describes each key.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use cias_site::InterfaceAddress;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,12 @@ pub struct RouterConfig {
     pub dhcp: DhcpSection,
     pub dns: DnsSection,
     pub proxy: ProxySection,
+    /// Present if `proxy.tls` is `acme`.
+    pub acme: Option<AcmeSection>,
+    pub admin_page: AdminPageSection,
+    /// `[master]`: the VIP, as if it were a node.
+    #[serde(skip)]
+    pub master: MachineRow,
     #[serde(skip)]
     pub(crate) error_page: ErrorPage,
     /// The enabled rows of `[[pve]]`, `[[nas]]` and `[[vm]]`, sorted by kind and address.
@@ -32,6 +38,44 @@ pub struct RouterConfig {
     /// `[[redirect]]`, sorted by name.
     #[serde(skip)]
     pub(crate) redirects: Vec<RedirectRow>,
+}
+
+impl RouterConfig {
+    /// The Master's VIP, and then the rows.
+    pub fn all_machines(&self) -> impl Iterator<Item = &MachineRow> {
+        [&self.master].into_iter().chain(&self.machines)
+    }
+
+    /// Whether `proxy.https_port` is open.
+    pub fn listens_for_https(&self) -> bool {
+        let is_passed_through = |machine: &MachineRow| {
+            machine.is_proxied() && machine.scheme == BackendScheme::Passthrough
+        };
+        self.proxy.tls != TlsMode::Off || self.all_machines().any(is_passed_through)
+    }
+
+    /// The port at which a client reaches the name of `machine` by HTTPS: the proxy's, or else
+    /// the forwarded one.
+    pub fn https_port_of(&self, machine: &MachineRow) -> Option<u16> {
+        if self.proxy.tls != TlsMode::Off || machine.scheme == BackendScheme::Passthrough {
+            return Some(self.proxy.https_port);
+        }
+
+        machine.wan_address(&self.external)?;
+        let is_https =
+            |port: &&ForwardedPort| port.row.is_none() && ["https", "web"].contains(&&*port.name);
+        machine
+            .ports
+            .iter()
+            .find(is_https)?
+            .wan_port(machine.port_block())
+    }
+
+    /// Where administrators on the WAN reach the admin page, unless it is disabled.
+    pub fn admin_page_address(&self) -> Option<SocketAddrV4> {
+        let address = SocketAddrV4::new(self.external.pve, numbers::ADMIN_PAGE_PORT);
+        self.admin_page.enable.then_some(address)
+    }
 }
 
 /// `[site]`
@@ -143,24 +187,45 @@ pub struct DnsRecord {
 #[derive(Debug, Serialize)]
 pub struct ProxySection {
     pub http_port: u16,
-    pub(crate) https_port: u16,
+    pub https_port: u16,
     /// Seconds between health checks of the machines that share a name.
     pub(crate) alive: u32,
     /// Seconds that a response may take.
     pub timeout: u32,
-    pub(crate) tls: TlsMode,
+    pub tls: TlsMode,
+    /// The default of [`MachineRow::redirect_to_https`].
+    pub(crate) redirect_to_https: bool,
+}
+
+/// `[acme]`. The administrator has agreed to the terms of this certificate authority.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcmeSection {
+    /// The URL of the ACME directory.
+    pub directory: String,
+    /// The account's contact.
+    pub email: Option<String>,
+    /// The certificates, as PEM, by which the HTTPS of a private ACME server is verified.
+    pub ca_certificate: Option<String>,
+}
+
+/// `[admin_page]`
+#[derive(Debug, Serialize)]
+pub struct AdminPageSection {
+    pub enable: bool,
 }
 
 /// Where the proxy's certificates come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum TlsMode {
+pub enum TlsMode {
     /// No HTTPS.
     Off,
     /// The gateway creates a certificate.
     Selfsigned,
     /// The administrator puts certificates in a directory.
     Dir,
+    /// The gateway gets certificates from the authority in `[acme]`.
+    Acme,
 }
 
 /// `[error_page]`
@@ -216,6 +281,8 @@ pub enum BackendScheme {
     Http,
     /// The machine's certificate is not checked.
     Https,
+    /// The proxy passes TLS through, so clients see the machine's own certificate.
+    Passthrough,
     /// Not proxied: the name is only in the DNS.
     None,
 }
@@ -232,13 +299,16 @@ pub struct MachineRow {
     pub name: String,
     /// A second LAN name, which may contain dots.
     pub(crate) legacy: Option<String>,
-    /// The public names from `domain` and `aliases`, each with its key.
+    /// The public names from `domain` and `aliases`, each with its key. A wildcard starts with
+    /// `*.`.
     pub domains: Vec<(&'static str, String)>,
     /// The NIC that gets the address by DHCP.
     pub mac: Option<String>,
     /// The port that the proxy connects to.
     pub port: u16,
     pub scheme: BackendScheme,
+    /// Whether the proxy answers plain HTTP with a redirect to [`RouterConfig::https_port_of`].
+    pub redirect_to_https: bool,
     /// Who may connect by name or through `direct`.
     pub level: AccessLevel,
     /// A WAN address of its own.
@@ -250,8 +320,13 @@ pub struct MachineRow {
 }
 
 impl MachineRow {
+    /// Whether the proxy serves a name of this machine.
+    pub fn is_proxied(&self) -> bool {
+        self.publish && self.scheme != BackendScheme::None && !self.domains.is_empty()
+    }
+
     /// The first of the machine's hundred WAN ports.
-    pub(crate) fn port_block(&self) -> Option<u16> {
+    pub fn port_block(&self) -> Option<u16> {
         if self.kind == MachineKind::Pve {
             numbers::node_port_block(self.address)
         } else {

@@ -10,7 +10,7 @@ use cias_site::Network;
 use cias_site::findings::{Findings, display_path};
 
 use super::schema::{
-    ForwardedPort, MASTER_HOSTNAME, MachineKind, MachineRow, ProxySection, RouterConfig, TlsMode,
+    BackendScheme, ForwardedPort, MASTER_HOSTNAME, MachineKind, MachineRow, RouterConfig, TlsMode,
 };
 
 /// Reports conflicts between keys. The rows must still be in the order of the file.
@@ -31,6 +31,9 @@ pub(crate) fn cross_check(router: &RouterConfig, findings: &Findings) {
         check_ports(router, findings);
     }
     check_names(router, findings);
+    if can_check_ports && are_valid(&["proxy"]) {
+        check_https(router, findings);
+    }
     if router.lan.device == router.wan.device {
         findings.report(
             "wan.device",
@@ -191,7 +194,7 @@ fn check_wan(router: &RouterConfig, findings: &Findings) {
 }
 
 fn check_ports(router: &RouterConfig, findings: &Findings) {
-    let proxy_ports = check_proxy_ports(&router.proxy, findings);
+    let proxy_ports = check_proxy_ports(router, findings);
     let mut blocks = UniqueClaims::new(
         findings,
         "other last two numbers in its address, or publish = false",
@@ -258,9 +261,10 @@ fn check_ports(router: &RouterConfig, findings: &Findings) {
 }
 
 /// Returns the ports on which the proxy listens, each with its key.
-fn check_proxy_ports(proxy: &ProxySection, findings: &Findings) -> Vec<(&'static str, u16)> {
+fn check_proxy_ports(router: &RouterConfig, findings: &Findings) -> Vec<(&'static str, u16)> {
+    let proxy = &router.proxy;
     let mut ports = vec![("proxy.http_port", proxy.http_port)];
-    if proxy.tls != TlsMode::Off {
+    if router.listens_for_https() {
         ports.push(("proxy.https_port", proxy.https_port));
     }
 
@@ -313,6 +317,10 @@ fn check_names(router: &RouterConfig, findings: &Findings) {
     names.claim(fqdn(&router.site.hostname), "site.hostname".into());
     names.claim(fqdn(&router.dns.nameserver), "dns.nameserver".into());
 
+    for (key, name) in &router.master.domains {
+        names.claim(name.clone(), format!("master.{key}"));
+    }
+
     let mut seen_guests = BTreeSet::new();
     let mut seen_guest_names = BTreeSet::new();
     for machine in &router.machines {
@@ -344,5 +352,40 @@ fn check_names(router: &RouterConfig, findings: &Findings) {
             .map(|row| (&row.domain, &row.path)),
     ) {
         names.claim(name.clone(), format!("{path}.domain"));
+    }
+}
+
+/// Checks that each redirect to HTTPS leads somewhere, and that a name has one kind of TLS.
+fn check_https(router: &RouterConfig, findings: &Findings) {
+    if router.proxy.redirect_to_https && router.proxy.tls == TlsMode::Off {
+        findings.report(
+            "proxy.redirect_to_https",
+            "true, but proxy.tls is off",
+            "false, or another proxy.tls",
+        );
+        return;
+    }
+
+    let mut first_of_name = BTreeMap::new();
+    for machine in router.all_machines().filter(|machine| machine.is_proxied()) {
+        if machine.redirect_to_https && router.https_port_of(machine).is_none() {
+            findings.warn(
+                &format!("{}.redirect_to_https", machine.path),
+                "the proxy refuses this name: it is for HTTPS only, but proxy.tls is off and no HTTPS port is forwarded",
+            );
+        }
+
+        let is_passthrough = |row: &MachineRow| row.scheme == BackendScheme::Passthrough;
+        for (_, name) in &machine.domains {
+            let first = *first_of_name.entry(name).or_insert(machine);
+            if is_passthrough(first) != is_passthrough(machine) {
+                let line = findings.line_of(&first.path);
+                findings.report(
+                    &format!("{}.scheme", machine.path),
+                    format!("{name} with and without passthrough (line {line})"),
+                    "passthrough for all machines of a name, or for none",
+                );
+            }
+        }
     }
 }

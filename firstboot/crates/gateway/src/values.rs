@@ -47,6 +47,41 @@ pub fn domain(text: &str) -> Validated<String> {
     dotted_name(&text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase())
 }
 
+/// As [`domain`], or `*.` and a domain, which stands for all names below that domain.
+pub(crate) fn name_or_wildcard(text: &str) -> Validated<String> {
+    match text.strip_prefix("*.") {
+        Some(parent) => Ok(format!("*.{}", domain(parent)?)),
+        None if text.contains('*') => {
+            Err("a wildcard as the whole first label, such as *.apps.example.com".into())
+        }
+        None => domain(text),
+    }
+}
+
+/// The URL of an ACME directory.
+pub(crate) fn acme_directory(text: &str) -> Validated<String> {
+    let is_valid = text.starts_with("https://") && url(text).is_ok() && text.len() <= 500;
+    accept_if(
+        is_valid,
+        text,
+        "a URL such as https://ca.example.com/acme/directory",
+    )
+}
+
+/// One or more certificates as PEM, without a key.
+pub(crate) fn pem_certificates(text: &str) -> Validated<String> {
+    let count = text.matches("-----BEGIN CERTIFICATE-----").count();
+    let is_valid = count > 0
+        && count == text.matches("-----BEGIN ").count()
+        && count == text.matches("-----END CERTIFICATE-----").count()
+        && text.len() <= 16 << 10;
+    accept_if(
+        is_valid,
+        text,
+        "the text of a PEM certificate between ''' and ''', without a key and of at most 16 KiB",
+    )
+}
+
 /// A host name without the domain. dnsmasq would take a number for an address or a lease time.
 pub fn host(text: &str) -> Validated<String> {
     let name = dns_label(&text.to_ascii_lowercase())?;
@@ -168,7 +203,7 @@ pub(crate) fn contact(text: &str) -> Validated<String> {
 }
 
 /// `NEVER`, or a date as `2027-03-01` or `2027/3/1`, returned in the first form.
-pub(crate) fn expiry(text: &str) -> Validated<Option<String>> {
+pub fn expiry(text: &str) -> Validated<Option<String>> {
     if text.eq_ignore_ascii_case("never") {
         return Ok(None);
     }

@@ -1,17 +1,20 @@
 //! Reads `router.toml` key by key. An invalid value is reported and replaced by a default, so that
 //! one run finds every error.
 
+mod ports;
 mod rows;
 
 use std::net::Ipv4Addr;
 
 use cias_site::reader::TableReader;
-use cias_site::values::{address, interface, mac};
+use cias_site::values::{address, interface, mac, mail};
 use cias_site::{Disclosure, InterfaceAddress, Network};
 
+pub use self::ports::{ServiceDefaults, service_defaults};
 use super::schema::{
-    AccessLists, DEFAULT_HOSTNAME, DhcpSection, DnsSection, ErrorPage, ExternalAddresses,
-    LanSection, ProxySection, RouterConfig, SiteSection, TlsMode, WanSection,
+    AccessLists, AcmeSection, AdminPageSection, DEFAULT_HOSTNAME, DhcpSection, DnsSection,
+    ErrorPage, ExternalAddresses, LanSection, ProxySection, RouterConfig, SiteSection, TlsMode,
+    WanSection,
 };
 use super::values;
 
@@ -30,6 +33,8 @@ const DEFAULT_DHCP_RANGE: (Ipv4Addr, Ipv4Addr) = (
     Ipv4Addr::new(10, 251, 254, 254),
 );
 
+const LETS_ENCRYPT_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
 const WANTED_WAN_ADDRESS: &str = "a WAN address, such as 192.168.56.102";
 
 /// Reads the whole file. The rows keep the file's order.
@@ -43,20 +48,26 @@ pub fn router(root: &TableReader) -> RouterConfig {
     let lan = read_table(root, "lan", lan);
     let wan = read_table(root, "wan", wan);
     let external = read_table(root, "external", external);
+    let proxy = read_table(root, "proxy", proxy);
     RouterConfig {
         lists: read_table(root, "lists", |section| {
             lists(section, external.pve, wan.prefix)
         }),
         dhcp: read_table(root, "dhcp", |section| dhcp(section, &lan)),
         dns: read_table(root, "dns", |section| dns(section, &site.domain)),
-        proxy: read_table(root, "proxy", proxy),
+        acme: read_table(root, "acme", |section| acme(section, proxy.tls)),
+        admin_page: read_table(root, "admin_page", admin_page),
+        master: read_table(root, "master", |section| {
+            rows::master(section, lan.master_vip)
+        }),
         error_page: read_table(root, "error_page", error_page),
-        machines: rows::machines(root),
+        machines: rows::machines(root, &proxy),
         redirects: rows::redirects(root),
         site,
         lan,
         wan,
         external,
+        proxy,
     }
 }
 
@@ -261,6 +272,7 @@ fn proxy(section: &TableReader) -> ProxySection {
         ("off", TlsMode::Off),
         ("selfsigned", TlsMode::Selfsigned),
         ("dir", TlsMode::Dir),
+        ("acme", TlsMode::Acme),
     ];
     ProxySection {
         http_port: number(section, "http_port", 1, u16::MAX).unwrap_or(80),
@@ -270,6 +282,45 @@ fn proxy(section: &TableReader) -> ProxySection {
         tls: section
             .text("tls", values::one_of(&words))
             .unwrap_or(TlsMode::Off),
+        redirect_to_https: section.flag("redirect_to_https").unwrap_or_default(),
+    }
+}
+
+/// The table is validated even while `proxy.tls` does not use it.
+fn acme(section: &TableReader, tls: TlsMode) -> Option<AcmeSection> {
+    let directory = section.text("directory", values::acme_directory);
+    let email = section.text("email", mail);
+    let has_agreed = section.flag("agree_to_terms");
+    // A key that was pasted by mistake must not appear in the finding.
+    let ca_certificate = if section.has("ca_certificate") {
+        section.secret(
+            "ca_certificate",
+            "a PEM certificate",
+            values::pem_certificates,
+        )
+    } else {
+        None
+    };
+    if tls != TlsMode::Acme {
+        return None;
+    }
+
+    let wanted = "true, once you have read the certificate authority's terms of service";
+    if has_agreed == Some(false) {
+        section.report("agree_to_terms", "false", wanted);
+    } else if !section.has("agree_to_terms") {
+        section.report_missing("agree_to_terms", wanted);
+    }
+    Some(AcmeSection {
+        directory: directory.unwrap_or_else(|| LETS_ENCRYPT_DIRECTORY.into()),
+        email,
+        ca_certificate,
+    })
+}
+
+fn admin_page(section: &TableReader) -> AdminPageSection {
+    AdminPageSection {
+        enable: section.flag("enable").unwrap_or(true),
     }
 }
 

@@ -5,76 +5,15 @@ use std::net::Ipv4Addr;
 use std::time::SystemTime;
 
 use cias_site::reader::TableReader;
-use cias_site::values::{address, dns_label, mac, mail};
+use cias_site::values::{address, mac, mail};
 
-use super::{number, read_table, sorted_set};
-use crate::numbers::{self, Vmid};
+use super::{number, ports, read_table, sorted_set};
+use crate::numbers::Vmid;
 use crate::schema::{
-    AccessLevel, BackendScheme, DnsRecord, ForwardedPort, MachineKind, MachineRow, RedirectRow,
+    AccessLevel, BackendScheme, DnsRecord, MASTER_HOSTNAME, MachineKind, MachineRow, ProxySection,
+    RedirectRow,
 };
 use crate::values;
-
-/// The defaults of a service that every machine of a kind has.
-#[derive(Clone, Copy)]
-struct ServiceDefaults {
-    name: &'static str,
-    /// The last two digits of the WAN port.
-    wan_digits: u16,
-    lan_port: u16,
-    level: AccessLevel,
-    is_enabled: bool,
-}
-
-impl ServiceDefaults {
-    const fn enabled(
-        name: &'static str,
-        wan_digits: u16,
-        lan_port: u16,
-        level: AccessLevel,
-    ) -> Self {
-        Self {
-            name,
-            wan_digits,
-            lan_port,
-            level,
-            is_enabled: true,
-        }
-    }
-
-    const fn disabled(
-        name: &'static str,
-        wan_digits: u16,
-        lan_port: u16,
-        level: AccessLevel,
-    ) -> Self {
-        Self {
-            name,
-            wan_digits,
-            lan_port,
-            level,
-            is_enabled: false,
-        }
-    }
-}
-
-const NODE_SERVICES: &[ServiceDefaults] = &[
-    ServiceDefaults::enabled("web", 43, 8006, AccessLevel::Admin),
-    ServiceDefaults::enabled("ssh", 22, 22, AccessLevel::Admin),
-    ServiceDefaults::disabled("spice", 28, 3128, AccessLevel::Admin),
-];
-
-const NAS_SERVICES: &[ServiceDefaults] = &[
-    ServiceDefaults::disabled("http", 80, 80, AccessLevel::Admin),
-    ServiceDefaults::disabled("https", 43, 443, AccessLevel::Admin),
-    ServiceDefaults::disabled("ssh", 22, 22, AccessLevel::Admin),
-];
-
-const GUEST_SERVICES: &[ServiceDefaults] = &[
-    ServiceDefaults::enabled("http", 80, 80, AccessLevel::Public),
-    ServiceDefaults::enabled("https", 43, 443, AccessLevel::Admin),
-    ServiceDefaults::enabled("ssh", 22, 22, AccessLevel::Admin),
-    ServiceDefaults::disabled("rdp", 89, 3389, AccessLevel::Admin),
-];
 
 /// Reads each row of the array `key`, and returns those that are enabled.
 fn enabled_rows<T>(
@@ -124,16 +63,16 @@ fn check_metadata(section: &TableReader) {
     }
 }
 
-pub fn machines(root: &TableReader) -> Vec<MachineRow> {
-    let mut all = enabled_rows(root, "pve", |row| server(row, MachineKind::Pve));
+pub fn machines(root: &TableReader, proxy: &ProxySection) -> Vec<MachineRow> {
+    let mut all = enabled_rows(root, "pve", |row| server(row, MachineKind::Pve, proxy));
     all.extend(enabled_rows(root, "nas", |row| {
-        server(row, MachineKind::Nas)
+        server(row, MachineKind::Nas, proxy)
     }));
-    all.extend(enabled_rows(root, "vm", guest));
+    all.extend(enabled_rows(root, "vm", |row| guest(row, proxy)));
     all
 }
 
-fn server(row: &TableReader, kind: MachineKind) -> Option<MachineRow> {
+fn server(row: &TableReader, kind: MachineKind, proxy: &ProxySection) -> Option<MachineRow> {
     let ip = row.required("ip", "its address in the LAN, such as 10.254.1.2", address);
     let name = row.required(
         "node",
@@ -143,7 +82,7 @@ fn server(row: &TableReader, kind: MachineKind) -> Option<MachineRow> {
     let legacy = row.text("legacy", values::legacy_name);
     row.flag("auto");
 
-    let machine = machine(row, kind, ip.unwrap_or(Ipv4Addr::UNSPECIFIED));
+    let machine = machine(row, kind, ip.unwrap_or(Ipv4Addr::UNSPECIFIED), proxy);
     ip.and(name).map(|name| MachineRow {
         name,
         legacy,
@@ -151,7 +90,7 @@ fn server(row: &TableReader, kind: MachineKind) -> Option<MachineRow> {
     })
 }
 
-fn guest(row: &TableReader) -> Option<MachineRow> {
+fn guest(row: &TableReader, proxy: &ProxySection) -> Option<MachineRow> {
     if !row.has("vmid") {
         row.report_missing("vmid", Vmid::WANTED);
     }
@@ -165,7 +104,12 @@ fn guest(row: &TableReader) -> Option<MachineRow> {
 
     // Read the other keys even if the id is invalid, to report their errors too.
     let id_or_dummy = vmid.or(Vmid::new(101))?;
-    let machine = machine(row, MachineKind::Vm(id_or_dummy), id_or_dummy.address());
+    let machine = machine(
+        row,
+        MachineKind::Vm(id_or_dummy),
+        id_or_dummy.address(),
+        proxy,
+    );
     vmid.map(|vmid| MachineRow {
         name: format!("vm{vmid}"),
         direct,
@@ -173,54 +117,68 @@ fn guest(row: &TableReader) -> Option<MachineRow> {
     })
 }
 
-/// Reads the keys that all kinds of machine have.
-fn machine(row: &TableReader, kind: MachineKind, address: Ipv4Addr) -> MachineRow {
-    let (services, default_scheme, tls_port, level) = match kind {
-        MachineKind::Pve => (
-            NODE_SERVICES,
-            BackendScheme::Https,
-            8006,
-            AccessLevel::Admin,
-        ),
-        MachineKind::Nas => (NAS_SERVICES, BackendScheme::Http, 443, AccessLevel::Admin),
-        MachineKind::Vm(_) => (
-            GUEST_SERVICES,
-            BackendScheme::Http,
-            443,
-            AccessLevel::Public,
-        ),
+/// `[master]`
+pub(super) fn master(section: &TableReader, vip: Ipv4Addr) -> MachineRow {
+    MachineRow {
+        name: MASTER_HOSTNAME.into(),
+        ports: ports::of_master(),
+        ..proxy_keys(section, MachineKind::Pve, vip, true)
+    }
+}
+
+/// Reads the keys that all kinds of row for a machine have.
+fn machine(
+    row: &TableReader,
+    kind: MachineKind,
+    address: Ipv4Addr,
+    proxy: &ProxySection,
+) -> MachineRow {
+    let machine = proxy_keys(row, kind, address, proxy.redirect_to_https);
+    MachineRow {
+        ports: ports::of_row(row, kind),
+        mac: row.text("mac", mac),
+        publish: row.flag("publish").unwrap_or(true),
+        ..machine
+    }
+}
+
+/// Reads a machine's names, and how the proxy serves them.
+fn proxy_keys(
+    row: &TableReader,
+    kind: MachineKind,
+    address: Ipv4Addr,
+    site_redirects_to_https: bool,
+) -> MachineRow {
+    let (default_scheme, tls_port, default_level) = match kind {
+        MachineKind::Pve => (BackendScheme::Https, 8006, AccessLevel::Admin),
+        MachineKind::Nas => (BackendScheme::Http, 443, AccessLevel::Admin),
+        MachineKind::Vm(_) => (BackendScheme::Http, 443, AccessLevel::Public),
     };
 
-    let domain = row.text("domain", values::domain);
-    let aliases = sorted_set(row, "aliases", values::domain).unwrap_or_default();
-    let aliases = aliases
-        .into_iter()
-        .filter(|alias| Some(alias) != domain.as_ref());
-    let mut domains: Vec<_> = aliases.map(|alias| ("aliases", alias)).collect();
-    domains.extend(domain.map(|domain| ("domain", domain)));
-
+    let domains = public_names(row);
     let schemes = [
         ("http", BackendScheme::Http),
         ("https", BackendScheme::Https),
+        ("passthrough", BackendScheme::Passthrough),
         ("none", BackendScheme::None),
     ];
     let scheme = row
         .text("scheme", values::one_of(&schemes))
         .unwrap_or(default_scheme);
+    let is_passthrough = scheme == BackendScheme::Passthrough;
+    let speaks_tls = is_passthrough || scheme == BackendScheme::Https;
 
-    let mut ports: Vec<ForwardedPort> = read_table(row, "services", |all| {
-        services
-            .iter()
-            .filter_map(|defaults| {
-                read_table(all, defaults.name, |section| service(section, *defaults))
-            })
-            .collect()
-    });
-    for (index, port) in row.rows("ports").iter().enumerate() {
-        let extra_port = extra_port(port, index, services, &ports);
-        ports.extend(extra_port);
-        port.finish();
+    let redirect_to_https = row.flag("redirect_to_https");
+    if is_passthrough && redirect_to_https == Some(false) {
+        row.report(
+            "redirect_to_https",
+            "false",
+            "true: a name with scheme = \"passthrough\" has no plain HTTP",
+        );
     }
+    // Root's password for Proxmox VE must not cross the WAN in the clear.
+    let is_proxmox_login = kind == MachineKind::Pve && speaks_tls;
+    let redirects_by_default = site_redirects_to_https || is_passthrough || is_proxmox_login;
 
     MachineRow {
         path: row.path().to_owned(),
@@ -229,109 +187,29 @@ fn machine(row: &TableReader, kind: MachineKind, address: Ipv4Addr) -> MachineRo
         name: String::new(),
         legacy: None,
         domains,
-        mac: row.text("mac", mac),
-        port: number(row, "port", 1, u16::MAX).unwrap_or(if scheme == BackendScheme::Https {
-            tls_port
-        } else {
-            80
-        }),
+        mac: None,
+        port: number(row, "port", 1, u16::MAX).unwrap_or(if speaks_tls { tls_port } else { 80 }),
         scheme,
-        level: row.text("level", values::level).unwrap_or(level),
+        redirect_to_https: redirect_to_https.unwrap_or(redirects_by_default),
+        level: row.text("level", values::level).unwrap_or(default_level),
         direct: None,
-        publish: row.flag("publish").unwrap_or(true),
-        ports,
+        publish: true,
+        ports: Vec::new(),
     }
 }
 
-fn service(section: &TableReader, defaults: ServiceDefaults) -> Option<ForwardedPort> {
-    let port = ForwardedPort {
-        row: None,
-        name: defaults.name.to_owned(),
-        external: wan_port(section).unwrap_or(defaults.wan_digits),
-        internal: number(section, "int", 1, u16::MAX).unwrap_or(defaults.lan_port),
-        protocols: section.text("proto", values::protocols).unwrap_or(&["tcp"]),
-        level: section
-            .text("secure", values::level)
-            .unwrap_or(defaults.level),
-        log: section.flag("log").unwrap_or_default(),
-    };
-    section
-        .flag("enable")
-        .unwrap_or(defaults.is_enabled)
-        .then_some(port)
-}
+/// Reads `domain` and `aliases`, and returns each name with its key.
+fn public_names(row: &TableReader) -> Vec<(&'static str, String)> {
+    let domain = row.text("domain", values::name_or_wildcard);
+    let mut aliases = sorted_set(row, "aliases", values::name_or_wildcard).unwrap_or_default();
+    aliases.retain(|alias| Some(alias) != domain.as_ref());
 
-/// Reads a row of `ports`. Its name must differ from the `known` ports and from all `services`.
-fn extra_port(
-    section: &TableReader,
-    index: usize,
-    services: &[ServiceDefaults],
-    known: &[ForwardedPort],
-) -> Option<ForwardedPort> {
-    let name = section.required("name", "what the port is for, such as syslog", |text| {
-        let name = dns_label(&text.to_ascii_lowercase())?;
-        let is_taken = known.iter().any(|port| port.name == name)
-            || services.iter().any(|service| service.name == name);
-        if is_taken {
-            Err("a name that no other port or service of this row has".into())
-        } else {
-            Ok(name)
-        }
-    });
-
-    for (key, wanted) in [
-        ("ext", "the last two digits of the port outside"),
-        ("int", "the port inside"),
-    ] {
-        if !section.has(key) {
-            section.report_missing(key, wanted);
-        }
-    }
-
-    let mut external = wan_port(section);
-    if let Some(service) = services
-        .iter()
-        .find(|service| Some(service.wan_digits) == external)
-    {
-        let wanted = format!("other digits: these belong to services.{}", service.name);
-        section.report("ext", service.wan_digits.to_string(), wanted);
-        external = None;
-    }
-
-    let internal = number(section, "int", 1, u16::MAX);
-    let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
-    let level = section
-        .text("secure", values::level)
-        .unwrap_or(AccessLevel::Admin);
-    let log = section.flag("log").unwrap_or_default();
-    Some(ForwardedPort {
-        row: Some(index),
-        name: name?,
-        external: external?,
-        internal: internal?,
-        protocols,
-        level,
-        log,
-    })
-}
-
-/// Reads `ext`: two digits within the machine's block, or an absolute port outside all blocks.
-fn wan_port(section: &TableReader) -> Option<u16> {
-    let port = number(section, "ext", 0, u16::MAX)?;
-    if port < 100 {
-        return Some(port);
-    }
-
-    let why = if numbers::is_reserved(port) {
-        "which is reserved".to_owned()
-    } else if let Some(owner) = Vmid::from_port(0, port) {
-        format!("which lies in the block {owner}xx")
-    } else {
-        return Some(port);
-    };
-    let wanted = "0 to 99 for a port in the machine's own block, or a free port from 1024 to 10099";
-    section.report("ext", format!("{port}, {why}"), wanted);
-    None
+    let mut names: Vec<_> = aliases
+        .into_iter()
+        .map(|alias| ("aliases", alias))
+        .collect();
+    names.extend(domain.map(|domain| ("domain", domain)));
+    names
 }
 
 /// `[[redirect]]`
@@ -340,7 +218,7 @@ pub(crate) fn redirects(root: &TableReader) -> Vec<RedirectRow> {
         let domain = row.required(
             "domain",
             "the name to redirect, such as old.example.com",
-            values::domain,
+            values::name_or_wildcard,
         );
         let url = row.required("url", "a URL such as https://www.example.org", values::link);
         let code = number(row, "code", 0, u16::MAX).unwrap_or(302);

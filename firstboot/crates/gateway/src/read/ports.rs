@@ -1,0 +1,216 @@
+//! Reads the forwarded ports of a machine: `services` and `ports`.
+
+use cias_site::reader::TableReader;
+use cias_site::values::dns_label;
+
+use super::{number, read_table};
+use crate::numbers::{self, MASTER_PORT_BLOCK, Vmid};
+use crate::schema::{AccessLevel, ForwardedPort, MachineKind};
+use crate::values;
+
+/// The ports forwarded to the Master's VIP: name, port on the WAN, and port in the LAN.
+const MASTER_SERVICES: [(&str, u16, u16); 3] = [
+    ("ssh", MASTER_PORT_BLOCK + 22, 22),
+    ("moosefs", MASTER_PORT_BLOCK + 25, 9425),
+    ("web", MASTER_PORT_BLOCK + 43, 8006),
+];
+
+/// The defaults of a service that every machine of a kind has.
+#[derive(Clone, Copy, Debug)]
+pub struct ServiceDefaults {
+    pub name: &'static str,
+    /// The last two digits of the WAN port.
+    pub wan_digits: u16,
+    pub lan_port: u16,
+    pub level: AccessLevel,
+    pub is_enabled: bool,
+}
+
+impl ServiceDefaults {
+    const fn enabled(
+        name: &'static str,
+        wan_digits: u16,
+        lan_port: u16,
+        level: AccessLevel,
+    ) -> Self {
+        Self {
+            name,
+            wan_digits,
+            lan_port,
+            level,
+            is_enabled: true,
+        }
+    }
+
+    const fn disabled(
+        name: &'static str,
+        wan_digits: u16,
+        lan_port: u16,
+        level: AccessLevel,
+    ) -> Self {
+        Self {
+            name,
+            wan_digits,
+            lan_port,
+            level,
+            is_enabled: false,
+        }
+    }
+}
+
+const NODE_SERVICES: &[ServiceDefaults] = &[
+    ServiceDefaults::enabled("web", 43, 8006, AccessLevel::Admin),
+    ServiceDefaults::enabled("ssh", 22, 22, AccessLevel::Admin),
+    ServiceDefaults::disabled("spice", 28, 3128, AccessLevel::Admin),
+];
+
+const NAS_SERVICES: &[ServiceDefaults] = &[
+    ServiceDefaults::disabled("http", 80, 80, AccessLevel::Admin),
+    ServiceDefaults::disabled("https", 43, 443, AccessLevel::Admin),
+    ServiceDefaults::disabled("ssh", 22, 22, AccessLevel::Admin),
+];
+
+const GUEST_SERVICES: &[ServiceDefaults] = &[
+    ServiceDefaults::enabled("http", 80, 80, AccessLevel::Public),
+    ServiceDefaults::enabled("https", 43, 443, AccessLevel::Admin),
+    ServiceDefaults::enabled("ssh", 22, 22, AccessLevel::Admin),
+    ServiceDefaults::disabled("rdp", 89, 3389, AccessLevel::Admin),
+];
+
+/// The services of the rows in the table `vm`, `pve` or `nas`. Other tables have none.
+pub fn service_defaults(table: &str) -> &'static [ServiceDefaults] {
+    match table {
+        "pve" => NODE_SERVICES,
+        "nas" => NAS_SERVICES,
+        "vm" => GUEST_SERVICES,
+        _ => &[],
+    }
+}
+
+pub(super) fn of_master() -> Vec<ForwardedPort> {
+    let port = |(name, external, internal): (&str, u16, u16)| ForwardedPort {
+        row: None,
+        name: name.to_owned(),
+        external,
+        internal,
+        protocols: &["tcp"],
+        level: AccessLevel::Admin,
+        log: false,
+    };
+    MASTER_SERVICES.map(port).into()
+}
+
+/// The enabled services and the extra ports of a row.
+pub(super) fn of_row(row: &TableReader, kind: MachineKind) -> Vec<ForwardedPort> {
+    let services = match kind {
+        MachineKind::Pve => NODE_SERVICES,
+        MachineKind::Nas => NAS_SERVICES,
+        MachineKind::Vm(_) => GUEST_SERVICES,
+    };
+
+    let mut ports: Vec<ForwardedPort> = read_table(row, "services", |all| {
+        services
+            .iter()
+            .filter_map(|defaults| {
+                read_table(all, defaults.name, |section| service(section, *defaults))
+            })
+            .collect()
+    });
+    for (index, port) in row.rows("ports").iter().enumerate() {
+        let extra_port = extra_port(port, index, services, &ports);
+        ports.extend(extra_port);
+        port.finish();
+    }
+    ports
+}
+
+fn service(section: &TableReader, defaults: ServiceDefaults) -> Option<ForwardedPort> {
+    let port = ForwardedPort {
+        row: None,
+        name: defaults.name.to_owned(),
+        external: wan_port(section).unwrap_or(defaults.wan_digits),
+        internal: number(section, "int", 1, u16::MAX).unwrap_or(defaults.lan_port),
+        protocols: section.text("proto", values::protocols).unwrap_or(&["tcp"]),
+        level: section
+            .text("secure", values::level)
+            .unwrap_or(defaults.level),
+        log: section.flag("log").unwrap_or_default(),
+    };
+    section
+        .flag("enable")
+        .unwrap_or(defaults.is_enabled)
+        .then_some(port)
+}
+
+/// Reads a row of `ports`. Its name must differ from the `known` ports and from all `services`.
+fn extra_port(
+    section: &TableReader,
+    index: usize,
+    services: &[ServiceDefaults],
+    known: &[ForwardedPort],
+) -> Option<ForwardedPort> {
+    let name = section.required("name", "what the port is for, such as syslog", |text| {
+        let name = dns_label(&text.to_ascii_lowercase())?;
+        let is_taken = known.iter().any(|port| port.name == name)
+            || services.iter().any(|service| service.name == name);
+        if is_taken {
+            Err("a name that no other port or service of this row has".into())
+        } else {
+            Ok(name)
+        }
+    });
+
+    for (key, wanted) in [
+        ("ext", "the last two digits of the port outside"),
+        ("int", "the port inside"),
+    ] {
+        if !section.has(key) {
+            section.report_missing(key, wanted);
+        }
+    }
+
+    let mut external = wan_port(section);
+    if let Some(service) = services
+        .iter()
+        .find(|service| Some(service.wan_digits) == external)
+    {
+        let wanted = format!("other digits: these belong to services.{}", service.name);
+        section.report("ext", service.wan_digits.to_string(), wanted);
+        external = None;
+    }
+
+    let internal = number(section, "int", 1, u16::MAX);
+    let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
+    let level = section
+        .text("secure", values::level)
+        .unwrap_or(AccessLevel::Admin);
+    let log = section.flag("log").unwrap_or_default();
+    Some(ForwardedPort {
+        row: Some(index),
+        name: name?,
+        external: external?,
+        internal: internal?,
+        protocols,
+        level,
+        log,
+    })
+}
+
+/// Reads `ext`: two digits within the machine's block, or an absolute port outside all blocks.
+fn wan_port(section: &TableReader) -> Option<u16> {
+    let port = number(section, "ext", 0, u16::MAX)?;
+    if port < 100 {
+        return Some(port);
+    }
+
+    let why = if numbers::is_reserved(port) {
+        "which is reserved".to_owned()
+    } else if let Some(owner) = Vmid::from_port(0, port) {
+        format!("which lies in the block {owner}xx")
+    } else {
+        return Some(port);
+    };
+    let wanted = "0 to 99 for a port in the machine's own block, or a free port from 1024 to 10099";
+    section.report("ext", format!("{port}, {why}"), wanted);
+    None
+}

@@ -1,0 +1,105 @@
+//! Renders the rules of nftables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+use cias_host::render::render;
+use serde_json::{Value, json};
+
+use super::NFTABLES_CONF;
+use crate::forwards::ForwardTable;
+use crate::schema::{MachineKind, RouterConfig};
+
+const NFTABLES_TEMPLATE: &str =
+    include_str!("../../../../../overlay/templates/gateway-nftables.conf.j2");
+const CLOSED_FIREWALL_TEMPLATE: &str =
+    include_str!("../../../../../overlay/templates/gateway-closed.conf.j2");
+
+/// The firewall of a gateway that has no `router.toml` yet.
+pub(crate) fn closed_firewall(device: &str, master: Ipv4Addr) -> Result<String> {
+    render(
+        NFTABLES_CONF,
+        CLOSED_FIREWALL_TEMPLATE,
+        json!({"device": device, "master": master}),
+    )
+}
+
+pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value) -> Result<String> {
+    let mut sets = BTreeMap::<String, String>::new();
+    let mut add = |set: &str, element: &dyn std::fmt::Display| {
+        writeln!(sets.entry(set.to_owned()).or_default(), "    {element},")
+    };
+    let RouterConfig {
+        lists,
+        lan,
+        external,
+        ..
+    } = router;
+
+    // Administrators may also do everything that the workplace may.
+    let workplace: BTreeSet<_> = lists.workplace.iter().chain(&lists.admin).collect();
+    for network in workplace {
+        add("workplace", network)?;
+    }
+    for (set, elements) in [
+        ("admin", &lists.admin),
+        ("blacklist", &lists.blacklist),
+        ("mgmt_macs", &lan.mgmt_macs),
+    ] {
+        for element in elements {
+            add(set, element)?;
+        }
+    }
+    for address in &lan.mgmt_ssh {
+        add("mgmt_ssh", address)?;
+    }
+    for address in external.all().chain([lan.address.address]) {
+        add("proxied", &address)?;
+    }
+
+    for forward in &table.forwards {
+        let key = format!(
+            "{} . {} . {}",
+            forward.protocol,
+            forward.outside.ip(),
+            forward.outside.port()
+        );
+        let set = format!("ports_{}", forward.level.name());
+        let to = forward.inside;
+        add(&set, &format_args!("{key} : {} . {}", to.ip(), to.port()))?;
+        if forward.log {
+            add("logged", &key)?;
+        }
+    }
+    for direct in &table.direct {
+        let outside = direct.outside;
+        let inside = direct.inside;
+        add(
+            &format!("direct_{}", direct.level.name()),
+            &format_args!("{outside} : {inside}"),
+        )?;
+        add("egress_of_machine", &format_args!("{inside} : {outside}"))?;
+    }
+
+    for machine in &router.machines {
+        if machine.kind == MachineKind::Nas
+            && let Some(to) = external.nas
+        {
+            add(
+                "egress_of_machine",
+                &format_args!("{} : {to}", machine.address),
+            )?;
+        }
+    }
+    for (index, to) in &external.vm {
+        add("egress_of_index", &format_args!("10.{index}.0.0/16 : {to}"))?;
+    }
+
+    let mut text = render(NFTABLES_CONF, NFTABLES_TEMPLATE, values)?;
+    for (set, elements) in sets {
+        writeln!(text, "add element ip cias {set} {{\n{elements}}}")?;
+    }
+    Ok(text)
+}
