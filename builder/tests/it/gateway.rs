@@ -6,6 +6,7 @@ use std::io::Read;
 use std::process::{Command, Output};
 
 use cias_builder::formats::iso9660::IsoImage;
+use cias_host::needs_root;
 use flate2::read::GzDecoder;
 
 use crate::bench::{HASH, TestBench, assert_refused, read};
@@ -18,6 +19,7 @@ const MMDEBSTRAP: &str = r#"#!/bin/sh
 [ "$1" != --version ] || exit 0
 [ -z "$NO_MIRROR" ] || { echo 'E: apt-get update failed' >&2; exit 25; }
 echo run >>bin/runs
+printf 'I: %s...\n' 'running apt-get update' 'downloading packages with apt' 'running apt-get update' 'creating tarball' >&2
 for last; do :; done
 for name in root.tar vmlinuz busybox 10-virtio.ko packages; do echo "the $name" >"${last%/*}/$name"; done
 "#;
@@ -33,6 +35,7 @@ fn bench(kind: &str) -> TestBench {
     let bench = TestBench::new();
     put(bench.path(), "bin/mmdebstrap", 0o755, MMDEBSTRAP.as_bytes());
     put(bench.path(), "bin/tar2sqfs", 0o755, TAR2SQFS.as_bytes());
+    put(bench.path(), "bin/newuidmap", 0o755, b"#!/bin/sh\n");
     let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
     for key in ["proxmox_address", "netmask", "gateway"] {
         site = site.replace(&format!("#~ {key} = "), &format!("{key} = "));
@@ -85,6 +88,39 @@ fn the_same_system_gives_the_same_image_and_is_installed_once() {
     ] {
         assert!(text.contains(part), "{part}");
     }
+}
+
+#[test]
+fn gateway_image_reports_each_step_of_the_installation_once() {
+    let bench = bench("none");
+    let output = image(&bench, &[], "");
+    assert_success(&output);
+
+    let progress = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(progress.matches("step 1 of 6: ").count(), 1, "{progress}");
+    assert!(progress.contains("step 2 of 6: downloading"), "{progress}");
+    assert!(progress.contains("step 6 of 6: packing"), "{progress}");
+}
+
+#[test]
+fn gateway_image_names_uidmap_to_an_ordinary_user_who_lacks_it() {
+    needs_root!();
+    let bench = bench("none");
+    let bin = bench.path().join("bin");
+    fs::remove_file(bin.join("newuidmap")).unwrap();
+    std::os::unix::fs::symlink("/usr/bin/grub-mkimage", bin.join("grub-mkimage")).unwrap();
+    let before = bench.names();
+
+    let output = Command::new("unshare")
+        .args(["--map-user=1000", "env"])
+        .arg(format!("PATH={}", bin.display()))
+        .arg(env!("CARGO_BIN_EXE_cias-builder"))
+        .args(["gateway-image", "--firstboot", "cias-firstboot"])
+        .current_dir(bench.path())
+        .output()
+        .unwrap();
+
+    assert_refused(&bench, &output, 4, "`apt-get install uidmap`", &before);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! be kept.
 
 use std::fs::{self, File};
+use std::io::BufRead;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,13 +11,16 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 
-use crate::io::{copy, quote};
+use crate::io::{copy, host_tools, quote};
 
 /// The packages besides Debian's essential ones and the kernel.
-pub const DEBIAN_PACKAGES: [&str; 11] = [
+pub const DEBIAN_PACKAGES: [&str; 15] = [
     "busybox-static",
+    "ca-certificates",
+    "conntrack",
     "dnsmasq-base",
     "e2fsprogs",
+    "ethtool",
     "haproxy",
     "iproute2",
     "kmod",
@@ -25,19 +29,30 @@ pub const DEBIAN_PACKAGES: [&str; 11] = [
     "openssl",
     "passwd",
     "sudo",
+    "uacme",
 ];
 
 const DEBIAN_SUITE: &str = "bookworm";
 /// The date of every file that the installation writes: the release day of that suite.
 const SOURCE_DATE_EPOCH: &str = "1686355200";
 const FINISH_SCRIPT: &str = include_str!("../../../../overlay/gateway/finish.sh");
-/// The programs that are needed, each with its package and the option that prints its version.
-const REQUIRED_TOOLS: [(&str, &str, &str); 3] = [
-    ("mmdebstrap", "mmdebstrap", "--version"),
-    ("tar2sqfs", "squashfs-tools-ng", "--version"),
-    ("/sbin/depmod", "kmod", "-V"),
-];
 const INSTALL_TIMEOUT: Duration = Duration::from_hours(2);
+
+/// The steps of an installation: how mmdebstrap announces each, and what the user is told.
+const INSTALL_STEPS: [(&str, &str); 6] = [
+    ("I: running apt-get update", "reading the mirror's lists"),
+    ("I: downloading packages", "downloading packages"),
+    ("I: installing essential", "installing essential packages"),
+    (
+        "I: installing remaining",
+        "installing the gateway's packages",
+    ),
+    ("I: running --customize-hook", "adding the kernel"),
+    ("I: creating tarball", "packing the root file system"),
+];
+
+/// How many of mmdebstrap's errors are shown. The later ones follow from the first.
+const MAX_SHOWN_ERRORS: usize = 3;
 
 /// The file with the hash of the recipe by which a directory was made.
 const RECIPE_FILE: &str = "recipe";
@@ -86,15 +101,7 @@ impl DebianSystem {
                 .error(format!("--sources: {error}, wanted a source list of apt")));
         }
 
-        for (program, package, option) in REQUIRED_TOOLS {
-            runner
-                .run(&Command::new(program).arg(option))
-                .map_err(|error| {
-                    ErrorClass::MissingTool.error(format!(
-                        "{error:#}; install it with `apt-get install {package}`"
-                    ))
-                })?;
-        }
+        require_tools()?;
 
         let parent = std::path::absolute(directory)?.with_file_name("");
         let staging = tempfile::Builder::new()
@@ -148,6 +155,18 @@ impl DebianSystem {
     }
 }
 
+fn require_tools() -> Result<()> {
+    let mut tools = vec![
+        host_tools::MMDEBSTRAP,
+        host_tools::TAR2SQFS,
+        host_tools::DEPMOD,
+    ];
+    if !rustix::process::geteuid().is_root() {
+        tools.push(host_tools::NEWUIDMAP);
+    }
+    host_tools::require(&tools)
+}
+
 fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Result<()> {
     let tar = directory.join("root.tar");
     let root = directory.join(ROOT_IMAGE_FILE);
@@ -162,7 +181,8 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
         &format!("sync-out /start {}", quote::path(directory)),
         "rm -r \"$1/start\"",
     ];
-    let call = Command::new("mmdebstrap")
+    let call = host_tools::MMDEBSTRAP
+        .command()?
         .args([
             "--variant=essential",
             "--architectures=amd64",
@@ -175,24 +195,7 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
         .args(sources.map(shown))
         .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH);
 
-    let output = runner.output(&call.timeout(INSTALL_TIMEOUT))?;
-    if output.code != 0 {
-        let errors: Vec<&str> = output
-            .stderr
-            .lines()
-            .filter(|line| line.starts_with("E: "))
-            .take(3)
-            .collect();
-        let reason = if errors.is_empty() {
-            output.failure()
-        } else {
-            errors.join("; ")
-        };
-        return Err(ErrorClass::Failed.error(format!(
-            "installing Debian: {reason}; mmdebstrap needs a mirror, which --sources may name, \
-             and root or the package uidmap"
-        )));
-    }
+    run_mmdebstrap(runner, &call.timeout(INSTALL_TIMEOUT))?;
 
     // Of the methods that compress well, zstd is the cheapest for the VM to read.
     let pack =
@@ -207,4 +210,46 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
         .context("packing the root file system")?;
     File::open(&root)?.sync_all()?;
     files::remove(&tar)
+}
+
+/// Runs mmdebstrap, and logs each of its steps as it begins.
+fn run_mmdebstrap(runner: &dyn Runner, call: &Command) -> Result<()> {
+    // mmdebstrap reports on standard error, and would read its sources from a pipe on its input.
+    let redirect = ["-c", "exec \"$@\" </dev/null 2>&1", "sh"].map(String::from);
+    let mut running = runner.converse(&call.wrapped_in("sh", &redirect))?;
+
+    let mut steps_begun = 0;
+    let mut errors = Vec::new();
+    let mut last_line = String::new();
+    for line in running.output().split(b'\n') {
+        last_line = String::from_utf8_lossy(&line?).into_owned();
+        if last_line.starts_with("E: ") && errors.len() < MAX_SHOWN_ERRORS {
+            errors.push(last_line.clone());
+        }
+
+        let step = INSTALL_STEPS
+            .iter()
+            .position(|(announcement, _)| last_line.starts_with(announcement));
+        if let Some(step) = step.filter(|step| *step >= steps_begun) {
+            steps_begun = step + 1;
+            let (_, description) = INSTALL_STEPS[step];
+            log::info!(
+                "step {steps_begun} of {}: {description}",
+                INSTALL_STEPS.len()
+            );
+        }
+    }
+
+    let code = running.end()?.code;
+    if code == 0 {
+        return Ok(());
+    }
+    if errors.is_empty() {
+        errors.push(format!("mmdebstrap exited with {code}: {last_line}"));
+    }
+    Err(ErrorClass::Failed.error(format!(
+        "installing Debian: {}; mmdebstrap needs a mirror, which --sources may name, and root or \
+         a range of ids in /etc/subuid",
+        errors.join("; ")
+    )))
 }

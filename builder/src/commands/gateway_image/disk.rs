@@ -16,11 +16,11 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use cias_gateway::script;
 use cias_gateway::vm::{SEED_LABEL, SEED_LABEL_OFFSET};
-use cias_host::runner::{Command, Runner};
+use cias_host::runner::Runner;
 
 use super::debian::DebianSystem;
 use crate::formats::cpio;
-use crate::remaster::boot_check::GRUB_MODULE_DIR;
+use crate::io::host_tools::Grub;
 
 pub(crate) const DISK_BYTES: u64 = 4 << 30;
 
@@ -135,25 +135,14 @@ fn make_boot_loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Resu
     let config = scratch.join("grub.cfg");
     let core = scratch.join("core.img");
     fs::write(&config, commands).with_context(|| format!("writing {}", config.display()))?;
-    let call = Command::new("grub-mkimage")
-        .args([
-            "-O",
-            "i386-pc",
-            "-d",
-            GRUB_MODULE_DIR,
-            "-p",
-            "(hd0)",
-            "-c",
-            &config.to_string_lossy(),
-        ])
+    let grub = Grub::locate()?;
+    let call = grub
+        .mkimage("i386-pc")
+        .args(["-p", "(hd0)", "-c", &config.to_string_lossy()])
         .args(["-o", &core.to_string_lossy(), "biosdisk", "linux", "boot"]);
     runner.run(&call).context("making the boot loader")?;
     let read = |path: &Path| fs::read(path).with_context(|| format!("reading {}", path.display()));
-    Ok([
-        read(&Path::new(GRUB_MODULE_DIR).join("boot.img"))?,
-        read(&core)?,
-    ]
-    .concat())
+    Ok([read(&grub.file("boot.img"))?, read(&core)?].concat())
 }
 
 fn make_initrd(system: &DebianSystem, program: &[u8]) -> Result<Vec<u8>> {
