@@ -13,10 +13,22 @@ pub const BOND: &str = "bond0";
 /// The bridge on top of the bond, for the guests.
 pub const BRIDGE: &str = "vmbr0";
 
+/// The configuration of ifupdown.
+pub const INTERFACES_FILE: &str = "/etc/network/interfaces";
+
 /// The interface that the agent uses, or why there is none. Once the bond is in the bridge, it
-/// receives nothing itself, so the bridge is used.
+/// receives nothing itself, so the bridge is used. If the LAN is a tagged VLAN, the bond is never
+/// used, because its frames would go to the switch's untagged network.
 pub fn lan_interface(root: &Sysroot) -> Result<&'static str, String> {
-    let is_bridged = root.exists(&format!("/sys/class/net/{BRIDGE}/brif/{BOND}"));
+    let vlan = configured_vlan(root);
+    let uplink = vlan.map_or(BOND.to_owned(), vlan_interface);
+    let is_bridged = root.exists(&format!("/sys/class/net/{BRIDGE}/brif/{uplink}"));
+    if vlan.is_some() && !is_bridged {
+        return Err(format!(
+            "{uplink} is not in {BRIDGE}: `ifdown {BRIDGE}; ifup {BRIDGE}` adds it, or says why it cannot"
+        ));
+    }
+
     let name = if is_bridged { BRIDGE } else { BOND };
     let Some(flags) = root.read_trimmed(&format!("/sys/class/net/{name}/flags")) else {
         return Err(format!(
@@ -27,6 +39,33 @@ pub fn lan_interface(root: &Sysroot) -> Result<&'static str, String> {
         return Err(format!("{name} is down: `ifup {name}` brings it up"));
     }
     Ok(name)
+}
+
+/// The interface that carries a tagged VLAN on the bond, such as `bond0.20`.
+pub fn vlan_interface(vlan: u16) -> String {
+    format!("{BOND}.{vlan}")
+}
+
+/// The VLAN of the bond that ifupdown puts into the bridge; `None` if the LAN is untagged. The
+/// file decides and not the kernel, because the VLAN's interface is gone while the bridge is down.
+pub fn configured_vlan(root: &Sysroot) -> Option<u16> {
+    // Without a readable file, ifupdown sets up no VLAN either.
+    let bytes = std::fs::read(root.path(INTERFACES_FILE)).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+
+    let mut stanza = "";
+    for line in text.lines() {
+        let mut words = line.split_whitespace();
+        match words.next() {
+            Some("iface") => stanza = words.next().unwrap_or_default(),
+            Some("bridge_ports" | "bridge-ports") if stanza == BRIDGE => {
+                return words
+                    .find_map(|port| port.strip_prefix(BOND)?.strip_prefix('.')?.parse().ok());
+            }
+            _ => {}
+        }
+    }
+    None
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,6 +144,37 @@ mod tests {
                 (Ok(name), Ok(wanted)) => assert_eq!(*name, wanted, "{text}"),
                 (Err(reason), Err(wanted)) => assert!(reason.starts_with(wanted), "{reason}"),
                 _ => panic!("{text}: {found:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn a_tagged_lan_is_never_reached_through_the_bare_bond() {
+        let file = |port: &str| {
+            format!(
+                "iface vmbr30 inet manual\n\tbridge_ports bond0.30\n\
+                 iface vmbr0 inet manual\n\t# bridge_ports bond0.7\n\tbridge_ports {port}\n"
+            )
+        };
+        let both_up = "/etc/network/\n/sys/class/net/bond0/flags = 0x1403\n\
+                       /sys/class/net/vmbr0/flags = 0x1003\n";
+
+        for (port, in_bridge, wanted) in [
+            ("bond0.20", "bond0.20", Ok("vmbr0")),
+            ("bond0.20", "tap100i0", Err("bond0.20 is not in vmbr0")),
+            ("bond0", "bond0", Ok("vmbr0")),
+            ("bond0", "tap100i0", Ok("bond0")),
+        ] {
+            let tree = Tree::from_text(&format!(
+                "{both_up}/sys/class/net/vmbr0/brif/{in_bridge}/\n"
+            ));
+            crate::files::write(&tree.root().path(INTERFACES_FILE), file(port), 0o644).unwrap();
+
+            let found = lan_interface(&tree.root());
+            match (&found, wanted) {
+                (Ok(name), Ok(wanted)) => assert_eq!(*name, wanted, "{port}"),
+                (Err(reason), Err(wanted)) => assert!(reason.starts_with(wanted), "{reason}"),
+                _ => panic!("{port} with {in_bridge}: {found:?}"),
             }
         }
     }

@@ -33,6 +33,11 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Unset in tests, which therefore print nothing and share no log file.
 static PROGRAM: OnceLock<Program> = OnceLock::new();
 
+/// Calls its second argument, which writes a line of the given level to standard error.
+pub type StderrWrapper = fn(Level, &dyn Fn());
+
+static STDERR_WRAPPER: OnceLock<StderrWrapper> = OnceLock::new();
+
 /// The open log files, oldest first.
 static OPEN_FILES: Mutex<Vec<Arc<File>>> = Mutex::new(Vec::new());
 
@@ -234,8 +239,25 @@ fn print(level: Level, message: &str) {
         Level::Info => format!("{prefix}{message}\n"),
         Level::Debug | Level::Trace => format!("{prefix}{label} {message}\n"),
     };
-    // A closed standard error must not stop the work.
-    let _ = std::io::stderr().write_all(line.as_bytes());
+    write_stderr(level, &line);
+}
+
+/// Lets a program take its progress bar off the screen while a line is printed. Only the first call
+/// has an effect.
+pub fn wrap_stderr(wrapper: StderrWrapper) {
+    STDERR_WRAPPER.get_or_init(|| wrapper);
+}
+
+/// Writes whole lines in one piece, so that nothing from another thread lands in between.
+pub fn write_stderr(level: Level, lines: &str) {
+    let write = || {
+        // A closed standard error must not stop the work.
+        let _ = std::io::stderr().write_all(lines.as_bytes());
+    };
+    match STDERR_WRAPPER.get() {
+        Some(wrapper) => wrapper(level, &write),
+        None => write(),
+    }
 }
 
 fn append(destination: &Destination, level: Level, message: &str) {

@@ -150,11 +150,9 @@ pub fn report_and_exit_code(result: anyhow::Result<()>) -> ExitCode {
         Err(error) => {
             let class = ErrorClass::of(&error);
             let message = format!("{error:#}");
-            eprintln!(
-                "{} {}",
-                Palette::stderr().error("error:"),
-                text::lines(&message)
-            );
+            let label = Palette::stderr().error("error:");
+            let lines = format!("{label} {}\n", text::lines(&message));
+            crate::logging::write_stderr(log::Level::Error, &lines);
             // Not filtered: JSON has its own escapes.
             print_json_error(class, &message);
             ExitCode::from(class as u8)

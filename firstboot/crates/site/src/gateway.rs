@@ -46,6 +46,9 @@ pub struct GatewayConfig {
     pub netmask: Ipv4Addr,
     /// The upstream router.
     pub gateway: Ipv4Addr,
+    /// The resolvers for names outside the site. An empty list means the upstream router.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub forwarders: Vec<Ipv4Addr>,
     /// Whether only trusted hosts are connected to the LAN.
     pub isolated: bool,
     /// Where the founder gets the archive if it has none.
@@ -104,6 +107,9 @@ pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<Gateway
         .text("netmask", netmask)
         .or(net.wan_address.map(|wan| wan.network.mask()));
     let gateway = section.text("gateway", values::address).or(net.wan_gateway);
+    let forwarders = section
+        .text_list("forwarders", Disclosure::Value, values::address)
+        .unwrap_or_default();
     let isolated = section.flag("isolated").unwrap_or(false);
     let url = section.text_showing("url", Disclosure::Nothing, values::url);
     let sha256 = section.text("sha256", sha256_checksum);
@@ -162,6 +168,7 @@ pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<Gateway
         vm_addresses,
         netmask: netmask?,
         gateway: gateway?,
+        forwarders,
         isolated,
         download: url
             .zip(sha256)

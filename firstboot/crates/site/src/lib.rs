@@ -11,6 +11,7 @@ mod defaults;
 pub mod document;
 pub mod findings;
 pub mod gateway;
+mod given_secrets;
 mod guests;
 pub mod installed;
 pub mod keys;
@@ -24,6 +25,7 @@ pub mod redact;
 pub mod region;
 mod shown;
 mod source;
+mod status_page;
 mod syntax;
 pub mod tables;
 mod validate;
@@ -36,15 +38,17 @@ pub use address::{HardwareId, NodeIdentity, is_placeholder, web_console_url};
 pub use builtin::{known_keyboard, known_timezone};
 pub use defaults::defaults;
 pub use findings::Finding;
+pub use given_secrets::GivenSecrets;
 pub use guests::{GuestsConfig, MIN_TAKEOVER_SECONDS, RestoreTime};
 pub use load::{
-    LoadedSite, check_error, from_text, load, load_on_node, secrets_file_name, validate_for_setup,
-    validate_site,
+    LoadedSite, check_error, from_text, load, load_on_node, load_with, secrets_file_name,
+    validate_for_setup, validate_public_half, validate_site, validate_site_with,
 };
 pub use nas::NasConfig;
 pub use ports::{NicRules, NicSelector};
 use serde::Serialize;
 pub use shown::{Disclosure, describe_value, escape_invisible};
+pub use status_page::{STATUS_PAGE_PORT, StatusPageConfig};
 pub use values::{InterfaceAddress, Network};
 
 /// The most nodes that a cluster can have: Proxmox VE's daemons `fenced` and `dlm_controld` break
@@ -70,6 +74,8 @@ pub struct Site {
     pub moosefs: MoosefsConfig,
     pub backup: BackupConfig,
     pub notify: NotifyConfig,
+    #[serde(skip_serializing_if = "StatusPageConfig::is_default")]
+    pub status_page: StatusPageConfig,
     pub nas: Vec<NasConfig>,
     /// `None` if there is no `[gateway]`, or its kind is `none`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -178,6 +184,18 @@ pub struct NetworkConfig {
     pub wan_gateway: Option<Ipv4Addr>,
     /// The tie-breaker for a site of two nodes.
     pub witness: Option<Ipv4Addr>,
+    /// The LAN's VLAN, if the nodes must tag its frames.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vlan: Option<u16>,
+    /// Further VLANs, each of which gets a bridge for guests.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub guest_vlans: Vec<u16>,
+    /// The MTU of the NICs, the bond and the bridges. `None` leaves it at 1500.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u16>,
+    /// Time servers by address or name. An empty list leaves those of Proxmox VE.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ntp: Vec<String>,
 }
 
 /// `[nodes]`

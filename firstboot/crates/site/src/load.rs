@@ -14,7 +14,7 @@ use super::reader::TableReader;
 use super::shown::{Disclosure, escape_invisible};
 use super::source::{self, MAX_SITE_BYTES, TextFile};
 use super::validate::LoadPurpose;
-use super::{Site, decode, document, validate, values};
+use super::{GivenSecrets, Site, decode, document, validate, values};
 
 /// A site with the text that it came from.
 #[derive(Clone)]
@@ -64,14 +64,24 @@ fn from_text_for(purpose: LoadPurpose, text: &str) -> Result<Site, Vec<Finding>>
 
 /// Reads the site file at `path`; any finding is bad input, and all of them are in the error.
 pub fn load(path: &Path) -> Result<LoadedSite> {
-    validate_site(path)?.map_err(|findings| check_error(path, &findings))
+    load_with(path, None)
+}
+
+/// As [`load()`]. If `secrets` are given, they replace `site.secrets_file`.
+pub fn load_with(path: &Path, secrets: Option<&GivenSecrets>) -> Result<LoadedSite> {
+    validate_site_with(path, secrets)?.map_err(|findings| check_error(path, &findings))
 }
 
 /// As [`load()`], for a node's own copy, which lacks the join key once the node has joined.
 pub fn load_on_node(path: &Path) -> Result<LoadedSite> {
     // A node has no `cias-builder`, but `cias plan` reads the file in the same way.
-    load_and_validate(path, LoadPurpose::Running, str::to_owned)?
-        .map_err(|findings| document::findings_error(path, "cias plan", &findings))
+    load_and_validate(
+        path,
+        LoadPurpose::Running,
+        SecretsSource::SiteFile,
+        str::to_owned,
+    )?
+    .map_err(|findings| document::findings_error(path, "cias plan", &findings))
 }
 
 /// Turns `findings` into an error that points to `cias-builder check`.
@@ -82,7 +92,27 @@ pub fn check_error(path: &Path, findings: &[Finding]) -> anyhow::Error {
 
 /// Reads the site file at `path` and its secrets file; on failure, returns the findings of both.
 pub fn validate_site(path: &Path) -> Result<Result<LoadedSite, Vec<Finding>>> {
-    load_and_validate(path, LoadPurpose::Installation, str::to_owned)
+    validate_site_with(path, None)
+}
+
+/// As [`validate_site`]. If `secrets` are given, they replace `site.secrets_file`.
+pub fn validate_site_with(
+    path: &Path,
+    secrets: Option<&GivenSecrets>,
+) -> Result<Result<LoadedSite, Vec<Finding>>> {
+    let secrets = secrets.map_or(SecretsSource::SiteFile, SecretsSource::Given);
+    load_and_validate(path, LoadPurpose::Installation, secrets, str::to_owned)
+}
+
+/// As [`validate_site`], without opening the secrets file. The site's secrets are then empty, and
+/// its text lacks them, so no node would accept it.
+pub fn validate_public_half(path: &Path) -> Result<Result<LoadedSite, Vec<Finding>>> {
+    load_and_validate(
+        path,
+        LoadPurpose::Installation,
+        SecretsSource::Omitted,
+        str::to_owned,
+    )
 }
 
 /// As [`validate_site`], for a server that already runs Proxmox VE. `complete` first adds the
@@ -91,12 +121,23 @@ pub fn validate_for_setup(
     path: &Path,
     complete: impl Fn(&str) -> String,
 ) -> Result<Result<LoadedSite, Vec<Finding>>> {
-    load_and_validate(path, LoadPurpose::Setup, complete)
+    load_and_validate(path, LoadPurpose::Setup, SecretsSource::SiteFile, complete)
+}
+
+/// Where the secrets of a site come from.
+#[derive(Clone, Copy)]
+enum SecretsSource<'s> {
+    /// The site file has them, or names their file.
+    SiteFile,
+    Given(&'s GivenSecrets),
+    /// Only those in the site file itself are read.
+    Omitted,
 }
 
 fn load_and_validate(
     path: &Path,
     purpose: LoadPurpose,
+    secrets: SecretsSource,
     complete: impl Fn(&str) -> String,
 ) -> Result<Result<LoadedSite, Vec<Finding>>> {
     let file = path.display().to_string();
@@ -121,35 +162,29 @@ fn load_and_validate(
         None
     };
     let Some(document) = document else {
-        check_private_mode(path, &source, &findings, "it may hold secrets");
+        check_private_mode(path, purpose, &source, &findings, "it may hold secrets");
         return Ok(Err(findings.finish().findings));
     };
 
     let root = TableReader::root(document.as_table(), &findings);
     let general = root.section("site");
-    let has_secrets_file = general.has("secrets_file");
-    let secrets_name = general.text("secrets_file", |name| secrets_file_name(path, name));
+    let secrets_file = load_secrets(path, purpose, secrets, &general);
 
     let notify = document.get("notify").and_then(Item::as_table_like);
-    if !has_secrets_file || general.has("secrets") || general.has("root_password_hash") {
-        check_private_mode(path, &source, &findings, "it holds secrets");
+    if secrets_file.is_none() || general.has("secrets") || general.has("root_password_hash") {
+        check_private_mode(path, purpose, &source, &findings, "it holds secrets");
     } else if notify.is_some_and(|notify| notify.contains_key("webhook")) {
         let reason = "notify.webhook is a secret, which may stand in site.secrets_file too";
-        check_private_mode(path, &source, &findings, reason);
+        check_private_mode(path, purpose, &source, &findings, reason);
     }
 
-    let secrets_file = match secrets_name {
-        Some(name) => Some(load_secrets_file(path, &name, &findings)),
-        None if has_secrets_file => Some(LoadedSecrets::unreadable()),
-        None => None,
-    };
     let site = read::site(&root, secrets_file.as_ref().map(|file| &file.values));
     validate::cross_check(&site, &findings);
     validate::check_for_new_servers(purpose, &site, &findings);
 
     let ValidationReport {
         findings: mut all_findings,
-        warnings,
+        mut warnings,
         locations,
     } = findings.finish();
     all_findings.extend(secrets_file.iter().flat_map(|file| file.findings.clone()));
@@ -157,8 +192,11 @@ fn load_and_validate(
         return Ok(Err(all_findings));
     }
 
-    let text = match secrets_file {
-        Some(file) => merge_secrets(purpose, &source.text, &file.text)?,
+    if let SecretsSource::Given(given) = secrets {
+        warnings.extend(given.warning.clone());
+    }
+    let text = match secrets_file.and_then(|file| file.text) {
+        Some(secrets_text) => merge_secrets(purpose, &source.text, &secrets_text)?,
         None => source.text,
     };
     Ok(Ok(LoadedSite {
@@ -183,23 +221,65 @@ pub fn secrets_file_name(path: &Path, name: &str) -> Result<String, String> {
 
 struct LoadedSecrets {
     values: SecretsFile,
-    text: String,
+    /// `None` if the file was not read.
+    text: Option<String>,
     findings: Vec<Finding>,
 }
 
 impl LoadedSecrets {
-    /// Stands in for a file whose absence the site file's findings already report.
+    /// Stands in for a file that is left out, or whose absence the site file's findings report.
     fn unreadable() -> Self {
         Self {
             values: SecretsFile::unreadable(),
-            text: String::new(),
+            text: None,
             findings: Vec::new(),
         }
     }
 }
 
+/// Reads the secrets that are not in the site file, whose `[site]` is `general`. `None` if the site
+/// file must hold them all.
+fn load_secrets(
+    site_path: &Path,
+    purpose: LoadPurpose,
+    secrets: SecretsSource,
+    general: &TableReader,
+) -> Option<LoadedSecrets> {
+    let has_secrets_file = general.has("secrets_file");
+    let name = general.text("secrets_file", |name| secrets_file_name(site_path, name));
+
+    match (secrets, name) {
+        (SecretsSource::SiteFile, Some(name)) => Some(load_secrets_file(
+            site_path,
+            purpose,
+            &name,
+            general.findings(),
+        )),
+        (SecretsSource::SiteFile, None) => has_secrets_file.then(LoadedSecrets::unreadable),
+        (SecretsSource::Given(given), _) => {
+            let findings = Findings::new(&given.name, &given.content.text);
+            let mut loaded = parse_secrets(&given.content, findings);
+            loaded.values.given_as = Some(given.name.clone());
+            Some(loaded)
+        }
+        (SecretsSource::Omitted, _) if !has_secrets_file && general.has("secrets") => None,
+        (SecretsSource::Omitted, _) => {
+            let mut placeholder = LoadedSecrets::unreadable();
+            if general.has("root_password_hash") {
+                placeholder.values.root_password_hash = None;
+            }
+            Some(placeholder)
+        }
+    }
+}
+
 /// Reads the secrets file `name`. If it cannot be read, that is reported in `site_findings`.
-fn load_secrets_file(site_path: &Path, name: &str, site_findings: &Findings) -> LoadedSecrets {
+fn load_secrets_file(
+    site_path: &Path,
+    purpose: LoadPurpose,
+    name: &str,
+    site_findings: &Findings,
+) -> LoadedSecrets {
     let path = site_path.with_file_name(name);
     let source = match source::read(&path) {
         Ok(source) => source,
@@ -218,9 +298,13 @@ fn load_secrets_file(site_path: &Path, name: &str, site_findings: &Findings) -> 
     };
 
     let findings = Findings::new(&path.display().to_string(), &source.text);
-    check_private_mode(&path, &source, &findings, "it holds secrets");
+    check_private_mode(&path, purpose, &source, &findings, "it holds secrets");
+    parse_secrets(&source, findings)
+}
+
+fn parse_secrets(source: &TextFile, findings: Findings) -> LoadedSecrets {
     let document = if check_is_text(
-        &source,
+        source,
         &findings,
         "site.root_password_hash and [site.secrets]",
     ) {
@@ -235,7 +319,7 @@ fn load_secrets_file(site_path: &Path, name: &str, site_findings: &Findings) -> 
     };
     LoadedSecrets {
         values,
-        text: source.text,
+        text: Some(source.text.clone()),
         findings: findings.finish().findings,
     }
 }
@@ -261,10 +345,18 @@ pub(super) fn check_is_text(source: &TextFile, findings: &Findings, content: &st
     false
 }
 
-/// Reports a file that others than its owner can access.
-fn check_private_mode(path: &Path, source: &TextFile, findings: &Findings, reason: &str) {
+/// Reports a file that others than its owner can access. For building an ISO, any mode will do on a
+/// read-only mount: that is how a CI service hands over a secret, and `chmod` fails there.
+fn check_private_mode(
+    path: &Path,
+    purpose: LoadPurpose,
+    source: &TextFile,
+    findings: &Findings,
+    reason: &str,
+) {
     let mode = source.mode;
-    if mode & 0o077 != 0 {
+    let is_mounted_secret = purpose == LoadPurpose::Installation && source.is_read_only;
+    if source.is_shared() && !is_mounted_secret {
         let wanted = format!(
             "0600, as {reason}: {}",
             cias_host::modes::privacy_advice(path)

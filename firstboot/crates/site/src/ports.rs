@@ -60,7 +60,7 @@ pub fn nic_selector(text: &str) -> Result<NicSelector, String> {
     let stem = text.trim_end_matches(|c: char| c.is_ascii_digit());
     if stem.len() < text.len() && INTERFACE_PREFIXES.contains(&stem) {
         return Err(format!(
-            "a driver, MAC address or PCI path: the name {text} may be another port's at the next boot, `cias facts` shows what does not change"
+            "a driver, MAC address or PCI path: the name {text} may be another NIC's at the next boot, `cias facts` shows what does not change"
         ));
     }
 
@@ -120,8 +120,8 @@ mod tests {
             ),
             ("0000:02:00.0", Ok(NicSelector::Path("0000:02:00.0".into()))),
             ("0A:00.1", Ok(NicSelector::Path("0000:0a:00.1".into()))),
-            ("eth0", Err("another port's at the next boot")),
-            ("rename7", Err("another port's at the next boot")),
+            ("eth0", Err("another NIC's at the next boot")),
+            ("rename7", Err("another NIC's at the next boot")),
             ("", Err("a driver such as igb")),
             ("igb*", Err("a driver such as igb")),
             ("02:00.8", Err("a driver such as igb")),

@@ -12,12 +12,6 @@ use super::shown::{self, Disclosure, SECRET_NOT_SHOWN};
 /// From this similarity on (Jaro-Winkler, 0 to 1), a known key is suggested for an unknown one.
 const SUGGESTION_THRESHOLD: f64 = 0.75;
 
-/// Keys that people expect but that do not exist, and what to do instead.
-const NONEXISTENT_KEY_ADVICE: [(&str, &str); 1] = [(
-    "network.vlan",
-    "no such key: nodes send no tags, so make the VLAN the untagged one of their ports at the switch",
-)];
-
 /// One table of the file. [`TableReader::finish`] reports every key that was never asked for as
 /// unknown.
 pub struct TableReader<'d, 'f> {
@@ -337,6 +331,33 @@ impl<'d, 'f> TableReader<'d, 'f> {
         }
     }
 
+    /// A list of whole numbers inside `range`.
+    pub(crate) fn number_list(
+        &self,
+        key: &'static str,
+        range: RangeInclusive<i64>,
+    ) -> Option<Vec<i64>> {
+        let value = self.value(key)?;
+        let Some(array) = value.as_array() else {
+            let wanted = format!("a list in [ ], each item {}", whole_number(&range));
+            return self.report_wrong_value(key, Disclosure::Value, value, &wanted);
+        };
+
+        let mut numbers = Vec::new();
+        for item in array {
+            match item.as_integer() {
+                Some(number) if range.contains(&number) => numbers.push(number),
+                _ => self.findings.report_at(
+                    item.span().map_or(self.offset, |span| span.start),
+                    &self.path_of(key),
+                    &Disclosure::Value.describe_value(item),
+                    whole_number(&range),
+                ),
+            }
+        }
+        Some(numbers)
+    }
+
     /// `true` or `false`.
     pub fn flag(&self, key: &'static str) -> Option<bool> {
         let value = self.value(key)?;
@@ -396,19 +417,14 @@ impl<'d, 'f> TableReader<'d, 'f> {
         known.dedup();
 
         for (key, _) in table.iter().filter(|(key, _)| !known.contains(key)) {
-            let advice = NONEXISTENT_KEY_ADVICE
-                .iter()
-                .find(|(path, _)| *path == self.path_of(key));
             let nearest = known
                 .iter()
                 .max_by(|a, b| similarity(key, a).total_cmp(&similarity(key, b)));
-            let nearest = nearest
-                .filter(|name| advice.is_none() && similarity(key, name) >= SUGGESTION_THRESHOLD);
+            let nearest = nearest.filter(|name| similarity(key, name) >= SUGGESTION_THRESHOLD);
             let nearest = nearest.map(|name| display_path(&self.path_of(name)));
-            let wanted = match (advice, &nearest) {
-                (Some((_, wanted)), _) => (*wanted).to_owned(),
-                (None, Some(_)) => "a known key".to_owned(),
-                (None, None) => format!("one of: {}", known.join(", ")),
+            let wanted = match nearest {
+                Some(_) => "a known key".to_owned(),
+                None => format!("one of: {}", known.join(", ")),
             };
 
             let name = table.get_key_value(key).and_then(|(name, _)| name.span());

@@ -10,6 +10,7 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
+use nix::sys::statvfs::{FsFlags, fstatvfs};
 
 use super::decode::{DecodedText, decode};
 use super::region;
@@ -17,6 +18,7 @@ use super::region;
 /// The ISO has no room for a larger site file.
 pub(super) const MAX_SITE_BYTES: usize = region::COPY_SIZE;
 
+#[derive(Clone)]
 pub(super) struct TextFile {
     /// The text up to the first byte that cannot be decoded.
     pub(crate) text: String,
@@ -24,9 +26,27 @@ pub(super) struct TextFile {
     pub(crate) undecodable: Option<String>,
     /// The permission bits.
     pub(crate) mode: u32,
+    /// Whether the file is on a read-only mount, where nobody can change its mode.
+    pub(crate) is_read_only: bool,
 }
 
 impl TextFile {
+    /// Text that came from no file, and which therefore nobody else can open.
+    pub(super) fn from_bytes(bytes: &[u8]) -> Self {
+        let DecodedText { text, undecodable } = decode(bytes);
+        Self {
+            text,
+            undecodable,
+            mode: 0o600,
+            is_read_only: false,
+        }
+    }
+
+    /// Whether the mode gives access to others than the owner.
+    pub(super) fn is_shared(&self) -> bool {
+        self.mode & 0o077 != 0
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.undecodable.is_none() && self.text.trim().is_empty()
     }
@@ -57,19 +77,21 @@ pub(super) fn read_at_most(path: &Path, limit: usize) -> Result<TextFile, String
 
     let mut bytes = Vec::new();
     // The file may grow meanwhile, and some kernel files report no length.
-    file.take(limit as u64 + 1)
+    (&file)
+        .take(limit as u64 + 1)
         .read_to_end(&mut bytes)
         .map_err(unreadable)?;
     if bytes.len() > limit {
         return Err(format!("a file of more than {limit} bytes"));
     }
 
-    let mode = metadata.permissions().mode() & 0o777;
-    let DecodedText { text, undecodable } = decode(&bytes);
+    // In doubt the mount counts as writable, for which the rules are stricter.
+    let is_read_only =
+        fstatvfs(&file).is_ok_and(|mount| mount.flags().contains(FsFlags::ST_RDONLY));
     Ok(TextFile {
-        text,
-        undecodable,
-        mode,
+        mode: metadata.permissions().mode() & 0o777,
+        is_read_only,
+        ..TextFile::from_bytes(&bytes)
     })
 }
 

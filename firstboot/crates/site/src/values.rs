@@ -12,13 +12,14 @@ use cias_host::hex;
 use cias_host::mac::Mac;
 pub use disk::{disk_path, installable_disk, installer_accepts, literal_serial, world_wide_name};
 pub use hash::password_hash;
-pub(crate) use network::PREFIX_LENGTHS;
 pub use network::{InterfaceAddress, Network, address, interface, network};
+pub(crate) use network::{PREFIX_LENGTHS, client_network};
 use serde::{Serialize, Serializer};
 pub(crate) use ups::ups_name;
 
 use super::address::is_placeholder;
 use super::shown::escape_invisible;
+use super::tables::UTC;
 
 /// A valid value, or the "wanted" part of a finding.
 pub type Validated<T> = Result<T, String>;
@@ -259,8 +260,17 @@ pub fn mail(text: &str) -> Validated<String> {
     accept_if(is_valid, text, "a mail address such as admin@example.com")
 }
 
-/// A time zone as `Europe/Berlin`.
+/// A time server by address or by name.
+pub(crate) fn time_server(text: &str) -> Validated<String> {
+    host(text).map_err(|_| "an IPv4 address or a host name such as ntp.example.com".into())
+}
+
+/// A time zone as `Europe/Berlin`. `UTC` is short for `Etc/UTC`.
 pub fn timezone(text: &str) -> Validated<String> {
+    if text.eq_ignore_ascii_case("UTC") {
+        return Ok(UTC.to_owned());
+    }
+
     let is_word = |part: &str| {
         !part.is_empty()
             && part

@@ -5,7 +5,9 @@
 
 mod servers;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use super::reader::TableReader;
 use super::shown::Disclosure;
@@ -13,7 +15,7 @@ use super::values::{self, Network};
 use super::{
     BackupConfig, EnrolConfig, GeneralConfig, MasterConfig, MoosefsConfig, NetworkConfig, NicRules,
     NotifyConfig, PowerConfig, RoleConfig, Site, SiteSecrets, WatchConfig, gateway, guests, keys,
-    ports,
+    ports, status_page,
 };
 
 const BOND_MODES: &[&str] = &[
@@ -32,6 +34,12 @@ const RESERVED_TCP_PORTS: &[u16] = &[
     22, 111, 3128, 8006, 9419, 9420, 9421, 9422, 9423, 9424, 9425, 21064,
 ];
 
+/// The IDs that IEEE 802.1Q does not reserve.
+const VLAN_IDS: RangeInclusive<i64> = 1..=4094;
+
+/// Corosync, the discovery of servers and the guests all send frames of up to 1500 bytes.
+const MTU_BYTES: RangeInclusive<i64> = 1500..=9000;
+
 /// SMTP with implicit TLS (RFC 8314).
 const IMPLICIT_TLS_PORT: u16 = 465;
 
@@ -46,11 +54,12 @@ pub(super) struct SecretsFile {
     pub(crate) secrets: SiteSecrets,
     /// `notify.webhook`
     pub(crate) webhook: Option<String>,
+    /// Where the secrets came from, if not from `site.secrets_file`.
+    pub(crate) given_as: Option<String>,
 }
 
 impl SecretsFile {
-    /// Stands in for a file that could not be read, so that none of its keys is reported as
-    /// missing.
+    /// Stands in for a file that was not read, so that none of its keys is reported as missing.
     pub(super) fn unreadable() -> Self {
         let relay_password = Some(String::new());
         let gateway_password_hash = Some(String::new());
@@ -63,6 +72,7 @@ impl SecretsFile {
             root_password_hash: Some(String::new()),
             secrets,
             webhook: None,
+            given_as: None,
         }
     }
 }
@@ -84,11 +94,13 @@ pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Si
     let network = network(&root.section("network"));
     let nodes_network = node_network(network.lan, network.founder);
     let rack = site.rack.clone();
+    let enrol = enrol(&root.section("enrol"));
+    let enrol_port = enrol.port;
 
     let site = Site {
         site,
         secrets,
-        enrol: enrol(&root.section("enrol")),
+        enrol,
         network: network.clone(),
         nodes: servers::nodes(&root.section("nodes")),
         role: role(&root.section("role")),
@@ -101,6 +113,7 @@ pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Si
         moosefs: moosefs(&root.section("moosefs"), nodes_network),
         backup: backup(&root.section("backup")),
         notify: notify(&root.section("notify"), secrets_file),
+        status_page: status_page::read(&root.section("status_page"), enrol_port),
         nas: root
             .sections("nas")
             .iter()
@@ -135,6 +148,7 @@ pub(super) fn secrets_file(root: &TableReader) -> SecretsFile {
         root_password_hash: hash,
         secrets,
         webhook,
+        given_as: None,
     }
 }
 
@@ -155,8 +169,12 @@ fn general(
 ) -> (GeneralConfig, SiteSecrets) {
     let external_hash =
         secrets_file.and_then(|secrets_file| secrets_file.root_password_hash.clone());
-    check_not_in_both_files(section, "root_password_hash", external_hash.is_some());
-    check_not_in_both_files(section, "secrets", secrets_file.is_some());
+    check_not_in_both_files(
+        section,
+        "root_password_hash",
+        secrets_file.filter(|_| external_hash.is_some()),
+    );
+    check_not_in_both_files(section, "secrets", secrets_file);
     // `load` has already read the secrets file. A site that comes from plain text cannot have one.
     if section.has("secrets_file") && secrets_file.is_none() {
         section.report(
@@ -209,11 +227,14 @@ fn general(
 }
 
 /// Reports a secret that is set in both files.
-fn check_not_in_both_files(section: &TableReader, key: &'static str, is_elsewhere: bool) {
-    if is_elsewhere && section.has(key) {
+fn check_not_in_both_files(section: &TableReader, key: &'static str, other: Option<&SecretsFile>) {
+    if let Some(other) = other
+        && section.has(key)
+    {
+        let name = other.given_as.as_deref().unwrap_or("site.secrets_file");
         section.report(
             key,
-            "it here and in site.secrets_file",
+            format!("it here and in {name}"),
             "it in one of the two files",
         );
     }
@@ -321,9 +342,30 @@ fn network(section: &TableReader) -> NetworkConfig {
         wan_address: section.text("wan_address", values::interface),
         wan_gateway: section.text("wan_gateway", values::address),
         witness: section.text("witness", values::address),
+        vlan: section
+            .number("vlan", VLAN_IDS)
+            .and_then(|number| u16::try_from(number).ok()),
+        guest_vlans: guest_vlans(section),
+        mtu: section
+            .number("mtu", MTU_BYTES)
+            .and_then(|number| u16::try_from(number).ok()),
+        ntp: section
+            .text_list("ntp", Disclosure::Value, values::time_server)
+            .unwrap_or_default(),
     };
     section.finish();
     net
+}
+
+/// The guests' VLANs in ascending order, each once.
+fn guest_vlans(section: &TableReader) -> Vec<u16> {
+    let numbers = section.number_list("guest_vlans", VLAN_IDS);
+    let vlans: BTreeSet<u16> = numbers
+        .into_iter()
+        .flatten()
+        .filter_map(|number| u16::try_from(number).ok())
+        .collect();
+    vlans.into_iter().collect()
 }
 
 fn nic_rules(section: &TableReader) -> NicRules {
@@ -452,7 +494,11 @@ fn webhook(section: &TableReader) -> Option<String> {
 
 fn notify(section: &TableReader, secrets_file: Option<&SecretsFile>) -> NotifyConfig {
     let external_webhook = secrets_file.and_then(|secrets_file| secrets_file.webhook.clone());
-    check_not_in_both_files(section, "webhook", external_webhook.is_some());
+    check_not_in_both_files(
+        section,
+        "webhook",
+        secrets_file.filter(|_| external_webhook.is_some()),
+    );
 
     let relay_user = section.text("relay_user", values::relay_user);
     let relay_port = number_or(section.number("relay_port", 1..=65535), 25);

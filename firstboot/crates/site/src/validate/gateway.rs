@@ -31,6 +31,8 @@ impl SiteValidator<'_> {
             );
         }
 
+        self.check_gateway_forwarders(gateway);
+
         if gateway.wan_network().overlaps(&Network::DEFAULT_LAN) {
             let found = format!("{}, a part of 10.0.0.0/8", gateway.proxmox_address);
             self.findings.report(
@@ -40,6 +42,23 @@ impl SiteValidator<'_> {
             );
         } else if !self.findings.has_error("gateway.netmask") {
             self.check_gateway_wan_addresses(gateway);
+        }
+    }
+
+    /// A gateway that forwards queries to itself resolves nothing.
+    fn check_gateway_forwarders(&self, gateway: &GatewayConfig) {
+        let mut own_addresses = vec![self.site.network.gateway, gateway.proxmox_address];
+        own_addresses.extend(gateway.nas_address);
+        own_addresses.extend(&gateway.vm_addresses);
+
+        for forwarder in &gateway.forwarders {
+            if own_addresses.contains(forwarder) {
+                self.findings.report(
+                    "gateway.forwarders",
+                    format!("{forwarder}, which is the gateway VM itself"),
+                    "a resolver outside the site, such as the upstream router",
+                );
+            }
         }
     }
 

@@ -33,6 +33,7 @@ pub(super) fn cross_check(site: &Site, findings: &Findings) {
     validator.check_moosefs_networks();
     validator.check_entries();
     validator.check_excluded_nics();
+    validator.check_guest_vlans();
     validator.check_names();
     validator.check_disk_sizes();
     validator.check_mail_relay();
@@ -102,9 +103,32 @@ impl SiteValidator<'_> {
                 self.findings.report(
                     &path,
                     found,
-                    "a port that the server uses, or its serial number",
+                    "a NIC that the server uses, or its serial number",
                 );
             }
+        }
+    }
+
+    /// Guests need bridges of their own only beside a tagged LAN, and the LAN has its bridge.
+    fn check_guest_vlans(&self) {
+        let key = "network.guest_vlans";
+        let network = &self.site.network;
+        if network.guest_vlans.is_empty() || self.findings.has_error("network.vlan") {
+            return;
+        }
+
+        match network.vlan {
+            None => self.findings.report(
+                key,
+                "it without network.vlan",
+                "no such list: in an untagged LAN, set the VLAN tag on the guest's NIC in Proxmox VE",
+            ),
+            Some(vlan) if network.guest_vlans.contains(&vlan) => self.findings.report(
+                key,
+                format!("{vlan}, which is network.vlan"),
+                "other VLANs only: guests reach the LAN through vmbr0",
+            ),
+            Some(_) => {}
         }
     }
 

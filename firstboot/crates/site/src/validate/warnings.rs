@@ -1,11 +1,14 @@
 //! Warnings about values that are allowed but may not be intended.
 
 use super::SiteValidator;
+use crate::MAX_NODES;
 
 impl SiteValidator<'_> {
     pub(super) fn add_warnings(&self) {
         self.warn_about_bond_mode();
         self.warn_about_empty_enrol_list();
+        self.warn_about_too_many_servers();
+        self.warn_about_hosts_in_the_gateways_zone();
     }
 
     /// The nodes find each other by multicast, which is known to work only with active-backup
@@ -18,11 +21,11 @@ impl SiteValidator<'_> {
         }
 
         let caveat = match mode {
-            "802.3ad" => "needs a switch with LACP on these ports",
+            "802.3ad" => "needs a switch with LACP for these NICs",
             "balance-tlb" | "balance-alb" => {
                 "changes MAC addresses, which does not go well with the guests' bridge"
             }
-            _ => "needs a switch with these ports in one static group",
+            _ => "needs a switch that has these NICs in one static group",
         };
         let consequence = format!(
             "{mode} {caveat}, and the cluster's multicast is known to pass active-backup only: take that, unless you have tested this one"
@@ -43,6 +46,47 @@ impl SiteValidator<'_> {
                 key,
                 "\"list\" lets in the servers of [[nodes.machine]] alone, and there is none beside the founder's: nobody can join it",
             );
+        }
+    }
+
+    fn warn_about_too_many_servers(&self) {
+        let count = self.site.nodes.machine.len();
+        if count <= MAX_NODES {
+            return;
+        }
+
+        let consequence = format!(
+            "found {count} servers, but a cluster has at most {MAX_NODES} nodes and refuses the others: put them into a second site"
+        );
+        self.findings
+            .warn(&format!("nodes.machine[{MAX_NODES}]"), &consequence);
+    }
+
+    /// The gateway VM answers for the site's domain by itself, and at first knows only the nodes
+    /// and the NAS servers in it.
+    fn warn_about_hosts_in_the_gateways_zone(&self) {
+        let site = self.site;
+        let nodes_ask_gateway = site.network.dns.first() == Some(&site.network.gateway);
+        if site.gateway.is_none() || !nodes_ask_gateway {
+            return;
+        }
+
+        let mut hosts = Vec::new();
+        if let Some(relay) = &site.notify.relay {
+            hosts.push(("notify.relay", relay, "no alarm is mailed"));
+        }
+        for server in &site.network.ntp {
+            hosts.push(("network.ntp", server, "the nodes get no time from it"));
+        }
+
+        let domain = &site.site.domain;
+        for (key, host, effect) in hosts {
+            if host == domain || host.ends_with(&format!(".{domain}")) {
+                let consequence = format!(
+                    "{host} is in {domain}, for which the gateway VM answers, so {effect} until the gateway has a DNS entry for it: give its address here, or run `cias gateway dns add` once the cluster is up"
+                );
+                self.findings.warn(key, &consequence);
+            }
         }
     }
 }

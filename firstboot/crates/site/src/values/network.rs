@@ -138,6 +138,19 @@ pub fn network(text: &str) -> Validated<Network> {
     Ok(network)
 }
 
+/// The clients that may use a service: a network, or a single host with or without `/32`.
+pub(crate) fn client_network(text: &str) -> Validated<Network> {
+    if let Ok(host) = address(text.strip_suffix("/32").unwrap_or(text)) {
+        return Ok(Network::containing(host, 32));
+    }
+    if !text.contains('/') {
+        return Err(
+            "an IPv4 network such as 192.168.56.0/24, or one address such as 192.168.56.7".into(),
+        );
+    }
+    network(text)
+}
+
 /// A host's address with its prefix length.
 pub fn interface(text: &str) -> Validated<InterfaceAddress> {
     let wanted = || "an address with its prefix, such as 192.168.56.101/24".to_owned();
