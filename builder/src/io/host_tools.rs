@@ -90,6 +90,13 @@ pub const APT_HELPER: HostTool = HostTool::not_on_suse(
     "apt",
 );
 
+pub(crate) const GPGV: HostTool = HostTool {
+    candidates: &["gpgv"],
+    debian: "gpgv",
+    fedora: Some("gnupg2"),
+    suse: Some("gpg2"),
+};
+
 pub const CURL: HostTool = HostTool::same_everywhere(&["curl"], "curl");
 
 pub const MMDEBSTRAP: HostTool = HostTool::not_on_suse(&["mmdebstrap"], "mmdebstrap");
@@ -105,6 +112,57 @@ pub const NEWUIDMAP: HostTool = HostTool {
     fedora: Some("shadow-utils"),
     suse: Some("shadow"),
 };
+
+/// The licence of the C library that is linked into MooseFS and keepalived.
+pub(crate) const MUSL_LICENCE: HostTool = HostTool {
+    candidates: &[
+        "/usr/share/doc/musl/copyright",
+        "/usr/share/licenses/musl-libc/COPYRIGHT",
+    ],
+    debian: "musl",
+    fedora: Some("musl-libc"),
+    suse: None,
+};
+
+/// What compiling MooseFS and keepalived needs. The paths are absolute, because the recipes do not
+/// use the user's search path.
+pub(crate) const COMPILE_TOOLS: [HostTool; 10] = [
+    HostTool::same_everywhere(&["/usr/bin/gcc"], "gcc"),
+    HostTool {
+        candidates: &["/usr/include/stdio.h"],
+        debian: "libc6-dev",
+        fedora: Some("glibc-devel"),
+        suse: Some("glibc-devel"),
+    },
+    HostTool {
+        candidates: &["/usr/include/linux/types.h"],
+        debian: "linux-libc-dev",
+        fedora: Some("kernel-headers"),
+        suse: Some("linux-glibc-devel"),
+    },
+    HostTool::same_everywhere(&["/usr/bin/make"], "make"),
+    HostTool::same_everywhere(&["/usr/bin/meson"], "meson"),
+    HostTool {
+        candidates: &["/usr/bin/musl-gcc"],
+        debian: "musl-tools",
+        fedora: Some("musl-gcc musl-libc-static"),
+        suse: None,
+    },
+    MUSL_LICENCE,
+    HostTool::same_everywhere(&["/usr/bin/patch"], "patch"),
+    HostTool {
+        candidates: &["/usr/bin/pkg-config"],
+        debian: "pkg-config",
+        fedora: Some("pkgconf-pkg-config"),
+        suse: Some("pkg-config"),
+    },
+    HostTool {
+        candidates: &["/usr/bin/xz"],
+        debian: "xz-utils",
+        fedora: Some("xz"),
+        suse: Some("xz"),
+    },
+];
 
 impl HostTool {
     const fn same_everywhere(candidates: &'static [&'static str], package: &'static str) -> Self {
@@ -218,7 +276,7 @@ impl Grub {
 
 /// A family of distributions that share a package manager and package names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Distribution {
+enum Distribution {
     Debian,
     /// Also RHEL and its rebuilds.
     Fedora,
@@ -227,7 +285,7 @@ pub(crate) enum Distribution {
 }
 
 impl Distribution {
-    pub(crate) fn of_host() -> Self {
+    fn of_host() -> Self {
         ["/etc/os-release", "/usr/lib/os-release"]
             .iter()
             .find_map(|path| std::fs::read_to_string(path).ok())
@@ -333,6 +391,23 @@ mod tests {
             ("ID=arch\n# ID=debian\n", Distribution::Other),
         ] {
             assert_eq!(Distribution::from_os_release(text), family, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_deb_depends_on_or_recommends_what_the_commands_need() {
+        let control = include_str!("../../debian/control");
+        let named: Vec<&str> = control
+            .lines()
+            .filter(|line| line.starts_with("Depends:") || line.starts_with("Recommends:"))
+            .flat_map(|line| line.split([' ', ',']))
+            .collect();
+
+        let for_build = [XORRISO, GRUB_MKIMAGE, GRUB_BIOS_FILES, APT_GET, GPGV];
+        let for_pxe = [DNSMASQ, IPXE, PXELINUX, PXELINUX_MODULE];
+        let for_gateway_image = [MMDEBSTRAP, TAR2SQFS, DEPMOD, NEWUIDMAP];
+        for tool in [&for_build[..], &for_pxe, &for_gateway_image].concat() {
+            assert!(named.contains(&tool.debian), "{tool:?}");
         }
     }
 

@@ -6,9 +6,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_host::outcome::ErrorClass;
 use cias_host::render::render;
-use cias_host::runner::{Command, Runner};
+use cias_host::runner::Runner;
 use cias_machine::install::preinstall::marker;
 use serde::Serialize;
 
@@ -17,6 +16,7 @@ use crate::formats::isolinux;
 use crate::formats::isolinux::{BootLabel, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
 use crate::image::plan::BootFiles;
 use crate::image::site_files;
+use crate::io::host_tools::Grub;
 
 /// Where Debian's package `grub-pc-bin` has the parts of a GRUB image.
 pub(crate) const GRUB_MODULE_DIR: &str = "/usr/lib/grub/i386-pc";
@@ -49,8 +49,6 @@ pub(crate) const GRUB_MODULES: [&str; 20] = [
 ];
 /// Seconds in which a person can choose another entry.
 const MENU_TIMEOUT_SECONDS: u32 = 10;
-/// How to get the missing programs.
-const INSTALL_HINT: &str = "install it with `apt-get install grub-common grub-pc-bin`";
 
 /// The path of a file that only this image has, whatever its site. The boot check finds the install
 /// media by it.
@@ -60,15 +58,7 @@ pub(crate) fn media_marker_path(image_id: &str) -> String {
 
 /// GRUB's name and version; fails if it is not installed.
 pub(crate) fn grub_version(runner: &dyn Runner) -> Result<String> {
-    let missing = |what: String| ErrorClass::MissingTool.error(format!("{what}; {INSTALL_HINT}"));
-    if !Path::new(GRUB_MODULE_DIR).join(KERNEL_HEADER_FILE).exists() {
-        return Err(missing(format!(
-            "found no {GRUB_MODULE_DIR}/{KERNEL_HEADER_FILE}"
-        )));
-    }
-    let output = runner
-        .run(&Command::new("grub-mkimage").arg("--version"))
-        .map_err(|error| missing(format!("{error:#}")))?;
+    let output = runner.run(&Grub::locate()?.version_command())?;
     Ok(output.stdout.trim().to_owned())
 }
 
@@ -195,8 +185,10 @@ pub(crate) fn make_image(
             .rsplit_once('/')
             .map_or("", |(directory, _)| directory)
     );
-    let call = Command::new("grub-mkimage")
-        .args(["-O", "i386-pc", "-d", GRUB_MODULE_DIR, "-p", &prefix, "-m"])
+    let grub = Grub::locate()?;
+    let call = grub
+        .mkimage("i386-pc")
+        .args(["-p", &prefix, "-m"])
         .arg(memdisk.to_string_lossy())
         .arg("-o")
         .arg(core.to_string_lossy())
@@ -204,7 +196,7 @@ pub(crate) fn make_image(
     runner.run(&call).context("making the boot check")?;
 
     let mut bytes = Vec::new();
-    for part in [Path::new(GRUB_MODULE_DIR).join(KERNEL_HEADER_FILE), core] {
+    for part in [grub.file(KERNEL_HEADER_FILE), core] {
         bytes.extend(std::fs::read(&part).with_context(|| format!("reading {}", part.display()))?);
     }
     Ok(bytes)

@@ -18,6 +18,7 @@ use cias_host::runner::{Command, Runner};
 use crate::formats::iso9660::{IsoImage, VolumeInfo};
 use crate::formats::mbr::UsbBoot;
 use crate::image::plan::BuildPlan;
+use crate::io::host_tools;
 
 /// xorriso writes some tens of MiB.
 const XORRISO_TIMEOUT: Duration = Duration::from_mins(30);
@@ -86,13 +87,7 @@ fn parse_volume_date(digits: &str) -> Option<u64> {
 
 /// The name and version of xorriso; fails if it is not installed.
 pub(crate) fn xorriso_version(runner: &dyn Runner) -> Result<String> {
-    let output = runner
-        .run(&Command::new("xorriso").arg("-version"))
-        .map_err(|error| {
-            ErrorClass::MissingTool.error(format!(
-                "{error:#}; install it with `apt-get install xorriso`"
-            ))
-        })?;
+    let output = runner.run(&host_tools::XORRISO.command()?.arg("-version"))?;
     let line = output
         .stdout
         .lines()

@@ -11,13 +11,11 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Output, Runner};
 
+use crate::io::host_tools::{APT_GET, APT_HELPER};
 use crate::payload::request::{AptSource, key_extension};
 
 /// A package list of Debian has some ten megabytes, and a package at most 256 MiB.
 const APT_TIMEOUT: Duration = Duration::from_mins(30);
-
-/// apt's own downloader.
-const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
 
 /// The common part of all configurations. It names the architectures, so apt does not ask the
 /// `dpkg` of this host, which may have others.
@@ -47,6 +45,8 @@ pub(crate) struct PrivateApt<'a> {
 impl<'a> PrivateApt<'a> {
     /// Sets apt up in `root`, an empty directory of ours.
     pub(crate) fn new(runner: &'a dyn Runner, root: &Path) -> Result<Self> {
+        APT_GET.locate()?;
+
         let shown = root.display().to_string();
         // apt's configuration has no way to escape these characters.
         if shown.contains(['"', '\n', '\\']) {
@@ -182,7 +182,7 @@ impl<'a> PrivateApt<'a> {
     /// Downloads `uri` to `path`; the caller has to check the content.
     pub(crate) fn download(&self, uri: &str, path: &Path) -> Result<Output> {
         let call = self
-            .command(APT_HELPER, "apt.conf")
+            .command(&APT_HELPER.locate()?.to_string_lossy(), "apt.conf")
             .args(["-q", "download-file", uri]);
         self.runner.output(&call.arg(path.display().to_string()))
     }
@@ -203,14 +203,6 @@ impl<'a> PrivateApt<'a> {
             }
         }
         Ok(false)
-    }
-
-    /// Fails if gpgv, which checks signatures, is not installed.
-    pub(crate) fn require_gpgv(&self) -> Result<()> {
-        self.runner
-            .run(&Command::new("gpgv").arg("--version"))
-            .context("looking for gpgv, which checks signatures")?;
-        Ok(())
     }
 
     fn command(&self, program: &str, configuration: &str) -> Command {

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::apt::PrivateApt;
 use super::index::{ListedPackage, PackageIndex};
 use crate::io::cache::temp_dir_for_apt;
+use crate::io::host_tools;
 use crate::io::{quote, runner};
 use crate::payload::closure::UnpackedDeb;
 use crate::payload::installed::StockPackages;
@@ -55,7 +56,7 @@ fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Resul
     let runner = runner::interruptible(interrupt);
     let apt_root = temp_dir_for_apt(&std::env::temp_dir())?;
     let apt = PrivateApt::new(&runner, apt_root.path())?;
-    apt.require_gpgv()?;
+    host_tools::GPGV.locate()?;
     apt.set_installed(&system.dpkg_status())?;
     let index = fetch_index(&apt, &request, interrupt)?;
 

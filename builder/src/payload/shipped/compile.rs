@@ -9,43 +9,22 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 
 use super::catalog::{COMMON_RECIPE, EmbeddedFile, UpstreamSource};
-use super::pack::{EPOCH, MUSL_LICENCE};
+use super::pack::EPOCH;
+use crate::io::host_tools;
 
 /// The only search path of a recipe, so that nothing in the user's own changes the result.
 const SEARCH_PATH: &str = "/usr/bin:/bin";
-
-/// The files that compiling needs, each with the Debian package that has it.
-const BUILD_DEPENDENCIES: [(&str, &str); 10] = [
-    ("/usr/bin/gcc", "gcc"),
-    ("/usr/include/stdio.h", "libc6-dev"),
-    ("/usr/include/linux/types.h", "linux-libc-dev"),
-    ("/usr/bin/make", "make"),
-    ("/usr/bin/meson", "meson"),
-    ("/usr/bin/musl-gcc", "musl-tools"),
-    (MUSL_LICENCE, "musl"),
-    ("/usr/bin/patch", "patch"),
-    ("/usr/bin/pkg-config", "pkg-config"),
-    ("/usr/bin/xz", "xz-utils"),
-];
 
 const COMPILE_TIMEOUT: Duration = Duration::from_hours(2);
 
 /// Fails with the packages to install if this host cannot compile the programs.
 pub(crate) fn require_build_tools() -> Result<()> {
-    let missing = BUILD_DEPENDENCIES
-        .iter()
-        .filter(|(path, _)| !Path::new(path).exists());
-    let packages: Vec<&str> = missing.map(|(_, package)| *package).collect();
-    if packages.is_empty() {
-        return Ok(());
-    }
-
-    Err(ErrorClass::MissingTool.error(format!(
-        "MooseFS and keepalived have to be compiled once, and tools for that are missing: run \
-         `sudo apt-get install {}`, or use the .deb or .tar.gz of cias-builder, which contain \
-         these programs",
-        packages.join(" ")
-    )))
+    host_tools::require(&host_tools::COMPILE_TOOLS).map_err(|missing| {
+        ErrorClass::MissingTool.error(format!(
+            "MooseFS and keepalived have to be compiled once: {missing}. Or use the .deb or \
+             .tar.gz of cias-builder, which contain these programs"
+        ))
+    })
 }
 
 /// Compiles `source` in `work`/NAME from its archives in `archives`. Programs end up in

@@ -12,9 +12,7 @@ use cias_host::runner::{Command, Runner};
 use super::MirrorArgs;
 use super::catalog::SourceArchive;
 use crate::io::copy::hash_bytes;
-
-/// apt's downloader, which follows the host's settings for proxies and credentials.
-const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
+use crate::io::host_tools::{APT_HELPER, CURL};
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(15);
 
@@ -55,10 +53,13 @@ fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>>
     let path = temporary.path().join("download");
     let target = path.display().to_string();
 
-    let call = if Path::new(APT_HELPER).exists() {
-        Command::new(APT_HELPER).args(["-q", "download-file", url, &target])
+    // apt's downloader follows the host's settings for proxies and credentials.
+    let call = if APT_HELPER.find().is_some() {
+        APT_HELPER
+            .command()?
+            .args(["-q", "download-file", url, &target])
     } else {
-        Command::new("curl").args([
+        CURL.command()?.args([
             "--fail",
             "--silent",
             "--show-error",

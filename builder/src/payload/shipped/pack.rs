@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 
 use super::catalog::{COMMON_RECIPE, EmbeddedFile, SOURCE_README, ShippedPackage};
 use crate::formats::deb::{DebPackage, FileContent};
+use crate::io::host_tools;
 use crate::payload::node_package::control_fields;
 
 /// The date of every file, in seconds since 1970: 1 January 2025.
@@ -14,9 +15,6 @@ pub(crate) const EPOCH: u64 = 1_735_689_600;
 
 /// The control field that holds [`ShippedPackage::recipe_id`].
 pub(crate) const RECIPE_FIELD: &str = "Cias-Recipe";
-
-/// The licence of the C library, which is linked into every program.
-pub(crate) const MUSL_LICENCE: &str = "/usr/share/doc/musl/copyright";
 
 /// The bytes of the package. `work` is where its sources were compiled, and `archives` holds their
 /// archives.
@@ -114,7 +112,7 @@ fn licences(shipped: ShippedPackage, work: &Path) -> Result<Vec<u8>> {
                 .map(|name| (source.name, tree.join(name))),
         );
     }
-    files.push(("musl", MUSL_LICENCE.into()));
+    files.push(("musl", host_tools::MUSL_LICENCE.locate()?));
 
     let mut text =
         b"The programs are linked statically. Their complete source is in the directory `source`.\n".to_vec();
