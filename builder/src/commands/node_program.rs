@@ -8,7 +8,7 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use clap::Args;
 
-use crate::io::output;
+use crate::io::{output, workdir};
 use crate::payload::node_program;
 
 /// Arguments of `node-program`.
@@ -29,6 +29,8 @@ pub(crate) fn run(args: &NodeProgramArgs) -> Result<()> {
             "{shown} exists; choose another name, or replace it with --force"
         )));
     }
+    workdir::require_parent_directory("FILE", &args.out)?;
+
     files::write(&args.out, node_program::load(None)?, 0o755)?;
     output::print_text(&format!(
         "{shown}: copy it to the server, and run `./cias-firstboot facts --json` there as root\n"

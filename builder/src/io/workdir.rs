@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use tempfile::TempDir;
 
 use crate::io::progress::Progress;
-use crate::io::stdout_image;
+use crate::io::{quote, stdout_image};
 
 /// Messages that mean a full disk. Sources: glibc, errno(3); xorriso, before it begins to write.
 const DISK_FULL_MESSAGES: [&str; 3] = [
@@ -24,7 +24,7 @@ const DISK_FULL_MESSAGES: [&str; 3] = [
 ];
 
 /// Refuses an output that must not be replaced: one of the `inputs`, a device, a link, or any file
-/// without `force`.
+/// without `force`. Also refuses one whose directory is missing.
 pub(crate) fn require_replaceable<'a>(
     out: &Path,
     force: bool,
@@ -32,7 +32,7 @@ pub(crate) fn require_replaceable<'a>(
 ) -> Result<()> {
     let shown = out.display();
     let Ok(metadata) = out.symlink_metadata() else {
-        return Ok(());
+        return require_parent_directory("--out", out);
     };
     if metadata.is_dir() {
         return Err(ErrorClass::Refused.error(format!(
@@ -60,6 +60,23 @@ pub(crate) fn require_replaceable<'a>(
         }
     }
     Ok(())
+}
+
+/// Refuses an output whose directory is missing. `option` is the one that names the output.
+pub(crate) fn require_parent_directory(option: &str, out: &Path) -> Result<()> {
+    let Some(directory) = out.parent() else {
+        return Ok(());
+    };
+    if directory.as_os_str().is_empty() || directory.is_dir() {
+        return Ok(());
+    }
+
+    Err(ErrorClass::BadInput.error(format!(
+        "{option}: found no directory {}, wanted one that exists: make it with `mkdir -p {}`, or \
+         name another",
+        cias_site::escape_invisible(&directory.display().to_string()),
+        quote::path(directory)
+    )))
 }
 
 fn exists_error(out: &Path) -> anyhow::Error {

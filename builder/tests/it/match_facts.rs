@@ -214,7 +214,7 @@ fn assert_cases<const N: usize>(cases: [Case; N]) {
     }
 }
 
-fn one_disk() -> Value {
+pub fn one_disk() -> Value {
     facts(&[disk("sda", 146 * GB)])
 }
 
@@ -509,4 +509,20 @@ fn unusable_facts_are_refused_with_a_remedy() {
         error.contains("found two entries for this server"),
         "{error}"
     );
+}
+
+#[test]
+fn facts_may_be_saved_with_a_byte_order_mark_or_in_utf_16() {
+    let site = fresh_site();
+    let plain = one_disk().to_string();
+    let (wanted, _) = run_match(0, site.path(), &["-"], &plain);
+
+    let marked = format!("\u{feff}{plain}\r\n");
+    let utf_16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [marked.as_bytes(), &utf_16] {
+        std::fs::write(site.path().join("facts.json"), bytes).unwrap();
+
+        let (text, _) = run_match(0, site.path(), &["facts.json"], "");
+        assert_eq!(text.replace("facts.json", "standard input"), wanted);
+    }
 }

@@ -329,3 +329,35 @@ fn at_a_terminal_only_a_yes_overwrites_the_disk() {
     }
     assert!(disk.bytes().starts_with(&bench.bytes("out.iso")));
 }
+
+#[test]
+fn a_blank_disk_gets_no_warning_of_lost_data_and_equals_the_iso_afterwards() {
+    needs_root!();
+    let bench = TestBench::new();
+    bench.built();
+
+    // The builder measures a drive that is a little larger than the ISO differently from a large one.
+    for (name, bytes) in [("small", DISK_BYTES), ("large", 1 << 30)] {
+        let image = bench.path().join(name);
+        File::create(&image).unwrap().set_len(bytes).unwrap();
+        let disk = Loop::of(image, &[]);
+        let device = disk.device.as_str();
+
+        let write = ["write", "out.iso", device, "--fixed-disk", device, "--yes"];
+        let (code, _, errors) = decode(&bench.run(&write));
+        assert_eq!(code, Some(0), "{errors}");
+        assert!(
+            errors.contains("it looks blank") && !errors.contains("LOST"),
+            "{errors}"
+        );
+
+        let (code, out, _) = decode(&bench.run(&["diff", "--exit-code", "out.iso", device]));
+        assert_eq!((code, out.as_str()), (Some(0), "same\n"), "{name}");
+
+        let (code, out, _) = decode(&bench.run(&["diff", "--exit-code", "in.iso", device]));
+        assert!(
+            code == Some(1) && out.contains("length of the image"),
+            "{out}"
+        );
+    }
+}

@@ -12,20 +12,27 @@ const BOOT_CODE_BYTES: usize = 432;
 const PARTITION_TABLE_OFFSET: usize = 446;
 const PARTITION_ENTRY_BYTES: usize = 16;
 
-pub(crate) fn compare(before: &IsoImage, after: &IsoImage) -> Result<Vec<ValueChange>> {
+/// With `has_drive`, one image is on a drive, whose capacity says nothing about the image's length.
+pub(crate) fn compare(
+    before: &IsoImage,
+    after: &IsoImage,
+    has_drive: bool,
+) -> Result<Vec<ValueChange>> {
     Ok(changed_values(
-        &boot_properties(before)?,
-        &boot_properties(after)?,
+        &boot_properties(before, has_drive)?,
+        &boot_properties(after, has_drive)?,
     ))
 }
 
-fn boot_properties(image: &IsoImage) -> Result<Vec<(String, String)>> {
+fn boot_properties(image: &IsoImage, has_drive: bool) -> Result<Vec<(String, String)>> {
+    let length = if has_drive {
+        image.declared_size()
+    } else {
+        image.size()
+    };
     let volume = image.volume();
     let mut properties = vec![
-        (
-            "length of the image".to_owned(),
-            format!("{} bytes", image.size()),
-        ),
+        ("length of the image".to_owned(), format!("{length} bytes")),
         ("volume label".to_owned(), format!("{:?}", volume.label)),
     ];
     for (index, boot) in volume

@@ -5,7 +5,8 @@ mod files;
 mod site;
 
 use std::fmt::Write;
-use std::path::PathBuf;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
@@ -62,7 +63,9 @@ pub(crate) fn run(args: &DiffArgs) -> Result<()> {
         let mut phase = Progress::new().start_phase("compare", before.size());
         let files = files::compare(&before, &after, |bytes| phase.add(bytes))?;
         phase.finish();
-        let boot = boot::compare(&before, &after)?;
+
+        let has_drive = is_drive(&args.before) || is_drive(&args.after);
+        let boot = boot::compare(&before, &after, has_drive)?;
         let site = site::compare(&before, &after)?;
         let differences = files.count() + boot.len() + site.len();
         anyhow::Ok(DiffReport {
@@ -83,6 +86,11 @@ pub(crate) fn run(args: &DiffArgs) -> Result<()> {
         std::process::exit(1);
     }
     Ok(())
+}
+
+fn is_drive(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|found| found.file_type().is_block_device())
 }
 
 impl DiffReport {

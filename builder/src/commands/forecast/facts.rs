@@ -7,13 +7,14 @@ use std::path::Path;
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_machine::install::survey::Survey;
+use cias_site::decode::{DecodedText, decode};
 use serde_json::Value;
 
 /// No server has so many disks that its facts are longer.
 const MAX_FACTS_BYTES: u64 = 16 << 20;
 
 /// The name of standard input.
-const STDIN_PATH: &str = "-";
+pub(crate) const STDIN_PATH: &str = "-";
 
 /// No disk is larger: the kernel counts sectors of 512 bytes in a signed 64-bit number.
 const MAX_DISK_BYTES: u64 = i64::MAX as u64;
@@ -54,11 +55,16 @@ pub(crate) fn read(path: &Path) -> Result<Survey> {
         ));
     }
 
-    if bytes.trim_ascii().is_empty() {
+    // PowerShell's `>` writes UTF-16, and some editors add a byte order mark.
+    let DecodedText { text, undecodable } = decode(&bytes);
+    if let Some(undecodable) = undecodable {
+        return Err(refusal(&format!("no JSON ({undecodable})"), rerun));
+    }
+    if text.trim().is_empty() {
         return Err(refusal("nothing in it", rerun));
     }
 
-    let value: Value = serde_json::from_slice(&bytes)
+    let value: Value = serde_json::from_str(&text)
         .map_err(|error| refusal(&format!("no JSON ({error})"), rerun))?;
     if value["disks"].is_array() && value["installer"].is_null() {
         return Err(refusal(

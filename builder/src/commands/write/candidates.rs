@@ -207,6 +207,12 @@ impl TargetDisk {
 
     /// The warning that lists what is lost if the disk is overwritten.
     pub(crate) fn data_loss_warning(&self) -> String {
+        if describe_contents(&self.disk).is_empty() {
+            return format!(
+                "{}: it looks blank, and will be overwritten.\n",
+                self.disk.describe()
+            );
+        }
         format!(
             "{}: ALL DATA ON IT IS LOST.\n{}",
             self.disk.describe(),

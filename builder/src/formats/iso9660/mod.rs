@@ -102,6 +102,12 @@ impl IsoImage {
         self.source.size()
     }
 
+    /// Length in bytes according to the volume and its partition table. On a drive, whatever
+    /// follows is not part of the image.
+    pub(crate) fn declared_size(&self) -> u64 {
+        partitions::image_end(self.source.as_ref(), &self.volume)
+    }
+
     /// All entries in the order of their paths.
     pub fn entries(&self) -> impl Iterator<Item = &IsoEntry> {
         self.entries.values()

@@ -163,3 +163,20 @@ fn a_dynamic_program_is_refused() {
     let before = bench.names();
     assert_refused(&bench, &bench.build("out.iso", &[]), 3, "wanted", &before);
 }
+
+#[test]
+fn every_command_names_a_missing_directory_of_its_output() {
+    let bench = TestBench::new();
+    bench.built();
+    let before = bench.names();
+
+    for output in [
+        bench.build("dist/new.iso", &[]),
+        bench.run(&["reset", "out.iso", "--out", "dist/stock.iso"]),
+        bench.run(&["gateway-image", "--out", "dist/gateway.vma.gz"]),
+        bench.run(&["packages", "init", "--out", "dist/packages.toml"]),
+        bench.run(&["node-program", "dist/cias-firstboot"]),
+    ] {
+        assert_refused(&bench, &output, 3, "make it with `mkdir -p dist`", &before);
+    }
+}
