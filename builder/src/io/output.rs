@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Write};
 
 use anyhow::{Context, Result};
 use cias_host::colour::Palette;
-use cias_host::outcome;
+use cias_host::{logging, outcome};
 use serde::Serialize;
 
 /// Writes text to standard output. A closed pipe is not an error: its reader has read enough.
@@ -24,5 +24,6 @@ pub(crate) fn print_json(value: &impl Serialize) -> Result<()> {
 
 /// Prints a note. `--quiet` does not hide notes, because some say that secrets are exposed.
 pub(crate) fn note(message: &str) {
-    eprintln!("{} {message}", Palette::stderr().warning("note:"));
+    let label = Palette::stderr().warning("note:");
+    logging::write_stderr(log::Level::Warn, &format!("{label} {message}\n"));
 }

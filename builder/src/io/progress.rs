@@ -1,10 +1,38 @@
 //! Progress on stderr: bars on a terminal, one plain line per finished phase elsewhere.
 
 use std::io::IsTerminal;
+use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use cias_host::logging;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, WeakProgressBar};
+use log::Level;
+
+/// The bar of the latest phase, for as long as that phase exists.
+static CURRENT_BAR: Mutex<Option<WeakProgressBar>> = Mutex::new(None);
+
+/// Makes messages appear on lines of their own, and not behind a progress bar.
+pub fn keep_bars_apart_from_messages() {
+    logging::wrap_stderr(print_without_bar);
+}
+
+fn print_without_bar(level: Level, print: &dyn Fn()) {
+    let bar = CURRENT_BAR
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .as_ref()
+        .and_then(WeakProgressBar::upgrade);
+
+    match bar {
+        // The program ends after an error, so the bar must not come back.
+        Some(bar) if level == Level::Error => {
+            bar.finish_and_clear();
+            print();
+        }
+        Some(bar) => bar.suspend(print),
+        None => print(),
+    }
+}
 
 /// Starts the display of each phase of a command.
 #[derive(Clone, Copy, Debug)]
@@ -16,7 +44,7 @@ impl Progress {
     /// Shows bars if stderr is a terminal, except with `--quiet`.
     pub fn new() -> Self {
         Self {
-            shows_bars: std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info),
+            shows_bars: std::io::stderr().is_terminal() && logging::is_shown(Level::Info),
         }
     }
 
@@ -33,6 +61,7 @@ impl Progress {
             bar.set_style(style.progress_chars("=> "));
         }
 
+        *CURRENT_BAR.lock().unwrap_or_else(PoisonError::into_inner) = Some(bar.downgrade());
         bar.set_message(name);
         ProgressPhase {
             name,

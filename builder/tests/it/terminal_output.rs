@@ -1,9 +1,12 @@
-//! `--quiet`, `--verbose` and colour.
+//! `--quiet`, `--verbose`, colour and progress bars.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use crate::bench::{ARGS, TestBench};
 use crate::mirror_bench::{assert_success, text};
+use crate::site_questions::Terminal;
 
 const GREEN_VERDICT: &str = "\u{1b}[32musable\u{1b}[0m";
 const RED_ERROR: &str = "\u{1b}[31merror:\u{1b}[0m";
@@ -94,4 +97,33 @@ fn a_terminal_gets_colour_but_a_pipe_and_no_color_do_not() {
             "{shown:?}"
         );
     }
+}
+
+#[test]
+fn an_error_is_not_printed_on_the_line_of_a_progress_bar() {
+    const ERASE_LINE: &str = "\u{1b}[2K";
+    const VOLUME_SIZE_OFFSET: u64 = 16 * 2048 + 80;
+    const BLOCKS: u32 = 1 << 25;
+
+    // A sparse ISO of 64 GiB keeps the bar on the screen until Ctrl-C.
+    let bench = TestBench::new();
+    let iso = File::options()
+        .write(true)
+        .open(bench.path().join("in.iso"))
+        .unwrap();
+    let both_orders = [BLOCKS.to_le_bytes(), BLOCKS.to_be_bytes()].concat();
+    iso.write_all_at(&both_orders, VOLUME_SIZE_OFFSET).unwrap();
+    iso.set_len(u64::from(BLOCKS) * 2048).unwrap();
+
+    let mut terminal = Terminal::of(bench.path(), "inspect in.iso");
+    terminal.answer("hash [", "\u{3}");
+    let seen = terminal.end();
+
+    let (before, after) = seen.split_once("error: interrupted").unwrap();
+    let start_of_line = before.rsplit(ERASE_LINE).next().unwrap();
+    assert!(!start_of_line.contains("hash ["), "{start_of_line:?}");
+    assert!(
+        after.contains("code 130") && !after.contains("hash ["),
+        "{after:?}"
+    );
 }
