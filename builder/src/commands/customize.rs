@@ -23,6 +23,7 @@ use crate::image::plan::AddedFile;
 use crate::image::site_files::BootScreen;
 use crate::image::{gateway_archive, manifest, plan, site_files};
 use crate::io::{output, quote};
+use crate::source::secrets::SecretsArgs;
 use crate::source::site_fit;
 
 /// Arguments of `customize`.
@@ -34,6 +35,9 @@ pub struct CustomizeArgs {
     /// The new site file
     #[arg(long, value_name = "FILE")]
     pub site: PathBuf,
+    /// Where the site's secrets come from.
+    #[command(flatten)]
+    pub secrets: SecretsArgs,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -95,7 +99,7 @@ impl SiteChange {
             site: site_path,
             ..
         } = args;
-        let loaded = cias_site::load(site_path)?;
+        let loaded = args.secrets.load_site(site_path)?;
         let cias_files = IsoImage::open_partially(iso, &|directory| directory == plan::CIAS_DIR)?;
         let target = LockedImage::open(iso)?;
 
@@ -118,14 +122,15 @@ impl SiteChange {
             Some(screen) if can_read_site(&manifest.builder, &loaded.text) => screen,
             _ => return Err(other_version_error(args, &manifest.builder)),
         };
-        site_fit::require_site_fits_iso(&loaded, site_path, &image, iso)?;
+        site_fit::require_site_fits_iso(&loaded, site_path, &args.secrets, &image, iso)?;
         gateway_archive::require_gateway_for_site(
             &loaded.site,
             GatewayArchive::on_iso(&cias_files, iso).as_ref(),
         )?;
 
         let (build_id, files) = screen.site_files(&loaded.site, &loaded.text, &manifest_bytes)?;
-        let mut notes: Vec<String> = target.permission_warning().into_iter().collect();
+        let mut notes = loaded.warnings.clone();
+        notes.extend(target.permission_warning());
         if loaded.site.secrets.key != payload.site()?.secrets.key {
             notes.push(
                 "the site key is another one: with this ISO left in, servers that it installed \

@@ -3,5 +3,6 @@
 pub(crate) mod damage;
 pub mod family;
 pub mod probes;
+pub mod secrets;
 pub(crate) mod site_fit;
 pub(crate) mod stock_iso;

@@ -5,26 +5,30 @@ use std::path::Path;
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_site::tables::{self, InstallerTables};
-use cias_site::{Finding, LoadedSite, document, escape_invisible, region};
+use cias_site::{Finding, LoadedSite, escape_invisible, region};
 
 use crate::formats::iso9660::IsoImage;
 use crate::io::quote;
+use crate::source::secrets::{SecretsArgs, findings_error};
 
 const MAX_TABLE_BYTES: u64 = 1 << 20;
 
-/// Refuses a site that the installer on `image` could not carry out. The paths are for the message.
+/// Refuses a site that the installer on `image` could not carry out.
+/// The paths and `secrets` are for the message.
 pub(crate) fn require_site_fits_iso(
     site_file: &LoadedSite,
     site_path: &Path,
+    secrets: &SecretsArgs,
     image: &IsoImage,
     iso: &Path,
 ) -> Result<()> {
     let findings = find_misfits(site_file, Some(&read_installer_tables(image, iso)?));
     if findings.is_empty() {
-        Ok(())
-    } else {
-        Err(findings_error(site_path, Some(iso), &findings))
+        return Ok(());
     }
+
+    let options = format!(" --iso {}{}", quote::path(iso), secrets.as_option());
+    Err(findings_error(site_path, &options, &findings))
 }
 
 /// What an ISO can't carry out in a valid site: a file that is too long for its region, and values
@@ -51,21 +55,6 @@ pub(crate) fn find_misfits(
         None => site_file.check_builtin_tables(),
     });
     findings
-}
-
-/// The error that lists `findings`, with the command to repeat.
-pub(crate) fn findings_error(
-    site_path: &Path,
-    iso: Option<&Path>,
-    findings: &[Finding],
-) -> anyhow::Error {
-    let iso_option = iso.map_or_else(String::new, |iso| format!(" --iso {}", quote::path(iso)));
-    let command = format!(
-        "{} check{iso_option} {}",
-        quote::own_command(),
-        quote::path(site_path)
-    );
-    document::findings_error(site_path, &command, findings)
 }
 
 /// The tables of countries and time zones that the stock installer reads (docs/facts.md 3.3).

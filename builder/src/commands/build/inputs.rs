@@ -12,6 +12,7 @@ use crate::image::gateway_archive;
 use crate::image::gateway_archive::GatewayArchive;
 use crate::image::manifest::ToolVersions;
 use crate::image::plan::{AddedFile, BootFiles, ByteRange};
+use crate::io::host_tools::{self, Grub};
 use crate::io::progress::Progress;
 use crate::io::{stdout_image, workdir};
 use crate::payload::local_debs::LocalDeb;
@@ -63,14 +64,16 @@ pub(crate) fn open_and_check(
     if !stdout_image::is_stdout(&args.out) {
         let input_paths = [&args.iso, &args.site]
             .into_iter()
+            .chain(&args.secrets.file)
             .chain(&args.firstboot)
             .chain(&args.gateway);
         workdir::require_replaceable(&args.out, args.force, input_paths)?;
     }
 
     // Open. An ISO that was built before passes on its packages and its gateway VM.
-    let site_file = cias_site::load(&args.site)?;
+    let site_file = args.secrets.load_site(&args.site)?;
     let node_program = node_program::load(args.firstboot.as_deref())?;
+    host_tools::require(&[&[host_tools::XORRISO], &Grub::TOOLS[..]].concat())?;
     let tool_versions = ToolVersions {
         xorriso: xorriso::xorriso_version(runner)?,
         grub: boot_check::grub_version(runner)?,
@@ -86,12 +89,12 @@ pub(crate) fn open_and_check(
     // Check.
     let image = &stock_iso.image;
     let probed = probe(image)?;
-    site_fit::require_site_fits_iso(&site_file, &args.site, image, &args.iso)?;
+    site_fit::require_site_fits_iso(&site_file, &args.site, &args.secrets, image, &args.iso)?;
     gateway_archive::require_gateway_for_site(&site_file.site, gateway_archive.as_ref())?;
     let selection = PackageSelection::for_image(image, &local_debs, &args.without)?;
     selection.require_fits_site(&site_file.site)?;
 
-    let mut warnings = probed.notes.clone();
+    let mut warnings = [&site_file.warnings[..], &probed.notes].concat();
     if gateway_archive.is_some() && site_file.site.gateway.is_none() {
         warnings.push(
             "the gateway VM is on the ISO, but nobody imports it: the site has no gateway.kind"

@@ -22,6 +22,7 @@ use crate::io::progress::Progress;
 use crate::io::{output, runner, stdout_image, workdir};
 use crate::payload::shipped;
 use crate::payload::shipped::{MirrorArgs, OmittedProgram};
+use crate::source::secrets::SecretsArgs;
 
 /// Arguments of `build`.
 #[derive(Debug, Args)]
@@ -35,6 +36,9 @@ pub struct BuildArgs {
     /// The site file, made by `init`
     #[arg(long, value_name = "FILE")]
     pub site: PathBuf,
+    /// Where the site's secrets come from.
+    #[command(flatten)]
+    pub secrets: SecretsArgs,
     /// Where the new ISO goes; `-` is standard output
     ///
     /// An ISO for standard output is finished in the directory that TMPDIR names, or else in

@@ -12,9 +12,10 @@ use clap::Args;
 use plan::SitePlan;
 use serde_json::json;
 
-use crate::io::output;
+use crate::io::{output, quote};
 use crate::payload::local_debs;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
+use crate::source::secrets::{SecretsArgs, findings_error};
 use crate::source::{probes, site_fit};
 
 /// Arguments of `check`.
@@ -23,6 +24,14 @@ pub struct CheckArgs {
     /// The site file
     #[arg(value_name = "FILE")]
     pub site: PathBuf,
+    /// Where the site's secrets come from.
+    #[command(flatten)]
+    pub secrets: SecretsArgs,
+    /// Check only the public half of a site that was made with `init --secrets`
+    ///
+    /// The secrets are not read, so this works where they are unavailable, as in a pull request.
+    #[arg(long, conflicts_with = "secrets")]
+    pub no_secrets: bool,
     /// Compare country, keyboard and time zone with this ISO's tables
     ///
     /// Without it they are compared with those of Proxmox VE 3.2 that this program has.
@@ -57,7 +66,12 @@ pub(crate) fn run(args: &CheckArgs) -> Result<()> {
         )
     };
 
-    let validated = cias_site::validate_site(&args.site)?.and_then(|loaded| {
+    let validated = if args.no_secrets {
+        cias_site::validate_public_half(&args.site)?
+    } else {
+        args.secrets.validate_site(&args.site)?
+    };
+    let validated = validated.and_then(|loaded| {
         let findings = site_fit::find_misfits(&loaded, tables.as_ref());
         if findings.is_empty() {
             Ok(loaded)
@@ -65,10 +79,11 @@ pub(crate) fn run(args: &CheckArgs) -> Result<()> {
             Err(findings)
         }
     });
+
     match validated {
         Ok(loaded) => {
             selection.require_fits_site(&loaded.site)?;
-            print_plan(&loaded, &selection, args.json)
+            print_plan(&loaded, &selection, args)
         }
         Err(findings) if args.json => {
             output::print_json(&json!({"findings": findings}))?;
@@ -78,38 +93,55 @@ pub(crate) fn run(args: &CheckArgs) -> Result<()> {
                 "{shown}: {number} finding(s), fix them and run this again"
             )))
         }
-        Err(findings) => Err(site_fit::findings_error(
+        Err(findings) => Err(findings_error(
             &args.site,
-            args.iso.as_deref(),
+            &options_to_repeat(args),
             &findings,
         )),
     }
 }
 
+/// The options that lead to the same findings, each with a space before it.
+fn options_to_repeat(args: &CheckArgs) -> String {
+    let iso = match &args.iso {
+        Some(iso) => format!(" --iso {}", quote::path(iso)),
+        None => String::new(),
+    };
+    if args.no_secrets {
+        iso + " --no-secrets"
+    } else {
+        iso + &args.secrets.as_option()
+    }
+}
+
 /// Prints the plan of a valid site, its warnings, and what the cluster will not do.
-fn print_plan(loaded: &LoadedSite, selection: &PackageSelection, as_json: bool) -> Result<()> {
+fn print_plan(loaded: &LoadedSite, selection: &PackageSelection, args: &CheckArgs) -> Result<()> {
     let plan = SitePlan::new(&loaded.site);
     let warnings = [loaded.warnings.clone(), warnings::about_servers(loaded)].concat();
     let limitations = selection.limitations();
     let shipped = selection.shipped_names();
 
-    if as_json {
+    if args.json {
         return output::print_json(&json!({
             "site": loaded.site,
             "plan": plan,
             "warnings": warnings,
             "shipped": shipped,
             "limitations": limitations,
+            "secrets_checked": !args.no_secrets,
         }));
     }
 
     for warning in warnings.iter().chain(&limitations) {
         log::warn!("{warning}");
     }
-    let added = if shipped.is_empty() {
-        String::new()
-    } else {
-        format!("packages  `build` adds {}\n", shipped.join(", "))
-    };
-    output::print_text(&(plan.to_text(&loaded.site, selection) + &added))
+
+    let mut text = plan.to_text(&loaded.site, selection);
+    if !shipped.is_empty() {
+        text += &["packages  `build` adds ", &shipped.join(", "), "\n"].concat();
+    }
+    if args.no_secrets {
+        text += "secrets   not checked, because of --no-secrets\n";
+    }
+    output::print_text(&text)
 }

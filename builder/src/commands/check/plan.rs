@@ -178,7 +178,7 @@ impl SitePlan {
              nodes     {} to {}, room for {}\n{limit}\
              names     {} to {}\n\
              Master    {} {vip}\n\
-             network   {}/{}, gateway {}, bond0 {} below vmbr0\n{}{}",
+             network   {}/{}, gateway {}, bond0 {} below vmbr0\n{}{}{}",
             site.site.cluster_name,
             site.site.domain,
             founder.identity.fqdn,
@@ -200,6 +200,7 @@ impl SitePlan {
             net.lan.prefix,
             net.gateway,
             net.bond_mode,
+            vlan_mtu_and_ntp_lines(site),
             nics_line(&net.ports),
             wan_line.unwrap_or_default(),
         );
@@ -317,6 +318,25 @@ impl ListedServer {
             self.matched_by, elected_address
         )
     }
+}
+
+/// A line for each of these settings that the site has.
+fn vlan_mtu_and_ntp_lines(site: &Site) -> String {
+    let network = &site.network;
+    let mut lines = Vec::new();
+    if let Some(vlan) = network.vlan {
+        lines.push(format!("VLAN      {vlan}, tagged\n"));
+    }
+    for vlan in &network.guest_vlans {
+        lines.push(format!("VLAN      {vlan}, for guests\n"));
+    }
+    if let Some(mtu) = network.mtu {
+        lines.push(format!("MTU       {mtu}\n"));
+    }
+    if !network.ntp.is_empty() {
+        lines.push(format!("NTP       {}\n", network.ntp.join(", ")));
+    }
+    lines.concat()
 }
 
 /// The line on NICs that are chosen differently from the default, if any.

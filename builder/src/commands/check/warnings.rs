@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 
-use cias_site::{DiskFilter, LoadedSite, MAX_NODES, Site, values};
+use cias_site::{DiskFilter, LoadedSite, Site, values};
 
 /// The warnings, each with its line and column in the site file.
 pub(crate) fn about_servers(loaded: &LoadedSite) -> Vec<String> {
@@ -31,19 +31,6 @@ pub(crate) fn about_servers(loaded: &LoadedSite) -> Vec<String> {
                 no_rule,
             );
         }
-    }
-
-    if machines.len() > MAX_NODES {
-        let sentence = format!(
-            "found {} servers, but a cluster has at most {MAX_NODES} nodes and refuses the \
-             others: put them into a second site",
-            machines.len()
-        );
-        warn(
-            &format!("nodes.machine[{MAX_NODES}]"),
-            "nodes.machine",
-            &sentence,
-        );
     }
 
     if gateway_url_needs_gateway(&loaded.site) {

@@ -16,6 +16,7 @@ use machine::ServerForecast;
 use serde_json::json;
 
 use crate::io::output;
+use crate::source::secrets::SecretsArgs;
 
 /// Arguments of `match`.
 #[derive(Debug, Args)]
@@ -39,6 +40,9 @@ pub struct MatchArgs {
     /// `./cias-firstboot facts --json` as root.
     #[arg(value_name = "FACTS", required = true)]
     pub facts: Vec<PathBuf>,
+    /// Where the site's secrets come from.
+    #[command(flatten)]
+    pub secrets: SecretsArgs,
     /// Suppose that a person types cias-reinstall in the boot menu
     ///
     /// This allows the installer to overwrite a finished installation.
@@ -51,7 +55,14 @@ pub struct MatchArgs {
 
 /// Prints what would happen on each server. Nothing is printed if one of the files can't be used.
 pub(crate) fn run(args: &MatchArgs) -> Result<()> {
-    let loaded = cias_site::load(&args.site)?;
+    let is_stdin = |path: &PathBuf| path.as_os_str() == facts::STDIN_PATH;
+    if args.secrets.file.as_ref().is_some_and(is_stdin) && args.facts.iter().any(is_stdin) {
+        return Err(ErrorClass::Usage.error(
+            "standard input can hold the secrets or the facts, but not both: name a file for one",
+        ));
+    }
+
+    let loaded = args.secrets.load_site(&args.site)?;
     let site_file = cias_site::escape_invisible(&args.site.display().to_string());
 
     let mut machines = Vec::new();

@@ -21,6 +21,7 @@ use crate::payload::local_debs;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
 use crate::source::family::{IsoFamily, OtherVersionIso};
 use crate::source::probes::{ProbeFinding, ProbeLevel};
+use crate::source::secrets::SecretsArgs;
 use crate::source::stock_iso::StockIso;
 use crate::source::{family, probes};
 
@@ -53,6 +54,9 @@ pub struct InspectArgs {
     /// the JSON has none. With --verify the ISO must belong to the site in FILE.
     #[arg(long, value_name = "FILE", num_args = 0..=1, conflicts_with_all = ["sha256", "packages"])]
     pub site: Option<Option<PathBuf>>,
+    /// Where the site's secrets come from.
+    #[command(flatten)]
+    pub secrets: SecretsArgs,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -75,6 +79,11 @@ impl InspectArgs {
     pub fn mode(&self) -> Result<InspectMode<'_>> {
         let site_option = self.site.as_ref().map(Option::as_deref);
         let usage = |what: &str| Err(ErrorClass::Usage.error(what));
+        let reads_site_file = self.verify && site_option.is_some();
+        if self.secrets.file.is_some() && !reads_site_file {
+            return usage("--secrets is for the site file of `--verify --site FILE`");
+        }
+
         match (self.verify, self.iso.as_deref(), site_option) {
             (false, Some(iso), None) => Ok(InspectMode::Probe(iso)),
             (true, Some(iso), None) => Ok(InspectMode::Verify(iso, None)),
@@ -135,7 +144,7 @@ fn print_verification(args: &InspectArgs, iso: &Path, site_path: Option<&Path>) 
     let interrupt = Interrupt::install()?;
     let report = interrupt.exit_on_signal_during(|| {
         let site_key = match site_path {
-            Some(path) => Some(cias_site::load(path)?.site.secrets.key),
+            Some(path) => Some(args.secrets.load_site(path)?.site.secrets.key),
             None => None,
         };
         verify::verify_iso(iso, site_key.as_deref(), Progress::new(), &interrupt)
