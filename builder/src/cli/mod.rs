@@ -67,12 +67,13 @@ pub enum Command {
     ///
     /// At a terminal it asks for password, mail address, domain, network, system disk, time zone,
     /// keyboard, licence and gateway VM, unless password, mail address and licence are all given.
-    /// Each question has an option. A value that is neither given nor asked for gets its default,
-    /// or stays empty and is reported. The file holds secrets: its mode is 0600. With `--secrets`
+    /// Each question has an option. A value that is neither given nor asked for gets its default.
+    /// Password, mail address and licence have none: without them the file is written, and the
+    /// command fails. Each run makes new secrets, and so a site for another cluster. The file holds secrets: its mode is 0600. With `--secrets`
     /// the site file may be read by all (0644) and the second file holds the secrets (0600).
     #[command(after_long_help = "\
-Exit codes: 0 written; 3 an option's value is wrong; 5 a file exists and --force
-was not given.
+Exit codes: 0 written, and ready to build; 3 an option's value is wrong, or the
+written file cannot be built yet; 5 a file exists and --force was not given.
 
 Examples:
   cias-builder init
@@ -92,7 +93,9 @@ Exit codes: 0 no finding; 3 findings, or the ISO is not usable.
 
 Examples:
   cias-builder check site.toml
-  cias-builder check --iso proxmox-ve_3.2.iso --json site.toml")]
+  cias-builder check --iso proxmox-ve_3.2.iso --json site.toml
+  cias-builder check --no-secrets rack-a.toml
+  cat rack-a.secrets | cias-builder check --secrets - rack-a.toml")]
     Check(CheckArgs),
     /// Write an ISO that installs unattended
     ///
@@ -100,11 +103,11 @@ Examples:
     /// back and compares. MooseFS and keepalived are added by default; after `cargo install` the
     /// first build compiles them, which takes minutes. The stock ISO is never written to; after an
     /// error nothing is left behind. The result carries the site's secrets: its mode is 0600. The
-    /// same inputs give the same bytes. Needs xorriso, grub-common and grub-pc-bin.
+    /// same inputs give the same bytes. Needs xorriso, and GRUB for BIOS boot.
     #[command(after_long_help = "\
-Exit codes: 0 written; 3 the site file, the ISO or a package is not usable;
-4 xorriso, GRUB or a tool for compiling is missing; 5 OUT exists and --force was
-not given; 130 interrupted.
+Exit codes: 0 written; 3 the site file, the ISO or a package is not usable, or
+OUT's directory is missing; 4 xorriso, GRUB or a tool for compiling is missing;
+5 OUT exists and --force was not given; 130 interrupted.
 
 Examples:
   cias-builder build --iso proxmox-ve_3.2.iso --site site.toml --out cluster.iso
@@ -159,7 +162,8 @@ Examples:
     ///
     /// The program is static and runs on any Linux with an x86-64 processor.
     #[command(after_long_help = "\
-Exit codes: 0 written; 5 FILE exists and --force was not given.
+Exit codes: 0 written; 3 FILE's directory is missing; 5 FILE exists and --force
+was not given.
 
 Examples:
   cias-builder node-program cias-firstboot")]

@@ -5,6 +5,15 @@ use std::process::{Command, Output, Stdio};
 
 const HASH: &str = "$6$saltsalt$qFmFH.bQmmtXzyBY0s9v7Oicd2z4XSIecDzlB5KiA2/jctKu9YterLp8wwnSq.qc.eoxqOmSuNp2xS0ktL3nh/";
 
+/// The values of `init` that have no default.
+const REQUIRED_OPTIONS: [&str; 5] = [
+    "--mail",
+    "a@example.com",
+    "--password-hash",
+    HASH,
+    "--accept-eula",
+];
+
 fn builder(dir: &Path, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_cias-builder"))
         .args(args)
@@ -18,17 +27,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn init(dir: &Path) -> Output {
-    builder(
-        dir,
-        &[
-            "init",
-            "--mail",
-            "a@example.com",
-            "--password-hash",
-            HASH,
-            "--accept-eula",
-        ],
-    )
+    init_with(dir, "")
 }
 
 #[test]
@@ -191,11 +190,6 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
     let output = builder(dir.path(), &[&args[..], &["--accept-eula"]].concat());
 
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-    assert!(
-        !text(&output.stderr).contains("still to do"),
-        "{}",
-        text(&output.stderr)
-    );
 
     let mode = |name: &str| {
         std::fs::metadata(dir.path().join(name))
@@ -226,7 +220,11 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
 fn without_a_terminal_nothing_is_asked_and_missing_values_are_named() {
     let dir = tempfile::tempdir().unwrap();
     let output = builder(dir.path(), &["init", "--out", "new.toml"]);
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+    assert_eq!(output.status.code(), Some(3), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("--password-hash-file, --mail, --accept-eula"),
+        "{output:?}"
+    );
 
     let missing = [
         "site.mail",
@@ -411,9 +409,10 @@ fn no_umask_opens_secrets_to_others() {
         ("--out two.toml --secrets keys.toml", "two.toml", 0o644),
     ] {
         for umask in ["000", "077"] {
-            let line = format!("umask {umask}; exec \"$0\" init --force {args}");
+            let line = format!("umask {umask}; exec \"$0\" init --force {args} \"$@\"");
             let status = Command::new("sh")
                 .args(["-c", &line, env!("CARGO_BIN_EXE_cias-builder")])
+                .args(REQUIRED_OPTIONS)
                 .current_dir(dir.path())
                 .output()
                 .unwrap()
@@ -639,12 +638,22 @@ fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let out = format!("--out={name}");
-        let output = builder(dir.path(), &["init", &out]);
+        let output = builder(
+            dir.path(),
+            &[&["init", &out], &REQUIRED_OPTIONS[..]].concat(),
+        );
         let errors = text(&output.stderr);
         let next = errors
             .lines()
             .find_map(|line| line.strip_prefix("next: "))
             .unwrap();
+
+        let site = std::fs::read_to_string(dir.path().join(name)).unwrap();
+        std::fs::write(
+            dir.path().join(name),
+            site.replace("a@example.com", "nobody"),
+        )
+        .unwrap();
         let pasted = Command::new("bash")
             .args(["-c", next])
             .current_dir(dir.path())
@@ -670,6 +679,7 @@ fn files_with_secrets_are_created_with_mode_0600() {
         .arg(&trace)
         .arg(env!("CARGO_BIN_EXE_cias-builder"))
         .args(["init", "--out", "new.toml", "--secrets", "keys.toml"])
+        .args(REQUIRED_OPTIONS)
         .current_dir(dir.path())
         .output()
         .unwrap()
@@ -701,6 +711,7 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
         command
             .args(["init", "--force", "--password-hash-file", option])
+            .args(["--mail", "a@example.com", "--accept-eula"])
             .current_dir(dir.path());
         let hash = std::fs::File::open(dir.path().join("hash")).unwrap();
         command.stdin(hash).output().unwrap()
@@ -731,14 +742,8 @@ fn a_password_hash_comes_from_a_file_or_from_standard_input_too() {
 
 /// Runs `init` without a terminal, with the values that have no default and with `options`.
 fn init_with(dir: &Path, options: &str) -> Output {
-    let mut args = vec![
-        "init",
-        "--mail",
-        "a@example.com",
-        "--password-hash",
-        HASH,
-        "--accept-eula",
-    ];
+    let mut args = vec!["init"];
+    args.extend(REQUIRED_OPTIONS);
     args.extend(options.split_whitespace());
     builder(dir, &args)
 }
@@ -791,6 +796,11 @@ fn a_wrong_option_is_named_and_nothing_is_written() {
         ),
         ("--system-disk model=", "--system-disk: found \"model=\""),
         ("--timezone Europe/Kyiv", "did you mean Europe/Kiev?"),
+        (
+            "--founder 52:54:00:12:34:56",
+            "wanted mac=ADDRESS or serial=NUMBER",
+        ),
+        ("--founder mac=ff:ff:ff:ff:ff:ff", "--founder: found"),
         ("--keyboard us", "did you mean en-us?"),
         (
             "--gateway-vm appliance",
@@ -911,4 +921,65 @@ fn a_gateway_archive_that_only_the_gateway_could_fetch_gets_a_warning() {
             "{host}: {warnings:?}"
         );
     }
+}
+
+#[test]
+fn init_prints_its_files_and_findings_as_json() {
+    let dir = tempfile::tempdir().unwrap();
+    let json =
+        |output: &Output| serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap();
+
+    let complete = init_with(dir.path(), "--json --secrets keys.toml");
+    assert_eq!(complete.status.code(), Some(0), "{complete:?}");
+    assert_eq!(
+        json(&complete),
+        serde_json::json!({"site": "site.toml", "secrets": "keys.toml", "findings": []})
+    );
+
+    let unfinished = builder(dir.path(), &["init", "--json", "--out", "new.toml"]);
+    assert_eq!(unfinished.status.code(), Some(3), "{unfinished:?}");
+    assert_eq!(json(&unfinished)["findings"][0]["key"], "site.mail");
+}
+
+#[test]
+fn init_pins_the_founder_by_mac_address_or_serial_number() {
+    for (founder, wanted) in [
+        ("mac=5254.0012.3456", "pinned by MAC 52:54:00:12:34:56\n"),
+        ("serial=CZ\"@mail@", "pinned by serial CZ\"@mail@\n"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let output = init_with(dir.path(), &format!("--founder {founder}"));
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+
+        let plan = text(&builder(dir.path(), &["check", "site.toml"]).stdout);
+        assert!(plan.contains(wanted), "{plan}");
+    }
+}
+
+#[test]
+fn init_fails_if_valid_options_make_a_site_that_check_refuses() {
+    let dir = tempfile::tempdir().unwrap();
+    // Firmware writes this where it knows no serial number.
+    let output = init_with(dir.path(), "--founder serial=0123456789");
+
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    assert!(
+        text(&output.stderr).contains("role.founder.serial"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn the_plan_shows_the_vlan_the_mtu_and_the_ntp_servers() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = "\n[network]\nvlan = 42\nguest_vlans = [7]\nmtu = 9000\nntp = [\"10.0.0.1\", \"ntp.example.com\"]\n";
+    let change = |site: String| {
+        site.replace("\n[network]\n", keys)
+            .replace("\n[site]\n", "\n[site]\ntimezone = \"UTC\"\n")
+    };
+
+    let output = check_changed(dir.path(), change, &[]);
+
+    let wanted = "\nVLAN      42, tagged\nVLAN      7, for guests\nMTU       9000\nNTP       10.0.0.1, ntp.example.com\n";
+    assert!(text(&output.stdout).contains(wanted), "{output:?}");
 }

@@ -35,6 +35,7 @@ impl Terminal {
         command
             .env("SHELL", "/bin/sh")
             .env("NO_COLOR", "1")
+            .env("TERM", "xterm")
             .env("BUILDER", env!("CARGO_BIN_EXE_cias-builder"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         Self {
@@ -134,10 +135,7 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         assert!(seen.contains(wanted), "{wanted} in {seen}");
     }
 
-    assert!(
-        !seen.contains("hunter2") && !seen.contains("still to do"),
-        "{seen}"
-    );
+    assert!(!seen.contains("hunter2"), "{seen}");
     assert_eq!(files(dir.path()), ["site.toml"]);
 
     let site = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
@@ -176,7 +174,7 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
 
     let seen = terminal.end();
     assert!(
-        seen.contains("code 0\n") && seen.contains("still to do: site.toml:"),
+        seen.contains("code 3\n") && seen.contains(": install.accept_eula: "),
         "{seen}"
     );
 
@@ -221,7 +219,7 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
 
     let seen = terminal.end();
     assert!(
-        seen.contains("code 0\n") && !seen.contains("hunter2") && !seen.contains("still to do"),
+        seen.contains("code 0\n") && !seen.contains("hunter2"),
         "{seen}"
     );
 

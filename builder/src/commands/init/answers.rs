@@ -11,9 +11,10 @@ use cias_site::{known_keyboard, known_timezone, values};
 
 use super::args::InitArgs;
 use super::disk::{self, SystemDiskRule};
+use super::founder::PinnedFounder;
 use super::gateway::GatewayAnswers;
 use super::network::{self, SiteAddresses};
-use super::questions::{InitQuestion, Prompter, ask};
+use super::questions::{InitQuestion, Prompter, ask, parse_option};
 use super::terminal::TerminalSession;
 
 const MAX_HASH_FILE_BYTES: u64 = 4096;
@@ -51,7 +52,7 @@ const KEYBOARD_QUESTION: InitQuestion = InitQuestion {
 };
 const LICENCE_PROMPT: &str = "Have you read and do you accept the licence of Proxmox VE? (yes/no) ";
 
-/// The values that only the user knows. One that is not given is empty, and `check` reports it.
+/// The values that only the user knows. One that is not given is empty, and becomes a finding.
 pub(crate) struct SiteAnswers {
     pub(crate) domain: String,
     pub(crate) mail: String,
@@ -60,6 +61,7 @@ pub(crate) struct SiteAnswers {
     pub(crate) system_disk: SystemDiskRule,
     pub(crate) timezone: String,
     pub(crate) keyboard: String,
+    pub(crate) founder: Option<PinnedFounder>,
     pub(crate) accepts_eula: bool,
     pub(crate) gateway: Option<GatewayAnswers>,
 }
@@ -77,6 +79,10 @@ pub(crate) fn collect_answers(
     interrupt: &Interrupt,
 ) -> Result<SiteAnswers> {
     validate_options(args)?;
+    let founder = match &args.founder {
+        Some(text) => Some(parse_option("--founder", text, PinnedFounder::parse)?),
+        None => None,
+    };
 
     // If all values without a default are given, nothing is asked: a script may run in a terminal,
     // too.
@@ -128,6 +134,7 @@ pub(crate) fn collect_answers(
         system_disk,
         timezone,
         keyboard,
+        founder,
         accepts_eula: eula,
         gateway,
     })

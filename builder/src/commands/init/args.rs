@@ -50,6 +50,11 @@ pub struct InitArgs {
     /// The keyboard layout at the servers, such as de, fr or en-gb [default: en-us]
     #[arg(long, value_name = "LAYOUT")]
     pub keyboard: Option<String>,
+    /// The server that creates the cluster, as mac=ADDRESS or serial=NUMBER [default: elected]
+    ///
+    /// Name one if no server has the hardware of a Master, as with small virtual machines.
+    #[arg(long, value_name = "SERVER")]
+    pub founder: Option<String>,
     /// The gateway VM.
     #[command(flatten)]
     pub(crate) gateway_vm: GatewayVmArgs,
@@ -59,6 +64,9 @@ pub struct InitArgs {
     /// Replace files that exist; nodes of the old secrets are locked out
     #[arg(long)]
     pub force: bool,
+    /// Print the names of the files, and any findings, as JSON
+    #[arg(long)]
+    pub json: bool,
 }
 
 impl fmt::Debug for InitArgs {
@@ -92,9 +100,11 @@ mod tests {
             system_disk: None,
             timezone: None,
             keyboard: None,
+            founder: None,
             gateway_vm: GatewayVmArgs::default(),
             accept_eula: false,
             force: false,
+            json: false,
         };
         let shown = format!("{args:?} {args:#?}");
         assert!(

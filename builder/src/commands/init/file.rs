@@ -62,8 +62,12 @@ pub(crate) fn render(
             ("eula", &eula),
         ];
         let parts = [("root", root), ("care", care), ("secrets", secrets)];
-        let site = fill_template(&site_template(given), &[values, parts].concat());
-        // Last, because a disk's model or serial number may look like a placeholder.
+        let mut site = fill_template(&site_template(given), &[values, parts].concat());
+
+        // Last, because a model or a serial number may look like a placeholder.
+        if let Some(founder) = &given.founder {
+            site = founder.apply_to(&site);
+        }
         given.system_disk.apply_to(&site)
     };
 
@@ -130,6 +134,7 @@ mod tests {
             system_disk: SystemDiskRule::parse(disk::DEFAULT_RULE).unwrap(),
             timezone: "Europe/Berlin".into(),
             keyboard: "en-us".into(),
+            founder: None,
             accepts_eula: true,
             gateway: None,
         }

@@ -6,11 +6,14 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
+use cias_site::Finding;
+use serde_json::json;
 
 mod answers;
 mod args;
 mod disk;
 mod file;
+mod founder;
 mod gateway;
 mod keys;
 mod network;
@@ -18,14 +21,16 @@ mod questions;
 mod template;
 mod terminal;
 
+use answers::SiteAnswers;
 pub use args::InitArgs;
 
-use crate::io::quote;
+use crate::io::{output, quote, workdir};
+use crate::source::secrets::findings_error;
+use crate::source::site_fit;
 
-/// Writes the site file and, if requested, the secrets file. A value that is neither given nor
-/// asked for stays empty.
+/// Writes the site file and, if requested, the secrets file. A file that cannot be built is kept,
+/// so that no answer is lost, but the command fails.
 pub fn run(args: &InitArgs) -> Result<()> {
-    let shown = cias_site::escape_invisible(&args.out.display().to_string());
     let secrets_path = match &args.secrets {
         Some(name) => {
             let name = questions::parse_option("--secrets", name, |name| {
@@ -48,8 +53,33 @@ pub fn run(args: &InitArgs) -> Result<()> {
     let given = answers::collect_answers(args, hashes, &interrupt)?;
     interrupt.check()?;
 
-    let (site_text, secrets_text) = file::render(&given, args.secrets.as_deref())?;
-    if let Some((path, text)) = secrets_path.as_ref().zip(secrets_text) {
+    write_files(args, &given, secrets_path.as_deref())?;
+
+    let findings = findings_in(&args.out)?;
+    if args.json {
+        output::print_json(&json!({
+            "site": args.out.display().to_string(),
+            "secrets": secrets_path.map(|path| path.display().to_string()),
+            "findings": findings,
+        }))?;
+    }
+    if !findings.is_empty() {
+        return Err(unfinished_site_error(&args.out, &given, &findings));
+    }
+
+    log::info!(
+        "next: {} check {}",
+        quote::own_command(),
+        quote::path(&args.out)
+    );
+    Ok(())
+}
+
+fn write_files(args: &InitArgs, given: &SiteAnswers, secrets_path: Option<&Path>) -> Result<()> {
+    let shown = cias_site::escape_invisible(&args.out.display().to_string());
+    let (site_text, secrets_text) = file::render(given, args.secrets.as_deref())?;
+
+    if let Some((path, text)) = secrets_path.zip(secrets_text) {
         files::write(path, text, 0o600)?;
         files::write(&args.out, site_text, 0o644)?;
         let path = cias_site::escape_invisible(&path.display().to_string());
@@ -60,19 +90,38 @@ pub fn run(args: &InitArgs) -> Result<()> {
         files::write(&args.out, site_text, 0o600)?;
         log::info!("wrote {shown} with fresh secrets, mode 0600: keep it like a root password");
     }
+    Ok(())
+}
 
-    if let Err(findings) = cias_site::validate_site(&args.out)? {
-        for finding in findings {
-            log::info!("still to do: {finding}");
-        }
+/// What `check` would find in the site file at `path`.
+fn findings_in(path: &Path) -> Result<Vec<Finding>> {
+    Ok(match cias_site::validate_site(path)? {
+        Ok(loaded) => site_fit::find_misfits(&loaded, None),
+        Err(findings) => findings,
+    })
+}
+
+/// The error for a new site file with `findings`. It names the options that a script left out.
+fn unfinished_site_error(path: &Path, given: &SiteAnswers, findings: &[Finding]) -> anyhow::Error {
+    let mut missing = Vec::new();
+    if given.root_hash.is_empty() {
+        missing.push("--password-hash-file");
+    }
+    if given.mail.is_empty() {
+        missing.push("--mail");
+    }
+    if !given.accepts_eula {
+        missing.push("--accept-eula");
     }
 
-    log::info!(
-        "next: {} check {}",
-        quote::own_command(),
-        quote::path(&args.out)
-    );
-    Ok(())
+    let without = if missing.is_empty() {
+        "yet".to_owned()
+    } else {
+        format!("without the values of {}", missing.join(", "))
+    };
+    findings_error(path, "", findings).context(format!(
+        "the site was written, but cannot be built {without}"
+    ))
 }
 
 /// Refuses a file that must not be replaced, before any question is asked: new secrets would lock
@@ -89,19 +138,6 @@ fn require_writable(file: &Path, force: bool) -> Result<()> {
              give --force"
         ))),
         Ok(_) => Ok(()),
-        Err(_) => {
-            let Some(directory) = file.parent() else {
-                return Ok(());
-            };
-            if directory.as_os_str().is_empty() || directory.is_dir() {
-                return Ok(());
-            }
-            let shown = cias_site::escape_invisible(&directory.display().to_string());
-            let quoted = quote::path(directory);
-            Err(ErrorClass::BadInput.error(format!(
-                "--out: found no directory {shown}, wanted one that exists: make it with `mkdir \
-                 -p {quoted}`, or name another"
-            )))
-        }
+        Err(_) => workdir::require_parent_directory("--out", file),
     }
 }
