@@ -3,6 +3,7 @@
 
 mod bench;
 mod build;
+mod ci_pipelines;
 #[path = "../common/mod.rs"]
 mod common;
 mod completions;
