@@ -8,6 +8,7 @@ mod activity;
 mod body;
 mod connection;
 mod connection_table;
+pub mod layout;
 mod limits;
 mod range;
 mod request;
