@@ -405,6 +405,11 @@ impl<'d, 'f> TableReader<'d, 'f> {
         }
     }
 
+    /// Whether the key's value is a whole number.
+    pub fn is_integer(&self, key: &'static str) -> bool {
+        self.item(key).is_some_and(Item::is_integer)
+    }
+
     /// Whether the key's value is this string.
     pub(crate) fn is_word(&self, key: &'static str, word: &str) -> bool {
         self.item(key).and_then(Item::as_str) == Some(word)

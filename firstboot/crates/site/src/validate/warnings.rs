@@ -2,13 +2,14 @@
 
 use super::SiteValidator;
 use crate::MAX_NODES;
+use crate::gateway::GatewayKind;
 
 impl SiteValidator<'_> {
     pub(super) fn add_warnings(&self) {
         self.warn_about_bond_mode();
         self.warn_about_empty_enrol_list();
         self.warn_about_too_many_servers();
-        self.warn_about_hosts_in_the_gateways_zone();
+        self.warn_about_hosts_in_zentyals_zone();
     }
 
     /// The nodes find each other by multicast, which is known to work only with active-backup
@@ -62,31 +63,57 @@ impl SiteValidator<'_> {
             .warn(&format!("nodes.machine[{MAX_NODES}]"), &consequence);
     }
 
-    /// The gateway VM answers for the site's domain by itself, and at first knows only the nodes
-    /// and the NAS servers in it.
-    fn warn_about_hosts_in_the_gateways_zone(&self) {
+    /// Zentyal answers for the site's domain by itself, and at first knows none of these hosts. The
+    /// appliance asks its forwarders for the names that it lacks.
+    fn warn_about_hosts_in_zentyals_zone(&self) {
         let site = self.site;
+        let has_zentyal = site
+            .gateway
+            .as_ref()
+            .is_some_and(|gateway| gateway.kind == GatewayKind::Zentyal3);
         let nodes_ask_gateway = site.network.dns.first() == Some(&site.network.gateway);
-        if site.gateway.is_none() || !nodes_ask_gateway {
+        if !has_zentyal || !nodes_ask_gateway {
             return;
         }
 
-        let mut hosts = Vec::new();
-        if let Some(relay) = &site.notify.relay {
-            hosts.push(("notify.relay", relay, "no alarm is mailed"));
-        }
-        for server in &site.network.ntp {
-            hosts.push(("network.ntp", server, "the nodes get no time from it"));
-        }
-
         let domain = &site.site.domain;
-        for (key, host, effect) in hosts {
+        let warn_if_inside = |key: &str, host: &str, advice: &str| {
             if host == domain || host.ends_with(&format!(".{domain}")) {
                 let consequence = format!(
-                    "{host} is in {domain}, for which the gateway VM answers, so {effect} until the gateway has a DNS entry for it: give its address here, or run `cias gateway dns add` once the cluster is up"
+                    "the nodes ask Zentyal for {host}, and it knows only its own entries in {domain}, so {advice}, or add the entry to Zentyal's DNS"
                 );
                 self.findings.warn(key, &consequence);
             }
+        };
+
+        for server in &site.network.ntp {
+            warn_if_inside(
+                "network.ntp",
+                server,
+                "they get no time from it: give its address",
+            );
+        }
+
+        if let Some(relay) = &site.notify.relay {
+            warn_if_inside(
+                "notify.relay",
+                relay,
+                "no alarm is mailed: give its address",
+            );
+            return;
+        }
+
+        // Without a relay, the nodes look up the recipient's mail server themselves.
+        let (key, recipient) = match &site.notify.mail {
+            Some(mail) => ("notify.mail", mail),
+            None => ("site.mail", &site.site.mail),
+        };
+        if let Some((_, host)) = recipient.to_ascii_lowercase().split_once('@') {
+            warn_if_inside(
+                key,
+                host,
+                "no alarm is mailed: set notify.relay to an address",
+            );
         }
     }
 }
