@@ -1,86 +1,70 @@
-//! `cias-builder pxe ISO --out DIR`: makes the directory that servers install from over the
-//! network.
-//!
-//! The site region is removed from the image and kept in a private subdirectory. So nothing that is
-//! served to everyone holds a secret.
+//! The layout of the directory that servers install from over the network.
 
-use std::fs::{File, Permissions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::ops::Range;
-use std::os::unix::fs::PermissionsExt;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
-use cias_machine::install::netboot::{self, ImageInfo};
 use cias_site::region;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
 
-use super::memory;
-use super::menu::{self, BootEntry, LOADER_MENUS};
-use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
-use crate::formats::{cpio, isolinux};
-use crate::image::plan::PACKAGES_DIR;
-use crate::image::{manifest, plan};
-use crate::io::progress::Progress;
-use crate::payload::node_program;
+use super::menu::{self, LOADER_MENUS};
+use super::ownership;
+use super::server_list::ServerList;
 
 /// Raised when a reader of an older version could misread the directory.
-const DIRECTORY_FORMAT: u32 = 1;
+pub(crate) const DIRECTORY_FORMAT: u32 = 1;
 /// The file that describes the directory.
-const DESCRIPTION_FILE: &str = "pxe.json";
-/// The files that are served to everyone.
+pub(crate) const DESCRIPTION_FILE: &str = "pxe.json";
+/// The kernel, the initrds and the image.
 const SERVED_DIR: &str = "served";
 /// The menus, which a person may edit.
 const MENUS_DIR: &str = "menus";
 /// The first boot loaders, which `serve` writes.
 pub(crate) const TFTP_DIR: &str = "tftp";
 /// The site's data and the list of servers, which are never served as files.
-const PRIVATE_DIR: &str = "private";
-/// Ctrl-C is checked after each chunk.
-const COPY_CHUNK_BYTES: u64 = 8 << 20;
-/// Reflinks share whole blocks of this size.
-const REFLINK_BLOCK_BYTES: u64 = 4096;
-/// The devices that the node program needs in the initramfs. Numbers: Linux
-/// `Documentation/devices.txt`.
-const EARLY_DEVICES: [(&str, (u32, u32)); 4] = [
-    ("dev/console", (5, 1)),
-    ("dev/kmsg", (1, 11)),
-    ("dev/null", (1, 3)),
-    ("dev/urandom", (1, 9)),
-];
+pub(crate) const PRIVATE_DIR: &str = "private";
 
 /// A directory that `pxe` has made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct NetbootDir {
-    pub format: u32,
+pub(crate) struct NetbootDir {
+    pub(crate) format: u32,
     /// The build that servers install.
-    pub build_id: String,
+    pub(crate) build_id: String,
     /// The memory that a server needs, in MiB.
-    pub memory_mib: u64,
-    /// How many bytes a server downloads.
+    pub(crate) memory_mib: u64,
+    /// How many bytes a server downloads, at least.
     pub(crate) loaded_bytes: u64,
     /// How many initrds come before the image.
     pub(crate) initrds: usize,
     /// The value of `serial` in the stock menu.
-    pub serial: Option<String>,
+    pub(crate) serial: Option<String>,
     #[serde(skip)]
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 impl NetbootDir {
-    pub fn open(path: &Path) -> Result<Self> {
+    pub(crate) fn open(path: &Path) -> Result<Self> {
         let shown = path.display();
-        let text = std::fs::read(path.join(DESCRIPTION_FILE)).map_err(|_| {
-            ErrorClass::BadInput.error(format!(
-                "found no {DESCRIPTION_FILE} in {shown}, wanted a directory that `cias-builder pxe \
-                 ISO --out {shown}` made"
-            ))
-        })?;
+        let text = match std::fs::read(path.join(DESCRIPTION_FILE)) {
+            Ok(text) => text,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                return Err(ownership::not_owner_error(
+                    path,
+                    &format!("reading {shown}: {error}"),
+                ));
+            }
+            Err(_) => {
+                return Err(ErrorClass::BadInput.error(format!(
+                    "found no {DESCRIPTION_FILE} in {shown}, wanted a directory that \
+                     `cias-builder pxe ISO --out {shown}` made"
+                )));
+            }
+        };
+
         let path = path
             .canonicalize()
             .with_context(|| format!("opening {shown}"))?;
@@ -92,7 +76,50 @@ impl NetbootDir {
         }
     }
 
-    /// The path of a file that anyone may download.
+    pub(crate) fn create_subdirectories(&self) -> Result<()> {
+        files::create_dir(&self.path.join(SERVED_DIR), 0o755)?;
+        files::create_dir(&self.path.join(MENUS_DIR), 0o755)?;
+        files::create_dir(&self.path.join(PRIVATE_DIR), 0o700)
+    }
+
+    pub(crate) fn write_description(&self) -> Result<()> {
+        let text = serde_json::to_string_pretty(self).context("describing the directory")?;
+        files::write(&self.path.join(DESCRIPTION_FILE), text + "\n", 0o644)
+    }
+
+    /// Fails unless every file that a server loads is there, readable and complete.
+    pub(crate) fn require_complete(&self) -> Result<()> {
+        self.check_files().map_err(|error| {
+            ErrorClass::BadInput.error(format!(
+                "{error:#}; make the directory again with `cias-builder pxe ISO --out {} --force`",
+                cias_host::quote::path(&self.path)
+            ))
+        })
+    }
+
+    fn check_files(&self) -> Result<()> {
+        for (_, name) in LOADER_MENUS {
+            readable_bytes(&self.menu_path(name))?;
+        }
+
+        let mut served_bytes = readable_bytes(&self.served_path(menu::KERNEL_FILE))?;
+        for index in 0..self.initrds {
+            served_bytes += readable_bytes(&self.served_path(&menu::initrd_file(index)))?;
+        }
+        served_bytes += readable_bytes(&self.served_path(menu::IMAGE_FILE))?;
+        anyhow::ensure!(
+            served_bytes >= self.loaded_bytes,
+            "the files in {} have {served_bytes} bytes, wanted at least {}",
+            self.path.join(SERVED_DIR).display(),
+            self.loaded_bytes
+        );
+
+        region::decode(&self.read_site_region()?)
+            .with_context(|| format!("reading {}", self.site_path().display()))?;
+        Ok(())
+    }
+
+    /// The path of a file that is served by HTTP.
     pub(crate) fn served_path(&self, name: &str) -> PathBuf {
         self.path.join(SERVED_DIR).join(name)
     }
@@ -101,293 +128,53 @@ impl NetbootDir {
         self.path.join(MENUS_DIR).join(name)
     }
 
+    pub(crate) fn tftp_root(&self) -> PathBuf {
+        self.path.join(TFTP_DIR)
+    }
+
     /// The path of a file that only the owner may read.
     pub(crate) fn private_path(&self, name: &str) -> PathBuf {
         self.path.join(PRIVATE_DIR).join(name)
     }
-}
 
-pub struct NetbootRequest<'a> {
-    /// An image that `build` made.
-    pub iso: &'a Path,
-    pub out: &'a Path,
-    /// Whether an older directory is replaced.
-    pub force: bool,
-    /// The node program, if not the embedded one.
-    pub firstboot: Option<&'a Path>,
-}
-
-/// Makes the directory. After an error or Ctrl-C nothing is left behind, and an older directory is
-/// as it was.
-pub fn create(
-    request: &NetbootRequest,
-    progress: Progress,
-    interrupt: &Interrupt,
-) -> Result<NetbootDir> {
-    let NetbootRequest {
-        iso,
-        out,
-        force,
-        firstboot,
-    } = *request;
-    require_replaceable(out, force)?;
-    let program = node_program::load(firstboot)?;
-    let image = IsoImage::open(iso)?;
-    let file = File::open(iso)?;
-    let content = IsoParts::extract(&image, iso)?;
-
-    let parent = match out.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    let work = tempfile::Builder::new()
-        .prefix(".cias-pxe-")
-        .permissions(Permissions::from_mode(0o755))
-        .tempdir_in(parent)
-        .with_context(|| format!("making a temporary directory in {}", parent.display()))?;
-    let directory = NetbootDir {
-        path: work.path().to_owned(),
-        ..content.description
-    };
-    for (name, mode) in [
-        (SERVED_DIR, 0o755),
-        (MENUS_DIR, 0o755),
-        (PRIVATE_DIR, 0o700),
-    ] {
-        files::create_dir(&directory.path.join(name), mode)?;
+    pub(crate) fn site_path(&self) -> PathBuf {
+        self.private_path("site.bin")
     }
 
-    files::write(&directory.private_path("site.bin"), &content.region, 0o600)?;
-    for (loader, name) in LOADER_MENUS {
-        files::write(
-            &directory.menu_path(name),
-            content.boot_entry.install_menu(loader),
-            0o644,
-        )?;
+    pub(crate) fn read_site_region(&self) -> Result<Vec<u8>> {
+        let path = self.site_path();
+        std::fs::read(&path).with_context(|| format!("reading {}", path.display()))
     }
 
-    for (path, name) in &content.boot_files {
-        let entry = image
-            .resolve(path)
-            .with_context(|| format!("finding {path} on the image"))?;
-        let mut from = image.reader(entry)?;
-        files::write_with(&directory.served_path(name), 0o644, |to| {
-            io::copy(&mut from, to).with_context(|| format!("copying {path}"))?;
-            Ok(())
-        })?;
-    }
-
-    let mut phase = progress.start_phase("pack", image.size());
-    files::write_with(&directory.served_path(menu::IMAGE_FILE), 0o644, |to| {
-        write_image_cpio(
-            &file,
-            image.size(),
-            to,
-            &program,
-            content.about,
-            &mut |bytes| {
-                phase.add(bytes);
-                interrupt.check()
-            },
-        )
-    })?;
-    phase.finish();
-
-    let text = serde_json::to_string_pretty(&directory).context("describing the directory")?;
-    files::write(&directory.path.join(DESCRIPTION_FILE), text + "\n", 0o644)?;
-    interrupt.check()?;
-    put_in_place(&work, out)?;
-    // The temporary name now belongs to the older directory, if there was one. Dropping removes it.
-    drop(work);
-    NetbootDir::open(out)
-}
-
-/// Renames the new directory to `out`. An older one is swapped with it atomically where the file
-/// system can, so that one of them is there at any time.
-fn put_in_place(work: &TempDir, out: &Path) -> Result<()> {
-    if out.exists() {
-        match renameat_with(CWD, work.path(), CWD, out, RenameFlags::EXCHANGE) {
-            Ok(()) => return files::sync_parent_dir(out),
-            Err(error) => log::debug!("can't swap {} atomically: {error}", out.display()),
-        }
-        files::remove_dir_all(out)?;
-    }
-    files::rename(work.path(), out)
-}
-
-/// Refuses to write over anything but an older directory of ours, and that only with `force`.
-fn require_replaceable(out: &Path, force: bool) -> Result<()> {
-    let shown = out.display();
-    let Ok(found) = out.symlink_metadata() else {
-        return Ok(());
-    };
-    let is_empty = std::fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_none());
-    let is_ours = found.is_dir() && out.join(DESCRIPTION_FILE).exists();
-    if (found.is_dir() && is_empty) || (is_ours && force) {
-        return Ok(());
-    }
-
-    let remedy = if is_ours {
-        "give --force to replace it and its list of servers"
-    } else {
-        "choose another --out"
-    };
-    Err(ErrorClass::Refused.error(format!("{shown} exists already; {remedy}")))
-}
-
-/// What the directory needs from the ISO.
-struct IsoParts {
-    description: NetbootDir,
-    boot_entry: BootEntry,
-    about: ImageInfo,
-    region: Vec<u8>,
-    /// Kernel and initrds: their paths on the image, and their names in the directory.
-    boot_files: Vec<(String, String)>,
-}
-
-impl IsoParts {
-    fn extract(image: &IsoImage, iso: &Path) -> Result<Self> {
-        let refuse = |what: &str| {
-            ErrorClass::BadInput.error(format!(
-                "{}: {what}; wanted an ISO that `cias-builder build` made",
-                iso.display()
-            ))
-        };
-        let site = image
-            .get(region::REGION_PATH)
-            .ok_or_else(|| refuse("it carries no site"))?;
-        let [extent] = site.extents[..] else {
-            return Err(refuse("its site lies in several pieces"));
-        };
-        let region = image.read(site, region::REGION_SIZE as u64)?;
-        let payload = region::decode(&region)?;
-        if image.get(manifest::MANIFEST_PATH).is_none() {
-            return Err(refuse("it has no manifest"));
-        }
-
-        let boot = plan::find_boot_files(image)?;
-        let text = plan::read_menu(image, &boot.menu)?;
-        let menu = isolinux::parse(&text);
-        let serial = isolinux::global_setting(&text, "serial").map(str::to_owned);
-        let packages = image
-            .children(PACKAGES_DIR)
-            .map(crate::formats::iso9660::IsoEntry::size)
-            .sum();
-        let memory = memory::needed_mib(image.size(), packages);
-        let start = BootEntry::new(&menu, serial.as_deref(), memory)?;
-
-        let label = menu::direct_label(&menu)?;
-        let kernel = label
-            .kernel
-            .as_deref()
-            .map(|name| (boot.resolve(name), menu::KERNEL_FILE.to_owned()));
-        let initrds = label.initrds().into_iter().enumerate();
-        let initrds = initrds.map(|(index, name)| (boot.resolve(name), menu::initrd_file(index)));
-        let files: Vec<(String, String)> = kernel.into_iter().chain(initrds).collect();
-        let length = |(path, _): &(String, String)| {
-            image
-                .resolve(path)
-                .map_or(0, crate::formats::iso9660::IsoEntry::size)
-        };
-        let loaded_bytes = image.size() + files.iter().map(length).sum::<u64>();
-
-        if loaded_bytes > memory::MAX_LOADED_BYTES.min(cpio::MAX_FILE_BYTES) {
-            return Err(ErrorClass::BadInput.error(format!(
-                "{} has {} MiB, wanted at most {} for a boot over the network, where its kernel \
-                 finds no more; build it with fewer packages, or install from a CD or a USB \
-                 drive",
-                iso.display(),
-                loaded_bytes >> 20,
-                memory::MAX_LOADED_BYTES >> 20
-            )));
-        }
-
-        let about = ImageInfo {
-            region_offset: u64::from(extent.block) * BLOCK_BYTES,
-            required_memory_mib: memory,
-        };
-        let directory = NetbootDir {
-            format: DIRECTORY_FORMAT,
-            build_id: payload.build_id,
-            memory_mib: memory,
-            loaded_bytes,
-            initrds: start.initrds,
-            serial,
-            path: PathBuf::new(),
-        };
-        Ok(Self {
-            description: directory,
-            boot_entry: start,
-            about,
-            region,
-            boot_files: files,
-        })
+    pub(crate) fn server_list(&self) -> ServerList {
+        server_list_in(&self.path)
     }
 }
 
-/// Writes the cpio archive with the node program, and the image with a zeroed site region.
-fn write_image_cpio(
-    image: &File,
-    bytes: u64,
-    mut to: &File,
-    program: &[u8],
-    about: ImageInfo,
-    on_progress: &mut dyn FnMut(u64) -> Result<()>,
-) -> Result<()> {
-    let name = |path: &str| path.trim_start_matches('/').to_owned();
-    let mut head = cpio::directory("dev");
-    for (path, numbers) in EARLY_DEVICES {
-        head.extend(cpio::char_device(path, numbers));
+/// The list of servers of the netboot directory at `path`.
+pub(crate) fn server_list_in(path: &Path) -> ServerList {
+    ServerList {
+        path: path.join(PRIVATE_DIR).join("machines.json"),
     }
-
-    head.extend(cpio::small_file(
-        &name(netboot::NETBOOT_PROGRAM),
-        0o755,
-        program,
-    ));
-    let file = cpio::file_header(&name(netboot::IMAGE_FILE), 0o600, bytes);
-    // Spaces after the description align the image, so that the file system can share its blocks.
-    let mut text = serde_json::to_vec(&about).context("describing the image")?;
-    let described = |text: &[u8]| cpio::small_file(&name(netboot::IMAGE_INFO_FILE), 0o644, text);
-    while !((head.len() + described(&text).len() + file.len()) as u64)
-        .is_multiple_of(REFLINK_BLOCK_BYTES)
-    {
-        text.push(b' ');
-    }
-    head.extend(described(&text));
-    head.extend(file);
-
-    to.write_all(&head)?;
-    copy_range(image, to, 0..about.region_offset, on_progress)?;
-    to.write_all(&vec![0; region::REGION_SIZE])?;
-    copy_range(
-        image,
-        to,
-        about.region_offset + region::REGION_SIZE as u64..bytes,
-        on_progress,
-    )?;
-    to.write_all(cpio::padding(bytes))?;
-    to.write_all(&cpio::trailer())?;
-    Ok(())
 }
 
-/// Copies a range of the image, which the file system may do without reading it.
-fn copy_range(
-    mut image: &File,
-    mut to: &File,
-    part: Range<u64>,
-    on_progress: &mut dyn FnMut(u64) -> Result<()>,
-) -> Result<()> {
-    let mut at = image.seek(SeekFrom::Start(part.start))?;
-    while at < part.end {
-        let count = io::copy(
-            &mut image.take(COPY_CHUNK_BYTES.min(part.end - at)),
-            &mut to,
-        )
-        .context("copying the image")?;
-        anyhow::ensure!(count > 0, "the image became shorter while it was copied");
-        at += count;
-        on_progress(count)?;
-    }
-    Ok(())
+/// Takes the lock that `serve` holds on the netboot directory at `path`.
+pub(crate) fn take_serve_lock(path: &Path, busy: impl FnOnce() -> String) -> Result<Flock<File>> {
+    let lock_path = path.join(PRIVATE_DIR).join("serve.lock");
+    let lock = files::try_lock(&lock_path, busy)?;
+    ownership::give_to_directory_owner(&lock_path);
+    Ok(lock)
+}
+
+/// The size of a file, which must be readable and not empty.
+fn readable_bytes(path: &Path) -> Result<u64> {
+    let metadata = File::open(path)
+        .and_then(|file| file.metadata())
+        .with_context(|| format!("reading {}", path.display()))?;
+    anyhow::ensure!(
+        metadata.is_file() && metadata.len() > 0,
+        "{} is empty, or not a file",
+        path.display()
+    );
+    Ok(metadata.len())
 }

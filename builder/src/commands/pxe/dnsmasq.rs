@@ -3,225 +3,176 @@
 
 use std::fmt::Write;
 use std::io::{BufRead, BufReader};
-use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
 use std::thread;
 
 use anyhow::{Context, Result};
+use cias_host::files;
 use cias_host::mac::Mac;
 use cias_host::outcome::ErrorClass;
 
-const DNSMASQ_PATH: &str = "/usr/sbin/dnsmasq";
-/// The first boot loader: the boot check, which finds out whether the server is installed already.
-pub(crate) const BOOT_CHECK_FILE: &str = "cias.0";
-/// The boot check fetches this file when it boots the installed system.
-pub(crate) const INSTALLED_SIGNAL_FILE: &str = "installed";
+use super::dnsmasq_log::{self, ClientLine};
+use super::interface::AddressPlan;
+use super::ownership;
+use super::tftp_root::BOOT_CHECK_FILE;
+use crate::io::host_tools;
+
+/// The last line that dnsmasq logs at its start. By then it has all its sockets.
+const READY_MESSAGE: &str = "]: TFTP root is ";
 
 pub(crate) struct DnsmasqConfig<'a> {
     /// The only interface on which dnsmasq answers.
     pub(crate) interface: &'a str,
-    /// The interface's address and mask.
-    pub(crate) address: (Ipv4Addr, Ipv4Addr),
+    pub(crate) addresses: AddressPlan,
     /// The URL of iPXE's menu.
-    pub(crate) menu_url: String,
+    pub(crate) menu_url: &'a str,
     /// Servers whose built-in iPXE is to be treated as plain PXE.
     pub(crate) without_ipxe: &'a [Mac],
-    /// The addresses to lease, on a network without a DHCP server.
-    pub(crate) dhcp_range: Option<(Ipv4Addr, Ipv4Addr)>,
-    /// The TFTP root.
     pub(crate) tftp_root: &'a Path,
     /// The file in which dnsmasq records its leases.
     pub(crate) leases: &'a Path,
 }
 
 impl DnsmasqConfig<'_> {
-    /// The text of the configuration file. iPXE identifies itself by DHCP option 175.
-    fn render(&self) -> String {
-        let Self {
-            interface,
-            address: (address, mask),
-            menu_url: menu,
-            without_ipxe,
-            dhcp_range: range,
-            tftp_root: files,
-            leases,
-        } = self;
-        let mut text = format!(
-            "port=0\ninterface={interface}\nexcept-interface=lo\nbind-interfaces\nuser=root\ngroup=root\nenable-tftp\ntftp-root={}\ntftp-no-fail\n",
-            files.display()
-        );
+    /// The text of the configuration file.
+    fn render(&self) -> Result<String> {
+        let address = self.addresses.own.addr();
+        let mask = self.addresses.own.netmask();
+        let mut text = String::new();
 
-        // Writing into a String cannot fail.
-        let _ = match range {
-            None => writeln!(text, "dhcp-range={address},proxy,{mask}"),
-            // Neither a gateway nor a name server: this network has none that we know of.
-            Some((first, last)) => writeln!(
-                text,
-                "dhcp-range={first},{last},{mask},1h\ndhcp-option=3\ndhcp-option=6\ndhcp-leasefile={}",
-                leases.display()
-            ),
-        };
-        text.push_str("dhcp-match=set:ipxe,175\n");
-        for mac in *without_ipxe {
-            let _ = writeln!(text, "dhcp-mac=set:plain,{mac}");
+        writeln!(text, "port=0\nuser=root\ngroup=root")?;
+        writeln!(text, "interface={}\nexcept-interface=lo", self.interface)?;
+        writeln!(text, "listen-address={address}\nbind-interfaces")?;
+        writeln!(
+            text,
+            "enable-tftp\ntftp-root={}",
+            quote_path(self.tftp_root)?
+        )?;
+
+        if let Some((first, last)) = self.addresses.dhcp_range {
+            writeln!(text, "dhcp-range={first},{last},{mask},1h")?;
+            writeln!(text, "dhcp-leasefile={}", quote_path(self.leases)?)?;
+            // Neither a router nor a name server: this network has none that we know of.
+            writeln!(text, "dhcp-option=3\ndhcp-option=6")?;
+        } else {
+            writeln!(text, "dhcp-range={address},proxy,{mask}")?;
         }
 
-        let _ = write!(
-            text,
-            "pxe-service=tag:!ipxe,X86PC,CIAS,{BOOT_CHECK_FILE}\npxe-service=tag:ipxe,tag:plain,X86PC,CIAS,{BOOT_CHECK_FILE}\n\
-             pxe-service=tag:ipxe,tag:!plain,X86PC,CIAS,{menu}\n"
-        );
-        text
+        // iPXE identifies itself by DHCP option 175.
+        writeln!(text, "dhcp-match=set:ipxe,175")?;
+        for mac in self.without_ipxe {
+            writeln!(text, "dhcp-mac=set:plain,{mac}")?;
+        }
+        for (tags, boot_file) in [
+            ("tag:!ipxe", BOOT_CHECK_FILE),
+            ("tag:ipxe,tag:plain", BOOT_CHECK_FILE),
+            ("tag:ipxe,tag:!plain", self.menu_url),
+        ] {
+            writeln!(text, "pxe-service={tags},X86PC,CIAS,{boot_file}")?;
+        }
+        Ok(text)
+    }
+}
+
+/// Quotes a path for dnsmasq, which would otherwise end it at a comma or a number sign.
+fn quote_path(path: &Path) -> Result<String> {
+    match path.to_str() {
+        Some(text) if !text.contains(char::is_control) => Ok(format!(
+            "\"{}\"",
+            text.replace('\\', "\\\\").replace('"', "\\\"")
+        )),
+        _ => Err(ErrorClass::BadInput.error(format!(
+            "{} has a control character or is not UTF-8, which dnsmasq can't serve; rename the \
+             directory",
+            path.display()
+        ))),
     }
 }
 
 /// What dnsmasq's log reports.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum DnsmasqEvent {
-    /// The client with this address has received the whole file.
-    Sent { file: String, client: String },
-    /// dnsmasq has exited, with this as its last line.
-    Ended(String),
+    Client(ClientLine),
+    /// dnsmasq has exited, for this reason.
+    Ended(anyhow::Error),
 }
 
-/// Starts dnsmasq with its configuration in `file`, and waits until it is ready or has exited.
-///
-/// Call this from the main thread: the kernel kills dnsmasq when the calling thread ends, so that
-/// it never outlives this program.
-pub(crate) fn start(
-    config: &DnsmasqConfig,
-    file: &Path,
-    on_event: impl Fn(DnsmasqEvent) + Send + 'static,
-) -> Result<Child> {
-    if !Path::new(DNSMASQ_PATH).exists() {
-        return Err(ErrorClass::MissingTool.error(format!(
-            "found no {DNSMASQ_PATH}; install it with `apt-get install dnsmasq-base`"
-        )));
-    }
-    cias_host::files::write(file, config.render(), 0o600)?;
+/// A dnsmasq that runs until this value is dropped.
+pub(crate) struct Dnsmasq(Child);
 
-    let mut child = Command::new("setpriv")
-        // If dnsmasq changed to another user or group, the kernel would clear the parent-death
-        // signal.
-        .args([
-            "--pdeathsig",
-            "KILL",
-            DNSMASQ_PATH,
-            "--keep-in-foreground",
-            "--log-facility=-",
-            "--pid-file=",
-        ])
-        .arg(format!("--conf-file={}", file.display()))
+impl Dnsmasq {
+    /// Starts dnsmasq with its configuration in `file`, and waits until it answers requests.
+    ///
+    /// Call this from the main thread: the kernel kills dnsmasq when the calling thread ends, so
+    /// that it never outlives this program.
+    pub(crate) fn start(
+        config: &DnsmasqConfig,
+        file: &Path,
+        on_event: impl Fn(DnsmasqEvent) + Send + 'static,
+    ) -> Result<Self> {
+        files::write(file, config.render()?, 0o600)?;
+        ownership::give_to_directory_owner(file);
+
+        let mut dnsmasq = Self(spawn(file)?);
+        let log = dnsmasq.0.stderr.take().context("reading dnsmasq's log")?;
+        let mut lines = BufReader::new(log)
+            .split(b'\n')
+            .map_while(Result::ok)
+            .map(|line| String::from_utf8_lossy(&line).into_owned());
+
+        let mut last_line = String::new();
+        while !last_line.contains(READY_MESSAGE) {
+            last_line = lines.next().ok_or_else(|| start_error(&last_line))?;
+            log::debug!("{last_line}");
+        }
+
+        thread::spawn(move || {
+            for line in lines {
+                match dnsmasq_log::parse_line(&line) {
+                    Some(client_line) => on_event(DnsmasqEvent::Client(client_line)),
+                    None => log::debug!("{line}"),
+                }
+                last_line = line;
+            }
+            let reason = format!("dnsmasq has ended; its last message was: {last_line}");
+            on_event(DnsmasqEvent::Ended(ErrorClass::Failed.error(reason)));
+        });
+        Ok(dnsmasq)
+    }
+}
+
+impl Drop for Dnsmasq {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.kill().and_then(|()| self.0.wait()) {
+            log::warn!("can't stop dnsmasq: {error}");
+        }
+    }
+}
+
+fn spawn(config_file: &Path) -> Result<Child> {
+    Command::new(host_tools::SETPRIV.locate()?)
+        // If dnsmasq changed to another user or group, the kernel would clear this signal.
+        .args(["--pdeathsig", "KILL"])
+        .arg(host_tools::DNSMASQ.locate()?)
+        .args(["--keep-in-foreground", "--log-facility=-", "--pid-file="])
+        .arg(format!("--conf-file={}", config_file.display()))
+        // dnsmasq translates its log.
+        .env("LC_ALL", "C")
         // Keeps Ctrl-C from dnsmasq, because this program ends it.
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
-        .context("starting dnsmasq")?;
-
-    let lines = BufReader::new(child.stderr.take().context("reading what dnsmasq says")?).lines();
-    let (ready, started) = mpsc::channel();
-    thread::spawn(move || {
-        let mut last_line = String::new();
-        for line in lines.map_while(Result::ok) {
-            if line.contains(": started, ") {
-                // Only the first message has a receiver.
-                let _ = ready.send(());
-            }
-            match parse_sent_line(&line) {
-                Some(event) => on_event(event),
-                None => last_line = line,
-            }
-        }
-        drop(ready);
-        on_event(DnsmasqEvent::Ended(last_line));
-    });
-    // An error means that dnsmasq has exited, which `on_event` reports with the reason.
-    let _ = started.recv();
-    Ok(child)
+        .context("starting dnsmasq")
 }
 
-/// Parses the log line about a file that was sent.
-fn parse_sent_line(line: &str) -> Option<DnsmasqEvent> {
-    // The process id follows the program's name.
-    let message = line.split_once("dnsmasq-tftp")?.1.split_once(": ")?.1;
-    let (path, client) = message.strip_prefix("sent ")?.rsplit_once(" to ")?;
-    let file = path.rsplit('/').next()?.to_owned();
-    Some(DnsmasqEvent::Sent {
-        file,
-        client: client.trim().to_owned(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn text(range: Option<(Ipv4Addr, Ipv4Addr)>) -> String {
-        let address = (Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(255, 0, 0, 0));
-        let files = Path::new("/d/tftp");
-        let leases = Path::new("/d/private/leases");
-        let menu = "http://10.0.0.1/boot.ipxe".to_owned();
-        let without_ipxe = &["52:54:00:00:00:01".parse().unwrap()];
-        DnsmasqConfig {
-            interface: "lan",
-            address,
-            menu_url: menu,
-            without_ipxe,
-            dhcp_range: range,
-            tftp_root: files,
-            leases,
-        }
-        .render()
-    }
-
-    #[test]
-    fn dnsmasq_takes_the_configuration() {
-        for range in [
-            None,
-            Some((Ipv4Addr::new(10, 0, 0, 10), Ipv4Addr::new(10, 0, 0, 20))),
-        ] {
-            let file = tempfile::NamedTempFile::new().unwrap();
-            std::fs::write(file.path(), text(range)).unwrap();
-            let output = Command::new(DNSMASQ_PATH)
-                .args(["--test", &format!("--conf-file={}", file.path().display())])
-                .output()
-                .expect("dnsmasq is installed by ci/setup");
-            assert!(
-                output.status.success(),
-                "{}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-        }
-    }
-
-    #[test]
-    fn beside_another_dhcp_server_no_address_is_given() {
-        assert!(text(None).contains("dhcp-range=10.0.0.1,proxy,255.0.0.0\n"));
-        assert!(!text(None).contains("leasefile"));
-    }
-
-    #[test]
-    fn only_lines_about_sent_files_are_events() {
-        let told = parse_sent_line("dnsmasq-tftp[4711]: sent /d/tftp/installed to 10.0.1.55");
-        assert_eq!(
-            told,
-            Some(DnsmasqEvent::Sent {
-                file: "installed".into(),
-                client: "10.0.1.55".into()
-            })
-        );
-        assert_eq!(
-            parse_sent_line("dnsmasq-tftp[4711]: file /d/x not found for 10.0.1.55"),
-            None
-        );
-        assert_eq!(
-            parse_sent_line("dnsmasq-tftp[4711]: error 0 TFTP Aborted received from 10.0.1.55"),
-            None
-        );
-    }
+fn start_error(last_line: &str) -> anyhow::Error {
+    ErrorClass::Failed.error(format!(
+        "dnsmasq did not start: {}; if an address is in use, another DHCP or TFTP server runs on \
+         this machine: stop it",
+        last_line.trim_start_matches("dnsmasq: ").trim()
+    ))
 }

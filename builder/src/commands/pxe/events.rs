@@ -3,12 +3,15 @@
 use std::io::{IsTerminal, Write};
 use std::time::SystemTime;
 
-use cias_host::logging;
+use cias_host::{logging, text};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 /// Without a progress bar, a download is reported in steps of this many percent.
 const REPORT_STEP_PERCENT: u64 = 25;
+
+/// Stands in an event for a MAC address or an IP address that is not known.
+pub(crate) const UNKNOWN: &str = "-";
 
 /// What happened to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -26,6 +29,12 @@ pub(crate) enum BootEvent {
     Site,
     /// The server boots its installed system.
     Installed,
+    /// A DHCP request, or its answer.
+    Dhcp,
+    /// A TFTP request.
+    Tftp,
+    /// An HTTP request. One that is forbidden is [`Self::Refused`].
+    Http,
 }
 
 /// One line of `--json`.
@@ -65,6 +74,8 @@ impl EventReporter {
 
     pub(crate) fn report(&self, mac: &str, address: &str, event: BootEvent, detail: &str) {
         let time = timestamp();
+        // The detail may quote what a client has sent.
+        let detail = &text::line(detail);
         let line = if self.json {
             serde_json::to_string(&JsonLine {
                 time,
@@ -87,16 +98,8 @@ impl EventReporter {
         }
     }
 
-    /// Returns a callback that reports a download of the image. It takes the bytes sent and their
-    /// total.
-    pub(crate) fn download_progress(
-        &self,
-        mac: &str,
-        address: &str,
-    ) -> impl FnMut(u64, u64) + Send + 'static {
-        let reporter = self.clone();
-        let mac = mac.to_owned();
-        let address = address.to_owned();
+    /// Begins to report a download of the image.
+    pub(crate) fn image_download(&self, mac: &str, address: &str) -> ImageDownload {
         let bar = self.bars.as_ref().map(|bars| {
             let bar = bars.add(ProgressBar::no_length());
             if let Ok(style) =
@@ -104,36 +107,58 @@ impl EventReporter {
             {
                 bar.set_style(style.progress_chars("=> "));
             }
-            bar.set_message(mac.clone());
-            TransientBar(bar)
+            bar.set_message(mac.to_owned());
+            bar
         });
-
-        let mut reported_percent = 0;
-        move |sent, total| {
-            let percent = sent * 100 / total.max(1);
-            if let Some(TransientBar(bar)) = &bar {
-                bar.set_length(total);
-                bar.set_position(sent);
-            }
-            let step = percent / REPORT_STEP_PERCENT * REPORT_STEP_PERCENT;
-            if step > reported_percent && (bar.is_none() || step == 100) {
-                reported_percent = step;
-                reporter.report(
-                    &mac,
-                    &address,
-                    BootEvent::Image,
-                    &format!("has {step}% of the image"),
-                );
-            }
+        ImageDownload {
+            reporter: self.clone(),
+            mac: mac.to_owned(),
+            address: address.to_owned(),
+            bar,
+            percent: None,
         }
     }
 }
 
-/// A bar that disappears with its download, also with one that was cut off.
-struct TransientBar(ProgressBar);
+/// A download in progress. Dropping it removes its bar, and reports it if it is incomplete.
+pub(crate) struct ImageDownload {
+    reporter: EventReporter,
+    mac: String,
+    address: String,
+    bar: Option<ProgressBar>,
+    /// `None` until the first byte is sent.
+    percent: Option<u64>,
+}
 
-impl Drop for TransientBar {
+impl ImageDownload {
+    pub(crate) fn advance(&mut self, sent: u64, total: u64) {
+        if let Some(bar) = &self.bar {
+            bar.set_length(total);
+            bar.set_position(sent);
+        }
+
+        let percent = sent * 100 / total.max(1);
+        let step = percent - percent % REPORT_STEP_PERCENT;
+        let is_new_step = step > self.percent.unwrap_or(0);
+        self.percent = Some(percent);
+        if is_new_step && (self.bar.is_none() || step == 100) {
+            self.report(&format!("has {step}% of the image"));
+        }
+    }
+
+    fn report(&self, detail: &str) {
+        self.reporter
+            .report(&self.mac, &self.address, BootEvent::Image, detail);
+    }
+}
+
+impl Drop for ImageDownload {
     fn drop(&mut self) {
-        self.0.finish_and_clear();
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
+        }
+        if let Some(percent @ ..100) = self.percent {
+            self.report(&format!("stopped loading the image at {percent}%"));
+        }
     }
 }

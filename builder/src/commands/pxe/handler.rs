@@ -1,27 +1,23 @@
-//! Answers the boot loaders' HTTP requests: decides who gets which menu, and who gets the site's
-//! data.
+//! Answers the boot loaders' HTTP requests: decides who gets which menu, and who gets the image and
+//! the site's data.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
 use std::time::Instant;
 
+use anyhow::{Context, Result};
 use cias_machine::install::netboot;
+use cias_web::{Fields, Method, Request, Response, StatusCode};
 
-use super::events::{BootEvent, EventReporter, timestamp};
-use super::http::{HttpResponse, RequestHandler};
+use super::directory::NetbootDir;
+use super::events::{BootEvent, EventReporter, UNKNOWN, timestamp};
+use super::memory;
 use super::menu::{self, BootLoader, LOADER_MENUS, SERVER_PLACEHOLDER};
-use super::server_list::{
-    BootDecision, ServerList, ServerRecord, ServerRecords, SiteDelivery, decide_boot,
-};
-use super::{boot_check, dnsmasq, memory, neighbours};
-use crate::commands::pxe::directory::NetbootDir;
+use super::neighbours::Neighbours;
+use super::server_list::{self, BootDecision, SiteDelivery, decide_boot};
+use super::tftp_root::{self, BOOT_CHECK_FILE, PXELINUX_MENU_DIR, PXELINUX_MODULE_FILE};
 use crate::formats::cpio;
-
-/// The directory in which `lpxelinux.0` looks for its menu.
-const PXELINUX_MENU_DIR: &str = "pxelinux.cfg/";
-/// The text that pxelinux displays after a refusal.
-const REFUSAL_TEXT_FILE: &str = "why.txt";
 
 /// The state of the web server of `pxe serve`.
 pub(crate) struct BootHandler {
@@ -30,12 +26,9 @@ pub(crate) struct BootHandler {
     pub(crate) address: Ipv4Addr,
     /// That address with the port, as the menus name it.
     pub(crate) server: String,
-    /// The servers that may install.
-    pub(crate) server_list: ServerList,
     /// Until then, every server that asks may install.
     pub(crate) open_until: Option<Instant>,
-    /// The path of the kernel's ARP table.
-    pub(crate) arp_table: PathBuf,
+    pub(crate) neighbours: Neighbours,
     pub(crate) events: EventReporter,
     /// The command that lets a server install, without the MAC address. For messages.
     pub(crate) allow_command: String,
@@ -47,12 +40,96 @@ struct BootClient {
     address: String,
 }
 
+/// Why a request is not answered with what it asks for.
+struct Denial {
+    status: StatusCode,
+    reason: String,
+}
+
+impl Denial {
+    fn new(status: StatusCode, reason: impl Into<String>) -> Self {
+        Self {
+            status,
+            reason: reason.into(),
+        }
+    }
+}
+
+impl From<anyhow::Error> for Denial {
+    fn from(error: anyhow::Error) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}"))
+    }
+}
+
 impl BootHandler {
-    fn identify_client(&self, address: SocketAddr) -> Option<BootClient> {
-        let mac = neighbours::client_mac(&self.arp_table, address.ip())?;
+    /// Answers a request, and reports it.
+    pub(crate) fn answer(&self, request: &Request) -> Response {
+        let peer = request.peer().ip();
+        let client = self.identify_client(peer);
+        let shown = format!("HTTP {} {}", request.method(), request.path());
+
+        let (response, detail) = match self.route(request, client.as_ref()) {
+            Ok(response) => (response, shown),
+            Err(Denial { status, reason }) => (
+                Response::error(status),
+                format!("{shown}: {status}: {reason}"),
+            ),
+        };
+
+        let event = if response.status() == StatusCode::FORBIDDEN {
+            BootEvent::Refused
+        } else {
+            BootEvent::Http
+        };
+        let mac = client.as_ref().map_or(UNKNOWN, |client| &client.mac);
+        self.events.report(mac, &peer.to_string(), event, &detail);
+        response
+    }
+
+    fn route(&self, request: &Request, client: Option<&BootClient>) -> Result<Response, Denial> {
+        if !request.is_get_or_head() {
+            let reason = "only GET and HEAD are answered";
+            return Err(Denial::new(StatusCode::METHOD_NOT_ALLOWED, reason));
+        }
+        // Loaders may double the slash between directory and name.
+        let name = request.path().trim_start_matches('/');
+
+        // Anyone may have Proxmox's kernel and initrds, and pxelinux's module.
+        let is_initrd = (0..self.directory.initrds).any(|index| name == menu::initrd_file(index));
+        if name == menu::KERNEL_FILE || is_initrd {
+            return Ok(Response::file(open(&self.directory.served_path(name))?));
+        }
+        if name == PXELINUX_MODULE_FILE {
+            return Ok(Response::file(open(
+                &self.directory.tftp_root().join(name),
+            )?));
+        }
+
+        let client = client.ok_or_else(|| {
+            let reason = "it is in another network, so its MAC address is not known";
+            Denial::new(StatusCode::FORBIDDEN, reason)
+        });
+        match (name, menu_for(name)) {
+            (_, Some(loader_menu)) => {
+                let text = self.menu(loader_menu, name, &request.query(), client?);
+                Ok(Response::text(
+                    text.replace(SERVER_PLACEHOLDER, &self.server),
+                ))
+            }
+            (menu::IMAGE_FILE, _) => self.image(client?),
+            (menu::SITE_FILE, _) => self.site_data(client?, request.method() == Method::GET),
+            (menu::REFUSAL_TEXT_FILE, _) => Ok(Response::text(self.refusal_text(client?))),
+            _ => Err(Denial::new(
+                StatusCode::NOT_FOUND,
+                "no boot loader needs this file",
+            )),
+        }
+    }
+
+    fn identify_client(&self, address: IpAddr) -> Option<BootClient> {
         Some(BootClient {
-            mac,
-            address: address.ip().to_string(),
+            mac: self.neighbours.mac_of(address)?,
+            address: address.to_string(),
         })
     }
 
@@ -63,60 +140,54 @@ impl BootHandler {
 
     /// Decides what this client is to do. While `--open` lasts, an unknown client is added to the
     /// list.
-    fn decide(&self, client: &BootClient, disks_checked: bool) -> anyhow::Result<BootDecision> {
+    fn decide(&self, client: &BootClient, disks_checked: bool) -> Result<BootDecision> {
         let is_open = self.open_until.is_some_and(|end| Instant::now() < end);
-        self.server_list.update(|machines: &mut ServerRecords| {
+        self.directory.server_list().update(|servers| {
             if is_open {
-                machines
-                    .entry(client.mac.clone())
-                    .or_insert_with(ServerRecord::allowed);
+                server_list::admit(servers, &client.mac);
             }
-            decide_boot(machines.get(&client.mac), disks_checked)
+            decide_boot(servers.get(&client.mac), disks_checked)
         })
     }
 
-    /// The menu for a client that has requested `path` with this `query`.
+    /// The menu for a client that has requested `name` with this `query`.
     fn menu(
         &self,
         (loader, file_name): (BootLoader, &str),
-        path: &str,
-        query: &str,
+        name: &str,
+        query: &Fields,
         client: &BootClient,
     ) -> String {
+        // Only the boot check starts pxelinux, so a request from pxelinux means that it has run.
+        let disks_checked = loader == BootLoader::Pxelinux || name == menu::MENU_AFTER_BOOT_CHECK;
+
         if loader == BootLoader::Ipxe {
-            let Some(digits) = query.strip_prefix(menu::MEMORY_QUERY) else {
-                return menu::memory_query_script(path).replace(SERVER_PLACEHOLDER, &self.server);
+            let Some(first_end) = query.get(menu::FIRST_RANGE_FIELD) else {
+                return self.first_ipxe_script(name, disks_checked, client);
             };
-            if let Some(why) = self.memory_shortage(digits) {
+            let second_end = query.get(menu::SECOND_RANGE_FIELD).unwrap_or_default();
+            let needed_mib = self.directory.memory_mib;
+            if let Some(mib) = memory::proven_shortage(first_end, second_end, needed_mib) {
+                let why = format!("this server has {mib} MiB of memory and needs {needed_mib}");
                 self.report(client, BootEvent::Refused, &format!("is refused: {why}"));
                 return menu::refusal_menu(loader, &why);
             }
         }
 
-        // Only the boot check starts pxelinux, so a request from pxelinux means that it has run.
-        let disks_checked = loader == BootLoader::Pxelinux || path == menu::MENU_AFTER_BOOT_CHECK;
-        let text = match self.decide(client, disks_checked) {
+        match self.decide(client, disks_checked) {
             Ok(BootDecision::Install) => self.install_menu(loader, file_name, client),
             Ok(BootDecision::CheckDisks) if loader == BootLoader::Ipxe => {
-                self.report(
-                    client,
-                    BootEvent::BootCheck,
-                    "was here before, looks for an installed system on its disks",
-                );
-                format!(
-                    "#!ipxe\nchain tftp://{}/{} || exit\n",
-                    self.address,
-                    dnsmasq::BOOT_CHECK_FILE
-                )
+                let detail = "was here before, looks for an installed system on its disks";
+                self.report(client, BootEvent::BootCheck, detail);
+                format!("#!ipxe\nchain {} || exit\n", self.boot_check_url())
             }
             Ok(BootDecision::CheckDisks) => {
+                let detail = "was here before, goes on with the next device of its boot order";
+                self.report(client, BootEvent::BootCheck, detail);
                 menu::refusal_menu(loader, "this server was here before")
             }
             Ok(BootDecision::Refuse(why)) => {
-                let detail = format!(
-                    "is refused: {why}; `{} {}` lets it install",
-                    self.allow_command, client.mac
-                );
+                let detail = format!("is refused: {}", self.with_remedy(why, client));
                 self.report(client, BootEvent::Refused, &detail);
                 menu::refusal_menu(loader, why)
             }
@@ -128,21 +199,36 @@ impl BootHandler {
                 );
                 menu::refusal_menu(loader, "the list of servers can't be read")
             }
-        };
-        text.replace(SERVER_PLACEHOLDER, &self.server)
+        }
     }
 
-    /// The reason for a refusal, if the SMBIOS `digits` that iPXE sent show too little memory.
-    fn memory_shortage(&self, digits: &str) -> Option<String> {
-        let memory_kib = memory::parse_end_kib(digits)?;
-        let needed_mib = self.directory.memory_mib;
-        if memory_kib >= memory::min_reported_kib(needed_mib) {
-            return None;
+    /// The script for iPXE's first request. A server that the list takes for new may have been
+    /// installed from another directory or from media, so it runs the boot check as well.
+    fn first_ipxe_script(&self, name: &str, disks_checked: bool, client: &BootClient) -> String {
+        // Any other decision, or an error, is reported with the next request.
+        let needs_boot_check =
+            !disks_checked && matches!(self.decide(client, false), Ok(BootDecision::Install));
+        if !needs_boot_check {
+            return menu::memory_query_script(name, None);
         }
-        Some(format!(
-            "this server has {} MiB of memory and needs {needed_mib}",
-            memory_kib >> 10
-        ))
+
+        self.report(
+            client,
+            BootEvent::BootCheck,
+            "looks for an installed system on its disks",
+        );
+        menu::memory_query_script(name, Some(&self.boot_check_url()))
+    }
+
+    fn boot_check_url(&self) -> String {
+        format!("tftp://{}/{BOOT_CHECK_FILE}", self.address)
+    }
+
+    fn with_remedy(&self, why: &str, client: &BootClient) -> String {
+        format!(
+            "{why}; `{} {}` lets it install",
+            self.allow_command, client.mac
+        )
     }
 
     fn install_menu(&self, loader: BootLoader, file_name: &str, client: &BootClient) -> String {
@@ -164,10 +250,10 @@ impl BootHandler {
     }
 
     fn reinstalls(&self, client: &BootClient) -> bool {
-        match self.server_list.read() {
-            Ok(machines) => machines
+        match self.directory.server_list().read() {
+            Ok(servers) => servers
                 .get(&client.mac)
-                .is_some_and(|machine| machine.reinstall),
+                .is_some_and(|server| server.reinstall),
             Err(error) => {
                 log::warn!(
                     "{} gets the menu that does not reinstall: {error:#}",
@@ -184,164 +270,118 @@ impl BootHandler {
             Ok(BootDecision::Refuse(why)) => why,
             _ => "ask again",
         };
-        let BootClient { mac, .. } = client;
         format!(
-            "\r\nCIAS: {why}.\r\nWhere the image is served, this lets it install:\r\n  {} {mac}\r\nThe next device of the boot order follows.\r\n",
-            self.allow_command
+            "\r\nCIAS: {why}.\r\nWhere the image is served, this lets it install:\r\n  {} {}\r\nThe next device of the boot order follows.\r\n",
+            self.allow_command, client.mac
         )
     }
 
-    /// Answers a request for the site's data. Only a `GET` uses up one of the server's attempts.
-    fn answer_site_request(&self, client: &BootClient, is_get: bool) -> HttpResponse {
-        let (region, attempts_left) = match self.claim_site_data(client, is_get) {
-            Ok(Some(claimed)) => claimed,
-            Ok(None) => {
-                self.report(
-                    client,
-                    BootEvent::Refused,
-                    "asked for the site's data, which it may not have",
-                );
-                return HttpResponse::Forbidden;
-            }
-            Err(error) => {
-                self.report(
-                    client,
-                    BootEvent::Refused,
-                    &format!("did not get the site's data: {error:#}"),
-                );
-                return HttpResponse::Forbidden;
-            }
+    fn require_install(&self, decision: &BootDecision, client: &BootClient) -> Result<(), Denial> {
+        let why = match decision {
+            BootDecision::Install => return Ok(()),
+            BootDecision::CheckDisks => "this server was here before",
+            BootDecision::Refuse(why) => why,
         };
-
-        if is_get {
-            // The server's permission to reinstall is used up, which the boot check has to learn.
-            if let Err(error) =
-                boot_check::write_installed_signal(&self.directory, &self.server_list)
-            {
-                self.report(
-                    client,
-                    BootEvent::Site,
-                    &format!("may install again, which can't be undone: {error:#}"),
-                );
-            }
-            self.report(
-                client,
-                BootEvent::Site,
-                &format!("was given the site's data, and may get them {attempts_left} times more"),
-            );
-        }
-        let name = netboot::SITE_REGION_FILE.trim_start_matches('/');
-        HttpResponse::Bytes([cpio::small_file(name, 0o600, &region), cpio::trailer()].concat())
+        Err(Denial::new(
+            StatusCode::FORBIDDEN,
+            self.with_remedy(why, client),
+        ))
     }
 
-    /// The site region and the attempts that are left, or `None` if this client may not have the
-    /// region. A `GET` is recorded before any byte is sent.
-    fn claim_site_data(
-        &self,
-        client: &BootClient,
-        is_get: bool,
-    ) -> anyhow::Result<Option<(Vec<u8>, u8)>> {
-        let region = std::fs::read(self.directory.private_path("site.bin"))?;
-        self.server_list.update(|machines| {
-            let machine = machines.get_mut(&client.mac)?;
-            if decide_boot(Some(machine), true) != BootDecision::Install {
-                return None;
-            }
+    /// The image is only for servers that may install, because it may hold a Zentyal archive with
+    /// password hashes and host keys.
+    fn image(&self, client: &BootClient) -> Result<Response, Denial> {
+        self.require_install(&self.decide(client, true)?, client)?;
 
+        let file = open(&self.directory.served_path(menu::IMAGE_FILE))?;
+        let mut download = self.events.image_download(&client.mac, &client.address);
+        Ok(Response::file_with_progress(file, move |sent, total| {
+            download.advance(sent, total);
+        }))
+    }
+
+    /// Answers a request for the site's data. A `GET` uses up one of the server's attempts, which
+    /// is recorded before any byte is sent.
+    fn site_data(&self, client: &BootClient, is_get: bool) -> Result<Response, Denial> {
+        let region = self.directory.read_site_region()?;
+
+        let attempts_left = self.directory.server_list().update(|servers| {
+            self.require_install(&decide_boot(servers.get(&client.mac), true), client)?;
+            let server = servers.entry(client.mac.clone()).or_default();
             if is_get {
                 // Saturating, because a person may have edited the list.
-                machine.attempts_left = machine.attempts_left.saturating_sub(1);
-                machine.reinstall = false;
-                machine.deliveries.push(SiteDelivery {
+                server.attempts_left = server.attempts_left.saturating_sub(1);
+                server.reinstall = false;
+                server.deliveries.push(SiteDelivery {
                     time: timestamp(),
                     address: client.address.clone(),
                 });
             }
-            Some((region, machine.attempts_left))
-        })
+            Ok::<_, Denial>(server.attempts_left)
+        })??;
+        if is_get {
+            self.report_site_delivery(client, attempts_left);
+        }
+
+        let name = netboot::SITE_REGION_FILE.trim_start_matches('/');
+        let archive = [cpio::small_file(name, 0o600, &region), cpio::trailer()].concat();
+        Ok(Response::bytes("application/octet-stream", archive))
+    }
+
+    fn report_site_delivery(&self, client: &BootClient, attempts_left: u8) {
+        // The server's permission to reinstall is used up, which the boot check has to learn.
+        if let Err(error) = tftp_root::write_installed_signal(&self.directory) {
+            let detail = format!("may install again, which can't be undone: {error:#}");
+            self.report(client, BootEvent::Site, &detail);
+        }
+        let detail =
+            format!("was given the site's data, and may get them {attempts_left} times more");
+        self.report(client, BootEvent::Site, &detail);
     }
 
     /// Records that the client at `address` boots its installed system, as its boot check has
     /// signalled.
-    pub(crate) fn record_installed(&self, address: Ipv4Addr) -> anyhow::Result<()> {
-        let Some(client) = self.identify_client((address, 0).into()) else {
+    pub(crate) fn record_installed(&self, address: IpAddr) -> Result<()> {
+        let Some(client) = self.identify_client(address) else {
             return Ok(());
         };
-        let boots_installed_system = self.server_list.update(|machines| {
-            // A server that is not on the list was installed from a CD or a USB drive.
-            let Some(machine) = machines.get_mut(&client.mac) else {
-                return true;
-            };
-            if !machine.reinstall {
-                machine.installed.get_or_insert_with(timestamp);
-                machine.attempts_left = 0;
+
+        // A server that is not on the list was installed from a CD or a USB drive.
+        let before = self.directory.server_list().update(|servers| {
+            let server = servers.get_mut(&client.mac)?;
+            let before = server.clone();
+            if !server.reinstall {
+                server.installed.get_or_insert_with(timestamp);
+                server.attempts_left = 0;
             }
-            !machine.reinstall
+            Some(before)
         })?;
-        if boots_installed_system {
-            self.report(&client, BootEvent::Installed, "starts its installed system");
-        }
+
+        let detail = match before {
+            Some(server) if server.reinstall => return Ok(()),
+            Some(server) if server.attempts_left > 0 => format!(
+                "starts its installed system; to overwrite that, run `{} --reinstall {}`",
+                self.allow_command, client.mac
+            ),
+            _ => "starts its installed system".to_owned(),
+        };
+        self.report(&client, BootEvent::Installed, &detail);
         Ok(())
     }
 }
 
-impl RequestHandler for BootHandler {
-    fn answer(&self, target: &str, address: SocketAddr, is_get: bool) -> HttpResponse {
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-
-        // Anyone may have the kernel, the initrds and pxelinux's module.
-        let is_initrd = (0..self.directory.initrds).any(|index| path == menu::initrd_file(index));
-        if path == menu::KERNEL_FILE || is_initrd {
-            return file_answer(&self.directory.served_path(path), |_, _| ());
-        }
-        if path == super::serve::PXELINUX_MODULE_FILE {
-            return file_answer(&super::serve::pxelinux_module_path(), |_, _| ());
-        }
-
-        let name = match path {
-            menu::MENU_AFTER_BOOT_CHECK => "boot.ipxe",
-            _ if path.starts_with(PXELINUX_MENU_DIR) => "pxelinux.cfg",
-            _ => path,
-        };
-        let loader = LOADER_MENUS.into_iter().find(|(_, own)| *own == name);
-        if loader.is_none()
-            && ![menu::IMAGE_FILE, menu::SITE_FILE, REFUSAL_TEXT_FILE].contains(&path)
-        {
-            return HttpResponse::Missing;
-        }
-
-        let Some(client) = self.identify_client(address) else {
-            self.events.report(
-                "-",
-                &address.ip().to_string(),
-                BootEvent::Refused,
-                "is refused: it is in another network, so its MAC address is not known",
-            );
-            return HttpResponse::Forbidden;
-        };
-
-        match (loader, path) {
-            (Some(loader), _) => {
-                HttpResponse::Bytes(self.menu(loader, path, query, &client).into())
-            }
-            (_, menu::IMAGE_FILE) => file_answer(
-                &self.directory.served_path(path),
-                self.events.download_progress(&client.mac, &client.address),
-            ),
-            (_, menu::SITE_FILE) => self.answer_site_request(&client, is_get),
-            _ => HttpResponse::Bytes(self.refusal_text(&client).into()),
-        }
-    }
+/// The loader that requests its menu by this `name`, and the file with that menu.
+fn menu_for(name: &str) -> Option<(BootLoader, &'static str)> {
+    let file_name = match name.split_once('/') {
+        Some((PXELINUX_MENU_DIR, _)) => PXELINUX_MENU_DIR,
+        _ if name == menu::MENU_AFTER_BOOT_CHECK => "boot.ipxe",
+        _ => name,
+    };
+    LOADER_MENUS.into_iter().find(|(_, own)| *own == file_name)
 }
 
-fn file_answer(path: &Path, on_progress: impl FnMut(u64, u64) + Send + 'static) -> HttpResponse {
-    match File::open(path) {
-        Ok(file) => HttpResponse::File(file, Box::new(on_progress)),
-        Err(error) => {
-            log::warn!("can't serve {}: {error}", path.display());
-            HttpResponse::Missing
-        }
-    }
+fn open(path: &Path) -> Result<File> {
+    File::open(path).with_context(|| format!("opening {}", path.display()))
 }
 
 #[cfg(test)]

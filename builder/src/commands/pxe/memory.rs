@@ -1,5 +1,7 @@
 //! The memory that a server needs to install itself over the network.
 
+use std::ops::Range;
+
 const MIB: u64 = 1 << 20;
 /// The kernel, and what it unpacks besides the image.
 const KERNEL_BYTES: u64 = 160 * MIB;
@@ -10,6 +12,10 @@ const ROUNDING_BYTES: u64 = 256 * MIB;
 /// Linux 2.6.32 accepts initrds only below 2 GiB (`ramdisk_max`), and the kernel itself is there,
 /// too.
 pub(crate) const MAX_LOADED_BYTES: u64 = (2 << 30) - 128 * MIB;
+/// No server has less. A smaller range describes a part of the first MiB.
+const MIN_PLAUSIBLE_KIB: u64 = 64 << 10;
+/// A range that ends near 2 GiB or above may be only the part of the memory below the PCI devices.
+const MAX_TRUSTED_KIB: u64 = (2048 - 128) << 10;
 
 /// The memory in MiB for an image of `image` bytes with packages of `packages` bytes on it.
 pub(crate) fn needed_mib(image: u64, packages: u64) -> u64 {
@@ -20,25 +26,27 @@ pub(crate) fn needed_mib(image: u64, packages: u64) -> u64 {
     starting.max(installing).next_multiple_of(ROUNDING_BYTES) / MIB
 }
 
-/// The least that a server with `mib` MiB reports, in KiB: the firmware reserves some memory.
-pub(crate) fn min_reported_kib(mib: u64) -> u64 {
-    (mib - mib / 16) * 1024
+/// The sizes in KiB that prove a shortage, if the firmware reports one of them as its only range of
+/// memory and the server needs `needed_mib`.
+pub(crate) fn too_small_kib(needed_mib: u64) -> Range<u64> {
+    // The firmware reserves some memory.
+    let least_kib = (needed_mib - needed_mib / 16) * 1024;
+    MIN_PLAUSIBLE_KIB..least_kib.min(MAX_TRUSTED_KIB)
 }
 
-/// Parses the end address of the memory in KiB, as iPXE sends it: four bytes of SMBIOS structure 19
-/// in hex, little endian. `None` if the firmware does not report it. Source: DMTF DSP0134, 7.20.
-pub(crate) fn parse_end_kib(digits: &str) -> Option<u64> {
-    let kib = u32::from_le_bytes(cias_host::hex::decode(digits)?);
-    // A small value describes a part of the first MiB, and all ones mean that another field has the
-    // value.
-    if kib <= MIN_PLAUSIBLE_KIB || kib == u32::MAX {
+/// The size of the memory in MiB, if the firmware's report proves that it is below `needed_mib`.
+///
+/// The arguments are the ends of the first two memory ranges in KiB, as iPXE sends them: four bytes
+/// of SMBIOS structure 19 in hex, little endian, or nothing. Source: DMTF DSP0134, 7.20.
+pub(crate) fn proven_shortage(first_end: &str, second_end: &str, needed_mib: u64) -> Option<u64> {
+    if !second_end.is_empty() {
         return None;
     }
-    Some(kib.into())
+    let end_kib = u64::from(u32::from_le_bytes(cias_host::hex::decode(first_end)?));
+    too_small_kib(needed_mib)
+        .contains(&end_kib)
+        .then_some(end_kib >> 10)
 }
-
-/// No server has less, in KiB.
-pub(crate) const MIN_PLAUSIBLE_KIB: u32 = 64 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -52,11 +60,17 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_memory_is_read_as_the_firmware_has_it() {
-        assert_eq!(parse_end_kib("ffff1300"), Some(1280 * 1024 - 1));
-        for unknown in ["", "ffffffff", "7f020000", "4f00", "zzzzzzzz", "+fff4f00"] {
-            assert_eq!(parse_end_kib(unknown), None, "{unknown}");
+    fn only_a_single_small_range_proves_a_shortage() {
+        assert_eq!(proven_shortage("ffff0f00", "", 1280), Some(1023));
+        assert_eq!(proven_shortage("ffff1300", "", 1280), None);
+        // A second range follows.
+        assert_eq!(proven_shortage("ffff0f00", "ffff9f00", 1280), None);
+        // 2 GiB and 3 GiB, as large servers report their memory below 4 GiB.
+        for large in ["ffff1f00", "ffff2f00"] {
+            assert_eq!(proven_shortage(large, "", 4096), None, "{large}");
         }
-        assert!(min_reported_kib(1280) < 1280 * 1024 - 1);
+        for unknown in ["", "ffffffff", "7f020000", "4f00", "zzzzzzzz", "+fff0f00"] {
+            assert_eq!(proven_shortage(unknown, "", 1280), None, "{unknown}");
+        }
     }
 }

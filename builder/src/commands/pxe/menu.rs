@@ -3,7 +3,9 @@
 use std::fmt::Write;
 
 use anyhow::{Context, Result};
+use cias_host::render::render;
 use cias_machine::install::netboot;
+use serde::Serialize;
 
 use crate::formats::isolinux::{BootLabel, BootMenu, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
 
@@ -16,8 +18,16 @@ pub(crate) const IMAGE_FILE: &str = "image.cpio";
 /// The cpio archive with the site's data, which is made for each request.
 pub(crate) const SITE_FILE: &str = "site.cpio";
 
-/// The query parameter with which iPXE reports the memory size when it requests a menu.
-pub(crate) const MEMORY_QUERY: &str = "memory=";
+/// The query parameter in which iPXE reports where the first range of the memory ends.
+pub(crate) const FIRST_RANGE_FIELD: &str = "memory";
+/// The same for the second range. It is empty if there is none.
+pub(crate) const SECOND_RANGE_FIELD: &str = "more";
+
+/// The iPXE variable in which the boot check passes on the MAC address of the NIC that booted.
+pub(crate) const BOOT_MAC_VARIABLE: &str = "cias_boot_mac";
+
+/// The text that pxelinux displays after a refusal.
+pub(crate) const REFUSAL_TEXT_FILE: &str = "why.txt";
 
 /// The name under which the stock initrd with this `index` is served.
 pub(crate) fn initrd_file(index: usize) -> String {
@@ -160,19 +170,36 @@ pub(crate) fn with_reinstall(menu: &str) -> String {
 pub(crate) const MENU_AFTER_BOOT_CHECK: &str = "looked.ipxe";
 
 /// The script that iPXE runs first when the boot check starts it. It has no IP address yet.
-pub(crate) fn ipxe_start_script(server: &str) -> String {
-    format!(
-        "#!ipxe\ndhcp || goto no\nchain http://{server}/{MENU_AFTER_BOOT_CHECK} || goto no\nexit\n:no\n\
-         echo CIAS: iPXE can't load here. If it has no driver for the NIC, start pxe serve with --pxelinux MAC.\n\
-         sleep 20\nexit\n"
+pub(crate) fn ipxe_start_script(server: &str) -> Result<String> {
+    #[derive(Serialize)]
+    struct Values {
+        boot_mac_variable: &'static str,
+        menu_url: String,
+    }
+
+    let values = Values {
+        boot_mac_variable: BOOT_MAC_VARIABLE,
+        menu_url: format!("http://{server}/{MENU_AFTER_BOOT_CHECK}"),
+    };
+    render(
+        "pxe-start.ipxe",
+        include_str!("../../../../overlay/templates/pxe-start.ipxe.j2"),
+        values,
     )
 }
 
-/// A script that makes iPXE request the menu `name` again, with the memory size from SMBIOS
-/// structure 19.
-pub(crate) fn memory_query_script(name: &str) -> String {
+/// A script that makes iPXE request the menu `name` again, with the ends of the first two memory
+/// ranges from SMBIOS structure 19.
+///
+/// With `boot_check_url` it starts the boot check instead, and requests the menu only if this iPXE
+/// cannot run that.
+pub(crate) fn memory_query_script(name: &str, boot_check_url: Option<&str>) -> String {
+    let boot_check =
+        boot_check_url.map_or(String::new(), |url| format!("chain {url} && exit ||\n"));
     format!(
-        "#!ipxe\nchain http://{SERVER_PLACEHOLDER}/{name}?{MEMORY_QUERY}${{smbios/19.8.4:hexraw}} || exit\n"
+        "#!ipxe\n{boot_check}chain http://{SERVER_PLACEHOLDER}/{name}\
+         ?{FIRST_RANGE_FIELD}=${{smbios/19.8.4:hexraw}}\
+         &{SECOND_RANGE_FIELD}=${{smbios/1.19.8.4:hexraw}} || exit\n"
     )
 }
 
@@ -183,7 +210,7 @@ pub(crate) fn refusal_menu(loader: BootLoader, why: &str) -> String {
         // The text is a file of its own, so that it stays on the screen for a while.
         BootLoader::Pxelinux => {
             format!(
-                "default disk\nprompt 1\ntimeout 100\ndisplay http://{SERVER_PLACEHOLDER}/why.txt\nlabel disk\nlocalboot -1\n"
+                "default disk\nprompt 1\ntimeout 100\ndisplay http://{SERVER_PLACEHOLDER}/{REFUSAL_TEXT_FILE}\nlabel disk\nlocalboot -1\n"
             )
         }
         BootLoader::Ipxe => format!(

@@ -1,67 +1,48 @@
-//! Finds an interface's own address, and the MAC address of a client.
+//! Finds the MAC address of a client.
 
-use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
-
-use anyhow::{Context, Result};
-use cias_host::outcome::ErrorClass;
-use cias_host::runner::{Command, Runner};
+use std::net::IpAddr;
+use std::path::PathBuf;
 
 /// The kernel's ARP table. Source: proc(5).
-pub(crate) const ARP_TABLE: &str = "/proc/net/arp";
+const ARP_TABLE: &str = "/proc/net/arp";
+/// The flags of an entry whose host has not answered.
+const INCOMPLETE_FLAGS: &str = "0x0";
 
-/// An interface's first address and its mask.
-pub(crate) fn interface_address(
-    runner: &dyn Runner,
-    interface: &str,
-) -> Result<(Ipv4Addr, Ipv4Addr)> {
-    if interface.contains('/') || !Path::new("/sys/class/net").join(interface).exists() {
-        let mut known: Vec<String> = std::fs::read_dir("/sys/class/net")
-            .context("listing the network interfaces")?
-            .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-            .filter(|name| name != "lo")
-            .collect();
-        known.sort();
-        return Err(ErrorClass::BadInput.error(format!(
-            "found no network interface {interface:?}, wanted one of: {}",
-            known.join(", ")
-        )));
-    }
-
-    let output =
-        runner.run(&Command::new("ip").args(["-4", "-o", "address", "show", "dev", interface]))?;
-    parse_address(&output.stdout).ok_or_else(|| {
-        ErrorClass::BadInput.error(format!(
-            "{interface} has no IPv4 address, wanted one in the servers' network; `ip address \
-             add 10.0.0.1/24 dev {interface}` gives it one"
-        ))
-    })
+/// The hosts that are in the same network as one interface.
+#[derive(Clone, Debug)]
+pub(crate) struct Neighbours {
+    pub(crate) arp_table: PathBuf,
+    pub(crate) interface: String,
 }
 
-/// Parses the output of `ip -4 -o address`.
-fn parse_address(output: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
-    let cidr = output.split_once(" inet ")?.1.split_whitespace().next()?;
-    let network: ipnet::Ipv4Net = cidr.parse().ok()?;
-    Some((network.addr(), network.netmask()))
-}
-
-/// The MAC address of a client, from the kernel's ARP table. A client cannot choose it in its
-/// request, only by sending frames with another server's address. A client in another network has
-/// none.
-pub(crate) fn client_mac(table: &Path, client: IpAddr) -> Option<String> {
-    let table = std::fs::read_to_string(table)
-        .inspect_err(|error| log::warn!("can't read {}: {error}", table.display()))
-        .ok()?;
-
-    for line in table.lines().skip(1) {
-        let columns: Vec<&str> = line.split_whitespace().collect();
-        if let [address, _type, _flags, mac, ..] = columns[..]
-            && address.parse() == Ok(client)
-        {
-            return Some(mac.to_owned());
+impl Neighbours {
+    pub(crate) fn of_interface(interface: &str) -> Self {
+        Self {
+            arp_table: ARP_TABLE.into(),
+            interface: interface.to_owned(),
         }
     }
-    None
+
+    /// The MAC address of a client, from the kernel's ARP table. A client cannot choose it in its
+    /// request, only by sending frames with another server's address. A client behind a router or
+    /// on another interface has none.
+    pub(crate) fn mac_of(&self, client: IpAddr) -> Option<String> {
+        let table = std::fs::read_to_string(&self.arp_table)
+            .inspect_err(|error| log::warn!("can't read {}: {error}", self.arp_table.display()))
+            .ok()?;
+
+        for line in table.lines().skip(1) {
+            let columns: Vec<&str> = line.split_whitespace().collect();
+            if let [address, _type, flags, mac, _mask, interface] = columns[..]
+                && address.parse() == Ok(client)
+                && flags != INCOMPLETE_FLAGS
+                && interface == self.interface
+            {
+                return Some(mac.to_owned());
+            }
+        }
+        None
+    }
 }
 
 #[cfg(test)]
@@ -69,26 +50,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_and_mask_are_read_as_ip_prints_them() {
-        let shown = "4: lan    inet 10.0.0.254/8 scope global lan\\       valid_lft forever preferred_lft forever\n";
-        assert_eq!(
-            parse_address(shown),
-            Some(("10.0.0.254".parse().unwrap(), "255.0.0.0".parse().unwrap()))
-        );
-        assert_eq!(
-            parse_address(&shown.replace("/8", "/0")).unwrap().1,
-            Ipv4Addr::UNSPECIFIED
-        );
-        assert_eq!(parse_address(""), None);
-    }
-
-    #[test]
-    fn a_client_has_the_mac_address_of_the_kernels_table() {
+    fn only_a_neighbour_on_the_interface_has_a_mac_address() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let table = "IP address  HW type  Flags  HW address  Mask  Device\n10.0.1.5  0x1  0x2  52:54:00:ca:00:0a  *  lan\n";
+        let table = "IP address  HW type  Flags  HW address  Mask  Device\n\
+                     10.0.1.5  0x1  0x2  52:54:00:ca:00:0b  *  wan\n\
+                     10.0.1.5  0x1  0x2  52:54:00:ca:00:0a  *  lan\n\
+                     10.0.1.6  0x1  0x0  00:00:00:00:00:00  *  lan\n\
+                     10.0.1.7  0x1  0x2  52:54:00:ca:00:0c  *  wan\n";
         std::fs::write(file.path(), table).unwrap();
-        let of = |client: &str| client_mac(file.path(), client.parse().unwrap());
-        assert_eq!(of("10.0.1.5").as_deref(), Some("52:54:00:ca:00:0a"));
-        assert_eq!(of("10.0.1.50"), None);
+        let neighbours = Neighbours {
+            arp_table: file.path().into(),
+            interface: "lan".into(),
+        };
+
+        let mac_of = |client: &str| neighbours.mac_of(client.parse().unwrap());
+        assert_eq!(mac_of("10.0.1.5").as_deref(), Some("52:54:00:ca:00:0a"));
+        for stranger in ["10.0.1.50", "10.0.1.6", "10.0.1.7"] {
+            assert_eq!(mac_of(stranger), None, "{stranger}");
+        }
     }
 }

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use cias_host::mac::Mac;
 use cias_host::outcome::ErrorClass;
 use serde::{Deserialize, Serialize};
+
+use super::ownership;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServerRecord {
@@ -22,6 +23,9 @@ pub(crate) struct ServerRecord {
     /// Whether the server installs next time although its disk has the installed system.
     #[serde(default)]
     pub(crate) reinstall: bool,
+    /// Whether the directory has got another build since the server used up its attempts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_new_build: bool,
 }
 
 /// A record that the site's data were sent.
@@ -59,25 +63,36 @@ impl ServerRecord {
         self.attempts_left = times;
         self.installed = None;
         self.reinstall = reinstall;
+        self.has_new_build = false;
+    }
+}
+
+/// Applies `--allow` or `--open` to a server. One that is on the list keeps its state, so that a
+/// restart of `serve` lets none install again. But one that never finished may try a new build.
+pub(crate) fn admit(servers: &mut ServerRecords, mac: &str) {
+    let server = servers
+        .entry(mac.to_owned())
+        .or_insert_with(ServerRecord::allowed);
+    if server.has_new_build && server.installed.is_none() {
+        server.allow(false, 1);
     }
 }
 
 /// Decides what a server is to do that requests its menu. `disks_checked` says that the boot check
 /// has found no installed system.
-pub(crate) fn decide_boot(machine: Option<&ServerRecord>, disks_checked: bool) -> BootDecision {
-    match machine {
+pub(crate) fn decide_boot(server: Option<&ServerRecord>, disks_checked: bool) -> BootDecision {
+    match server {
         None => BootDecision::Refuse("this server is not on the list of those that may install"),
-        Some(machine) if machine.reinstall => BootDecision::Install,
-        Some(machine)
-            if !disks_checked
-                && (!machine.deliveries.is_empty() || machine.installed.is_some()) =>
+        Some(server) if server.reinstall => BootDecision::Install,
+        Some(server)
+            if !disks_checked && (!server.deliveries.is_empty() || server.installed.is_some()) =>
         {
             BootDecision::CheckDisks
         }
-        Some(machine) if machine.installed.is_some() => BootDecision::Refuse(
+        Some(server) if server.installed.is_some() => BootDecision::Refuse(
             "this server was installed before, and its disk has that system no more",
         ),
-        Some(machine) if machine.attempts_left == 0 => BootDecision::Refuse(
+        Some(server) if server.attempts_left == 0 => BootDecision::Refuse(
             "this server has begun to install as often as it may, and never got to the end",
         ),
         Some(_) => BootDecision::Install,
@@ -105,31 +120,29 @@ impl ServerList {
 
     /// Changes the list under a lock.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut ServerRecords) -> T) -> Result<T> {
-        let _lock = files::lock_blocking(&self.path.with_extension("lock"))?;
+        let lock_path = self.path.with_extension("lock");
+        let _lock = files::lock_blocking(&lock_path)?;
+        ownership::give_to_directory_owner(&lock_path);
+
         let before = self.read()?;
-        let mut machines = before.clone();
-        let result = change(&mut machines);
-        if machines != before {
+        let mut servers = before.clone();
+        let result = change(&mut servers);
+
+        if servers != before {
             let text =
-                serde_json::to_string_pretty(&machines).context("writing the list of servers")?;
+                serde_json::to_string_pretty(&servers).context("writing the list of servers")?;
             files::write(&self.path, text + "\n", 0o600)?;
         }
+        ownership::give_to_directory_owner(&self.path);
         Ok(result)
     }
-}
-
-/// Parses a MAC address on the command line.
-pub(crate) fn parse_mac(text: &str) -> Result<Mac, String> {
-    text.trim()
-        .parse()
-        .map_err(|error| format!("found {text:?}, {error}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn machine(left: u8, given: usize, installed: bool) -> ServerRecord {
+    fn server(left: u8, given: usize, installed: bool) -> ServerRecord {
         let one = SiteDelivery {
             time: "t".into(),
             address: "a".into(),
@@ -139,7 +152,7 @@ mod tests {
             attempts_left: left,
             deliveries: vec![one; given],
             installed,
-            reinstall: false,
+            ..ServerRecord::default()
         }
     }
 
@@ -147,7 +160,7 @@ mod tests {
     fn a_server_installs_once_and_one_that_was_interrupted_goes_on() {
         let refused = |verdict| matches!(verdict, BootDecision::Refuse(_));
         assert!(refused(decide_boot(None, false)) && refused(decide_boot(None, true)));
-        for (left, given, installed, at_first, after_the_look) in [
+        for (left, given, installed, at_first, after_boot_check) in [
             (
                 3,
                 0,
@@ -167,13 +180,13 @@ mod tests {
             // Installed from a CD.
             (3, 0, true, BootDecision::CheckDisks, None),
         ] {
-            let machine = machine(left, given, installed);
-            assert_eq!(decide_boot(Some(&machine), false), at_first, "{machine:?}");
-            let then = decide_boot(Some(&machine), true);
+            let server = server(left, given, installed);
+            assert_eq!(decide_boot(Some(&server), false), at_first, "{server:?}");
+            let then = decide_boot(Some(&server), true);
             assert_eq!(
                 (!refused(then.clone())).then_some(then),
-                after_the_look,
-                "{machine:?}"
+                after_boot_check,
+                "{server:?}"
             );
         }
     }
@@ -181,39 +194,20 @@ mod tests {
     #[test]
     fn the_list_survives_and_damage_is_not_written_over() {
         let directory = tempfile::tempdir().unwrap();
-        let register = ServerList {
+        let list = ServerList {
             path: directory.path().join("machines.json"),
         };
-        register
-            .update(|machines| machines.insert("a".into(), ServerRecord::allowed()))
+        list.update(|servers| servers.insert("a".into(), ServerRecord::allowed()))
             .unwrap();
-        assert_eq!(register.read().unwrap()["a"], ServerRecord::allowed());
-        std::fs::write(&register.path, "{").unwrap();
-        let error = register.update(ServerRecords::clear).unwrap_err();
+        assert_eq!(list.read().unwrap()["a"], ServerRecord::allowed());
+        std::fs::write(&list.path, "{").unwrap();
+        let error = list.update(ServerRecords::clear).unwrap_err();
         assert_eq!(
             (
                 ErrorClass::of(&error),
-                std::fs::read_to_string(&register.path).unwrap()
+                std::fs::read_to_string(&list.path).unwrap()
             ),
             (ErrorClass::BadInput, "{".into())
         );
-    }
-
-    #[test]
-    fn only_mac_addresses_are_accepted() {
-        for spelling in ["52-54-00-AB-cd-01", "525400abcd01"] {
-            assert_eq!(
-                parse_mac(spelling).unwrap().to_string(),
-                "52:54:00:ab:cd:01"
-            );
-        }
-        for wrong in [
-            "",
-            "52:54:00:ab:cd",
-            "52:54:00:ab:cd:0g",
-            "52:54:00:ab:cd:01:02",
-        ] {
-            assert!(parse_mac(wrong).is_err(), "{wrong}");
-        }
     }
 }

@@ -9,7 +9,7 @@ const MAC: &str = "52:54:00:ca:00:0a";
 const MENU_REQUEST: &str = "boot.ipxe?memory=";
 
 struct Fixture {
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
     handler: BootHandler,
 }
 
@@ -24,6 +24,7 @@ impl Fixture {
             ("private/site.bin", "the site"),
             ("tftp/installed", ""),
             ("served/kernel", "the kernel"),
+            ("served/image.cpio", "the image"),
             (
                 "arp",
                 &format!(
@@ -35,48 +36,50 @@ impl Fixture {
             std::fs::write(path.join(name), text).unwrap();
         }
 
-        let register = ServerList {
-            path: path.join("private/machines.json"),
+        let neighbours = Neighbours {
+            arp_table: path.join("arp"),
+            interface: "lan".into(),
         };
-        register
-            .update(|machines| machines.insert(MAC.into(), ServerRecord::allowed()))
-            .unwrap();
-        let build_id = String::new();
-        let neighbours = path.join("arp");
         let netboot_dir = NetbootDir {
             format: 1,
-            build_id,
+            build_id: String::new(),
             memory_mib: 1280,
             loaded_bytes: 1,
             initrds: 1,
             serial: None,
             path,
         };
-        let office = BootHandler {
+        netboot_dir
+            .server_list()
+            .update(|servers| server_list::admit(servers, MAC))
+            .unwrap();
+
+        let handler = BootHandler {
             directory: netboot_dir,
             address: Ipv4Addr::new(10, 0, 0, 1),
             server: "10.0.0.1:81".into(),
-            server_list: register,
             open_until: None,
-            arp_table: neighbours,
+            neighbours,
             events: EventReporter::new(true),
             allow_command: "allow".into(),
         };
         Self {
-            _folder: directory,
-            handler: office,
+            _directory: directory,
+            handler,
         }
     }
 
+    fn request(&self, method: Method, path: &str, client: &str) -> Response {
+        let peer = format!("{client}:1").parse().unwrap();
+        self.handler
+            .answer(&Request::new(method, &format!("/{path}"), peer).unwrap())
+    }
+
+    /// The text of the response, which is empty for a file, or `None` if the request is denied.
     fn get(&self, path: &str, client: &str) -> Option<String> {
-        match self
-            .handler
-            .answer(path, format!("{client}:1").parse().unwrap(), true)
-        {
-            HttpResponse::Bytes(bytes) => Some(String::from_utf8(bytes).unwrap()),
-            HttpResponse::File(file, _) => Some(std::io::read_to_string(file).unwrap()),
-            HttpResponse::Forbidden | HttpResponse::Missing => None,
-        }
+        let response = self.request(Method::GET, path, client);
+        let body = response.body().cloned().unwrap_or_default();
+        (response.status() == StatusCode::OK).then(|| String::from_utf8(body.into()).unwrap())
     }
 
     fn get_as_listed(&self, path: &str) -> String {
@@ -91,16 +94,20 @@ fn a_server_installs_once_and_then_only_checks_its_disks() {
         site.get_as_listed(MENU_REQUEST),
         "ipxe installs from 10.0.0.1:81"
     );
+    assert!(site.get("image.cpio", "127.0.0.1").is_some());
     assert!(site.get_as_listed("site.cpio").contains("the site"));
     assert!(
-        site.get("site.cpio", "127.0.0.1").is_none(),
+        site.get("site.cpio", "127.0.0.1").is_none()
+            && site.get("image.cpio", "127.0.0.1").is_none(),
         "whoever takes its address next gets nothing"
     );
     assert!(
         site.get_as_listed(MENU_REQUEST)
             .contains("chain tftp://10.0.0.1/cias.0")
     );
-    site.handler.record_installed(Ipv4Addr::LOCALHOST).unwrap();
+    site.handler
+        .record_installed(Ipv4Addr::LOCALHOST.into())
+        .unwrap();
     assert!(
         site.get_as_listed(MENU_REQUEST)
             .contains("chain tftp://10.0.0.1/cias.0")
@@ -116,8 +123,9 @@ fn a_server_installs_once_and_then_only_checks_its_disks() {
 fn an_interrupted_installation_goes_on_as_often_as_was_allowed() {
     let site = Fixture::new();
     site.handler
-        .server_list
-        .update(|machines| machines.get_mut(MAC).unwrap().allow(false, 3))
+        .directory
+        .server_list()
+        .update(|servers| servers.get_mut(MAC).unwrap().allow(false, 3))
         .unwrap();
     for _ in 0..3 {
         assert_eq!(
@@ -143,7 +151,7 @@ fn an_interrupted_installation_goes_on_as_often_as_was_allowed() {
     );
     assert!(site.get("site.cpio", "127.0.0.1").is_none());
     assert_eq!(
-        site.handler.server_list.read().unwrap()[MAC]
+        site.handler.directory.server_list().read().unwrap()[MAC]
             .deliveries
             .len(),
         3
@@ -153,19 +161,24 @@ fn an_interrupted_installation_goes_on_as_often_as_was_allowed() {
 #[test]
 fn an_installed_server_installs_again_once_if_that_was_allowed() {
     let site = Fixture::new();
-    site.handler.record_installed(Ipv4Addr::LOCALHOST).unwrap();
     site.handler
-        .server_list
-        .update(|machines| machines.get_mut(MAC).unwrap().allow(true, 1))
+        .record_installed(Ipv4Addr::LOCALHOST.into())
+        .unwrap();
+    site.handler
+        .directory
+        .server_list()
+        .update(|servers| servers.get_mut(MAC).unwrap().allow(true, 1))
         .unwrap();
     // The boot check still finds the old system, and signals that before it reads that it is to
     // reinstall.
-    site.handler.record_installed(Ipv4Addr::LOCALHOST).unwrap();
+    site.handler
+        .record_installed(Ipv4Addr::LOCALHOST.into())
+        .unwrap();
     for menu in [MENU_REQUEST, "pxelinux.cfg/default"] {
         assert!(site.get_as_listed(menu).contains("installs"), "{menu}");
     }
 
-    boot_check::write_installed_signal(&site.handler.directory, &site.handler.server_list).unwrap();
+    tftp_root::write_installed_signal(&site.handler.directory).unwrap();
     let named = || {
         std::fs::read_to_string(site.handler.directory.path.join("tftp/installed"))
             .unwrap()
@@ -174,7 +187,7 @@ fn an_installed_server_installs_again_once_if_that_was_allowed() {
     assert!(named());
     assert!(site.get_as_listed("site.cpio").contains("the site"));
     assert!(!named());
-    assert!(!site.handler.server_list.read().unwrap()[MAC].reinstall);
+    assert!(!site.handler.directory.server_list().read().unwrap()[MAC].reinstall);
     assert!(site.get_as_listed(MENU_REQUEST).contains("cias.0"));
 }
 
@@ -190,6 +203,8 @@ fn others_get_neither_menu_nor_site_unless_the_window_is_open() {
     // An address without a neighbour is in another network.
     for (path, client) in [
         ("site.cpio", other),
+        ("image.cpio", other),
+        ("image.cpio", "127.0.0.3"),
         ("site.cpio", "127.0.0.3"),
         (MENU_REQUEST, "127.0.0.3"),
     ] {
@@ -207,7 +222,7 @@ fn others_get_neither_menu_nor_site_unless_the_window_is_open() {
         assert!(site.get(path, "127.0.0.1").is_none(), "{path}");
     }
 
-    assert_eq!(site.get("kernel", other).unwrap(), "the kernel");
+    assert!(site.get("kernel", other).is_some());
     site.handler.open_until = Some(Instant::now() + Duration::from_mins(1));
     assert!(site.get(MENU_REQUEST, other).unwrap().contains("installs"));
     site.handler.open_until = Some(Instant::now());
@@ -220,12 +235,10 @@ fn others_get_neither_menu_nor_site_unless_the_window_is_open() {
 #[test]
 fn a_head_request_uses_up_no_attempt() {
     let site = Fixture::new();
-    let head = site
-        .handler
-        .answer("site.cpio", "127.0.0.1:1".parse().unwrap(), false);
-    assert!(matches!(head, HttpResponse::Bytes(_)));
+    let head = site.request(Method::HEAD, "site.cpio", "127.0.0.1");
+    assert_eq!(head.status(), StatusCode::OK);
     assert_eq!(
-        site.handler.server_list.read().unwrap()[MAC],
+        site.handler.directory.server_list().read().unwrap()[MAC],
         ServerRecord::allowed()
     );
 }
@@ -246,4 +259,25 @@ fn a_server_with_too_little_memory_is_told_before_it_loads() {
         site.get_as_listed("boot.ipxe?memory=ffff1300")
             .contains("installs from")
     );
+}
+
+#[test]
+fn a_small_first_range_of_memory_is_no_reason_to_refuse_a_large_server() {
+    let mut site = Fixture::new();
+    site.handler.directory.memory_mib = 2304;
+    for query in ["memory=ffff1f00", "memory=ffff0f00&more=ffff9f00"] {
+        let menu = site.get_as_listed(&format!("boot.ipxe?{query}"));
+        assert!(menu.contains("installs from"), "{query}: {menu}");
+    }
+}
+
+#[test]
+fn a_server_that_seems_new_runs_the_boot_check_once() {
+    let site = Fixture::new();
+    let first = site.get_as_listed("boot.ipxe");
+    assert!(
+        first.starts_with("#!ipxe\nchain tftp://10.0.0.1/cias.0 "),
+        "{first}"
+    );
+    assert!(!site.get_as_listed("looked.ipxe").contains("cias.0"));
 }

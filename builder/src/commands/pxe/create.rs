@@ -1,0 +1,334 @@
+//! `cias-builder pxe ISO --out DIR`: makes the directory that servers install from over the
+//! network. The site region is removed from the image, and kept in a private subdirectory.
+
+use std::fs::{File, Permissions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::ErrorClass;
+use cias_machine::install::netboot::{self, ImageInfo};
+use cias_site::region;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use tempfile::TempDir;
+
+use super::directory::{DESCRIPTION_FILE, DIRECTORY_FORMAT, NetbootDir};
+use super::memory;
+use super::menu::{self, BootEntry, LOADER_MENUS};
+use super::older_directory::OlderDirectory;
+use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use crate::formats::{cpio, isolinux};
+use crate::image::plan::PACKAGES_DIR;
+use crate::image::{manifest, plan};
+use crate::io::progress::Progress;
+use crate::payload::node_program;
+
+/// Ctrl-C is checked after each chunk.
+const COPY_CHUNK_BYTES: u64 = 8 << 20;
+/// Reflinks share whole blocks of this size.
+const REFLINK_BLOCK_BYTES: u64 = 4096;
+/// The devices that the node program needs in the initramfs. Numbers: Linux
+/// `Documentation/devices.txt`.
+const EARLY_DEVICES: [(&str, (u32, u32)); 4] = [
+    ("dev/console", (5, 1)),
+    ("dev/kmsg", (1, 11)),
+    ("dev/null", (1, 3)),
+    ("dev/urandom", (1, 9)),
+];
+
+pub(crate) struct NetbootRequest<'a> {
+    /// An image that `build` made.
+    pub iso: &'a Path,
+    pub out: &'a Path,
+    /// Whether an older directory is replaced.
+    pub force: bool,
+    /// The node program, if not the embedded one.
+    pub firstboot: Option<&'a Path>,
+}
+
+/// Makes the directory. After an error or Ctrl-C nothing is left behind, and an older directory is
+/// as it was.
+pub(crate) fn create(
+    request: &NetbootRequest,
+    progress: Progress,
+    interrupt: &Interrupt,
+) -> Result<NetbootDir> {
+    let NetbootRequest {
+        iso,
+        out,
+        force,
+        firstboot,
+    } = *request;
+    require_replaceable(out, force)?;
+    let older = OlderDirectory::claim(out)?;
+    let program = node_program::load(firstboot)?;
+    let image = IsoImage::open(iso)?;
+    let file = File::open(iso)?;
+    let content = IsoParts::extract(&image, iso)?;
+
+    let work = temporary_directory_beside(out)?;
+    let directory = NetbootDir {
+        path: work.path().to_owned(),
+        ..content.description.clone()
+    };
+    write_small_files(&directory, &content, &image)?;
+
+    let mut phase = progress.start_phase("pack", image.size());
+    // The image may hold a Zentyal archive, with its password hashes and host keys.
+    files::write_with(&directory.served_path(menu::IMAGE_FILE), 0o600, |to| {
+        write_image_cpio(
+            &file,
+            image.size(),
+            to,
+            &program,
+            content.about,
+            &mut |bytes| {
+                phase.add(bytes);
+                interrupt.check()
+            },
+        )
+    })?;
+    phase.finish();
+
+    if let Some(older) = &older {
+        older.copy_server_list_to(&directory)?;
+    }
+    interrupt.check()?;
+    put_in_place(&work, out)?;
+
+    // The temporary name now belongs to the older directory, if there was one.
+    if let Err(error) = files::remove_dir_all(work.path()) {
+        log::warn!("{error:#}; it has the older site's secrets, so remove it as root");
+    }
+    NetbootDir::open(out)
+}
+
+fn temporary_directory_beside(out: &Path) -> Result<TempDir> {
+    let parent = match out.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    tempfile::Builder::new()
+        .prefix(".cias-pxe-")
+        .permissions(Permissions::from_mode(0o755))
+        .tempdir_in(parent)
+        .with_context(|| format!("making a temporary directory in {}", parent.display()))
+}
+
+/// Writes everything but the image.
+fn write_small_files(directory: &NetbootDir, content: &IsoParts, image: &IsoImage) -> Result<()> {
+    directory.create_subdirectories()?;
+    directory.write_description()?;
+    files::write(&directory.site_path(), &content.region, 0o600)?;
+
+    for (loader, name) in LOADER_MENUS {
+        let menu = content.boot_entry.install_menu(loader);
+        files::write(&directory.menu_path(name), menu, 0o644)?;
+    }
+
+    for (path, name) in &content.boot_files {
+        let entry = image
+            .resolve(path)
+            .with_context(|| format!("finding {path} on the image"))?;
+        let mut from = image.reader(entry)?;
+        files::write_with(&directory.served_path(name), 0o644, |to| {
+            io::copy(&mut from, to).with_context(|| format!("copying {path}"))?;
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Renames the new directory to `out`. An older one is swapped with it atomically where the file
+/// system can, so that one of them is there at any time.
+fn put_in_place(work: &TempDir, out: &Path) -> Result<()> {
+    if out.exists() {
+        match renameat_with(CWD, work.path(), CWD, out, RenameFlags::EXCHANGE) {
+            Ok(()) => return files::sync_parent_dir(out),
+            Err(error) => log::debug!("can't swap {} atomically: {error}", out.display()),
+        }
+        files::remove_dir_all(out)?;
+    }
+    files::rename(work.path(), out)
+}
+
+/// Refuses to write over anything but an older directory of ours, and that only with `force`.
+fn require_replaceable(out: &Path, force: bool) -> Result<()> {
+    let shown = out.display();
+    let Ok(found) = out.symlink_metadata() else {
+        return Ok(());
+    };
+    let is_empty = std::fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_none());
+    let is_ours = found.is_dir() && out.join(DESCRIPTION_FILE).exists();
+    if (found.is_dir() && is_empty) || (is_ours && force) {
+        return Ok(());
+    }
+
+    let remedy = if is_ours {
+        "give --force to replace it, which keeps its list of servers"
+    } else {
+        "choose another --out"
+    };
+    Err(ErrorClass::Refused.error(format!("{shown} exists already; {remedy}")))
+}
+
+/// What the directory needs from the ISO.
+struct IsoParts {
+    description: NetbootDir,
+    boot_entry: BootEntry,
+    about: ImageInfo,
+    region: Vec<u8>,
+    /// Kernel and initrds: their paths on the image, and their names in the directory.
+    boot_files: Vec<(String, String)>,
+}
+
+impl IsoParts {
+    fn extract(image: &IsoImage, iso: &Path) -> Result<Self> {
+        let refuse = |what: &str| {
+            ErrorClass::BadInput.error(format!(
+                "{}: {what}; wanted an ISO that `cias-builder build` made",
+                iso.display()
+            ))
+        };
+        let site = image
+            .get(region::REGION_PATH)
+            .ok_or_else(|| refuse("it carries no site"))?;
+        let [extent] = site.extents[..] else {
+            return Err(refuse("its site lies in several pieces"));
+        };
+        let region = image.read(site, region::REGION_SIZE as u64)?;
+        let payload = region::decode(&region)?;
+        if image.get(manifest::MANIFEST_PATH).is_none() {
+            return Err(refuse("it has no manifest"));
+        }
+
+        let boot = plan::find_boot_files(image)?;
+        let text = plan::read_menu(image, &boot.menu)?;
+        let menu = isolinux::parse(&text);
+        let serial = isolinux::global_setting(&text, "serial").map(str::to_owned);
+        let packages = image
+            .children(PACKAGES_DIR)
+            .map(crate::formats::iso9660::IsoEntry::size)
+            .sum();
+        let memory = memory::needed_mib(image.size(), packages);
+        let start = BootEntry::new(&menu, serial.as_deref(), memory)?;
+
+        let label = menu::direct_label(&menu)?;
+        let kernel = label
+            .kernel
+            .as_deref()
+            .map(|name| (boot.resolve(name), menu::KERNEL_FILE.to_owned()));
+        let initrds = label.initrds().into_iter().enumerate();
+        let initrds = initrds.map(|(index, name)| (boot.resolve(name), menu::initrd_file(index)));
+        let files: Vec<(String, String)> = kernel.into_iter().chain(initrds).collect();
+        let length = |(path, _): &(String, String)| {
+            image
+                .resolve(path)
+                .map_or(0, crate::formats::iso9660::IsoEntry::size)
+        };
+        let loaded_bytes = image.size() + files.iter().map(length).sum::<u64>();
+
+        if loaded_bytes > memory::MAX_LOADED_BYTES.min(cpio::MAX_FILE_BYTES) {
+            return Err(ErrorClass::BadInput.error(format!(
+                "{} has {} MiB, wanted at most {} for a boot over the network, where its kernel \
+                 finds no more; build it with fewer packages, or install from a CD or a USB \
+                 drive",
+                iso.display(),
+                loaded_bytes >> 20,
+                memory::MAX_LOADED_BYTES >> 20
+            )));
+        }
+
+        let about = ImageInfo {
+            region_offset: u64::from(extent.block) * BLOCK_BYTES,
+            required_memory_mib: memory,
+        };
+        let directory = NetbootDir {
+            format: DIRECTORY_FORMAT,
+            build_id: payload.build_id,
+            memory_mib: memory,
+            loaded_bytes,
+            initrds: start.initrds,
+            serial,
+            path: PathBuf::new(),
+        };
+        Ok(Self {
+            description: directory,
+            boot_entry: start,
+            about,
+            region,
+            boot_files: files,
+        })
+    }
+}
+
+/// Writes the cpio archive with the node program, and the image with a zeroed site region.
+fn write_image_cpio(
+    image: &File,
+    bytes: u64,
+    mut to: &File,
+    program: &[u8],
+    about: ImageInfo,
+    on_progress: &mut dyn FnMut(u64) -> Result<()>,
+) -> Result<()> {
+    let name = |path: &str| path.trim_start_matches('/').to_owned();
+    let mut head = cpio::directory("dev");
+    for (path, numbers) in EARLY_DEVICES {
+        head.extend(cpio::char_device(path, numbers));
+    }
+
+    head.extend(cpio::small_file(
+        &name(netboot::NETBOOT_PROGRAM),
+        0o755,
+        program,
+    ));
+    let file = cpio::file_header(&name(netboot::IMAGE_FILE), 0o600, bytes);
+    // Spaces after the description align the image, so that the file system can share its blocks.
+    let mut text = serde_json::to_vec(&about).context("describing the image")?;
+    let described = |text: &[u8]| cpio::small_file(&name(netboot::IMAGE_INFO_FILE), 0o644, text);
+    while !((head.len() + described(&text).len() + file.len()) as u64)
+        .is_multiple_of(REFLINK_BLOCK_BYTES)
+    {
+        text.push(b' ');
+    }
+    head.extend(described(&text));
+    head.extend(file);
+
+    to.write_all(&head)?;
+    copy_range(image, to, 0..about.region_offset, on_progress)?;
+    to.write_all(&vec![0; region::REGION_SIZE])?;
+    copy_range(
+        image,
+        to,
+        about.region_offset + region::REGION_SIZE as u64..bytes,
+        on_progress,
+    )?;
+    to.write_all(cpio::padding(bytes))?;
+    to.write_all(&cpio::trailer())?;
+    Ok(())
+}
+
+/// Copies a range of the image, which the file system may do without reading it.
+fn copy_range(
+    mut image: &File,
+    mut to: &File,
+    part: Range<u64>,
+    on_progress: &mut dyn FnMut(u64) -> Result<()>,
+) -> Result<()> {
+    let mut at = image.seek(SeekFrom::Start(part.start))?;
+    while at < part.end {
+        let count = io::copy(
+            &mut image.take(COPY_CHUNK_BYTES.min(part.end - at)),
+            &mut to,
+        )
+        .context("copying the image")?;
+        anyhow::ensure!(count > 0, "the image became shorter while it was copied");
+        at += count;
+        on_progress(count)?;
+    }
+    Ok(())
+}
