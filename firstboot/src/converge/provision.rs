@@ -6,6 +6,7 @@ use cias_machine::facts::{Hardware, minimum};
 use cias_site::Site;
 
 use super::network::NetworkSettingsStep;
+use super::network::mtu::MtuCheckStep;
 use crate::cluster::address_conflict::AddressConflictStep;
 use crate::cluster::create::CreateClusterStep;
 use crate::cluster::join::JoinClusterStep;
@@ -16,6 +17,7 @@ use crate::services::guests::{StartLocalGuests, StartRemainingGuests};
 use crate::services::inventory::step::MaintainInventory;
 use crate::services::keepalived::step::ConfigureKeepalived;
 use crate::services::mismatch::{self, ComparePackages};
+use crate::services::ntp::TimeServersStep;
 use crate::services::storage::step::DefineStorages;
 use crate::services::{gateway, moosefs};
 use crate::state::journal::{JournalState, NodeRole};
@@ -46,6 +48,13 @@ pub(crate) fn steps(
 
     // Before MooseFS starts, so that its ports are never open to strangers.
     steps.push(Box::new(NetworkSettingsStep::new(site)));
+    if let Some(mtu) = MtuCheckStep::new(site) {
+        steps.push(Box::new(mtu));
+    }
+    // Before the cluster, whose keys and certificates carry the time at which they were made.
+    if let Some(time_servers) = TimeServersStep::new(site) {
+        steps.push(Box::new(time_servers));
+    }
     // Before the cluster: once a node is in one, Proxmox VE creates the directories of the
     // cluster's storages, and without a mount they would be on the system disk.
     steps.push(Box::new(moosefs::steps::ProtectMountPoint));

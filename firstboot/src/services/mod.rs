@@ -8,4 +8,5 @@ pub mod inventory;
 pub mod keepalived;
 pub mod mismatch;
 pub mod moosefs;
+pub(crate) mod ntp;
 pub mod storage;

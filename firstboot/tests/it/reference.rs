@@ -33,19 +33,23 @@ accept_eula = true
 `init --secrets NAME` does. That file holds `site.root_password_hash`, `[site.secrets]` and, if it is set, `notify.webhook`. It must be in the same directory,
 so that a site file cannot make its reader open other files; it may be a symbolic link to wherever you keep secrets.
 
+**Secrets in CI.** `cias-builder` also takes the secrets file from any path, a pipe or an environment variable, and `check` can do without it; see
+[Build the ISO in CI](ci.md). On a read-only mount the file may have any mode.
+
 **Format.** Both are regular files of at most 256 KiB, in UTF-8 or UTF-16, with the line ends of any system. `check` names characters that editors substitute
 for plain ones, such as curly quotes and no-break spaces, and says what to type instead. Its messages contain no secrets and no control characters.
 
 **Network.** For a LAN other than 10.0.0.0/8, set `network.lan` first. `check` then names every key that must change with it, and suggests matching values.
 
 **Spelling.** MAC addresses may have colons, dashes, dots or nothing between their digits. Domain and country may have capital letters. The time zone is
-`Etc/UTC` or any zone in the ISO's `zone.tab`, whatever the country.
+`UTC`, `Etc/UTC` or any zone in the ISO's `zone.tab`, whatever the country.
 
 **Releases.** A node with version 0.1.0 refuses the keys marked \"since 0.2.0\". Set them only after every node is upgraded; until then `cias site apply` stops
 before it changes anything.
 
 **Warnings.** `check` warns of settings that are allowed but probably unintended: a bond mode that is not known to carry cluster traffic,
-`enrol.mode = \"list\"` without a server that could join, an `install.disk` that cannot choose between two disks, and more than 128 entries in `nodes.machine`.
+`enrol.mode = \"list\"` without a server that could join, an `install.disk` that cannot choose between two disks, more than 128 entries in `nodes.machine`,
+and a mail or time server whose name a Zentyal gateway would not resolve.
 ";
 
 const FOOT: &str = "
@@ -55,7 +59,7 @@ This page is generated from the site file's parser, by `CIAS_WRITE_DOCS=1 cargo 
 ";
 
 /// The parser has one example for all addresses and one for all URLs. These suit their keys better.
-const EXAMPLES: [(&str, &str); 13] = [
+const EXAMPLES: [(&str, &str); 14] = [
     ("network.vip", "10.254.0.254"),
     ("network.founder", "10.254.0.1"),
     ("network.wan_gateway", "192.168.56.1"),
@@ -67,6 +71,7 @@ const EXAMPLES: [(&str, &str); 13] = [
     ("gateway.nas_address", "192.168.56.103"),
     ("gateway.vm_addresses", "192.168.56.104"),
     ("gateway.gateway", "192.168.56.1"),
+    ("gateway.forwarders", "192.168.56.53"),
     ("gateway.url", "http://192.168.56.7/zentyal.vma.lzo"),
     ("site.secrets_file", "secrets.toml"),
 ];

@@ -1,5 +1,9 @@
 //! The site files in `tests/site`: each gives exactly its expected findings or its expected site.
 
+mod network;
+mod secret_sources;
+mod warnings;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::ops::Range;

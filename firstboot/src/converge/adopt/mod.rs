@@ -12,14 +12,14 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, interfaces};
 use cias_machine::facts::ServerFacts;
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
 use cias_platform::init;
-use cias_site::installed::SITE_FILE;
+use cias_site::installed::{self, SITE_FILE};
 use cias_site::{LoadedSite, Site};
 pub(super) use rename::hold_services;
 
@@ -124,7 +124,7 @@ fn continue_setup(system: &System) -> Result<()> {
     if (identity_result.is_ok() || waits)
         && !is_setup_in_progress(&journal::read(root)?.unwrap_or_default())
     {
-        restart_network(system)?;
+        restart_network(system, &installed::load(root)?)?;
     }
     identity_result?;
 
@@ -218,9 +218,14 @@ fn record_setup(root: &Sysroot, loaded: &LoadedSite, given: &GivenSiteFiles) -> 
     journal.update(|state| state.stage_mut(rename::SETUP_STAGE).progress = WorkProgress::Working)
 }
 
-/// Applies the new network files, as a boot would do. The old bridge has no bond below it.
-fn restart_network(system: &System) -> Result<()> {
-    if system.root.exists("/sys/class/net/bond0") {
+/// Applies the new network files, as a boot would do. The old bridge has no bond below it, or none
+/// with the site's VLAN.
+fn restart_network(system: &System, site: &Site) -> Result<()> {
+    let uplink = site
+        .network
+        .vlan
+        .map_or(interfaces::BOND.to_owned(), interfaces::vlan_interface);
+    if system.root.exists(&format!("/sys/class/net/{uplink}")) {
         return Ok(());
     }
     log::info!(
@@ -231,6 +236,10 @@ fn restart_network(system: &System) -> Result<()> {
     system.runner.output(&Command::new("ifdown").arg("vmbr0"))?;
     for interface in ["bond0", "vmbr0"] {
         system.runner.run(&Command::new("ifup").arg(interface))?;
+    }
+    for vlan in &site.network.guest_vlans {
+        let bridge = format!("vmbr{vlan}");
+        system.runner.run(&Command::new("ifup").arg(bridge))?;
     }
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// The configuration of ifupdown.
-pub(crate) const INTERFACES_FILE: &str = "/etc/network/interfaces";
+pub(crate) use cias_host::interfaces::INTERFACES_FILE;
+
 /// The udev rules that name the NICs.
 pub(crate) const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/70-persistent-net.rules";
 

@@ -7,6 +7,7 @@
 mod firewall;
 #[cfg(test)]
 mod firewall_tests;
+pub(crate) mod mtu;
 mod resolver;
 mod sshd;
 
@@ -48,7 +49,7 @@ const SETTINGS: [NetworkSetting; 4] = [
         apply: sshd::apply,
     },
     NetworkSetting {
-        action: "add the upstream router to /etc/resolv.conf",
+        action: "add the upstream resolver to /etc/resolv.conf",
         is_due: resolver::is_due,
         apply: resolver::apply,
     },

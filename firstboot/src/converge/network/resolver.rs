@@ -1,6 +1,6 @@
-//! Gives a node whose only name server is the gateway VM a second one: the upstream router, to
-//! which the gateway VM forwards by default. The Master needs it to fetch the gateway's archive,
-//! and to report that the gateway is down.
+//! Gives a node whose only name server is the gateway VM a second one: the first of
+//! `gateway.forwarders`, or the upstream router. The Master needs it to fetch the gateway's
+//! archive, and to report that the gateway is down.
 
 use anyhow::Result;
 use cias_host::files;
@@ -27,7 +27,7 @@ pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
 
 /// The file with the second name server; `None` if it needs none.
 fn with_second_name_server(system: &System, site: &Site) -> Result<Option<String>> {
-    let (Some(_), Some(router)) = (&site.gateway, site.network.wan_gateway) else {
+    let (Some(gateway), Some(router)) = (&site.gateway, site.network.wan_gateway) else {
         return Ok(None);
     };
     let Some(mut text) = files::read_editable(&system.root.path(RESOLV_CONF))? else {
@@ -41,7 +41,8 @@ fn with_second_name_server(system: &System, site: &Site) -> Result<Option<String
         return Ok(None);
     }
     files::ensure_final_newline(&mut text);
-    Ok(Some(format!("{text}nameserver {router}\n")))
+    let resolver = gateway.forwarders.first().unwrap_or(&router);
+    Ok(Some(format!("{text}nameserver {resolver}\n")))
 }
 
 #[cfg(test)]
@@ -56,7 +57,11 @@ mod tests {
     #[test]
     fn only_a_node_that_depends_on_the_gateway_vm_gets_a_second_name_server() {
         let only_gateway = "search example.com\nnameserver 10.0.0.254\n";
+        let mut with_forwarder = site_with_gateway();
+        with_forwarder.gateway.as_mut().unwrap().forwarders = vec![[192, 0, 2, 53].into()];
+
         for (site, found, added) in [
+            (with_forwarder, only_gateway, "nameserver 192.0.2.53\n"),
             (site_with_gateway(), only_gateway, "nameserver 192.0.2.1\n"),
             (
                 site_with_gateway(),

@@ -289,7 +289,7 @@ impl ConfigureKeepalived {
         if wanted.is_some() && !current.has_bridge {
             warnings.push(format!(
                 "keepalived: found no interface {BRIDGE}, without which it is neither started \
-                 nor told to read its configuration: `ifup {BRIDGE}` brings the port up or says \
+                 nor told to read its configuration: `ifup {BRIDGE}` brings the NIC up or says \
                  why not, then `cias run` goes on"
             ));
         }
