@@ -1,13 +1,20 @@
 //! Derives the port forwards from `router.toml`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::RangeInclusive;
 
 use serde::Serialize;
 
 use super::schema::{AccessLevel, RouterConfig};
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+/// Proxmox VE 3.2 sends a console to these ports of the host in the browser's address bar, so they
+/// cannot lie in a block.
+const CONSOLE_PORTS: [(&str, RangeInclusive<u16>); 2] =
+    [("spice", 3128..=3128), ("vnc", 5900..=5999)];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct PortForward<'r> {
     /// The WAN side.
     pub outside: SocketAddrV4,
@@ -21,6 +28,23 @@ pub struct PortForward<'r> {
     pub service: &'r str,
     /// Whether new connections are logged.
     pub log: bool,
+    /// How many consecutive ports are forwarded, from `outside` and `inside` on.
+    pub count: u16,
+}
+
+impl PortForward<'_> {
+    /// One forward for each port of the range.
+    pub fn single_ports(self) -> impl Iterator<Item = Self> {
+        let shifted = |first: SocketAddrV4, offset: u16| {
+            SocketAddrV4::new(*first.ip(), first.port() + offset)
+        };
+        (0..self.count).map(move |offset| Self {
+            outside: shifted(self.outside, offset),
+            inside: shifted(self.inside, offset),
+            count: 1,
+            ..self
+        })
+    }
 }
 
 /// A guest with a WAN address of its own, all of whose ports are forwarded.
@@ -70,13 +94,48 @@ impl<'r> ForwardTable<'r> {
                     machine,
                     service: &port.name,
                     log: port.log,
+                    count: port.count,
                 }));
             }
         }
 
+        if router.forwards_consoles {
+            let consoles = console_forwards(router, &forwards);
+            forwards.extend(consoles);
+        }
         forwards.sort_unstable();
         Self { forwards, direct }
     }
+}
+
+/// The forwards to the Master's consoles, without the ports that the proxy or a row has.
+fn console_forwards<'r>(router: &'r RouterConfig, of_rows: &[PortForward]) -> Vec<PortForward<'r>> {
+    let mut taken = BTreeSet::from([router.proxy.http_port, router.proxy.https_port]);
+    for forward in of_rows {
+        if *forward.outside.ip() == router.external.pve && forward.protocol == "tcp" {
+            taken.extend(forward.single_ports().map(|single| single.outside.port()));
+        }
+    }
+
+    let mut consoles: Vec<PortForward> = Vec::new();
+    for (service, ports) in CONSOLE_PORTS {
+        for port in ports.filter(|port| !taken.contains(port)) {
+            match consoles.last_mut() {
+                Some(range) if range.outside.port() + range.count == port => range.count += 1,
+                _ => consoles.push(PortForward {
+                    outside: SocketAddrV4::new(router.external.pve, port),
+                    protocol: "tcp",
+                    inside: SocketAddrV4::new(router.master.address, port),
+                    level: AccessLevel::Admin,
+                    machine: &router.master.name,
+                    service,
+                    log: false,
+                    count: 1,
+                }),
+            }
+        }
+    }
+    consoles
 }
 
 impl fmt::Display for ForwardTable<'_> {
@@ -94,13 +153,19 @@ impl fmt::Display for ForwardTable<'_> {
             level,
             machine,
             service,
+            count,
             ..
         } in &self.forwards
         {
             let inside = format!("{inside}/{protocol}");
+            let range = if *count > 1 {
+                format!(", {count} ports up to {}", outside.port() + (count - 1))
+            } else {
+                String::new()
+            };
             writeln!(
                 out,
-                "{outside:<21} -> {inside:<23} {:<9} {machine}, {service}",
+                "{outside:<21} -> {inside:<23} {:<9} {machine}, {service}{range}",
                 level.name()
             )?;
         }

@@ -23,6 +23,8 @@ pub struct InitialConfig {
     pub netmask: Ipv4Addr,
     /// The upstream router.
     pub gateway: Ipv4Addr,
+    /// The resolvers for other names; if empty, the upstream router.
+    pub forwarders: Vec<Ipv4Addr>,
     /// The WAN address for the nodes.
     pub pve: Ipv4Addr,
     /// The WAN address for the NAS.

@@ -9,7 +9,7 @@ use cias_site::{Finding, document};
 pub use super::read::{DEFAULT_LAN_ADDRESS, DEFAULT_MASTER_VIP, ServiceDefaults, service_defaults};
 pub use super::schema::{
     AccessLevel, AcmeSection, BackendScheme, DnsRecord, ExternalAddresses, ForwardedPort,
-    MachineKind, MachineRow, RouterConfig, TlsMode,
+    MachineKind, MachineRow, MailExchanger, RouterConfig, TlsMode,
 };
 pub use super::values::expiry;
 use super::{read, validate};
@@ -33,7 +33,7 @@ pub fn read_text(path: &Path) -> Result<String> {
     document::read_text(
         path,
         MAX_FILE_BYTES,
-        "name a router.toml; a site has one once its gateway is set up",
+        "a router.toml that starts with schema = 1; a site has one once its gateway is set up",
     )
 }
 
@@ -57,6 +57,25 @@ pub fn validate_text(file: &str, text: &str) -> Result<LoadedRouter, Vec<Finding
 /// As [`validate_text`], but findings become an error.
 pub fn load(file: &str, text: &str) -> Result<LoadedRouter> {
     validate_text(file, text).map_err(|findings| findings_error(file, &findings))
+}
+
+/// Warnings about what `new` changes under the feet of the machines that use `active`.
+pub fn change_warnings(active: &RouterConfig, new: &RouterConfig) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let (old_address, new_address) = (active.lan.address.address, new.lan.address.address);
+    if old_address != new_address {
+        warnings.push(format!(
+            "lan.address: nodes and guests use {old_address} as their router and resolver, and lose both if the gateway moves to {new_address}"
+        ));
+    }
+
+    let (old_vip, new_vip) = (active.lan.master_vip, new.lan.master_vip);
+    if old_vip != new_vip {
+        warnings.push(format!(
+            "lan.master_vip: the gateway follows the Master at {old_vip}, and rolls the change back unless one answers at {new_vip}"
+        ));
+    }
+    warnings
 }
 
 pub fn findings_error(file: &str, findings: &[Finding]) -> anyhow::Error {

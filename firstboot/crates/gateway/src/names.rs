@@ -7,6 +7,34 @@ use serde::Serialize;
 
 use super::schema::{BackendScheme, MASTER_HOSTNAME, MachineRow, RouterConfig};
 
+/// dnsmasq serves a wildcard to the WAN only as an alias. Its target has this label in place of
+/// the `*`.
+pub(crate) const WILDCARD_TARGET_LABEL: &str = "_wildcard";
+
+/// The zones that the gateway serves.
+pub(crate) struct Zones<'r>(BTreeSet<&'r str>);
+
+impl<'r> Zones<'r> {
+    pub(crate) fn of(router: &'r RouterConfig) -> Self {
+        Self(router.dns.zones.iter().map(String::as_str).collect())
+    }
+
+    /// Whether `name` is the name of a zone itself.
+    pub(crate) fn is_apex(&self, name: &str) -> bool {
+        self.0.contains(name)
+    }
+
+    /// Whether `name` lies below the name of a zone.
+    pub(crate) fn has_below_apex(&self, name: &str) -> bool {
+        parents(name).any(|parent| self.is_apex(parent))
+    }
+}
+
+/// The domains above `name`, the nearest first.
+pub(crate) fn parents(name: &str) -> impl Iterator<Item = &str> {
+    name.match_indices('.').map(|(dot, _)| &name[dot + 1..])
+}
+
 /// An address with its names.
 #[derive(Debug, Serialize)]
 pub struct HostRecord {
@@ -37,7 +65,7 @@ pub fn proxied(router: &RouterConfig) -> Vec<&str> {
     names.into_iter().collect()
 }
 
-/// The public names, with their WAN addresses.
+/// The public names, wildcards included, with their addresses.
 pub fn public_records(router: &RouterConfig) -> Vec<HostRecord> {
     let host = |name: &str, address| HostRecord {
         address,
@@ -78,7 +106,7 @@ pub fn public_records(router: &RouterConfig) -> Vec<HostRecord> {
             .dns
             .records
             .iter()
-            .map(|row| host(&row.domain, row.ip)),
+            .filter_map(|row| Some(host(&row.domain, row.ip?))),
     );
     hosts
 }
@@ -105,10 +133,11 @@ pub fn lan_records(router: &RouterConfig) -> Vec<HostRecord> {
     fixed.into_iter().chain(machines).collect()
 }
 
-/// Formats `hosts` as lines of `/etc/hosts`.
+/// Formats `hosts` as lines of `/etc/hosts`, which has no wildcards.
 pub fn hosts_file(hosts: &[HostRecord]) -> String {
     hosts
         .iter()
+        .filter(|host| !host.names[0].starts_with('*'))
         .flat_map(|host| {
             [
                 format!("{:<15} ", host.address),

@@ -11,6 +11,9 @@ pub(crate) const MAX_GUEST_INDEX: u8 = 250;
 /// The first port of the block that is forwarded to the Master's VIP.
 pub const MASTER_PORT_BLOCK: u16 = 60_000;
 
+/// The port of the status page on every node.
+pub(crate) const STATUS_PAGE_PORT: u16 = 8007;
+
 /// The HTTPS port of the admin page. The original module has Zentyal's interface there.
 pub const ADMIN_PAGE_PORT: u16 = 64_443;
 
@@ -110,6 +113,20 @@ pub fn node_port_block(address: Ipv4Addr) -> Option<u16> {
 /// Whether this port is reserved on every WAN address, for the gateway, the Master or row 0.
 pub(crate) fn is_reserved(port: u16) -> bool {
     !(1024..MASTER_PORT_BLOCK).contains(&port) || port == ZENTYAL_SSH_PORT
+}
+
+/// Whether the proxy may listen on this port: it is below all blocks, and not that of SSH or DNS.
+pub(crate) fn suits_proxy(port: u16) -> bool {
+    port <= 10_099 && ![22, 53].contains(&port)
+}
+
+/// Whether none of these ports is reserved or lies in a block.
+pub(crate) fn is_free_range(first: u16, last: u16) -> bool {
+    let has_free_ends = !is_reserved(first) && !is_reserved(last);
+    let is_in_block = |hundred: u16| Vmid::from_port(0, hundred * 100).is_some();
+    has_free_ends
+        && !(first..=last).contains(&ZENTYAL_SSH_PORT)
+        && !(first / 100..=last / 100).any(is_in_block)
 }
 
 #[cfg(test)]

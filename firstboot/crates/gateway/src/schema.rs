@@ -30,6 +30,9 @@ pub struct RouterConfig {
     /// `[master]`: the VIP, as if it were a node.
     #[serde(skip)]
     pub master: MachineRow,
+    /// `master.consoles`: whether the ports of SPICE and VNC lead to the Master.
+    #[serde(skip)]
+    pub(crate) forwards_consoles: bool,
     #[serde(skip)]
     pub(crate) error_page: ErrorPage,
     /// The enabled rows of `[[pve]]`, `[[nas]]` and `[[vm]]`, sorted by kind and address.
@@ -48,10 +51,30 @@ impl RouterConfig {
 
     /// Whether `proxy.https_port` is open.
     pub fn listens_for_https(&self) -> bool {
-        let is_passed_through = |machine: &MachineRow| {
-            machine.is_proxied() && machine.scheme == BackendScheme::Passthrough
-        };
+        let is_passed_through =
+            |machine: &MachineRow| machine.is_proxied() && self.passes_tls_through(machine);
         self.proxy.tls != TlsMode::Off || self.all_machines().any(is_passed_through)
+    }
+
+    /// Whether the proxy hands TLS for the names of `machine` to the machine itself. Without TLS of
+    /// its own it also does so for `scheme = "https"`, if the same clients reach that port anyway.
+    pub fn passes_tls_through(&self, machine: &MachineRow) -> bool {
+        let ProxySection {
+            http_port,
+            https_port,
+            ..
+        } = self.proxy;
+        // While TLS is off, nothing else checks `proxy.https_port`.
+        let is_port_unused = self.proxy.tls == TlsMode::Off
+            && https_port != http_port
+            && numbers::suits_proxy(https_port);
+        let is_open_anyway = |port: &ForwardedPort| {
+            port.covers_lan_port(machine.port) && port.level <= machine.level
+        };
+        let has_own_https = machine.scheme == BackendScheme::Https
+            && matches!(machine.kind, MachineKind::Vm(_))
+            && machine.ports.iter().any(is_open_anyway);
+        machine.scheme == BackendScheme::Passthrough || (is_port_unused && has_own_https)
     }
 
     /// The port at which a client reaches the name of `machine` by HTTPS: the proxy's, or else
@@ -163,6 +186,8 @@ pub struct DhcpSection {
 pub struct DnsSection {
     /// Whether the zones are served on the WAN.
     pub(crate) authoritative_on_wan: bool,
+    /// Whether names in the zones that no row has are passed to `wan.forwarders`.
+    pub(crate) forward_unknown: bool,
     /// The label of the name server.
     pub(crate) nameserver: String,
     /// In seconds.
@@ -174,13 +199,24 @@ pub struct DnsSection {
     pub records: Vec<DnsRecord>,
 }
 
-/// A name for any address.
+/// The records of one name: an alias, or any of the other kinds.
 #[derive(Debug)]
 pub struct DnsRecord {
     /// The row's path, such as `dns.record[0]`.
     pub path: String,
     pub domain: String,
-    pub ip: Ipv4Addr,
+    pub ip: Option<Ipv4Addr>,
+    pub cname: Option<String>,
+    pub mx: Vec<MailExchanger>,
+    pub txt: Vec<String>,
+}
+
+/// An MX record.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MailExchanger {
+    /// Senders try the lowest first.
+    pub preference: u16,
+    pub host: String,
 }
 
 /// `[proxy]`
@@ -354,6 +390,8 @@ pub struct ForwardedPort {
     pub external: u16,
     /// The port on the machine.
     pub(crate) internal: u16,
+    /// How many consecutive ports are forwarded, from `external` and `internal` on.
+    pub count: u16,
     /// `tcp`, `udp` or both.
     pub(crate) protocols: &'static [&'static str],
     /// Who may connect.
@@ -363,6 +401,12 @@ pub struct ForwardedPort {
 }
 
 impl ForwardedPort {
+    /// Whether this port or range leads to TCP port `lan_port` of its machine.
+    pub(crate) fn covers_lan_port(&self, lan_port: u16) -> bool {
+        let offset = lan_port.checked_sub(self.internal);
+        self.protocols.contains(&"tcp") && offset.is_some_and(|offset| offset < self.count)
+    }
+
     /// The WAN port, for a machine with this `block`.
     pub fn wan_port(&self, block: Option<u16>) -> Option<u16> {
         if self.external < 100 {

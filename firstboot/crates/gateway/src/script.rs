@@ -38,7 +38,7 @@ pub const SCRIPT_NAMES: [&str; 5] = [
 ];
 
 /// The group of the appliance's administrators.
-const ADMIN_GROUP: &str = "cias-admin";
+pub const ADMIN_GROUP: &str = "cias-admin";
 
 /// Only the gateway runs these, so they are not in the table of a node's programs.
 const ACCOUNT_PROGRAMS: [&str; 4] = ["groupadd", "useradd", "usermod", "chpasswd"];

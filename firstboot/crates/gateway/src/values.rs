@@ -1,12 +1,19 @@
 //! Validators for single values of `router.toml`. Each error says what is wanted instead.
 
+use std::fmt::Write;
 use std::net::Ipv4Addr;
 
 use cias_site::values::{Validated, accept_if, address, dns_label, dotted_name, mail, url};
 use ipnet::Ipv4Net;
 
+use super::names::WILDCARD_TARGET_LABEL;
 use super::numbers::MAX_GUEST_INDEX;
-use super::schema::AccessLevel;
+use super::schema::{AccessLevel, MailExchanger};
+
+/// With the longest name, a TXT record of this length still fits into a line of dnsmasq's file.
+const MAX_TXT_CHARS: usize = 800;
+
+const DEFAULT_MX_PREFERENCE: u16 = 10;
 
 /// Accepts one of `words`, in any case, and returns the value paired with it.
 pub(crate) fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated<T> {
@@ -56,6 +63,51 @@ pub(crate) fn name_or_wildcard(text: &str) -> Validated<String> {
         }
         None => domain(text),
     }
+}
+
+/// As [`name_or_wildcard`], but labels may start with an underscore, as in `_dmarc.example.com`.
+pub(crate) fn record_name(text: &str) -> Validated<String> {
+    let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    let labels: Vec<&str> = name
+        .split('.')
+        .map(|label| label.strip_prefix('_').unwrap_or(label))
+        .collect();
+    name_or_wildcard(&labels.join("."))?;
+
+    let is_valid = name.len() <= 192
+        && !name.starts_with("_*")
+        && !name.ends_with('.')
+        && name
+            .split('.')
+            .all(|label| label.len() <= 63 && label != WILDCARD_TARGET_LABEL);
+    accept_if(
+        is_valid,
+        &name,
+        "a name such as mail.example.com or _dmarc.example.com",
+    )
+}
+
+/// `HOST` or `PREFERENCE HOST`.
+pub(crate) fn mail_exchanger(text: &str) -> Validated<MailExchanger> {
+    let (preference, host) = match text.split_once(' ') {
+        Some((number, host)) => (number.parse().ok(), host),
+        None => (Some(DEFAULT_MX_PREFERENCE), text),
+    };
+    match (preference, domain(host)) {
+        (Some(preference), Ok(host)) => Ok(MailExchanger { preference, host }),
+        _ => Err("a mail server's name, such as mail.example.com or 20 mail.example.com".into()),
+    }
+}
+
+/// The text of a TXT record.
+pub(crate) fn txt(text: &str) -> Validated<String> {
+    let escaped_length = text.len() + text.matches(['"', '\\']).count();
+    let is_valid = (1..=MAX_TXT_CHARS).contains(&escaped_length)
+        && text.chars().all(|c| c == ' ' || c.is_ascii_graphic());
+    let wanted = format!(
+        "1 to {MAX_TXT_CHARS} ASCII characters on one line; a quote or backslash counts twice"
+    );
+    accept_if(is_valid, text, &wanted)
 }
 
 /// The URL of an ACME directory.
@@ -184,14 +236,36 @@ pub(crate) fn bounded_text(max_chars: usize) -> impl Fn(&str) -> Validated<Strin
     }
 }
 
-/// The target of a link or a redirect.
+/// The target of a link or a redirect. Letters outside ASCII are returned percent-encoded, as a
+/// browser sends them.
 pub(crate) fn link(text: &str) -> Validated<String> {
-    let is_valid = url(text).is_ok() && text.len() <= 500 && !text.contains(['"', '<', '>']);
+    if !url_authority(text).is_ascii() {
+        return Err("a URL whose host has only the letters a to z: give its form with xn--".into());
+    }
+
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii() {
+            encoded.push(char::from(byte));
+        } else {
+            write!(encoded, "%{byte:02X}").expect("writing to a string cannot fail");
+        }
+    }
+
+    let is_valid = url(&encoded).is_ok()
+        && encoded.len() <= 500
+        && !text.contains(|c: char| "\"<>".contains(c) || c.is_whitespace() || c.is_control());
     accept_if(
         is_valid,
-        text,
-        "a URL such as https://www.example.org, of at most 500 characters, with %20 for a blank",
+        &encoded,
+        "a URL such as https://www.example.org, of at most 500 characters once percent-encoded, with %20 for a blank",
     )
+}
+
+/// The host of a URL, with its port if it has one.
+pub(crate) fn url_authority(url: &str) -> &str {
+    let (_scheme, rest) = url.split_once("://").unwrap_or_default();
+    rest.split(['/', '?', '#']).next().unwrap_or_default()
 }
 
 /// A URL, or a mail address, which is returned as a `mailto:` URL.

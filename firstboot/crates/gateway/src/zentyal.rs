@@ -162,8 +162,9 @@ fn perl_calls(change: WanAddressChange, router: Option<RouterConfig>) -> Result<
                 let forwards = table
                     .forwards
                     .iter()
-                    .filter(|forward| *forward.outside.ip() == address);
-                calls.extend(forwards.flat_map(|forward| redirect_calls(&router, index, forward)));
+                    .filter(|forward| *forward.outside.ip() == address)
+                    .flat_map(|forward| forward.single_ports());
+                calls.extend(forwards.flat_map(|forward| redirect_calls(&router, index, &forward)));
             }
             calls
         }

@@ -157,6 +157,7 @@ impl SetupStep {
             isolated: gateway.isolated,
             netmask: gateway.netmask,
             gateway: gateway.gateway,
+            forwarders: gateway.forwarders.clone(),
             pve: gateway.proxmox_address,
             nas: gateway.nas_address,
             vm: gateway.indexed_vm_addresses().collect(),

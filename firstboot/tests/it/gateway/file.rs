@@ -1,6 +1,7 @@
 //! `cias gateway check`, `render`, `table` and `hosts`, which only read a file.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use std::fs;
 use std::process::Command;
 
@@ -70,7 +71,8 @@ fn the_example_has_the_ports_and_names_of_the_plan() {
         include_str!("../../fixtures/gateway/table.txt").trim()
     );
     let table: Value = serde_json::from_str(&dir.cias("table router.toml --json").ok()).unwrap();
-    assert_eq!(table["forwards"][0]["inside"], "10.254.1.2:22");
+    assert_eq!(table["forwards"][1]["count"], 100);
+    assert_eq!(table["forwards"][2]["inside"], "10.254.1.2:22");
     let outside = dir.cias("hosts router.toml").ok();
     assert!(
         outside.contains("192.168.56.103  nas1.example.com\n") && !outside.contains("vm101"),
@@ -90,7 +92,7 @@ fn the_example_has_the_ports_and_names_of_the_plan() {
     );
     assert_eq!(
         checked.ok(),
-        "router.toml is fine: 6 machine(s), 19 port(s), 9 name(s)"
+        "router.toml is fine: 6 machine(s), 22 port(s), 9 name(s)"
     );
 }
 
@@ -340,6 +342,139 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
         "(syntax)",
         "quotes",
     ),
+    (
+        "ext = 7,",
+        "ext = 7, count = 20,",
+        "vm.ports.count",
+        "services.ssh",
+    ),
+    (
+        "ext = 7,",
+        "ext = 90, count = 11,",
+        "vm.ports.count",
+        "ends at 99",
+    ),
+    (
+        "ext = 7,",
+        "ext = 10000, count = 101,",
+        "vm.ports.count",
+        "free ports",
+    ),
+    (
+        "ext = 7,",
+        "ext = 6000, count = 500,",
+        "vm.ports.count",
+        "without 6422",
+    ),
+    (
+        "int = 7007,",
+        "int = 65535, count = 2,",
+        "vm.ports.count",
+        "65535",
+    ),
+    (
+        "vmid = 101",
+        "vmid = 101\nports = [{ name = 'a', ext = 1, int = 1, count = 9 }, { name = 'b', ext = 5, int = 1, count = 9 }]",
+        "vm.ports.ext",
+        ":10105/tcp",
+    ),
+    (
+        "vmid = 101",
+        "vmid = 101\nscheme = 'passthrough'",
+        "vm.scheme",
+        "for all machines of a name",
+    ),
+    (
+        "vmid = 205",
+        "vmid = 205\nscheme = 'passthrough'\nredirect_to_https = false",
+        "vm.redirect_to_https",
+        "no plain HTTP",
+    ),
+    ("exp-rdp-2014.", "a*.", "vm.domain", "whole first label"),
+    (
+        "tls = \"dir\"",
+        "redirect_to_https = true",
+        "proxy.redirect_to_https",
+        "proxy.tls is off",
+    ),
+    (
+        "tls = \"dir\"",
+        "tls = 'acme'",
+        "acme.agree_to_terms",
+        "terms of service",
+    ),
+    (
+        "[proxy]",
+        "[acme]\ndirectory = 'http://ca.example.com/'\n[proxy]",
+        "acme.directory",
+        "https://",
+    ),
+    (
+        "[proxy]",
+        "[acme]\nca_certificate = '/etc/ca.pem'\n[proxy]",
+        "acme.ca_certificate",
+        "text of a PEM certificate",
+    ),
+    (
+        "[proxy]",
+        "[master]\ndomain = 'pve2.example.com'\n[proxy]",
+        "pve.domain",
+        "master.domain",
+    ),
+    (
+        "www.example.org",
+        "中文.example.org",
+        "redirect.url",
+        "xn--",
+    ),
+    (
+        "ip = \"192.168.56.250\"",
+        "",
+        "dns.record.ip",
+        "cname, mx and txt",
+    ),
+    (
+        "ip = \"192.168.56.250\"",
+        "mx = 'first mail.example.com'",
+        "dns.record.mx",
+        "20 mail.example.com",
+    ),
+    (
+        "ip = \"192.168.56.250\"",
+        "txt = \"a\\nb\"",
+        "dns.record.txt",
+        "on one line",
+    ),
+    (
+        "ip = \"192.168.56.250\"",
+        "cname = 'mail.example.com'",
+        "dns.record.cname",
+        "an alias too",
+    ),
+    (
+        "ip = \"192.168.56.250\"",
+        "cname = 'www.example.com'\ntxt = 'a'",
+        "dns.record.cname",
+        "cname alone",
+    ),
+    (
+        "mail.example.com\"\nip = \"192.168.56.250\"",
+        "example.com\"\ncname = 'www.example.com'",
+        "dns.record.cname",
+        "name of a zone",
+    ),
+    (
+        "mail.example.com\"\nip = \"192.168.56.250\"",
+        "*.example.com\"\ntxt = 'a'",
+        "dns.record.domain",
+        "ip alone",
+    ),
+    (
+        "ip = \"192.168.56.250\"",
+        "txt = 'a'\n[[dns.record]]\ndomain = 'mail.example.com'\ntxt = 'b'",
+        "dns.record.domain",
+        "one row",
+    ),
 ];
 
 #[test]
@@ -353,6 +488,123 @@ fn each_mistake_is_one_finding_that_says_what_is_wanted() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// The text to replace, its replacement, and part of the one warning.
+const DOUBTFUL: &[(&str, &str, &str)] = &[
+    (
+        "vmid = 101",
+        "vmid = 101\nport = 8080",
+        "vm.port: only the proxy uses port 8080",
+    ),
+    (
+        "services.http.enable = false",
+        "level = 'admin'\nservices.http.secure = 'public'",
+        "vm.services.http.secure: the level public reaches",
+    ),
+    (
+        "vmid = 205",
+        "vmid = 205\nlevel = 'admin'\nport = 7007",
+        "vm.ports.secure: the level public reaches",
+    ),
+    (
+        "vmid = 101",
+        "vmid = 101\nlevel = 'admin'",
+        "vm.level: public-web-2014.example.com is for the level admin",
+    ),
+    (
+        "[wan]",
+        "mgmt_ssh = []\n[wan]",
+        "lan.mgmt_ssh: without 10.254.0.254",
+    ),
+    (
+        "https://www.example.org",
+        "https://OLD.example.com:443/a",
+        "redirect.url: old.example.com is redirected to itself",
+    ),
+    (
+        "old.example.com\"\nurl = \"https://www.example.org",
+        "*.example.com\"\nurl = \"http://new.example.com",
+        "redirect.url: new.example.com is redirected to itself",
+    ),
+    (
+        "exp-rdp-2014.example.com",
+        "rdp.example.org",
+        "add example.org to dns.zones",
+    ),
+    (
+        "ip = \"192.168.56.250\"",
+        "cname = 'mail.example.net'",
+        "dns.record.cname: the LAN gets this alias without",
+    ),
+];
+
+/// Replacements that resemble a mistake, and are right.
+const HARMLESS: &[(&str, &str)] = &[
+    ("contact = \"bob\"", "ram = 8"),
+    (
+        "vmid = 101",
+        "vmid = 101\nport = 8080\nservices.http.int = 8080",
+    ),
+    ("https://www.example.org", "https://old.example.com:10143"),
+    (
+        "old.example.com\"\nurl = \"https://www.example.org",
+        "*.example.com\"\nurl = \"http://www.example.com",
+    ),
+    (
+        "services.ssh.enable = true",
+        "services.http = { enable = true, secure = 'public' }",
+    ),
+    ("ip = \"192.168.56.250\"", "cname = 'www.example.com'"),
+    (
+        "tls = \"dir\"",
+        "http_port = 443\n[[vm]]\nvmid = 102\ndomain = 'a.example.com'\nscheme = 'https'\nservices.https.secure = 'public'",
+    ),
+];
+
+#[test]
+fn a_row_that_cannot_work_as_meant_gets_one_warning() {
+    let warnings = |old: &str, new: &str| {
+        let dir = RouterDir::with(example_with(old, new).replace("2015/01/01", "NEVER"));
+        let result: Value =
+            serde_json::from_str(&dir.cias("check router.toml --json").ok()).unwrap();
+        result["warnings"].as_array().unwrap().clone()
+    };
+    for (old, new, words) in DOUBTFUL {
+        let found = warnings(old, new);
+        assert!(
+            matches!(&found[..], [one] if one.as_str().unwrap().contains(words)),
+            "{new}: {found:?}"
+        );
+    }
+    for (old, new) in HARMLESS {
+        let found = warnings(old, new);
+        assert!(found.is_empty(), "{new}: {found:?}");
+    }
+}
+
+#[test]
+fn a_url_in_another_script_is_percent_encoded() {
+    let files = RouterDir::with(example_with("/start", "/wiki/中文")).rendered();
+    assert!(
+        files["out/redirects.map"].contains("http://www.example.com/wiki/%E4%B8%AD%E6%96%87\n")
+    );
+}
+
+#[test]
+fn too_many_ports_in_ranges_or_listed_records_are_refused() {
+    let mut ranges = EXAMPLE.to_owned();
+    for vmid in 401..=421 {
+        writeln!(ranges, "[[vm]]\nvmid = {vmid}\nports = [{{ name = 'a', ext = 1024, int = 1024, count = 5000 }}]").unwrap();
+    }
+    RouterDir::with(ranges)
+        .cias("check router.toml")
+        .fails(3, "at most 100000 in the whole file");
+
+    let texts: Vec<String> = (0..=5000).map(|number| number.to_string()).collect();
+    RouterDir::with(format!("{EXAMPLE}txt = {texts:?}\n"))
+        .cias("check router.toml")
+        .fails(3, "found 5001 wildcards and CNAME, MX and TXT records");
 }
 
 #[test]
@@ -407,9 +659,10 @@ fn row_order_encoding_and_line_ends_do_not_change_the_result() {
 
 #[test]
 fn empty_oversized_missing_and_non_text_files_are_refused() {
-    RouterDir::with("")
-        .cias("check router.toml")
-        .fails(3, "found an empty file");
+    RouterDir::with("").cias("check router.toml").fails(
+        3,
+        "found an empty file, wanted a router.toml that starts with schema = 1",
+    );
     RouterDir::with(b"# \xe4\n")
         .cias("check router.toml")
         .fails(3, "UTF-8");

@@ -1,6 +1,6 @@
 //! The firewall: forwarded ports, outgoing traffic, and the gateway's own SSH.
 
-use cias_host::{needs, needs_root};
+use cias_host::{needs, needs_program, needs_root};
 
 use super::world::{
     ADMIN, BLACKLISTED, FOUNDER, INTERNET, MASTER, NAS, NODE, VM101, VM205, VM10501, WORKPLACE,
@@ -327,4 +327,180 @@ fn connections_are_logged_where_a_row_says_so() {
             .starts_with("vm101 22")
             && logged(1)
     );
+}
+
+/// What keepalived and the Master's first route table add to the node that becomes the Master.
+const MASTERS_WAN_ADDRESS: &str = "ip address add 192.168.56.101/24 dev eth0
+    ip route add 192.168.56.0/24 dev eth0 src 192.168.56.101 table 7322
+    ip route add 10.0.0.0/8 dev eth0 table 7322
+    ip route add default via 192.168.56.1 src 192.168.56.101 table 7322
+    ip rule add from 192.168.56.101 table 7322 priority 7322";
+
+/// The route for replies to forwarded clients, which the Master adds afterwards.
+const MASTERS_REPLY_ROUTE: &str = "ip route add 192.168.56.0/24 via 10.0.0.254 table 7324
+    ip rule add from 10.0.0.0/8 table 7324 priority 7324";
+
+/// Starts servers that answer with their port and the client's address.
+fn greet(world: &World, host: &str, ports: &str) {
+    for port in ports.split(' ') {
+        world.start(
+            host,
+            &format!(
+                "socat TCP4-LISTEN:{port},fork,reuseaddr 'SYSTEM:echo {port} from $SOCAT_PEERADDR'"
+            ),
+        );
+    }
+    world.wait_for_listeners(host, ports);
+}
+
+#[test]
+fn an_administrator_on_the_wan_reaches_a_master_that_has_its_wan_address() {
+    needs_root!();
+    let world = World::with(EXAMPLE);
+    greet(&world, "founder", "9425 8007");
+    let assert_ports_answer = || {
+        for (port, start) in [
+            (60_022, "founder 22 "),
+            (60_043, "founder 8006 "),
+            (60_025, "9425 "),
+            (60_122, "founder 22 "),
+        ] {
+            let greeting = world.greeting(ADMIN, &format!("192.168.56.102:{port}"));
+            assert!(greeting.starts_with(start), "{port}: {greeting}");
+        }
+    };
+
+    world.on("founder", MASTERS_WAN_ADDRESS).ok();
+    assert_ports_answer();
+    world.on("founder", MASTERS_REPLY_ROUTE).ok();
+    assert_ports_answer();
+
+    assert_eq!(
+        world.greeting(ADMIN, "192.168.56.102:60007"),
+        "8007 from 192.168.56.50"
+    );
+    assert!(world.is_closed(INTERNET, "192.168.56.102:60043"));
+}
+
+#[test]
+fn consoles_reach_the_master_for_administrators_unless_a_row_has_the_port() {
+    needs_root!();
+    let text = example_with("domain = \"pve2.example.com\"", "services.ssh.ext = 5950");
+    let world = World::with(&text);
+    world.on("founder", MASTERS_WAN_ADDRESS).ok();
+    greet(&world, "founder", "3128 5900 5951 5999");
+
+    for port in [3128, 5900, 5951, 5999] {
+        let greeting = world.greeting(ADMIN, &format!("192.168.56.102:{port}"));
+        assert!(
+            greeting.starts_with(&format!("{port} ")),
+            "{port}: {greeting}"
+        );
+    }
+    assert!(
+        world
+            .greeting(ADMIN, "192.168.56.102:5950")
+            .starts_with("node 22 ")
+    );
+    assert!(world.is_closed(WORKPLACE, "192.168.56.102:5900"));
+
+    world
+        .apply(&format!("{text}[master]\nconsoles = false\n"))
+        .ok();
+    assert!(world.is_closed(ADMIN, "192.168.56.102:3128"));
+}
+
+#[test]
+fn a_range_forwards_each_of_its_ports_and_no_other() {
+    needs_root!();
+    let ranges = "ports = [{ name = 'near', ext = 50, int = 7050, count = 10, secure = 'public' }, \
+                  { name = 'far', ext = 8000, int = 8000, count = 2000 }]";
+    let world = World::with(&example_with(
+        "vmid = 101",
+        &format!("vmid = 101\n{ranges}"),
+    ));
+    greet(&world, "vm101", "7050 7059 7060 9999");
+
+    for (client, wan_port, lan_port) in [
+        (INTERNET, 10_150, 7050),
+        (INTERNET, 10_159, 7059),
+        (ADMIN, 9999, 9999),
+    ] {
+        let greeting = world.greeting(client, &format!("192.168.56.104:{wan_port}"));
+        assert_eq!(greeting, format!("{lan_port} from {}", client.1));
+    }
+    assert!(world.is_closed(INTERNET, "192.168.56.104:10160"));
+    assert!(world.is_closed(INTERNET, "192.168.56.104:9999"));
+}
+
+#[test]
+fn a_guests_level_covers_its_forwarded_web_port() {
+    needs_root!();
+    let world = World::with(&example_with(
+        "vmid = 101",
+        "vmid = 101\nlevel = 'workplace'",
+    ));
+    assert!(
+        world
+            .curl(WORKPLACE, "http://192.168.56.104:10180/")
+            .starts_with("vm101 ")
+    );
+    assert!(world.is_closed(INTERNET, "192.168.56.104:10180"));
+
+    world.gate("cias gateway vm set 101 --set level=admin").ok();
+    assert!(
+        world
+            .curl(ADMIN, "http://192.168.56.104:10180/")
+            .starts_with("vm101 ")
+    );
+    assert!(world.is_closed(WORKPLACE, "192.168.56.104:10180"));
+}
+
+#[test]
+fn ftp_passes_in_both_directions_actively_and_passively() {
+    needs_root!();
+    needs_program!("vsftpd");
+    let port = "ports = [{ name = 'ftp', ext = 21, int = 21, secure = 'public' }]";
+    let world = World::with(&example_with("vmid = 101", &format!("vmid = 101\n{port}")));
+    world.write("/run/ftp/file", "content");
+    world.write(
+        "/run/vsftpd.conf",
+        "listen=YES\nanonymous_enable=YES\nanon_root=/run/ftp\nsecure_chroot_dir=/run/ftp\n\
+         seccomp_sandbox=NO\nisolate=NO\nisolate_network=NO\n",
+    );
+    for host in ["vm101", "outside"] {
+        world.start(host, "vsftpd /run/vsftpd.conf");
+        world.wait_for_listeners(host, "21");
+    }
+
+    let modes = [
+        "",
+        "--disable-epsv --no-ftp-skip-pasv-ip",
+        "-P -",
+        "-P - --disable-eprt",
+    ];
+    for (client, server) in [(VM101, "203.0.113.1"), (INTERNET, "192.168.56.104:10121")] {
+        for mode in modes {
+            let fetched = world.curl(client, &format!("{mode} ftp://{server}/file"));
+            assert_eq!(fetched, "content 226", "{server} {mode}");
+        }
+    }
+}
+
+#[test]
+fn the_admin_pages_port_admits_only_administrators_and_can_be_closed() {
+    needs_root!();
+    let world = World::with(&format!("{EXAMPLE}[admin_page]\nenable = false\n"));
+    assert!(world.is_closed(ADMIN, "192.168.56.102:64443"));
+
+    world.apply(EXAMPLE).ok();
+    world
+        .on(
+            "outside",
+            "socat -u /dev/null TCP4:192.168.56.102:64443,bind=192.168.56.50",
+        )
+        .ok();
+    assert!(world.is_closed(WORKPLACE, "192.168.56.102:64443"));
+    assert!(world.is_closed(ADMIN, "192.168.56.104:64443"));
+    assert!(world.is_closed(VM101, "10.0.0.254:64443"));
 }

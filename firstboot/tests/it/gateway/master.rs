@@ -115,6 +115,7 @@ fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
         isolated: false,
         netmask: ip("255.255.255.0"),
         gateway: ip("192.168.56.1"),
+        forwarders: Vec::new(),
         pve: ip("192.168.56.102"),
         nas: None,
         vm: vec![(0, ip("192.168.56.104"))],

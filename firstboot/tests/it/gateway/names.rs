@@ -2,7 +2,7 @@
 
 use cias_host::needs_root;
 
-use super::world::{ADMIN, INTERNET, VM101, World};
+use super::world::{ADMIN, INTERNET, NODE, VM101, World};
 use super::{EXAMPLE, example_with};
 
 #[test]
@@ -27,21 +27,10 @@ fn the_lan_resolves_all_configured_names_and_no_others() {
     );
 }
 
-/// Starts a resolver on the upstream router that has an address for every name.
-fn upstream(world: &World) {
-    world
-        .on(
-            "outside",
-            "dnsmasq -C /dev/null -x /run/upstream.pid --no-resolv --address=/#/192.0.2.9",
-        )
-        .ok();
-}
-
 #[test]
 fn foreign_names_are_resolved_for_the_lan_and_refused_on_the_wan() {
     needs_root!();
     let world = World::shared();
-    upstream(world);
     assert_eq!(world.lookup("www.example.net"), "192.0.2.9");
     for how in ["+notcp", "+tcp"] {
         let answer = world.dig(ADMIN, &format!("{how} @192.168.56.102 www.example.net"));
@@ -92,10 +81,186 @@ fn without_authority_dns_is_closed_on_the_wan_and_forwards_its_own_domain() {
         "[proxy]",
         "[dns]\nauthoritative_on_wan = false\n[proxy]",
     ));
-    upstream(&world);
+    world.upstream_dns("--host-record=smtp.example.com,192.0.2.9");
     assert_eq!(world.lookup("www.example.com"), "192.168.56.104");
     assert_eq!(world.lookup("smtp.example.com"), "192.0.2.9");
     assert!(world.is_closed(ADMIN, "192.168.56.102:53"));
+}
+
+/// The status of the WAN's answer, and its records without their names.
+fn wan_answer(world: &World, question: &str) -> String {
+    let answer = world.dig(
+        INTERNET,
+        &format!("@192.168.56.102 +noall +comments +answer {question}"),
+    );
+    let status = answer
+        .split("status: ")
+        .nth(1)
+        .unwrap_or_else(|| panic!("{answer}"));
+    let mut parts = vec![status.split(',').next().unwrap().to_owned()];
+    for line in answer
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with(';'))
+    {
+        parts.push(
+            line.split_whitespace()
+                .skip(3)
+                .collect::<Vec<_>>()
+                .join(" "),
+        );
+    }
+    parts.join("; ")
+}
+
+#[test]
+fn the_wan_cannot_tell_internal_names_from_missing_ones() {
+    needs_root!();
+    let world = World::with(&format!(
+        "{EXAMPLE}[[dns.record]]\ndomain = 'db.intern.example.com'\nip = '10.0.1.1'\n"
+    ));
+    assert_eq!(world.lookup("db.intern.example.com"), "10.0.1.1");
+    assert_eq!(world.lookup("-x 10.0.1.1"), "vm101.example.com.");
+
+    let internal = [
+        "vm101",
+        "cias-router",
+        "cias-pve-master",
+        "pve.master-rack.b.1-2",
+        "b.1-2",
+        "db.intern",
+        "intern",
+    ];
+    for name in ["vm199"].into_iter().chain(internal) {
+        for how in ["A", "TXT +tcp"] {
+            let question = format!("{name}.example.com {how}");
+            assert_eq!(wan_answer(&world, &question), "NXDOMAIN", "{question}");
+        }
+    }
+    assert_eq!(wan_answer(&world, "vm101"), wan_answer(&world, "vm199"));
+    assert_eq!(
+        wan_answer(&world, "-x 10.0.1.1"),
+        wan_answer(&world, "-x 10.0.1.99")
+    );
+}
+
+#[test]
+fn a_node_finds_the_mail_server_of_the_sites_domain_without_any_row() {
+    needs_root!();
+    let apex = "[[redirect]]\ndomain = 'example.com'\nurl = 'http://www.example.com'\n";
+    let text = format!("{EXAMPLE}{apex}");
+    let world = World::with(&text);
+    world.upstream_dns(
+        "--mx-host=example.com,in7.example.com,5 --host-record=in7.example.com,203.0.113.5 \
+         --host-record=www.example.com,vm101.example.com,203.0.113.6,2001:db8::6",
+    );
+    let ask = |question: &str| world.dig(NODE, &format!("+short @10.0.0.254 {question}"));
+
+    assert_eq!(ask("example.com MX"), "5 in7.example.com.");
+    assert_eq!(ask("in7.example.com"), "203.0.113.5");
+    // The gateway's own names win, for every type of record.
+    assert_eq!(ask("example.com"), "192.168.56.102");
+    assert_eq!(
+        ask("www.example.com A www.example.com AAAA"),
+        "192.168.56.104"
+    );
+    assert_eq!(
+        ask("vm101.example.com A vm101.example.com AAAA"),
+        "10.0.1.1"
+    );
+    assert_eq!(wan_answer(&world, "in7.example.com"), "NXDOMAIN");
+
+    world
+        .apply(&text.replace("[proxy]", "[dns]\nforward_unknown = false\n[proxy]"))
+        .ok();
+    assert_eq!(ask("example.com MX in7.example.com A"), "");
+    assert_eq!(ask("vm101.example.com"), "10.0.1.1");
+}
+
+const RECORDS: &str = r#"
+[[dns.record]]
+domain = "example.com"
+mx = ["mail.example.com", "20 backup.example.net"]
+txt = 'v=spf1 mx "a,b" \n #c -all'
+[[dns.record]]
+domain = "www.example.com"
+mx = "mail.example.com"
+[[dns.record]]
+domain = "docs.example.com"
+cname = "www.example.com"
+[[dns.record]]
+domain = "pages.example.com"
+cname = "pages.example.net"
+"#;
+
+#[test]
+fn mx_txt_and_cname_records_are_served_to_both_sides() {
+    needs_root!();
+    let longest_name = format!("_k.{0}.{0}.{1}.example.com", "a".repeat(63), "b".repeat(48));
+    let key = "k".repeat(800);
+    let world = World::with(&format!(
+        "{EXAMPLE}{RECORDS}[[dns.record]]\ndomain = '{longest_name}'\ntxt = '{key}'\n"
+    ));
+
+    for (client, server) in [(VM101, "10.0.0.254"), (INTERNET, "192.168.56.102")] {
+        let ask = |question: &str| world.dig(client, &format!("+short @{server} {question}"));
+        let servers = ask("example.com MX");
+        let mut servers: Vec<&str> = servers.lines().collect();
+        servers.sort_unstable();
+        assert_eq!(servers, ["10 mail.example.com.", "20 backup.example.net."]);
+        assert_eq!(ask("example.com TXT"), r#""v=spf1 mx \"a,b\" \\n #c -all""#);
+        assert_eq!(ask("www.example.com MX"), "10 mail.example.com.");
+        assert_eq!(ask("docs.example.com"), "www.example.com.\n192.168.56.104");
+        assert_eq!(ask("pages.example.com CNAME"), "pages.example.net.");
+        assert_eq!(
+            ask(&format!("{longest_name} TXT")).replace(['"', ' '], ""),
+            key
+        );
+    }
+}
+
+const WILDCARDS: &str = r#"
+[master]
+domain = "pve.example.com"
+[[vm]]
+vmid = 10502
+domain = "*.apps.example.com"
+[[redirect]]
+domain = "old.apps.example.com"
+url = "http://www.example.com"
+[[dns.record]]
+domain = "apps.example.com"
+ip = "192.0.2.1"
+[[dns.record]]
+domain = "*.test.apps.example.com"
+ip = "192.0.2.2"
+[[dns.record]]
+domain = "*.intern.example.com"
+ip = "10.0.1.1"
+"#;
+
+#[test]
+fn the_most_specific_name_or_wildcard_wins_and_the_master_has_a_name() {
+    needs_root!();
+    let world = World::with(&format!("{EXAMPLE}{WILDCARDS}"));
+    for (name, address) in [
+        ("pve", "192.168.56.102"),
+        ("a.apps", "192.168.56.105"),
+        ("a.b.apps", "192.168.56.105"),
+        ("old.apps", "192.168.56.102"),
+        ("apps", "192.0.2.1"),
+        ("a.test.apps", "192.0.2.2"),
+    ] {
+        let name = format!("{name}.example.com");
+        assert_eq!(world.lookup(&name), address, "{name}");
+        let answer = wan_answer(&world, &name);
+        assert!(
+            answer.ends_with(&format!("; A {address}")),
+            "{name}: {answer}"
+        );
+    }
+    assert_eq!(world.lookup("a.intern.example.com"), "10.0.1.1");
+    assert_eq!(wan_answer(&world, "a.intern.example.com"), "NXDOMAIN");
+    assert!(!world.gate("cias gateway hosts").ok().contains('*'));
 }
 
 /// The lease that this MAC address gets within `seconds`: address, prefix, router and resolver.
@@ -195,6 +360,9 @@ fn the_lease_of_another_network_is_left_alone_unless_dhcp_is_authoritative() {
     world
         .on("stranger", "ip route add 10.0.0.0/8 dev eth0")
         .ok();
+    assert_eq!(answer_to_a_foreign_lease(&world, 1), None);
+    // Without a pool the server is authoritative, but only towards the MAC addresses of its rows.
+    world.apply(&with_dhcp("")).ok();
     assert_eq!(answer_to_a_foreign_lease(&world, 1), None);
     world
         .apply(&with_dhcp("unknown = 'pool'\nauthoritative = true"))

@@ -188,6 +188,22 @@ impl World {
             self.wait_for_listeners(host, &ports);
         }
         self.wait_for_listeners("outside", "7");
+        self.upstream_dns("");
+    }
+
+    /// Starts the upstream router's resolver, or restarts it with more options for dnsmasq. It has
+    /// an address for every name outside `example.com`.
+    pub fn upstream_dns(&self, options: &str) {
+        let running = self.read("/run/upstream.pid");
+        if !running.is_empty() {
+            self.end(running.trim());
+        }
+
+        let names = "--no-resolv --no-hosts --address=/#/192.0.2.9 --local=/example.com/";
+        let listener = "--bind-interfaces --listen-address=192.168.56.1";
+        let start =
+            format!("dnsmasq -C /dev/null -x /run/upstream.pid {listener} {names} {options}");
+        self.on("outside", &start).ok();
     }
 
     /// Waits until something listens on each of these ports, by TCP or UDP.

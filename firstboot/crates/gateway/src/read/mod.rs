@@ -2,6 +2,7 @@
 //! one run finds every error.
 
 mod ports;
+mod records;
 mod rows;
 
 use std::net::Ipv4Addr;
@@ -49,6 +50,11 @@ pub fn router(root: &TableReader) -> RouterConfig {
     let wan = read_table(root, "wan", wan);
     let external = read_table(root, "external", external);
     let proxy = read_table(root, "proxy", proxy);
+    let (master, forwards_consoles) = read_table(root, "master", |section| {
+        let master = rows::master(section, lan.master_vip);
+        (master, section.flag("consoles").unwrap_or(true))
+    });
+
     RouterConfig {
         lists: read_table(root, "lists", |section| {
             lists(section, external.pve, wan.prefix)
@@ -57,9 +63,8 @@ pub fn router(root: &TableReader) -> RouterConfig {
         dns: read_table(root, "dns", |section| dns(section, &site.domain)),
         acme: read_table(root, "acme", |section| acme(section, proxy.tls)),
         admin_page: read_table(root, "admin_page", admin_page),
-        master: read_table(root, "master", |section| {
-            rows::master(section, lan.master_vip)
-        }),
+        master,
+        forwards_consoles,
         error_page: read_table(root, "error_page", error_page),
         machines: rows::machines(root, &proxy),
         redirects: rows::redirects(root),
@@ -221,12 +226,12 @@ fn dhcp(section: &TableReader, lan: &LanSection) -> DhcpSection {
         section.report_missing("range", "FIRST-LAST in the network of lan.address");
     }
 
-    let authoritative = section.flag("authoritative").unwrap_or_default();
+    let authoritative = section.flag("authoritative");
     for (key, is_set, harm) in [
         ("unknown", wants_pool == Some(true), "get leases"),
         (
             "authoritative",
-            authoritative,
+            authoritative == Some(true),
             "lose the leases of their own network",
         ),
     ] {
@@ -237,17 +242,17 @@ fn dhcp(section: &TableReader, lan: &LanSection) -> DhcpSection {
         }
     }
 
+    let pool = range.filter(|_| wants_pool.unwrap_or(lan.isolated));
+    // Only an authoritative server renews a lease that it has lost in a failover. That harms nobody
+    // where strangers get no answer.
+    let answers_no_stranger = lan.isolated || pool.is_none();
     DhcpSection {
         enable: section.flag("enable").unwrap_or(true),
-        pool: if wants_pool.unwrap_or(lan.isolated) {
-            range
-        } else {
-            None
-        },
+        pool,
         lease: section
             .text("lease", values::lease_time)
             .unwrap_or_else(|| "1h".into()),
-        authoritative,
+        authoritative: authoritative.unwrap_or(answers_no_stranger),
     }
 }
 
@@ -255,6 +260,7 @@ fn dns(section: &TableReader, domain: &str) -> DnsSection {
     let extra_zones = sorted_set(section, "zones", values::domain).unwrap_or_default();
     DnsSection {
         authoritative_on_wan: section.flag("authoritative_on_wan").unwrap_or(true),
+        forward_unknown: section.flag("forward_unknown").unwrap_or(true),
         nameserver: section
             .text("nameserver", values::host)
             .unwrap_or_else(|| "ns".into()),
@@ -263,7 +269,7 @@ fn dns(section: &TableReader, domain: &str) -> DnsSection {
             .into_iter()
             .chain(extra_zones.into_iter().filter(|zone| zone != domain))
             .collect(),
-        records: rows::records(section),
+        records: records::all(section),
     }
 }
 

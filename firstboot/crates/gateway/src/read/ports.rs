@@ -4,16 +4,20 @@ use cias_site::reader::TableReader;
 use cias_site::values::dns_label;
 
 use super::{number, read_table};
-use crate::numbers::{self, MASTER_PORT_BLOCK, Vmid};
-use crate::schema::{AccessLevel, ForwardedPort, MachineKind};
+use crate::numbers::{self, MASTER_PORT_BLOCK, STATUS_PAGE_PORT, Vmid};
+use crate::schema::{AccessLevel, BackendScheme, ForwardedPort, MachineKind, MachineRow};
 use crate::values;
 
 /// The ports forwarded to the Master's VIP: name, port on the WAN, and port in the LAN.
-const MASTER_SERVICES: [(&str, u16, u16); 3] = [
+const MASTER_SERVICES: [(&str, u16, u16); 4] = [
+    ("status", MASTER_PORT_BLOCK + 7, STATUS_PAGE_PORT),
     ("ssh", MASTER_PORT_BLOCK + 22, 22),
     ("moosefs", MASTER_PORT_BLOCK + 25, 9425),
     ("web", MASTER_PORT_BLOCK + 43, 8006),
 ];
+
+/// The services that show the same pages as the proxy does.
+const WEB_SERVICES: [&str; 3] = ["http", "https", "web"];
 
 /// The defaults of a service that every machine of a kind has.
 #[derive(Clone, Copy, Debug)]
@@ -93,6 +97,7 @@ pub(super) fn of_master() -> Vec<ForwardedPort> {
         name: name.to_owned(),
         external,
         internal,
+        count: 1,
         protocols: &["tcp"],
         level: AccessLevel::Admin,
         log: false,
@@ -101,8 +106,8 @@ pub(super) fn of_master() -> Vec<ForwardedPort> {
 }
 
 /// The enabled services and the extra ports of a row.
-pub(super) fn of_row(row: &TableReader, kind: MachineKind) -> Vec<ForwardedPort> {
-    let services = match kind {
+pub(super) fn of_row(row: &TableReader, machine: &MachineRow) -> Vec<ForwardedPort> {
+    let services = match machine.kind {
         MachineKind::Pve => NODE_SERVICES,
         MachineKind::Nas => NAS_SERVICES,
         MachineKind::Vm(_) => GUEST_SERVICES,
@@ -112,7 +117,9 @@ pub(super) fn of_row(row: &TableReader, kind: MachineKind) -> Vec<ForwardedPort>
         services
             .iter()
             .filter_map(|defaults| {
-                read_table(all, defaults.name, |section| service(section, *defaults))
+                read_table(all, defaults.name, |section| {
+                    service(section, *defaults, machine)
+                })
             })
             .collect()
     });
@@ -121,25 +128,77 @@ pub(super) fn of_row(row: &TableReader, kind: MachineKind) -> Vec<ForwardedPort>
         ports.extend(extra_port);
         port.finish();
     }
+
+    // The default level of nodes and NAS devices is no wish of the administrator's.
+    if row.has("level") {
+        warn_of_wider_web_ports(row, machine, &ports);
+    }
     ports
 }
 
-fn service(section: &TableReader, defaults: ServiceDefaults) -> Option<ForwardedPort> {
+/// Warns of each port that serves the machine's pages to more clients than its `level` admits.
+fn warn_of_wider_web_ports(row: &TableReader, machine: &MachineRow, ports: &[ForwardedPort]) {
+    for port in ports.iter().filter(|port| port.level < machine.level) {
+        let key = match port.row {
+            None if serves_pages(&port.name, port.internal, machine) => {
+                format!("services.{}", port.name)
+            }
+            Some(index) if port.covers_lan_port(machine.port) => format!("ports[{index}]"),
+            _ => continue,
+        };
+        let consequence = format!(
+            "the level {} reaches the pages at this port, although the row has level = \"{}\"; remove this key to close it",
+            port.level.name(),
+            machine.level.name()
+        );
+        row.findings()
+            .warn(&row.path_of(&format!("{key}.secure")), &consequence);
+    }
+}
+
+fn serves_pages(service: &str, lan_port: u16, machine: &MachineRow) -> bool {
+    WEB_SERVICES.contains(&service) || lan_port == machine.port
+}
+
+fn service(
+    section: &TableReader,
+    defaults: ServiceDefaults,
+    machine: &MachineRow,
+) -> Option<ForwardedPort> {
+    let external = wan_port(section).unwrap_or(defaults.wan_digits);
+    let internal = number(section, "int", 1, u16::MAX).unwrap_or(defaults.lan_port);
+    let default_level = if serves_pages(defaults.name, internal, machine) {
+        defaults.level.max(machine.level)
+    } else {
+        defaults.level
+    };
     let port = ForwardedPort {
         row: None,
         name: defaults.name.to_owned(),
-        external: wan_port(section).unwrap_or(defaults.wan_digits),
-        internal: number(section, "int", 1, u16::MAX).unwrap_or(defaults.lan_port),
+        external,
+        internal,
+        count: 1,
         protocols: section.text("proto", values::protocols).unwrap_or(&["tcp"]),
         level: section
             .text("secure", values::level)
-            .unwrap_or(defaults.level),
+            .unwrap_or(default_level),
         log: section.flag("log").unwrap_or_default(),
     };
-    section
-        .flag("enable")
-        .unwrap_or(defaults.is_enabled)
-        .then_some(port)
+    if !section.flag("enable").unwrap_or(defaults.is_enabled) {
+        return None;
+    }
+
+    let is_proxied_service = defaults.name == "http" && machine.scheme == BackendScheme::Http;
+    if is_proxied_service && internal != machine.port && !section.has("int") {
+        let consequence = format!(
+            "only the proxy uses port {0}, and the forwarded port still leads to {internal}; set services.http.int = {0}, or to {internal} if that is meant",
+            machine.port
+        );
+        section
+            .findings()
+            .warn(&format!("{}.port", machine.path), &consequence);
+    }
+    Some(port)
 }
 
 /// Reads a row of `ports`. Its name must differ from the `known` ports and from all `services`.
@@ -180,20 +239,58 @@ fn extra_port(
     }
 
     let internal = number(section, "int", 1, u16::MAX);
+    let count = number(section, "count", 1, u16::MAX).unwrap_or(1);
     let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
     let level = section
         .text("secure", values::level)
         .unwrap_or(AccessLevel::Admin);
     let log = section.flag("log").unwrap_or_default();
-    Some(ForwardedPort {
+    let port = ForwardedPort {
         row: Some(index),
         name: name?,
         external: external?,
         internal: internal?,
+        count,
         protocols,
         level,
         log,
-    })
+    };
+
+    if let Err(wanted) = check_range(&port, services) {
+        section.report("count", count.to_string(), wanted);
+        return None;
+    }
+    Some(port)
+}
+
+/// Checks the ports that follow the first one. The error says what is wanted instead.
+fn check_range(port: &ForwardedPort, services: &[ServiceDefaults]) -> Result<(), String> {
+    if port.internal.checked_add(port.count - 1).is_none() {
+        return Err("a range that ends at LAN port 65535 or below".into());
+    }
+
+    let first = port.external;
+    let last = first.saturating_add(port.count - 1);
+    if first >= 100 {
+        if !numbers::is_free_range(first, last) {
+            return Err("a range of free ports: from 1024 to 10099, and without 6422".into());
+        }
+        return Ok(());
+    }
+
+    if last >= 100 {
+        return Err("a range that ends at 99 in the machine's block; for a longer one, set ext to a free port from 1024 on".into());
+    }
+    match services
+        .iter()
+        .find(|service| (first..=last).contains(&service.wan_digits))
+    {
+        Some(service) => Err(format!(
+            "a range without the digits {}, which belong to services.{}",
+            service.wan_digits, service.name
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Reads `ext`: two digits within the machine's block, or an absolute port outside all blocks.

@@ -1,4 +1,4 @@
-//! Reads the rows of `router.toml`: machines, redirects and DNS records. A disabled row is
+//! Reads the rows of `router.toml`: machines and redirects. A disabled row is
 //! validated by itself and then left out.
 
 use std::net::Ipv4Addr;
@@ -10,13 +10,12 @@ use cias_site::values::{address, mac, mail};
 use super::{number, ports, read_table, sorted_set};
 use crate::numbers::Vmid;
 use crate::schema::{
-    AccessLevel, BackendScheme, DnsRecord, MASTER_HOSTNAME, MachineKind, MachineRow, ProxySection,
-    RedirectRow,
+    AccessLevel, BackendScheme, MASTER_HOSTNAME, MachineKind, MachineRow, ProxySection, RedirectRow,
 };
 use crate::values;
 
 /// Reads each row of the array `key`, and returns those that are enabled.
-fn enabled_rows<T>(
+pub(super) fn enabled_rows<T>(
     outer: &TableReader,
     key: &'static str,
     read: impl Fn(&TableReader) -> Option<T>,
@@ -46,7 +45,9 @@ fn check_metadata(section: &TableReader) {
         "ram",
         "disk",
     ] {
-        section.text(key, values::bounded_text(4000));
+        if !section.is_integer(key) {
+            section.text(key, values::bounded_text(4000));
+        }
     }
     section.text("email", mail);
     sorted_set(section, "files", values::bounded_text(4000));
@@ -135,7 +136,7 @@ fn machine(
 ) -> MachineRow {
     let machine = proxy_keys(row, kind, address, proxy.redirect_to_https);
     MachineRow {
-        ports: ports::of_row(row, kind),
+        ports: ports::of_row(row, &machine),
         mac: row.text("mac", mac),
         publish: row.flag("publish").unwrap_or(true),
         ..machine
@@ -243,19 +244,6 @@ pub(crate) fn redirects(root: &TableReader) -> Vec<RedirectRow> {
             url,
             code,
             append_path,
-        })
-    })
-}
-
-/// `[[dns.record]]`
-pub(crate) fn records(dns: &TableReader) -> Vec<DnsRecord> {
-    enabled_rows(dns, "record", |row| {
-        let domain = row.required("domain", "a name such as mail.example.com", values::domain);
-        let ip = row.required("ip", "its address, such as 192.168.56.250", address);
-        Some(DnsRecord {
-            path: row.path().to_owned(),
-            domain: domain?,
-            ip: ip?,
         })
     })
 }

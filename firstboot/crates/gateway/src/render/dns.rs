@@ -1,31 +1,42 @@
 //! Renders the configuration of dnsmasq, which serves DNS and DHCP.
 
-use std::fmt::Write;
+use std::collections::BTreeSet;
+use std::fmt::{self, Write};
+use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::render::render;
 use serde_json::Value;
 
 use super::DNSMASQ_CONF;
-use crate::names;
-use crate::schema::RouterConfig;
+use crate::names::{self, WILDCARD_TARGET_LABEL, Zones};
+use crate::schema::{DnsRecord, RouterConfig};
 
 const DNSMASQ_TEMPLATE: &str =
     include_str!("../../../../../overlay/templates/gateway-dnsmasq.conf.j2");
 
+/// The longest string in a TXT record; a longer text is made of several.
+const TXT_STRING_BYTES: usize = 255;
+
 pub(super) fn config(router: &RouterConfig, values: &Value) -> Result<String> {
     let mut text = render(DNSMASQ_CONF, DNSMASQ_TEMPLATE, values)?;
 
+    let mut writer = RecordWriter {
+        text: &mut text,
+        router,
+        zones: Zones::of(router),
+        named_addresses: BTreeSet::new(),
+    };
     for host in names::lan_records(router)
-        .into_iter()
-        .chain(names::public_records(router))
+        .iter()
+        .chain(&names::public_records(router))
     {
-        writeln!(
-            text,
-            "host-record={},{}",
-            host.names.join(","),
-            host.address
-        )?;
+        for name in &host.names {
+            writer.address(name, host.address)?;
+        }
+    }
+    for record in &router.dns.records {
+        writer.other_records(record)?;
     }
 
     for machine in &router.machines {
@@ -40,4 +51,94 @@ pub(super) fn config(router: &RouterConfig, values: &Value) -> Result<String> {
         }
     }
     Ok(text)
+}
+
+/// Writes DNS records as options of dnsmasq.
+///
+/// The WAN's view is made of `host-record`, `cname`, `mx-host` and `txt-record`. Only the LAN sees
+/// `address`, and `local`, which keeps the other queries for a name from going upstream.
+struct RecordWriter<'a> {
+    text: &'a mut String,
+    router: &'a RouterConfig,
+    zones: Zones<'a>,
+    /// The LAN addresses that have their PTR record.
+    named_addresses: BTreeSet<Ipv4Addr>,
+}
+
+impl RecordWriter<'_> {
+    fn address(&mut self, name: &str, address: Ipv4Addr) -> fmt::Result {
+        let is_internal = self.router.lan.address.network.contains(address);
+        // The name of a zone itself is left out, so that its MX records are looked up upstream.
+        let is_served_on_wan = self.router.dns.authoritative_on_wan
+            && self.zones.has_below_apex(name)
+            && !self.zones.is_apex(name);
+
+        if let Some(parent) = name.strip_prefix("*.") {
+            writeln!(self.text, "address=/{name}/{address}\nlocal=/{name}/")?;
+            if is_served_on_wan && !is_internal {
+                let target = format!("{WILDCARD_TARGET_LABEL}.{parent}");
+                writeln!(
+                    self.text,
+                    "host-record={target},{address}\ncname={name},{target}"
+                )?;
+            }
+            return Ok(());
+        }
+
+        if is_served_on_wan && is_internal {
+            // The WAN would get "no data" for a `host-record`, which tells that the name exists.
+            writeln!(self.text, "address=/{name}/{address}")?;
+            self.reverse_record(name, address)?;
+        } else {
+            writeln!(self.text, "host-record={name},{address}")?;
+        }
+        if is_served_on_wan {
+            writeln!(self.text, "local=/{name}/")?;
+        }
+        Ok(())
+    }
+
+    /// Gives `address` a PTR record, unless an earlier name has.
+    fn reverse_record(&mut self, name: &str, address: Ipv4Addr) -> fmt::Result {
+        let is_first_name = self.named_addresses.insert(address);
+        if !is_first_name {
+            return Ok(());
+        }
+
+        let [first, second, third, fourth] = address.octets();
+        writeln!(
+            self.text,
+            "ptr-record={fourth}.{third}.{second}.{first}.in-addr.arpa,{name}"
+        )
+    }
+
+    fn other_records(&mut self, record: &DnsRecord) -> fmt::Result {
+        let name = &record.domain;
+        if let Some(target) = &record.cname {
+            writeln!(self.text, "cname={name},{target}")?;
+        }
+        for server in &record.mx {
+            writeln!(
+                self.text,
+                "mx-host={name},{},{}",
+                server.host, server.preference
+            )?;
+        }
+        for text in &record.txt {
+            writeln!(self.text, "txt-record={name},{}", quoted_strings(text))?;
+        }
+        Ok(())
+    }
+}
+
+/// Splits ASCII `text` into the strings of a TXT record, and quotes them for dnsmasq.
+fn quoted_strings(text: &str) -> String {
+    let mut strings = Vec::new();
+    for chunk in text.as_bytes().chunks(TXT_STRING_BYTES) {
+        let escaped = String::from_utf8_lossy(chunk)
+            .replace('\\', "\\\\")
+            .replace('"', "\\\"");
+        strings.push(format!("\"{escaped}\""));
+    }
+    strings.join(",")
 }

@@ -10,12 +10,14 @@ use serde_json::{Value, json};
 
 use super::NFTABLES_CONF;
 use crate::forwards::ForwardTable;
-use crate::schema::{MachineKind, RouterConfig};
+use crate::schema::{MachineKind, MachineRow, RouterConfig};
 
 const NFTABLES_TEMPLATE: &str =
     include_str!("../../../../../overlay/templates/gateway-nftables.conf.j2");
 const CLOSED_FIREWALL_TEMPLATE: &str =
     include_str!("../../../../../overlay/templates/gateway-closed.conf.j2");
+
+const FTP_PORT: u16 = 21;
 
 /// The firewall of a gateway that has no `router.toml` yet.
 pub(crate) fn closed_firewall(device: &str, master: Ipv4Addr) -> Result<String> {
@@ -59,7 +61,11 @@ pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value)
         add("proxied", &address)?;
     }
 
-    for forward in &table.forwards {
+    for address in likely_masters(router) {
+        add("likely_masters", &address)?;
+    }
+
+    for forward in table.forwards.iter().flat_map(|range| range.single_ports()) {
         let key = format!(
             "{} . {} . {}",
             forward.protocol,
@@ -71,6 +77,9 @@ pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value)
         add(&set, &format_args!("{key} : {} . {}", to.ip(), to.port()))?;
         if forward.log {
             add("logged", &key)?;
+        }
+        if forward.protocol == "tcp" && to.port() == FTP_PORT {
+            add("ftp_servers", &key)?;
         }
     }
     for direct in &table.direct {
@@ -102,4 +111,14 @@ pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value)
         writeln!(text, "add element ip cias {set} {{\n{elements}}}")?;
     }
     Ok(text)
+}
+
+/// The VIP, and the nodes of the founder's row.
+fn likely_masters(router: &RouterConfig) -> impl Iterator<Item = Ipv4Addr> {
+    let is_in_row_zero =
+        |node: &&MachineRow| node.kind == MachineKind::Pve && node.address.octets()[2] == 0;
+    let nodes = router.machines.iter().filter(is_in_row_zero);
+    [router.lan.master_vip]
+        .into_iter()
+        .chain(nodes.map(|node| node.address))
 }

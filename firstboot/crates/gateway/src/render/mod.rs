@@ -11,13 +11,14 @@ use std::path::Path;
 
 use anyhow::Result;
 use cias_host::files;
+use cias_site::Network;
 use serde_json::json;
 
 pub(crate) use self::firewall::closed_firewall;
 pub(crate) use self::plan::{NetworkPlan, NicPlan};
 use super::forwards::ForwardTable;
 use super::names;
-use super::numbers::ADMIN_PAGE_PORT;
+use super::numbers::{ADMIN_PAGE_PORT, STATUS_PAGE_PORT};
 use super::schema::RouterConfig;
 
 pub(crate) const NFTABLES_CONF: &str = "nftables.conf";
@@ -41,6 +42,8 @@ impl RenderedFiles {
         let mut values = serde_json::to_value(router)?;
         values["own"] = json!(router.lan.address.address);
         values["inside"] = json!(lan);
+        values["outside"] = json!(Network::containing(router.external.pve, router.wan.prefix));
+        values["status_page_port"] = json!(STATUS_PAGE_PORT);
         values["base"] = json!(lan.base);
         values["mask"] = json!(lan.mask());
         values["cache"] = json!((16 * router.machines.len()).max(10_000));

@@ -1,6 +1,8 @@
 //! Checks the keys of `router.toml` against each other: addresses, names, NICs and ports are
 //! unique.
 
+mod names;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -9,9 +11,12 @@ use std::net::Ipv4Addr;
 use cias_site::Network;
 use cias_site::findings::{Findings, display_path};
 
-use super::schema::{
-    BackendScheme, ForwardedPort, MASTER_HOSTNAME, MachineKind, MachineRow, RouterConfig, TlsMode,
-};
+use self::names::{check_https, check_names};
+use super::numbers;
+use super::schema::{BackendScheme, ForwardedPort, MachineKind, MachineRow, RouterConfig, TlsMode};
+
+/// Each port of a range is an element in the firewall, so a short file could fill the memory.
+const MAX_PORTS_IN_RANGES: usize = 100_000;
 
 /// Reports conflicts between keys. The rows must still be in the order of the file.
 pub(crate) fn cross_check(router: &RouterConfig, findings: &Findings) {
@@ -28,7 +33,14 @@ pub(crate) fn cross_check(router: &RouterConfig, findings: &Findings) {
         check_wan(router, findings);
     }
     if can_check_ports {
-        check_ports(router, findings);
+        match first_range_over_limit(router) {
+            Some(path) => findings.report(
+                &path,
+                "too many ports in ranges",
+                format!("at most {MAX_PORTS_IN_RANGES} in the whole file"),
+            ),
+            None => check_ports(router, findings),
+        }
     }
     check_names(router, findings);
     if can_check_ports && are_valid(&["proxy"]) {
@@ -56,6 +68,17 @@ impl<'f, T: Ord + Display> UniqueClaims<'f, T> {
             owners: BTreeMap::new(),
             findings,
             wanted,
+        }
+    }
+
+    /// Claims `values` up to the first that another key has, so that one overlap is one finding.
+    fn claim_all(&mut self, values: impl Iterator<Item = T>, path: &str) {
+        for value in values {
+            let is_taken = self.owners.contains_key(&value);
+            self.claim(value, path.to_owned());
+            if is_taken {
+                return;
+            }
         }
     }
 
@@ -126,6 +149,15 @@ fn check_lan(router: &RouterConfig, findings: &Findings) {
         }
     }
 
+    if !router.lan.mgmt_ssh.contains(&router.lan.master_vip) && !findings.has_error("lan.mgmt_ssh")
+    {
+        let consequence = format!(
+            "without {}, the Master cannot log in to the gateway to set its password or give it a new key",
+            router.lan.master_vip
+        );
+        findings.warn("lan.mgmt_ssh", &consequence);
+    }
+
     let mut macs = UniqueClaims::new(findings, "the MAC address of this machine alone");
     for machine in &router.machines {
         if let Some(mac) = &machine.mac {
@@ -193,6 +225,20 @@ fn check_wan(router: &RouterConfig, findings: &Findings) {
     }
 }
 
+/// The key of the range with which the file exceeds [`MAX_PORTS_IN_RANGES`].
+fn first_range_over_limit(router: &RouterConfig) -> Option<String> {
+    let mut total = 0;
+    for machine in &router.machines {
+        for port in machine.ports.iter().filter(|port| port.count > 1) {
+            total += usize::from(port.count);
+            if total > MAX_PORTS_IN_RANGES {
+                return Some(format!("{}.ports[{}].count", machine.path, port.row?));
+            }
+        }
+    }
+    None
+}
+
 fn check_ports(router: &RouterConfig, findings: &Findings) {
     let proxy_ports = check_proxy_ports(router, findings);
     let mut blocks = UniqueClaims::new(
@@ -237,15 +283,14 @@ fn check_ports(router: &RouterConfig, findings: &Findings) {
                 continue;
             };
 
-            let proxy_port = proxy_ports.iter().find(|(_, used)| *used == number);
-            if let Some((key, _)) = proxy_port
+            let wan_ports = number..=number + (port.count - 1);
+            let proxy_port = proxy_ports
+                .iter()
+                .find(|(_, used)| wan_ports.contains(used));
+            if let Some((key, used)) = proxy_port
                 && port.protocols[0] == "tcp"
             {
-                findings.report(
-                    &path,
-                    number.to_string(),
-                    format!("another port than {key}"),
-                );
+                findings.report(&path, used.to_string(), format!("another port than {key}"));
             }
 
             let owners = if port.external < 100 {
@@ -254,7 +299,10 @@ fn check_ports(router: &RouterConfig, findings: &Findings) {
                 &mut absolute_ports
             };
             for protocol in port.protocols {
-                owners.claim(format!("{address}:{number}/{protocol}"), path.clone());
+                let endpoints = wan_ports
+                    .clone()
+                    .map(|number| format!("{address}:{number}/{protocol}"));
+                owners.claim_all(endpoints, &path);
             }
         }
     }
@@ -264,13 +312,15 @@ fn check_ports(router: &RouterConfig, findings: &Findings) {
 fn check_proxy_ports(router: &RouterConfig, findings: &Findings) -> Vec<(&'static str, u16)> {
     let proxy = &router.proxy;
     let mut ports = vec![("proxy.http_port", proxy.http_port)];
-    if router.listens_for_https() {
+    let asks_for_passthrough =
+        |machine: &MachineRow| machine.is_proxied() && machine.scheme == BackendScheme::Passthrough;
+    if proxy.tls != TlsMode::Off || router.all_machines().any(asks_for_passthrough) {
         ports.push(("proxy.https_port", proxy.https_port));
     }
 
     let mut listeners = UniqueClaims::new(findings, "a port of its own");
     for (path, port) in &ports {
-        if [22, 53].contains(port) || *port > 10_099 {
+        if !numbers::suits_proxy(*port) {
             findings.report(
                 path,
                 port.to_string(),
@@ -308,84 +358,4 @@ fn report_missing_wan_address(machine: &MachineRow, findings: &Findings) {
         found,
         format!("an address in {key}, or publish = false"),
     );
-}
-
-fn check_names(router: &RouterConfig, findings: &Findings) {
-    let mut names = UniqueClaims::new(findings, "a name of its own; only guests may share one");
-    let fqdn = |name: &str| format!("{name}.{}", router.site.domain);
-    names.claim(fqdn(MASTER_HOSTNAME), "lan.master_vip".into());
-    names.claim(fqdn(&router.site.hostname), "site.hostname".into());
-    names.claim(fqdn(&router.dns.nameserver), "dns.nameserver".into());
-
-    for (key, name) in &router.master.domains {
-        names.claim(name.clone(), format!("master.{key}"));
-    }
-
-    let mut seen_guests = BTreeSet::new();
-    let mut seen_guest_names = BTreeSet::new();
-    for machine in &router.machines {
-        let path = |key: &str| format!("{}.{key}", machine.path);
-        let is_guest = matches!(machine.kind, MachineKind::Vm(_));
-        // A second row for one guest already has a finding about its address.
-        if !is_guest || seen_guests.insert(machine.address) {
-            names.claim(
-                fqdn(&machine.name),
-                path(if is_guest { "vmid" } else { "node" }),
-            );
-        }
-        if let Some(legacy) = &machine.legacy {
-            names.claim(fqdn(legacy), path("legacy"));
-        }
-        for (key, name) in &machine.domains {
-            if !is_guest || seen_guest_names.insert(name) {
-                names.claim(name.clone(), path(key));
-            }
-        }
-    }
-
-    let redirects = router.redirects.iter().map(|row| (&row.domain, &row.path));
-    for (name, path) in redirects.chain(
-        router
-            .dns
-            .records
-            .iter()
-            .map(|row| (&row.domain, &row.path)),
-    ) {
-        names.claim(name.clone(), format!("{path}.domain"));
-    }
-}
-
-/// Checks that each redirect to HTTPS leads somewhere, and that a name has one kind of TLS.
-fn check_https(router: &RouterConfig, findings: &Findings) {
-    if router.proxy.redirect_to_https && router.proxy.tls == TlsMode::Off {
-        findings.report(
-            "proxy.redirect_to_https",
-            "true, but proxy.tls is off",
-            "false, or another proxy.tls",
-        );
-        return;
-    }
-
-    let mut first_of_name = BTreeMap::new();
-    for machine in router.all_machines().filter(|machine| machine.is_proxied()) {
-        if machine.redirect_to_https && router.https_port_of(machine).is_none() {
-            findings.warn(
-                &format!("{}.redirect_to_https", machine.path),
-                "the proxy refuses this name: it is for HTTPS only, but proxy.tls is off and no HTTPS port is forwarded",
-            );
-        }
-
-        let is_passthrough = |row: &MachineRow| row.scheme == BackendScheme::Passthrough;
-        for (_, name) in &machine.domains {
-            let first = *first_of_name.entry(name).or_insert(machine);
-            if is_passthrough(first) != is_passthrough(machine) {
-                let line = findings.line_of(&first.path);
-                findings.report(
-                    &format!("{}.scheme", machine.path),
-                    format!("{name} with and without passthrough (line {line})"),
-                    "passthrough for all machines of a name, or for none",
-                );
-            }
-        }
-    }
 }
