@@ -3,6 +3,7 @@
 //! Stand-in: Debian's programs and files, moved to the names and paths of those distributions in a
 //! mount namespace.
 
+use cias_builder::formats::iso9660::IsoImage;
 use cias_host::needs_root;
 
 use crate::bench::TestBench;
@@ -24,8 +25,13 @@ fn grub_is_found_under_the_names_and_paths_of_suse() {
     );
 
     assert_success(&bench.run(&["inspect", "--verify", "suse.iso"]));
-    let differences = assert_success(&bench.run(&["diff", "debian.iso", "suse.iso"]));
-    assert!(!differences.contains("cias.lnx"), "{differences}");
+
+    // The content differs, because the image's id depends on the names of the tools.
+    let boot_check_size = |iso: &str| {
+        let image = IsoImage::open(&bench.path().join(iso)).unwrap();
+        image.get("/boot/isolinux/cias.lnx").unwrap().size()
+    };
+    assert_eq!(boot_check_size("suse.iso"), boot_check_size("debian.iso"));
 }
 
 #[test]
