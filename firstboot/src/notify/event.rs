@@ -51,6 +51,8 @@ pub(crate) enum EventKind {
     Power,
     /// A mount that hung was mounted again.
     Remounted,
+    /// Entries of `router.toml` are past their last day.
+    Expired,
     /// A test message, sent by `cias notify test`.
     Test,
 }

@@ -89,6 +89,7 @@ pub mod cias {
 
     pub const GATEWAY_VERSIONS_DIR: &str = "/etc/pve/priv/cias/gateway";
     pub const GATEWAY_VM_DIR: &str = "/etc/pve/priv/cias/gateway-machine";
+    pub const MAILED_EXPIRIES: &str = "/etc/pve/priv/cias/mailed-expiries";
     pub const CHUNKSERVER_AUTH: &str = "/etc/pve/priv/cias/chunkserver-auth";
     pub const MOOSEFS_CREATED: &str = "/etc/pve/priv/cias/moosefs-founded";
 

@@ -4,6 +4,7 @@
 
 mod dhcp;
 pub(crate) mod duties;
+pub mod expiry;
 mod import;
 pub(crate) mod rotation;
 pub(crate) mod seed;
