@@ -70,12 +70,22 @@ pub(crate) fn call<T: DeserializeOwned>(
     let unreachable =
         |why: String| ErrorClass::TryLater.error(format!("{name} does not answer: {why}"));
     Err(match ended {
-        Ok(output) if output.code == ErrorClass::Usage as i32 => ErrorClass::Refused.error(format!(
-            "{name} has an older version of cias-firstboot: install this one there with `dpkg -i`"
-        )),
+        Ok(output) if output.code == ErrorClass::Usage as i32 => ErrorClass::Refused
+            .error("install this one there with `dpkg -i`")
+            .context(OlderRelease(name.clone())),
         Ok(output) => unreachable(output.failure()),
         Err(_) => unreachable(format!("ssh was ended after {} s", timeout.as_secs())),
     })
+}
+
+/// The context of an error from [`call`] if the node with this name does not know the request.
+#[derive(Debug)]
+pub(crate) struct OlderRelease(String);
+
+impl std::fmt::Display for OlderRelease {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{} has an older version of cias-firstboot", self.0)
+    }
 }
 
 /// The other end of [`call`].

@@ -3,7 +3,6 @@
 
 use anyhow::Result;
 use cias_host::files;
-use cias_host::outcome::ErrorClass;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::volume::Volume;
 use cias_platform::guests::{GuestKind, config};
@@ -13,6 +12,7 @@ use super::local_node::LocalNode;
 use super::report::OperationReport;
 use super::request::{self, GuestAdoption, GuestArrival};
 use crate::cluster::peers;
+use crate::cluster::remote::OlderRelease;
 use crate::master::failover;
 use crate::master::guests::archive::{self, ArchiveChooser, BackupArchive, RestoreTrigger};
 use crate::master::guests::placement::ClusterCapacity;
@@ -131,19 +131,14 @@ fn reassign_guest(
     match local_node.request(&peer, request::AdoptGuest(adoption)) {
         // An earlier version can start any guest, and restore a VM. The archive was matched above.
         Err(error)
-            if is_older_version(&error) && (kind == GuestKind::Vm || arrival.archive.is_none()) =>
+            if error.is::<OlderRelease>()
+                && (kind == GuestKind::Vm || arrival.archive.is_none()) =>
         {
             local_node.request(&peer, request::ReceiveGuest(arrival.clone()))?;
             Ok(describe_arrival(local_node, &to, &arrival, &[]))
         }
         answer => answer,
     }
-}
-
-/// Whether the node did not know the request. [`crate::cluster::remote::call`] words that error.
-fn is_older_version(error: &anyhow::Error) -> bool {
-    ErrorClass::of(error) == ErrorClass::Refused
-        && error.to_string().contains("has an older version")
 }
 
 /// On the new node: restores and starts a guest as requested, and returns a line for the report.
