@@ -1,14 +1,20 @@
-//! Tests the gateway's DNS and proxy as a client would.
+//! Tests the gateway's DNS and proxy, and the machines behind it, as a client would.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream, UdpSocket};
+use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 
 pub use super::schema::DEFAULT_HOSTNAME;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a machine in the LAN may take to accept a connection.
+const BACKEND_TIMEOUT: Duration = Duration::from_secs(1);
+
+const MAX_PARALLEL_CONNECTIONS: usize = 256;
 
 /// The address that `server` gives for `name` (RFC 1035, 4.1).
 pub fn resolve(server: Ipv4Addr, name: &str) -> Result<Ipv4Addr> {
@@ -65,4 +71,49 @@ fn request_error_page(address: Ipv4Addr, port: u16) -> Result<()> {
         "another server answers"
     );
     Ok(())
+}
+
+/// Whether each of `backends` accepts a TCP connection. Takes at most a second for each 256.
+pub fn backends_up(backends: &[SocketAddrV4]) -> Result<Vec<bool>> {
+    let mut results = Vec::new();
+    for batch in backends.chunks(MAX_PARALLEL_CONNECTIONS) {
+        let mut attempts = Vec::new();
+        for &backend in batch {
+            let connect =
+                move || TcpStream::connect_timeout(&backend.into(), BACKEND_TIMEOUT).is_ok();
+            attempts.push(
+                thread::Builder::new()
+                    .spawn(connect)
+                    .context("starting a thread")?,
+            );
+        }
+
+        for attempt in attempts {
+            results.push(
+                attempt
+                    .join()
+                    .map_err(|_| anyhow!("the test of a backend panicked"))?,
+            );
+        }
+    }
+    Ok(results)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_backend_is_up_only_at_the_address_where_it_listens() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let at = |last| SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, last), port);
+
+        assert_eq!(
+            backends_up(&[at(2), at(1), at(3)]).unwrap(),
+            [false, true, false]
+        );
+    }
 }

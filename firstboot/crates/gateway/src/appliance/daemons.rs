@@ -11,66 +11,20 @@ use cias_host::wait::Wait;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::{ACME_CHALLENGE_MAP, leases};
 use crate::RUNTIME_DIR;
-use crate::render::{DNSMASQ_CONF, HAPROXY_CONF, NetworkPlan};
-use crate::schema::TlsMode;
+use crate::render::{DNSMASQ_CONF, HAPROXY_CONF};
+use crate::schema::RouterConfig;
 
-const HAPROXY_PROGRAM: &str = "haproxy";
+pub(super) const HAPROXY_PROGRAM: &str = "haproxy";
 const DNSMASQ_PROGRAM: &str = "dnsmasq";
-const OPENSSL: &str = "openssl";
-
-/// The gateway's own certificate and key. It is also used while the administrator's directory is
-/// empty, as in a new image, so that a missing certificate cannot keep the whole gateway down.
-const SELF_SIGNED_CERTIFICATE: &str = "/etc/cias-router/selfsigned.pem";
-
-const CERTIFICATES_DIR: &str = "/etc/cias-router/certs";
 
 /// How long a daemon gets to exit after each signal.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates the files that the configurations in `directory` refer to, and has both daemons check
-/// them.
-pub(crate) fn prepare_and_check(
-    system: &System,
-    directory: &str,
-    network: &NetworkPlan,
-) -> Result<()> {
-    let root = &system.root;
-    files::create_dir(&root.path("/var/lib/cias-router"), 0o755)?;
-    files::create_dir(&root.path(CERTIFICATES_DIR), 0o700)?;
-
-    if network.tls != TlsMode::Off && !root.exists(SELF_SIGNED_CERTIFICATE) {
-        let command = Command::new(OPENSSL)
-            .args([
-                "req",
-                "-x509",
-                "-newkey",
-                "ec",
-                "-pkeyopt",
-                "ec_paramgen_curve:P-256",
-                "-nodes",
-            ])
-            .args([
-                "-days",
-                "3650",
-                "-subj",
-                "/CN=cias-router",
-                "-keyout",
-                "-",
-                "-addext",
-            ])
-            .arg(format!("subjectAltName=DNS:{}", network.name));
-        files::write(
-            &root.path(SELF_SIGNED_CERTIFICATE),
-            system.runner.run(&command)?.stdout,
-            0o600,
-        )?;
-    }
-    if network.tls == TlsMode::Dir && root.list_dir(CERTIFICATES_DIR).is_empty() {
-        log::warn!(
-            "proxy.tls: {CERTIFICATES_DIR} of the gateway is empty, so HTTPS has a self-signed certificate"
-        );
-    }
+/// Has both daemons check their configurations in `directory`.
+pub(crate) fn check(system: &System, directory: &str) -> Result<()> {
+    ensure_acme_map(&system.root)?;
 
     system.runner.run(&Command::new(HAPROXY_PROGRAM).args([
         "-c",
@@ -90,27 +44,47 @@ pub(crate) fn has_any_died(root: &Sysroot) -> bool {
     running_pid(root, HAPROXY_PROGRAM).is_none() || running_pid(root, DNSMASQ_PROGRAM).is_none()
 }
 
-/// Starts or reloads both daemons with the configurations in `directory`.
-pub(crate) fn reload(system: &System, directory: &str) -> Result<()> {
+/// `haproxy` does not start without this file. What is in it belongs to the ACME client.
+fn ensure_acme_map(root: &Sysroot) -> Result<()> {
+    if root.exists(ACME_CHALLENGE_MAP) {
+        return Ok(());
+    }
+    files::write(&root.path(ACME_CHALLENGE_MAP), "", 0o644)
+}
+
+/// Starts or restarts dnsmasq with the configuration in `directory`, which is that of `router`.
+pub(crate) fn reload_dnsmasq(
+    system: &System,
+    directory: &str,
+    router: &RouterConfig,
+) -> Result<()> {
     let root = &system.root;
 
     // dnsmasq reads its file only at start. It runs on a copy, which therefore shows what it has
     // read.
     let wanted = root.read_text(&format!("{directory}/{DNSMASQ_CONF}"))?;
     let copy = format!("{RUNTIME_DIR}/{DNSMASQ_CONF}");
-    if !files::has_content(&root.path(&copy), &wanted, 0o644) {
-        terminate(system, DNSMASQ_PROGRAM)?;
-        files::write(&root.path(&copy), wanted, 0o644)?;
+    let was_running = running_pid(root, DNSMASQ_PROGRAM).is_some();
+    if was_running && files::has_content(&root.path(&copy), &wanted, 0o644) {
+        return Ok(());
     }
 
-    if running_pid(root, DNSMASQ_PROGRAM).is_none() {
-        system.runner.run(&Command::new(DNSMASQ_PROGRAM).args([
-            "-C",
-            &copy,
-            "-x",
-            &format!("{RUNTIME_DIR}/{DNSMASQ_PROGRAM}.pid"),
-        ]))?;
-    }
+    terminate(system, DNSMASQ_PROGRAM)?;
+    files::write(&root.path(&copy), wanted, 0o644)?;
+    leases::reconcile(root, router, was_running)?;
+    system.runner.run(&Command::new(DNSMASQ_PROGRAM).args([
+        "-C",
+        &copy,
+        "-x",
+        &format!("{RUNTIME_DIR}/{DNSMASQ_PROGRAM}.pid"),
+    ]))?;
+    Ok(())
+}
+
+/// Starts or reloads `haproxy` with the configuration in `directory`.
+pub(crate) fn reload_haproxy(system: &System, directory: &str) -> Result<()> {
+    let root = &system.root;
+    ensure_acme_map(root)?;
 
     let command = Command::new(HAPROXY_PROGRAM).args([
         "-D",

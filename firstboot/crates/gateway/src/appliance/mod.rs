@@ -5,12 +5,18 @@
 //! new directory. So after any failure or crash `current` names one complete version, and
 //! [`service`] brings the running programs back to it.
 
+mod admin_page;
+mod certificate_files;
 mod daemons;
+mod flows;
+pub mod leases;
 mod network;
+mod proxy_log;
 pub mod service;
 
 use std::fmt;
 use std::io::Read;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -21,6 +27,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 
 use super::render::{NETWORK_JSON, NFTABLES_CONF, NetworkPlan, RenderedFiles};
+use super::schema::{RouterConfig, TlsMode};
 use super::store::{Handover, ROUTER_TOML};
 use super::version_store::{ConfigVersion, VersionId, VersionStore};
 use super::wire::{GatewayRequest, MasterClient};
@@ -28,6 +35,12 @@ use super::{RUNTIME_DIR, load, lock, probe, working_copy};
 
 /// An empty file that marks the gateway's image. Without it, the network is never touched.
 pub const APPLIANCE_MARKER: &str = "/etc/cias-router/appliance";
+
+/// The pending ACME challenges, as a map of `haproxy` from the path to the answer.
+pub(crate) const ACME_CHALLENGE_MAP: &str = "/run/cias-router/acme.map";
+
+/// Where `haproxy` sends its log, by UDP.
+pub(crate) const PROXY_LOG_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7793);
 
 const CONFIG_DIR: &str = "/etc/cias-router";
 const CURRENT_LINK: &str = "/etc/cias-router/current";
@@ -144,12 +157,34 @@ pub(super) fn activate_version(
 /// Activates the current version again.
 pub(super) fn reactivate(system: &System) -> Result<()> {
     let _lock = lock(&system.root, "apply")?;
-    daemons::prepare_and_check(
-        system,
-        CURRENT_LINK,
-        &read_network_plan(&system.root, CURRENT_LINK)?,
-    )?;
     restore_current(system)
+}
+
+/// Where the active version gets its certificates.
+pub fn active_tls_mode(root: &Sysroot) -> Option<TlsMode> {
+    let network = read_network_plan(root, CURRENT_LINK).ok()?;
+    Some(network.tls)
+}
+
+/// Has the proxy use the certificate files as they are now. Returns the path of each file that was
+/// left out, with the reason.
+pub fn reload_certificates(system: &System) -> Result<Vec<(String, String)>> {
+    let root = &system.root;
+    let _lock = lock(root, "apply")?;
+    if !root.exists(CURRENT_LINK) {
+        return Ok(Vec::new());
+    }
+
+    let network = read_network_plan(root, CURRENT_LINK)?;
+    let installed = certificate_files::install(system, CURRENT_LINK, &network)?;
+    // Without the marker, the service is about to start everything anyway.
+    if installed.has_changed && root.exists(IN_SYNC_MARKER) {
+        // If the reload fails or is interrupted, the missing marker has the service repeat it.
+        files::remove(&root.path(IN_SYNC_MARKER))?;
+        daemons::reload_haproxy(system, CURRENT_LINK)?;
+        files::write(&root.path(IN_SYNC_MARKER), "", 0o644)?;
+    }
+    Ok(installed.problems)
 }
 
 fn switch_to(
@@ -173,14 +208,19 @@ fn switch_to(
         _ => error,
     };
 
-    let network = render_and_check(system, version, &directory)
+    let router = render_and_check(system, version, &directory)
         .map_err(|error| failed(error, "and nothing was changed"))?;
 
     files::remove(&root.path(IN_SYNC_MARKER))?;
-    let switched = start_programs(system, &directory, &network)
+    let switched = start_programs(system, &directory, &router)
         .and_then(|()| test_master(system, master))
         .and_then(|()| point_current_at(root, name));
-    let Err(error) = switched else { return Ok(()) };
+    let Err(error) = switched else {
+        // Only now, so that a version that fails ends no connection.
+        flows::end_stale(system, &router);
+        return Ok(());
+    };
+    drop(router);
 
     if !root.exists(CURRENT_LINK) {
         daemons::stop(system)?;
@@ -226,7 +266,7 @@ fn render_and_check(
     system: &System,
     version: &ConfigVersion,
     directory: &str,
-) -> Result<NetworkPlan> {
+) -> Result<RouterConfig> {
     let router = load::load(ROUTER_TOML, &version.text)?.router;
     if router.site.is_zentyal {
         return Err(ErrorClass::BadInput.error(format!(
@@ -242,8 +282,6 @@ fn render_and_check(
     }
 
     let mut rendered = RenderedFiles::of(&router)?;
-    // A large site takes much memory, so free each stage as soon as the next one has it.
-    drop(router);
     rendered
         .0
         .insert("version.json", serde_json::to_string(version)?);
@@ -254,6 +292,7 @@ fn render_and_check(
     let path = system.root.path(directory);
     files::remove_dir_all(&path)?;
     rendered.write(&path)?;
+    // A large site takes much memory, and nft is about to need more.
     drop(rendered);
     files::sync_parent_dir(&path)?;
 
@@ -262,22 +301,27 @@ fn render_and_check(
     system
         .runner
         .run(&nft().args(["-c", "-f", &format!("{directory}/{NFTABLES_CONF}")]))?;
-    daemons::prepare_and_check(system, directory, &network)?;
-    Ok(network)
+    certificate_files::install(system, directory, &network)?.log_problems();
+    daemons::check(system, directory)?;
+    Ok(router)
 }
 
 fn nft() -> Command {
     Command::new(NFT).timeout(Duration::from_mins(10))
 }
 
-/// Configures the firewall, the NICs and the daemons from `directory`, and tests them.
-fn start_programs(system: &System, directory: &str, network: &NetworkPlan) -> Result<()> {
+/// Configures the firewall, the NICs and the daemons from `directory`, and tests them. The
+/// directory was rendered from `router`.
+fn start_programs(system: &System, directory: &str, router: &RouterConfig) -> Result<()> {
+    let network = read_network_plan(&system.root, directory)?;
+
     // Load the firewall first, so that no address is ever unprotected.
     system
         .runner
         .run(&nft().args(["-f", &format!("{directory}/{NFTABLES_CONF}")]))?;
-    network::configure_routing(system, network)?;
-    daemons::reload(system, directory)?;
+    network::configure_routing(system, &network)?;
+    daemons::reload_dnsmasq(system, directory, router)?;
+    daemons::reload_haproxy(system, directory)?;
 
     let own_address = network.lan.addresses[0];
     retry_test(system, SELF_TEST_TIMEOUT, || {
@@ -306,11 +350,18 @@ fn retry_test(system: &System, timeout: Duration, test: impl Fn() -> Result<()>)
 /// Brings the running programs back to the current version.
 fn restore_current(system: &System) -> Result<()> {
     files::remove(&system.root.path(IN_SYNC_MARKER))?;
-    start_programs(
-        system,
-        CURRENT_LINK,
-        &read_network_plan(&system.root, CURRENT_LINK)?,
-    )?;
+    let version = active_version(&system.root)
+        .with_context(|| format!("reading {CURRENT_LINK}/version.json"))?;
+    let router = load::load(ROUTER_TOML, &version.text)?.router;
+
+    let network = read_network_plan(&system.root, CURRENT_LINK)?;
+    match certificate_files::install(system, CURRENT_LINK, &network) {
+        Ok(installed) => installed.log_problems(),
+        Err(error) => log::warn!("keeping the proxy's certificates as they are: {error:#}"),
+    }
+
+    start_programs(system, CURRENT_LINK, &router)?;
+    flows::end_stale(system, &router);
     record_active(&system.root)
 }
 

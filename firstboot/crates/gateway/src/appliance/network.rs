@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_host::{files, interfaces};
@@ -50,6 +50,15 @@ pub(crate) fn configure_routing(system: &System, network: &NetworkPlan) -> Resul
         ),
     )?;
 
+    for nic in [lan, wan] {
+        if let Err(error) = refresh_neighbours(system, nic) {
+            log::warn!("announcing the addresses of {}: {error:#}", nic.device);
+        }
+    }
+    if let Err(error) = disable_checksum_offload(system, lan) {
+        log::warn!("old DHCP clients may ignore this gateway: {error:#}");
+    }
+
     files::write_kernel_file(&system.root.path("/proc/sys/net/ipv4/ip_forward"), "1")?;
     // A container may not set this, and works with the size that it has.
     let conntrack_max = system.root.path("/proc/sys/net/netfilter/nf_conntrack_max");
@@ -59,6 +68,31 @@ pub(crate) fn configure_routing(system: &System, network: &NetworkPlan) -> Resul
 
     let resolver = format!("nameserver {}\n", lan.addresses[0]);
     files::write_if_changed(&system.root.path("/etc/resolv.conf"), resolver, 0o644)?;
+    Ok(())
+}
+
+/// Announces all addresses of `nic` by gratuitous ARP, and forgets its neighbours. An address may
+/// have come from another machine, and a guest may have a new NIC. With `arp_notify` the kernel
+/// does both when the MAC address is set, even to the one that the NIC has.
+fn refresh_neighbours(system: &System, nic: &NicPlan) -> Result<()> {
+    let mac = nix::ifaddrs::getifaddrs()?
+        .filter(|entry| entry.interface_name == nic.device)
+        .find_map(|entry| entry.address?.as_link_addr()?.addr())
+        .context("found no MAC address")?;
+    let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
+
+    let arguments = ["link", "set", "dev", &nic.device, "address", &mac];
+    system.runner.run(&Command::new("ip").args(arguments))?;
+    Ok(())
+}
+
+/// Has the kernel finish all checksums. Between the virtio NICs of one node nobody else does, and
+/// the DHCP clients of Debian 7 and 8 drop an answer with an unfinished one.
+fn disable_checksum_offload(system: &System, nic: &NicPlan) -> Result<()> {
+    let arguments = ["--offload", &nic.device, "tx", "off"];
+    system
+        .runner
+        .run(&Command::new("ethtool").args(arguments))?;
     Ok(())
 }
 

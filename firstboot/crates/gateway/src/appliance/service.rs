@@ -1,5 +1,5 @@
-//! `cias gateway run`, the appliance's only service. It keeps the last good version running, and
-//! polls the Master for a newer one.
+//! `cias gateway run`, the appliance's only service. It keeps the last good version and the admin
+//! page running, writes the proxy's log, and polls the Master for a newer version.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -9,9 +9,10 @@ use cias_host::files;
 use cias_host::system::System;
 use cias_site::InterfaceAddress;
 
+use super::admin_page::AdminPageProcess;
 use super::{
     CURRENT_LINK, IN_SYNC_MARKER, activate_version, active_version_id, adopting_master, daemons,
-    network, nft, require_appliance, restore_current,
+    network, nft, proxy_log, require_appliance, restore_current,
 };
 use crate::render::{self, NicPlan};
 use crate::version_store::ConfigVersion;
@@ -52,6 +53,11 @@ pub fn run(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> Result<(
         || "it runs already".into(),
     )?;
 
+    if let Err(error) = proxy_log::spawn_writer(&system.root) {
+        log::error!("gateway: the proxy's requests are not logged: {error:#}");
+    }
+
+    let mut admin_page = AdminPageProcess::default();
     let mut failed_update = None;
     let mut failed_current: Option<VersionFailure> = None;
     let mut last_poll_error = String::new();
@@ -68,6 +74,10 @@ pub fn run(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> Result<(
                 }
                 failed_current = Some(failure);
             }
+        }
+
+        if let Err(error) = admin_page.supervise(&system.root) {
+            log::error!("gateway: the admin page: {error:#}");
         }
 
         let has_received = match poll_master(system, &mut failed_update, failed_current.as_ref()) {

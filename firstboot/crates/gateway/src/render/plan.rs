@@ -41,6 +41,8 @@ pub(crate) struct NetworkPlan {
     /// The proxy's port.
     pub(crate) http_port: u16,
     pub(crate) tls: TlsMode,
+    #[serde(default)]
+    pub(crate) has_admin_page: bool,
 }
 
 pub(super) fn network_plan(router: &RouterConfig, table: &ForwardTable) -> NetworkPlan {
@@ -61,5 +63,6 @@ pub(super) fn network_plan(router: &RouterConfig, table: &ForwardTable) -> Netwo
         name: format!("{}.{}", router.site.hostname, router.site.domain),
         http_port: router.proxy.http_port,
         tls: router.proxy.tls,
+        has_admin_page: router.admin_page.enable,
     }
 }

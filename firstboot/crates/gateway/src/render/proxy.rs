@@ -1,98 +1,237 @@
 //! Renders the configuration of `haproxy`, and the files that it refers to.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::render::render;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::HAPROXY_CONF;
+use crate::appliance::{ACME_CHALLENGE_MAP, PROXY_LOG_ADDRESS};
 use crate::names;
-use crate::schema::{BackendScheme, ErrorPage, MachineKind, MachineRow, RouterConfig};
+use crate::numbers::ADMIN_PAGE_BACKEND;
+use crate::schema::{
+    AccessLevel, BackendScheme, ErrorPage, MachineKind, MachineRow, RedirectRow, RouterConfig,
+};
 
 const HAPROXY_TEMPLATE: &str =
     include_str!("../../../../../overlay/templates/gateway-haproxy.cfg.j2");
 
-/// Renders `haproxy`'s file, maps and lists. A name with a single machine gets a line in a map
-/// rather than a backend: that saves memory, and a machine that has just come back is never
-/// considered down.
-pub(super) fn files(
-    router: &RouterConfig,
-    mut values: Value,
-) -> Result<Vec<(&'static str, String)>> {
-    let mut sites = String::new();
-    let mut urls = String::new();
-    let mut shared = Vec::new();
+/// Where a machine with its own certificate answers the challenges of an ACME server.
+const ACME_CHALLENGE_PORT: u16 = 80;
 
-    for (name, mut machines) in names::published(router) {
-        machines.retain(|machine| machine.scheme != BackendScheme::None);
-        let Some(level) = machines.iter().map(|machine| machine.level).max() else {
-            continue;
-        };
-        if let [only] = machines[..] {
-            let backend = if only.scheme == BackendScheme::Https {
-                "tls"
-            } else {
-                "plain"
-            };
-            writeln!(
-                sites,
-                "{name} {backend}|{}|{}|{}",
-                level.name(),
-                only.address,
-                only.port
-            )?;
-        } else {
-            writeln!(sites, "{name} shared:{name}|{}", level.name())?;
-            shared
-                .push(json!({"name": name, "servers": machines.into_iter().map(backend_server).collect::<Vec<_>>()}));
+/// The backend of a name that several guests share.
+#[derive(Serialize)]
+struct SharedBackend {
+    name: String,
+    is_passthrough: bool,
+    servers: Vec<BackendServer>,
+}
+
+#[derive(Serialize)]
+struct BackendServer {
+    /// The VMID, which keeps the guest's clients with it when other guests are added.
+    id: Option<u32>,
+    address: Ipv4Addr,
+    port: u16,
+    /// Whether the proxy speaks TLS to the guest.
+    tls: bool,
+}
+
+/// What the proxy does with each name. A name with a single machine gets a line in a map rather
+/// than a backend: that saves memory, and a machine that has just come back is never considered
+/// down.
+#[derive(Default)]
+struct ProxyRoutes<'r> {
+    /// The backend and the access level of each name, for HTTP requests.
+    sites_map: String,
+    /// The same for TLS that is passed through.
+    passthrough_map: String,
+    /// The port to which plain HTTP is redirected, or `none` if it is refused.
+    https_map: String,
+    /// The URL of each redirect.
+    redirects_map: String,
+    wildcards: Vec<&'r str>,
+    shared_backends: Vec<SharedBackend>,
+    /// Each kind of redirect that is used, with its status.
+    redirect_kinds: BTreeSet<(&'static str, u16)>,
+}
+
+impl<'r> ProxyRoutes<'r> {
+    fn of(router: &'r RouterConfig) -> Result<Self> {
+        let mut routes = Self::default();
+        for (name, mut machines) in names::published(router) {
+            machines.retain(|machine| machine.scheme != BackendScheme::None);
+            routes.add_name(router, name, &machines)?;
+            routes.note_wildcard(name);
         }
+        for row in &router.redirects {
+            routes.add_redirect(row)?;
+            routes.note_wildcard(&row.domain);
+        }
+        Ok(routes)
     }
 
-    let mut redirects = BTreeSet::new();
-    for row in &router.redirects {
-        let (redirect_kind, url) = if row.append_path {
+    fn add_name(
+        &mut self,
+        router: &RouterConfig,
+        name: &str,
+        machines: &[&MachineRow],
+    ) -> Result<()> {
+        let Some(level) = machines.iter().map(|machine| machine.level).max() else {
+            // The name is only in the DNS. Its line keeps a wildcard from taking it.
+            return Ok(writeln!(self.sites_map, "{name} unknown|public")?);
+        };
+
+        let first = machines[0];
+        let route = if first.scheme == BackendScheme::Passthrough {
+            // All other plain HTTP is redirected.
+            single_route("plain", level, first.address, ACME_CHALLENGE_PORT)
+        } else if machines.len() > 1 {
+            self.add_shared_backend(name, level, machines, false)
+        } else if first.scheme == BackendScheme::Https {
+            single_route("tls", level, first.address, first.port)
+        } else {
+            single_route("plain", level, first.address, first.port)
+        };
+        writeln!(self.sites_map, "{name} {route}")?;
+
+        if machines
+            .iter()
+            .all(|machine| router.passes_tls_through(machine))
+        {
+            let route = if machines.len() > 1 {
+                self.add_shared_backend(name, level, machines, true)
+            } else if vmid(first).is_some() {
+                single_route("passthrough", level, first.address, first.port)
+            } else {
+                single_route("passthrough-host", level, first.address, first.port)
+            };
+            writeln!(self.passthrough_map, "{name} {route}")?;
+        }
+
+        if let Some(machine) = machines.iter().find(|machine| machine.redirect_to_https) {
+            match router.https_port_of(machine) {
+                Some(port) => writeln!(self.https_map, "{name} {port}")?,
+                None => writeln!(self.https_map, "{name} none")?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the value for a map that leads to the new backend.
+    fn add_shared_backend(
+        &mut self,
+        name: &str,
+        level: AccessLevel,
+        machines: &[&MachineRow],
+        is_passthrough: bool,
+    ) -> String {
+        let server = |machine: &&MachineRow| BackendServer {
+            id: vmid(machine),
+            address: machine.address,
+            port: machine.port,
+            tls: machine.scheme == BackendScheme::Https && !is_passthrough,
+        };
+        let kind = if is_passthrough {
+            "passthrough"
+        } else {
+            "shared"
+        };
+        // A backend's name cannot contain `*`, and a domain cannot contain `:`.
+        let backend = format!("{kind}:{}", name.replace('*', ":"));
+
+        let route = format!("{backend}|{}", level.name());
+        self.shared_backends.push(SharedBackend {
+            name: backend,
+            is_passthrough,
+            servers: machines.iter().map(server).collect(),
+        });
+        route
+    }
+
+    fn add_redirect(&mut self, row: &RedirectRow) -> Result<()> {
+        let (kind, url) = if row.append_path {
             ("prefix", row.url.trim_end_matches('/'))
         } else {
             ("location", &*row.url)
         };
-        writeln!(sites, "{} {redirect_kind}{}|public", row.domain, row.code)?;
-        writeln!(urls, "{} {url}", row.domain)?;
-        redirects.insert((redirect_kind, row.code));
+        writeln!(self.sites_map, "{} {kind}{}|public", row.domain, row.code)?;
+        writeln!(self.redirects_map, "{} {url}", row.domain)?;
+        self.redirect_kinds.insert((kind, row.code));
+        Ok(())
     }
 
-    values["shared"] = json!(shared);
-    values["redirects"] = json!(redirects);
+    fn note_wildcard(&mut self, name: &'r str) {
+        if name.starts_with("*.") {
+            self.wildcards.push(name);
+        }
+    }
+
+    /// Maps the end of a name to its wildcard. `haproxy` takes the first line that matches, so the
+    /// longest comes first.
+    fn wildcards_map(&mut self) -> Result<String> {
+        self.wildcards.sort_by_key(|name| Reverse(name.len()));
+
+        let mut map = String::new();
+        for name in &self.wildcards {
+            writeln!(map, "{} {name}", name.trim_start_matches('*'))?;
+        }
+        Ok(map)
+    }
+}
+
+/// The value for a map that leads through `backend` to one machine.
+fn single_route(backend: &str, level: AccessLevel, address: Ipv4Addr, port: u16) -> String {
+    format!("{backend}|{}|{address}|{port}", level.name())
+}
+
+/// Renders `haproxy`'s file, maps and lists.
+pub(super) fn files(
+    router: &RouterConfig,
+    mut values: Value,
+) -> Result<Vec<(&'static str, String)>> {
+    let mut routes = ProxyRoutes::of(router)?;
+    values["shared"] = json!(routes.shared_backends);
+    values["redirects"] = json!(routes.redirect_kinds);
+    values["has_passthrough"] = json!(!routes.passthrough_map.is_empty());
+    values["log_address"] = json!(PROXY_LOG_ADDRESS);
+    values["acme_map"] = json!(ACME_CHALLENGE_MAP);
+    values["admin_page"]["backend"] = json!(ADMIN_PAGE_BACKEND);
+
     let lan = router.lan.address.network;
-    let list = |networks: &[String]| {
-        networks
-            .iter()
-            .flat_map(|network| [network, "\n"])
-            .collect::<String>()
-    };
-    let admin = format!("{lan}\n{}", list(&router.lists.admin));
+    let admin_list = format!(
+        "{lan}
+{}",
+        one_per_line(&router.lists.admin)
+    );
+    let workplace_list = admin_list.clone() + &one_per_line(&router.lists.workplace);
     Ok(vec![
         (
             HAPROXY_CONF,
             render(HAPROXY_CONF, HAPROXY_TEMPLATE, values)?,
         ),
-        ("sites.map", sites),
-        ("redirects.map", urls),
-        (
-            "workplace.lst",
-            admin.clone() + &list(&router.lists.workplace),
-        ),
-        ("admin.lst", admin),
+        ("wildcards.map", routes.wildcards_map()?),
+        ("sites.map", routes.sites_map),
+        ("passthrough.map", routes.passthrough_map),
+        ("https.map", routes.https_map),
+        ("redirects.map", routes.redirects_map),
+        ("workplace.lst", workplace_list),
+        ("admin.lst", admin_list),
         ("error.html", error_page(&router.error_page)),
         ("vmid-map.json", vmid_map(router)?),
     ])
 }
 
-/// A guest that shares a name. Its id keeps its clients with it when other guests are added.
-fn backend_server(machine: &MachineRow) -> Value {
-    let id = vmid(machine);
-    json!({"id": id, "address": machine.address, "port": machine.port, "tls": machine.scheme == BackendScheme::Https})
+fn one_per_line(networks: &[String]) -> String {
+    networks
+        .iter()
+        .flat_map(|network| [network, "\n"])
+        .collect()
 }
 
 fn vmid(machine: &MachineRow) -> Option<u32> {
