@@ -1,6 +1,11 @@
 //! `cias-builder pxe`: the directory from which servers install over the network.
 
+mod firmware;
+mod network;
+mod replace;
+mod request_log;
 mod serve;
+mod startup;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -32,6 +37,15 @@ fn made() -> TestBench {
         "{printed}"
     );
     bench
+}
+
+/// Replaces the directory `net` by one of another build.
+fn replace_with_new_build(bench: &TestBench) -> Output {
+    let site = String::from_utf8(bench.bytes("site.toml")).unwrap();
+    let site = site.replace("a@example.com", "b@example.com");
+    fs::write(bench.path().join("site.toml"), site).unwrap();
+    assert!(bench.build("new.iso", &[]).status.success());
+    pxe(bench, &["new.iso", "--out", "net", "--force"])
 }
 
 #[test]
@@ -133,6 +147,7 @@ fn bad_arguments_are_refused_with_a_reason_and_change_nothing() {
             "site.toml exists already; choose another --out",
         ),
         (&["pxe", "out.iso"], 2, "--out"),
+        (&["pxe", "out.iso", "--out", "dist/net"], 3, "mkdir -p dist"),
         (
             &["pxe", "serve", "tree", "--interface", "lo"],
             3,
@@ -184,14 +199,17 @@ fn bad_arguments_are_refused_with_a_reason_and_change_nothing() {
 }
 
 #[test]
-fn allow_accepts_a_mac_address_without_separators() {
+fn allow_accepts_the_usual_spellings_of_a_mac_address() {
     let bench = made();
 
-    let output = bench.run(&["pxe", "allow", "net", "525400abcd01"]);
+    let output = bench.run(&["pxe", "allow", "net", "525400ABCD01", "5254.00ab.cd02"]);
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8(text).unwrap();
     assert_eq!(output.status.code(), Some(0), "{text}");
-    assert!(text.contains("52:54:00:ab:cd:01"), "{text}");
+    assert!(
+        text.contains("52:54:00:ab:cd:01, 52:54:00:ab:cd:02"),
+        "{text}"
+    );
 
     let too_short = bench.run(&["pxe", "allow", "net", "525400abcd0"]);
     assert_eq!(too_short.status.code(), Some(2), "{too_short:?}");

@@ -25,6 +25,7 @@ use crate::formats::{cpio, isolinux};
 use crate::image::plan::PACKAGES_DIR;
 use crate::image::{manifest, plan};
 use crate::io::progress::Progress;
+use crate::io::workdir::require_parent_directory;
 use crate::payload::node_program;
 
 /// Ctrl-C is checked after each chunk.
@@ -63,6 +64,7 @@ pub(crate) fn create(
         force,
         firstboot,
     } = *request;
+    require_parent_directory("--out", out)?;
     require_replaceable(out, force)?;
     let older = OlderDirectory::claim(out)?;
     let program = node_program::load(firstboot)?;

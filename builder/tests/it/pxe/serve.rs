@@ -1,261 +1,148 @@
-//! `cias-builder pxe serve` and a client, in network namespaces.
+//! What `cias-builder pxe serve` gives to which client.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Child, ChildStderr, Command, Output, Stdio};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use cias_host::needs_root;
 
-use crate::bench::TestBench;
+use super::network::{CLIENT_MAC, Process, SERVER_ADDRESS, TestNetwork, eventually};
+use crate::bench::{HASH, TestBench};
 
-/// The client's MAC address.
-const MAC: &str = "52:54:00:ca:00:0a";
-/// The server's address.
-const SERVER: &str = "10.9.0.1";
-
-/// Two connected network namespaces, which are deleted on drop.
-struct TestNetwork(String);
-
-impl TestNetwork {
-    fn new(name: &str) -> Self {
-        let lan = Self(format!("cias-{name}-{}", std::process::id()));
-        let server = lan.name("s");
-        let client = lan.name("c");
-        for line in [
-            format!("netns add {server}"),
-            format!("netns add {client}"),
-            format!("-n {server} link set lo up"),
-            format!("-n {server} link add lan type veth peer name eth0 netns {client}"),
-            format!("-n {server} address add {SERVER}/24 dev lan"),
-            format!("-n {server} link set lan up"),
-            format!("-n {client} address add 10.9.0.2/24 dev eth0"),
-            format!("-n {client} link set eth0 address {MAC} up"),
-        ] {
-            assert!(
-                Command::new("ip")
-                    .args(line.split(' '))
-                    .status()
-                    .unwrap()
-                    .success(),
-                "ip {line}"
-            );
-        }
-        lan
-    }
-
-    fn name(&self, end: &str) -> String {
-        format!("{}-{end}", self.0)
-    }
-
-    fn inside(&self, end: &str) -> Command {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.name(end)]);
-        command
-    }
-
-    /// Starts `pxe serve` on `dir`, and returns the process and its standard error.
-    fn serve(
-        &self,
-        bench: &TestBench,
-        dir: &str,
-        more: &[&str],
-    ) -> (Child, BufReader<ChildStderr>) {
-        let mut child = self
-            .inside("s")
-            .args([
-                env!("CARGO_BIN_EXE_cias-builder"),
-                "pxe",
-                "serve",
-                dir,
-                "--interface",
-                "lan",
-            ])
-            .args(more)
-            .current_dir(bench.path())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        (child, stderr)
-    }
-
-    /// Fetches `path` with wget in the client's namespace.
-    fn get(&self, path: &str) -> Output {
-        let url = format!("http://{SERVER}/{path}");
-        self.inside("c")
-            .args(["wget", "-q", "-t", "1", "-T", "20", "-O", "-", &url])
-            .output()
-            .unwrap()
-    }
-
-    /// Ids of the processes in the server's network.
-    fn processes(&self) -> Vec<u8> {
-        Command::new("ip")
-            .args(["netns", "pids", &self.name("s")])
-            .output()
-            .unwrap()
-            .stdout
-    }
-}
-
-impl Drop for TestNetwork {
-    fn drop(&mut self) {
-        for end in ["s", "c"] {
-            let _ = Command::new("ip")
-                .args(["netns", "delete", &self.name(end)])
-                .status();
-        }
-    }
-}
-
-fn line(stderr: &mut impl BufRead) -> String {
-    let mut line = String::new();
-    stderr.read_line(&mut line).unwrap();
-    line
+fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
 }
 
 #[test]
 fn a_listed_server_gets_menu_iso_and_site_and_serve_exits_cleanly() {
     needs_root!();
     let bench = super::made();
-    let lan = TestNetwork::new("get");
-    let (mut child, mut stderr) = lan.serve(&bench, "net", &["--allow", MAC]);
-    assert!(line(&mut stderr).contains("on the list: 1,"));
-    let menu = String::from_utf8(lan.get("boot.ipxe?memory=").stdout).unwrap();
+    let lan = TestNetwork::new();
+    let mut serve = lan.server.serve(&bench, &["--allow", CLIENT_MAC]);
+    serve.wait_for("on the list: 1,");
+
+    let menu = lan.http_text("boot.ipxe?memory=");
     assert!(
-        menu.contains(&format!("initrd http://{SERVER}/image.cpio")),
+        menu.contains(&format!("initrd http://{SERVER_ADDRESS}/image.cpio")),
         "{menu}"
     );
-    assert!(lan.get("image.cpio").stdout == bench.bytes("net/served/image.cpio"));
-    let site = lan.get("site.cpio").stdout;
-    let private = bench.bytes("net/private/site.bin");
-    assert!(site.windows(private.len()).any(|part| part == private));
-    assert!(!lan.get("private/site.bin").status.success());
+    assert!(lan.http_get("/kernel") == Some(bench.bytes("net/served/kernel")));
+    assert!(lan.http_get("image.cpio") == Some(bench.bytes("net/served/image.cpio")));
+    let site = lan.http_get("site.cpio").unwrap();
+    assert!(contains(&site, &bench.bytes("net/private/site.bin")));
+    assert!(lan.http_get("private/site.bin").is_none());
+
     // The boot check reports an installed system by fetching this file.
-    let fetched = lan
-        .inside("c")
-        .args([
-            "busybox",
-            "tftp",
-            "-g",
-            "-l",
-            "/dev/null",
-            "-r",
-            "installed",
-            SERVER,
-        ])
-        .status();
-    assert!(fetched.unwrap().success());
-    let mut events = String::new();
-    let mut out = BufReader::new(child.stdout.take().unwrap());
-    while !events.contains("starts its installed system") {
-        assert!(out.read_line(&mut events).unwrap() > 0, "{events}");
-    }
-    assert!(
-        Command::new("kill")
-            .args(["-INT", &child.id().to_string()])
-            .status()
-            .unwrap()
-            .success()
-    );
-    let status = child.wait().unwrap();
-    assert!(status.success(), "{status}");
-    assert!(lan.processes().is_empty(), "dnsmasq runs on");
-    let is_step = |what: &&str| what.starts_with("has ") && !what.contains("100%");
-    let messages = events
+    assert!(lan.tftp_get("installed").is_some());
+    serve.wait_for("starts its installed system");
+    serve.interrupt();
+    assert!(!lan.server.has_processes(), "dnsmasq runs on");
+
+    let events = serve.stdout();
+    let is_step = |what: &str| what.starts_with("has ") && !what.contains("100%");
+    let messages: Vec<&str> = events
         .lines()
-        .filter_map(|line| line.split_once(" 10.9.0.2 "))
-        .map(|(_, what)| what);
-    let messages: Vec<&str> = messages.filter(|what| !is_step(what)).collect();
+        .filter_map(|line| Some(line.split_once(&format!(" {CLIENT_MAC} 10.9.0.2 "))?.1))
+        .filter(|what| !is_step(what))
+        .collect();
     let wanted = [
         "installs",
+        "HTTP GET /boot.ipxe",
+        "HTTP GET //kernel",
+        "HTTP GET /image.cpio",
         "has 100% of the image",
         "was given the site's data, and may get them 0 times more",
+        "HTTP GET /site.cpio",
+        "HTTP GET /private/site.bin: 404 Not Found: no boot loader needs this file",
+        "TFTP installed",
         "starts its installed system",
     ];
     assert_eq!(messages, wanted, "{events}");
+}
+
+/// A build directory whose ISO carries `archive` as the VM of its Zentyal gateway.
+fn made_with_zentyal(archive: &[u8]) -> TestBench {
+    let bench = TestBench::new();
+    let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
+    for key in ["proxmox_address", "netmask", "gateway"] {
+        site = site.replace(&format!("#~ {key} = "), &format!("{key} = "));
+    }
+    let secrets = format!("[site.secrets]\ngateway_password_hash = \"{HASH}\"\n");
+    let site = site
+        .replace("# kind = \"none\"", "kind = \"zentyal3\"")
+        .replace("[site.secrets]\n", &secrets);
+    fs::write(bench.path().join("site.toml"), site).unwrap();
+    fs::write(bench.path().join("zentyal.vma"), archive).unwrap();
+
+    let built = bench.build_with_storage("out.iso", &["--gateway", "zentyal.vma"]);
+    assert!(built.status.success(), "{built:?}");
+    assert!(
+        super::pxe(&bench, &["out.iso", "--out", "net"])
+            .status
+            .success()
+    );
+    bench
+}
+
+#[test]
+fn only_an_allowed_server_gets_the_zentyal_archive() {
+    needs_root!();
+    let archive = b"VMA\0\0\0\0\x01 net0: virtio=52:54:00:00:00:01,bridge=vmbr0\nits host keys";
+    let bench = made_with_zentyal(archive);
+    let lan = TestNetwork::new();
+    let mut serve = lan.server.serve(&bench, &[]);
+    let image = bench.path().join("net/served/image.cpio");
+    assert_eq!(image.metadata().unwrap().permissions().mode() & 0o077, 0);
+
+    for secret_file in ["image.cpio", "site.cpio"] {
+        assert!(lan.http_get(secret_file).is_none(), "{secret_file}");
+        assert!(lan.tftp_get(&format!("../served/{secret_file}")).is_none());
+        serve.wait_for(&format!(
+            "/{secret_file}: 403 Forbidden: this server is not on the list"
+        ));
+    }
+
+    assert!(
+        bench
+            .run(&["pxe", "allow", "net", CLIENT_MAC])
+            .status
+            .success()
+    );
+    assert!(contains(&lan.http_get("image.cpio").unwrap(), archive));
+
+    assert!(lan.http_get("site.cpio").is_some());
+    assert!(
+        lan.http_get("image.cpio").is_none(),
+        "its attempt is used up"
+    );
 }
 
 #[test]
 fn dnsmasq_does_not_outlive_a_killed_builder() {
     needs_root!();
     let bench = super::made();
-    let lan = TestNetwork::new("kill");
-    let (mut child, mut stderr) = lan.serve(&bench, "net", &[]);
-    assert!(line(&mut stderr).contains("on the list: 0,"));
-    child.kill().unwrap();
-    child.wait().unwrap();
-    // The kernel signals dnsmasq at once, but it takes a moment to exit.
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(20);
-    while !lan.processes().is_empty() {
-        assert!(std::time::Instant::now() < end, "dnsmasq runs on");
-        std::thread::yield_now();
-    }
+    let lan = TestNetwork::new();
+
+    drop(lan.server.serve(&bench, &[]));
+
+    assert!(
+        eventually(|| !lan.server.has_processes()),
+        "dnsmasq runs on"
+    );
 }
 
 #[test]
-fn a_second_serve_and_a_port_in_use_are_reported() {
+fn idle_connections_keep_no_server_out() {
     needs_root!();
     let bench = super::made();
-    let lan = TestNetwork::new("port");
-    let copied = Command::new("cp")
-        .args(["-a", "net", "other"])
-        .current_dir(bench.path())
-        .status()
-        .unwrap();
-    assert!(copied.success());
-    let (mut first, mut stderr) = lan.serve(&bench, "net", &[]);
-    assert!(line(&mut stderr).contains("serving build"));
-    for (dir, code, wanted) in [
-        ("net", 6, "another `pxe serve` works with net"),
-        ("other", 1, "can't have port 80 of 10.9.0.1"),
-    ] {
-        let (mut second, stderr) = lan.serve(&bench, dir, &[]);
-        let stderr: String = stderr.lines().map(|line| line.unwrap() + "\n").collect();
-        assert!(
-            second.wait().unwrap().code() == Some(code) && stderr.contains(wanted),
-            "{stderr}"
-        );
-    }
-    first.kill().unwrap();
-    first.wait().unwrap();
-}
+    let lan = TestNetwork::new();
+    let mut serve = lan.server.serve(&bench, &["--allow", CLIENT_MAC]);
 
-#[test]
-fn addresses_are_assigned_only_with_the_dhcp_option() {
-    needs_root!();
-    let bench = super::made();
-    let lan = TestNetwork::new("dhcp");
-    // dnsmasq spends three seconds checking whether an address is in use.
-    for (more, tries, given) in [
-        (&[][..], "2", false),
-        (&["--dhcp", "10.9.0.10-10.9.0.20"], "10", true),
-    ] {
-        let (mut child, mut stderr) = lan.serve(&bench, "net", more);
-        assert!(line(&mut stderr).contains("serving build"));
-        // Wait two seconds for each request, and do not configure the address.
-        let words = [
-            "udhcpc",
-            "-i",
-            "eth0",
-            "-n",
-            "-q",
-            "-f",
-            "-t",
-            tries,
-            "-T",
-            "2",
-            "-s",
-            "/bin/true",
-        ];
-        let asked = lan.inside("c").arg("busybox").args(words).output().unwrap();
-        assert_eq!(
-            asked.status.success(),
-            given,
-            "{}",
-            String::from_utf8_lossy(&asked.stderr)
-        );
-        child.kill().unwrap();
-        child.wait().unwrap();
-    }
+    let mut command = lan.client.command("bash");
+    let script = "for _ in {1..500}; do exec {fd}<>/dev/tcp/$0/80; done; echo open; exec sleep 600";
+    command.args(["-c", script, SERVER_ADDRESS]);
+    let mut idle_client = Process::spawn(command);
+    idle_client.wait_for("open");
+
+    assert!(lan.http_text("boot.ipxe?memory=").contains("image.cpio"));
+    serve.wait_for("HTTP: cut off, because too many connections are open");
 }
