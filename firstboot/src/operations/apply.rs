@@ -24,22 +24,26 @@ const PREVIOUS_SITE_FILE: &str = "/etc/cias/site.toml.before";
 /// The key of VRRP's virtual router ID.
 const VRID_KEY: &str = "network.vrid";
 
-/// Keys that can never change once the cluster exists.
-const IMMUTABLE_KEYS: [&str; 5] = [
+/// Keys that can never change once the cluster exists. With another VLAN, for example, the first
+/// node to reboot would lose all others.
+const IMMUTABLE_KEYS: [&str; 6] = [
     "site.cluster_name",
     "site.domain",
     "network.lan",
     "network.vip",
     "network.founder",
+    "network.vlan",
 ];
 
-/// Keys that only the `identity` stage reads.
-const IDENTITY_STAGE_KEYS: [&str; 5] = [
+/// Keys that only the `identity` stage reads. Nodes that differ in them still work together.
+const IDENTITY_STAGE_KEYS: [&str; 7] = [
     "network.gateway",
     "network.dns",
     "network.bond_mode",
     "network.bond_miimon",
     "network.ports",
+    "network.guest_vlans",
+    "network.mtu",
 ];
 
 /// Keys that only an installation reads.
@@ -137,6 +141,14 @@ fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
             "only for servers that are installed with it",
         ),
         (&NAMING_KEYS, "only for servers that join later"),
+        (
+            &["network.mtu"],
+            "safely only if every switch passes such frames: otherwise MooseFS hangs",
+        ),
+        (
+            &["gateway.forwarders"],
+            "only in the first router.toml: change wan.forwarders there",
+        ),
     ];
 
     let mut lines = Vec::new();
@@ -223,9 +235,11 @@ fn changed_keys(old: &Site, new: &Site) -> Result<Vec<String>> {
         .iter()
         .find(|key| IMMUTABLE_KEYS.contains(&key.as_str()))
     {
+        // An optional key that is not set has no value.
+        let found = new.get(key).map_or("nothing", String::as_str);
+        let wanted = old.get(key).map_or("nothing", String::as_str);
         return Err(refused(format!(
-            "{key}: found {}, wanted {}, which the cluster has for good",
-            new[key], old[key]
+            "{key}: found {found}, wanted {wanted}, which the cluster has for good"
         )));
     }
 
@@ -326,6 +340,27 @@ pub(super) fn stop_keepalived_unless_master(local_node: &LocalNode) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lans_vlan_can_be_neither_set_nor_changed_nor_removed() {
+        let site = |keys: &str| cias_site::testing::example_with(&format!("[network]\n{keys}"));
+        for (old, new, wanted) in [
+            ("", "vlan = 20", "found 20, wanted nothing"),
+            ("vlan = 20", "vlan = 21", "found 21, wanted 20"),
+            ("vlan = 20", "", "found nothing, wanted 20"),
+        ] {
+            let error = changed_keys(&site(old), &site(new)).unwrap_err();
+            let refusal = format!("refused: network.vlan: {wanted}");
+            assert!(error.to_string().starts_with(&refusal), "{error}");
+        }
+
+        let new = site("vlan = 20\nmtu = 9000\nguest_vlans = [30]\nntp = ['192.0.2.1']");
+        let keys = changed_keys(&site("vlan = 20"), &new).unwrap();
+        assert_eq!(keys, ["network.guest_vlans", "network.mtu", "network.ntp"]);
+        let effects = delayed_effects(&keys.into_iter().collect());
+        let reboots = effects.iter().filter(|line| line.contains("reboot"));
+        assert_eq!(reboots.count(), 2, "{effects:?}");
+    }
 
     /// How the site is edited, and the keys that change or the beginning of the refusal.
     type Case = (fn(&mut Site), &'static str);

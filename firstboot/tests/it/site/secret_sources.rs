@@ -76,7 +76,7 @@ fn a_mode_other_than_0600_is_taken_only_on_a_read_only_mount() {
     let directory = tempfile::tempdir().unwrap();
     let mount_point = directory.path();
     let set_mount = |target: &Path, flags| {
-        mount(Some("tmpfs"), target, Some("tmpfs"), flags, None::<&str>).unwrap()
+        mount(Some("tmpfs"), target, Some("tmpfs"), flags, None::<&str>).unwrap();
     };
 
     let check = || {
