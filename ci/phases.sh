@@ -2,7 +2,8 @@
 # What ci/test and ci/demo share: phases with their times, one of them in the background, and the log target/ci-NAME.log.
 log=target/ci-${0##*/}.log
 mkdir -p target
-exec > >(tee "$log") 2>&1
+# Ctrl-C must not end tee, or whatever cleans up would die at its next line of output.
+exec > >(tee --ignore-interrupts "$log") 2>&1
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 # What is compiled once needs no cache for the next time.
 export CARGO_INCREMENTAL=0

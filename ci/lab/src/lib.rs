@@ -5,6 +5,8 @@
 
 pub mod ci; // runs CI's jobs within a time budget
 
+pub mod demo; // what `ci/demo` shows
+
 pub mod scenarios; // what servers go through, and what must be true afterwards
 
 pub mod nemesis; // random faults and commands on a rack

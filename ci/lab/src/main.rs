@@ -10,6 +10,7 @@ use clap::{Parser, Subcommand};
 use lab::base::{self, ImageVariant};
 use lab::ci::list::CI_JOBS;
 use lab::context::{Lab, Scenario};
+use lab::demo::DemoRequest;
 use lab::harness::install_run;
 use lab::scenarios::all;
 use lab::site::ProgramsUnderTest;
@@ -53,12 +54,19 @@ enum Command {
         #[command(flatten)]
         with: ProgramArgs,
     },
-    /// Follows the README with the package of `ci/package`, forms a cluster of three from that ISO,
-    /// and has its Master die
+    /// Follows the README, installs a server from that ISO, forms a cluster of three, and has its
+    /// Master die
     Run {
         #[command(flatten)]
         with: ProgramArgs,
     },
+    /// Starts a cluster of three in containers, and keeps it up until Ctrl-C
+    Cluster {
+        #[command(flatten)]
+        with: ProgramArgs,
+    },
+    #[command(flatten)]
+    Control(DemoRequest),
     /// Runs scenarios: names, `all`, or `list`
     Test {
         /// Names of scenarios
@@ -122,77 +130,47 @@ struct ProgramArgs {
 const MAX_SLOWDOWN: f64 = 5.0;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    report_and_exit_code(match cli.command {
+    report_and_exit_code(run(Cli::parse()))
+}
+
+fn run(cli: Cli) -> Result<()> {
+    let factory = |with| LabFactory::new(&cli.work, &cli.standins, with);
+
+    match cli.command {
         Command::Base {
             installer,
             services,
         } => {
-            let standins = cli.standins;
-            let variant = variant(services);
-            base::ensure(&base::BaseOptions {
+            let base = base::ensure(&base::BaseOptions {
                 work: cli.work,
                 installer,
-                standins,
-                variant,
-            })
-            .map(|base| println!("{}", base.iso.display()))
+                standins: cli.standins,
+                variant: variant(services),
+            })?;
+            println!("{}", base.iso.display());
+            Ok(())
         }
         Command::Prepare { services, with } => {
             // How slow this machine is gets measured by this very installation.
-            TimeLimits {
-                slowdown: MAX_SLOWDOWN,
-                end: None,
-            }
-            .set();
-            let lab = LabFactory::new(&cli.work, &cli.standins, with)
-                .and_then(|bench| bench.lab(variant(services)));
-            lab.and_then(|lab| install_run::ensure_installation(&lab))
-                .map(|directory| println!("{}", directory.display()))
+            scale_deadlines(MAX_SLOWDOWN);
+            let lab = factory(with)?.lab(variant(services))?;
+            println!("{}", install_run::ensure_installation(&lab)?.display());
+            Ok(())
         }
         Command::Run { with } => {
-            let lab = LabFactory::new(&cli.work, &cli.standins, with)
-                .and_then(|bench| bench.lab(ImageVariant::Services));
-            lab.and_then(|lab| lab::scenarios::demo(&lab))
+            // A demo has no reason to give up on a slow machine.
+            scale_deadlines(MAX_SLOWDOWN);
+            lab::demo::run_tour(&factory(with)?.lab(ImageVariant::Services)?)
         }
+        Command::Cluster { with } => {
+            scale_deadlines(MAX_SLOWDOWN);
+            lab::demo::run_cluster(&factory(with)?.lab(ImageVariant::Services)?, &cli.work)
+        }
+        Command::Control(request) => lab::demo::send_request(&cli.work, &request),
         Command::Test { names, .. } if names == ["list"] => {
-            for scenario in all() {
-                let in_ci = scenario.name == "one-node"
-                    || CI_JOBS.iter().any(|job| job.name == scenario.name);
-                println!(
-                    "{:14} {}{}",
-                    scenario.name,
-                    scenario.description,
-                    if in_ci { " (CI)" } else { "" }
-                );
-            }
+            list_scenarios();
             Ok(())
         }
-        Command::Soak(options) => lab::soak::run(&options, &cli.work),
-        Command::Nemesis { options, .. } if options.dry_run => {
-            print!("{}", options.schedules());
-            Ok(())
-        }
-        Command::Nemesis {
-            options,
-            slower,
-            with,
-        } => {
-            TimeLimits {
-                slowdown: slower,
-                end: None,
-            }
-            .set();
-            let unpacked = with
-                .unpacked
-                .as_ref()
-                .map(|program| format!(" --unpacked {}", program.display()));
-            let repeated = format!(" --slower {slower}{}", unpacked.unwrap_or_default());
-            let lab = LabFactory::new(&cli.work, &cli.standins, with)
-                .and_then(|bench| bench.lab(ImageVariant::Services));
-            lab.and_then(|lab| lab::nemesis::run(&lab, &options, &repeated))
-        }
-        Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
         Command::Test {
             names,
             slower,
@@ -206,15 +184,53 @@ fn main() -> ExitCode {
                 end,
             }
             .set();
-            select_scenarios(&names).and_then(|list| {
-                let bench = LabFactory {
+            let scenarios = select_scenarios(&names)?;
+            run_scenarios(
+                &LabFactory {
                     processor,
-                    ..LabFactory::new(&cli.work, &cli.standins, with)?
-                };
-                run_scenarios(&bench, &list)
-            })
+                    ..factory(with)?
+                },
+                &scenarios,
+            )
         }
-    })
+        Command::Soak(options) => lab::soak::run(&options, &cli.work),
+        Command::Nemesis { options, .. } if options.dry_run => {
+            print!("{}", options.schedules());
+            Ok(())
+        }
+        Command::Nemesis {
+            options,
+            slower,
+            with,
+        } => {
+            scale_deadlines(slower);
+            let unpacked = with
+                .unpacked
+                .as_ref()
+                .map(|program| format!(" --unpacked {}", program.display()));
+            let repeated = format!(" --slower {slower}{}", unpacked.unwrap_or_default());
+            let lab = factory(with)?.lab(ImageVariant::Services)?;
+            lab::nemesis::run(&lab, &options, &repeated)
+        }
+        Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
+    }
+}
+
+fn scale_deadlines(slowdown: f64) {
+    TimeLimits {
+        slowdown,
+        end: None,
+    }
+    .set();
+}
+
+fn list_scenarios() {
+    for scenario in all() {
+        let in_ci =
+            scenario.name == "one-node" || CI_JOBS.iter().any(|job| job.name == scenario.name);
+        let mark = if in_ci { " (CI)" } else { "" };
+        println!("{:14} {}{mark}", scenario.name, scenario.description);
+    }
 }
 
 fn variant(services: bool) -> ImageVariant {
@@ -301,11 +317,11 @@ fn select_scenarios(names: &[String]) -> Result<Vec<&'static Scenario>> {
     Ok(list)
 }
 
-fn run_scenarios(bench: &LabFactory, list: &[&Scenario]) -> Result<()> {
+fn run_scenarios(factory: &LabFactory, list: &[&Scenario]) -> Result<()> {
     let mut failed = Vec::new();
     for scenario in list {
         // Built once, then taken from the cache.
-        let lab = bench.lab(scenario.image)?;
+        let lab = factory.lab(scenario.image)?;
         let mut result = scenario.run(&lab);
         let late = result.as_ref().err().and_then(|error| {
             error
@@ -337,7 +353,7 @@ fn run_scenarios(bench: &LabFactory, list: &[&Scenario]) -> Result<()> {
         failed.is_empty(),
         "failed: {}: their consoles are below {}",
         failed.join(", "),
-        bench.directory().display()
+        factory.directory().display()
     );
     Ok(())
 }

@@ -126,8 +126,8 @@ impl<'n> Nas<'n> {
     fn change_address(&self, verb: &str) -> Result<()> {
         let address = format!("{}/8", self.address);
         self.net
-            .run(&Command::new("ip").args(["address", verb, &address, "dev", "lan"]))
-            .map(drop)
+            .run(&Command::new("ip").args(["address", verb, &address, "dev", "lan"]))?;
+        Ok(())
     }
 
     fn kill_server(&mut self) {

@@ -91,8 +91,8 @@ impl LabNetwork {
     /// Takes a tap device up or down, as a cable does with the port of a switch.
     pub(crate) fn set_link(&self, name: &str, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
-        self.run(&Command::new("ip").args(["link", "set", name, state]))
-            .map(drop)
+        self.run(&Command::new("ip").args(["link", "set", name, state]))?;
+        Ok(())
     }
 
     /// Makes a port pass everything or nothing, while its link stays up.
@@ -106,8 +106,8 @@ impl LabNetwork {
             &Command::new("ip")
                 .args(["link", "set", name])
                 .args(bridge.split(' ')),
-        )
-        .map(drop)
+        )?;
+        Ok(())
     }
 
     /// Lets multicast through to these ports, or drops it as a switch with IGMP snooping and no
@@ -136,8 +136,8 @@ impl LabNetwork {
 
     /// Removes a tap device.
     pub(crate) fn remove_port(&self, name: &str) -> Result<()> {
-        self.run(&Command::new("ip").args(["link", "delete", name]))
-            .map(drop)
+        self.run(&Command::new("ip").args(["link", "delete", name]))?;
+        Ok(())
     }
 
     /// Command prefix that runs a program in the namespace and kills it when the lab ends.

@@ -36,9 +36,12 @@ pub(crate) fn next_job(
     let is_ready = |job: &CiJob| waiting.iter().all(|other| Some(other.name) != job.after);
     let fits = |job: &CiJob| is_ready(job) && expected_duration(job, slower) <= left;
     let first = waiting.iter().position(fits)?;
-    let (Some(other), true) = (running.first(), waiting[first].runs_alone) else {
+    let Some(other) = running.first() else {
         return Some(first);
     };
+    if !waiting[first].runs_alone {
+        return Some(first);
+    }
 
     let meanwhile = expected_duration(&other.job, slower).saturating_sub(other.elapsed);
     waiting

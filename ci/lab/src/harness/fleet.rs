@@ -49,8 +49,6 @@ pub(crate) struct DiskTemplate {
     cpu_percent: Option<u8>,
     /// How much slower than real time each server's clocks run, if they do.
     slow_motion: Option<SlowMotion>,
-    /// Do the servers run with KVM?
-    uses_kvm: bool,
 }
 
 impl DiskTemplate {
@@ -92,22 +90,13 @@ impl DiskTemplate {
     }
 
     /// The installed disk `image`, on which root accepts `key`.
-    pub(crate) fn from_disk(lab: &Lab, image: PathBuf, key: PathBuf) -> Self {
+    fn from_disk(lab: &Lab, image: PathBuf, key: PathBuf) -> Self {
         Self {
             image,
             key,
             memory: DEFAULT_MEMORY_MIB,
             cpu_percent: lab.cpu_percent,
             slow_motion: None,
-            uses_kvm: false,
-        }
-    }
-
-    /// For servers that run with KVM.
-    pub(crate) fn with_kvm(self) -> Self {
-        Self {
-            uses_kvm: true,
-            ..self
         }
     }
 
@@ -195,7 +184,7 @@ impl Fleet {
             cpu_percent: template.cpu_percent,
             clock: None,
             slow_motion: template.slow_motion,
-            uses_kvm: template.uses_kvm,
+            uses_kvm: false,
         };
         self.servers.push(FleetServer {
             machine,
@@ -373,7 +362,8 @@ fn create_qcow2(image: &Path, options: &[&str], size: &str) -> Result<()> {
     let call = call
         .arg(image.display().to_string())
         .args(Some(size).filter(|size| !size.is_empty()));
-    HostRunner::unrestricted().run(&call).map(drop)
+    HostRunner::unrestricted().run(&call)?;
+    Ok(())
 }
 
 /// `a`, `b`, `c`: short, because the names of tap devices begin with it.

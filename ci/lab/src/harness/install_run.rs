@@ -103,9 +103,8 @@ pub(crate) fn installation_inputs(lab: &Lab) -> Result<Vec<Vec<u8>>> {
 pub(crate) fn copy_sparse(from: &Path, to: &Path) -> Result<()> {
     let call = Command::new("cp").args(["--sparse=always", "--reflink=auto", "--"]);
     let call = call.args([from, to].map(|path| path.display().to_string()));
-    HostRunner::unrestricted()
-        .run(&call.timeout(crate::wait::scaled(INSTALL_TIMEOUT)))
-        .map(drop)
+    HostRunner::unrestricted().run(&call.timeout(crate::wait::scaled(INSTALL_TIMEOUT)))?;
+    Ok(())
 }
 
 /// A server with two NICs.

@@ -66,8 +66,8 @@ pub(crate) fn assert_notifications_arrive(
         "Next try  by the agent",
     ];
     wait_for_notification(guests, environment, "step-failed", &subject, &lines)?;
-    node.run(&format!("rmdir {CRON_TABLE} && cias run"))
-        .map(drop)
+    node.run(&format!("rmdir {CRON_TABLE} && cias run"))?;
+    Ok(())
 }
 
 /// Waits for a mail with this subject, in which `lines` begin lines, and for a post of the `event`.

@@ -51,8 +51,10 @@ impl Workstation {
             "cp target/package/* \"$1\" && chmod -R a+rX \"$1\"",
             &[&path_arg(&self.home())],
         )?;
-        self.run_as_root("apt-get -q update && apt-get -q install -y /home/anna/cias-builder_*.deb")
-            .map(drop)
+        self.run_as_root(
+            "apt-get -q update && apt-get -q install -y /home/anna/cias-builder_*.deb",
+        )?;
+        Ok(())
     }
 
     /// Runs lines of shell as the user at a terminal. `answer` is given all that was shown since

@@ -11,7 +11,7 @@ mod server;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cias_host::runner::Command;
 use toml_edit::{DocumentMut, value};
 
@@ -19,6 +19,7 @@ pub(crate) use self::guests::{GUEST_TRACE, GuestDisks};
 pub(crate) use self::network::Traffic;
 pub(crate) use self::server::RackServer;
 use crate::context::Lab;
+use crate::harness::service_cluster::VIP;
 use crate::net::LabNetwork;
 use crate::node_shell::ELECTOR_PID;
 use crate::sink::MessageSink;
@@ -37,6 +38,9 @@ pub(crate) const UPSTREAM_ROUTER: &str = "192.168.56.1";
 /// The address by which the lab stands for the internet, once a scenario adds it.
 pub(crate) const INTERNET_ADDRESS: &str = "192.0.2.1";
 
+/// Where every node serves the status page.
+pub(crate) const STATUS_PAGE_PORT: u16 = 8007;
+
 /// The names that the first nodes get, by the plan.
 pub(crate) const NODE_NAMES: [&str; 5] = [
     "pve-rack-a-0-1",
@@ -45,6 +49,12 @@ pub(crate) const NODE_NAMES: [&str; 5] = [
     "pve-rack-a-1-3",
     "pve-rack-a-1-4",
 ];
+
+/// Lets the lab's own address reach the status page.
+pub(crate) fn admit_lab_to_status_page(site: &mut DocumentMut) {
+    let networks = toml_edit::Array::from_iter([format!("{}/32", crate::net::LAB_ADDRESS)]);
+    site["status_page"]["admin_networks"] = value(networks);
+}
 
 /// Servers on one segment.
 pub(crate) struct Rack<'n> {
@@ -106,15 +116,14 @@ impl<'n> Rack<'n> {
 
     /// Runs `ip address add` or `ip address delete` for an address of the lab itself.
     pub(crate) fn change_lab_address(&self, verb: &str, address: &str) -> Result<()> {
-        self.net
-            .run(&Command::new("ip").args([
-                "address",
-                verb,
-                &format!("{address}/24"),
-                "dev",
-                "lan",
-            ]))
-            .map(drop)
+        self.net.run(&Command::new("ip").args([
+            "address",
+            verb,
+            &format!("{address}/24"),
+            "dev",
+            "lan",
+        ]))?;
+        Ok(())
     }
 
     /// Adds a server that was installed and never started.
@@ -254,7 +263,24 @@ impl<'n> Rack<'n> {
 
     /// Waits until a line succeeds on a server.
     pub(crate) fn wait_on(&self, index: usize, line: &str) -> Result<()> {
-        self.retry(|| self.servers[index].run(line).map(drop))
+        self.retry(|| self.servers[index].run(line))?;
+        Ok(())
+    }
+
+    /// The running servers that have the VIP.
+    pub(crate) fn holders_of_vip(&self) -> Vec<usize> {
+        let has_vip = format!("ip address | grep -F ' {VIP}/'");
+        (0..self.servers.len())
+            .filter(|index| self.servers[*index].run(&has_vip).is_ok())
+            .collect()
+    }
+
+    /// Waits until exactly one running server has the VIP, and returns its index.
+    pub(crate) fn wait_for_holder_of_vip(&self) -> Result<usize> {
+        self.retry(|| match self.holders_of_vip()[..] {
+            [index] => Ok(index),
+            ref found => bail!("found {VIP} on the servers {found:?}, wanted it on one"),
+        })
     }
 
     /// Waits until a server has switched itself off.

@@ -72,13 +72,12 @@ impl Rack<'_> {
     }
 
     fn nft(&self, script: &str) -> Result<()> {
-        self.net
-            .run(
-                &Command::new("nft")
-                    .args(["-f", "-"])
-                    .stdin(format!("{script}\n")),
-            )
-            .map(drop)
+        self.net.run(
+            &Command::new("nft")
+                .args(["-f", "-"])
+                .stdin(format!("{script}\n")),
+        )?;
+        Ok(())
     }
 }
 

@@ -255,7 +255,8 @@ impl<'n> RackServer<'n> {
         Ok(Some(command.spawn()?))
     }
 
-    fn shell_command(&self, line: &str) -> Result<Command> {
+    /// The command that runs a line in root's shell.
+    pub(crate) fn shell_command(&self, line: &str) -> Result<Command> {
         let init = self
             .init_process()
             .with_context(|| format!("server {} is off", self.number))?;

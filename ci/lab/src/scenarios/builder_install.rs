@@ -117,8 +117,8 @@ fn pack_twice() -> Result<()> {
     run_script(
         "lintian --no-cfg --allow-root --fail-on error,warning target/package/*.deb",
         &[],
-    )
-    .map(drop)
+    )?;
+    Ok(())
 }
 
 /// The program in the directory `bin` makes an intact image with the storage.

@@ -380,9 +380,10 @@ fn check_double_run_is_noticed(
 fn start_writers(fleet: &Fleet) -> Result<()> {
     let line =
         format!("touch /root/written; setsid bash -c '{WRITER_LOOP}' >/dev/null 2>&1 </dev/null &");
-    NODE_ADDRESSES[1..]
-        .iter()
-        .try_for_each(|address| fleet.node(address).run(&line).map(drop))
+    for address in &NODE_ADDRESSES[1..] {
+        fleet.node(address).run(&line)?;
+    }
+    Ok(())
 }
 
 /// Waits until each writer has written two more files.

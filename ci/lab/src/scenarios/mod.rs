@@ -7,7 +7,6 @@ mod builder_install;
 mod busy_disks;
 mod cluster;
 mod cold_boot;
-mod demo;
 mod failover;
 mod gateway;
 mod join;
@@ -20,13 +19,13 @@ mod package;
 mod power_cuts;
 mod probes;
 mod pxe;
-mod readme;
+pub(crate) mod readme;
 mod saved_state;
 mod segment;
 mod services;
+mod tagged_lan;
 mod three_nodes;
 
-pub use self::demo::demo;
 use crate::base::ImageVariant;
 use crate::context::Scenario;
 
@@ -228,6 +227,12 @@ const QEMU_SCENARIOS: &[Scenario] = &[
         description: "two sites on one wire form two clusters; with equal addresses the second founder stops",
         image: ImageVariant::Plain,
         run: segment::two_sites,
+    },
+    Scenario {
+        name: "tagged-lan",
+        description: "two servers find each other in a tagged VLAN with jumbo frames, and give guests a second VLAN",
+        image: ImageVariant::Plain,
+        run: tagged_lan::tagged_lan,
     },
     Scenario {
         name: "multicast-dropped",

@@ -320,7 +320,8 @@ fn assert_term_unchanged(
 /// A former Master is an ordinary node, and has kept its metadata.
 fn check_former_master(round: &SoakRound, index: usize, voters: usize) -> Result<()> {
     round.wait_until_healthy(voters)?;
-    round.nodes[index].run("! ss -Hltn | grep :9421 && cd /var/lib/mfs && ls before-reign-*/metadata.mfs* && ! ls metadata.mfs*").map(drop)
+    round.nodes[index].run("! ss -Hltn | grep :9421 && cd /var/lib/mfs && ls before-reign-*/metadata.mfs* && ! ls metadata.mfs*")?;
+    Ok(())
 }
 
 fn killed(round: &mut SoakRound) -> Result<()> {
@@ -353,9 +354,8 @@ fn isolated(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].set_connected(true)?;
     check_former_master(round, 0, 3)?;
     round.wait_for_mail(0, "its successor did not get")?;
-    round.nodes[0]
-        .run("grep too-late /var/log/cias/lost-before-reign-*.txt")
-        .map(drop)
+    round.nodes[0].run("grep too-late /var/log/cias/lost-before-reign-*.txt")?;
+    Ok(())
 }
 
 /// The whole machine hangs. Its keepalived, which has the highest priority, is the first program to
@@ -478,9 +478,8 @@ fn keepalived_killed(round: &mut SoakRound) -> Result<()> {
 
 fn server_killed(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
-        round.nodes[0]
-            .run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))
-            .map(drop)
+        round.nodes[0].run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))?;
+        Ok(())
     })?;
     round.wait_until("a new term", |round| {
         round.term().is_ok_and(|term| term > 1)

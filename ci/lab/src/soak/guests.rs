@@ -58,9 +58,8 @@ fn list_members(round: &SoakRound, index: usize) -> Result<()> {
         in_maintenance: false,
     });
     let list = serde_json::to_string(&members.collect::<Vec<_>>())?;
-    round.nodes[index]
-        .run(&format!("echo '{list}' >/var/lib/cias/peers.json"))
-        .map(drop)
+    round.nodes[index].run(&format!("echo '{list}' >/var/lib/cias/peers.json"))?;
+    Ok(())
 }
 
 /// Makes an archive of a guest on `MooseFS`.
@@ -69,7 +68,8 @@ fn back_up(round: &SoakRound, index: usize, id: u32) -> Result<()> {
         "cp /etc/pve/local/qemu-server/{id}.conf /run/qemu-server.conf && mkdir -p /mnt/mfs/a/dump \
          && vma create /mnt/mfs/a/dump/vzdump-qemu-{id}-2026_01_04-02_00_01.vma -c /run/qemu-server.conf"
     );
-    round.nodes[index].run(&line).map(drop)
+    round.nodes[index].run(&line)?;
+    Ok(())
 }
 
 /// Waits until a node has found out what kind of guest this is, and a Master has heard that.

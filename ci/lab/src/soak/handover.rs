@@ -26,9 +26,8 @@ fn assert_role_stays(round: &SoakRound, seconds: u64) -> Result<()> {
 /// The metadata server hangs on a healthy node.
 pub(crate) fn server_hangs(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
-        round.nodes[0]
-            .run(&format!("kill -STOP {}", moosefs_pid("mfsmaster")))
-            .map(drop)
+        round.nodes[0].run(&format!("kill -STOP {}", moosefs_pid("mfsmaster")))?;
+        Ok(())
     })?;
     assert_role_stays(round, 50)?;
     let new = round.wait_for_successor(0)?;
@@ -38,10 +37,9 @@ pub(crate) fn server_hangs(round: &mut SoakRound) -> Result<()> {
 
 /// All nodes lose `/etc/pve`, which moves nothing. Then all but the Master get it back.
 pub(crate) fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
-    let give_back = |round: &SoakRound, index: usize| {
-        round.nodes[index]
-            .run("mv /etc/pve/gone /etc/pve/local")
-            .map(drop)
+    let give_back = |round: &SoakRound, index: usize| -> Result<()> {
+        round.nodes[index].run("mv /etc/pve/gone /etc/pve/local")?;
+        Ok(())
     };
     for node in &round.nodes {
         node.run("mv /etc/pve/local /etc/pve/gone")?;
@@ -64,9 +62,8 @@ pub(crate) fn disk_full(round: &mut SoakRound) -> Result<()> {
     round.wait_until_healthy(3)?;
 
     round.inject_lossy_fault(|round| {
-        round.nodes[1]
-            .run("! cat /dev/zero >/var/lib/mfs/ballast")
-            .map(drop)
+        round.nodes[1].run("! cat /dev/zero >/var/lib/mfs/ballast")?;
+        Ok(())
     })?;
     let second = round.wait_for_successor(1)?;
     round.wait_for_mail(second, "pve-rack-a-1-1: its system disk is full")?;

@@ -65,7 +65,8 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
             .is_ok()
     })?;
     round.nodes[0].mount("/mnt/mfs")?;
-    round.nodes[0].run("grep winner /mnt/mfs/disk").map(drop)
+    round.nodes[0].run("grep winner /mnt/mfs/disk")?;
+    Ok(())
 }
 
 /// The whole site shuts down, the Master last and after one more change. The other two start it
@@ -101,7 +102,8 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
     round.let_time_pass(Duration::from_secs(90))?;
     round.wait_for_successor(0)?;
     round.start_writers_on(1)?;
-    round.nodes[1].run("ls -d /mnt/mfs/last-change").map(drop)
+    round.nodes[1].run("ls -d /mnt/mfs/last-change")?;
+    Ok(())
 }
 
 /// The new metadata server skips its change log without an error. The takeover must notice, and

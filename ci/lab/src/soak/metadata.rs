@@ -14,12 +14,11 @@ const BLOCK_METALOGGERS: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP"
 /// The end of a write reaches no metalogger, so that its chunk is locked in their copies.
 pub(crate) fn write_unfinished(round: &mut SoakRound) -> Result<()> {
     const WRITE: &str = "echo line | timeout -s KILL 60 dd of=/mnt/mfs/locked conv=fsync,notrunc";
-    let chunkservers = |round: &SoakRound, signal: &str| {
-        let mut on = round.nodes.iter().filter(|node| node.is_reachable());
-        on.try_for_each(|node| {
-            node.run(&format!("kill -{signal} {}", moosefs_pid("mfschunkserver")))
-                .map(drop)
-        })
+    let chunkservers = |round: &SoakRound, signal: &str| -> Result<()> {
+        for node in round.nodes.iter().filter(|node| node.is_reachable()) {
+            node.run(&format!("kill -{signal} {}", moosefs_pid("mfschunkserver")))?;
+        }
+        Ok(())
     };
     round.nodes[0].run(WRITE)?;
     round.inject_lossy_fault(|round| {
@@ -76,7 +75,10 @@ pub(crate) fn file_unlogged(round: &mut SoakRound) -> Result<()> {
 pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     const LATE: &str = "OUTPUT -p tcp --dport 9420 -j REJECT --reject-with tcp-reset";
     // A chunk that is being written there keeps one copy, which may be on the Master's node.
-    round.inject_lossy_fault(|round| round.nodes[1].run("mfschunkserver stop").map(drop))?;
+    round.inject_lossy_fault(|round| {
+        round.nodes[1].run("mfschunkserver stop")?;
+        Ok(())
+    })?;
     round.wait_for_writers()?;
     round.inject_lossy_fault(|round| {
         round.is_unlogged = true;
@@ -137,9 +139,8 @@ pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
         round.wait_until("a new failover manager", |round| is_another(round, &old))?;
         let new = round.nodes[0].run(&format!("echo {FAILOVER_MANAGER_PID}"))?;
         round.inject_lossy_fault(|round| {
-            round.nodes[0]
-                .run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))
-                .map(drop)
+            round.nodes[0].run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))?;
+            Ok(())
         })?;
         round.wait_until("a new term", |round| {
             round.term().is_ok_and(|new| new > term)

@@ -307,7 +307,11 @@ impl<'n> SoakNode<'n> {
         let mounted = wait::until(Duration::from_mins(1), || {
             Ok((self.output(&line)?.code == 0).then_some(()))
         })?;
-        mounted.map_or_else(|| self.run(&line).map(drop), Ok)
+        if mounted.is_none() {
+            // One more attempt gives the reason.
+            self.run(&line)?;
+        }
+        Ok(())
     }
 
     /// All mails that it has sent.

@@ -164,9 +164,8 @@ impl<'n> SoakRound<'n> {
                 matrix.under_replicated(usize::MAX) > 0 && matrix.missing() == 0
             })
         })?;
-        founder
-            .run(&set_copies_command(2, "/mnt/mfs/probe"))
-            .map(drop)
+        founder.run(&set_copies_command(2, "/mnt/mfs/probe"))?;
+        Ok(())
     }
 
     fn views(&self) -> impl Iterator<Item = (usize, ElectorView)> {
@@ -299,7 +298,8 @@ impl<'n> SoakRound<'n> {
     /// Powers a node on, with its daemons.
     pub(crate) fn boot(&mut self, index: usize) -> Result<()> {
         self.nodes[index].power_on()?;
-        self.nodes[index].run(START_DAEMONS).map(drop)
+        self.nodes[index].run(START_DAEMONS)?;
+        Ok(())
     }
 
     /// Waits until a node has mailed this text.

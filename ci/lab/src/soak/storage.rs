@@ -45,13 +45,12 @@ impl StoragePrograms {
 
 fn copy_contents(from: &Path, to: &Path) -> Result<()> {
     let paths = [&from.join("."), to].map(|path| path.display().to_string());
-    HostRunner::unrestricted()
-        .run(
-            &Command::new("cp")
-                .args(["-a", "--remove-destination"])
-                .args(paths),
-        )
-        .map(drop)
+    HostRunner::unrestricted().run(
+        &Command::new("cp")
+            .args(["-a", "--remove-destination"])
+            .args(paths),
+    )?;
+    Ok(())
 }
 
 /// The shipped script names an interpreter below /usr/lib, where a node sees only this machine's

@@ -324,8 +324,8 @@ impl<'n> QemuGuest<'n> {
 
     /// Resumes or pauses the server; the guest does not notice.
     pub(crate) fn set_running(&self, on: bool) -> Result<()> {
-        self.qmp(if on { "cont" } else { "stop" }, &json!({}))
-            .map(drop)
+        self.qmp(if on { "cont" } else { "stop" }, &json!({}))?;
+        Ok(())
     }
 
     /// Freezes or thaws QEMU itself. Unlike in a pause, the server's clock runs on.

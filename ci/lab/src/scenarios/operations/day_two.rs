@@ -47,11 +47,10 @@ fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
         index,
         &format!("[ $(wc -l </root/guest-101) -gt $(({before} + 2)) ]"),
     )?;
-    rack.servers[index]
-        .run(&format!(
-            "cmp -n $(({before} * 32)) /root/guest-101 /mnt/mfs/a/images/101/disk.raw"
-        ))
-        .map(drop)
+    rack.servers[index].run(&format!(
+        "cmp -n $(({before} * 32)) /root/guest-101 /mnt/mfs/a/images/101/disk.raw"
+    ))?;
+    Ok(())
 }
 
 pub(crate) fn run(rack: &mut Rack) -> Result<()> {

@@ -17,13 +17,13 @@ fn create_local_vm(node: &RackServer, id: u32, name: &str, mac: u8) -> Result<()
         "mkdir -p /var/lib/vz/images/{id} && echo backed-up >/var/lib/vz/images/{id}/vm-{id}-disk-1.raw \
          && printf '%s\\n' 'name: {name}' 'memory: 32' 'onboot: 1' 'net0: virtio=02:00:00:00:00:{mac:02X},bridge=vmbr0' \
          'virtio0: local:{id}/vm-{id}-disk-1.raw' >/etc/pve/local/qemu-server/{id}.conf"
-    ))
-    .map(drop)
+    ))?;
+    Ok(())
 }
 
 fn back_up(node: &RackServer, id: u32) -> Result<()> {
-    node.run(&format!("vzdump {id} -compress gzip -storage a_mfs"))
-        .map(drop)
+    node.run(&format!("vzdump {id} -compress gzip -storage a_mfs"))?;
+    Ok(())
 }
 
 pub(crate) fn run(rack: &mut Rack) -> Result<()> {
@@ -59,8 +59,8 @@ fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
     let log = "/var/log/cias/master.log";
     away.run(&format!(
         "sed -n '/this machine restarts/,$p' {log} | grep 'old copy of 116 has shut down cleanly'"
-    ))
-    .map(drop)
+    ))?;
+    Ok(())
 }
 
 fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {

@@ -51,11 +51,9 @@ fn has_frozen_guests(view: &ElectorView) -> bool {
 
 /// The Master can send, but receives nothing.
 pub(crate) fn master_deaf(round: &mut SoakRound) -> Result<()> {
-    let tc = |round: &SoakRound, line: &str| {
-        round
-            .net
-            .run(&Command::new("tc").args(line.split(' ')))
-            .map(drop)
+    let tc = |round: &SoakRound, line: &str| -> Result<()> {
+        round.net.run(&Command::new("tc").args(line.split(' ')))?;
+        Ok(())
     };
     start_guest(round, 2, 101, "a_mfs")?;
 
@@ -97,7 +95,8 @@ pub(crate) fn vote_kept(round: &mut SoakRound) -> Result<()> {
     ensure!(round.term()? == 1, "the role has moved without need");
 
     round.inject_lossy_fault(|round| round.power_off(0))?;
-    round.wait_for_successor(0).map(drop)
+    round.wait_for_successor(0)?;
+    Ok(())
 }
 
 /// The founder of two is repaired after the other node was promoted, and boots without network.

@@ -1,0 +1,94 @@
+//! `ci/demo`: the README's commands, an unattended installation, a cluster of three, and the death
+//! of its Master.
+
+use std::path::{Path, PathBuf};
+use std::{fs, process};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::backends::qemu::hardware::has_kvm;
+use crate::context::Lab;
+use crate::harness::install_run::{InstallRun, disk};
+use crate::harness::service_cluster::VIP;
+use crate::net::LabNetwork;
+use crate::scenarios::readme;
+use crate::site::{LabSite, SYSTEM_DISK_SERIAL};
+use crate::{cache, terminal};
+
+const NAME: &str = "demo";
+
+/// What an administrator looks at.
+const SHOW_STATUS: &str = "cias status && df -h /mnt/mfs";
+
+/// Runs the tour, and prints what a user would see.
+pub fn run_tour(lab: &Lab) -> Result<()> {
+    let directory = lab.directory.join("demo-iso");
+    let iso = type_readme_commands(lab, &directory)?;
+
+    println!("\nA virtual server boots that ISO, and installs itself.\n");
+    install_in_qemu(lab, &directory, &iso)?;
+
+    println!("\nTo save time, the three nodes are containers with the packages of that ISO.\n");
+    let net = LabNetwork::new()?;
+    let rack = readme::form_cluster(lab, &net, NAME, &directory)?;
+    let master = readme::prepare_failover(&rack)?;
+    println!("{}", rack.servers[master].run(SHOW_STATUS)?);
+
+    println!("\nThe Master loses power.\n");
+    let successor = readme::kill_master(&rack, master)?;
+    println!("{}", rack.servers[successor].run(SHOW_STATUS)?);
+    println!("\nAnother node answers at {VIP}, and the file on /mnt/mfs is whole.");
+
+    drop(rack);
+    cache::remove(&directory)
+}
+
+/// Runs the README's commands at a terminal in `directory`, and returns the ISO that they make.
+fn type_readme_commands(lab: &Lab, directory: &Path) -> Result<PathBuf> {
+    cache::remove(directory)?;
+    fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
+    fs::hard_link(&lab.base.iso, directory.join("proxmox-ve_3.2.iso"))
+        .context("linking the stand-in ISO")?;
+    fs::write(directory.join("typed.sh"), readme::quick_start_commands()?)?;
+
+    let programs = lab.programs.builder.parent();
+    let programs = programs.context("finding the builder's directory")?;
+    let mut session = process::Command::new("script");
+    session
+        .args([
+            "--quiet",
+            "--return",
+            "--command",
+            "bash -e typed.sh",
+            "/dev/null",
+        ])
+        .env(
+            "PATH",
+            format!("{}:{}", programs.display(), std::env::var("PATH")?),
+        )
+        .current_dir(directory);
+
+    let (succeeded, screen) = terminal::converse(&mut session, readme::answer_prompt)?;
+    println!("{}", terminal::final_screen(&screen));
+    ensure!(succeeded, "the README's commands have failed");
+    Ok(directory.join(readme::ISO_NAME))
+}
+
+/// Installs one server that has two blank disks.
+fn install_in_qemu(lab: &Lab, directory: &Path, iso: &Path) -> Result<()> {
+    let name = "demo-server";
+    let disk_directory = lab.directory.join(name);
+    let disks = vec![
+        disk(&disk_directory, "LARGE", 40, false)?,
+        disk(&disk_directory, SYSTEM_DISK_SERIAL, 8, true)?,
+    ];
+
+    let site = LabSite::in_directory(directory);
+    let mut run = InstallRun::from_iso(lab, name, site, iso.to_owned(), disks)?;
+    run.machine.uses_kvm = has_kvm();
+    if !run.machine.uses_kvm {
+        eprintln!("lab: there is no KVM, so the server is emulated, which takes a few minutes");
+    }
+    run.install()?;
+    Ok(())
+}

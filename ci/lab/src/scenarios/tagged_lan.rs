@@ -1,0 +1,90 @@
+//! A site whose LAN is a tagged VLAN with jumbo frames.
+
+use anyhow::{Result, ensure};
+use cias_host::runner::Command;
+use toml_edit::{Array, value};
+
+use crate::backends::qemu::guest::{self, QemuGuest};
+use crate::context::Lab;
+use crate::harness::asserts;
+use crate::harness::fleet::{self, DiskTemplate, Fleet};
+use crate::harness::install_run::BOOT_TIMEOUT;
+use crate::harness::saved_clusters::NODE_ADDRESSES;
+use crate::harness::ssh_node::SshNode;
+
+/// The lab's kernel may lack VLANs, so the lab reaches the servers at these untagged addresses.
+const UNTAGGED_ADDRESSES: [&str; 2] = ["192.0.2.1", "192.0.2.2"];
+
+/// Pings with packets that fill an MTU of 9000, and forbids fragments.
+const JUMBO_PING: &str = "ping -n -c 1 -w 30 -M do -s 8972";
+
+/// Two servers without an identity find each other in the VLAN, and become one cluster.
+pub(crate) fn tagged_lan(lab: &Lab) -> Result<()> {
+    let template = DiskTemplate::with_site_change(lab, "tagged", |site| {
+        fleet::unpin_founder(site);
+        site["network"]["vlan"] = value(20);
+        site["network"]["guest_vlans"] = value(Array::from_iter([30]));
+        site["network"]["mtu"] = value(9000);
+    })?;
+    let fleet = Fleet::new(lab, "tagged-lan", &template, 2)?;
+    let mut guests = fleet.start(0..2)?;
+    prepare_switch(&fleet, &guests)?;
+
+    for (guest, address) in guests.iter_mut().zip(UNTAGGED_ADDRESSES) {
+        guest.wait_for_login(BOOT_TIMEOUT)?;
+        asserts::password_login(guest)?;
+        guest.send(&format!("ip address add {address}/24 dev bond0\n"))?;
+    }
+
+    let nodes = UNTAGGED_ADDRESSES.map(|address| fleet.node(address));
+    for node in &nodes {
+        guest::wait_until_all(&mut guests, "node that is done", BOOT_TIMEOUT, |_| {
+            Ok(node.is_done()?.then_some(()))
+        })?;
+    }
+
+    for node in &nodes {
+        assert_uses_tagged_lan(node)?;
+    }
+    for address in &NODE_ADDRESSES[..2] {
+        ensure!(
+            !fleet.net.answers_ping(address)?,
+            "{address} answers untagged, wanted it in the VLAN only"
+        );
+    }
+    assert_guests_reach_each_other(&nodes)
+}
+
+/// Lets the switch pass jumbo frames, and gives the lab an address beside [`UNTAGGED_ADDRESSES`].
+fn prepare_switch(fleet: &Fleet, guests: &[QemuGuest]) -> Result<()> {
+    let ip = |line: &str| fleet.net.run(&Command::new("ip").args(line.split(' ')));
+    for tap in guests.iter().flat_map(QemuGuest::ports) {
+        ip(&format!("link set {tap} mtu 9000"))?;
+    }
+    ip("address add 192.0.2.254/24 dev lan")?;
+    Ok(())
+}
+
+fn assert_uses_tagged_lan(node: &SshNode) -> Result<()> {
+    node.assert_output("grep -c '<clusternode ' /etc/pve/cluster.conf", "2")?;
+    node.assert_output("ls /sys/class/net/vmbr0/brif", "bond0.20")?;
+    node.assert_output_contains("ip -d link show bond0.20", "802.1Q id 20 ")?;
+    node.assert_output(
+        "cd /sys/class/net && cat {eth0,eth1,bond0,bond0.20,bond0.30,vmbr0,vmbr30}/mtu | sort -u",
+        "9000",
+    )?;
+
+    for address in &NODE_ADDRESSES[..2] {
+        node.run(&format!("{JUMBO_PING} {address}"))?;
+    }
+    Ok(())
+}
+
+/// An address on the bridge stands in for a guest on it.
+fn assert_guests_reach_each_other([first, second]: &[SshNode; 2]) -> Result<()> {
+    first.assert_output("ls /sys/class/net/vmbr30/brif", "bond0.30")?;
+    first.run("ip address add 198.51.100.1/24 dev vmbr30")?;
+    second.run("ip address add 198.51.100.2/24 dev vmbr30")?;
+    first.run(&format!("{JUMBO_PING} 198.51.100.2"))?;
+    Ok(())
+}
