@@ -1,0 +1,82 @@
+//! The table of VMs, nodes, NAS, redirects or DNS records.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use cias_gateway::probe;
+use cias_web::Response;
+use minijinja::context;
+use serde::Serialize;
+
+use super::paging::{Paging, Search};
+use crate::snapshot::ListedEntry;
+use crate::tables::EntryTable;
+use crate::visit::Visit;
+
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum EntryState {
+    Disabled,
+    /// Enabled, with no port that could be tried.
+    Enabled,
+    Unchecked,
+    Up,
+    Down,
+}
+
+pub(super) fn show(visit: &Visit, table: &EntryTable) -> Result<Response> {
+    let search = Search::of(visit);
+    let filter = visit.parameter("show");
+    let query = visit.parameter("q");
+    let all = visit.snapshot.listing(table);
+
+    let mut matching = Vec::new();
+    for entry in all {
+        let is_shown = match filter.as_str() {
+            "expired" => entry.is_expired,
+            "disabled" => !entry.is_enabled,
+            _ => true,
+        };
+        if is_shown && search.matches(&entry.search_text) {
+            matching.push(entry);
+        }
+    }
+    // "101" is also in many ports and longer VMIDs, but the entry of that name comes first.
+    matching.sort_by_key(|entry| entry.id != query);
+    let (paging, entries) = Paging::cut(visit, &matching);
+
+    // A machine that is off costs a timeout, so the page's script asks for the states afterwards.
+    let states = states(entries, !visit.parameter("check").is_empty())?;
+    let rows: Vec<_> = entries.iter().zip(states).collect();
+
+    let values = context! { table, rows, paging, filter, query, count => all.len() };
+    visit.render("entries.html", values)
+}
+
+fn states(entries: &[&ListedEntry], should_probe: bool) -> Result<Vec<EntryState>> {
+    let mut answering = BTreeSet::new();
+    if should_probe {
+        let probes = entries.iter().flat_map(|entry| &entry.probes);
+        let probes: Vec<_> = probes.copied().collect();
+        for (address, is_up) in probes.iter().zip(probe::backends_up(&probes)?) {
+            if is_up {
+                answering.insert(*address);
+            }
+        }
+    }
+
+    let state_of = |entry: &&ListedEntry| {
+        if !entry.is_enabled {
+            EntryState::Disabled
+        } else if entry.probes.is_empty() {
+            EntryState::Enabled
+        } else if !should_probe {
+            EntryState::Unchecked
+        } else if entry.probes.iter().any(|port| answering.contains(port)) {
+            EntryState::Up
+        } else {
+            EntryState::Down
+        }
+    };
+    Ok(entries.iter().map(state_of).collect())
+}
