@@ -1,24 +1,28 @@
 //! `cias gateway`: the commands around `router.toml`.
 
+mod certificates;
+mod editing;
+mod list;
+
 use std::ffi::{OsStr, OsString};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use cias_gateway::edit::{RowAction, RowSelector, Setting};
+use cias_gateway::certificates::{ACME_HOOK_NAME, run_acme_hook};
 use cias_gateway::forwards::ForwardTable;
-use cias_gateway::load::LoadedRouter;
+use cias_gateway::load::{LoadedRouter, RouterConfig};
 use cias_gateway::render::RenderedFiles;
-use cias_gateway::{
-    ROUTER_TOML_PATH, appliance, change, edit, load, names, script, store, working_copy,
-};
-use cias_host::outcome::ErrorClass;
+use cias_gateway::size::CompressedSize;
+use cias_gateway::{ROUTER_TOML_PATH, appliance, change, load, names, script, store, working_copy};
 use cias_host::runner::HostRunner;
 use cias_host::system::{Sysroot, System};
 use cias_site::{InterfaceAddress, values};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use self::certificates::CertificateCommand;
+use self::editing::EditCommand;
 use super::OutputArgs;
 use super::print::{print, print_coloured};
 
@@ -57,6 +61,12 @@ pub enum GatewayCommand {
         #[command(flatten)]
         reading: ReadArgs,
     },
+    /// List the entries with their notes
+    ///
+    /// Shows each node, NAS, guest, redirect and DNS record with its public names, and whether it is
+    /// disabled or has expired. Its notes, the keys of `meta`, follow on lines of their own.
+    #[command(after_long_help = read_only_help(&["cias gateway list", "cias gateway list router.toml --json"]))]
+    List(ReadArgs),
     /// Show where each WAN port is forwarded to
     #[command(after_long_help = read_only_help(&["cias gateway table"]))]
     Table(ReadArgs),
@@ -78,69 +88,15 @@ pub enum GatewayCommand {
     /// gateway VM. Needs root.
     #[command(after_long_help = change_help(&["cias gateway apply", "cias gateway apply router.toml"]))]
     Apply(ReadArgs),
-    /// Add, change or remove a guest
+    #[command(flatten)]
+    Edit(EditCommand),
+    /// Add, list, remove or renew the certificates for HTTPS
     ///
-    /// The guest's address and ports follow from its ID: 101 has 10.0.1.1 and the ports 101xx.
-    /// Needs root.
-    #[command(after_long_help = change_help(&[
-        "cias gateway vm add 101 --domain www.example.com",
-        "cias gateway vm set 101 --set services.rdp.enable=true",
-        "cias gateway vm remove 101",
-    ]))]
-    Vm {
-        #[command(flatten)]
-        editing: EditArgs,
-        /// The guest's ID, or its address
-        vmid: String,
-        /// The public DNS name
-        #[arg(long, value_name = "NAME")]
-        domain: Option<String>,
-        /// The guest's MAC address, if it is to get its IP address by DHCP
-        #[arg(long)]
-        mac: Option<String>,
-        /// A WAN address of its own, with all ports
-        #[arg(long, value_name = "IP")]
-        direct: Option<String>,
-    },
-    /// Add, change or remove a NAS
-    ///
-    /// Each NAS in site.toml is there automatically. Needs root.
-    #[command(after_long_help = change_help(&["cias gateway nas add store --ip 10.253.1.1 --domain nas.example.com"]))]
-    Nas {
-        #[command(flatten)]
-        editing: EditArgs,
-        /// The host name of the NAS
-        name: String,
-        /// The IP address in the LAN
-        #[arg(long)]
-        ip: Option<String>,
-        /// The public DNS name
-        #[arg(long, value_name = "NAME")]
-        domain: Option<String>,
-    },
-    /// Add, change or remove a redirect from a name to a URL
-    #[command(after_long_help = change_help(&["cias gateway redirect add old.example.com --url https://www.example.org"]))]
-    Redirect {
-        #[command(flatten)]
-        editing: EditArgs,
-        /// The name
-        domain: String,
-        /// The target; if it has no path, the request's path is appended
-        #[arg(long)]
-        url: Option<String>,
-    },
-    /// Add, change or remove a DNS name for any address
-    #[command(after_long_help = change_help(&["cias gateway dns add mail.example.com --ip 192.168.56.250"]))]
-    Dns {
-        #[command(flatten)]
-        editing: EditArgs,
-        /// The name
-        domain: String,
-        /// The IP address
-        #[arg(long)]
-        ip: Option<String>,
-    },
-    /// List the ten versions that are kept
+    /// The cluster keeps the certificates, so they survive a failover and a new image of the gateway
+    /// VM. Works on any node and in the gateway VM. Needs root.
+    #[command(subcommand, after_long_help = certificates::help(&["cias gateway cert list"]))]
+    Cert(CertificateCommand),
+    /// List the versions that are kept
     #[command(after_long_help = read_only_help(&["cias gateway versions"]))]
     Versions(OutputArgs),
     /// Print a version of router.toml
@@ -175,6 +131,13 @@ pub enum GatewayCommand {
     /// Take the key and a version from standard input; the Master runs this in the gateway
     #[command(hide = true)]
     Adopt,
+    /// Have the proxy answer an ACME challenge; the gateway's ACME client runs this
+    #[command(hide = true)]
+    AcmeHook {
+        /// The arguments that uacme gives to a hook
+        #[arg(last = true)]
+        args: Vec<String>,
+    },
     /// What the links in /opt/cias stand for
     #[command(hide = true)]
     Script {
@@ -207,68 +170,13 @@ impl ReadArgs {
     }
 }
 
-/// The options of all commands that change an entry.
-#[derive(Debug, Args)]
-pub struct EditArgs {
-    /// What to do
-    action: RowAction,
-    /// Give any key of the row a value, as meta.contact=Anna or port=8080
-    #[arg(long, value_name = "KEY=VALUE", value_parser = edit::parse_setting)]
-    set: Vec<Setting>,
-    /// Delete a key, so that its default applies
-    #[arg(long, value_name = "KEY")]
-    unset: Vec<String>,
-    /// Only edit this file, and apply nothing
-    #[arg(long)]
-    file: Option<PathBuf>,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
-impl EditArgs {
-    /// Changes `row`; `named` are the keys that have options of their own.
-    fn run(
-        self,
-        system: &System,
-        row: &RowSelector,
-        named: &[(&str, Option<String>)],
-    ) -> Result<()> {
-        let named = named
-            .iter()
-            .filter_map(|(key, text)| Some(((*key).to_owned(), Some(text.as_ref()?.into()))));
-        let settings: Vec<Setting> = named
-            .chain(self.set)
-            .chain(self.unset.into_iter().map(|key| (key, None)))
-            .collect();
-
-        let verb = match (self.action, settings.is_empty()) {
-            (RowAction::Set, true) => {
-                return Err(ErrorClass::Usage
-                    .error("found nothing to set, wanted an option such as --set KEY=VALUE"));
-            }
-            (RowAction::Remove, false) => {
-                return Err(ErrorClass::Usage.error(
-                    "found keys beside remove, wanted none: set with --unset deletes a key",
-                ));
-            }
-            (RowAction::Add, _) => "add",
-            (RowAction::Set, _) => "set",
-            (RowAction::Remove, _) => "remove",
-        };
-
-        let edit = |text: &str| edit::edit_row(text, self.action, row, &settings);
-        let done = if let Some(file) = &self.file {
-            change::edit_plain_file(file, edit)?
-        } else {
-            system.root.require_root("cias gateway")?;
-            change::edit(system, &format!("{verb} {row}"), edit)?
-        };
-        print(self.output.json, &done, || done.to_string())
-    }
-}
-
 /// The arguments that the name of one of the gateway's scripts stands for.
 pub(crate) fn script_arguments(name: &OsStr) -> Option<Vec<OsString>> {
+    if name == ACME_HOOK_NAME {
+        let arguments = ["cias", "gateway", "acme-hook", "--"];
+        return Some(arguments.map(OsString::from).into());
+    }
+
     let name = script::SCRIPT_NAMES.iter().find(|known| name == **known)?;
     Some(
         ["cias", "gateway", "script", name, "--"]
@@ -284,6 +192,7 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
     let system = &System::new(root.clone(), &runner);
 
     if let GatewayCommand::Apply(_)
+    | GatewayCommand::Cert(_)
     | GatewayCommand::Versions(_)
     | GatewayCommand::Show { .. }
     | GatewayCommand::Rollback { .. }
@@ -297,6 +206,7 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
     match command {
         GatewayCommand::Check(reading) => check(system, &reading),
         GatewayCommand::Render { out, reading } => render(root, &reading, &out),
+        GatewayCommand::List(reading) => list::print_entries(root, &reading),
         GatewayCommand::Table(reading) => {
             let router = reading.load(root)?.router;
             let table = ForwardTable::of(&router);
@@ -307,37 +217,8 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
             reading.output.json,
             &change::apply(system, &reading.path(root))?,
         ),
-        GatewayCommand::Vm {
-            editing,
-            vmid,
-            domain,
-            mac,
-            direct,
-        } => editing.run(
-            system,
-            &RowSelector::guest(&vmid)?,
-            &[("domain", domain), ("mac", mac), ("direct", direct)],
-        ),
-        GatewayCommand::Nas {
-            editing,
-            name,
-            ip,
-            domain,
-        } => editing.run(
-            system,
-            &RowSelector::nas(&name)?,
-            &[("ip", ip), ("domain", domain)],
-        ),
-        GatewayCommand::Redirect {
-            editing,
-            domain,
-            url,
-        } => editing.run(system, &RowSelector::redirect(&domain)?, &[("url", url)]),
-        GatewayCommand::Dns {
-            editing,
-            domain,
-            ip,
-        } => editing.run(system, &RowSelector::record(&domain)?, &[("ip", ip)]),
+        GatewayCommand::Edit(command) => editing::dispatch(system, command),
+        GatewayCommand::Cert(command) => certificates::dispatch(system, command),
         GatewayCommand::Versions(output) => print_versions(root, output),
         // Printed unfiltered, because it must stay the exact file.
         GatewayCommand::Show { version } => Ok(std::io::Write::write_all(
@@ -361,6 +242,11 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
                 changed: true,
             };
             print_change(false, &done)
+        }
+        GatewayCommand::AcmeHook { args } => {
+            let is_accepted = run_acme_hook(root, &args)?;
+            // A declined challenge is no error to print.
+            std::process::exit((!is_accepted).into())
         }
         GatewayCommand::Script { name, args } => {
             let (code, line) = script::run(system, &name, &args, std::io::stdin().lock());
@@ -416,31 +302,45 @@ fn print_versions(root: &Sysroot, output: OutputArgs) -> Result<()> {
     })
 }
 
+/// The newest version on this machine. `check` also runs where there is none, and without root.
+fn stored_router(root: &Sysroot) -> Option<RouterConfig> {
+    let newest = store::newest(root).ok()??;
+    Some(load::validate_text("", &newest.text).ok()?.router)
+}
+
 fn check(system: &System, reading: &ReadArgs) -> Result<()> {
     let path = reading.path(&system.root);
     let json = reading.output.json;
     let file = path.display().to_string();
-    let LoadedRouter { router, warnings } =
-        match load::validate_text(&file, &load::read_text(&path)?) {
-            Ok(loaded) => loaded,
-            Err(findings) => {
-                print(
-                    json,
-                    &json!({"ok": false, "findings": findings}),
-                    String::new,
-                )?;
-                return Err(load::findings_error(&file, &findings));
-            }
-        };
+    let text = load::read_text(&path)?;
+    let LoadedRouter {
+        router,
+        mut warnings,
+    } = match load::validate_text(&file, &text) {
+        Ok(loaded) => loaded,
+        Err(findings) => {
+            print(
+                json,
+                &json!({"ok": false, "findings": findings}),
+                String::new,
+            )?;
+            return Err(load::findings_error(&file, &findings));
+        }
+    };
 
+    let machines = router.machines.len();
+    let size = CompressedSize::of(&text)?;
+    warnings.extend(size.warning(&file, machines));
+    if let Some(stored) = stored_router(&system.root) {
+        warnings.extend(load::change_warnings(&stored, &router));
+    }
     for warning in &warnings {
         log::warn!("{warning}");
     }
 
-    let machines = router.machines.len();
     let ports = ForwardTable::of(&router).forwards.len();
     let names = names::public_records(&router).len();
-    let result = json!({"ok": true, "findings": [], "warnings": warnings, "machines": machines, "ports": ports, "names": names});
+    let result = json!({"ok": true, "findings": [], "warnings": warnings, "machines": machines, "ports": ports, "names": names, "compressed": size});
     let summary =
         || format!("{file} is fine: {machines} machine(s), {ports} port(s), {names} name(s)\n");
     print_coloured(json, &result, summary, |palette, line| palette.ok(line))

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use super::appliance::{self, ActivationFailed};
 use super::serve::GatewayProgress;
+use super::size::{self, CompressedSize};
 use super::store::{self, ROUTER_TOML};
 use super::version_store::{ConfigVersion, VersionStore};
 use super::wire::{GatewayRequest, MasterClient};
@@ -50,7 +51,7 @@ impl fmt::Display for ChangeOutcome {
 }
 
 /// The Master that this machine follows; `None` in a stand-alone appliance.
-fn find_master(root: &Sysroot) -> Result<Option<MasterClient>> {
+pub(super) fn find_master(root: &Sysroot) -> Result<Option<MasterClient>> {
     if appliance::is_appliance(root) {
         return Ok(appliance::adopting_master(root));
     }
@@ -74,6 +75,7 @@ pub fn edit(
 ) -> Result<ChangeOutcome> {
     commit_change(system, |base| {
         let text = edit(&base.ok_or_else(store::no_version_error)?.text)?;
+        require_fits(&system.root, ROUTER_TOML, &text)?;
         // The user's copy has a header line. Add one, so that findings have the same line numbers.
         log_warnings(&load::load(ROUTER_TOML, &format!("\n{text}"))?.warnings);
         Ok(ConfigVersion::new(0, note, &text))
@@ -87,6 +89,7 @@ pub fn edit_plain_file(
 ) -> Result<ChangeOutcome> {
     let before = load::read_text(path)?;
     let text = edit(&before)?;
+    size::require_fits_file(&path.display().to_string(), &text)?;
     log_warnings(&load::load(&path.display().to_string(), &text)?.warnings);
 
     if text != before {
@@ -102,6 +105,7 @@ pub fn edit_plain_file(
 pub fn apply(system: &System, path: &Path) -> Result<ChangeOutcome> {
     let file = path.display().to_string();
     let contents = load::read_text(path)?;
+    require_fits(&system.root, &file, &contents)?;
     log_warnings(&load::load(&file, &contents)?.warnings);
 
     let (made_from, text) = working_copy::split_header(&contents);
@@ -187,6 +191,17 @@ fn restored_version(old: &ConfigVersion, number: u64, note: &str) -> ConfigVersi
         restores: Some(old.origin()),
         ..ConfigVersion::new(number, note, &old.text)
     }
+}
+
+/// Refuses a text that is too large to be stored. That is much quicker than validating it.
+fn require_fits(root: &Sysroot, file: &str, text: &str) -> Result<()> {
+    size::require_fits_file(file, text)?;
+
+    let is_standalone = appliance::is_appliance(root) && appliance::adopting_master(root).is_none();
+    if is_standalone {
+        return Ok(());
+    }
+    CompressedSize::of(text)?.require_fits_cluster(file)
 }
 
 fn log_warnings(warnings: &[String]) {

@@ -42,20 +42,8 @@ pub struct RowSelector {
 impl RowSelector {
     /// The guest with this number or address.
     pub fn guest(input: &str) -> Result<Self> {
-        let has_sign_or_leading_zero = input.starts_with(['0', '+']);
-        let by_number = if has_sign_or_leading_zero {
-            None
-        } else {
-            input.parse().ok().and_then(Vmid::new)
-        };
-        let vmid = by_number.or_else(|| Vmid::from_address(input.parse().ok()?));
-        Self::from_validated(
-            "vm",
-            "vmid",
-            input,
-            vmid.map(|vmid| i64::from(vmid.number()))
-                .ok_or(Vmid::WANTED.into()),
-        )
+        let number = i64::from(parse_guest(input)?.number());
+        Self::from_validated("vm", "vmid", input, Ok(number))
     }
 
     /// The NAS with this name.
@@ -65,12 +53,12 @@ impl RowSelector {
 
     /// The redirect of this name.
     pub fn redirect(input: &str) -> Result<Self> {
-        Self::from_validated("redirect", "domain", input, values::domain(input))
+        Self::from_validated("redirect", "domain", input, values::name_or_wildcard(input))
     }
 
     /// The record of this name.
     pub fn record(input: &str) -> Result<Self> {
-        Self::from_validated("dns.record", "domain", input, values::domain(input))
+        Self::from_validated("dns.record", "domain", input, values::record_name(input))
     }
 
     fn from_validated(
@@ -100,6 +88,22 @@ impl RowSelector {
     }
 }
 
+/// Parses a guest's number or its address.
+pub fn parse_guest(input: &str) -> Result<Vmid> {
+    let has_sign_or_leading_zero = input.starts_with(['0', '+']);
+    let by_number = if has_sign_or_leading_zero {
+        None
+    } else {
+        input.parse().ok().and_then(Vmid::new)
+    };
+
+    by_number
+        .or_else(|| Vmid::from_address(input.parse().ok()?))
+        .ok_or_else(|| {
+            ErrorClass::BadInput.error(format!("found {input:?}, wanted {}", Vmid::WANTED))
+        })
+}
+
 impl std::fmt::Display for RowSelector {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "[[{}]] with {} = {}", self.table, self.key, self.value)
@@ -111,7 +115,7 @@ pub type Setting = (String, Option<Value>);
 
 /// Keys whose value is a string, even if it looks like a number. So are all notes but the list
 /// `meta.files`.
-const TEXT_KEYS: [&str; 6] = ["domain", "legacy", "mac", "node", "text", "url"];
+const TEXT_KEYS: [&str; 5] = ["domain", "legacy", "mac", "node", "url"];
 
 /// Parses `KEY=VALUE`. A value that is not a TOML integer, boolean, array or table is a string, and
 /// so is every value of a key that takes only strings.

@@ -22,7 +22,7 @@ const ENTRY_TABLES: [(&str, &str); 5] = [
 ];
 
 /// The keys that say where an entry other than a guest's leads.
-const TARGET_KEYS: [&str; 2] = ["ip", "url"];
+const TARGET_KEYS: [&str; 5] = ["ip", "url", "cname", "mx", "txt"];
 
 /// A node, a NAS, a guest, a redirect or a DNS record.
 #[derive(Clone, Debug, Serialize)]

@@ -10,20 +10,25 @@
 )]
 
 pub mod appliance;
+pub mod certificates;
 pub mod change;
 pub mod edit;
 pub mod entries;
 pub mod forwards;
+pub mod guest_nic;
 pub mod initial;
 pub mod load;
 pub mod names;
+mod numbered_files;
 pub mod numbers;
 pub mod probe;
 mod read;
 pub mod render;
 mod schema;
 pub mod script;
+mod sealed;
 pub mod serve;
+pub mod size;
 pub mod store;
 mod validate;
 mod values;

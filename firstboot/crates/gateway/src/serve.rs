@@ -18,7 +18,9 @@ use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, Sockadd
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::certificates::{self, InstallReport};
 use super::load;
+use super::sealed::Sealed;
 use super::store::{self, GatewayReport, ROUTER_TOML};
 use super::version_store::{ConfigVersion, VersionId, VersionStore};
 use super::wire::{self, GATEWAY_SERVICE_PORT, GatewayRequest};
@@ -41,12 +43,22 @@ pub(crate) struct GatewayProgress {
     pub(crate) fetched: u64,
     /// Seconds since the VM last polled.
     pub(crate) silent_for: Option<u64>,
+    /// False in the reply of a Master that is too old for that.
+    #[serde(default)]
+    pub(crate) stores_certificates: bool,
+    /// The last revision of the certificates that was sent to the VM.
+    #[serde(default)]
+    pub(crate) fetched_certificates: u64,
+    pub(crate) installed_certificates: Option<InstallReport>,
 }
 
 #[derive(Default)]
 struct ServerState {
     progress: GatewayProgress,
     last_poll: Option<Instant>,
+    /// The checksum of the newest version's file and that version's id, so that a poll need not
+    /// unpack a large file every second.
+    newest_id: Option<(String, VersionId)>,
     open_connections: BTreeMap<IpAddr, usize>,
 }
 
@@ -100,7 +112,7 @@ fn spawn_mirror(root: Sysroot, stop: CancelToken) {
             if let Some(message) = &error
                 && error != last_error
             {
-                log::warn!("gateway: copying router.toml: {message}");
+                log::warn!("gateway: copying router.toml and the certificates: {message}");
             }
             last_error = error;
 
@@ -168,15 +180,29 @@ impl GatewayServer {
         store::newest(&self.root)?.ok_or_else(store::no_version_error)
     }
 
+    fn newest_id(&self) -> Result<VersionId> {
+        let checksum = VersionStore::preferred(&self.root).newest_checksum();
+        let cached = self.state().newest_id.clone();
+        if let Some((known, id)) = cached
+            && Some(&known) == checksum.as_ref()
+        {
+            return Ok(id);
+        }
+
+        let id = self.newest()?.id();
+        self.state().newest_id = checksum.map(|checksum| (checksum, id.clone()));
+        Ok(id)
+    }
+
     fn serve(&self, stream: TcpStream) {
         let Some(key) = VersionStore::preferred(&self.root).key() else {
             return;
         };
         // The client reports a failed exchange. Logging it here would let strangers fill the log.
-        let _ = wire::serve_request(stream, &key, |request| self.handle(request));
+        let _ = wire::serve_request(stream, &key, |request| self.handle(&key, request));
     }
 
-    fn handle(&self, request: GatewayRequest) -> Result<Value> {
+    fn handle(&self, key: &str, request: GatewayRequest) -> Result<Value> {
         Ok(match request {
             GatewayRequest::Poll { has, failed } => json!(self.handle_poll(&has, failed)?),
             GatewayRequest::Newest => json!(self.newest()?),
@@ -204,10 +230,38 @@ impl GatewayServer {
                 let silent_for = state.last_poll.map(|then| then.elapsed().as_secs());
                 json!(GatewayProgress {
                     silent_for,
+                    stores_certificates: true,
                     ..state.progress.clone()
                 })
             }
+            GatewayRequest::Certificates { has, installed } => {
+                json!(self.handle_certificates(key, &has, installed)?)
+            }
+            GatewayRequest::ChangeCertificates(change) => {
+                json!(certificates::storage::change_in_cluster(
+                    &self.root, key, &change
+                )?)
+            }
         })
+    }
+
+    /// Returns the certificates unless their checksum is `known`. Only the gateway VM sends a report.
+    fn handle_certificates(
+        &self,
+        key: &str,
+        known: &str,
+        report: Option<InstallReport>,
+    ) -> Result<Option<Sealed>> {
+        let newer = certificates::storage::seal_if_changed(&self.root, key, known)?;
+
+        if report.is_some() {
+            let progress = &mut self.state().progress;
+            progress.installed_certificates = report;
+            if let Some((revision, _)) = &newer {
+                progress.fetched_certificates = *revision;
+            }
+        }
+        Ok(newer.map(|(_, sealed)| sealed))
     }
 
     /// Records the gateway VM's report, and returns the version that it should activate, if any.
@@ -216,20 +270,10 @@ impl GatewayServer {
         active: &VersionId,
         failed: Option<(u64, String)>,
     ) -> Result<Option<ConfigVersion>> {
-        let mut newest = self.newest()?;
-        if active.number >= newest.number && *active != newest.id() {
-            // The cluster has lost versions, and the VM accepts only numbers above its own.
-            let renumbered = ConfigVersion::new(
-                active.number + 1,
-                "renumbered: the gateway was ahead",
-                &newest.text,
-            );
-            let renumbered = ConfigVersion {
-                restores: Some(newest.origin()),
-                ..renumbered
-            };
-            store::add(&self.root, newest.number, &renumbered)?;
-            newest = renumbered;
+        let mut newest = self.newest_id()?;
+        if active.number >= newest.number && *active != newest {
+            self.renumber_above(active)?;
+            newest = self.newest_id()?;
         }
 
         let is_due = newest.number > active.number
@@ -244,12 +288,25 @@ impl GatewayServer {
             store::save_report(&self.root, &report)?;
         }
 
+        let due = is_due.then(|| self.newest()).transpose()?;
         let mut state = self.state();
         state.last_poll = Some(Instant::now());
         state.progress.report = Some(report);
-        if is_due {
-            state.progress.fetched = newest.number;
+        if let Some(version) = &due {
+            state.progress.fetched = version.number;
         }
-        Ok(is_due.then_some(newest))
+        Ok(due)
+    }
+
+    /// Stores the newest version again after the cluster has lost versions, because the VM accepts
+    /// only numbers above that of its `active` one.
+    fn renumber_above(&self, active: &VersionId) -> Result<()> {
+        let newest = self.newest()?;
+        let note = "renumbered: the gateway was ahead";
+        let renumbered = ConfigVersion {
+            restores: Some(newest.origin()),
+            ..ConfigVersion::new(active.number + 1, note, &newest.text)
+        };
+        store::add(&self.root, newest.number, &renumbered)
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::edit::{self, SiteHost};
 pub use super::version_store::ConfigVersion;
 use super::version_store::VersionStore;
-use super::{RUNTIME_DIR, load, lock, wire, working_copy};
+use super::{RUNTIME_DIR, certificates, load, lock, wire, working_copy};
 
 /// The name that messages give to a text that is in no file.
 pub(super) const ROUTER_TOML: &str = "router.toml";
@@ -92,12 +92,12 @@ pub fn replace_key(root: &Sysroot) -> Result<()> {
 
     // A node drops its own versions when the key changes, so the cluster must have them all by
     // then.
-    mirror(root)?;
+    mirror_with_certificates(root)?;
     if shared.key().is_none() {
         return Ok(());
     }
     shared.set_key(&wire::new_key()?)?;
-    mirror(root)
+    mirror_with_certificates(root)
 }
 
 /// Gives each of these nodes and NAS a row, and removes the generated rows of others. Returns
@@ -162,7 +162,20 @@ pub(super) fn save_report(root: &Sysroot, report: &GatewayReport) -> Result<()> 
 /// Brings this node's mirror up to date.
 pub(super) fn update_mirror(root: &Sysroot) -> Result<()> {
     let _lock = lock(root, "store")?;
-    mirror(root)
+    mirror_with_certificates(root)
+}
+
+/// As [`mirror`], for the certificates too. A change of `router.toml` leaves them out, so that it
+/// does not depend on them.
+pub(super) fn mirror_with_certificates(root: &Sysroot) -> Result<()> {
+    mirror(root)?;
+    let Ok(shared) = VersionStore::shared(root) else {
+        return Ok(());
+    };
+    certificates::storage::mirror(
+        &shared.certificate_files(),
+        &VersionStore::local(root).certificate_files(),
+    )
 }
 
 /// Copies newer versions from the cluster to this node, or back. The caller holds the store lock.
@@ -184,15 +197,8 @@ fn mirror(root: &Sysroot) -> Result<()> {
     } else {
         (shared, local)
     };
-    // A version that `to` cannot read counts as different, and is overwritten.
-    if from.newest()? != to.newest().ok().flatten() {
-        // Copy the newest first, so that a concurrent reader never takes an older one for it.
-        for number in from.numbers().into_iter().rev() {
-            let version = from.get(number)?;
-            if to.get(number).ok().as_ref() != Some(&version) {
-                to.put(&version)?;
-            }
-        }
+    if from.newest_checksum() != to.newest_checksum() {
+        from.copy_versions_to(&to)?;
     }
     working_copy::refresh(root)
 }

@@ -1,24 +1,23 @@
-//! A directory with the latest versions of `router.toml` and the key for the signed channel.
+//! A directory with the latest versions of `router.toml`, the site's certificates, and the key for
+//! the signed channel.
 
-use std::io::{Read, Write};
-
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::pmxcfs;
-use flate2::Compression;
-use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::ROUTER_TOML_PATH;
+use super::numbered_files::{self, NumberedFiles};
+use super::size::CompressedSize;
+use super::store::ROUTER_TOML;
 
 const MAX_VERSIONS: usize = 10;
 
-/// The largest file that Proxmox VE's cluster file system takes (docs/facts.md 15).
-const MAX_SHARED_FILE_BYTES: usize = 128 << 10;
+/// The share of `/etc/pve` for all versions together. Of a very large file, fewer are kept.
+const MAX_SHARED_VERSIONS_BYTES: usize = 4 << 20;
 
 /// One version of `router.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,28 +107,21 @@ impl<'r> VersionStore<'r> {
 
     /// The version numbers, in ascending order.
     pub(crate) fn numbers(&self) -> Vec<u64> {
-        let names = self.root.list_dir(&format!("{}/versions", self.directory));
-        let mut numbers: Vec<u64> = names
-            .iter()
-            .filter_map(|name| name.strip_suffix(".gz")?.parse().ok())
-            .collect();
-        numbers.sort_unstable();
-        numbers
+        self.version_files().numbers()
     }
 
     /// The highest number, or 0.
     pub(crate) fn newest_number(&self) -> u64 {
-        self.numbers().pop().unwrap_or_default()
+        self.version_files().newest_number()
     }
 
     pub(crate) fn get(&self, number: u64) -> Result<ConfigVersion> {
-        let path = self.root.path(&self.version_path(number));
-        let read = || -> Result<ConfigVersion> {
-            let mut json = Vec::new();
-            GzDecoder::new(&*std::fs::read(&path)?).read_to_end(&mut json)?;
-            Ok(serde_json::from_slice(&json)?)
-        };
-        read().with_context(|| format!("reading {}", self.version_path(number)))
+        self.version_files().read(number)
+    }
+
+    /// Tells whether the newest version has changed, without unpacking it.
+    pub(crate) fn newest_checksum(&self) -> Option<String> {
+        self.version_files().checksum(self.newest_number())
     }
 
     /// The version with the highest number.
@@ -140,27 +132,56 @@ impl<'r> VersionStore<'r> {
             .transpose()
     }
 
-    /// Adds a version, and drops the oldest beyond ten.
+    /// Adds a version, and drops the oldest beyond the limits.
     pub(crate) fn put(&self, version: &ConfigVersion) -> Result<()> {
-        let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
-        gzip.write_all(&serde_json::to_vec(version)?)?;
-        let packed = gzip.finish()?;
-
-        if self.is_shared && packed.len() > MAX_SHARED_FILE_BYTES {
-            return Err(ErrorClass::BadInput.error(format!(
-                "router.toml: found {} bytes when packed, wanted at most {MAX_SHARED_FILE_BYTES}, which is all that \
-                 /etc/pve takes: remove rows or notes",
-                packed.len()
-            )));
+        let packed = numbered_files::pack(version)?;
+        if self.is_shared {
+            CompressedSize::of_packed(&packed).require_fits_cluster(ROUTER_TOML)?;
         }
 
-        self.write(&self.version_path(version.number), &packed)?;
-        let numbers = self.numbers();
-        let old = &numbers[..numbers.len().saturating_sub(MAX_VERSIONS)];
-        for number in old {
-            files::remove(&self.root.path(&self.version_path(*number)))?;
+        self.version_files().write(version.number, &packed)?;
+        self.drop_old_versions()
+    }
+
+    /// Copies the versions that `target` lacks, or has with other contents.
+    pub(crate) fn copy_versions_to(&self, target: &Self) -> Result<()> {
+        // Copy the newest first, so that a concurrent reader never takes an older one for it.
+        for number in self.numbers().into_iter().rev() {
+            self.version_files()
+                .copy_to::<ConfigVersion>(number, &target.version_files())?;
+            target.drop_old_versions()?;
         }
         Ok(())
+    }
+
+    fn drop_old_versions(&self) -> Result<()> {
+        let files = self.version_files();
+        let mut oldest_kept = 0;
+        let mut bytes = 0;
+        for number in files.numbers().into_iter().rev().take(MAX_VERSIONS) {
+            bytes += files.reserved_bytes(number);
+            if self.is_shared && bytes > MAX_SHARED_VERSIONS_BYTES {
+                break;
+            }
+            oldest_kept = number;
+        }
+        files.remove_before(oldest_kept)
+    }
+
+    fn version_files(&self) -> NumberedFiles<'r> {
+        self.files_in("versions")
+    }
+
+    pub(crate) fn certificate_files(&self) -> NumberedFiles<'r> {
+        self.files_in("certificate-store")
+    }
+
+    fn files_in(&self, subdirectory: &str) -> NumberedFiles<'r> {
+        NumberedFiles {
+            root: self.root,
+            directory: format!("{}/{subdirectory}", self.directory),
+            is_shared: self.is_shared,
+        }
     }
 
     pub(crate) fn key(&self) -> Option<String> {
@@ -169,15 +190,16 @@ impl<'r> VersionStore<'r> {
             .filter(|key| !key.is_empty())
     }
 
-    /// Sets the key. On a machine's own disk, the versions under another key belong to another
-    /// site: they are deleted, and the working copy is moved aside.
+    /// Sets the key. On a machine's own disk, the versions and certificates under another key belong
+    /// to another site: they are deleted, and the working copy is moved aside.
     pub(crate) fn set_key(&self, key: &str) -> Result<()> {
         if self.key().is_some_and(|known| known == key) {
             return Ok(());
         }
 
         if !self.is_shared {
-            files::remove_dir_all(&self.root.path(&format!("{}/versions", self.directory)))?;
+            self.version_files().remove_all()?;
+            self.certificate_files().remove_all()?;
             if self.root.exists(ROUTER_TOML_PATH) {
                 files::rename(
                     &self.root.path(ROUTER_TOML_PATH),
@@ -186,26 +208,11 @@ impl<'r> VersionStore<'r> {
             }
         }
 
-        self.write(
-            &format!("{}/key", self.directory),
-            format!("{key}\n").as_bytes(),
-        )
-    }
-
-    fn version_path(&self, number: u64) -> String {
-        format!("{}/versions/{number}.gz", self.directory)
-    }
-
-    fn write(&self, file: &str, bytes: &[u8]) -> Result<()> {
-        let path = self.root.path(file);
+        let path = self.root.path(&format!("{}/key", self.directory));
         if self.is_shared {
-            return pmxcfs::write_shared(&path, bytes);
+            return pmxcfs::write_shared(&path, format!("{key}\n"));
         }
         files::create_dir(&self.root.path(self.directory), 0o755)?;
-        files::create_dir(
-            &self.root.path(&format!("{}/versions", self.directory)),
-            0o755,
-        )?;
-        files::write(&path, bytes, 0o600)
+        files::write(&path, format!("{key}\n"), 0o600)
     }
 }

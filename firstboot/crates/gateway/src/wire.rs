@@ -1,5 +1,6 @@
 //! The protocol between the Master and the gateway VM or a node: one request and one reply per TCP
-//! connection, as JSON over a [`SignedChannel`]. It is not encrypted; `router.toml` has no secrets.
+//! connection, as JSON over a [`SignedChannel`]. It is not encrypted, because `router.toml` has no
+//! secrets. Whatever holds a private key is [`Sealed`].
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -13,6 +14,8 @@ use cias_host::signed_channel::{Side, SignedChannel};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::certificates::InstallReport;
+use super::sealed::Sealed;
 use super::version_store::{ConfigVersion, VersionId};
 
 /// The TCP port on the Master's VIP.
@@ -41,6 +44,14 @@ pub(crate) enum GatewayRequest {
     Store { base: u64, version: ConfigVersion },
     /// The reply is a [`super::serve::GatewayProgress`].
     Progress,
+    /// The reply is an `Option<Sealed>` with the site's certificates, unless the sender `has` their
+    /// checksum. The gateway VM also reports what it has `installed`.
+    Certificates {
+        has: String,
+        installed: Option<InstallReport>,
+    },
+    /// Changes the site's certificates. The reply is their new revision, a `u64`.
+    ChangeCertificates(Sealed),
 }
 
 /// A new key of 256 bits, in base64.
@@ -140,9 +151,11 @@ impl MasterClient {
         let mut connection = Connection::open(stream, &self.key, Side::Client)?;
         connection.send(request)?;
 
-        // Before it replies to `Store`, the Master validates and writes the whole file.
+        // Before it replies to a change, the Master validates and writes all of the result.
         connection.reset_deadline(match request {
-            GatewayRequest::Store { .. } => TRANSFER_TIMEOUT,
+            GatewayRequest::Store { .. } | GatewayRequest::ChangeCertificates(_) => {
+                TRANSFER_TIMEOUT
+            }
             _ => AUTHENTICATION_TIMEOUT,
         });
         connection.receive()

@@ -1,4 +1,6 @@
-//! `cias gateway vm|nas|redirect|dns` on a plain file.
+//! `cias gateway vm|nas|redirect|dns` and `list` on a plain file.
+
+use serde_json::{Value, json};
 
 use super::file::RouterDir;
 use super::{CommandResult, EXAMPLE};
@@ -49,6 +51,21 @@ fn a_change_touches_only_its_own_lines() {
             "vm set 10.0.1.2 --set port=8080 --set meta.expiry=2099-01-01",
             bob,
             "vmid = 102\nport = 8080\nmeta.expiry = \"2099-01-01\"\n",
+        ),
+        (
+            "vm set 102 --set meta.ram=8 --set meta.description=[test] --set meta.os=true",
+            bob,
+            "vmid = 102\nmeta.ram = \"8\"\nmeta.description = \"[test]\"\nmeta.os = \"true\"\n",
+        ),
+        (
+            "dns add example.com --mx mail.example.org --txt 42 --txt b",
+            bob,
+            "vmid = 102\n\n[[dns.record]]\ndomain = \"example.com\"\nmx = \"mail.example.org\"\ntxt = [\"42\", \"b\"]\n",
+        ),
+        (
+            "dns add *.x.example.com --cname a.example.com",
+            bob,
+            "vmid = 102\n\n[[dns.record]]\ndomain = \"*.x.example.com\"\ncname = \"a.example.com\"\n",
         ),
         (
             "vm set 102 --set services.rdp.enable=true",
@@ -175,4 +192,37 @@ fn an_invalid_change_leaves_the_file_unchanged() {
         edit(&dir, words).fails(code, message);
         assert_eq!(dir.text(), COMMENTED);
     }
+}
+
+#[test]
+fn the_list_shows_each_entry_with_its_state_and_its_notes() {
+    let dir = RouterDir::with(COMMENTED);
+    for words in [
+        "vm set 101 --set meta.contact=Anna\nB. --set meta.expiry=2001/2/3 --set aliases=['b.example.com']",
+        "vm set 102 --set enable=false --set meta.ram=8",
+        "redirect add c.example.com --url https://example.org --set meta.expiry=NEVER",
+    ] {
+        edit(&dir, words).ok();
+    }
+
+    assert_eq!(
+        dir.cias("list router.toml").ok(),
+        r"TABLE     ENTRY          TARGET               STATE     NAMES
+vm        101            10.0.1.1             expired   a.example.com b.example.com
+    contact: Anna\nB.
+    expiry: 2001/2/3
+vm        102            10.0.1.2             disabled
+    ram: 8
+redirect  c.example.com  https://example.org  active    c.example.com
+    expiry: NEVER"
+    );
+
+    let list: Value = serde_json::from_str(&dir.cias("list router.toml --json").ok()).unwrap();
+    let first = &list["entries"][0];
+    assert_eq!(first["notes"]["contact"], "Anna\nB.");
+    assert_eq!(first["keys"]["services.ssh.secure"], "workplace");
+    assert_eq!(
+        json!([first["expiry"], first["expired"]]),
+        json!(["2001-02-03", true])
+    );
 }

@@ -3,28 +3,29 @@
 //! Stand-ins: each node is a directory, they share a plain directory as `/etc/pve`, and the
 //! Master's listener is a thread of the test instead of the agent.
 
+use std::fmt::Write as _;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use cias_gateway::edit::SiteHost;
 use cias_gateway::initial::InitialConfig;
 use cias_gateway::{load, probe, serve, store};
-use cias_host::needs_root;
 use cias_host::runner::CancelToken;
 use cias_host::system::Sysroot;
+use cias_host::{hex, needs_root, random};
 
 use super::apply::{is_newer, newer, wrap};
 use super::world::{ADMIN, INTERNET, MASTER, World};
 use super::{CommandResult, EXAMPLE};
 
 /// A cluster of the founder and one more node, and a gateway that follows it.
-struct Site {
-    world: World,
-    service: String,
+pub struct Site {
+    pub world: World,
+    pub service: String,
 }
 
 impl Site {
-    fn new(text: &str) -> Self {
+    pub fn new(text: &str) -> Self {
         let world = World::new();
         let node = "mkdir -p /run/$node/etc/pve; ln -s nodes/$node /run/$node/etc/pve/local; ln -s ../../../priv /run/$node/etc/pve";
         world
@@ -49,7 +50,7 @@ impl Site {
         site
     }
 
-    fn root(&self, node: &str) -> Sysroot {
+    pub fn root(&self, node: &str) -> Sysroot {
         Sysroot::new(self.world.path(&format!("/run/{node}")))
     }
 
@@ -61,7 +62,7 @@ impl Site {
     }
 
     /// Runs `work` while the listeners of these nodes run.
-    fn with_agents(&self, nodes: &[&str], work: impl FnOnce()) {
+    pub fn with_agents(&self, nodes: &[&str], work: impl FnOnce()) {
         struct Stop(CancelToken);
         impl Drop for Stop {
             fn drop(&mut self) {
@@ -84,7 +85,7 @@ impl Site {
     }
 
     /// `cias gateway ...` on a node.
-    fn cias(&self, node: &str, words: &str) -> CommandResult {
+    pub fn cias(&self, node: &str, words: &str) -> CommandResult {
         self.world
             .on(node, &format!("cias --root /run/{node} gateway {words}"))
     }
@@ -473,4 +474,104 @@ fn a_master_with_another_key_is_not_followed_and_a_stranger_learns_nothing() {
             .ok(),
         "600\n600"
     );
+}
+
+#[test]
+fn a_new_entry_gets_the_mac_address_of_its_guests_first_nic_on_the_lan() {
+    needs_root!();
+    let site = Site::new(EXAMPLE);
+    let guests = "/run/node/etc/pve/nodes/other";
+    let write_vm = |id: u32, text: &str| {
+        site.world
+            .write(&format!("{guests}/qemu-server/{id}.conf"), text);
+    };
+    write_vm(
+        102,
+        "net0: virtio=52:54:00:AA:00:00,bridge=vmbr0,tag=7\nnet1: e1000=52:54:00:AA:00:01,bridge=vmbr1\n\
+         net10: e1000=52:54:00:AA:00:10,bridge=vmbr0\nnet2: virtio=52:54:00:AA:00:02,bridge=vmbr0\n\n\
+         [snapshot]\nnet0: virtio=52:54:00:AA:00:99,bridge=vmbr0\n",
+    );
+    write_vm(104, "net0: virtio=52:54:00:AA:00:04,bridge=vmbr0\n");
+    site.world.write(
+        &format!("{guests}/openvz/103.conf"),
+        "NETIF=\"ifname=eth0,bridge=vmbr0,host_mac=52:54:00:AA:00:FF,mac=52:54:00:AA:00:03\"\n",
+    );
+
+    site.with_agents(&["founder"], || {
+        for (words, vmid, mac) in [
+            ("add 102", "102", Some("52:54:00:aa:00:02")),
+            ("add 10.0.1.3", "103", Some("52:54:00:aa:00:03")),
+            ("add 104 --unset mac", "104", None),
+            ("set 104 --mac auto", "104", Some("52:54:00:aa:00:04")),
+            ("add 105", "105", None),
+        ] {
+            site.cias("node", &format!("vm {words}")).ok();
+            let newest = store::newest(&site.root("node")).unwrap().unwrap();
+            let entries = cias_gateway::entries::list(&newest.text).unwrap();
+            let entry = entries.iter().find(|entry| entry.id == vmid).unwrap();
+            assert_eq!(
+                entry.keys.get("mac").and_then(|mac| mac.as_str()),
+                mac,
+                "{words}"
+            );
+        }
+        site.cias("node", "vm set 105 --mac auto")
+            .fails(3, "found no guest 105");
+    });
+}
+
+/// The example with comments that compress to about this many KiB.
+fn example_of_size(kib: usize) -> String {
+    let mut text = EXAMPLE.to_owned();
+    for _ in 0..kib {
+        writeln!(text, "# {}", hex::encode(random::bytes::<900>().unwrap())).unwrap();
+    }
+    text
+}
+
+#[test]
+fn a_file_beyond_the_largest_of_the_cluster_is_stored_in_parts_within_a_budget() {
+    needs_root!();
+    let site = Site::new(EXAMPLE);
+    let world = &site.world;
+    let large = example_of_size(900);
+    world.write("/run/large.toml", &large);
+    world.write("/run/too-large.toml", &(example_of_size(1100) + "no TOML"));
+
+    let check = site.cias("node", "check /run/large.toml");
+    assert!(
+        check.err.contains("% of the size that a cluster accepts"),
+        "{check:?}"
+    );
+    site.with_agents(&["founder"], || {
+        site.cias("node", "apply /run/too-large.toml")
+            .fails(3, "which hold all 124,245 guests");
+        site.cias("node", "apply /run/large.toml").ok();
+        for vmid in 102..106 {
+            site.cias("node", &format!("vm add {vmid}")).ok();
+        }
+    });
+    assert_eq!(world.lookup("vm105"), "10.0.1.5");
+
+    let versions = "/run/priv/cias/gateway/versions";
+    let assert_within_limits = || {
+        let sizes = world.gate(&format!("stat -c %s {versions}/*")).ok();
+        let sizes: Vec<usize> = sizes.lines().map(|size| size.parse().unwrap()).collect();
+        assert!(sizes.iter().all(|size| *size <= 128 << 10), "{sizes:?}");
+        assert!(sizes.iter().sum::<usize>() <= 4 << 20, "{sizes:?}");
+
+        let kept = store::versions(&site.root("node")).unwrap();
+        let numbers: Vec<u64> = kept.iter().map(|version| version.number).collect();
+        assert_eq!(numbers, [3, 4, 5, 6]);
+        assert!(kept[3].text.ends_with(&large[EXAMPLE.len()..]));
+    };
+    assert_within_limits();
+
+    let lose = "flock /run/founder/run/cias-router/store.lock rm -r /run/priv/cias";
+    world.gate(lose).ok();
+    store::initialise(&site.root("founder"), "unused").unwrap();
+    assert_within_limits();
+
+    world.write(&format!("{versions}/6.1.part"), "damaged");
+    site.cias("node", "show").fails(1, "wrong checksum");
 }

@@ -56,6 +56,7 @@ pub fn run(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> Result<(
     if let Err(error) = proxy_log::spawn_writer(&system.root) {
         log::error!("gateway: the proxy's requests are not logged: {error:#}");
     }
+    crate::certificates::spawn_services(&system.root)?;
 
     let mut admin_page = AdminPageProcess::default();
     let mut failed_update = None;

@@ -1,0 +1,74 @@
+//! The program that uacme calls for each challenge. It has the proxy answer the one pending HTTP
+//! challenge, and no other path, so a guest can still run an ACME client of its own.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use cias_host::files;
+use cias_host::system::Sysroot;
+
+/// The name under which `cias` acts as the hook.
+pub const ACME_HOOK_NAME: &str = "cias-acme-hook";
+
+/// The proxy's map from a request's path to its answer.
+const CHALLENGE_MAP: &str = "/run/cias-router/acme.map";
+
+const PROXY_SOCKET: &str = "/run/cias-router/haproxy.sock";
+
+const PROXY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Handles one call from uacme. Returns false to decline a challenge of another type.
+pub fn run_acme_hook(root: &Sysroot, arguments: &[String]) -> Result<bool> {
+    let [method, challenge_type, _dns_name, token, answer] = arguments else {
+        bail!("found {} arguments, wanted the 5 of uacme", arguments.len());
+    };
+    if challenge_type != "http-01" {
+        return Ok(false);
+    }
+
+    if method != "begin" {
+        files::write(&root.path(CHALLENGE_MAP), "", 0o644)?;
+        tell_proxy(root, &format!("clear map {CHALLENGE_MAP}"))?;
+        return Ok(true);
+    }
+
+    // Both values come from the ACME server, and become part of a command to the proxy.
+    ensure!(
+        is_base64url(token) && answer.split('.').all(is_base64url),
+        "found the token {token:?}, wanted base64url"
+    );
+    let entry = format!("/.well-known/acme-challenge/{token} {answer}");
+
+    // The running proxy does not read the file again, but one that a reload starts does.
+    files::write(&root.path(CHALLENGE_MAP), format!("{entry}\n"), 0o644)?;
+    tell_proxy(root, &format!("add map {CHALLENGE_MAP} {entry}"))?;
+    Ok(true)
+}
+
+pub(super) fn is_proxy_running(root: &Sysroot) -> bool {
+    UnixStream::connect(root.path(PROXY_SOCKET)).is_ok()
+}
+
+fn is_base64url(text: &str) -> bool {
+    let is_digit = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    !text.is_empty() && text.chars().all(is_digit)
+}
+
+/// Sends a command to which the proxy replies only if it fails.
+fn tell_proxy(root: &Sysroot, command: &str) -> Result<()> {
+    let exchange = || -> std::io::Result<String> {
+        let mut socket = UnixStream::connect(root.path(PROXY_SOCKET))?;
+        socket.set_read_timeout(Some(PROXY_TIMEOUT))?;
+        socket.write_all(format!("{command}\n").as_bytes())?;
+
+        let mut reply = String::new();
+        socket.read_to_string(&mut reply)?;
+        Ok(reply)
+    };
+
+    let reply = exchange().with_context(|| format!("talking to the proxy at {PROXY_SOCKET}"))?;
+    ensure!(reply.trim().is_empty(), "the proxy says: {}", reply.trim());
+    Ok(())
+}

@@ -1,0 +1,84 @@
+//! The proxy's TLS certificates. docs/certificates.md is the manual.
+//!
+//! All of a site's certificates form one `CertificateSet`, which is stored beside the versions of
+//! `router.toml`. Only the Master changes it, at the request of a command or of the gateway VM's
+//! ACME client. The VM polls the Master for it, and installs it as files for the proxy.
+
+mod acme;
+mod bundle;
+mod client;
+mod commands;
+mod install;
+mod pem_files;
+mod set;
+pub(crate) mod storage;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::HostRunner;
+use cias_host::system::{Sysroot, System};
+
+pub use self::acme::hook::{ACME_HOOK_NAME, run_acme_hook};
+pub use self::commands::{
+    CertificateList, CertificateOutcome, ListedCertificate, ListedFailure, add, list, remove, renew,
+};
+pub(crate) use self::install::InstallReport;
+
+/// Where the gateway VM has the site's certificates, as `NAME.pem` with chain and key.
+pub(crate) const INSTALLED_CERTIFICATES_DIR: &str = "/etc/cias-router/cluster-certs";
+
+/// How often the gateway VM asks the Master whether the certificates have changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts the gateway VM's threads that install and obtain certificates. They are apart from each
+/// other and from the caller, because an ACME server may take minutes to answer.
+pub(crate) fn spawn_services(root: &Sysroot) -> Result<()> {
+    let mut installer = install::Installer::default();
+    spawn_repeating(root, "certificates", move |system| installer.poll(system))?;
+
+    let mut acme = acme::AcmeService::default();
+    spawn_repeating(root, "ACME", move |system| acme.poll(system))
+}
+
+/// Calls `poll` for as long as the process runs, and logs each new error.
+fn spawn_repeating(
+    root: &Sysroot,
+    subject: &'static str,
+    mut poll: impl FnMut(&System) -> Result<()> + Send + 'static,
+) -> Result<()> {
+    let root = root.clone();
+    let repeat = move || {
+        let runner = HostRunner::unrestricted();
+        let system = System::new(root, &runner);
+        let mut last_error = None;
+        loop {
+            // The service's main loop already reports a Master that is unreachable.
+            let error = poll(&system)
+                .err()
+                .filter(|error| ErrorClass::of(error) != ErrorClass::TryLater)
+                .map(|error| format!("{error:#}"));
+            if let Some(message) = &error
+                && error != last_error
+            {
+                log::warn!("gateway: {subject}: {message}");
+            }
+            last_error = error;
+
+            if system.runner.sleep(POLL_INTERVAL).is_err() {
+                return;
+            }
+        }
+    };
+
+    std::thread::Builder::new()
+        .spawn(repeat)
+        .with_context(|| format!("starting the thread for {subject}"))?;
+    Ok(())
+}
+
+/// A Unix time in RFC 3339.
+fn format_time(seconds: u64) -> String {
+    humantime::format_rfc3339_seconds(cias_host::clock::from_unix(seconds)).to_string()
+}

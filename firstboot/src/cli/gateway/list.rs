@@ -1,0 +1,77 @@
+//! `cias gateway list`: the entries of `router.toml` with their notes.
+
+use anyhow::Result;
+use cias_gateway::entries::{self, Entry};
+use cias_gateway::load;
+use cias_host::system::Sysroot;
+use cias_host::text;
+use serde_json::json;
+
+use super::ReadArgs;
+use crate::cli::print::print;
+
+/// One long value, such as a URL, does not widen a column beyond this.
+const MAX_COLUMN_CHARS: usize = 40;
+
+pub(super) fn print_entries(root: &Sysroot, reading: &ReadArgs) -> Result<()> {
+    let path = reading.path(root);
+    let contents = load::read_text(&path)?;
+    load::load(&path.display().to_string(), &contents)?;
+
+    let entries = entries::list(&contents)?;
+    if reading.output.json {
+        return print(true, &json!({"entries": entries}), String::new);
+    }
+    print(false, &(), || render(&entries))
+}
+
+fn render(entries: &[Entry]) -> String {
+    let mut rows = vec![["TABLE", "ENTRY", "TARGET", "STATE", "NAMES"].map(String::from)];
+    rows.extend(entries.iter().map(cells));
+    let mut lines = aligned_lines(&rows).into_iter();
+
+    let mut output: Vec<String> = lines.next().into_iter().collect();
+    for (entry, line) in entries.iter().zip(lines) {
+        output.push(line);
+        for (key, note) in &entry.notes {
+            output.push(format!("    {key}: {}\n", text::line(note)));
+        }
+    }
+    output.concat()
+}
+
+fn cells(entry: &Entry) -> [String; 5] {
+    let state = match (entry.enabled, entry.expired) {
+        (false, _) => "disabled",
+        (true, true) => "expired",
+        (true, false) => "active",
+    };
+    [
+        entry.table.to_owned(),
+        entry.id.clone(),
+        text::line(&entry.target),
+        state.to_owned(),
+        entry.names.join(" "),
+    ]
+}
+
+/// One line for each row, with its cells in columns.
+pub(super) fn aligned_lines<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> Vec<String> {
+    let mut widths = [0; COLUMNS];
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().clamp(*width, MAX_COLUMN_CHARS);
+        }
+    }
+
+    let mut lines = Vec::new();
+    for row in rows {
+        let padded: Vec<String> = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
+        lines.push(format!("{}\n", padded.join("  ").trim_end()));
+    }
+    lines
+}
