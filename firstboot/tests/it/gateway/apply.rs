@@ -119,8 +119,6 @@ fn a_file_with_findings_or_one_that_a_program_refuses_changes_nothing() {
     assert!(!is_newer(&world));
     assert_eq!(world.apply(&newer()).ok(), "version 2 is in force");
     assert!(is_newer(&world));
-    world.write("/etc/cias-router/certs/site.pem", "no certificate");
-    world.apply(EXAMPLE).fails(1, "site.pem");
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! The reverse proxy: names, levels, redirects, certificates.
+//! The reverse proxy: names, levels, redirects, headers, certificates, passthrough and its log.
 
 use std::collections::BTreeSet;
 
 use cias_host::needs_root;
 
+use super::apply::wrap;
 use super::world::{ADMIN, BLACKLISTED, Client, INTERNET, NODE, VM205, WORKPLACE, World};
 use super::{EXAMPLE, example_with};
 
@@ -20,6 +21,42 @@ const FAR: [&str; 8] = [
 
 fn is_error_page(page: &str) -> bool {
     page.contains("<title>Example Cloud</title>") && page.ends_with(" 503")
+}
+
+/// What the proxy answers for `name` by HTTPS, whatever its certificate.
+fn https_page(world: &World, client: Client, name: &str) -> String {
+    world.curl(
+        client,
+        &format!("-k --connect-to ::192.168.56.104:443 https://{name}/"),
+    )
+}
+
+/// The subject of the certificate that a client gets for `name`.
+fn subject_of(world: &World, name: &str) -> String {
+    let connect = format!("openssl s_client -connect 192.168.56.104:443 -servername {name}");
+    let line = format!("{connect} 2>/dev/null | openssl x509 -noout -subject");
+    world
+        .on("outside", &line)
+        .ok()
+        .replace(' ', "")
+        .replace("subject=CN=", "")
+}
+
+/// The status and the location with which the proxy answers an administrator's plain HTTP.
+fn plain_http_answer(world: &World, name: &str, path: &str) -> String {
+    let output = "-o /dev/null -w '%{http_code} %{redirect_url}'";
+    world.curl(
+        ADMIN,
+        &format!("{output} -H 'Host: {name}' 'http://192.168.56.102{path}'"),
+    )
+}
+
+/// Starts an HTTPS server on `host`, with the certificate `/run/HOST.pem` for `name`.
+fn serve_https(world: &World, host: &str, port: u16, name: &str) {
+    world.certificate(&format!("/run/{host}.pem"), name);
+    let listen = format!("OPENSSL-LISTEN:{port},fork,reuseaddr,cert=/run/{host}.pem,verify=0");
+    world.start(host, &format!("socat {listen} 'EXEC:/run/web {host}-tls'"));
+    world.wait_for_listeners(host, &port.to_string());
 }
 
 #[test]
@@ -103,18 +140,12 @@ fn a_nodes_page_is_fetched_by_tls_for_administrators_only() {
     );
     world.wait_for_listeners("node", "8006");
     for client in [ADMIN, NODE] {
-        assert!(
-            world
-                .page(client, "pve2.example.com")
-                .starts_with("node / "),
-            "{client:?}"
-        );
+        let page = https_page(world, client, "pve2.example.com");
+        assert!(page.starts_with("node / "), "{client:?}: {page}");
     }
     for client in [INTERNET, WORKPLACE] {
-        assert!(
-            world.page(client, "pve2.example.com").ends_with(" 403"),
-            "{client:?}"
-        );
+        let page = https_page(world, client, "pve2.example.com");
+        assert!(page.ends_with(" 403"), "{client:?}: {page}");
     }
 }
 
@@ -235,5 +266,422 @@ fn special_characters_in_urls_and_the_longest_error_page_are_served_literally() 
             .matches("&quot;")
             .count(),
         1200
+    );
+}
+
+#[test]
+fn the_login_of_a_node_or_the_master_is_never_offered_over_plain_http() {
+    needs_root!();
+    let master = "[master]\ndomain = 'pve.example.com'\n";
+    let world = World::with(&format!("{EXAMPLE}{master}"));
+    let answer = |name| plain_http_answer(&world, name, "/a?b");
+    assert_eq!(
+        answer("pve2.example.com"),
+        "302 https://pve2.example.com/a?b"
+    );
+    assert_eq!(answer("pve.example.com"), "302 https://pve.example.com/a?b");
+
+    // Without HTTPS at the proxy, the forwarded port takes its place.
+    let without_tls = example_with("tls = \"dir\"", "") + master;
+    world.apply(&without_tls).ok();
+    assert_eq!(
+        answer("pve2.example.com"),
+        "302 https://pve2.example.com:10243/a?b"
+    );
+    assert_eq!(
+        answer("pve.example.com"),
+        "302 https://pve.example.com:60043/a?b"
+    );
+
+    let name = "domain = \"pve2.example.com\"";
+    world
+        .apply(&without_tls.replace(name, &format!("{name}\nservices.web.enable = false")))
+        .ok();
+    assert_eq!(answer("pve2.example.com"), "403");
+}
+
+#[test]
+fn a_guest_is_redirected_to_https_on_request_but_keeps_its_acme_challenges() {
+    needs_root!();
+    let text = example_with("vmid = 205", "vmid = 205\nredirect_to_https = true");
+    let world = World::with(&text.replace("[proxy]", "[proxy]\nhttps_port = 8443"));
+    let name = "exp-rdp-2014.example.com";
+    let answer = |path| plain_http_answer(&world, name, path);
+
+    assert_eq!(answer("/"), format!("302 https://{name}:8443/"));
+    assert_eq!(answer("/.well-known/acme-challenge/a-B_1"), "200");
+    assert!(answer("/.well-known/acme-challenge/%2e%2e/login").starts_with("302 "));
+    assert_eq!(plain_http_answer(&world, "www.example.com", "/"), "200");
+
+    let followed = world.curl(
+        INTERNET,
+        &format!("-kL --connect-to ::192.168.56.104: http://{name}/x"),
+    );
+    assert_eq!(followed, "vm205 /x 203.0.113.1 https from 10.0.0.254 200");
+}
+
+#[test]
+fn a_client_cannot_forge_the_headers_that_name_it() {
+    needs_root!();
+    let world = World::with(&example_with("vmid = 205", "vmid = 205\nport = 81"));
+    world.write(
+        "/run/echo",
+        "printf 'HTTP/1.0 200 OK\\r\\n\\r\\n'\nsed '/^\\r$/q'\n",
+    );
+    world.start("vm205", "socat TCP4-LISTEN:81,fork 'EXEC:sh /run/echo'");
+    world.wait_for_listeners("vm205", "81");
+
+    let forged = [
+        "Forwarded",
+        "X-Forwarded-For",
+        "X-Forwarded-Host",
+        "X-Forwarded-Proto",
+        "X_Forwarded_For",
+        "X-Original-Forwarded-For",
+        "X-Real-IP",
+        "X_Real_IP",
+        "Client-IP",
+        "True-Client-IP",
+        "CF-Connecting-IP",
+        "X-Remote-Addr",
+        "Proxy",
+    ];
+    let headers = forged.map(|name| format!("-H '{name}: forged'")).join(" ");
+    let url = "--connect-to ::192.168.56.104:80 http://exp-rdp-2014.example.com/";
+    let seen = world.curl(INTERNET, &format!("{headers} -H 'X-Other: kept' {url}"));
+
+    assert!(!seen.contains("forged"), "{seen}");
+    for header in [
+        "x-real-ip: 203.0.113.1",
+        "x-forwarded-for: 203.0.113.1",
+        "x-other: kept",
+    ] {
+        assert!(seen.contains(header), "{header}: {seen}");
+    }
+}
+
+#[test]
+fn an_exact_name_wins_over_a_wildcard_and_a_longer_wildcard_over_a_shorter() {
+    needs_root!();
+    let text = example_with("[\"www.example.com\"]", "['*.apps.example.com']")
+        .replace("vmid = 205", "vmid = 205\naliases = ['one.apps.example.com', '*.pair.example.com']")
+        .replace("vmid = 10501", "vmid = 10501\nlevel = 'admin'\naliases = ['*.staff.apps.example.com', '*.pair.example.com']")
+        .replace("\"old.example.com\"", "'*.old.example.com'");
+    let world = World::with(&text);
+
+    for (name, guest) in [
+        ("a.apps.example.com", "vm101 "),
+        ("A.b.apps.example.com.", "vm101 "),
+        ("one.apps.example.com", "vm205 "),
+        ("a.staff.apps.example.com", "vm10501 "),
+        ("a.pair.example.com", "vm"),
+    ] {
+        let page = world.page(ADMIN, name);
+        assert!(page.starts_with(guest), "{name}: {page}");
+    }
+    for name in ["apps.example.com", "xapps.example.com"] {
+        assert!(is_error_page(&world.page(ADMIN, name)), "{name}");
+    }
+    assert!(
+        world
+            .page(INTERNET, "a.staff.apps.example.com")
+            .ends_with(" 403")
+    );
+    assert_eq!(
+        redirect(&world, "a.old.example.com"),
+        "302 https://www.example.org/a/b?c=d"
+    );
+}
+
+#[test]
+fn passthrough_shows_the_guests_own_certificate_and_keeps_its_level() {
+    needs_root!();
+    let name = "exp-rdp-2014.example.com";
+    let text = example_with(
+        "vmid = 205",
+        "vmid = 205\nscheme = 'passthrough'\nlevel = 'workplace'\naliases = ['*.own.example.com']",
+    );
+    let world = World::with(&text);
+    serve_https(&world, "vm205", 443, name);
+
+    // The guest sees an address other than the one whose headers it may trust.
+    let trusting =
+        format!("--cacert /run/vm205.pem --connect-to ::192.168.56.104:443 https://{name}/");
+    assert_eq!(
+        world.curl(WORKPLACE, &trusting),
+        "vm205-tls / from 192.168.56.102 200"
+    );
+    assert!(https_page(&world, WORKPLACE, "a.own.example.com").starts_with("vm205-tls "));
+    assert_eq!(world.curl(INTERNET, &trusting), "000");
+
+    // The proxy still ends the TLS of other names, and knows their clients.
+    assert_eq!(
+        https_page(&world, INTERNET, "www.example.com"),
+        "vm101 / 203.0.113.1 https from 10.0.0.254 200"
+    );
+    assert!(https_page(&world, INTERNET, "pve2.example.com").ends_with(" 403"));
+    let misdirected = format!("-k -H 'Host: {name}' https://192.168.56.104/");
+    assert_eq!(world.curl(WORKPLACE, &misdirected), "421");
+
+    assert_eq!(
+        plain_http_answer(&world, name, "/"),
+        format!("302 https://{name}/")
+    );
+    assert_eq!(
+        plain_http_answer(&world, name, "/.well-known/acme-challenge/token"),
+        "200"
+    );
+
+    world.apply(&text.replace("tls = \"dir\"", "")).ok();
+    assert!(world.curl(WORKPLACE, &trusting).ends_with(" 200"));
+    assert_eq!(https_page(&world, INTERNET, "www.example.com"), "000");
+}
+
+#[test]
+fn guests_that_share_a_name_or_have_open_https_get_tls_passed_through() {
+    needs_root!();
+    let passthrough = "scheme = 'passthrough'";
+    let text = example_with("tls = \"dir\"", "")
+        .replace("vmid = 101\n", &format!("vmid = 101\n{passthrough}\n"))
+        .replace("vmid = 10501", &format!("vmid = 10501\n{passthrough}"))
+        .replace("vmid = 205", "vmid = 205\nscheme = 'https'");
+    let world = World::new();
+    for host in ["vm101", "vm10501", "vm205"] {
+        serve_https(&world, host, 443, host);
+    }
+    world.apply(&text).ok();
+
+    let pages =
+        FAR.map(|from| https_page(&world, ("outside", from), "public-web-2014.example.com"));
+    let expected = ["vm101", "vm10501"].map(|host| format!("{host}-tls / from 192.168.56.102 200"));
+    assert_eq!(BTreeSet::from(pages), BTreeSet::from(expected));
+
+    assert_eq!(
+        https_page(&world, INTERNET, "exp-rdp-2014.example.com"),
+        "000"
+    );
+    world
+        .apply(&text.replace("vmid = 205", "vmid = 205\nservices.https.secure = 'public'"))
+        .ok();
+    assert_eq!(subject_of(&world, "exp-rdp-2014.example.com"), "vm205");
+}
+
+#[test]
+fn a_bad_certificate_file_is_a_warning_and_takes_nothing_down() {
+    needs_root!();
+    let world = World::with(EXAMPLE);
+    let new_pair = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256";
+    let files = format!(
+        "cd /etc/cias-router/certs; mkdir live; mkfifo pipe
+        {new_pair} -nodes -subj /CN=certbot.example.com -out live/fullchain.pem -keyout live/privkey.pem
+        {new_pair} -nodes -subj /CN=pair.example.com -out pair.crt -keyout pair.key
+        {new_pair} -passout pass:secret -subj /CN=locked.example.com -out locked.crt -keyout locked.key
+        cp live/fullchain.pem live/cert.pem; cp pair.crt lonely.pem
+        cat pair.crt live/privkey.pem >mismatched.pem
+        echo text >notes.txt; truncate -s 300 site.pem"
+    );
+    world.gate(&files).ok();
+
+    let result = world.gate("cias gateway vm add 102");
+    for (file, reason) in [
+        ("locked.crt", "its key has a passphrase"),
+        ("lonely.pem", "found no key"),
+        ("mismatched.pem", "haproxy refuses it"),
+        ("notes.txt", "found no certificate"),
+        ("pipe", "wanted a file"),
+        ("site.pem", "its last good content stays in use"),
+    ] {
+        let is_reported =
+            |line: &str| line.contains(&format!("certs/{file} ")) && line.contains(reason);
+        assert!(result.err.lines().any(is_reported), "{file}: {result:?}");
+    }
+    assert_eq!(result.err.matches("is left out").count(), 6, "{result:?}");
+    result.ok();
+
+    // A boot finds the same files, and nothing in /run.
+    for daemon in ["haproxy", "dnsmasq"] {
+        world.end(world.read(&format!("/run/cias-router/{daemon}.pid")).trim());
+    }
+    world.gate("rm -r /run/cias-router").ok();
+    world.start("gate", "cias gateway run");
+    world.until("the boot", || world.path("/run/cias-router/whole").exists());
+
+    assert!(
+        world
+            .page(INTERNET, "www.example.com")
+            .starts_with("vm101 ")
+    );
+    for name in ["www.example.com", "certbot.example.com", "pair.example.com"] {
+        assert_eq!(subject_of(&world, name), name);
+    }
+    let modes = world
+        .gate("stat -c %a /etc/cias-router/current/certs/*")
+        .ok();
+    assert_eq!(modes, "600\n600\n600");
+}
+
+#[test]
+fn requests_and_errors_are_logged_and_the_log_is_rotated() {
+    needs_root!();
+    let log = "/var/log/cias-proxy.log";
+    let world = World::with(&example_with("vmid = 205", "vmid = 205\nport = 81"));
+    world.start(
+        "gate",
+        "socat -u UNIX-RECV:/dev/log,perm=666 OPEN:/run/syslog,creat",
+    );
+    world.until("the system log", || world.path("/dev/log").exists());
+    world.start("gate", "cias gateway run");
+    world.wait_for_listeners("gate", "7793");
+
+    world.curl(
+        INTERNET,
+        "-H 'Host: www.example.com' 'http://192.168.56.104/page?ticket=secret'",
+    );
+    assert!(is_error_page(
+        &world.page(INTERNET, "exp-rdp-2014.example.com")
+    ));
+    let failure = "203.0.113.1 exp-rdp-2014.example.com 503 SC 10.0.2.5:81 ";
+    world.until("the failure", || {
+        world.read(log).contains(failure) && world.read("/run/syslog").contains(failure)
+    });
+
+    let text = world.read(log);
+    assert!(
+        text.contains("Z 203.0.113.1 www.example.com 200 -- 10.0.1.1:80 "),
+        "{text}"
+    );
+    assert!(
+        text.contains(" GET /page\n") && !text.contains("secret"),
+        "{text}"
+    );
+    assert!(!world.read("/run/syslog").contains("/page"));
+
+    let fill =
+        format!("for old in 1 2 3 4 5; do echo $old >{log}.$old; done; truncate -s 10M {log}");
+    world.gate(&fill).ok();
+    for path in ["last", "first"] {
+        world.curl(
+            INTERNET,
+            &format!("-H 'Host: www.example.com' http://192.168.56.104/{path}"),
+        );
+    }
+    world.until("a new log", || {
+        world.read(&format!("{log}.1")).ends_with(" GET /last\n")
+            && world.read(log).ends_with(" GET /first\n")
+    });
+    assert_eq!(world.read(log).lines().count(), 1);
+    assert_eq!(world.gate(&format!("cat {log}.[2-9]")).ok(), "1\n2\n3\n4");
+}
+
+#[test]
+fn the_admin_page_has_https_and_the_clients_address_even_while_tls_is_off() {
+    needs_root!();
+    let world = World::with(&example_with("tls = \"dir\"", ""));
+    world.start(
+        "gate",
+        "socat TCP4-LISTEN:7792,bind=127.0.0.1,fork 'EXEC:/run/web page'",
+    );
+    world.wait_for_listeners("gate", "7792");
+
+    assert_eq!(
+        world.curl(
+            ADMIN,
+            "-k -H 'X-Forwarded-For: 10.1.1.1' https://192.168.56.102:64443/a"
+        ),
+        "page /a 192.168.56.50 https from 127.0.0.1 200"
+    );
+    for client in [WORKPLACE, VM205] {
+        assert!(
+            world.is_closed(client, "192.168.56.102:64443"),
+            "{client:?}"
+        );
+    }
+}
+
+#[test]
+fn the_service_keeps_the_admin_page_running_unless_it_is_disabled() {
+    needs_root!();
+    let world = World::with(EXAMPLE);
+    let server = || {
+        world
+            .read("/run/cias-router/admin-page.pid")
+            .trim()
+            .to_owned()
+    };
+    let is_served = || {
+        world
+            .curl(ADMIN, "-kL https://192.168.56.102:64443/")
+            .contains("<form")
+    };
+    world.start("gate", "cias gateway run");
+    world.until("the admin page", is_served);
+
+    let first = server();
+    world.end(&first);
+    world.until("a new server", || server() != first && is_served());
+
+    world
+        .apply(&format!("{EXAMPLE}[admin_page]\nenable = false\n"))
+        .ok();
+    world.until("the end of the server", || {
+        world
+            .read(&format!("/proc/{}/cmdline", server()))
+            .is_empty()
+    });
+}
+
+/// The outcome depends on the version of OpenSSL, so the proxy and the servers are the image's.
+#[test]
+#[ignore = "needs CIAS_GATEWAY_SYSTEM, a directory of `cias-builder gateway-image --system`"]
+fn the_images_proxy_reaches_proxmox_ve_3_2_and_a_guest_with_tls_1_0() {
+    needs_root!();
+    let system = std::env::var("CIAS_GATEWAY_SYSTEM").expect("CIAS_GATEWAY_SYSTEM must be set");
+    let world = World::new();
+    std::fs::copy(
+        format!("{system}/root.squashfs"),
+        world.path("/run/root.squashfs"),
+    )
+    .unwrap();
+    let unpack = "rdsquashfs -q -C -u / -p /image /run/root.squashfs
+        for shared in dev run etc/cias-router; do mkdir -p /image/$shared; mount --rbind /$shared /image/$shared; done";
+    world.gate(unpack).ok();
+    wrap(
+        &world,
+        "haproxy",
+        "exec chroot /image /usr/sbin/haproxy \"$@\"",
+    );
+
+    // pveproxy 3.2 has no elliptic curves, follows the client's order of ciphers, and has a
+    // Diffie-Hellman group of 1539 bits.
+    let openssl = "chroot /image openssl";
+    world.gate(&format!("{openssl} req -x509 -newkey rsa:2048 -nodes -subj /CN=old -keyout /key -out /certificate")).ok();
+    for (host, port, bits, version) in [
+        ("founder", "8007", 1536, "-no_tls1_3"),
+        ("vm205", "443", 2048, "-tls1"),
+    ] {
+        world.gate(&format!("{openssl} genpkey -genparam -algorithm DH -pkeyopt group:modp_{bits} -out /group-{bits}")).ok();
+        let ciphers = "-cipher 'HIGH:MEDIUM:!aNULL:!MD5:!ECDHE:@SECLEVEL=0'";
+        let keys = format!("-key /key -cert /certificate -dhparam /group-{bits}");
+        world.start(
+            host,
+            &format!("{openssl} s_server -www {keys} {ciphers} {version} -accept {port}"),
+        );
+        world.wait_for_listeners(host, port);
+    }
+
+    let master = "[master]\ndomain = 'pve.example.com'\nport = 8007\n";
+    world
+        .apply(&(example_with("vmid = 205", "vmid = 205\nscheme = 'https'") + master))
+        .ok();
+
+    let page = https_page(&world, ADMIN, "pve.example.com");
+    assert!(
+        page.contains("Cipher is DHE-") && page.ends_with(" 200"),
+        "{page}"
+    );
+    let page = https_page(&world, ADMIN, "exp-rdp-2014.example.com");
+    assert!(
+        page.contains("Protocol  : TLSv1\n") && page.ends_with(" 200"),
+        "{page}"
     );
 }

@@ -46,7 +46,7 @@ struct BackendServer {
 /// than a backend: that saves memory, and a machine that has just come back is never considered
 /// down.
 #[derive(Default)]
-struct ProxyRoutes<'r> {
+struct ProxyMaps<'r> {
     /// The backend and the access level of each name, for HTTP requests.
     sites_map: String,
     /// The same for TLS that is passed through.
@@ -61,19 +61,19 @@ struct ProxyRoutes<'r> {
     redirect_kinds: BTreeSet<(&'static str, u16)>,
 }
 
-impl<'r> ProxyRoutes<'r> {
+impl<'r> ProxyMaps<'r> {
     fn of(router: &'r RouterConfig) -> Result<Self> {
-        let mut routes = Self::default();
+        let mut maps = Self::default();
         for (name, mut machines) in names::published(router) {
             machines.retain(|machine| machine.scheme != BackendScheme::None);
-            routes.add_name(router, name, &machines)?;
-            routes.note_wildcard(name);
+            maps.add_name(router, name, &machines)?;
+            maps.note_wildcard(name);
         }
         for row in &router.redirects {
-            routes.add_redirect(row)?;
-            routes.note_wildcard(&row.domain);
+            maps.add_redirect(row)?;
+            maps.note_wildcard(&row.domain);
         }
-        Ok(routes)
+        Ok(maps)
     }
 
     fn add_name(
@@ -195,10 +195,10 @@ pub(super) fn files(
     router: &RouterConfig,
     mut values: Value,
 ) -> Result<Vec<(&'static str, String)>> {
-    let mut routes = ProxyRoutes::of(router)?;
-    values["shared"] = json!(routes.shared_backends);
-    values["redirects"] = json!(routes.redirect_kinds);
-    values["has_passthrough"] = json!(!routes.passthrough_map.is_empty());
+    let mut maps = ProxyMaps::of(router)?;
+    values["shared"] = json!(maps.shared_backends);
+    values["redirects"] = json!(maps.redirect_kinds);
+    values["has_passthrough"] = json!(!maps.passthrough_map.is_empty());
     values["log_address"] = json!(PROXY_LOG_ADDRESS);
     values["acme_map"] = json!(ACME_CHALLENGE_MAP);
     values["admin_page"]["backend"] = json!(ADMIN_PAGE_BACKEND);
@@ -215,11 +215,11 @@ pub(super) fn files(
             HAPROXY_CONF,
             render(HAPROXY_CONF, HAPROXY_TEMPLATE, values)?,
         ),
-        ("wildcards.map", routes.wildcards_map()?),
-        ("sites.map", routes.sites_map),
-        ("passthrough.map", routes.passthrough_map),
-        ("https.map", routes.https_map),
-        ("redirects.map", routes.redirects_map),
+        ("wildcards.map", maps.wildcards_map()?),
+        ("sites.map", maps.sites_map),
+        ("passthrough.map", maps.passthrough_map),
+        ("https.map", maps.https_map),
+        ("redirects.map", maps.redirects_map),
         ("workplace.lst", workplace_list),
         ("admin.lst", admin_list),
         ("error.html", error_page(&router.error_page)),
