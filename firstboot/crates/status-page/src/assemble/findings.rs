@@ -1,0 +1,224 @@
+//! What is wrong: the doctor's findings, and those that cannot wait for its next examination.
+
+use std::cmp::Reverse;
+
+use super::{Inputs, fresh_value_of, value_of};
+use crate::format::{count_of, duration};
+use crate::snapshot::{Election, Finding, Health, Level, Node, NodeState, Setup};
+
+/// The kinds of the doctor's findings that may end when a node comes or goes.
+const VOLATILE_KINDS: [&str; 7] = [
+    "unreachable",
+    "no-master",
+    "no-quorum",
+    "no-vote",
+    "frozen",
+    "chunks",
+    "metadata-server",
+];
+
+/// How many unreachable nodes a finding names.
+const MAX_NAMED_NODES: usize = 5;
+
+pub(super) fn list(inputs: &Inputs, election: &Election, nodes: &[Node]) -> Vec<Finding> {
+    let mut own = OwnFindings {
+        node: &inputs.own_name,
+        findings: Vec::new(),
+    };
+    own.check_election(election);
+    own.check_nodes(nodes);
+    own.check_frozen_guests(inputs);
+    own.check_chunks(inputs);
+    own.check_freshness(inputs);
+
+    // The doctor has the better commands, so it has the word on each kind that it reports.
+    let mut findings = doctors_findings(inputs);
+    own.findings
+        .retain(|own| findings.iter().all(|doctors| doctors.kind != own.kind));
+    findings.extend(own.findings);
+    findings.sort_by_key(|finding| Reverse(finding.level));
+    findings
+}
+
+/// The findings of the last examination, without those that a later change may have ended.
+fn doctors_findings(inputs: &Inputs) -> Vec<Finding> {
+    let Some(doctor) = inputs
+        .reports
+        .doctor
+        .as_ref()
+        .filter(|last| last.is_fresh())
+    else {
+        return Vec::new();
+    };
+    let election = value_of(inputs.election.as_ref());
+    let is_outdated = election.is_some_and(|election| election.changed_at_ms > doctor.at_ms);
+
+    let mut findings = doctor.value.0.clone();
+    if is_outdated {
+        findings.retain(|finding| !VOLATILE_KINDS.contains(&finding.kind.as_str()));
+    }
+    findings
+}
+
+/// The findings that follow from the readings.
+struct OwnFindings<'a> {
+    /// The node that serves the page.
+    node: &'a str,
+    findings: Vec<Finding>,
+}
+
+impl OwnFindings<'_> {
+    fn add(&mut self, level: Level, kind: &str, message: impl Into<String>) {
+        self.findings.push(Finding {
+            level,
+            kind: kind.to_owned(),
+            node: self.node.to_owned(),
+            message: message.into(),
+            command: Some("cias doctor".to_owned()),
+        });
+    }
+
+    fn check_election(&mut self, election: &Election) {
+        if election.is_voting && election.master.is_none() {
+            let message = match &election.taking_over {
+                Some(node) => format!("there is no Master yet: {node} is taking over"),
+                None => "there is no Master, so MooseFS waits and guests may be frozen".to_owned(),
+            };
+            self.add(Level::Error, "no-master", message);
+        }
+
+        if election.has_quorum == Some(false) {
+            let message = "Proxmox VE has no quorum, so no guest can be started or changed";
+            self.add(Level::Error, "no-quorum", message);
+        }
+
+        if let Some(witness) = election.witness.filter(|witness| !witness.is_heard) {
+            let message = format!("the witness at {} is unreachable", witness.address);
+            self.add(Level::Warning, "witness", message);
+        }
+    }
+
+    fn check_nodes(&mut self, nodes: &[Node]) {
+        let unreachable: Vec<&str> = nodes
+            .iter()
+            .filter(|node| node.state == NodeState::Unreachable)
+            .map(|node| node.name.as_str())
+            .collect();
+        if !unreachable.is_empty() {
+            self.add(
+                Level::Error,
+                "unreachable",
+                describe_unreachable(&unreachable),
+            );
+        }
+
+        for node in nodes {
+            let Some(setup) = node.setup.as_ref().filter(|setup| setup.has_failed) else {
+                continue;
+            };
+            let reason = setup.reason.as_deref().unwrap_or("its console shows why");
+            let has_shell = setup.stage != Setup::INSTALL_STAGE;
+            self.findings.push(Finding {
+                level: Level::Error,
+                kind: "setup".to_owned(),
+                node: node.name.clone(),
+                message: format!("its setup has stopped: {reason}"),
+                command: has_shell.then(|| "cias status".to_owned()),
+            });
+        }
+    }
+
+    fn check_frozen_guests(&mut self, inputs: &Inputs) {
+        let heard_nodes = inputs.heard_nodes();
+        let count = heard_nodes
+            .values()
+            .map(|node| node.frozen_guests.len())
+            .sum();
+        if count > 0 {
+            let message = format!("fencing has frozen {}", count_of(count, "guest"));
+            self.add(Level::Error, "frozen", message);
+        }
+    }
+
+    fn check_chunks(&mut self, inputs: &Inputs) {
+        let Some(storage) = fresh_value_of(inputs.reports.storage.as_ref()) else {
+            return;
+        };
+
+        let undergoal = storage.undergoal_chunks;
+        let missing = storage.missing_chunks;
+        if missing > 0 {
+            let message = format!("{undergoal} chunks have too few copies, {missing} of them none");
+            self.add(Level::Error, "chunks", message);
+        } else if undergoal > 0 {
+            let message = format!("{undergoal} chunks have too few copies");
+            self.add(Level::Warning, "chunks", message);
+        }
+    }
+
+    fn check_freshness(&mut self, inputs: &Inputs) {
+        let sources = inputs.sources();
+        // A node that nobody watches does not fetch the Master's readings.
+        let has_masters_report = inputs
+            .reports
+            .nodes
+            .values()
+            .any(|it| it.node.value.is_master);
+        let storage = sources.storage.filter(|_| has_masters_report);
+
+        for (freshness, subject) in [
+            (sources.election, "its status collector"),
+            (sources.nodes, "its cluster file system, /etc/pve,"),
+            (storage, "the metadata server of MooseFS"),
+        ] {
+            if let Some(freshness) = freshness.filter(|freshness| freshness.is_stale) {
+                let age = duration(freshness.age_seconds);
+                let message =
+                    format!("{subject} has not answered for {age}, so some data here are stale");
+                self.add(Level::Warning, "stale", message);
+            }
+        }
+    }
+}
+
+fn describe_unreachable(names: &[&str]) -> String {
+    let named = names[..names.len().min(MAX_NAMED_NODES)].join(", ");
+    match names.len() {
+        1 => format!("{named} is unreachable"),
+        2..=MAX_NAMED_NODES => format!("{named} are unreachable"),
+        count => format!(
+            "{named} and {} more are unreachable",
+            count - MAX_NAMED_NODES
+        ),
+    }
+}
+
+pub(super) fn health(findings: &[Finding], nodes: &[Node]) -> Health {
+    let count_at = |level| findings.iter().filter(|it| it.level == level).count();
+    let errors = count_at(Level::Error);
+    let warnings = count_at(Level::Warning);
+    let busy = nodes
+        .iter()
+        .filter(|node| node.level == Level::Busy)
+        .count();
+
+    let verb = |count| if count == 1 { "needs" } else { "need" };
+    let (level, summary) = if errors > 0 {
+        let problems = count_of(errors, "problem");
+        (
+            Level::Error,
+            format!("{problems} {} attention", verb(errors)),
+        )
+    } else if warnings > 0 {
+        let warnings = count_of(warnings, "warning");
+        (Level::Warning, format!("Running, with {warnings}"))
+    } else if busy > 0 {
+        let servers = count_of(busy, "server");
+        (Level::Busy, format!("Setting up {servers}"))
+    } else if nodes.is_empty() {
+        (Level::Busy, "Waiting for the first data".to_owned())
+    } else {
+        (Level::Ok, "Everything is fine".to_owned())
+    };
+    Health { level, summary }
+}

@@ -1,0 +1,130 @@
+use super::*;
+use crate::readings::{DoctorReading, ServerProgress, monotonic_ms};
+use crate::snapshot::{Finding, Level, NodeState, Setup};
+use crate::testing::healthy_cluster;
+
+fn election_of(inputs: &mut Inputs) -> &mut ElectionReading {
+    &mut inputs.election.as_mut().unwrap().value
+}
+
+fn kinds(snapshot: &Snapshot) -> Vec<&str> {
+    snapshot
+        .findings
+        .iter()
+        .map(|it| it.kind.as_str())
+        .collect()
+}
+
+fn doctors_finding(kind: &str) -> Finding {
+    Finding {
+        level: Level::Warning,
+        kind: kind.to_owned(),
+        node: "node-1".to_owned(),
+        message: "from the doctor".to_owned(),
+        command: None,
+    }
+}
+
+#[test]
+fn a_healthy_cluster_is_fine() {
+    let snapshot = healthy_cluster(3, 6).into_snapshot(0);
+
+    assert_eq!(snapshot.health.summary, "Everything is fine");
+    assert!(snapshot.nodes[0].is_master);
+    assert_eq!(snapshot.nodes[2].guest_count, 2);
+    assert_eq!(snapshot.guests[5].state, GuestState::Running);
+}
+
+#[test]
+fn the_election_reports_a_dead_master_before_proxmox_ve_does() {
+    let mut inputs = healthy_cluster(3, 3);
+    election_of(&mut inputs).nodes[1].is_reachable = false;
+    election_of(&mut inputs).nodes[2].frozen_guests.insert(102);
+    election_of(&mut inputs).election.master = None;
+
+    let snapshot = inputs.into_snapshot(0);
+
+    assert_eq!(snapshot.health.summary, "3 problems need attention");
+    assert_eq!(kinds(&snapshot), ["no-master", "unreachable", "frozen"]);
+    assert_eq!(snapshot.nodes[1].state, NodeState::Unreachable);
+    assert_eq!(snapshot.guests[1].state, GuestState::Unknown);
+    assert_eq!(snapshot.guests[2].state, GuestState::Frozen);
+}
+
+#[test]
+fn a_removed_node_is_not_listed_although_the_election_remembers_it() {
+    let mut inputs = healthy_cluster(3, 0);
+    election_of(&mut inputs).nodes[2].is_reachable = false;
+    inputs.cluster.as_mut().unwrap().value.nodes.pop();
+
+    let snapshot = inputs.into_snapshot(0);
+
+    assert_eq!(
+        (snapshot.nodes.len(), snapshot.health.level),
+        (2, Level::Ok)
+    );
+}
+
+#[test]
+fn the_doctors_word_on_a_node_counts_until_a_node_comes_or_goes() {
+    let examined = |changed_at_ms, is_reachable| {
+        let mut inputs = healthy_cluster(3, 0);
+        let findings = ["unreachable", "clock"].map(doctors_finding);
+        inputs.reports.doctor = Some(Reading::now(DoctorReading(findings.into())));
+        election_of(&mut inputs).changed_at_ms = changed_at_ms;
+        election_of(&mut inputs).nodes[1].is_reachable = is_reachable;
+        inputs.into_snapshot(0)
+    };
+
+    let unchanged = examined(0, false);
+    assert_eq!(kinds(&unchanged), ["unreachable", "clock"]);
+    assert_eq!(unchanged.findings[0].message, "from the doctor");
+
+    assert_eq!(kinds(&examined(monotonic_ms() + 60_000, true)), ["clock"]);
+}
+
+#[test]
+fn a_stale_source_keeps_its_data_and_is_a_warning() {
+    let mut inputs = healthy_cluster(3, 3);
+    inputs.cluster.as_mut().unwrap().at_ms -= 300_000;
+
+    let snapshot = inputs.into_snapshot(0);
+
+    assert_eq!(snapshot.health.level, Level::Warning);
+    assert!(
+        snapshot.findings[0]
+            .message
+            .contains("not answered for 5 min")
+    );
+    assert_eq!(snapshot.election.has_quorum, None);
+    assert_eq!(snapshot.nodes.len(), 3);
+}
+
+#[test]
+fn announced_servers_are_listed_last_and_a_failed_one_is_a_problem() {
+    let server = |name: &str, stage: &str, has_failed| ServerProgress {
+        name: name.to_owned(),
+        setup: Some(Setup {
+            stage: stage.to_owned(),
+            step: None,
+            reason: Some("no disk".to_owned()),
+            has_failed,
+        }),
+        ..ServerProgress::default()
+    };
+    let mut inputs = healthy_cluster(1, 0);
+    inputs.arrivals = Some(Reading::now(ArrivalsReading(vec![
+        server("A", "install", false),
+        server("B", "identity", false),
+        server("C", "install", true),
+    ])));
+
+    let snapshot = inputs.into_snapshot(0);
+
+    let states: Vec<&str> = snapshot.nodes.iter().map(|it| it.state.as_str()).collect();
+    assert_eq!(states, ["online", "installing", "joining", "failed"]);
+    assert_eq!(
+        snapshot.findings[0].message,
+        "its setup has stopped: no disk"
+    );
+}

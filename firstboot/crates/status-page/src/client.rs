@@ -1,0 +1,62 @@
+//! Fetches JSON from the status page of this node or another one.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddrV4, TcpStream};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::de::DeserializeOwned;
+
+/// A node on the LAN that takes longer to accept a connection is off.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For the whole response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Requests `path`, and parses the response. One of more than `max_bytes` is an error.
+pub fn get_json<T: DeserializeOwned>(
+    server: SocketAddrV4,
+    path: &str,
+    max_bytes: usize,
+) -> Result<T> {
+    download(server, path, max_bytes)
+        .and_then(|response| Ok(serde_json::from_slice(body_of(&response)?)?))
+        .with_context(|| format!("fetching http://{server}{path}"))
+}
+
+/// The whole response. With HTTP/1.0, it ends when the server closes the connection.
+fn download(server: SocketAddrV4, path: &str, max_bytes: usize) -> Result<Vec<u8>> {
+    let mut stream = TcpStream::connect_timeout(&server.into(), CONNECT_TIMEOUT)?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n").as_bytes())?;
+
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    let mut response = Vec::new();
+    let mut buffer = [0; 16 << 10];
+    loop {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        ensure!(!remaining.is_zero(), "the response takes too long");
+        stream.set_read_timeout(Some(remaining))?;
+
+        let count = stream.read(&mut buffer)?;
+        if count == 0 {
+            return Ok(response);
+        }
+        response.extend(&buffer[..count]);
+        ensure!(
+            response.len() <= max_bytes,
+            "the response has more than {max_bytes} bytes"
+        );
+    }
+}
+
+fn body_of(response: &[u8]) -> Result<&[u8]> {
+    let mut headers = [httparse::EMPTY_HEADER; 32];
+    let mut head = httparse::Response::new(&mut headers);
+    let httparse::Status::Complete(head_length) = head.parse(response)? else {
+        bail!("the connection was closed without a response");
+    };
+
+    let status = head.code.unwrap_or_default();
+    ensure!(status == 200, "found the HTTP status {status}, wanted 200");
+    Ok(&response[head_length..])
+}

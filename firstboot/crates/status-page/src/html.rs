@@ -1,0 +1,263 @@
+//! The snapshot as HTML: an overview with short lists, and a page for each full list.
+
+mod lists;
+
+use std::cmp::Reverse;
+
+use anyhow::Result;
+use cias_web::Fields;
+use cias_web::layout::{Asset, PageTemplates};
+use minijinja::context;
+use serde::Serialize;
+
+use self::lists::{DiskList, GuestList, Totals};
+use crate::format;
+use crate::snapshot::{Level, Node, Snapshot};
+
+const TEMPLATES: [(&str, &str); 8] = [
+    ("parts.html", include_str!("../templates/parts.html")),
+    ("page.html", include_str!("../templates/page.html")),
+    ("summary.html", include_str!("../templates/summary.html")),
+    ("nodes.html", include_str!("../templates/nodes.html")),
+    ("election.html", include_str!("../templates/election.html")),
+    ("storage.html", include_str!("../templates/storage.html")),
+    ("guests.html", include_str!("../templates/guests.html")),
+    ("events.html", include_str!("../templates/events.html")),
+];
+
+/// How long the lists of the overview are.
+const OVERVIEW_NODES: usize = 12;
+const OVERVIEW_DISKS: usize = 5;
+const OVERVIEW_GUESTS: usize = 10;
+const OVERVIEW_EVENTS: usize = 6;
+
+/// How many guests or disks their own page shows at once.
+const ROWS_PER_PAGE: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Page {
+    Overview,
+    Nodes,
+    Storage,
+    Guests,
+    Events,
+}
+
+impl Page {
+    pub(crate) fn at(path: &str) -> Option<Self> {
+        Some(match path {
+            "/" => Self::Overview,
+            "/nodes" => Self::Nodes,
+            "/storage" => Self::Storage,
+            "/guests" => Self::Guests,
+            "/events" => Self::Events,
+            _ => return None,
+        })
+    }
+
+    /// How many rows this page shows of a list, whose own page is `own_page`.
+    fn row_limit(self, own_page: Self, in_overview: usize, on_own_page: usize) -> usize {
+        if self == own_page {
+            on_own_page
+        } else if self == Self::Overview {
+            in_overview
+        } else {
+            0
+        }
+    }
+}
+
+/// The files that only the status page has.
+pub(crate) fn asset(path: &str) -> Option<Asset> {
+    let (content_type, body) = match path {
+        "/assets/status.css" => (
+            "text/css; charset=utf-8",
+            include_str!("../assets/status.css"),
+        ),
+        "/assets/refresh.js" => (
+            "text/javascript; charset=utf-8",
+            include_str!("../assets/refresh.js"),
+        ),
+        _ => return None,
+    };
+
+    Some(Asset { content_type, body })
+}
+
+pub(crate) struct HtmlRenderer {
+    templates: PageTemplates,
+}
+
+impl HtmlRenderer {
+    pub(crate) fn new() -> Result<Self> {
+        let mut templates = PageTemplates::new(&TEMPLATES)?;
+
+        let environment = templates.environment_mut();
+        environment.add_filter("bytes", format::bytes);
+        environment.add_filter("duration", format::duration);
+        environment.add_filter("offset", format::offset);
+        environment.add_filter("thousands", format::thousands);
+        environment.add_filter("utc_time", format::utc_time);
+        environment.add_filter("count_of", format::count_of);
+        environment.add_filter("age", |time: u64, now: u64| {
+            format::duration(now.saturating_sub(time))
+        });
+        environment.add_function("used_percent", format::used_percent);
+        Ok(Self { templates })
+    }
+
+    pub(crate) fn render(&self, page: Page, snapshot: &Snapshot, query: &Fields) -> Result<String> {
+        let node_limit = page.row_limit(Page::Nodes, OVERVIEW_NODES, usize::MAX);
+        let disk_limit = page.row_limit(Page::Storage, OVERVIEW_DISKS, ROWS_PER_PAGE);
+        let guest_limit = page.row_limit(Page::Guests, OVERVIEW_GUESTS, ROWS_PER_PAGE);
+        let event_limit = page.row_limit(Page::Events, OVERVIEW_EVENTS, usize::MAX);
+
+        let values = context! {
+            page,
+            now => snapshot.time,
+            cluster => snapshot.cluster,
+            served_by => snapshot.served_by,
+            health => snapshot.health,
+            findings => snapshot.findings,
+            election => snapshot.election,
+            storage => snapshot.storage,
+            links => snapshot.links,
+            sources => snapshot.sources,
+            totals => Totals::of(snapshot),
+            nodes => snapshot.nodes,
+            node_rows => node_rows(&snapshot.nodes, node_limit),
+            disks => DiskList::of(snapshot, query, disk_limit),
+            guests => GuestList::of(snapshot, query, guest_limit),
+            events => snapshot.events[..snapshot.events.len().min(event_limit)],
+            event_count => snapshot.events.len(),
+        };
+        self.templates.render("page.html", values)
+    }
+}
+
+/// The indexes of all nodes if they fit, and else of the Master and those that are not simply
+/// online.
+fn node_rows(nodes: &[Node], limit: usize) -> Vec<usize> {
+    let mut rows: Vec<usize> = (0..nodes.len()).collect();
+    if rows.len() > limit {
+        rows.retain(|index| nodes[*index].level != Level::Ok || nodes[*index].is_master);
+        rows.sort_by_key(|index| Reverse(nodes[*index].level));
+        rows.truncate(limit);
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_web::{Method, Request};
+
+    use super::*;
+    use crate::snapshot::{
+        Disk, DiskState, Event, EventStep, Finding, Link, Setup, SetupStep, Storage,
+    };
+    use crate::testing::{event, healthy_cluster};
+
+    const PATHS: [&str; 5] = ["/", "/nodes", "/storage", "/guests", "/events"];
+
+    fn render(snapshot: &Snapshot, target: &str) -> String {
+        let request = Request::new(Method::GET, target, ([127, 0, 0, 1], 1).into()).unwrap();
+        let page = Page::at(request.path()).unwrap();
+        let renderer = HtmlRenderer::new().unwrap();
+        renderer.render(page, snapshot, &request.query()).unwrap()
+    }
+
+    #[test]
+    fn every_page_works_before_there_are_any_data() {
+        let snapshot = crate::assemble::Inputs::default().into_snapshot(0);
+
+        for path in PATHS {
+            assert!(render(&snapshot, path).contains("Waiting for the first data"));
+        }
+    }
+
+    #[test]
+    fn names_and_messages_stay_text() {
+        let markup = || "\"'><img src=x>".to_owned();
+        let mut snapshot = healthy_cluster(20, 2).into_snapshot(0);
+        snapshot.cluster = markup();
+        snapshot.storage = Some(Storage::default());
+        snapshot.guests[0].name = markup();
+        snapshot.guests[0].last_backup = Some(5);
+        snapshot.nodes[0].name = markup();
+        snapshot.nodes[0].setup = Some(Setup {
+            stage: markup(),
+            step: Some(SetupStep {
+                number: 1,
+                count: 2,
+                name: markup(),
+            }),
+            reason: Some(markup()),
+            has_failed: false,
+        });
+        snapshot.nodes[0].disks.push(Disk {
+            mount_point: markup(),
+            state: DiskState::Mounted,
+            size_bytes: 2,
+            free_bytes: 1,
+        });
+        snapshot.findings.push(Finding {
+            level: Level::Error,
+            kind: markup(),
+            node: markup(),
+            message: markup(),
+            command: Some(markup()),
+        });
+        snapshot.links.push(Link {
+            label: markup(),
+            url: markup(),
+        });
+        snapshot.events.push(Event {
+            details: vec![markup()],
+            steps: vec![EventStep {
+                time_ms: 1,
+                text: markup(),
+            }],
+            ..event(&markup(), 1)
+        });
+
+        for path in PATHS {
+            let html = render(&snapshot, &format!("{path}?search=%22%3E%3Cimg+src=x%3E"));
+            assert!(html.contains("&gt;&lt;img src=x&gt;"), "{path}");
+            assert!(!html.contains("<img src=x"), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_large_cluster_has_a_short_overview_that_begins_with_what_needs_attention() {
+        let mut inputs = healthy_cluster(128, 5000);
+        inputs.election.as_mut().unwrap().value.nodes[127].is_reachable = false;
+        let snapshot = inputs.into_snapshot(0);
+
+        let overview = render(&snapshot, "/");
+
+        assert!(overview.len() < 60_000, "{}", overview.len());
+        assert!(overview.contains("id=\"node-node-127\"") && overview.contains("id=\"guest-227\""));
+        assert!(!overview.contains("id=\"node-node-126\""));
+        assert_eq!(
+            render(&snapshot, "/nodes")
+                .matches("<tr id=\"node-")
+                .count(),
+            128
+        );
+    }
+
+    #[test]
+    fn guests_are_searched_filtered_and_paged() {
+        let snapshot = healthy_cluster(2, 250).into_snapshot(0);
+        let rows = |target| render(&snapshot, target).matches("<tr id=\"guest-").count();
+
+        assert_eq!(rows("/guests"), 100);
+        assert_eq!(rows("/guests?page=3"), 50);
+        assert_eq!(rows("/guests?page=18446744073709551615"), 50);
+        assert_eq!(rows("/guests?page=x"), 100);
+        assert_eq!(rows("/guests?search=GUEST-12"), 10);
+        assert_eq!(rows("/guests?node=node-1&page=2"), 25);
+        assert_eq!(rows("/guests?state=stopped"), 0);
+    }
+}

@@ -1,0 +1,232 @@
+//! The snapshot in Prometheus's text format.
+//!
+//! Each node reports the nodes and the election as it sees them. Only the Master reports storage,
+//! disks and guests, so that a site which scrapes all nodes gets these series once.
+
+use std::fmt::{self, Display};
+
+use crate::snapshot::{Disk, DiskState, GuestState, Level, NodeState, Snapshot};
+
+pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+pub(crate) struct Metrics<'a>(pub(crate) &'a Snapshot);
+
+impl Display for Metrics<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let snapshot = self.0;
+        let writer = &mut GaugeWriter { out, name: "" };
+        let is_master = snapshot.election.master.as_ref() == Some(&snapshot.served_by);
+
+        writer.begin("info", "The cluster, and the node that answers.")?;
+        let labels = [
+            ("cluster", &*snapshot.cluster),
+            ("node", &*snapshot.served_by),
+        ];
+        writer.sample(&labels, 1)?;
+        writer.single(
+            "is_master",
+            "Whether the node that answers is the Master.",
+            u8::from(is_master),
+        )?;
+
+        write_health(writer, snapshot)?;
+        write_election(writer, snapshot)?;
+        if is_master {
+            write_storage(writer, snapshot)?;
+            write_nodes(writer, snapshot)?;
+            write_disks(writer, snapshot)?;
+            write_guests(writer, snapshot)?;
+        }
+        Ok(())
+    }
+}
+
+struct GaugeWriter<'a, 'b> {
+    out: &'a mut fmt::Formatter<'b>,
+    /// The gauge to which the next samples belong, without the prefix.
+    name: &'static str,
+}
+
+impl GaugeWriter<'_, '_> {
+    fn begin(&mut self, name: &'static str, help: &str) -> fmt::Result {
+        self.name = name;
+        writeln!(
+            self.out,
+            "# HELP cias_{name} {help}\n# TYPE cias_{name} gauge"
+        )
+    }
+
+    fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) -> fmt::Result {
+        write!(self.out, "cias_{}", self.name)?;
+
+        let mut separator = '{';
+        for (label, text) in labels {
+            let escaped = text
+                .replace('\\', "\\\\")
+                .replace('"', "\\\"")
+                .replace('\n', "\\n");
+            write!(self.out, "{separator}{label}=\"{escaped}\"")?;
+            separator = ',';
+        }
+        let closing = if labels.is_empty() { "" } else { "}" };
+        writeln!(self.out, "{closing} {value}")
+    }
+
+    /// A gauge with one sample.
+    fn single(&mut self, name: &'static str, help: &str, value: impl Display) -> fmt::Result {
+        self.begin(name, help)?;
+        self.sample(&[], value)
+    }
+}
+
+fn write_health(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
+    writer.begin("findings", "Findings that the page shows.")?;
+    for (name, level) in [("warning", Level::Warning), ("error", Level::Error)] {
+        let findings = snapshot.findings.iter().filter(|it| it.level == level);
+        writer.sample(&[("level", name)], findings.count())?;
+    }
+
+    writer.begin("source_age_seconds", "Time since a source was last read.")?;
+    for (name, freshness) in snapshot.sources.known() {
+        writer.sample(&[("source", name)], freshness.age_seconds)?;
+    }
+
+    writer.begin("nodes", "Nodes and arriving servers in each state.")?;
+    for state in NodeState::ALL {
+        let nodes = snapshot.nodes.iter().filter(|node| node.state == state);
+        writer.sample(&[("state", state.as_str())], nodes.count())?;
+    }
+    Ok(())
+}
+
+fn write_election(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
+    let election = &snapshot.election;
+    // Before the nodes vote, a node that nobody watches does not ask the founder.
+    if election.is_voting || election.master.is_some() {
+        let has_master = u8::from(election.master.is_some());
+        writer.single("master_present", "Whether a Master serves.", has_master)?;
+    }
+    writer.single("election_term", "The term of the election.", election.term)?;
+    writer.single("voters", "Voters, with the witness.", election.voters)?;
+    writer.single(
+        "voters_heard",
+        "Voters that are heard.",
+        election.voters_heard,
+    )?;
+
+    if let Some(witness) = election.witness {
+        writer.single(
+            "witness_up",
+            "Whether the witness is heard.",
+            u8::from(witness.is_heard),
+        )?;
+    }
+    if let Some(has_quorum) = election.has_quorum {
+        writer.single(
+            "quorum",
+            "Whether Proxmox VE has quorum.",
+            u8::from(has_quorum),
+        )?;
+    }
+    Ok(())
+}
+
+fn write_storage(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
+    let Some(storage) = &snapshot.storage else {
+        return Ok(());
+    };
+
+    writer.single("moosefs_size_bytes", "Size of MooseFS.", storage.size_bytes)?;
+    writer.single(
+        "moosefs_free_bytes",
+        "Free space in MooseFS.",
+        storage.free_bytes,
+    )?;
+    writer.single(
+        "moosefs_undergoal_chunks",
+        "Chunks with too few copies.",
+        storage.undergoal_chunks,
+    )?;
+    writer.single(
+        "moosefs_missing_chunks",
+        "Chunks without a copy.",
+        storage.missing_chunks,
+    )?;
+    writer.single(
+        "moosefs_chunkservers",
+        "Known chunkservers.",
+        storage.chunkservers,
+    )?;
+    writer.single(
+        "moosefs_chunkservers_connected",
+        "Connected chunkservers.",
+        storage.chunkservers_connected,
+    )
+}
+
+fn write_nodes(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
+    writer.begin("node_state", "1 for the state that a node or server is in.")?;
+    for node in &snapshot.nodes {
+        writer.sample(&[("node", &node.name), ("state", node.state.as_str())], 1)?;
+    }
+    Ok(())
+}
+
+fn write_disks(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
+    let mut write_gauge = |name, help, value_of: fn(&Disk) -> u64| {
+        writer.begin(name, help)?;
+        for node in &snapshot.nodes {
+            for disk in &node.disks {
+                let labels = [("node", &*node.name), ("mountpoint", &*disk.mount_point)];
+                writer.sample(&labels, value_of(disk))?;
+            }
+        }
+        Ok(())
+    };
+
+    write_gauge("disk_size_bytes", "Size of a file system.", |disk| {
+        disk.size_bytes
+    })?;
+    write_gauge("disk_free_bytes", "Free space in a file system.", |disk| {
+        disk.free_bytes
+    })?;
+    write_gauge(
+        "disk_up",
+        "Whether a file system is mounted and writable.",
+        |disk| u64::from(disk.state == DiskState::Mounted),
+    )
+}
+
+fn write_guests(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
+    writer.begin("guests", "Guests in each state.")?;
+    for state in GuestState::ALL {
+        let guests = snapshot.guests.iter().filter(|guest| guest.state == state);
+        writer.sample(&[("state", state.as_str())], guests.count())?;
+    }
+
+    writer.begin("guest_running", "Whether a guest is known to run.")?;
+    for guest in &snapshot.guests {
+        let vmid = guest.id.to_string();
+        let labels = [
+            ("vmid", &*vmid),
+            ("name", &*guest.name),
+            ("node", &*guest.node),
+        ];
+        writer.sample(&labels, u8::from(guest.state == GuestState::Running))?;
+    }
+
+    if snapshot.sources.backups.is_none() {
+        return Ok(());
+    }
+    writer.begin(
+        "guest_last_backup_timestamp_seconds",
+        "When a guest's newest archive was written, or 0.",
+    )?;
+    for guest in &snapshot.guests {
+        writer.sample(
+            &[("vmid", &guest.id.to_string())],
+            guest.last_backup.unwrap_or(0),
+        )?;
+    }
+    Ok(())
+}

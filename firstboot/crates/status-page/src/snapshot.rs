@@ -1,0 +1,323 @@
+//! The schema of `/status.json`, from which the page, the metrics and the terminal view are made.
+//!
+//! Fields and the values of enumerations may be added within a version. Times are Unix times, in
+//! seconds unless the name ends with `_ms`.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+/// Raised when a field is removed or changes its meaning.
+pub const SNAPSHOT_SCHEMA: u32 = 1;
+
+/// The cluster as one node sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Snapshot {
+    pub schema: u32,
+    pub time: u64,
+    pub cluster: String,
+    /// The node that has made this snapshot.
+    pub served_by: String,
+    pub health: Health,
+    /// The most serious first.
+    pub findings: Vec<Finding>,
+    pub nodes: Vec<Node>,
+    pub election: Election,
+    /// `None` until a Master has reported on `MooseFS`.
+    pub storage: Option<Storage>,
+    pub guests: Vec<Guest>,
+    /// The newest first.
+    pub events: Vec<Event>,
+    pub links: Vec<Link>,
+    pub sources: Sources,
+}
+
+/// How much attention something needs, in rising order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// Neither good nor bad, such as a stopped guest.
+    Off,
+    Ok,
+    /// Work is in progress, and nobody needs to step in.
+    Busy,
+    Warning,
+    Error,
+}
+
+/// The answer to "is everything fine?".
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Health {
+    pub level: Level,
+    pub summary: String,
+}
+
+/// One thing that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    pub level: Level,
+    /// Such as `no-master` or `chunks`.
+    pub kind: String,
+    /// The node on which the command is to be run.
+    pub node: String,
+    pub message: String,
+    pub command: Option<String>,
+}
+
+/// A node, or a server that is on its way into the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Node {
+    /// The host name; before a server has one, its MAC address.
+    pub name: String,
+    pub address: Option<Ipv4Addr>,
+    pub state: NodeState,
+    pub level: Level,
+    pub is_member: bool,
+    pub is_master: bool,
+    pub version: Option<String>,
+    /// `None` once the node is set up.
+    pub setup: Option<Setup>,
+    pub guest_count: usize,
+    pub disks: Vec<Disk>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeState {
+    Online,
+    Installing,
+    Joining,
+    /// A member that runs its steps again, as after a boot.
+    Starting,
+    /// A step has failed, or the server has stopped.
+    Failed,
+    Maintenance,
+    Unreachable,
+    /// The server was given an address, has not joined, and is not heard.
+    Absent,
+}
+
+impl NodeState {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Online,
+        Self::Installing,
+        Self::Joining,
+        Self::Starting,
+        Self::Failed,
+        Self::Maintenance,
+        Self::Unreachable,
+        Self::Absent,
+    ];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Online => "online",
+            Self::Installing => "installing",
+            Self::Joining => "joining",
+            Self::Starting => "starting",
+            Self::Failed => "failed",
+            Self::Maintenance => "maintenance",
+            Self::Unreachable => "unreachable",
+            Self::Absent => "absent",
+        }
+    }
+
+    pub(crate) fn level(self) -> Level {
+        match self {
+            Self::Online => Level::Ok,
+            Self::Installing | Self::Joining | Self::Starting => Level::Busy,
+            Self::Failed | Self::Unreachable => Level::Error,
+            Self::Maintenance | Self::Absent => Level::Off,
+        }
+    }
+}
+
+/// How far a server has got with its installation or its steps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Setup {
+    /// `install`, `identity` or `provision`.
+    pub stage: String,
+    pub step: Option<SetupStep>,
+    /// What the server waits for, or why it has failed.
+    pub reason: Option<String>,
+    pub has_failed: bool,
+}
+
+impl Setup {
+    /// The stage in which Proxmox's installer runs.
+    pub const INSTALL_STAGE: &'static str = "install";
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetupStep {
+    /// Counted from 1.
+    pub number: usize,
+    pub count: usize,
+    pub name: String,
+}
+
+/// A file system on a node's system disk or on a data disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    pub mount_point: String,
+    pub state: DiskState,
+    pub size_bytes: u64,
+    pub free_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskState {
+    Mounted,
+    /// As after errors.
+    ReadOnly,
+    Missing,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Election {
+    /// Until the nodes vote, the founder is the Master.
+    pub is_voting: bool,
+    pub master: Option<String>,
+    /// The node that has won the votes and does not serve yet.
+    pub taking_over: Option<String>,
+    pub vip: Option<Ipv4Addr>,
+    pub term: u64,
+    pub voters: usize,
+    pub voters_heard: usize,
+    pub witness: Option<Witness>,
+    /// Whether Proxmox VE's cluster has quorum; `None` if that is not known.
+    pub has_quorum: Option<bool>,
+    /// What would keep a failover from working, as `cias status` says it.
+    pub notes: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Witness {
+    pub address: Ipv4Addr,
+    pub is_heard: bool,
+    pub has_vote: bool,
+}
+
+/// `MooseFS`, as its metadata server sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Storage {
+    /// Of the connected chunkservers together. Each copy of a chunk takes its own space.
+    pub size_bytes: u64,
+    pub free_bytes: u64,
+    pub chunkservers: usize,
+    pub chunkservers_connected: usize,
+    /// Chunks with too few copies, including those with none.
+    pub undergoal_chunks: u64,
+    pub missing_chunks: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Guest {
+    pub id: u32,
+    pub name: String,
+    pub kind: GuestType,
+    pub node: String,
+    pub state: GuestState,
+    /// When the newest finished archive was written; `None` if none is known.
+    pub last_backup: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GuestType {
+    Vm,
+    Container,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GuestState {
+    Running,
+    Stopped,
+    /// Paused by fencing.
+    Frozen,
+    /// The guest's node does not say.
+    Unknown,
+}
+
+impl GuestState {
+    pub(crate) const ALL: [Self; 4] = [Self::Running, Self::Stopped, Self::Frozen, Self::Unknown];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Stopped => "stopped",
+            Self::Frozen => "frozen",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    pub(crate) fn level(self) -> Level {
+        match self {
+            Self::Running => Level::Ok,
+            Self::Stopped => Level::Off,
+            Self::Frozen => Level::Error,
+            Self::Unknown => Level::Warning,
+        }
+    }
+}
+
+/// An entry of the timeline.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    /// Unique in the cluster, and usable as a file name.
+    pub id: String,
+    /// A takeover's event gets a new revision with each step.
+    pub revision: usize,
+    pub time_ms: u64,
+    pub level: Level,
+    pub title: String,
+    pub details: Vec<String>,
+    pub steps: Vec<EventStep>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventStep {
+    pub time_ms: u64,
+    pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Link {
+    pub label: String,
+    pub url: String,
+}
+
+/// How old each part of the snapshot is. A part that was never read is `None`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Sources {
+    pub election: Option<Freshness>,
+    pub nodes: Option<Freshness>,
+    pub guests: Option<Freshness>,
+    pub storage: Option<Freshness>,
+    pub backups: Option<Freshness>,
+    pub doctor: Option<Freshness>,
+}
+
+impl Sources {
+    /// The parts that were read, by their names.
+    pub(crate) fn known(&self) -> impl Iterator<Item = (&'static str, Freshness)> {
+        [
+            ("election", self.election),
+            ("nodes", self.nodes),
+            ("guests", self.guests),
+            ("storage", self.storage),
+            ("backups", self.backups),
+            ("doctor", self.doctor),
+        ]
+        .into_iter()
+        .filter_map(|(name, freshness)| Some((name, freshness?)))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Freshness {
+    pub age_seconds: u64,
+    pub is_stale: bool,
+}

@@ -1,0 +1,80 @@
+//! The readings of a healthy cluster, for tests to change.
+
+use std::net::Ipv4Addr;
+
+use crate::assemble::Inputs;
+use crate::readings::{
+    ClusterReading, ConfiguredGuest, ElectionReading, GuestsReading, HeardNode, LedgerNode, Reading,
+};
+use crate::snapshot::{Election, Event, GuestType, Level};
+
+pub(crate) fn event(id: &str, time_ms: u64) -> Event {
+    Event {
+        id: id.to_owned(),
+        revision: 0,
+        time_ms,
+        level: Level::Ok,
+        title: id.to_owned(),
+        details: Vec::new(),
+        steps: Vec::new(),
+    }
+}
+
+/// The nodes `node-0` and so on, of which the first is the Master and serves the page. The guests
+/// count from 100, run, and are spread evenly.
+pub(crate) fn healthy_cluster(node_count: u8, guest_count: u32) -> Inputs {
+    let node_of = |id: u32| (id - 100) % u32::from(node_count);
+    let guest_ids = 100..100 + guest_count;
+
+    let mut heard_nodes = Vec::new();
+    let mut ledger_nodes = Vec::new();
+    for number in 0..node_count {
+        let name = format!("node-{number}");
+        let address = Ipv4Addr::new(10, 254, 1, number);
+        let own_guests = guest_ids
+            .clone()
+            .filter(|id| node_of(*id) == u32::from(number));
+        heard_nodes.push(HeardNode {
+            name: name.clone(),
+            address,
+            is_reachable: true,
+            running_vms: Some(own_guests.collect()),
+            frozen_guests: [].into(),
+        });
+        ledger_nodes.push(LedgerNode {
+            name,
+            address,
+            is_member: true,
+            is_online: true,
+        });
+    }
+
+    let guests = guest_ids.map(|id| ConfiguredGuest {
+        id,
+        name: format!("guest-{id}"),
+        kind: GuestType::Vm,
+        node: format!("node-{}", node_of(id)),
+    });
+    let election = Election {
+        is_voting: true,
+        master: Some("node-0".to_owned()),
+        voters: node_count.into(),
+        voters_heard: node_count.into(),
+        ..Election::default()
+    };
+
+    Inputs {
+        own_name: "node-0".to_owned(),
+        election: Some(Reading::now(ElectionReading {
+            election,
+            nodes: heard_nodes,
+            ..ElectionReading::default()
+        })),
+        cluster: Some(Reading::now(ClusterReading {
+            has_quorum: true,
+            nodes: ledger_nodes,
+        })),
+        guests: Some(Reading::now(GuestsReading(guests.collect()))),
+        ..Inputs::default()
+    }
+}
