@@ -5,6 +5,8 @@ use std::fmt::Write;
 use std::fs;
 use std::process::Command;
 
+use cias_gateway::initial::InitialConfig;
+use cias_gateway::load;
 use serde_json::Value;
 
 use super::{CommandResult, EXAMPLE, example_with};
@@ -565,7 +567,11 @@ const HARMLESS: &[(&str, &str)] = &[
 #[test]
 fn a_row_that_cannot_work_as_meant_gets_one_warning() {
     let warnings = |old: &str, new: &str| {
-        let dir = RouterDir::with(example_with(old, new).replace("2015/01/01", "NEVER"));
+        // The example has two warnings of its own.
+        let text = example_with(old, new)
+            .replace("2015/01/01", "NEVER")
+            .replace("unknown = \"pool\"", "");
+        let dir = RouterDir::with(text);
         let result: Value =
             serde_json::from_str(&dir.cias("check router.toml --json").ok()).unwrap();
         result["warnings"].as_array().unwrap().clone()
@@ -581,6 +587,47 @@ fn a_row_that_cannot_work_as_meant_gets_one_warning() {
         let found = warnings(old, new);
         assert!(found.is_empty(), "{new}: {found:?}");
     }
+}
+
+#[test]
+fn moving_the_gateway_or_the_vip_gets_a_warning() {
+    let router = |text: &str| load::load("router.toml", text).unwrap().router;
+    let warnings = |old, new| {
+        load::change_warnings(&router(EXAMPLE), &router(&example_with(old, new))).concat()
+    };
+    assert!(warnings("10.0.0.254/8", "10.0.0.253/8").contains("use 10.0.0.254 as their router"));
+    assert!(warnings("10.254.0.254", "10.254.0.253").contains("the Master at 10.254.0.254"));
+    assert_eq!(warnings("vmid = 205", "vmid = 206"), "");
+}
+
+#[test]
+fn the_first_file_has_the_sites_forwarders_or_the_upstream_router() {
+    let ip = |text: &str| text.parse().unwrap();
+    let servers = |forwarders| {
+        let first = InitialConfig {
+            domain: "example.com".into(),
+            lan: load::DEFAULT_LAN_ADDRESS,
+            master: load::DEFAULT_MASTER_VIP,
+            isolated: false,
+            netmask: ip("255.255.255.0"),
+            gateway: ip("192.168.56.1"),
+            forwarders,
+            pve: ip("192.168.56.102"),
+            nas: None,
+            vm: Vec::new(),
+        };
+        let files = RouterDir::with(first.render()).rendered();
+        let lines = files["out/dnsmasq.conf"].lines();
+        lines
+            .filter_map(|line| line.strip_prefix("server="))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    assert_eq!(servers(Vec::new()), "192.168.56.1");
+    assert_eq!(
+        servers(vec![ip("192.0.2.53"), ip("192.0.2.54")]),
+        "192.0.2.53 192.0.2.54"
+    );
 }
 
 #[test]
@@ -692,4 +739,12 @@ fn the_example_in_the_manual_is_valid() {
         dir.cias("table router.toml").ok(),
         block("```text\n", "OUTSIDE").trim()
     );
+
+    let more_rows = [
+        block("```toml\n", "[[vm]]"),
+        block("```toml\n", "[[dns.record]]"),
+    ];
+    RouterDir::with(dir.text() + &more_rows.concat())
+        .cias("check router.toml")
+        .ok();
 }

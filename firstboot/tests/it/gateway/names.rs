@@ -16,6 +16,7 @@ fn the_lan_resolves_all_configured_names_and_no_others() {
         ("pve-master-rack-b-1-2.example.com", "10.254.1.2"),
         ("pve.master-rack.b.1-2.example.com", "10.254.1.2"),
         ("cias-pve-master", "10.254.0.254"),
+        ("below.vm101.example.com", ""),
         ("-x 10.10.5.1", "vm10501.example.com."),
     ] {
         assert_eq!(world.lookup(name), answer, "{name}");

@@ -87,7 +87,8 @@ impl RecordWriter<'_> {
 
         if is_served_on_wan && is_internal {
             // The WAN would get "no data" for a `host-record`, which tells that the name exists.
-            writeln!(self.text, "address=/{name}/{address}")?;
+            // `address` alone would also answer for the names below it.
+            writeln!(self.text, "address=/{name}/{address}\nlocal=/*.{name}/")?;
             self.reverse_record(name, address)?;
         } else {
             writeln!(self.text, "host-record={name},{address}")?;
