@@ -228,7 +228,7 @@ impl EntryForm {
         } = finding;
         match self.field_for(key).map(|field| field.key.clone()) {
             Some(field_key) => {
-                self.add_error(&field_key, format!("Found {found}, wanted {wanted}."))
+                self.add_error(&field_key, format!("Found {found}, wanted {wanted}."));
             }
             None => self
                 .errors

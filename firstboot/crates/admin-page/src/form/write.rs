@@ -91,9 +91,11 @@ fn with_items(mut array: Array, wanted: &[&str]) -> Array {
 /// `fields` are those of all additional ports, in the order of the form.
 fn write_ports(row: &mut Table, fields: &[&Field]) -> Result<()> {
     let index_of = |field: &Field| field.port_position().map(|(index, _)| index);
-    let stored_count = (0..)
-        .take_while(|index: &usize| row.get(PORTS_KEY).and_then(|all| all.get(index)).is_some())
-        .count();
+    let stored_count = match row.get(PORTS_KEY) {
+        Some(Item::ArrayOfTables(tables)) => tables.len(),
+        Some(Item::Value(Value::Array(array))) => array.len(),
+        _ => 0,
+    };
 
     let mut cleared = Vec::new();
     let ports = fields.chunk_by(|a, b| index_of(a) == index_of(b));
