@@ -220,8 +220,9 @@ Examples:
     /// that may install. The directory holds the site's secrets in a subdirectory that only you can
     /// read.
     #[command(after_long_help = "\
-Exit codes: 0 made; 3 the ISO is not usable; 5 DIR exists and --force was not
-given; 130 interrupted.
+Exit codes: 0 made; 1 with --force, DIR has files of another user; 3 the ISO is
+not usable; 5 DIR exists and --force was not given; 6 with --force, DIR is being
+served; 130 interrupted.
 
 Examples:
   cias-builder pxe cluster.iso --out netboot

@@ -18,8 +18,6 @@ use crate::image::plan::BootFiles;
 use crate::image::site_files;
 use crate::io::host_tools::Grub;
 
-/// Where Debian's package `grub-pc-bin` has the parts of a GRUB image.
-pub(crate) const GRUB_MODULE_DIR: &str = "/usr/lib/grub/i386-pc";
 /// Put in front of a GRUB image, this file makes it look like a Linux kernel.
 const KERNEL_HEADER_FILE: &str = "lnxboot.img";
 /// Where GRUB finds its configuration in the archive that it carries.
