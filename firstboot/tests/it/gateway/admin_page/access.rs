@@ -173,7 +173,7 @@ fn clients_outside_the_list_and_oversized_forms_are_refused() {
     assert!(world.is_closed(ADMIN, "192.168.56.102:7792"));
 
     // The page checks the list itself too, for connections that are older than a change to it.
-    let opening = "nft insert rule inet cias input tcp dport 64443 accept";
+    let opening = "nft insert rule ip cias input tcp dport 64443 accept";
     world.gate(opening).ok();
     let page =
         Browser::new(&world, WORKPLACE).request("/login", "-H 'X-Forwarded-For: 192.168.56.50'");
