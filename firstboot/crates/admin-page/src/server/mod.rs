@@ -1,5 +1,8 @@
 //! Admits a request: its address, its origin, its session and its form's token.
 
+#[cfg(test)]
+mod tests;
+
 use std::net::Ipv4Addr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
