@@ -128,6 +128,9 @@ pub enum GatewayCommand {
         #[arg(long, default_value_t = load::DEFAULT_MASTER_VIP)]
         master: Ipv4Addr,
     },
+    /// Serve the admin page behind the proxy; the gateway's service runs this
+    #[command(hide = true)]
+    AdminPage(cias_admin_page::AdminPageOptions),
     /// Take the key and a version from standard input; the Master runs this in the gateway
     #[command(hide = true)]
     Adopt,
@@ -235,6 +238,7 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
         GatewayCommand::Run { lan, master } => {
             appliance::service::run(system, lan.unwrap_or(load::DEFAULT_LAN_ADDRESS), master)
         }
+        GatewayCommand::AdminPage(options) => cias_admin_page::serve(root, &options),
         GatewayCommand::Adopt => {
             let version = appliance::adopt(system, std::io::stdin().lock())?;
             let done = change::ChangeOutcome {
