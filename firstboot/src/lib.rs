@@ -17,7 +17,7 @@ mod diagnostics; // `cias doctor` and `cias support`.
 
 mod converge; // Brings a node into the state that its site file describes.
 
-pub mod status; // `cias status` and the login banner.
+pub mod status; // `cias status`, the login banner and the status page.
 
 pub mod master; // The election daemon, the failover manager, and the moves of guests.
 

@@ -9,10 +9,10 @@ use cias_platform::cluster::{COROSYNC_LOG, cman, liveness};
 use cias_site::installed;
 
 use super::cman_restart;
-use super::repeated_error::RepeatedError;
 use crate::cluster::last_cluster;
 use crate::notify::event::EventKind;
 use crate::notify::{self, Event};
+use crate::state::repeated_error::RepeatedError;
 
 const CMAN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 

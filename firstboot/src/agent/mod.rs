@@ -18,7 +18,6 @@ mod main_loop;
 mod notifier;
 mod old_media;
 mod periodic;
-mod repeated_error;
 mod reporter;
 mod restart_trigger;
 mod supervisor;

@@ -13,13 +13,13 @@ use cias_platform::programs::quiet_runner;
 use cias_site::gateway::GatewayKind;
 use cias_site::installed;
 
-use super::repeated_error::RepeatedError;
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
 use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::duties;
 use crate::services::mismatch::ComparePackages;
+use crate::state::repeated_error::RepeatedError;
 use crate::state::step::Step;
 use crate::state::{journal, pause};
 use crate::status::{NodeStatus, OverallState};

@@ -10,12 +10,12 @@ use cias_platform::cluster::liveness;
 use cias_site::Site;
 
 use super::backoff::Backoff;
-use super::repeated_error::RepeatedError;
 use crate::converge::provision;
 use crate::services::guests;
 use crate::services::moosefs::steps;
 use crate::state::engine;
 use crate::state::journal::{self, JournalState};
+use crate::state::repeated_error::RepeatedError;
 use crate::state::role::MasterRole;
 use crate::status::{CurrentStep, NodeStatus, OverallState, is_journal_locked};
 

@@ -13,11 +13,11 @@ use nix::sys::socket::sockopt::BindToDevice;
 use rustix::net::sockopt::{Timeout, set_ip_add_membership_with_ifindex, set_socket_timeout};
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SocketFlags, SocketType};
 
-use super::repeated_error::RepeatedError;
 use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::advert::{
     SiteVrrpIdentity, VRRP_MULTICAST_GROUP, VRRP_PROTOCOL, VrrpAdvert,
 };
+use crate::state::repeated_error::RepeatedError;
 
 /// How long to wait for an advert before checking whether to end. Also the least time between
 /// reports.

@@ -22,7 +22,7 @@ use crate::master::elector::{self, daemon, witness};
 use crate::master::transitions::{self, VipTransition};
 use crate::master::{dead, failover, role, services, switch, thaw};
 use crate::services::{backup, inventory};
-use crate::status::{NodeStatus, OverallState, banner};
+use crate::status::{NodeStatus, OverallState, banner, collector, page};
 use crate::{agent, diagnostics, notify};
 
 const RUNS_PER_PROGRESS_LINE: u64 = 250;
@@ -43,7 +43,10 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             let planned = plan::plan(&root)?;
             print(output.json, &planned, || plan::format_plan(&planned))
         }
-        Command::Status(output) => status(&root, output),
+        Command::Status(options) if options.watch => cli::status_watch::run(&options),
+        Command::Status(options) => status(&root, options.json),
+        Command::StatusPage(options) => page::serve(&root, options.address),
+        Command::StatusCollector => collector::run(&root),
         Command::Facts(output) => facts(&root, output),
         Command::Enrol(command) => enrol(&root, command),
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
@@ -103,10 +106,10 @@ pub fn dispatch(cli: Cli) -> Result<()> {
     }
 }
 
-fn status(root: &Sysroot, output: cli::OutputArgs) -> Result<()> {
+fn status(root: &Sysroot, json: bool) -> Result<()> {
     let status = NodeStatus::read(root)?;
     print_coloured(
-        output.json,
+        json,
         &status,
         || status.to_string(),
         |palette, line| paint_status_line(&status, palette, line),

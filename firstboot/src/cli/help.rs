@@ -45,6 +45,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &[
             "agent",
             "guard",
+            "status-page",
             "watch",
             "demote",
             "backup-gateway",

@@ -11,8 +11,10 @@ mod operations;
 mod print;
 mod rival_chunks;
 mod simulate;
+mod status_watch;
 
 use std::ffi::OsString;
+use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 
 use cias_host::logging::Verbosity;
@@ -81,15 +83,31 @@ Examples:
     /// Shows this node's name, address and state (pending, working, interrupted, done, failed or
     /// waiting), with the reason and the remedy. Root also sees all nodes of the cluster. Last come
     /// the addresses of the web interfaces: of the nodes that are online, or else of the founder,
-    /// the Master and this node. Any user may run it.
+    /// the Master and this node. With `--watch`, it shows the whole cluster as the status page does,
+    /// until Ctrl-C. Any user may run it.
     #[command(after_long_help = "\
 Exit codes: 0 shown, whatever the state is; 1 the journal is not readable;
-3 another version wrote it.
+3 another version wrote it; 6 with --watch, the status page does not answer.
 
 Examples:
   cias status
-  cias status --json")]
-    Status(OutputArgs),
+  cias status --json
+  cias status --watch")]
+    Status(StatusArgs),
+    /// Serve the status page and the metrics on port 8007
+    ///
+    /// The page is read-only. Only the nodes and `status_page.admin_networks` in site.toml may
+    /// connect. init keeps this server running. It starts as root, opens its log,
+    /// /var/log/cias/status-page.log, and continues as the user `nobody`.
+    #[command(after_long_help = "\
+Exit codes: 0 its program was replaced; 1 not root; 6 it runs already.
+
+Examples:
+  cias status-page --help")]
+    StatusPage(PageAddressArgs),
+    /// Read what the status page shows; init keeps it running
+    #[command(hide = true)]
+    StatusCollector,
     /// Find the other servers, and create or join the cluster
     ///
     /// Sends raw Ethernet frames on bond0, or on vmbr0 once that exists, until the site's servers
@@ -362,6 +380,25 @@ Examples:
     /// Finish the installed system: password, site, log and marker
     #[command(hide = true)]
     Postinstall(PostinstallArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// Show the whole cluster, and update it every two seconds
+    #[arg(long)]
+    pub watch: bool,
+    /// Print JSON; with --watch, one line like /status.json for each update
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub page: PageAddressArgs,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub struct PageAddressArgs {
+    /// The status page's address, instead of port 8007 of this machine (for tests)
+    #[arg(long, hide = true, value_name = "ADDRESS:PORT")]
+    pub address: Option<SocketAddrV4>,
 }
 
 #[derive(Debug, Args)]

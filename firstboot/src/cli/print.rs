@@ -44,7 +44,7 @@ pub(super) fn print_line(message: &str) -> Result<()> {
     write_stdout(&format!("{}\n", text::lines(message)))
 }
 
-fn write_stdout(text: &str) -> Result<()> {
+pub(super) fn write_stdout(text: &str) -> Result<()> {
     std::io::stdout()
         .write_all(text.as_bytes())
         .context("writing to standard output")

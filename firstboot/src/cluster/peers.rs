@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::enrol::keys::PublicKey;
 use super::ledger_store;
 
-const PEERS_FILE: &str = "/var/lib/cias/peers.json";
+pub(crate) const PEERS_FILE: &str = "/var/lib/cias/peers.json";
 
 /// The members' host keys, as ssh reads them.
 pub(crate) const PEER_KNOWN_HOSTS: &str = "/var/lib/cias/known_hosts";

@@ -8,6 +8,7 @@ pub(crate) mod maincf;
 mod queue;
 pub(crate) mod relay;
 pub(crate) mod test_message;
+mod timeline;
 mod webhook;
 
 use std::collections::BTreeMap;
@@ -118,6 +119,7 @@ impl NotifyChannel {
 /// was queued.
 pub(crate) fn send_event(system: &System, site: &Site, event: Event) -> Vec<NotifyChannel> {
     let event = with_timestamp(event);
+    timeline::record(&system.root, &event);
     let from = host_name(&system.root);
 
     let mut queued = Vec::new();

@@ -2,9 +2,11 @@
 
 pub mod agent;
 pub(crate) mod engine;
+pub(crate) mod events;
 pub mod journal;
 pub mod pause;
 pub(crate) mod port_delay;
+pub(crate) mod repeated_error;
 pub mod role;
 pub mod runtime;
 pub mod step;

@@ -1,6 +1,9 @@
 //! The state of this node, from the journal; every user may read it.
 
+pub(crate) mod announcement;
 pub(crate) mod banner;
+pub(crate) mod collector;
+pub(crate) mod page;
 pub(crate) mod votes;
 pub(crate) mod web_urls;
 

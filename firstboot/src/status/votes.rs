@@ -204,7 +204,7 @@ impl ElectionStatus {
         Some(votes)
     }
 
-    fn from_view(view: &ElectorView, report: &FailoverReport) -> Self {
+    pub(super) fn from_view(view: &ElectorView, report: &FailoverReport) -> Self {
         let is_reachable = |id| view.reachable().any(|(other, _)| other == id);
         let Some(voter_set) = &view.voter_set else {
             let unheard = report

@@ -10,6 +10,7 @@ mod fix;
 mod free_space;
 mod guests;
 mod node_report;
+mod publish;
 mod storage;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use cias_host::{clock, parallel, wait};
 use cias_platform::cluster::database::MembershipFiles;
 use cias_platform::command;
 use cias_site::{Site, installed};
+use cias_status_page::readings;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
@@ -171,6 +173,7 @@ fn examine_at_pace(
     let runner = cias_platform::programs::quiet_runner();
     let system = &System::new(root.clone(), &runner);
     let me = journal::read_identity(root)?;
+    let started_at_ms = readings::monotonic_ms();
 
     let mut responder = None;
     if tests_multicast {
@@ -196,6 +199,8 @@ fn examine_at_pace(
             .filter(|finding| !compare::is_in_maintenance(&nodes, &finding.node)),
     );
     findings.sort_by_key(|finding| finding.kind);
+
+    publish::to_status_page(root, &findings, started_at_ms);
     Ok(findings)
 }
 

@@ -5,6 +5,7 @@
 //! An interrupted takeover is not continued. The next one has a new term, and finds the metadata
 //! either unchanged or wholly replaced.
 
+mod event;
 mod load;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_host::{clock, files};
 
+use self::event::TakeoverEvent;
 use super::metadata_sources::MetadataSource;
 use super::{
     FailoverManager, PendingTimeline, guest_takeover, lock, metadata_sources, quarantine,
@@ -62,6 +64,8 @@ struct MasterTakeover<'a> {
     term: Term,
     /// What happened and when, for the administrator.
     timeline: Vec<String>,
+    /// The same for the status page, which shows each step at once.
+    event: TakeoverEvent,
 }
 
 /// Takes over in `term`, and reports the result to the administrator.
@@ -76,9 +80,11 @@ pub(super) fn run(
         system,
         term,
         timeline: Vec::new(),
+        event: TakeoverEvent::new(&manager.node.identity.name, term),
     };
     let result = takeover.run_steps(view);
     let failure = result.as_ref().err().map(|error| format!("{error:#}"));
+    takeover.event.finish(&system.root, failure.as_deref());
     manager.update_report(|report| report.takeover_error.clone_from(&failure))?;
 
     let Some(reason) = failure else {
@@ -421,8 +427,10 @@ impl MasterTakeover<'_> {
     }
 
     fn add_to_timeline_at(&mut self, at: Duration, what: &str) {
-        let time = humantime::format_rfc3339_millis(SystemTime::now() - clock::since(at));
-        let line = format!("{time} {what}");
+        let time = SystemTime::now() - clock::since(at);
+        self.event.add_step(&self.system.root, time, what);
+
+        let line = format!("{} {what}", humantime::format_rfc3339_millis(time));
         log::debug!("takeover: {line}");
         self.timeline.push(line);
     }
@@ -477,6 +485,7 @@ mod tests {
                 system: &system,
                 term: 2,
                 timeline: Vec::new(),
+                event: TakeoverEvent::new("a", 2),
             };
             // This machine has no MooseFS, so a restore that begins fails, too.
             let error = takeover

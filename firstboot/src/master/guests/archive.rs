@@ -144,7 +144,7 @@ pub(crate) fn path_with_age(root: &Sysroot, path: &str) -> String {
 /// When the backup was made. The file's modification time is exact unless the file was copied. The
 /// time in its name is in the node's time zone, so it is used only if it is more than a day
 /// earlier.
-fn backup_time(root: &Sysroot, path: &str) -> Option<SystemTime> {
+pub(crate) fn backup_time(root: &Sysroot, path: &str) -> Option<SystemTime> {
     let modified = root
         .path(path)
         .metadata()

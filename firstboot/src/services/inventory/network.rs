@@ -57,7 +57,7 @@ fn parse_assignment(line: &str) -> Option<(&str, &str)> {
 }
 
 /// The value of `key` in the text of the file.
-pub(super) fn value_of<'t>(text: &'t str, key: &str) -> Option<&'t str> {
+pub(crate) fn value_of<'t>(text: &'t str, key: &str) -> Option<&'t str> {
     text.lines()
         .filter_map(parse_assignment)
         .find(|(found, _)| *found == key)

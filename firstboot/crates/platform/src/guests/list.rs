@@ -21,6 +21,9 @@ pub struct ListedGuest {
     /// `qemu` or `openvz`.
     #[serde(rename = "type")]
     pub type_name: String,
+    /// Changes whenever the guest's configuration is written.
+    #[serde(default)]
+    pub version: u64,
 }
 
 impl GuestList {

@@ -79,6 +79,7 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
             "--look",
             "--keep",
             "watch",
+            "--dry-run",
             "status",
             "backup-gateway",
         ],

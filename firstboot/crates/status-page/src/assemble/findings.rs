@@ -182,12 +182,12 @@ impl OwnFindings<'_> {
 }
 
 fn describe_unreachable(names: &[&str]) -> String {
-    let named = names[..names.len().min(MAX_NAMED_NODES)].join(", ");
+    let first_few = names[..names.len().min(MAX_NAMED_NODES)].join(", ");
     match names.len() {
-        1 => format!("{named} is unreachable"),
-        2..=MAX_NAMED_NODES => format!("{named} are unreachable"),
+        1 => format!("{first_few} is unreachable"),
+        2..=MAX_NAMED_NODES => format!("{first_few} are unreachable"),
         count => format!(
-            "{named} and {} more are unreachable",
+            "{first_few} and {} more are unreachable",
             count - MAX_NAMED_NODES
         ),
     }

@@ -1,0 +1,109 @@
+//! The nodes and guests that `/etc/pve` lists. Each node has its own copy of that, so reading it
+//! causes no traffic.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_election::founder::ledger::LedgerState;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::members::Members;
+use cias_platform::guests::GuestKind;
+use cias_platform::guests::list::{GuestList, ListedGuest};
+use cias_platform::guests::settings::GuestSettings;
+use cias_site::Site;
+use cias_status_page::readings::{
+    ClusterReading, ConfiguredGuest, GuestsReading, LedgerNode, Reading,
+};
+use cias_status_page::snapshot::GuestType;
+
+use super::Source;
+use crate::cluster::{last_cluster, ledger_store};
+use crate::state::pause;
+
+/// A join and a rebuild unmount `/etc/pve`, which an open file could hinder.
+fn may_read_pmxcfs(root: &Sysroot) -> bool {
+    last_cluster::read(root).is_some() && pause::ensure_not_paused(root).is_ok()
+}
+
+pub(super) struct ClusterNodes;
+
+impl Source for ClusterNodes {
+    const SUBJECT: &'static str = "the cluster's nodes";
+    const INTERVAL: Duration = Duration::from_secs(3);
+
+    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
+        if !may_read_pmxcfs(root) {
+            return Ok(());
+        }
+        let ledger = ledger_store::read(root)?;
+        let members = Members::read(root)?.context("pmxcfs has stopped")?;
+
+        let mut nodes = Vec::new();
+        for entry in ledger
+            .entries()
+            .filter(|it| it.state != LedgerState::Retired)
+        {
+            nodes.push(LedgerNode {
+                name: entry.identity.name.clone(),
+                address: entry.identity.address,
+                is_member: entry.state == LedgerState::Member,
+                is_online: members.is_online(&entry.identity.name),
+            });
+        }
+
+        let has_quorum = members.is_quorate_in(&site.site.cluster_name);
+        Reading::now(ClusterReading { has_quorum, nodes }).publish(root)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct ClusterGuests {
+    /// Each guest's name, with the version of the configuration from which it was read.
+    names: BTreeMap<u32, (u64, String)>,
+}
+
+impl Source for ClusterGuests {
+    const SUBJECT: &'static str = "the cluster's guests";
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
+        if !may_read_pmxcfs(root) {
+            return Ok(());
+        }
+        let listed = GuestList::read(root)?.ids;
+        self.names
+            .retain(|id, (version, _)| listed.get(id).is_some_and(|it| it.version == *version));
+
+        let mut guests = Vec::new();
+        for (id, guest) in listed {
+            guests.push(ConfiguredGuest {
+                id,
+                name: self.name_of(root, id, &guest),
+                kind: match guest.kind() {
+                    GuestKind::Vm => GuestType::Vm,
+                    GuestKind::Container => GuestType::Container,
+                },
+                node: guest.node,
+            });
+        }
+        Reading::now(GuestsReading(guests)).publish(root)
+    }
+}
+
+impl ClusterGuests {
+    /// Empty while the configuration cannot be read, as when the guest has just moved.
+    fn name_of(&mut self, root: &Sysroot, id: u32, guest: &ListedGuest) -> String {
+        if let Some((_, name)) = self.names.get(&id) {
+            return name.clone();
+        }
+
+        let file = guest.kind().config_file(&guest.node, id);
+        let Ok(settings) = GuestSettings::read(root, guest.kind(), &file) else {
+            return String::new();
+        };
+        let name = settings.name().unwrap_or_default().to_owned();
+        self.names.insert(id, (guest.version, name.clone()));
+        name
+    }
+}

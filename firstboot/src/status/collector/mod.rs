@@ -1,0 +1,130 @@
+//! `cias status-collector`: reads, as root, what the status page shows, and publishes it in `/run`.
+//!
+//! Each source has its own thread and its own file, so one that hangs holds up nothing else. The
+//! collector takes no lock that another process needs, and writes nothing to `/etc/pve`.
+
+mod arrivals;
+mod cluster;
+mod disks;
+mod doctor;
+mod election;
+mod events;
+mod node;
+mod settings;
+mod storage;
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context, Result};
+use cias_host::system::Sysroot;
+use cias_host::{clock, startup};
+use cias_site::Site;
+use cias_status_page::readings::{NodeReading, Reading, VIEWED_MARKER};
+
+use self::settings::SiteLoader;
+use super::page::{PageProcess, SETTINGS_POLL_INTERVAL};
+use crate::state::repeated_error::RepeatedError;
+
+/// A pause lasts this many times the processor time of the reading before it, so that a large
+/// cluster is read less often instead of costing more.
+const PAUSE_TO_WORK_RATIO: u32 = 600;
+
+/// A pause is at most this many times its source's interval, or readings would become stale.
+const MAX_SLOWDOWN: u32 = 3;
+
+/// How long after the server's last sign of a viewer the page counts as watched.
+const VIEW_LIFETIME: Duration = Duration::from_secs(30);
+
+/// Something that the collector reads again and again.
+trait Source: Send + 'static {
+    /// Names the source in the log.
+    const SUBJECT: &'static str;
+    /// The shortest pause between two readings.
+    const INTERVAL: Duration;
+
+    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()>;
+}
+
+/// The site while its status page is enabled.
+type EnabledSite = Arc<Mutex<Option<Arc<Site>>>>;
+
+/// Collects until the program is replaced.
+pub(crate) fn run(root: &Sysroot) -> Result<()> {
+    let _process = PageProcess::start(root, "status-collector")?;
+    let mut loader = SiteLoader::default();
+    let mut errors = RepeatedError::default();
+    let site = EnabledSite::default();
+    let mut follow_site = || {
+        // A site file may be missing, or in the middle of an edit. The agent reports that.
+        errors.observe_expected(&loader.reload_and_publish(root));
+        *site.lock().unwrap_or_else(PoisonError::into_inner) = loader.enabled_site();
+    };
+    follow_site();
+
+    spawn(root, &site, node::ThisNode::default());
+    spawn(root, &site, election::ElectionWatcher::default());
+    spawn(root, &site, events::EventLog::default());
+    spawn(root, &site, arrivals::ArrivalListener::default());
+    spawn(root, &site, disks::LocalDisks);
+    spawn(root, &site, cluster::ClusterNodes);
+    spawn(root, &site, cluster::ClusterGuests::default());
+    spawn(root, &site, storage::MetadataServer);
+    spawn(root, &site, storage::Backups::default());
+    spawn(root, &site, doctor::DoctorScheduler::default());
+
+    while !startup::is_executable_replaced() {
+        std::thread::sleep(SETTINGS_POLL_INTERVAL);
+        follow_site();
+    }
+    Ok(())
+}
+
+/// Reads `source` in a thread that ends with the process.
+fn spawn<S: Source>(root: &Sysroot, site: &EnabledSite, mut source: S) {
+    let root = root.clone();
+    let site = Arc::clone(site);
+    std::thread::spawn(move || {
+        let mut errors = RepeatedError::default();
+        loop {
+            let cpu_time_before = clock::thread_cpu_time();
+            let current_site = site.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            if let Some(site) = current_site {
+                // Sources fail whenever a node boots or the Master moves, and the page says so.
+                errors.observe_expected(&source.collect(&root, &site).context(S::SUBJECT));
+            }
+
+            let work = clock::thread_cpu_time().saturating_sub(cpu_time_before);
+            let pause = work * PAUSE_TO_WORK_RATIO;
+            std::thread::sleep(pause.clamp(S::INTERVAL, S::INTERVAL * MAX_SLOWDOWN));
+        }
+    });
+}
+
+/// Is this node the Master, and has it finished its own setup?
+fn is_serving_master(root: &Sysroot) -> bool {
+    let node = Reading::<NodeReading>::read_last(root).filter(Reading::is_fresh);
+    node.is_some_and(|node| node.value.is_master && node.value.progress.setup.is_none())
+}
+
+/// Notices whether somebody watches the page of any node. Only changes of the marker's time count,
+/// because the clock may be set.
+#[derive(Default)]
+struct ViewerWatch {
+    marker_time: Option<SystemTime>,
+    viewed_at: Option<Instant>,
+}
+
+impl ViewerWatch {
+    fn poll_is_viewed(&mut self, root: &Sysroot) -> bool {
+        let marker = root.path(VIEWED_MARKER).metadata();
+        let marker_time = marker.and_then(|marker| marker.modified()).ok();
+        if self.marker_time.is_some() && marker_time != self.marker_time {
+            self.viewed_at = Some(Instant::now());
+        }
+
+        self.marker_time = marker_time;
+        self.viewed_at
+            .is_some_and(|at| at.elapsed() < VIEW_LIFETIME)
+    }
+}

@@ -1,0 +1,174 @@
+//! `MooseFS` and the guests' backups. Only the Master reads them, and the other nodes ask it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use cias_host::system::{Sysroot, System};
+use cias_host::{logging, mounts};
+use cias_platform::guests::volume::NAS_MOUNT_DIR;
+use cias_platform::guests::{GuestKind, config};
+use cias_platform::programs::quiet_runner;
+use cias_platform::storage::MOOSEFS_MOUNT_POINT;
+use cias_site::Site;
+use cias_status_page::readings::{BackupsReading, Reading};
+use cias_status_page::snapshot::Storage;
+
+use super::{Source, ViewerWatch, is_serving_master};
+use crate::master::guests::archive;
+use crate::services::backup::archive_names;
+use crate::services::moosefs::chunks::MetadataClient;
+use crate::services::moosefs::daemon::services_were_stopped;
+
+const IDLE_BACKUPS_INTERVAL: Duration = Duration::from_mins(5);
+const VIEWED_BACKUPS_INTERVAL: Duration = Duration::from_mins(1);
+
+const MOUNT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct MetadataServer;
+
+impl Source for MetadataServer {
+    const SUBJECT: &'static str = "MooseFS";
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
+        if !is_serving_master(root) {
+            return Ok(());
+        }
+        let server = MetadataClient::at_vip(root, site)?;
+        let chunkservers = server.usage()?;
+        let chunks = server.chunk_matrix(true)?;
+
+        let mut storage = Storage {
+            chunkservers: chunkservers.len(),
+            undergoal_chunks: chunks.under_replicated(usize::MAX),
+            missing_chunks: chunks.missing(),
+            ..Storage::default()
+        };
+        for chunkserver in chunkservers.iter().filter(|it| it.is_connected) {
+            storage.chunkservers_connected += 1;
+            storage.size_bytes += chunkserver.size;
+            storage.free_bytes += chunkserver.free;
+        }
+        Reading::now(storage).publish(root)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Backups {
+    viewers: ViewerWatch,
+    listed_at: Option<Instant>,
+}
+
+impl Source for Backups {
+    const SUBJECT: &'static str = "the backups";
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
+        let is_viewed = self.viewers.poll_is_viewed(root);
+        let interval = if is_viewed {
+            VIEWED_BACKUPS_INTERVAL
+        } else {
+            IDLE_BACKUPS_INTERVAL
+        };
+        if self.listed_at.is_some_and(|at| at.elapsed() < interval) || !is_serving_master(root) {
+            return Ok(());
+        }
+        self.listed_at = Some(Instant::now());
+
+        let mut newest = BTreeMap::new();
+        for storage in shared_storage_paths(root)? {
+            add_backups(root, &storage, &mut newest)?;
+        }
+        Reading::now(BackupsReading(newest)).publish(root)
+    }
+}
+
+/// The directories of the storages that take backups, on `MooseFS` and on each NAS.
+fn shared_storage_paths(root: &Sysroot) -> Result<BTreeSet<String>> {
+    let mut paths = BTreeSet::new();
+    for storage in config::read_storages(root)?.values() {
+        let takes_backups = storage
+            .properties
+            .get("content")
+            .is_some_and(|it| it.contains("backup"));
+        if takes_backups
+            && let Some(path) = storage.properties.get("path")
+            && (Path::new(path).starts_with(MOOSEFS_MOUNT_POINT) || path.starts_with(NAS_MOUNT_DIR))
+        {
+            paths.insert(path.clone());
+        }
+    }
+    Ok(paths)
+}
+
+/// Raises each guest's time in `newest` to that of its newest finished archive on `storage`.
+fn add_backups(root: &Sysroot, storage: &str, newest: &mut BTreeMap<u32, u64>) -> Result<()> {
+    require_responsive(root, storage)?;
+    let directory = format!("{storage}/dump");
+
+    for (id, names) in file_names_by_guest(root, &directory)? {
+        for kind in GuestKind::ALL {
+            let archives = archive_names::finished_archives(&names, kind, id);
+            let Some(name) = archives.first() else {
+                continue;
+            };
+
+            // An access would keep the mount busy.
+            ensure!(
+                !services_were_stopped(root),
+                "this node is stopping MooseFS"
+            );
+            if let Some(time) = archive::backup_time(root, &format!("{directory}/{name}")) {
+                let seconds = time
+                    .duration_since(UNIX_EPOCH)
+                    .unwrap_or_default()
+                    .as_secs();
+                let known = newest.entry(id).or_default();
+                *known = seconds.max(*known);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A thread that hangs in a mount cannot end, so a child process tries first. An empty mount point
+/// must not pass for a storage without backups.
+fn require_responsive(root: &Sysroot, storage: &str) -> Result<()> {
+    let is_mounted = mounts::all(root)
+        .iter()
+        .any(|mount| mount.point != "/" && Path::new(storage).starts_with(&mount.point));
+    ensure!(
+        is_mounted && !services_were_stopped(root),
+        "{storage} is not mounted"
+    );
+
+    let _muted = logging::mute();
+    let runner = quiet_runner();
+    let system = System::new(root.clone(), &runner);
+    ensure!(
+        mounts::is_responsive(&system, storage, MOUNT_RESPONSE_TIMEOUT),
+        "{storage} does not answer"
+    );
+    Ok(())
+}
+
+/// Groups names such as `vzdump-qemu-101-...` by their VMID, which keeps the search linear.
+fn file_names_by_guest(root: &Sysroot, directory: &str) -> Result<BTreeMap<u32, Vec<String>>> {
+    let mut names: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+    let entries = match std::fs::read_dir(root.path(directory)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(names),
+        entries => entries.with_context(|| format!("reading {directory}"))?,
+    };
+
+    for entry in entries {
+        let entry = entry.with_context(|| format!("reading {directory}"))?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if let Some(id) = name.split('-').nth(2).and_then(|id| id.parse().ok()) {
+            names.entry(id).or_default().push(name);
+        }
+    }
+    Ok(names)
+}
