@@ -286,9 +286,9 @@ fn wait_until_active(system: &System, master: &MasterClient, number: u64) -> Res
     let wait = Wait::new(system.runner, ACTIVATION_TIMEOUT).every(PROGRESS_INTERVAL);
     let unreachable_error = || {
         ErrorClass::TryLater.error(format!(
-    "version {number} is stored, but the gateway is unreachable: it takes it when it is back, and \
+            "version {number} is stored, but the gateway is unreachable: it takes it when it is back, and \
              `cias gateway status` tells"
-))
+        ))
     };
 
     let is_active = wait.until(|| {

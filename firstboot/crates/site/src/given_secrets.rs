@@ -126,7 +126,7 @@ fn unreadable(name: &str, error: &std::io::Error) -> anyhow::Error {
 
 fn unusable(name: &str, found: &str) -> anyhow::Error {
     ErrorClass::BadInput.error(format!(
-        "{}: found {found}, wanted the text of the secrets file that `cias-builder init --secrets NAME` wrote",
+        "{}: found {found}, wanted the text of a secrets file, as `cias-builder init --secrets NAME` writes it",
         escape_invisible(name)
     ))
 }

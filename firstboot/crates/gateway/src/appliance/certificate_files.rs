@@ -11,6 +11,7 @@ use cias_host::system::{Sysroot, System};
 
 use super::CURRENT_LINK;
 use super::daemons::HAPROXY_PROGRAM;
+use crate::certificates::INSTALLED_CERTIFICATES_DIR;
 use crate::render::NetworkPlan;
 use crate::schema::TlsMode;
 
@@ -18,8 +19,8 @@ use crate::schema::TlsMode;
 /// other, so that a missing certificate cannot keep the whole gateway down.
 const SELF_SIGNED_CERTIFICATE: &str = "/etc/cias-router/selfsigned.pem";
 
-/// The certificates that the gateway VM fetches from the cluster.
-const CLUSTER_CERTIFICATES_DIR: &str = "/etc/cias-router/cluster-certs";
+/// The name of a version's copy of [`SELF_SIGNED_CERTIFICATE`].
+const SELF_SIGNED_COPY: &str = "selfsigned.pem";
 
 /// The certificates that the administrator puts into the gateway VM.
 const LOCAL_CERTIFICATES_DIR: &str = "/etc/cias-router/certs";
@@ -81,12 +82,12 @@ pub(super) fn install(
 ) -> Result<InstalledCertificates> {
     let root = &system.root;
     files::create_dir(&root.path(LOCAL_CERTIFICATES_DIR), 0o700)?;
-    ensure_self_signed(system, &network.name)?;
+    install_self_signed(system, directory, &network.name)?;
     if !matches!(network.tls, TlsMode::Dir | TlsMode::Acme) {
         return Ok(InstalledCertificates::default());
     }
 
-    let mut candidates = find_candidates(root, CLUSTER_CERTIFICATES_DIR, "cluster");
+    let mut candidates = find_candidates(root, INSTALLED_CERTIFICATES_DIR, "cluster");
     candidates.extend(find_candidates(root, LOCAL_CERTIFICATES_DIR, "local"));
     check_new_candidates(system, &mut candidates)?;
 
@@ -113,11 +114,45 @@ pub(super) fn install(
     })
 }
 
-fn ensure_self_signed(system: &System, name: &str) -> Result<()> {
-    if system.root.exists(SELF_SIGNED_CERTIFICATE) {
-        return Ok(());
+/// Copies the self-signed certificate into the version in `directory`. One that is missing or
+/// damaged is replaced by a new one for `name`.
+fn install_self_signed(system: &System, directory: &str, name: &str) -> Result<()> {
+    let root = &system.root;
+    let source = root.path(SELF_SIGNED_CERTIFICATE);
+    if source.exists()
+        && let Some(objection) = self_signed_objection(system)?
+    {
+        let kept = format!("{SELF_SIGNED_CERTIFICATE}.bad");
+        files::rename(&source, &root.path(&kept))?;
+        log::warn!(
+            "{SELF_SIGNED_CERTIFICATE} of the gateway is replaced, and kept as {kept}: {objection}"
+        );
+    }
+    if !source.exists() {
+        create_self_signed(system, name)?;
     }
 
+    let copy = root.path(directory).join(SELF_SIGNED_COPY);
+    files::write_if_changed(&copy, read_small_file(&source)?, 0o600)?;
+    Ok(())
+}
+
+/// Why the self-signed certificate is unusable, or `None` if it is usable.
+fn self_signed_objection(system: &System) -> Result<Option<String>> {
+    let root = &system.root;
+    let bundle = match read_bundle(root, SELF_SIGNED_CERTIFICATE, None, SELF_SIGNED_COPY) {
+        Ok(bundle) => bundle,
+        Err(error) => return Ok(Some(format!("{error:#}"))),
+    };
+
+    let active = std::fs::read(root.path(CURRENT_LINK).join(SELF_SIGNED_COPY)).ok();
+    if active.as_ref() == bundle.get(SELF_SIGNED_COPY) {
+        return Ok(None);
+    }
+    haproxy_objection(system, &bundle)
+}
+
+fn create_self_signed(system: &System, name: &str) -> Result<()> {
     let command = Command::new("openssl")
         .args(["req", "-x509", "-days", "3650", "-subj", "/CN=cias-router"])
         .args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"])
@@ -211,7 +246,7 @@ fn read_bundle(
     // `haproxy` would ask for the passphrase.
     ensure!(
         !pem.contains("ENCRYPTED"),
-        "its key has a passphrase: remove that with `openssl pkey`"
+        "its key has a passphrase: remove that with `openssl pkey` on your workstation"
     );
 
     let mut bundle = BTreeMap::from([(copy_name.to_owned(), files::encode_lossless(&pem))]);

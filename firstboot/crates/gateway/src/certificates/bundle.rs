@@ -126,7 +126,8 @@ fn only_private_key(blocks: &[Pem]) -> Result<&Pem, &'static str> {
     }
     if key.tag() == "ENCRYPTED PRIVATE KEY" || key.headers().get("Proc-Type").is_some() {
         return Err(
-            "found a private key with a passphrase, wanted one without: `openssl pkey -in FILE` prints it",
+            "found a private key with a passphrase, wanted one without: remove the passphrase with \
+             `openssl pkey -in FILE -out NEW` on your workstation",
         );
     }
     Ok(key)

@@ -59,7 +59,8 @@ pub(super) fn parse_blocks(bytes: &[u8]) -> Result<Vec<Pem>, &'static str> {
     if begun == 0 {
         return Err(
             "found no line that starts with -----BEGIN, wanted the PEM format: convert DER with \
-             `openssl x509 -inform der`, and PKCS #12 with `openssl pkcs12 -nodes`",
+             `openssl x509 -inform der -in FILE` on your workstation, and PKCS #12 with \
+             `openssl pkcs12 -nodes -in FILE` on your workstation",
         );
     }
 

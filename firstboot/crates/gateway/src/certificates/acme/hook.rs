@@ -9,11 +9,10 @@ use anyhow::{Context, Result, bail, ensure};
 use cias_host::files;
 use cias_host::system::Sysroot;
 
+use crate::appliance::ACME_CHALLENGE_MAP;
+
 /// The name under which `cias` acts as the hook.
 pub const ACME_HOOK_NAME: &str = "cias-acme-hook";
-
-/// The proxy's map from a request's path to its answer.
-const CHALLENGE_MAP: &str = "/run/cias-router/acme.map";
 
 const PROXY_SOCKET: &str = "/run/cias-router/haproxy.sock";
 
@@ -29,8 +28,8 @@ pub fn run_acme_hook(root: &Sysroot, arguments: &[String]) -> Result<bool> {
     }
 
     if method != "begin" {
-        files::write(&root.path(CHALLENGE_MAP), "", 0o644)?;
-        tell_proxy(root, &format!("clear map {CHALLENGE_MAP}"))?;
+        files::write(&root.path(ACME_CHALLENGE_MAP), "", 0o644)?;
+        tell_proxy(root, &format!("clear map {ACME_CHALLENGE_MAP}"))?;
         return Ok(true);
     }
 
@@ -42,8 +41,8 @@ pub fn run_acme_hook(root: &Sysroot, arguments: &[String]) -> Result<bool> {
     let entry = format!("/.well-known/acme-challenge/{token} {answer}");
 
     // The running proxy does not read the file again, but one that a reload starts does.
-    files::write(&root.path(CHALLENGE_MAP), format!("{entry}\n"), 0o644)?;
-    tell_proxy(root, &format!("add map {CHALLENGE_MAP} {entry}"))?;
+    files::write(&root.path(ACME_CHALLENGE_MAP), format!("{entry}\n"), 0o644)?;
+    tell_proxy(root, &format!("add map {ACME_CHALLENGE_MAP} {entry}"))?;
     Ok(true)
 }
 
