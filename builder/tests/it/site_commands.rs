@@ -3,6 +3,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use cias_host::needs_root;
+
+const CHECK_IN_BOTH_FORMATS: [&[&str]; 2] =
+    [&["check", "site.toml"], &["check", "--json", "site.toml"]];
+
 const HASH: &str = "$6$saltsalt$qFmFH.bQmmtXzyBY0s9v7Oicd2z4XSIecDzlB5KiA2/jctKu9YterLp8wwnSq.qc.eoxqOmSuNp2xS0ktL3nh/";
 
 /// The values of `init` that have no default.
@@ -427,37 +432,47 @@ fn no_umask_opens_secrets_to_others() {
 }
 
 #[test]
-fn a_closed_pipe_is_no_failure_but_a_full_disk_is() {
+fn a_closed_pipe_is_no_failure() {
     let dir = tempfile::tempdir().unwrap();
     init(dir.path());
-    let run = |args: &[&str], stdout: Stdio| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cias-builder"));
-        command
-            .args(args)
-            .current_dir(dir.path())
-            .stdout(stdout)
-            .output()
-            .unwrap()
-    };
 
-    for args in [
-        &["check", "site.toml"][..],
-        &["check", "--json", "site.toml"],
-    ] {
+    for args in CHECK_IN_BOTH_FORMATS {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let output = run(args, writer.into());
+        let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+            .args(args)
+            .current_dir(dir.path())
+            .stdout(writer)
+            .output()
+            .unwrap();
+
         assert_eq!(
             (output.status.code(), text(&output.stderr)),
             (Some(0), String::new()),
             "{args:?}"
         );
+    }
+}
 
-        let full = std::fs::File::options()
-            .write(true)
-            .open("/dev/full")
+#[test]
+fn output_to_a_full_disk_is_a_failure() {
+    const WITH_OUTPUT_ON_FULL_DISK: &str = r#"mount -t tmpfs -o size=4k tmpfs disk &&
+        fallocate --length 4096 disk/filler && exec "$@" >disk/output"#;
+
+    needs_root!();
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
+    std::fs::create_dir(dir.path().join("disk")).unwrap();
+
+    for args in CHECK_IN_BOTH_FORMATS {
+        let output = Command::new("unshare")
+            .args(["--mount", "sh", "-c", WITH_OUTPUT_ON_FULL_DISK, "sh"])
+            .arg(env!("CARGO_BIN_EXE_cias-builder"))
+            .args(args)
+            .current_dir(dir.path())
+            .output()
             .unwrap();
-        let output = run(args, full.into());
+
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{args:?}: {errors}");
         assert!(
