@@ -1,6 +1,7 @@
 //! What several scenarios share: installed servers, saved clusters, and the checks on them.
 
 pub(crate) mod asserts;
+pub(crate) mod browser;
 pub(crate) mod fleet;
 pub mod install_run;
 pub(crate) mod intruder;

@@ -110,9 +110,10 @@ fn pack_twice() -> Result<()> {
     let packages = pack()?;
     let names: Vec<_> = packages.iter().map(|(path, _)| path.clone()).collect();
     ensure!(
-        names.len() == 2,
-        "found {names:?}, wanted a .deb and a .tar.gz"
+        names.len() == 3,
+        "found {names:?}, wanted a .deb, a .tar.gz and their checksums"
     );
+    run_script("cd target/package && sha256sum --check SHA256SUMS", &[])?;
     ensure!(pack()? == packages, "packed twice, {names:?} differ");
     run_script(
         "lintian --no-cfg --allow-root --fail-on error,warning target/package/*.deb",

@@ -23,6 +23,7 @@ pub(crate) mod readme;
 mod saved_state;
 mod segment;
 mod services;
+mod status_page;
 mod tagged_lan;
 mod three_nodes;
 
@@ -33,6 +34,7 @@ use crate::context::Scenario;
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
     QEMU_SCENARIOS.iter().chain(operations::ALL).chain([
         &readme::SCENARIO,
+        &status_page::SCENARIO,
         &gateway::SCENARIO,
         &gateway::on_iso::SCENARIO,
         &NEMESIS,

@@ -19,12 +19,18 @@ fn all_packages() -> Vec<Value> {
     metadata["packages"].as_array().unwrap().clone()
 }
 
-fn policy_list(key: &str) -> Vec<String> {
+fn policy() -> toml_edit::DocumentMut {
     let text =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../deny.toml")).unwrap();
-    let document: toml_edit::DocumentMut = text.parse().unwrap();
-    document[key]
-        .as_array()
+    text.parse().unwrap()
+}
+
+fn policy_list(key: &str) -> Vec<String> {
+    strings(&policy()[key])
+}
+
+fn strings(list: &toml_edit::Item) -> Vec<String> {
+    list.as_array()
         .unwrap()
         .iter()
         .map(|value| value.as_str().unwrap().to_owned())
@@ -73,6 +79,31 @@ fn nothing_banned_is_built() {
         assert!(
             !bans.iter().any(|ban| ban == name),
             "{name} is banned in ci/deny.toml"
+        );
+    }
+}
+
+#[test]
+fn a_confined_crate_has_only_the_users_that_the_policy_names() {
+    for (confined, allowed_users) in policy()["confined"].as_table().unwrap() {
+        let output = Command::new(env!("CARGO"))
+            .args(["tree", "--locked", "--workspace", "--all-features"])
+            .args(["--invert", confined, "--depth", "1", "--prefix", "none"])
+            .output()
+            .unwrap();
+        let tree = String::from_utf8(output.stdout).unwrap();
+
+        // The first line is the crate itself, and each line begins with a name.
+        let users: Vec<&str> = tree
+            .lines()
+            .skip(1)
+            .filter_map(|line| line.split(' ').next())
+            .collect();
+        assert_eq!(
+            users,
+            strings(allowed_users),
+            "the users of {confined} differ from ci/deny.toml: {}",
+            String::from_utf8_lossy(&output.stderr)
         );
     }
 }

@@ -111,9 +111,10 @@ pub(crate) fn serve_http(listener: TcpListener, body: Vec<u8>) {
 /// long as the listener.
 pub(crate) fn listen_as_guest(net: &LabNetwork, address: &str) -> Result<TcpListener> {
     let lab = net.name();
+    let port = format!("g-{address}");
     let lines = [
-        format!("link add eth0 type veth peer name guest netns {lab}"),
-        format!("-n {lab} link set guest master lan up"),
+        format!("link add eth0 type veth peer name {port} netns {lab}"),
+        format!("-n {lab} link set {port} master lan up"),
         format!("address add {address}/8 dev eth0"),
         "link set eth0 up".to_owned(),
         format!("route add default via {LAB_ADDRESS}"),

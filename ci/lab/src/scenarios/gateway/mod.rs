@@ -2,6 +2,7 @@
 //! on the Master, and dies with it. The lab has no address in the LAN: it is the upstream router,
 //! and a client on the internet.
 
+mod admin_page;
 mod fixtures;
 pub(crate) mod on_iso;
 
@@ -21,6 +22,9 @@ use crate::rack::{INTERNET_ADDRESS, NODE_NAMES, Rack, UPSTREAM_ROUTER};
 const NODES_WAN_ADDRESS: &str = "192.168.56.102";
 const GUESTS_WAN_ADDRESS: &str = "192.168.56.104";
 
+/// The network outside, which is `lists.admin` by default.
+const WAN_NETWORK: &str = "192.168.56.0/24";
+
 const GUEST_PAGE: &str = "the page of the guest 101";
 const MAX_IMAGE_BYTES: u64 = 400 << 20;
 
@@ -31,7 +35,7 @@ const VIP_TO_GATEWAY: &str = "10.254.0.254 10.0.0.254";
 /// The scenario.
 pub(crate) const SCENARIO: Scenario = Scenario {
     name: "gateway",
-    description: "the founder brings the gateway VM up, a client outside reaches a guest through it, and again after the Master's death",
+    description: "the founder brings the gateway VM up, a client outside reaches guests that were added by command and on the admin page, and again after the Master's death",
     image: ImageVariant::Services,
     run: gateway,
 };
@@ -71,13 +75,16 @@ fn gateway(lab: &Lab) -> Result<()> {
         .context("finding [notify]")?
         .remove("relay");
     add_gateway(site);
+    site["status_page"]["admin_networks"] = value(Array::from_iter([WAN_NETWORK]));
     site["gateway"]["url"] = value(format!("http://{UPSTREAM_ROUTER}/gateway.vma.gz"));
     site["gateway"]["sha256"] = value(&image.sha256);
 
     create_cluster(&mut rack)?;
     rotate_keys(&rack)?;
     publish_guest(&rack)?;
+    admin_page::publish_guest_in_browser(lab, &rack)?;
     let master = outlive_the_master(&rack)?;
+    admin_page::check_restored_page(lab, &rack)?;
     replace_image(&rack, master, &archive)?;
     configure_as_zentyal(&rack, master)
 }
