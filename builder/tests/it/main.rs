@@ -31,6 +31,7 @@ mod site_commands;
 mod site_other_versions;
 mod site_questions;
 mod site_storage;
+mod special_files;
 mod storage;
 mod terminal_output;
 mod version;

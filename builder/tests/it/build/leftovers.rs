@@ -4,7 +4,8 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -56,6 +57,10 @@ impl XorrisoWrapper {
     }
 
     fn start(&self, bench: &TestBench, out: &str) -> Child {
+        self.start_with(bench, &["--out", out])
+    }
+
+    fn start_with(&self, bench: &TestBench, args: &[&str]) -> Child {
         let path = format!(
             "{}:{}",
             self.dir.path().display(),
@@ -65,7 +70,7 @@ impl XorrisoWrapper {
         Command::new("env")
             .args(["--default-signal=HUP", env!("CARGO_BIN_EXE_cias-builder")])
             .args(ARGS)
-            .args(["--out", out])
+            .args(args)
             .env("PATH", path)
             .env("TOOLS", self.dir.path())
             .current_dir(bench.path())
@@ -261,6 +266,22 @@ fn of_two_builds_of_one_file_one_wins_and_the_other_is_refused() {
 }
 
 #[test]
+fn force_does_not_replace_a_socket_that_appears_during_the_build() {
+    let bench = TestBench::new();
+    let out = bench.path().join("out.iso");
+    let wrapper = XorrisoWrapper::new("meet", "");
+    let child = wrapper.start_with(&bench, &["--out", "out.iso", "--force"]);
+    let paused = wrapper.wait_for_pause();
+
+    let _socket = UnixListener::bind(&out).unwrap();
+    wrapper.resume(paused);
+
+    let output = child.wait_with_output().unwrap();
+    assert!(out.metadata().unwrap().file_type().is_socket());
+    assert_eq!(output.status.code(), Some(5), "{output:?}");
+}
+
+#[test]
 fn an_input_is_never_overwritten_as_the_output() {
     let bench = TestBench::new();
     std::os::unix::fs::symlink("in.iso", bench.path().join("link.iso")).unwrap();
@@ -275,7 +296,6 @@ fn an_input_is_never_overwritten_as_the_output() {
         ("cias-firstboot", "the same file as cias-firstboot"),
         ("link.iso", "is no plain file"),
         ("tree", "tree is a directory"),
-        ("/dev/null", "is no plain file"),
     ] {
         assert_refused(&bench, &bench.build(out, &["--force"]), 5, wanted, &before);
     }
