@@ -1,7 +1,7 @@
 //! `cias-builder init` and `check`, as a user runs them.
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 
 use cias_host::needs_root;
 
