@@ -115,7 +115,10 @@ pub type Setting = (String, Option<Value>);
 
 /// Keys whose value is a string, even if it looks like a number. So are all notes but the list
 /// `meta.files`.
-const TEXT_KEYS: [&str; 5] = ["domain", "legacy", "mac", "node", "url"];
+const TEXT_KEYS: [&str; 6] = ["cname", "domain", "legacy", "mac", "node", "url"];
+
+/// Keys whose value is a string or a list of strings.
+const TEXT_OR_LIST_KEYS: [&str; 2] = ["mx", "txt"];
 
 /// Parses `KEY=VALUE`. A value that is not a TOML integer, boolean, array or table is a string, and
 /// so is every value of a key that takes only strings.
@@ -124,15 +127,24 @@ pub fn parse_setting(input: &str) -> Result<Setting, String> {
         .split_once('=')
         .ok_or("wanted KEY=VALUE, such as services.rdp.enable=true")?;
     let key = key.trim();
-    let takes_only_text =
-        TEXT_KEYS.contains(&key) || (key.starts_with("meta.") && key != "meta.files");
 
     let value = match text.trim().parse::<Value>() {
-        Ok(value) if value.is_str() => value,
-        Ok(value) if !takes_only_text && !value.is_datetime() && !value.is_float() => value,
+        Ok(value) if may_have_type_of(key, &value) => value,
         _ => text.into(),
     };
     Ok((key.to_owned(), Some(value)))
+}
+
+fn may_have_type_of(key: &str, value: &Value) -> bool {
+    let takes_only_text =
+        TEXT_KEYS.contains(&key) || (key.starts_with("meta.") && key != "meta.files");
+
+    match value {
+        Value::String(_) => true,
+        Value::Datetime(_) | Value::Float(_) => false,
+        Value::Array(_) => !takes_only_text,
+        _ => !takes_only_text && !TEXT_OR_LIST_KEYS.contains(&key),
+    }
 }
 
 /// Parses the text for editing. Only syntax errors are reported.

@@ -70,7 +70,11 @@ pub enum EditCommand {
         url: Option<String>,
     },
     /// Add, change or remove the DNS records of a name
-    #[command(after_long_help = change_help(&["cias gateway dns add mail.example.com --ip 192.168.56.250"]))]
+    #[command(after_long_help = change_help(&[
+        "cias gateway dns add mail.example.com --ip 192.168.56.250",
+        "cias gateway dns add example.com --mx mail.example.com --txt 'v=spf1 mx -all'",
+        "cias gateway dns add blog.example.com --cname www.example.com",
+    ]))]
     Dns {
         #[command(flatten)]
         editing: EditArgs,

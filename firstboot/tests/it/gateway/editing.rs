@@ -63,6 +63,11 @@ fn a_change_touches_only_its_own_lines() {
             "vmid = 102\n\n[[dns.record]]\ndomain = \"example.com\"\nmx = \"mail.example.org\"\ntxt = [\"42\", \"b\"]\n",
         ),
         (
+            "dns add example.com --set txt=42 --set mx=['mail.example.org']",
+            bob,
+            "vmid = 102\n\n[[dns.record]]\ndomain = \"example.com\"\ntxt = \"42\"\nmx = ['mail.example.org']\n",
+        ),
+        (
             "dns add *.x.example.com --cname a.example.com",
             bob,
             "vmid = 102\n\n[[dns.record]]\ndomain = \"*.x.example.com\"\ncname = \"a.example.com\"\n",
