@@ -39,15 +39,6 @@ fn made() -> TestBench {
     bench
 }
 
-/// Replaces the directory `net` by one of another build.
-fn replace_with_new_build(bench: &TestBench) -> Output {
-    let site = String::from_utf8(bench.bytes("site.toml")).unwrap();
-    let site = site.replace("a@example.com", "b@example.com");
-    fs::write(bench.path().join("site.toml"), site).unwrap();
-    assert!(bench.build("new.iso", &[]).status.success());
-    pxe(bench, &["new.iso", "--out", "net", "--force"])
-}
-
 #[test]
 fn the_files_that_a_server_loads_reassemble_to_the_built_iso() {
     let bench = made();

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cias_host::{needs_program, needs_root};
 use serde_json::Value;
@@ -15,11 +16,16 @@ const QEMU: &str = "qemu-system-x86_64";
 const BOOT_SECTOR_CODE: [u8; 5] = [0xb0, 0x21, 0xe6, 0xf4, 0xf4];
 const BOOT_SECTOR_EXIT_CODE: i32 = 0x43;
 
+/// QEMU keeps a processor busy, and firmware gives up if the boot server answers too late. So only
+/// one test runs it at a time.
+static QEMU_LOCK: Mutex<()> = Mutex::new(());
+
 /// `pxe serve` on a tap device, and a server that boots from it.
 struct NetworkBoot {
     qemu: Process,
     serve: Process,
     _namespace: Namespace,
+    _qemu_lock: MutexGuard<'static, ()>,
 }
 
 impl NetworkBoot {
@@ -34,6 +40,7 @@ impl NetworkBoot {
         let mut serve = namespace.spawn_serve(bench, "net", &[&own_args, serve_args].concat());
         serve.wait_for("lan has no link");
 
+        let qemu_lock = QEMU_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let mut qemu = namespace.command(QEMU);
         qemu.args(["-nographic", "-no-reboot"])
             .args(qemu_args.split(' '))
@@ -47,6 +54,7 @@ impl NetworkBoot {
             qemu: Process::spawn(qemu),
             serve,
             _namespace: namespace,
+            _qemu_lock: qemu_lock,
         }
     }
 

@@ -1,13 +1,18 @@
 //! A boot server and a client in network namespaces of their own.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use cias_host::mac::Mac;
 use cias_host::runner::HostRunner;
 use cias_host::wait::Wait;
+use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::socket::{setsockopt, sockopt};
 use nix::unistd::Pid;
 
 use crate::bench::TestBench;
@@ -53,6 +58,18 @@ impl Namespace {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.0, program]);
         command
+    }
+
+    /// Calls `work` in this namespace. The sockets that it opens stay there.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        let namespace = File::open(format!("/run/netns/{}", self.0)).unwrap();
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| {
+                setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
+                work()
+            });
+            thread.join().unwrap()
+        })
     }
 
     pub fn has_processes(&self) -> bool {
@@ -127,27 +144,55 @@ impl TestNetwork {
         content_of(tftp.output().unwrap())
     }
 
-    /// Asks for an address up to `tries` times, a second apart, and returns whether it got one.
-    /// With an `architecture` of PXE the client poses as firmware. The address is not configured.
-    pub fn ask_for_address(&self, tries: u8, architecture: Option<u16>) -> bool {
+    /// Runs a DHCP client that poses as the firmware of a BIOS, and returns whether it got a lease.
+    /// The address is not configured.
+    pub fn lease_address(&self) -> bool {
         let mut udhcpc = self.client.command("busybox");
-        udhcpc.args([
-            "udhcpc",
-            "-i",
-            "eth0",
-            "-n",
-            "-q",
-            "-f",
-            "-C",
-            "-s",
-            "/bin/true",
-        ]);
-        udhcpc.args(["-T", "1", "-t", &tries.to_string()]);
-        if let Some(architecture) = architecture {
-            udhcpc.args(["-V", &format!("PXEClient:Arch:{architecture:05}")]);
-            udhcpc.args(["-x", &format!("0x5d:{architecture:04x}")]);
-        }
+        udhcpc.args("udhcpc -i eth0 -n -q -f -C -s /bin/true -T 1 -t 60".split(' '));
+        udhcpc.args(["-V", "PXEClient:Arch:00000", "-x", "0x5d:0000"]);
         udhcpc.output().unwrap().status.success()
+    }
+
+    /// Opens the DHCP port of the client.
+    pub fn dhcp_socket(&self) -> DhcpSocket {
+        let socket = self.client.enter(|| UdpSocket::bind("0.0.0.0:68").unwrap());
+        setsockopt(&socket, sockopt::BindToDevice, &OsString::from("eth0")).unwrap();
+        socket.set_broadcast(true).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        DhcpSocket(socket)
+    }
+}
+
+/// Sends single DHCP messages. udhcpc cannot stand in for firmware that gets no address, because
+/// it accepts a proxy's empty offer. Sources: RFC 2131, RFC 4578.
+pub struct DhcpSocket(UdpSocket);
+
+impl DhcpSocket {
+    /// Asks for an address: as firmware with an `architecture` of PXE, else as an operating system.
+    pub fn send_discover(&self, mac: &str, architecture: Option<u8>) {
+        let mac: Mac = mac.parse().unwrap();
+        // A request from an Ethernet NIC, whose answer is to be broadcast.
+        let mut packet = vec![1, 1, 6, 0, 0, 0, 0, 1, 0, 0, 0x80, 0];
+        packet.resize(28, 0);
+        packet.extend(mac.0);
+        packet.resize(236, 0);
+
+        // The magic cookie, the message type, and for firmware its vendor class and architecture.
+        packet.extend([99, 130, 83, 99, 53, 1, 1]);
+        if let Some(architecture) = architecture {
+            packet.extend(b"\x3c\x09PXEClient");
+            packet.extend([93, 2, 0, architecture]);
+        }
+        packet.push(255);
+
+        self.0.send_to(&packet, (Ipv4Addr::BROADCAST, 67)).unwrap();
+    }
+
+    /// Waits for the next answer, and returns the address that it offers.
+    pub fn offered_address(&self) -> Ipv4Addr {
+        let mut packet = [0; 1500];
+        self.0.recv(&mut packet).unwrap();
+        Ipv4Addr::new(packet[16], packet[17], packet[18], packet[19])
     }
 }
 

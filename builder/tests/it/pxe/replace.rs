@@ -34,14 +34,32 @@ fn chown_recursively(bench: &TestBench, user: u32, name: &str) {
 /// can reach.
 fn made_by_ordinary_user() -> TestBench {
     let bench = super::made();
-    fs::copy(
-        env!("CARGO_BIN_EXE_cias-builder"),
-        bench.path().join("cias-builder"),
-    )
-    .unwrap();
+    // A file that this process wrote could still be open in another test's child, and not start.
+    let mut copy = Command::new("cp");
+    copy.arg(env!("CARGO_BIN_EXE_cias-builder"))
+        .arg(bench.path());
+    assert!(copy.status().unwrap().success());
     fs::set_permissions(bench.path(), Permissions::from_mode(0o755)).unwrap();
     chown_recursively(&bench, ORDINARY_USER, ".");
     bench
+}
+
+/// Replaces the directory `net` by one of another build.
+fn replace_with_new_build(bench: &TestBench) {
+    let built = bench.build("out.iso", &["--force", "--kernel-arg", "nomodeset"]);
+    assert!(built.status.success(), "{built:?}");
+    assert!(bench.run(&FORCE).status.success());
+}
+
+/// Replaces the directory `net` by one with another site file, which keeps the build id.
+fn replace_with_corrected_site(bench: &TestBench) {
+    let site = String::from_utf8(bench.bytes("site.toml")).unwrap();
+    let site = site.replace("a@example.com", "b@example.com");
+    fs::write(bench.path().join("site.toml"), site).unwrap();
+
+    let customized = bench.run(&["customize", "out.iso", "--site", "site.toml"]);
+    assert!(customized.status.success(), "{customized:?}");
+    assert!(bench.run(&FORCE).status.success());
 }
 
 fn run_as_ordinary_user(bench: &TestBench, args: &[&str]) -> Output {
@@ -107,7 +125,7 @@ fn a_new_iso_does_not_send_an_installed_server_to_the_installer() {
     serve.wait_for("starts its installed system");
     serve.interrupt();
 
-    assert!(super::replace_with_new_build(&bench).status.success());
+    replace_with_new_build(&bench);
     let _serve = lan.server.serve(&bench, &["--allow", CLIENT_MAC]);
 
     assert!(lan.http_text("boot.ipxe?memory=").contains("/cias.0"));
@@ -137,10 +155,13 @@ fn a_server_that_never_finished_may_try_a_new_build_once_if_it_is_named_again() 
     assert!(gets_site(&named));
 
     assert!(bench.run(&FORCE).status.success());
-    assert!(!gets_site(&named), "the build is the same");
+    assert!(!gets_site(&named), "the ISO is the same");
 
-    assert!(super::replace_with_new_build(&bench).status.success());
+    replace_with_corrected_site(&bench);
     assert!(!gets_site(&[]), "the server is not named");
-    assert!(gets_site(&named));
+    assert!(gets_site(&named), "the site is another");
     assert!(!gets_site(&named), "the new attempt is used up");
+
+    replace_with_new_build(&bench);
+    assert!(gets_site(&named), "the build is another");
 }

@@ -1,13 +1,16 @@
 //! `cias-builder pxe serve` reports each request, and why it does not answer one.
 
+use std::io::Write;
+use std::net::{Ipv4Addr, TcpStream};
+
 use cias_host::needs_root;
 use serde_json::Value;
 
 use super::network::{CLIENT_MAC, SERVER_ADDRESS, TestNetwork};
 
 /// PXE's numbers for architectures.
-const BIOS: Option<u16> = Some(0);
-const UEFI: Option<u16> = Some(7);
+const BIOS: Option<u8> = Some(0);
+const UEFI: Option<u8> = Some(7);
 
 #[test]
 fn a_proxy_assigns_no_address_and_says_why_a_client_does_not_boot() {
@@ -15,13 +18,17 @@ fn a_proxy_assigns_no_address_and_says_why_a_client_does_not_boot() {
     let bench = super::made();
     let lan = TestNetwork::new();
     let mut serve = lan.server.serve(&bench, &["--allow", CLIENT_MAC]);
+    let client = lan.dhcp_socket();
 
-    assert!(!lan.ask_for_address(1, None));
+    client.send_discover(CLIENT_MAC, None);
     serve.wait_for(&format!(
         "{CLIENT_MAC} - DHCP: not answered, because this is not a network boot"
     ));
 
-    assert!(!lan.ask_for_address(4, BIOS));
+    for _ in 0..4 {
+        client.send_discover(CLIENT_MAC, BIOS);
+        assert_eq!(client.offered_address(), Ipv4Addr::UNSPECIFIED);
+    }
     serve.wait_for(&format!(
         "{CLIENT_MAC} - DHCP: its firmware asks for an address"
     ));
@@ -30,7 +37,7 @@ fn a_proxy_assigns_no_address_and_says_why_a_client_does_not_boot() {
         "no DHCP server has given it one; if this network has none, start `pxe serve` with --dhcp",
     );
 
-    assert!(!lan.ask_for_address(1, UEFI));
+    client.send_discover(CLIENT_MAC, UEFI);
     serve.wait_for(&format!("{CLIENT_MAC} - is refused: it boots in UEFI mode"));
 }
 
@@ -42,7 +49,7 @@ fn with_a_range_addresses_are_leased_until_none_is_left() {
     let mut serve = lan.server.serve(&bench, &["--dhcp", "10.9.0.10-10.9.0.10"]);
 
     // dnsmasq spends three seconds checking whether the address is in use.
-    assert!(lan.ask_for_address(30, BIOS), "{}", serve.output());
+    assert!(lan.lease_address(), "{}", serve.output());
     serve.wait_for(&format!(
         "{CLIENT_MAC} - DHCP: its firmware accepts the offer of {SERVER_ADDRESS}"
     ));
@@ -50,8 +57,7 @@ fn with_a_range_addresses_are_leased_until_none_is_left() {
         "{CLIENT_MAC} 10.9.0.10 DHCP: has leased this address"
     ));
 
-    lan.client.ip("link set eth0 address 52:54:00:ca:00:0b");
-    assert!(!lan.ask_for_address(1, BIOS));
+    lan.dhcp_socket().send_discover("52:54:00:ca:00:0b", BIOS);
     serve.wait_for(
         "52:54:00:ca:00:0b - DHCP: not answered, because all addresses of --dhcp are taken",
     );
@@ -68,12 +74,9 @@ fn tftp_and_http_requests_are_lines_of_json_with_the_reason_for_a_failure() {
     assert!(lan.tftp_get("pxelinux.0").is_none());
     assert!(lan.http_get("kernel").is_some());
     assert!(lan.http_get("vmlinuz").is_none());
-    let mut garbage = lan.client.command("bash");
-    let script = "exec 3<>/dev/tcp/$0/80; printf 'hello\\r\\n\\r\\n' >&3; cat <&3";
-    garbage
-        .args(["-c", script, SERVER_ADDRESS])
-        .output()
-        .unwrap();
+    let connect = || TcpStream::connect((SERVER_ADDRESS, 80)).unwrap();
+    let mut connection = lan.client.enter(connect);
+    connection.write_all(b"hello\r\n\r\n").unwrap();
 
     for (kind, detail) in [
         ("tftp", "TFTP cias.0"),

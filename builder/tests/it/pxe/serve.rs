@@ -1,11 +1,12 @@
 //! What `cias-builder pxe serve` gives to which client.
 
 use std::fs;
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
 use cias_host::needs_root;
 
-use super::network::{CLIENT_MAC, Process, SERVER_ADDRESS, TestNetwork, eventually};
+use super::network::{CLIENT_MAC, SERVER_ADDRESS, TestNetwork, eventually};
 use crate::bench::{HASH, TestBench};
 
 fn contains(bytes: &[u8], part: &[u8]) -> bool {
@@ -73,7 +74,10 @@ fn made_with_zentyal(archive: &[u8]) -> TestBench {
     fs::write(bench.path().join("site.toml"), site).unwrap();
     fs::write(bench.path().join("zentyal.vma"), archive).unwrap();
 
-    let built = bench.build_with_storage("out.iso", &["--gateway", "zentyal.vma"]);
+    let built = bench.build_with_storage(
+        "out.iso",
+        &["--gateway", "zentyal.vma", "--without=moosefs"],
+    );
     assert!(built.status.success(), "{built:?}");
     assert!(
         super::pxe(&bench, &["out.iso", "--out", "net"])
@@ -137,11 +141,8 @@ fn idle_connections_keep_no_server_out() {
     let lan = TestNetwork::new();
     let mut serve = lan.server.serve(&bench, &["--allow", CLIENT_MAC]);
 
-    let mut command = lan.client.command("bash");
-    let script = "for _ in {1..500}; do exec {fd}<>/dev/tcp/$0/80; done; echo open; exec sleep 600";
-    command.args(["-c", script, SERVER_ADDRESS]);
-    let mut idle_client = Process::spawn(command);
-    idle_client.wait_for("open");
+    let connect = |_| TcpStream::connect((SERVER_ADDRESS, 80)).unwrap();
+    let _idle: Vec<TcpStream> = lan.client.enter(|| (0..400).map(connect).collect());
 
     assert!(lan.http_text("boot.ipxe?memory=").contains("image.cpio"));
     serve.wait_for("HTTP: cut off, because too many connections are open");

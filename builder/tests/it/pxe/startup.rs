@@ -1,6 +1,7 @@
 //! `cias-builder pxe serve` says "serving" only while it can serve.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::process::Command;
 
 use cias_host::needs_root;
@@ -80,12 +81,7 @@ fn a_second_serve_and_a_port_in_use_are_refused() {
     assert_refused(serve("other"), 1, "can't have port 80 of 10.9.0.1");
     first.interrupt();
 
-    let mut command = lan.server.command("perl");
-    let script = "$| = 1; $s = IO::Socket::INET->new(Proto => 'udp', LocalPort => 69) or die; \
-                  print 'bound'; sleep";
-    command.args(["-MIO::Socket::INET", "-e", script]);
-    let mut other_tftp_server = Process::spawn(command);
-    other_tftp_server.wait_for("bound");
+    let _other_tftp_server = lan.server.enter(|| UdpSocket::bind("0.0.0.0:69").unwrap());
     assert_refused(serve("net"), 1, "Address already in use");
 }
 
