@@ -12,7 +12,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::cman;
 use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
-use cias_site::installed;
+use cias_site::Site;
 use nix::fcntl::Flock;
 
 use crate::diagnostics::doctor::{self, Finding};
@@ -26,11 +26,11 @@ const CONFLICTING_LOCKS: [(&str, &str); 3] = [
 ];
 
 /// Fails with the reason if the restart must be left to the administrator. Asks all nodes.
-fn check_restart(system: &System) -> Result<()> {
-    check_not_stopped_on_purpose(system)?;
+fn check_restart(system: &System, site: &Site) -> Result<()> {
+    check_not_stopped_on_purpose(system, site)?;
 
     let root = &system.root;
-    let findings = doctor::examine(root, &installed::load(root)?)?;
+    let findings = doctor::examine(root, site)?;
     match Finding::obstacle_to_cman_start(&findings, &journal::read_identity(root)?.name) {
         None => Ok(()),
         Some(obstacle) => Err(left_stopped(&format!(
@@ -40,17 +40,17 @@ fn check_restart(system: &System) -> Result<()> {
 }
 
 /// Starts a cman that has ended, unless that is unsafe or other work is under way.
-pub(crate) fn restart(system: &System) -> Result<()> {
+pub(crate) fn restart(system: &System, site: &Site) -> Result<()> {
     // Check before locking: asking the nodes takes seconds, in which a command that the
     // administrator types should not find the locks taken.
-    check_restart(system)?;
+    check_restart(system, site)?;
 
     let _locks = lock_out_other_work(&system.root)?;
-    check_not_stopped_on_purpose(system)?;
+    check_not_stopped_on_purpose(system, site)?;
     cman::start_and_wait(system)
 }
 
-fn check_not_stopped_on_purpose(system: &System) -> Result<()> {
+fn check_not_stopped_on_purpose(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     pause::ensure_not_paused(root)?;
     if root.exists(KEEP_CMAN_STOPPED_MARKER) {
@@ -59,7 +59,7 @@ fn check_not_stopped_on_purpose(system: &System) -> Result<()> {
     if crate::services::moosefs::daemon::services_were_stopped(root) {
         return Err(left_stopped("this node is shutting down"));
     }
-    match agent::read_stop_reason(root, system.runner)? {
+    match agent::read_stop_reason(system, &site.network.ports)? {
         Some(stopped) => Err(left_stopped(&stopped.reason)),
         None => Ok(()),
     }
@@ -86,6 +86,7 @@ mod tests {
     use cias_host::testing::cluster::put;
     use cias_platform::cluster::liveness::testing::quorate_member;
     use cias_platform::programs::Fake;
+    use cias_site::testing::example_site;
 
     use super::*;
 
@@ -101,7 +102,11 @@ mod tests {
             let tree = quorate_member();
             let fake = Fake::default();
             put(&tree.root().path(marker), "a");
-            assert_fails(restart(&fake.on(tree.root())), ErrorClass::TryLater, wanted);
+            assert_fails(
+                restart(&fake.on(tree.root()), &example_site()),
+                ErrorClass::TryLater,
+                wanted,
+            );
             assert_eq!(fake.lines(), [""; 0], "{marker}");
         }
     }

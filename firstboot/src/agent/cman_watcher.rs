@@ -54,12 +54,13 @@ fn is_cman_dead_in_cluster(root: &Sysroot) -> bool {
 }
 
 fn restart_and_notify(system: &System) -> Result<()> {
-    cman_restart::restart(system)?;
+    // Loaded for each attempt, because this thread starts before the agent has a valid site file.
+    let site = installed::load(&system.root)?;
+    cman_restart::restart(system, &site)?;
 
     let subject = "cman had ended, and was started again";
     log::info!("agent: {subject}");
 
-    let site = installed::load(&system.root)?;
     let advice = format!("{COROSYNC_LOG} and /var/log/syslog on that node show why it ended");
     let details = [format!(
         "to keep cman stopped until the next boot: `touch {}`",

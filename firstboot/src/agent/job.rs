@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 
 use cias_host::runner::CancelToken;
 use cias_host::system::{Sysroot, System};
+use cias_site::Site;
 
 use crate::master::ActionOutcome;
 use crate::master::bring_up::{leave_cluster, provision, reboot_to_rejoin, set_up_node};
@@ -43,9 +44,11 @@ impl Job {
         kind: JobKind,
         previous: Option<Self>,
         root: &Sysroot,
+        site: &Site,
         wake: UnixStream,
     ) -> Self {
         let root = root.clone();
+        let site = site.clone();
         Self::spawn_after(previous, wake, move |cancel| {
             let runner = cias_platform::programs::runner().stopped_by(cancel);
             let system = System::new(root, &runner);
@@ -54,7 +57,7 @@ impl Job {
                     if stepped {
                         cias_platform::clock::persist_clock(&system);
                     }
-                    set_up_node(&system)
+                    set_up_node(&system, &site)
                 }
                 JobKind::Repair => provision(&system),
                 JobKind::RejoinAsNew => reboot_to_rejoin(&system),

@@ -23,6 +23,7 @@ use cias_host::interrupt::Interrupt;
 use cias_host::logging::record_error;
 use cias_host::system::Sysroot;
 use cias_host::{files, interfaces};
+use cias_site::Site;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -52,6 +53,7 @@ const MAX_FRAMES_PER_ITERATION: usize = 256;
 /// The parts of an agent, apart from its saved state.
 pub(super) struct AgentParts {
     pub(crate) restart_trigger: RestartTrigger,
+    pub(crate) site: Site,
     pub(crate) codec: FrameCodec,
     pub(crate) nonces: NonceSource,
     pub(crate) is_pinned: bool,
@@ -66,6 +68,7 @@ pub(super) struct AgentParts {
 
 pub(super) struct Agent<'a> {
     root: &'a Sysroot,
+    site: Site,
     restart_trigger: RestartTrigger,
     time_scale: u32,
     reporter: Reporter<'a>,
@@ -153,6 +156,7 @@ impl<'a> Agent<'a> {
         );
         Ok(Self {
             root,
+            site: parts.site,
             restart_trigger: parts.restart_trigger,
             time_scale,
             reporter,

@@ -123,6 +123,8 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
     let runner = cias_platform::programs::runner();
     let restart_trigger = restart_trigger::RestartTrigger::capture(root);
     let site = installed::load(root)?;
+    periodic::start_for_gateway(root, &site, options.time_scale);
+
     let facts = ServerFacts::gather_with_rules(root, &runner, &site.network.ports);
     let shortcomings =
         minimum::check_server_or_warn(root, &facts.hardware, |message| reporter.announce(message));
@@ -202,6 +204,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
         worker,
         notifier,
         supervisor,
+        site,
     };
     main_loop::Agent::new(root, options.time_scale, reporter, me, saved, parts)
 }

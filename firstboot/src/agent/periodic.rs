@@ -10,14 +10,14 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::programs::quiet_runner;
+use cias_site::Site;
 use cias_site::gateway::GatewayKind;
-use cias_site::installed;
 
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
 use crate::operations::watch::Watcher;
 use crate::services::backup;
-use crate::services::gateway::duties;
+use crate::services::gateway::{duties, expiry};
 use crate::services::mismatch::ComparePackages;
 use crate::state::repeated_error::RepeatedError;
 use crate::state::step::Step;
@@ -35,10 +35,13 @@ const PACKAGE_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// How often the gateway VM's backup and its list of nodes are checked.
 const GATEWAY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often the Master looks for expired entries, for which it parses the whole `router.toml`.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_mins(10);
+
 /// The pause before the gateway's listener is started, or started again.
 const LISTENER_RESTART_DELAY: Duration = Duration::from_secs(2);
 
-/// Starts the threads, which end with the process.
+/// Starts the threads that every site has. All threads end with the process.
 pub(crate) fn start(root: &Sysroot) {
     spawn_periodic(root, PEER_REFRESH_INTERVAL, |root| {
         peers::refresh(root, &journal::read_identity(root)?.name)?;
@@ -52,7 +55,6 @@ pub(crate) fn start(root: &Sysroot) {
     });
     spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
-    start_for_gateway(root);
 
     // The watchers ignore `--root` and act on the real machine, so they do not run in tests.
     if root.is_real() {
@@ -93,11 +95,7 @@ fn follow_package_changes(root: &Sysroot) -> Result<()> {
 
 /// In a site with a gateway VM, each node keeps a copy of its newest backup, and answers the VM's
 /// requests whenever the node holds the VIP.
-fn start_for_gateway(root: &Sysroot) {
-    // The agent's main loop reports a site file that cannot be loaded.
-    let Ok(site) = installed::load(root) else {
-        return;
-    };
+pub(crate) fn start_for_gateway(root: &Sysroot, site: &Site, time_scale: u32) {
     let Some(gateway) = &site.gateway else {
         return;
     };
@@ -113,8 +111,16 @@ fn start_for_gateway(root: &Sysroot) {
         spawn_periodic(root, LISTENER_RESTART_DELAY, move |root| {
             serve::listen_and_serve(root, vip, &CancelToken::default())
         });
+
+        let members_site = site.clone();
         spawn_periodic(root, GATEWAY_CHECK_INTERVAL, move |root| {
-            duties::sync_router_members(root, &site)
+            duties::sync_router_members(root, &members_site)
+        });
+
+        let expiry_site = site.clone();
+        spawn_periodic(root, EXPIRY_CHECK_INTERVAL / time_scale, move |root| {
+            let runner = quiet_runner();
+            expiry::mail_expired_entries(&System::new(root.clone(), &runner), &expiry_site)
         });
     }
 }

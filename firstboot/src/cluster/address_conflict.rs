@@ -14,7 +14,7 @@ use cias_election::founder::link::{EthernetLink, ReceiveOutcome};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::System;
-use cias_site::{Site, installed};
+use cias_site::Site;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -104,33 +104,15 @@ fn format_mac(mac: MacOctets) -> String {
     cias_host::mac::Mac(mac).to_string()
 }
 
-/// Like `probe_for_conflict`, for a caller that has not loaded the site file.
-pub(crate) fn find_conflict(
-    system: &System,
-    interface: &str,
-    address: Ipv4Addr,
-    wait_for_forwarding: bool,
-) -> Result<Option<String>> {
-    // The site only speeds the search up and improves the message.
-    let site = installed::load(&system.root).ok();
-    probe_for_conflict(
-        system,
-        site.as_ref(),
-        interface,
-        address,
-        wait_for_forwarding,
-    )
-}
-
 /// Checks whether another machine on the LAN of `interface` has `address`, and returns a message
 /// for the administrator if one has.
 ///
 /// A switch port may block at first, and then silence proves nothing. With `wait_for_forwarding`,
 /// silence counts only once another machine's packet has arrived, or once the forwarding delay must
 /// be over.
-fn probe_for_conflict(
+pub(crate) fn find_conflict(
     system: &System,
-    site: Option<&Site>,
+    site: &Site,
     interface: &str,
     address: Ipv4Addr,
     wait_for_forwarding: bool,
@@ -141,11 +123,8 @@ fn probe_for_conflict(
     let own_macs = own_mac_addresses()?;
 
     // A reply from any of these proves that the switch port forwards.
-    let mut neighbours = Vec::new();
-    if let Some(site) = site {
-        neighbours.extend([site.network.gateway, site.network.vip, site.network.founder]);
-        neighbours.retain(|neighbour| *neighbour != address);
-    }
+    let mut neighbours = vec![site.network.gateway, site.network.vip, site.network.founder];
+    neighbours.retain(|neighbour| *neighbour != address);
     let forwards_at = if wait_for_forwarding {
         port_delay::forwarding_deadline(&system.root)
     } else {
@@ -292,9 +271,8 @@ fn own_mac_addresses() -> Result<Vec<MacOctets>> {
         .collect())
 }
 
-fn conflict_message(address: Ipv4Addr, holder: &str, site: Option<&Site>) -> String {
-    let serial_hint = if let Some(site) = site
-        && let Some(serial) = &site.role.founder_serial
+fn conflict_message(address: Ipv4Addr, holder: &str, site: &Site) -> String {
+    let serial_hint = if let Some(serial) = &site.role.founder_serial
         && address == site.network.founder
     {
         format!(
@@ -334,13 +312,7 @@ impl AddressConflictStep {
         }
 
         let is_first_time = !Self::was_done(system)?;
-        probe_for_conflict(
-            system,
-            Some(&self.site),
-            BRIDGE,
-            identity.address,
-            is_first_time,
-        )
+        find_conflict(system, &self.site, BRIDGE, identity.address, is_first_time)
     }
 
     fn was_done(system: &System) -> Result<bool> {

@@ -35,8 +35,7 @@ impl BootStage {
 
 /// Plans the stage *identity* from the server's facts and the agent's decision.
 pub(crate) fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan> {
-    let facts =
-        ServerFacts::gather(&system.root, system.runner).with_nic_rules(&site.network.ports);
+    let facts = ServerFacts::gather_with_rules(&system.root, system.runner, &site.network.ports);
     let read = |path| files::read_editable(&system.root.path(path));
     let existing = ExistingFiles {
         postfix: read("/etc/postfix/main.cf")?,

@@ -10,7 +10,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
-use cias_site::{NodeIdentity, Site, installed};
+use cias_site::{NicRules, NodeIdentity, Site, installed};
 
 use super::identity::hardware::{HardwareMatch, ServerIds};
 use super::identity::{self, IdentityPlan, hardware};
@@ -39,8 +39,8 @@ pub struct RunRequest {
     pub again: bool,
 }
 
-/// The site file, loaded once and only when it is needed: a node with a complete identity must get
-/// its network at boot even if the file is broken.
+/// The site file, loaded once. An error counts only where the site is needed: a node with a complete
+/// identity must get its network at boot even if the file is broken.
 #[derive(Default)]
 struct LazySite(OnceCell<Site>);
 
@@ -51,6 +51,15 @@ impl LazySite {
         }
         let site = installed::load(root)?;
         Ok(self.0.get_or_init(|| site))
+    }
+
+    /// The site's `network.ports`. A broken site file gives the default rules here, and an error
+    /// where the site is needed.
+    fn nic_rules(&self, root: &Sysroot) -> NicRules {
+        match self.get(root) {
+            Ok(site) => site.network.ports.clone(),
+            Err(_) => NicRules::default(),
+        }
     }
 }
 
@@ -64,8 +73,8 @@ pub fn run(request: &RunRequest) -> Result<()> {
     let system = System::new(request.root.clone(), &host);
 
     rejoin::reset_removed_node(&system, &mut journal)?;
-    let stopped = agent::read_stop_reason(&system.root, system.runner)?;
     let site = LazySite::default();
+    let stopped = agent::read_stop_reason(&system, &site.nic_rules(&system.root))?;
     let result = match &stopped {
         Some(stopped) => refuse_stopped_server(&system, stopped),
         None => run_stages(request, &system, &site, &mut journal),
@@ -81,7 +90,11 @@ pub fn run(request: &RunRequest) -> Result<()> {
 
     let status = NodeStatus::from_journal(journal.state(), false);
     let reason = stopped.map(|stopped| stopped.reason);
-    banner::show(&system, &status.with_stop_reason(reason.as_deref()))?;
+    banner::show(
+        &system,
+        site.get(&system.root).ok(),
+        &status.with_stop_reason(reason.as_deref()),
+    )?;
     result
 }
 
@@ -159,11 +172,12 @@ fn run_identity_stage(
     site: &LazySite,
     journal: &mut Journal,
 ) -> Result<()> {
-    let mut ids = read_server_ids(system);
+    let nic_rules = site.nic_rules(&system.root);
+    let mut ids = read_server_ids(system, &nic_rules);
     if hardware::compare_hardware(journal.state(), &ids) != HardwareMatch::Same {
         // The drivers of the known NICs may still be loading.
         wait_for_devices(system);
-        ids = read_server_ids(system);
+        ids = read_server_ids(system, &nic_rules);
     }
 
     if !again {
@@ -222,14 +236,13 @@ fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Re
 
     wait_for_devices(system);
     let site = site.get(&system.root)?;
-    identity::nic_names::repair_leftover_names(system);
+    let nic_rules = &site.network.ports;
+    identity::nic_names::repair_leftover_names(system, nic_rules);
     network::prepare_sshd(system, site);
     adopt::resume_setup(system, journal, site)?;
     if has_run {
-        agent::rebind_to_this_server(
-            &system.root,
-            &ServerFacts::gather(&system.root, system.runner).hardware_id(),
-        )?;
+        let facts = ServerFacts::gather_with_rules(&system.root, system.runner, nic_rules);
+        agent::rebind_to_this_server(&system.root, &facts.hardware_id())?;
     }
 
     let plan = node::plan_identity(site, system)?;
@@ -238,7 +251,7 @@ fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Re
         refuse_identity_change(&plan, journal)?;
     }
 
-    let ids = read_server_ids(system);
+    let ids = read_server_ids(system, nic_rules);
     journal.update(|state| {
         state.set_hardware_ids(ids.hardware_ids, ids.system_disk_ids);
         state.role = Some(plan.role);
@@ -252,8 +265,9 @@ fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Re
     }
 }
 
-fn read_server_ids(system: &System) -> ServerIds {
-    ServerIds::read(system, &ServerFacts::gather(&system.root, system.runner))
+fn read_server_ids(system: &System, nic_rules: &NicRules) -> ServerIds {
+    let facts = ServerFacts::gather_with_rules(&system.root, system.runner, nic_rules);
+    ServerIds::read(system, &facts)
 }
 
 /// Waits for the NICs' drivers.

@@ -145,6 +145,7 @@ fn fill_bundle(
 
     log_progress("status, facts, plan and site");
     bundle.add_text("site.json", site.and_then(|site| to_json(&site)))?;
+    // These three load the site file themselves, so that each has what its command would print.
     bundle.add_text(
         "status.json",
         NodeStatus::read(root).and_then(|status| to_json(&status)),

@@ -12,6 +12,7 @@ use cias_host::runner::{Command, Output};
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, interfaces};
 use cias_platform::init::{self, ServiceAction};
+use cias_site::Site;
 
 use super::action_outcome::ActionOutcome;
 use super::services::{self, StopReason};
@@ -23,7 +24,7 @@ use crate::state::{journal, pause};
 const STAGE_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// Sets the node up completely. Idempotent.
-pub(crate) fn set_up_node(system: &System) -> ActionOutcome {
+pub(crate) fn set_up_node(system: &System, site: &Site) -> ActionOutcome {
     if let Err(error) = pause::ensure_not_paused(&system.root) {
         return ActionOutcome::TryLater(error.to_string());
     }
@@ -37,7 +38,7 @@ pub(crate) fn set_up_node(system: &System) -> ActionOutcome {
         .into_iter()
         .map(|own| own.address)
         .collect();
-    if let Err(error) = start_network_and_services(system, &addresses) {
+    if let Err(error) = start_network_and_services(system, site, &addresses) {
         return outcome_of_error(&error);
     }
 
@@ -105,7 +106,7 @@ fn outcome_of_error(error: &anyhow::Error) -> ActionOutcome {
 
 /// Sets the node's address unless it is among `addresses`, and starts the services in dependency
 /// order. A running service is left alone.
-fn start_network_and_services(system: &System, addresses: &[Ipv4Addr]) -> Result<()> {
+fn start_network_and_services(system: &System, site: &Site, addresses: &[Ipv4Addr]) -> Result<()> {
     // The boot script also runs the stage *provision*, whose join would unmount /etc/pve while
     // pve-cluster is starting.
     let _lock = files::try_lock(&system.root.path(journal::JOURNAL_LOCK_FILE), || {
@@ -119,7 +120,7 @@ fn start_network_and_services(system: &System, addresses: &[Ipv4Addr]) -> Result
         // Checked before the address is up: a second holder would disturb the first one at once.
         if let Ok(interface) = interfaces::lan_interface(&system.root)
             && let Some(conflict) =
-                address_conflict::find_conflict(system, interface, identity.address, true)?
+                address_conflict::find_conflict(system, site, interface, identity.address, true)?
         {
             return Err(ErrorClass::Refused.error(conflict));
         }
@@ -165,6 +166,7 @@ fn mark_and_reboot(system: &System) -> Result<()> {
 mod tests {
     use cias_host::testing::Tree;
     use cias_platform::programs::Fake;
+    use cias_site::testing::example_site;
 
     use super::*;
 
@@ -228,7 +230,8 @@ mod tests {
 
         let run = journal::Journal::open(&tree.root()).unwrap();
         let fake = Fake::default();
-        let error = start_network_and_services(&fake.on(tree.root()), &addresses).unwrap_err();
+        let error = start_network_and_services(&fake.on(tree.root()), &example_site(), &addresses)
+            .unwrap_err();
         assert!(
             matches!(outcome_of_error(&error), ActionOutcome::TryLater(_)),
             "{error:#}"
@@ -240,7 +243,7 @@ mod tests {
         let fake = Fake::default().does("invoke-rc.d", move || {
             assert!(journal::Journal::open(&root).is_err());
         });
-        start_network_and_services(&fake.on(tree.root()), &addresses).unwrap();
+        start_network_and_services(&fake.on(tree.root()), &example_site(), &addresses).unwrap();
         assert_eq!(fake.lines(), ["invoke-rc.d pve-cluster start"]);
     }
 
@@ -268,11 +271,11 @@ mod tests {
             ),
         ] {
             let fake = Fake::default().fails("invoke-rc.d cman start", 1, "no cluster.conf");
-            start_network_and_services(&fake.on(tree.root()), &addresses).unwrap();
+            start_network_and_services(&fake.on(tree.root()), &example_site(), &addresses).unwrap();
             assert_eq!(fake.lines(), wanted);
         }
         let fake = Fake::default().fails("ifup", 1, "no such port");
-        assert!(start_network_and_services(&fake.on(tree.root()), &[]).is_err());
+        assert!(start_network_and_services(&fake.on(tree.root()), &example_site(), &[]).is_err());
         assert_eq!(
             fake.lines(),
             network,

@@ -189,7 +189,7 @@ fn identity_if_master(root: &Sysroot) -> Result<NodeIdentity> {
 pub(crate) fn ensure_is_master(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     let not_master = |reason: String| Err(ErrorClass::TryLater.error(reason));
-    if let Some(stopped) = agent::read_stop_reason(root, system.runner)? {
+    if let Some(stopped) = agent::read_stop_reason(system, &site.network.ports)? {
         return not_master(format!("this machine has stopped: {}", stopped.reason));
     }
     let identity = identity_if_master(root)?;
@@ -203,8 +203,8 @@ pub(crate) fn ensure_is_master(system: &System, site: &Site) -> Result<()> {
     }
 
     let state = journal::read(root)?.unwrap_or_default();
-    let own_id =
-        state.effective_machine_id(&ServerFacts::gather(root, system.runner).hardware_id().macs);
+    let facts = ServerFacts::gather_with_rules(root, system.runner, &site.network.ports);
+    let own_id = state.effective_machine_id(&facts.hardware_id().macs);
     let ledger = ledger_store::read(root)?;
     match ledger
         .entries()

@@ -271,6 +271,7 @@ fn parse_site_file(local_node: &LocalNode, text: &str) -> Result<Site> {
 pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<SiteDifference> {
     let new = parse_site_file(local_node, text)?;
     let root = local_node.root;
+    // `local_node.site` may have another `role.founder` than the file: see `installed::load`.
     let current = cias_site::load_on_node(&root.path(installed::SITE_FILE))?.site;
     let mut keys = changed_keys(&current, &new)?;
 

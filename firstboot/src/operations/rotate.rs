@@ -255,6 +255,7 @@ fn generate_secrets(local_node: &LocalNode) -> Result<NewSecrets> {
 /// This node's site file with these secrets. The virtual router ID was derived from the old key, so
 /// it is written out to keep it.
 fn site_file_with_secrets(local_node: &LocalNode, secrets: &NewSecrets) -> Result<String> {
+    // `local_node.site` has the values, but not the text with its comments.
     let mut document: DocumentMut =
         cias_site::load_on_node(&local_node.root.path(installed::SITE_FILE))?
             .text

@@ -10,10 +10,9 @@ use cias_election::founder::frame::IdentityOffer;
 use cias_election::founder::rank::FounderProgress;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Runner;
-use cias_host::system::Sysroot;
+use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
-use cias_site::HardwareId;
+use cias_site::{HardwareId, NicRules};
 use serde::{Deserialize, Serialize};
 
 /// Only root may read this file.
@@ -70,17 +69,17 @@ pub struct StopReason {
 }
 
 /// Why this server has stopped, if it has.
-pub(crate) fn read_stop_reason(root: &Sysroot, runner: &dyn Runner) -> Result<Option<StopReason>> {
+pub(crate) fn read_stop_reason(system: &System, rules: &NicRules) -> Result<Option<StopReason>> {
+    let root = &system.root;
     if !root.exists(AGENT_STATE_FILE) {
         return Ok(None);
     }
 
-    Ok(
-        match read(root, &ServerFacts::gather(root, runner).hardware_id())? {
-            AgentStateFile::Valid(state) => state.stopped,
-            AgentStateFile::Missing | AgentStateFile::Unusable(_) => None,
-        },
-    )
+    let facts = ServerFacts::gather_with_rules(root, system.runner, rules);
+    Ok(match read(root, &facts.hardware_id())? {
+        AgentStateFile::Valid(state) => state.stopped,
+        AgentStateFile::Missing | AgentStateFile::Unusable(_) => None,
+    })
 }
 
 /// An identity that a Master offered.

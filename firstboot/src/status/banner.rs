@@ -17,7 +17,7 @@ use cias_host::render::render;
 use cias_host::system::{Sysroot, System};
 use cias_host::text::{line, message};
 use cias_host::wait::within;
-use cias_site::installed;
+use cias_site::{Site, installed};
 use minijinja::context;
 
 use crate::services::inventory::wan;
@@ -41,9 +41,9 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_WARNINGS_SHOWN: usize = 3;
 
 /// Writes the banner of `status`, and prints it on the console.
-pub(crate) fn show(system: &System, status: &NodeStatus) -> Result<()> {
+pub(crate) fn show(system: &System, site: Option<&Site>, status: &NodeStatus) -> Result<()> {
     let status = &NodeStatus {
-        wan_urls: wan::read_wan_urls(&system.root),
+        wan_urls: wan::read_wan_urls(&system.root, site),
         ..status.clone()
     };
     let details = status_lines(status);

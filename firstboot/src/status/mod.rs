@@ -14,6 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_host::text::{message, write_line};
+use cias_site::installed;
 use serde::Serialize;
 use votes::ElectionStatus;
 
@@ -182,8 +183,11 @@ impl NodeStatus {
         let is_founder =
             active_votes.is_none() && status.role == journal::NodeRole::Founder.as_str();
         let vip = VipStatus::read(root, is_founder);
+        // Only root can read the site file, and a broken one must not hide the status.
+        let site = installed::load(root).ok();
         let web_urls = web_urls::read(
             root,
+            site.as_ref(),
             &nodes,
             vip.as_ref().map(|vip| vip.address),
             status.address,
@@ -196,7 +200,7 @@ impl NodeStatus {
             vip,
             error: status.error.clone().or(waiting_for),
             web_urls,
-            wan_urls: wan::read_wan_urls(root),
+            wan_urls: wan::read_wan_urls(root, site.as_ref()),
             nodes,
             nodes_error,
             ..status

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use cias_host::system::Sysroot;
-use cias_site::{Site, installed, web_console_url};
+use cias_site::{Site, web_console_url};
 
 use crate::cluster::nodes::NodeRow;
 use crate::services::inventory::{self, network};
@@ -15,6 +15,7 @@ use crate::services::inventory::{self, network};
 /// file.
 pub(crate) fn read(
     root: &Sysroot,
+    site: Option<&Site>,
     nodes: &[NodeRow],
     vip: Option<Ipv4Addr>,
     own: Option<Ipv4Addr>,
@@ -25,7 +26,7 @@ pub(crate) fn read(
         .map(|row| row.address)
         .collect();
     let addresses = if online.is_empty() {
-        fallback_addresses(installed::load(root).ok().as_ref(), vip, own)
+        fallback_addresses(site, vip, own)
     } else {
         online
     };
@@ -77,7 +78,13 @@ mod tests {
         let tree = Tree::from_text(
             "/data/cias/cias-network.conf = PAGE_MASTER=\"https://10.254.0.254:8006/\"\\nPAGE_GATEWAY=\"https://192.168.56.102/\"\n",
         );
-        let found = read(&tree.root(), &[], Some([10, 254, 0, 254].into()), None);
+        let found = read(
+            &tree.root(),
+            None,
+            &[],
+            Some([10, 254, 0, 254].into()),
+            None,
+        );
         assert_eq!(
             found,
             ["https://10.254.0.254:8006/", "https://192.168.56.102/"]

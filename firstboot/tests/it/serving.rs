@@ -28,6 +28,31 @@ fn a_founder_assigns_addresses_only_with_quorum_and_a_removed_node_stays_stopped
     assert_stays_stopped_after_removal(&founder, &mut node);
 }
 
+#[test]
+fn the_masters_agent_mails_an_expired_entry_of_the_gateway() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let mut founder = serving_founder(&mut lan);
+    founder.kill(Signal::SIGTERM);
+
+    founder.node.site(
+        "[gateway]\nkind = 'appliance'\nproxmox_address = '192.0.2.2'\n\
+         netmask = '255.255.255.0'\ngateway = '192.0.2.1'\n",
+    );
+    let router = "schema = 1\nsite.domain = 'example.com'\nlan.address = '10.0.0.254/8'\n\
+        wan = { netmask = '255.255.255.0', gateway = '192.0.2.1' }\n\
+        external = { pve = '192.0.2.2', vm = { 0 = '192.0.2.4' } }\n\
+        [[vm]]\nvmid = 101\nmeta = { expiry = '2020-03-01', contact = 'Anna' }\n";
+    cias_gateway::store::initialise(&founder.node.root(), router).unwrap();
+    founder.agent = Some(founder.begin(&["agent", "--hurry", "100"]));
+
+    until("the mail about the entry", || {
+        let mails = founder.node.read("mails");
+        mails.contains("\nSubject: [DLLL-CIAS] the gateway's entry vm 101 has expired\n")
+            && mails.contains("vm 101: last day 2020-03-01; contact: Anna")
+    });
+}
+
 /// A founder that has created its cluster and announced that by mail.
 fn serving_founder(lan: &mut TestNetwork) -> Server {
     let founder = Server::new(lan, 1, "");

@@ -226,7 +226,7 @@ impl Agent<'_> {
     fn start_job(&mut self, kind: JobKind) -> Result<()> {
         let wake = self.wake_sender.try_clone().context("copying a socket")?;
         let previous = self.job.take();
-        self.job = Some(Job::start(kind, previous, self.root, wake));
+        self.job = Some(Job::start(kind, previous, self.root, &self.site, wake));
         Ok(())
     }
 

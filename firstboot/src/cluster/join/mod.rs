@@ -61,7 +61,8 @@ impl JoinClusterStep {
     fn join(&self, system: &System) -> Result<()> {
         hosts::require_entry(&system.root, &self.identity.name, self.identity.address)?;
 
-        let facts = ServerFacts::gather(&system.root, system.runner);
+        let facts =
+            ServerFacts::gather_with_rules(&system.root, system.runner, &self.site.network.ports);
         let hardware = facts.hardware_id();
         let state = journal::read(&system.root)?.unwrap_or_default();
         let machine = state

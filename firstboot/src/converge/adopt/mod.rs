@@ -121,17 +121,21 @@ fn continue_setup(system: &System) -> Result<()> {
     let waits = identity_result
         .as_ref()
         .is_err_and(|error| ErrorClass::of(error) == ErrorClass::TryLater);
-    if (identity_result.is_ok() || waits)
-        && !is_setup_in_progress(&journal::read(root)?.unwrap_or_default())
-    {
-        restart_network(system, &installed::load(root)?)?;
+    if identity_result.is_err() && !waits {
+        return identity_result;
+    }
+
+    // A setup that is resumed has only the installed file.
+    let site = installed::load(root)?;
+    if !is_setup_in_progress(&journal::read(root)?.unwrap_or_default()) {
+        restart_network(system, &site)?;
     }
     identity_result?;
 
     log::info!(
         "setup: services and data disks follow, which may take minutes; /var/log/cias/firstboot.log tells"
     );
-    match bring_up::set_up_node(system) {
+    match bring_up::set_up_node(system, &site) {
         ActionOutcome::Done | ActionOutcome::Left | ActionOutcome::Withdrawn => Ok(()),
         ActionOutcome::TryLater(reason) => Err(ErrorClass::TryLater.error(reason)),
         ActionOutcome::Failed(reason) | ActionOutcome::Refused(reason) => Err(ErrorClass::Failed
@@ -184,8 +188,7 @@ fn find_site_file(request: &SetupRequest) -> Result<PathBuf> {
 }
 
 fn check_preconditions(system: &System, site: &Site) -> Result<()> {
-    let facts =
-        ServerFacts::gather(&system.root, system.runner).with_nic_rules(&site.network.ports);
+    let facts = ServerFacts::gather_with_rules(&system.root, system.runner, &site.network.ports);
     let survey = preconditions::ServerSurvey::read(&system.root, &facts)?;
     let refusals = survey.refusals(site);
     if !refusals.is_empty() {

@@ -202,9 +202,9 @@ pub(crate) fn switch_to_new_nics(
     ids: ServerIds,
 ) -> Result<()> {
     let all_new = compare_hardware(journal.state(), &ids) == HardwareMatch::AllNicsReplaced;
-    nic_names::repair_leftover_names(system);
+    nic_names::repair_leftover_names(system, &site.network.ports);
     let plan = node::plan_identity(site, system)?;
-    let facts = ServerFacts::gather(&system.root, system.runner);
+    let facts = ServerFacts::gather_with_rules(&system.root, system.runner, &site.network.ports);
 
     let state = journal.state();
     let fresh = plan.content(INTERFACES_FILE).unwrap_or_default();

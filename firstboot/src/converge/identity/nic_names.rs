@@ -6,7 +6,7 @@ use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_machine::facts::nic_rules::is_temporary_name;
 use cias_machine::facts::{Nic, NicKind, ServerFacts};
-use cias_site::values;
+use cias_site::{NicRules, values};
 use minijinja::context;
 use serde::Serialize;
 
@@ -77,8 +77,8 @@ fn with_final_names(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
 
 /// Gives free names to NICs whose names are left over from a failed rename, so that they are usable
 /// in this boot. Must run before the network comes up, because a NIC that is up cannot be renamed.
-pub(crate) fn repair_leftover_names(system: &System) {
-    let facts = ServerFacts::gather(&system.root, system.runner);
+pub(crate) fn repair_leftover_names(system: &System, rules: &NicRules) {
+    let facts = ServerFacts::gather_with_rules(&system.root, system.runner, rules);
     for (nic, name) in with_final_names(&facts.nics).filter(|(nic, name)| nic.name != *name) {
         let rename = Command::new("ip").args(["link", "set", "dev", &nic.name, "name", &name]);
         match system.runner.run(&rename) {

@@ -159,7 +159,8 @@ pub(crate) fn prepare_sshd(system: &System, site: &Site) {
     }
 }
 
-/// Applies the settings that are due, for the agent.
+/// Applies the settings that are due, for the agent. The site file is loaded each time: the agent
+/// outlives a change of it until `cias run` has ended, and must not put the old settings back.
 pub(crate) fn apply_due_settings(root: &Sysroot) -> Result<()> {
     let host = cias_platform::programs::quiet_runner();
     let _muted = logging::mute();

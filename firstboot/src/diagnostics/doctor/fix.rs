@@ -10,7 +10,7 @@ use cias_platform::cluster::{cman, conf_recovery, credentials, pvecm, stack};
 use cias_platform::guests::commands;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::{BACKUP_SCHEDULE, CLUSTER_CONF};
-use cias_site::installed;
+use cias_site::Site;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +63,7 @@ impl Fix {
         }
     }
 
-    pub(crate) fn apply(&self, system: &System) -> Result<()> {
+    pub(crate) fn apply(&self, system: &System, site: &Site) -> Result<()> {
         let root = &system.root;
         match self {
             Self::Restart => database::restart_stack(system)
@@ -74,9 +74,9 @@ impl Fix {
             }
             Self::RestartOrFetchFrom(node) => database::restart_stack(system).or_else(|error| {
                 log::info!("the restart failed, so the database of {node} is fetched: {error:#}");
-                fetch_database(system, node)
+                fetch_database(system, site, node)
             }),
-            Self::FetchFrom(node) => fetch_database(system, node),
+            Self::FetchFrom(node) => fetch_database(system, site, node),
             Self::ClusterConf if conf_recovery::is_conf_missing(root) => {
                 conf_recovery::restore_conf_with_quorum(system)
             }
@@ -133,11 +133,11 @@ impl Fix {
 
 /// Starts over with an empty database, which pmxcfs then fills from the other nodes. Unlike the old
 /// one, an empty database can never win against theirs.
-fn fetch_database(system: &System, node: &str) -> Result<()> {
+fn fetch_database(system: &System, site: &Site, node: &str) -> Result<()> {
     let root = &system.root;
     let membership = super::request_membership(system, &peers::find(root, node)?)?;
     database::replace_database(system, "doctor", Some(&membership))?;
-    membership_steps::wait_for_quorum(system, &installed::load(root)?.site.cluster_name)?;
+    membership_steps::wait_for_quorum(system, &site.site.cluster_name)?;
 
     // These daemons were started before the certificate was there.
     stack::restart_services(system, &stack::DATABASE_READERS)

@@ -64,6 +64,8 @@ enum DoctorRequest {
     Membership,
 }
 
+/// Answers a doctor's request. A node that is only asked for its membership files needs no valid site
+/// file, so the other requests load it here.
 fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
     Ok(match request {
         DoctorRequest::Report {
@@ -79,7 +81,7 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
             }
             to_value(report)
         }
-        DoctorRequest::Fix(fix) => to_value(fix.apply(system)?),
+        DoctorRequest::Fix(fix) => to_value(fix.apply(system, &installed::load(&system.root)?)?),
         DoctorRequest::Membership => to_value(MembershipFiles::read(&system.root)?),
     }?)
 }

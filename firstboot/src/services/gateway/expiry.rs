@@ -30,7 +30,7 @@ const FINGERPRINT_BYTES: usize = 6;
 
 /// Sends one message about the entries that have expired since the last call, if this node is the
 /// Master. Disabled entries do not count.
-pub fn mail_expired_entries(system: &System, site: &Site) -> Result<()> {
+pub(crate) fn mail_expired_entries(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     let role = journal::read(root)?.and_then(|state| state.role);
     if !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {
@@ -183,7 +183,9 @@ mod tests {
 
     #[test]
     fn many_entries_make_one_mail_of_limited_length() {
-        let entries: String = (101..=350)
+        // No guest can have a VMID that ends in 00.
+        let entries: String = (101..=352)
+            .filter(|vmid| vmid % 100 != 0)
             .map(|vmid| guest(vmid, "2020-03-01", ""))
             .collect();
         let sent = events(NodeRole::Founder, &entries, &mut String::new());
@@ -192,7 +194,7 @@ mod tests {
         assert_eq!(sent[0].subject, "250 entries of the gateway have expired");
         let list = sent[0].machine.as_deref().unwrap();
         assert!(
-            list.ends_with("vm 300: last day 2020-03-01\nand 50 more"),
+            list.ends_with("vm 302: last day 2020-03-01\nand 50 more"),
             "{list}"
         );
     }

@@ -4,7 +4,7 @@
 
 mod dhcp;
 pub(crate) mod duties;
-pub mod expiry;
+pub(crate) mod expiry;
 mod import;
 pub(crate) mod rotation;
 pub(crate) mod seed;

@@ -4,7 +4,7 @@ use cias_gateway::numbers::MASTER_PORT_BLOCK;
 use cias_gateway::{load, store};
 use cias_host::system::Sysroot;
 use cias_site::gateway::GatewayKind;
-use cias_site::{Site, escape_invisible, installed, web_console_url};
+use cias_site::{Site, escape_invisible, web_console_url};
 use serde::Serialize;
 
 use super::{LOCAL_INVENTORY_DIR, network};
@@ -162,8 +162,8 @@ fn current_router(root: &Sysroot) -> anyhow::Result<Option<load::LoadedRouter>> 
 }
 
 /// The addresses in this node's `cias-network.conf`, which every user may read. Until that file has
-/// any, they come from the site file.
-pub(crate) fn read_wan_urls(root: &Sysroot) -> Vec<WanUrl> {
+/// any, they come from `site`, which only root can read.
+pub(crate) fn read_wan_urls(root: &Sysroot, site: Option<&Site>) -> Vec<WanUrl> {
     let conf = root
         .read_text(&format!(
             "{LOCAL_INVENTORY_DIR}/{}",
@@ -176,11 +176,7 @@ pub(crate) fn read_wan_urls(root: &Sysroot) -> Vec<WanUrl> {
         return from_conf;
     }
 
-    // Only root can read the site file.
-    match installed::load(root) {
-        Ok(site) => collect_urls(|service| (service.url)(&site)),
-        Err(_) => Vec::new(),
-    }
+    collect_urls(|service| (service.url)(site?))
 }
 
 fn collect_urls(url_of: impl Fn(&WanService) -> Option<String>) -> Vec<WanUrl> {
@@ -278,7 +274,7 @@ mod tests {
         store::initialise(&root, ROUTER).unwrap();
         std::fs::write(root.path("/data/cias/cias-network.conf"), conf()).unwrap();
         assert_eq!(
-            read_wan_urls(&root)[1].to_string(),
+            read_wan_urls(&root, None)[1].to_string(),
             "from the WAN: https://192.168.56.202:60043/ (Proxmox VE, through the gateway VM)"
         );
     }

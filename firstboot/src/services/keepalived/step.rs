@@ -207,7 +207,8 @@ impl ConfigureKeepalived {
             return Ok(Some(self.render_config(VrrpMode::Manual)?));
         }
 
-        let facts = ServerFacts::gather(&system.root, system.runner);
+        let facts =
+            ServerFacts::gather_with_rules(&system.root, system.runner, &self.site.network.ports);
         let missing_hardware = || minimum::check_server(&system.root, &facts.hardware);
         let priority = vrrp_priority(
             &self.site,

@@ -94,7 +94,7 @@ fn links(root: &Sysroot, site: &Site) -> Vec<Link> {
 
     links.extend(gateway_url(root, site).map(|url| link("Gateway", url)));
 
-    for wan in wan::read_wan_urls(root) {
+    for wan in wan::read_wan_urls(root, Some(site)) {
         if wan.url.starts_with("http") && links.iter().all(|known| known.url != wan.url) {
             links.push(link(&format!("WAN: {}", wan.description), wan.url));
         }

@@ -36,9 +36,9 @@ impl ServerFacts {
         facts.with_nic_rules(rules)
     }
 
-    /// As [`Self::gather_with_rules`], for a caller that has no site at hand. The rules are those
-    /// of the node's site file, or the defaults if there is none.
-    pub fn gather(root: &Sysroot, runner: &dyn Runner) -> Self {
+    /// As [`Self::gather_with_rules`], for `cias facts`, which also runs on a server without a site.
+    /// The rules are those of the node's site file, or the defaults if there is none.
+    pub(crate) fn gather(root: &Sysroot, runner: &dyn Runner) -> Self {
         // A missing site file is normal here, and the commands that need one report its errors.
         let rules = match cias_site::load_on_node(&root.path(installed::SITE_FILE)) {
             Ok(loaded) => loaded.site.network.ports,
