@@ -238,6 +238,29 @@ fn a_certificate_survives_a_new_key_a_lost_cluster_file_system_a_failover_and_a_
 }
 
 #[test]
+fn a_certificate_needs_the_master_but_waits_for_a_gateway_that_is_down() {
+    needs_root!();
+    let site = Site::new(ONE_NAME);
+    let world = &site.world;
+    create_ca(world);
+    issue(world, "late", NAME, EC_KEY);
+    world.end(&site.service);
+
+    site.cias("node", "cert add /run/live/late")
+        .fails(6, "the Master does not answer");
+    assert_eq!(listed(&site, "node")["certificates"], json!([]));
+
+    site.with_agents(&["founder"], || {
+        site.cias("node", "cert add /run/live/late")
+            .fails(6, "the change is stored");
+        assert_eq!(served_lineage(world), None);
+
+        world.start("gate", "cias gateway run");
+        world.until("the certificate", || served_lineage(world).is_some());
+    });
+}
+
+#[test]
 fn no_private_key_is_readable_on_the_wire() {
     needs_root!();
     let site = Site::new(ONE_NAME);
