@@ -39,9 +39,9 @@ pub(crate) fn thousands(number: u64) -> String {
 }
 
 /// Such as `1 node` or `2 nodes`.
-pub(crate) fn count_of(count: usize, noun: &str) -> String {
+pub(crate) fn count_of(count: u64, noun: &str) -> String {
     let ending = if count == 1 { "" } else { "s" };
-    format!("{} {noun}{ending}", thousands(count as u64))
+    format!("{} {noun}{ending}", thousands(count))
 }
 
 /// Such as `2026-01-31 12:00:00 UTC`.

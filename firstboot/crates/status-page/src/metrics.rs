@@ -5,7 +5,7 @@
 
 use std::fmt::{self, Display};
 
-use crate::snapshot::{Disk, DiskState, GuestState, Level, NodeState, Snapshot};
+use crate::snapshot::{Disk, DiskState, Freshness, GuestState, Level, NodeState, Snapshot};
 
 pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -30,6 +30,7 @@ impl Display for Metrics<'_> {
         )?;
 
         write_health(writer, snapshot)?;
+        write_sources(writer, snapshot, is_master)?;
         write_election(writer, snapshot)?;
         if is_master {
             write_storage(writer, snapshot)?;
@@ -86,17 +87,49 @@ fn write_health(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
         writer.sample(&[("level", name)], findings.count())?;
     }
 
-    writer.begin("source_age_seconds", "Time since a source was last read.")?;
-    for (name, freshness) in snapshot.sources.known() {
-        writer.sample(&[("source", name)], freshness.age_seconds)?;
-    }
-
     writer.begin("nodes", "Nodes and arriving servers in each state.")?;
     for state in NodeState::ALL {
         let nodes = snapshot.nodes.iter().filter(|node| node.state == state);
         writer.sample(&[("state", state.as_str())], nodes.count())?;
     }
     Ok(())
+}
+
+fn write_sources(writer: &mut GaugeWriter, snapshot: &Snapshot, is_master: bool) -> fmt::Result {
+    let sources = &snapshot.sources;
+    let mut named = vec![
+        ("election", sources.election),
+        ("nodes", sources.nodes),
+        ("guests", sources.guests),
+    ];
+    // Another node fetches these only while somebody watches its page, so there they grow old.
+    if is_master {
+        named.extend([
+            ("storage", sources.storage),
+            ("backups", sources.backups),
+            ("doctor", sources.doctor),
+        ]);
+    }
+
+    let mut write_gauge = |name, help, value_of: fn(Freshness) -> u64| {
+        writer.begin(name, help)?;
+        for (source, freshness) in &named {
+            if let Some(freshness) = freshness {
+                writer.sample(&[("source", source)], value_of(*freshness))?;
+            }
+        }
+        Ok(())
+    };
+    write_gauge(
+        "source_age_seconds",
+        "Time since a source was last read.",
+        |it| it.age_seconds,
+    )?;
+    write_gauge(
+        "source_stale",
+        "Whether a source was not read in time.",
+        |it| it.is_stale.into(),
+    )
 }
 
 fn write_election(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
@@ -230,3 +263,6 @@ fn write_guests(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,7 @@
 //! The schema of `/status.json`, from which the page, the metrics and the terminal view are made.
 //!
 //! Fields and the values of enumerations may be added within a version. Times are Unix times, in
-//! seconds unless the name ends with `_ms`.
+//! seconds unless the name ends with `_ms`. `docs/monitoring.md` describes each field.
 
 use std::net::Ipv4Addr;
 
@@ -300,24 +300,11 @@ pub struct Sources {
     pub doctor: Option<Freshness>,
 }
 
-impl Sources {
-    /// The parts that were read, by their names.
-    pub(crate) fn known(&self) -> impl Iterator<Item = (&'static str, Freshness)> {
-        [
-            ("election", self.election),
-            ("nodes", self.nodes),
-            ("guests", self.guests),
-            ("storage", self.storage),
-            ("backups", self.backups),
-            ("doctor", self.doctor),
-        ]
-        .into_iter()
-        .filter_map(|(name, freshness)| Some((name, freshness?)))
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freshness {
     pub age_seconds: u64,
     pub is_stale: bool,
 }
+
+#[cfg(test)]
+mod tests;

@@ -170,17 +170,17 @@ fn describe_election(election: &Election) -> String {
 
 fn describe_storage(storage: &Storage) -> String {
     format!(
-        "{} of {} free, {} chunks with too few copies",
+        "{} of {} free, {} with too few copies",
         bytes(storage.free_bytes),
         bytes(storage.size_bytes),
-        thousands(storage.undergoal_chunks)
+        count_of(storage.undergoal_chunks, "chunk")
     )
 }
 
 fn describe_node(node: &Node) -> String {
     let Some(setup) = &node.setup else {
         let role = if node.is_master { ", Master" } else { "" };
-        return count_of(node.guest_count, "guest") + role;
+        return count_of(node.guest_count as u64, "guest") + role;
     };
 
     let mut parts = Vec::new();

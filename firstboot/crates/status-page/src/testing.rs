@@ -1,4 +1,4 @@
-//! The readings of a healthy cluster, for tests to change.
+//! Clusters for tests to change, and the documents with which tests compare.
 
 use std::net::Ipv4Addr;
 
@@ -6,7 +6,7 @@ use crate::assemble::Inputs;
 use crate::readings::{
     ClusterReading, ConfiguredGuest, ElectionReading, GuestsReading, HeardNode, LedgerNode, Reading,
 };
-use crate::snapshot::{Election, Event, GuestType, Level};
+use crate::snapshot::{Election, Event, GuestType, Level, Snapshot};
 
 pub(crate) fn event(id: &str, time_ms: u64) -> Event {
     Event {
@@ -77,4 +77,37 @@ pub(crate) fn healthy_cluster(node_count: u8, guest_count: u32) -> Inputs {
         guests: Some(Reading::now(GuestsReading(guests.collect()))),
         ..Inputs::default()
     }
+}
+
+/// The path of a file below `docs`.
+pub(crate) fn docs_path(name: &str) -> String {
+    format!("{}/../../../docs/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+pub(crate) fn read_docs(name: &str) -> String {
+    std::fs::read_to_string(docs_path(name)).unwrap()
+}
+
+/// The example of `/status.json`: a cluster with a joining server and one warning.
+pub(crate) fn example_snapshot() -> Snapshot {
+    serde_json::from_str(&read_docs("examples/status.json")).unwrap()
+}
+
+/// The cells of the table below `heading` in `docs/monitoring.md`, without its header.
+pub(crate) fn documented_rows(heading: &str) -> Vec<Vec<String>> {
+    let page = read_docs("monitoring.md");
+    let (_, section) = page.split_once(&format!(" {heading}\n")).unwrap();
+    let table = section.lines().skip_while(|line| !line.starts_with('|'));
+
+    let mut rows = Vec::new();
+    for line in table.take_while(|line| line.starts_with('|')).skip(2) {
+        let cells = line.trim_matches('|').split('|');
+        rows.push(cells.map(|cell| cell.trim().to_owned()).collect());
+    }
+    rows
+}
+
+/// The words that `text` has between backticks.
+pub(crate) fn code_spans(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
 }

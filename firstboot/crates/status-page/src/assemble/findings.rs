@@ -31,10 +31,13 @@ pub(super) fn list(inputs: &Inputs, election: &Election, nodes: &[Node]) -> Vec<
     own.check_chunks(inputs);
     own.check_freshness(inputs);
 
-    // The doctor has the better commands, so it has the word on each kind that it reports.
+    // The doctor has the better commands, so its finding replaces one of the same kind, unless that
+    // is more serious.
     let mut findings = doctors_findings(inputs);
-    own.findings
-        .retain(|own| findings.iter().all(|doctors| doctors.kind != own.kind));
+    own.findings.retain(|own| {
+        let covers = |doctors: &Finding| doctors.kind == own.kind && doctors.level >= own.level;
+        !findings.iter().any(covers)
+    });
     findings.extend(own.findings);
     findings.sort_by_key(|finding| Reverse(finding.level));
     findings
@@ -132,7 +135,7 @@ impl OwnFindings<'_> {
         let heard_nodes = inputs.heard_nodes();
         let count = heard_nodes
             .values()
-            .map(|node| node.frozen_guests.len())
+            .map(|node| node.frozen_guests.len() as u64)
             .sum();
         if count > 0 {
             let message = format!("fencing has frozen {}", count_of(count, "guest"));
@@ -148,10 +151,13 @@ impl OwnFindings<'_> {
         let undergoal = storage.undergoal_chunks;
         let missing = storage.missing_chunks;
         if missing > 0 {
-            let message = format!("{undergoal} chunks have too few copies, {missing} of them none");
+            let message = format!("MooseFS has no copy of {}", count_of(missing, "chunk"));
             self.add(Level::Error, "chunks", message);
         } else if undergoal > 0 {
-            let message = format!("{undergoal} chunks have too few copies");
+            let message = format!(
+                "MooseFS has too few copies of {}",
+                count_of(undergoal, "chunk")
+            );
             self.add(Level::Warning, "chunks", message);
         }
     }
@@ -194,13 +200,13 @@ fn describe_unreachable(names: &[&str]) -> String {
 }
 
 pub(super) fn health(findings: &[Finding], nodes: &[Node]) -> Health {
-    let count_at = |level| findings.iter().filter(|it| it.level == level).count();
+    let count_at = |level| findings.iter().filter(|it| it.level == level).count() as u64;
     let errors = count_at(Level::Error);
     let warnings = count_at(Level::Warning);
     let busy = nodes
         .iter()
         .filter(|node| node.level == Level::Busy)
-        .count();
+        .count() as u64;
 
     let verb = |count| if count == 1 { "needs" } else { "need" };
     let (level, summary) = if errors > 0 {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::readings::{DoctorReading, ServerProgress, monotonic_ms};
-use crate::snapshot::{Finding, Level, NodeState, Setup};
+use crate::snapshot::{Finding, Level, NodeState, Setup, Storage};
 use crate::testing::healthy_cluster;
 
 fn election_of(inputs: &mut Inputs) -> &mut ElectionReading {
@@ -15,9 +15,9 @@ fn kinds(snapshot: &Snapshot) -> Vec<&str> {
         .collect()
 }
 
-fn doctors_finding(kind: &str) -> Finding {
+fn doctors_finding(level: Level, kind: &str) -> Finding {
     Finding {
-        level: Level::Warning,
+        level,
         kind: kind.to_owned(),
         node: "node-1".to_owned(),
         message: "from the doctor".to_owned(),
@@ -69,7 +69,10 @@ fn a_removed_node_is_not_listed_although_the_election_remembers_it() {
 fn the_doctors_word_on_a_node_counts_until_a_node_comes_or_goes() {
     let examined = |changed_at_ms, is_reachable| {
         let mut inputs = healthy_cluster(3, 0);
-        let findings = ["unreachable", "clock"].map(doctors_finding);
+        let findings = [
+            doctors_finding(Level::Error, "unreachable"),
+            doctors_finding(Level::Warning, "clock"),
+        ];
         inputs.reports.doctor = Some(Reading::now(DoctorReading(findings.into())));
         election_of(&mut inputs).changed_at_ms = changed_at_ms;
         election_of(&mut inputs).nodes[1].is_reachable = is_reachable;
@@ -81,6 +84,26 @@ fn the_doctors_word_on_a_node_counts_until_a_node_comes_or_goes() {
     assert_eq!(unchanged.findings[0].message, "from the doctor");
 
     assert_eq!(kinds(&examined(monotonic_ms() + 60_000, true)), ["clock"]);
+}
+
+#[test]
+fn a_warning_of_the_doctor_does_not_hide_lost_chunks() {
+    let mut inputs = healthy_cluster(3, 0);
+    let warning = doctors_finding(Level::Warning, "chunks");
+    inputs.reports.doctor = Some(Reading::now(DoctorReading(vec![warning])));
+    inputs.reports.storage = Some(Reading::now(Storage {
+        undergoal_chunks: 5,
+        missing_chunks: 1,
+        ..Storage::default()
+    }));
+
+    let snapshot = inputs.into_snapshot(0);
+
+    assert_eq!(snapshot.health.level, Level::Error);
+    assert_eq!(
+        snapshot.findings[0].message,
+        "MooseFS has no copy of 1 chunk"
+    );
 }
 
 #[test]
