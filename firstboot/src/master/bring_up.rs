@@ -23,6 +23,9 @@ use crate::state::{journal, pause};
 /// Enough to format many large disks.
 const STAGE_TIMEOUT: Duration = Duration::from_hours(24);
 
+/// The exit code of a panic. That of a killed process is higher.
+const PANIC_EXIT_CODE: i32 = 101;
+
 /// Sets the node up completely. Idempotent.
 pub(crate) fn set_up_node(system: &System, site: &Site) -> ActionOutcome {
     if let Err(error) = pause::ensure_not_paused(&system.root) {
@@ -86,11 +89,16 @@ fn outcome_of_stage(result: Result<Output>) -> ActionOutcome {
     match output.code {
         0 => ActionOutcome::Done,
         code if code == ErrorClass::TryLater as i32 => ActionOutcome::TryLater(message),
+        // A process that was killed or has panicked has given no reason of its own.
+        code if code >= PANIC_EXIT_CODE => {
+            ActionOutcome::Failed(format!("exit code {code}: {message}"))
+        }
+        // `cias run` may have mailed its reason, and only the same text counts as a duplicate.
         code => {
             let is_final = ErrorClass::PERMANENT
                 .iter()
                 .any(|class| *class as i32 == code);
-            ActionOutcome::failure(is_final, format!("exit code {code}: {message}"))
+            ActionOutcome::failure(is_final, message)
         }
     }
 }
@@ -187,12 +195,9 @@ mod tests {
             ),
             (
                 output(5, "error: no\n"),
-                ActionOutcome::Refused("exit code 5: no".into()),
+                ActionOutcome::Refused("no".into()),
             ),
-            (
-                output(1, "error: no\n"),
-                ActionOutcome::Failed("exit code 1: no".into()),
-            ),
+            (output(1, "error: no\n"), ActionOutcome::Failed("no".into())),
             (
                 output(137, ""),
                 ActionOutcome::Failed("exit code 137: ".into()),

@@ -26,16 +26,6 @@ use crate::status::{NodeStatus, OverallState, is_journal_locked};
 /// How long the boot's own `cias run` gets before the agent checks whether it is done.
 const BOOT_RUN_GRACE: Duration = Duration::from_mins(2);
 
-/// The reason as the child process `cias run` gave it, without the exit code that
-/// [`crate::master::bring_up`] has put in front. That process may have mailed the reason already,
-/// and only the same text is recognised as a duplicate.
-fn strip_exit_code(reason: &str) -> &str {
-    let rest = reason
-        .strip_prefix("exit code ")
-        .and_then(|rest| rest.split_once(": "));
-    rest.map_or(reason, |(_, rest)| rest)
-}
-
 /// Whether the Master's refusal invites this removed node to join again. The Master may be of an
 /// earlier release, and the frame has no other sign of that than the text.
 fn invites_to_rejoin(refusal: &str) -> bool {
@@ -457,22 +447,8 @@ impl Agent<'_> {
 
     fn notify_of_failure(&self, reason: &str, will_retry: bool) {
         self.notify(AgentNotice::Failed {
-            reason: strip_exit_code(reason).to_owned(),
+            reason: reason.to_owned(),
             will_retry,
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_exit_code_is_stripped_from_a_reason() {
-        assert_eq!(
-            strip_exit_code("exit code 5: step 1 of 4: a: no: b"),
-            "step 1 of 4: a: no: b"
-        );
-        assert_eq!(strip_exit_code("vmbr0: down"), "vmbr0: down");
     }
 }
