@@ -191,7 +191,8 @@ fn inittab_starts_the_daemons_before_the_boot_scripts_and_the_banner_before_the_
         assert_eq!(
             ids(),
             [
-                "id", "si", "cias", "ciag", "ciaw", "ciav", "l0", "l2", "l6", "ciab", "z6", "1"
+                "id", "si", "cias", "ciag", "ciaw", "ciac", "ciap", "ciav", "l0", "l2", "l6",
+                "ciab", "z6", "1"
             ],
             "{version:?}"
         );
@@ -217,7 +218,33 @@ fn inittab_starts_the_daemons_before_the_boot_scripts_and_the_banner_before_the_
     // A custom inittab has other ids.
     fs::write(&inittab, "r2:2:wait:/etc/init.d/rc 2\n").unwrap();
     run(root.path(), "postinst", &["configure", "0.1.0"]);
-    assert_eq!(ids(), ["r2", "cias", "ciag", "ciaw", "ciav", "ciab"]);
+    assert_eq!(
+        ids(),
+        ["r2", "cias", "ciag", "ciaw", "ciac", "ciap", "ciav", "ciab"]
+    );
+}
+
+#[test]
+fn an_upgrade_adds_the_status_page_to_inittab_and_a_downgrade_removes_it() {
+    let root = root(None);
+    let inittab = root.path().join("etc/inittab");
+    let read_inittab = || fs::read_to_string(&inittab).unwrap();
+    fs::write(&inittab, INITTAB).unwrap();
+    run(root.path(), "postinst", &["configure", ""]);
+    let with_page = read_inittab();
+
+    run(root.path(), "prerm", &["upgrade", "0.1.0"]);
+    let without_page = read_inittab();
+    assert!(!without_page.contains("status-"), "{without_page}");
+    assert!(without_page.contains("\ncias:"), "{without_page}");
+
+    for action in ["configure", "abort-upgrade"] {
+        fs::write(&inittab, &without_page).unwrap();
+        run(root.path(), "postinst", &[action, "0.1.0"]);
+        for line in with_page.lines() {
+            assert!(read_inittab().contains(line), "{action}: {line}");
+        }
+    }
 }
 
 /// The held services' init scripts must be installed and configured before our package is.
