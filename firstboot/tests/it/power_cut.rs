@@ -9,9 +9,18 @@ use crate::support::node::{Node, PINNED_FOUNDER};
 
 const KILLED: i32 = 9;
 
+/// A founder on which the optional steps have work to do, too.
+fn fresh_founder() -> Node {
+    let site = format!("{PINNED_FOUNDER}[network]\nntp = ['192.0.2.1']\n");
+    let node = Node::new("fresh-node", &site);
+    node.put("etc/init.d/ntp", "");
+    node.put("etc/ntp.conf", "server 0.debian.pool.ntp.org iburst\n");
+    node
+}
+
 #[test]
 fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
-    let whole = Node::new("fresh-node", PINNED_FOUNDER);
+    let whole = fresh_founder();
     let list = whole.path("calls");
     let output = whole.cias(&["run"], &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
     assert!(
@@ -48,7 +57,7 @@ fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
     }
     assert!(commands > 3, "only {commands} commands were run");
     for point in 1..=points {
-        let node = Node::new("fresh-node", PINNED_FOUNDER);
+        let node = fresh_founder();
         let cut = node.cias(&["run"], &[("CIAS_FAILPOINT", &format!("#{point}"))]);
         assert_eq!(
             cut.status.signal(),

@@ -46,6 +46,11 @@ pub fn vlan_interface(vlan: u16) -> String {
     format!("{BOND}.{vlan}")
 }
 
+/// The bridge for the guests of a VLAN beside a tagged LAN, such as `vmbr30`.
+pub fn guest_bridge(vlan: u16) -> String {
+    format!("vmbr{vlan}")
+}
+
 /// The VLAN of the bond that ifupdown puts into the bridge; `None` if the LAN is untagged. The
 /// file decides and not the kernel, because the VLAN's interface is gone while the bridge is down.
 pub fn configured_vlan(root: &Sysroot) -> Option<u16> {

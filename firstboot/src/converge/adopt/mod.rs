@@ -241,7 +241,7 @@ fn restart_network(system: &System, site: &Site) -> Result<()> {
         system.runner.run(&Command::new("ifup").arg(interface))?;
     }
     for vlan in &site.network.guest_vlans {
-        let bridge = format!("vmbr{vlan}");
+        let bridge = interfaces::guest_bridge(*vlan);
         system.runner.run(&Command::new("ifup").arg(bridge))?;
     }
     Ok(())

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use cias_host::interfaces::BOND;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_site::Site;
 
 use crate::state::step::{Step, StepFinding};
@@ -25,24 +25,26 @@ impl Step for MtuCheckStep {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let wanted = self.wanted.to_string();
-        let found = system
-            .root
-            .read_trimmed(&format!("/sys/class/net/{BOND}/mtu"));
-
         let mut finding = StepFinding::done();
-        if let Some(found) = found
-            && found != wanted
-        {
-            finding.warnings.push(format!(
-                "network.mtu: found {found} on {BOND}, wanted {wanted}: a changed MTU needs `cias run --stage identity --again` \
-                 and a reboot; if that was done, a NIC does not support it"
-            ));
-        }
+        finding
+            .warnings
+            .extend(describe_mismatch(&system.root, self.wanted));
         Ok(finding)
     }
 
     fn apply(&self, _system: &System) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
+}
+
+/// `None` if the bond has the `wanted` MTU, or does not exist yet.
+pub(crate) fn describe_mismatch(root: &Sysroot, wanted: u16) -> Option<String> {
+    let found = root.read_trimmed(&format!("/sys/class/net/{BOND}/mtu"))?;
+    if found == wanted.to_string() {
+        return None;
+    }
+    Some(format!(
+        "network.mtu: found {found} on {BOND}, wanted {wanted}: a changed MTU needs `cias run --stage identity --again` \
+         and a reboot; if that was done, a NIC does not support it"
+    ))
 }

@@ -27,6 +27,7 @@ pub(super) enum FindingKind {
     NoVote,
     HalfJoined,
     Credentials,
+    Network,
     Clock,
     Cron,
     Lock,
@@ -48,6 +49,7 @@ impl FindingKind {
             Self::DiskFull | Self::SetAside => Self::Disk,
             Self::RunsTwice | Self::Frozen | Self::NoVote | Self::SiteMaintenance => Self::NoMaster,
             Self::RivalChunks => Self::Chunks,
+            Self::Network => Self::Slow,
             known => known,
         }
     }

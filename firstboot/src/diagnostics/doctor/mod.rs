@@ -9,6 +9,7 @@ mod finding;
 mod fix;
 mod free_space;
 mod guests;
+mod network;
 mod node_report;
 mod publish;
 mod storage;
@@ -384,10 +385,14 @@ mod tests {
             FindingKind::Frozen,
             FindingKind::SiteMaintenance,
             FindingKind::RivalChunks,
+            FindingKind::Network,
         ];
         let mut findings = new_kinds.map(|kind| Finding::new(kind, "a", ""));
         adapt_to_first_release(&mut findings);
         let sent = findings.map(|finding| to_value(finding.kind).unwrap());
-        assert_eq!(sent, ["disk", "disk", "no-master", "no-master", "chunks"]);
+        assert_eq!(
+            sent,
+            ["disk", "disk", "no-master", "no-master", "chunks", "slow"]
+        );
     }
 }

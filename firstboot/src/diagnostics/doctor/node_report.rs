@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 
 use super::finding::{Finding, FindingKind};
 use super::guests::{self, RunningGuests};
-use super::{configuration, failover, storage};
+use super::{configuration, failover, network, storage};
 use crate::cluster::{address_conflict, probe};
 use crate::master::elector::view::ElectorView;
 use crate::services::keepalived::BRIDGE;
@@ -193,6 +193,8 @@ impl NodeReport {
         let mut checks: Vec<(_, Check)> = vec![
             ("the addresses", check_address_conflicts),
             ("the host name", check_host_name),
+            ("the guests' VLANs", network::check_guest_vlans),
+            ("the MTU", network::check_mtu),
             ("the frozen guests", guests::check_frozen_guests),
             ("the site's maintenance", failover::check_site_maintenance),
         ];

@@ -258,7 +258,7 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         program: "ping",
         package: "iputils-ping",
         version: "20101006",
-        options: &["-n", "-c", "-w"],
+        options: &["-n", "-c", "-s", "-w"],
         values: &[],
         source: "iputils's manual since 20020927, inferred",
     },

@@ -1,0 +1,127 @@
+//! Checks that the VLANs and the MTU of the site file are in force. A site that sets neither has no
+//! findings here.
+
+use anyhow::Result;
+use cias_host::interfaces;
+use cias_host::runner::Command;
+use cias_host::system::System;
+
+use super::finding::{Finding, FindingKind};
+use super::node_report::CheckContext;
+use crate::converge::network::mtu;
+
+/// Every switch passes packets of this size.
+const ETHERNET_MTU: u16 = 1500;
+
+/// The headers of IPv4 and ICMP, which `ping -s` does not count.
+const PING_HEADER_BYTES: u16 = 28;
+
+/// Finds the VLANs of `network.guest_vlans` that have no bridge on this node.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
+pub(super) fn check_guest_vlans(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let mut findings = Vec::new();
+    for &vlan in &node.site.network.guest_vlans {
+        let bridge = interfaces::guest_bridge(vlan);
+        let uplink = interfaces::vlan_interface(vlan);
+        let port = format!("/sys/class/net/{bridge}/brif/{uplink}");
+        if system.root.exists(&port) {
+            continue;
+        }
+
+        let message = format!(
+            "it has no bridge {bridge} on {uplink}, so guests of VLAN {vlan} cannot run there; the remedy also writes the network's files again"
+        );
+        let remedy = format!("cias run --stage identity --again && ifup {bridge}");
+        let finding = node.finding(FindingKind::Network, message);
+        findings.push(finding.with_remedy(remedy));
+    }
+    Ok(findings)
+}
+
+/// Finds a bond without the site's MTU, and a switch that drops jumbo frames.
+pub(super) fn check_mtu(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let Some(wanted) = node.site.network.mtu else {
+        return Ok(Vec::new());
+    };
+    if let Some(mismatch) = mtu::describe_mismatch(&system.root, wanted) {
+        return Ok(vec![node.finding(FindingKind::Network, mismatch)]);
+    }
+    if node.is_master || wanted == ETHERNET_MTU {
+        return Ok(Vec::new());
+    }
+
+    // A Master that answers no ping at all is another check's finding.
+    if master_answers(system, node, wanted)? || !master_answers(system, node, ETHERNET_MTU)? {
+        return Ok(Vec::new());
+    }
+    let message = format!(
+        "the Master answers its packets of {ETHERNET_MTU} bytes, but not those of {wanted}: either the Master does not have network.mtu yet, \
+         or a switch drops jumbo frames, which makes MooseFS and migrations hang"
+    );
+    Ok(vec![node.finding(FindingKind::Network, message)])
+}
+
+/// Whether the VIP answers a ping of `packet_bytes`. Two pings fit into the time of one check.
+fn master_answers(system: &System, node: &CheckContext, packet_bytes: u16) -> Result<bool> {
+    let seconds = (node.pace.response_timeout() / 2).as_secs();
+    let ping = Command::new("ping")
+        .args(["-n", "-c", "1", "-w", &seconds.to_string()])
+        .args(["-s", &(packet_bytes - PING_HEADER_BYTES).to_string()])
+        .arg(node.site.network.vip.to_string());
+    Ok(system.runner.output(&ping)?.code == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+    use cias_site::testing::example_with;
+
+    use super::super::node_report::Pace;
+    use super::*;
+
+    fn node_with(network_keys: &str) -> CheckContext {
+        let site = example_with(&format!("[network]\n{network_keys}"));
+        CheckContext {
+            identity: site.founder_identity(None),
+            site,
+            is_master: false,
+            pace: Pace::Quick,
+        }
+    }
+
+    #[test]
+    fn only_a_switch_that_drops_large_packets_and_passes_small_ones_is_a_finding() {
+        let large_ping = "ping -n -c 1 -w 1 -s 8972 10.254.0.254";
+        for (keys, bond_mtu, lost_pings, wanted) in [
+            ("", 1500, large_ping, None),
+            ("mtu = 9000", 9000, "none", None),
+            ("mtu = 9000", 9000, "ping", None),
+            ("mtu = 9000", 9000, large_ping, Some("not those of 9000")),
+            ("mtu = 9000", 1500, "none", Some("found 1500 on bond0")),
+        ] {
+            let tree = Tree::from_text(&format!("/sys/class/net/bond0/mtu = {bond_mtu}\n"));
+            let fake = Fake::default().fails(lost_pings, 1, "");
+            let findings = check_mtu(&fake.on(tree.root()), &node_with(keys)).unwrap();
+
+            assert_eq!(
+                findings.len(),
+                usize::from(wanted.is_some()),
+                "{findings:?}"
+            );
+            if let Some(wanted) = wanted {
+                assert!(findings[0].message.contains(wanted), "{findings:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_guests_vlan_without_its_bridge_is_a_finding() {
+        let tree = Tree::from_text("/sys/class/net/vmbr30/brif/bond0.30/\n");
+        let node = node_with("vlan = 20\nguest_vlans = [30, 40]");
+        let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node).unwrap();
+
+        assert_eq!(findings.len(), 1, "{findings:?}");
+        assert!(findings[0].message.contains("vmbr40 on bond0.40"));
+    }
+}
