@@ -5,6 +5,7 @@
 //! `form` into an edit, which takes the same path as those of `cias gateway`.
 
 mod form;
+mod log_file;
 mod login;
 mod pages;
 mod server;
@@ -18,15 +19,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_gateway::numbers::ADMIN_PAGE_BACKEND;
-use cias_host::logging;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_web::{Limits, Server};
 
 use server::AdminServer;
-
-/// Logins and changes, each with its time, user and address.
-const LOG_FILE: &str = "/var/log/cias-admin-page.log";
 
 const MAX_FORM_BYTES: usize = 256 << 10;
 
@@ -56,7 +53,7 @@ pub fn serve(root: &Sysroot, options: &AdminPageOptions) -> Result<()> {
     root.require_root("cias gateway admin-page")?;
 
     let listener = TcpListener::bind(address).with_context(|| format!("listening at {address}"))?;
-    let _log = logging::to_file(&root.path(LOG_FILE))?;
+    let log = log_file::open(root)?;
     let server = AdminServer::new(root.clone(), options.session_timeout)?;
 
     let defaults = Limits::default();
@@ -73,5 +70,6 @@ pub fn serve(root: &Sysroot, options: &AdminPageOptions) -> Result<()> {
         .start(move |request| server.handle(request))?;
 
     log::info!("admin page: listening at {address}");
+    drop(log);
     running.wait()
 }

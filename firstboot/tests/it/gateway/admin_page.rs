@@ -8,6 +8,8 @@ mod viewing;
 use self::browser::Browser;
 use super::world::{ADMIN, World};
 
+const LOG_FILE: &str = "/var/log/cias-admin-page.log";
+
 const PASSWORD: &str = "correct: hörse & battery";
 
 /// Applies `text`, creates the administrator alice, and starts the page with `options`.
@@ -38,5 +40,5 @@ fn active_text(world: &World) -> String {
 }
 
 fn page_log(world: &World) -> String {
-    world.read("/var/log/cias-admin-page.log")
+    world.read(LOG_FILE)
 }

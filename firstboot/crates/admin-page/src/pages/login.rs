@@ -135,12 +135,12 @@ fn authenticate(
 
     match Account::find(&system.root, user)? {
         Some(account) if account.has_password(&system, password)? => return Ok(Some(account)),
-        Some(_) => log::warn!(
+        Some(_) => log::info!(
             "admin page: {} from {client}: wrong password",
             text::line(user)
         ),
         // The name is not logged, because it may be a password in the wrong field.
-        None => log::warn!("admin page: login from {client}: no such administrator"),
+        None => log::info!("admin page: login from {client}: no such administrator"),
     }
 
     system

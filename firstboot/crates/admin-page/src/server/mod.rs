@@ -15,6 +15,7 @@ use cias_web::layout::{PageTemplates, SECURITY_HEADERS};
 use cias_web::{Method, Request, Response, StatusCode};
 use minijinja::context;
 
+use crate::log_file::{self, LOG_FILE};
 use crate::login::accounts::Account;
 use crate::login::rate_limit::LoginRateLimit;
 use crate::login::sessions::{Session, SessionStore};
@@ -60,9 +61,15 @@ impl AdminServer {
     }
 
     pub(crate) fn handle(&self, request: &Request) -> Response {
+        // A full disk must not lock the administrators out.
+        let log = log_file::open(&self.root);
+        if let Err(error) = &log {
+            log::warn!("admin page: {error:#}");
+        }
+
         let mut response = self.respond(request).unwrap_or_else(|error| {
             log::error!("admin page: {}: {error:#}", request.path());
-            let text = format!("The page failed. {} has the reason.\n", crate::LOG_FILE);
+            let text = format!("The page failed. {LOG_FILE} has the reason.\n");
             Response::text(text).with_status(StatusCode::INTERNAL_SERVER_ERROR)
         });
 

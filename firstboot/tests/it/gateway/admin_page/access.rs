@@ -5,7 +5,7 @@ use std::time::Duration;
 use cias_host::needs_root;
 
 use super::browser::{Browser, ORIGIN};
-use super::{PASSWORD, active_text, create_user, gateway_with_page, logged_in, page_log};
+use super::{LOG_FILE, PASSWORD, active_text, create_user, gateway_with_page, logged_in, page_log};
 use crate::gateway::EXAMPLE;
 use crate::gateway::world::{ADMIN, Client, VM101, WORKPLACE};
 
@@ -185,4 +185,26 @@ fn clients_outside_the_list_and_oversized_forms_are_refused() {
     world
         .gate("cias gateway admin-page --listen 0.0.0.0:7793")
         .fails(5, "wanted a loopback address");
+}
+
+#[test]
+fn a_full_log_is_rotated_and_five_older_ones_are_kept() {
+    needs_root!();
+    let world = gateway_with_page(EXAMPLE, "");
+
+    for round in 1..=6 {
+        let fill = format!("echo round {round} >{LOG_FILE}; truncate -s 2M {LOG_FILE}");
+        world.gate(&fill).ok();
+        logged_in(&world, "alice");
+
+        let log = page_log(&world);
+        assert!(
+            log.lines().count() == 1 && log.contains("logged in"),
+            "{log}"
+        );
+    }
+
+    let kept = world.gate(&format!("head -qn 1 {LOG_FILE}.*")).ok();
+    assert_eq!(kept, "round 6\nround 5\nround 4\nround 3\nround 2");
+    assert_eq!(world.gate(&format!("stat -c %a {LOG_FILE}")).ok(), "600");
 }

@@ -71,7 +71,7 @@ impl<'w> Browser<'w> {
     pub fn submit_with(&self, form: &Form, options: &str) -> Page {
         let mut pairs = Vec::new();
         for (name, value) in &form.fields {
-            let value = value.replace('\n', "\r\n");
+            let value = value.replace("\r\n", "\n").replace('\n', "\r\n");
             pairs.push(format!("{name}={}", percent_encoded(&value)));
         }
 
