@@ -515,6 +515,11 @@ const DOUBTFUL: &[(&str, &str, &str)] = &[
         "vm.level: public-web-2014.example.com is for the level admin",
     ),
     (
+        "domain = \"pve2.example.com\"",
+        "domain = 'pve2.example.com'\nredirect_to_https = false",
+        "pve.redirect_to_https: the login to Proxmox VE is offered over plain HTTP",
+    ),
+    (
         "[wan]",
         "mgmt_ssh = []\n[wan]",
         "lan.mgmt_ssh: without 10.254.0.254",

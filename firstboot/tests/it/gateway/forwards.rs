@@ -1,6 +1,7 @@
 //! The firewall: forwarded ports, outgoing traffic, and the gateway's own SSH.
 
 use cias_host::{needs, needs_program, needs_root};
+use cias_site::installed::SITE_FILE;
 
 use super::world::{
     ADMIN, BLACKLISTED, FOUNDER, INTERNET, MASTER, NAS, NODE, VM101, VM205, VM10501, WORKPLACE,
@@ -329,16 +330,29 @@ fn connections_are_logged_where_a_row_says_so() {
     );
 }
 
-/// What keepalived and the Master's first route table add to the node that becomes the Master.
-const MASTERS_WAN_ADDRESS: &str = "ip address add 192.168.56.101/24 dev eth0
-    ip route add 192.168.56.0/24 dev eth0 src 192.168.56.101 table 7322
-    ip route add 10.0.0.0/8 dev eth0 table 7322
-    ip route add default via 192.168.56.1 src 192.168.56.101 table 7322
-    ip rule add from 192.168.56.101 table 7322 priority 7322";
+/// Gives the founder a node's bridge, and the WAN address that keepalived adds on the Master.
+fn add_masters_wan_address(world: &World) {
+    let commands = "ip link set eth0 down
+        ip link set eth0 name vmbr0 up
+        ip route add default via 10.0.0.254
+        ip address add 192.168.56.101/24 dev vmbr0";
+    world.on("founder", commands).ok();
+}
 
-/// The route for replies to forwarded clients, which the Master adds afterwards.
-const MASTERS_REPLY_ROUTE: &str = "ip route add 192.168.56.0/24 via 10.0.0.254 table 7324
-    ip rule add from 10.0.0.0/8 table 7324 priority 7324";
+/// Runs `cias promote` on the founder, as keepalived does once it has added the addresses.
+fn add_masters_routes(world: &World) {
+    let password = format!(
+        "gateway_password_hash = '$6$salt${}'\n[install]",
+        "a".repeat(86)
+    );
+    let site = cias_site::testing::example().replace("[install]", &password)
+        + "[network]\nwan_address = '192.168.56.101/24'\nwan_gateway = '192.168.56.1'\n\
+           [gateway]\nkind = 'appliance'\nproxmox_address = '192.168.56.102'\n";
+    world.write(SITE_FILE, &site);
+    world
+        .on("founder", &format!("chmod 600 {SITE_FILE}; cias promote"))
+        .ok();
+}
 
 /// Starts servers that answer with their port and the client's address.
 fn greet(world: &World, host: &str, ports: &str) {
@@ -370,16 +384,18 @@ fn an_administrator_on_the_wan_reaches_a_master_that_has_its_wan_address() {
         }
     };
 
-    world.on("founder", MASTERS_WAN_ADDRESS).ok();
+    add_masters_wan_address(&world);
     assert_ports_answer();
-    world.on("founder", MASTERS_REPLY_ROUTE).ok();
+    add_masters_routes(&world);
     assert_ports_answer();
 
     assert_eq!(
         world.greeting(ADMIN, "192.168.56.102:60007"),
         "8007 from 192.168.56.50"
     );
-    assert!(world.is_closed(INTERNET, "192.168.56.102:60043"));
+    for port in [60_007, 60_043] {
+        assert!(world.is_closed(WORKPLACE, &format!("192.168.56.102:{port}")));
+    }
 }
 
 #[test]
@@ -387,7 +403,8 @@ fn consoles_reach_the_master_for_administrators_unless_a_row_has_the_port() {
     needs_root!();
     let text = example_with("domain = \"pve2.example.com\"", "services.ssh.ext = 5950");
     let world = World::with(&text);
-    world.on("founder", MASTERS_WAN_ADDRESS).ok();
+    add_masters_wan_address(&world);
+    add_masters_routes(&world);
     greet(&world, "founder", "3128 5900 5951 5999");
 
     for port in [3128, 5900, 5951, 5999] {

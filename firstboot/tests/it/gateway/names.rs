@@ -119,6 +119,9 @@ fn the_wan_cannot_tell_internal_names_from_missing_ones() {
     let world = World::with(&format!(
         "{EXAMPLE}[[dns.record]]\ndomain = 'db.intern.example.com'\nip = '10.0.1.1'\n"
     ));
+    // dnsmasq knows a guest that has a lease in one more way.
+    assert!(lease(&world, "52:54:00:00:01:01", 60).starts_with("10.0.1.1/8 "));
+    assert_eq!(world.read("/run/lease-names"), "vm101 example.com\n");
     assert_eq!(world.lookup("db.intern.example.com"), "10.0.1.1");
     assert_eq!(world.lookup("-x 10.0.1.1"), "vm101.example.com.");
 
@@ -142,6 +145,18 @@ fn the_wan_cannot_tell_internal_names_from_missing_ones() {
         wan_answer(&world, "-x 10.0.1.1"),
         wan_answer(&world, "-x 10.0.1.99")
     );
+
+    // A wildcard must not leave a gap where an internal name is.
+    world
+        .gate("cias gateway dns add '*.example.com' --ip 192.0.2.1")
+        .ok();
+    assert_eq!(world.lookup("vm101.example.com"), "10.0.1.1");
+    let missing = wan_answer(&world, "vm199.example.com");
+    assert!(missing.ends_with("A 192.0.2.1"), "{missing}");
+    for name in internal {
+        let answer = wan_answer(&world, &format!("{name}.example.com"));
+        assert_eq!(answer, missing, "{name}");
+    }
 }
 
 #[test]
@@ -152,12 +167,19 @@ fn a_node_finds_the_mail_server_of_the_sites_domain_without_any_row() {
     let world = World::with(&text);
     world.upstream_dns(
         "--mx-host=example.com,in7.example.com,5 --host-record=in7.example.com,203.0.113.5 \
-         --host-record=www.example.com,vm101.example.com,203.0.113.6,2001:db8::6",
+         --local-ttl=300 --host-record=www.example.com,vm101.example.com,203.0.113.6,2001:db8::6",
     );
     let ask = |question: &str| world.dig(NODE, &format!("+short @10.0.0.254 {question}"));
 
     assert_eq!(ask("example.com MX"), "5 in7.example.com.");
     assert_eq!(ask("in7.example.com"), "203.0.113.5");
+    world.start(
+        "outside",
+        "socat TCP4-LISTEN:25,bind=203.0.113.5 'SYSTEM:echo 220 ready'",
+    );
+    world.wait_for_listeners("outside", "25");
+    assert_eq!(world.greeting(NODE, "203.0.113.5:25"), "220 ready");
+
     // The gateway's own names win, for every type of record.
     assert_eq!(ask("example.com"), "192.168.56.102");
     assert_eq!(
@@ -168,7 +190,7 @@ fn a_node_finds_the_mail_server_of_the_sites_domain_without_any_row() {
         ask("vm101.example.com A vm101.example.com AAAA"),
         "10.0.1.1"
     );
-    assert_eq!(wan_answer(&world, "in7.example.com"), "NXDOMAIN");
+    assert!(!wan_answer(&world, "in7.example.com").contains("203.0.113.5"));
 
     world
         .apply(&text.replace("[proxy]", "[dns]\nforward_unknown = false\n[proxy]"))
@@ -235,6 +257,12 @@ ip = "192.0.2.1"
 domain = "*.test.apps.example.com"
 ip = "192.0.2.2"
 [[dns.record]]
+domain = "*.zone.example.com"
+ip = "192.0.2.3"
+[[redirect]]
+domain = "*.old.zone.example.com"
+url = "http://www.example.com"
+[[dns.record]]
 domain = "*.intern.example.com"
 ip = "10.0.1.1"
 "#;
@@ -250,6 +278,8 @@ fn the_most_specific_name_or_wildcard_wins_and_the_master_has_a_name() {
         ("old.apps", "192.168.56.102"),
         ("apps", "192.0.2.1"),
         ("a.test.apps", "192.0.2.2"),
+        ("a.zone", "192.0.2.3"),
+        ("a.old.zone", "192.168.56.102"),
     ] {
         let name = format!("{name}.example.com");
         assert_eq!(world.lookup(&name), address, "{name}");
@@ -265,10 +295,12 @@ fn the_most_specific_name_or_wildcard_wins_and_the_master_has_a_name() {
 }
 
 /// The lease that this MAC address gets within `seconds`: address, prefix, router and resolver.
+/// Its host name and domain go to `/run/lease-names`.
 fn lease(world: &World, mac: &str, seconds: u8) -> String {
     world.write(
         "/run/lease",
-        "#!/bin/sh\n[ $1 != bound ] || echo $ip/$mask $router $dns\n",
+        "#!/bin/sh\n[ $1 = bound ] || exit 0\necho $ip/$mask $router $dns\n\
+         echo $hostname $domain >/run/lease-names\n",
     );
     let client =
         format!("busybox udhcpc -f -q -n -t {seconds} -T 1 -i eth0 -s /run/lease -x hostname:wpad");

@@ -27,10 +27,11 @@ pub(super) fn config(router: &RouterConfig, values: &Value) -> Result<String> {
         zones: Zones::of(router),
         named_addresses: BTreeSet::new(),
     };
-    for host in names::lan_records(router)
-        .iter()
-        .chain(&names::public_records(router))
-    {
+    let mut hosts = names::lan_records(router);
+    hosts.extend(names::public_records(router));
+    // For the WAN dnsmasq takes the last wildcard that matches, so the longest must come last.
+    hosts.sort_by_key(|host| host.names[0].strip_prefix('*').map(str::len));
+    for host in &hosts {
         for name in &host.names {
             writer.address(name, host.address)?;
         }

@@ -90,7 +90,8 @@ fn check_owners(router: &RouterConfig, findings: &Findings) {
     }
 }
 
-/// Checks that each redirect to HTTPS leads somewhere, and that a name has one kind of TLS.
+/// Checks that each redirect to HTTPS leads somewhere, that no login lacks one, and that a name has
+/// one kind of TLS.
 pub(super) fn check_https(router: &RouterConfig, findings: &Findings) {
     if router.proxy.redirect_to_https && router.proxy.tls == TlsMode::Off {
         findings.report(
@@ -107,6 +108,15 @@ pub(super) fn check_https(router: &RouterConfig, findings: &Findings) {
             findings.warn(
                 &format!("{}.redirect_to_https", machine.path),
                 "the proxy refuses this name: it is for HTTPS only, but proxy.tls is off and no HTTPS port is forwarded",
+            );
+        }
+
+        let is_proxmox_login =
+            machine.kind == MachineKind::Pve && machine.scheme == BackendScheme::Https;
+        if is_proxmox_login && !machine.redirect_to_https {
+            findings.warn(
+                &format!("{}.redirect_to_https", machine.path),
+                "the login to Proxmox VE is offered over plain HTTP, so root's password crosses the WAN in the clear; remove this key",
             );
         }
 
