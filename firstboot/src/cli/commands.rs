@@ -1,5 +1,6 @@
 //! Calls the function that implements the parsed command.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -12,6 +13,7 @@ use cias_host::system::{Sysroot, System};
 use cias_machine::facts::disks::DiskSource;
 use cias_machine::install::survey::Survey;
 use cias_machine::install::{postinstall, preinstall, unattended};
+use cias_site::region::REGION_PATH;
 
 use super::print::{print, print_coloured, print_line};
 use crate::cli::{self, Cli, Command};
@@ -22,6 +24,7 @@ use crate::master::elector::{self, daemon, witness};
 use crate::master::transitions::{self, VipTransition};
 use crate::master::{dead, failover, role, services, switch, thaw};
 use crate::services::{backup, inventory};
+use crate::status::install_announcer::InstallAnnouncer;
 use crate::status::{NodeStatus, OverallState, banner, collector, page};
 use crate::{agent, diagnostics, notify};
 
@@ -100,7 +103,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             })
         }
         Command::Simulate(options) => simulate(&options),
-        Command::Install => unattended::install(),
+        Command::Install => install(),
         Command::Preinstall(args) => run_preinstall(args),
         Command::Postinstall(args) => run_postinstall(args),
     }
@@ -164,6 +167,18 @@ fn facts(root: &Sysroot, output: cli::OutputArgs) -> Result<()> {
         &DiskSource::of_this_server(&runner).with_root(root),
     )?;
     print(output.json, &survey, || survey.report.to_text())
+}
+
+fn install() -> Result<()> {
+    // The installation itself reports a site that cannot be read.
+    let site = preinstall::read_site_region(Path::new(REGION_PATH)).ok();
+    let announcer = site.and_then(|(_, site)| InstallAnnouncer::start(&Sysroot::default(), site));
+
+    unattended::install(|progress| {
+        if let Some(announcer) = &announcer {
+            announcer.update(progress);
+        }
+    })
 }
 
 fn run_preinstall(args: cli::PreinstallArgs) -> Result<()> {

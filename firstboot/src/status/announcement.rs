@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::signed_channel::site_hmac;
 use cias_host::text::truncate;
+use cias_machine::facts::ServerFacts;
 use cias_site::{STATUS_PAGE_PORT, Site};
 use cias_status_page::readings::ServerProgress;
 use hmac::{Hmac, Mac};
@@ -73,6 +74,12 @@ impl Announcement {
         send().with_context(|| format!("announcing this server's progress on {interface}"))?;
         Ok(())
     }
+}
+
+/// The MAC address by which a server is known before and after its installation.
+pub(super) fn lowest_mac(facts: &ServerFacts) -> Result<String> {
+    let macs = facts.hardware_id().macs;
+    macs.into_iter().min().context("found no NIC to use")
 }
 
 fn signer(site: &Site) -> Result<Hmac<Sha256>> {

@@ -23,7 +23,7 @@ use minijinja::context;
 use crate::services::inventory::wan;
 use crate::state::runtime::{self, AgentStatus};
 use crate::status::votes::ElectionStatus;
-use crate::status::{NodeStatus, OverallState};
+use crate::status::{NodeStatus, OverallState, page};
 
 /// The text above the login prompt (agetty).
 const ISSUE_FILE: &str = "/etc/issue";
@@ -43,6 +43,7 @@ const MAX_WARNINGS_SHOWN: usize = 3;
 /// Writes the banner of `status`, and prints it on the console.
 pub(crate) fn show(system: &System, site: Option<&Site>, status: &NodeStatus) -> Result<()> {
     let status = &NodeStatus {
+        status_page_url: page::url(&system.root, status.address),
         wan_urls: wan::read_wan_urls(&system.root, site),
         ..status.clone()
     };
@@ -160,6 +161,9 @@ fn status_lines(status: &NodeStatus) -> Vec<String> {
     {
         lines.push(format!("web interface: https://{address}:8006/"));
         lines.extend(status.wan_urls.iter().map(ToString::to_string));
+    }
+    if let Some(url) = &status.status_page_url {
+        lines.push(format!("status page: {url}"));
     }
     if let Some(nics) = &status.nic_summary {
         lines.push(format!("NICs: {nics}"));

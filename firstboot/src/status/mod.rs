@@ -1,8 +1,10 @@
-//! The state of this node, from the journal; every user may read it.
+//! The state of this node, from the journal; every user may read it. `collector` and `page` are
+//! the two processes of the status page, which shows the whole cluster.
 
-pub(crate) mod announcement;
+mod announcement;
 pub(crate) mod banner;
 pub(crate) mod collector;
+pub mod install_announcer;
 pub(crate) mod page;
 pub(crate) mod votes;
 pub(crate) mod web_urls;
@@ -72,6 +74,9 @@ pub struct NodeStatus {
     /// Why the nodes cannot be listed.
     #[serde(rename = "nodes_hidden")]
     pub(crate) nodes_error: Option<String>,
+    /// The URL of this node's status page; `None` if it serves none, or has no address.
+    #[serde(rename = "status_page")]
+    pub(crate) status_page_url: Option<String>,
     /// The web interfaces of the nodes that are online; if none is, those that follow from the site
     /// file.
     #[serde(rename = "pages")]
@@ -199,6 +204,7 @@ impl NodeStatus {
             site_maintenance: site_maintenance::is_active(root),
             vip,
             error: status.error.clone().or(waiting_for),
+            status_page_url: page::url(root, status.address),
             web_urls,
             wan_urls: wan::read_wan_urls(root, site.as_ref()),
             nodes,
@@ -249,6 +255,7 @@ impl NodeStatus {
             agent: None,
             nodes: Vec::new(),
             nodes_error: None,
+            status_page_url: None,
             web_urls: Vec::new(),
             wan_urls: Vec::new(),
         }
@@ -379,6 +386,9 @@ impl fmt::Display for NodeStatus {
             )?;
         }
 
+        if let Some(url) = &self.status_page_url {
+            write_line(out, format_args!("status page: {url}"))?;
+        }
         let is_lan_url = |url: &&String| self.wan_urls.iter().all(|wan| wan.url != **url);
         for url in self.web_urls.iter().filter(is_lan_url) {
             write_line(out, format_args!("{url}"))?;

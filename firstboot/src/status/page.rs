@@ -10,7 +10,7 @@ use cias_host::logging::LogScope;
 use cias_host::system::Sysroot;
 use cias_host::{files, startup};
 use cias_site::STATUS_PAGE_PORT;
-use cias_status_page::readings::{READINGS_DIR, VIEWED_MARKER};
+use cias_status_page::readings::{PageSettings, READINGS_DIR, Reading, VIEWED_MARKER};
 use cias_status_page::server::StatusServer;
 use nix::fcntl::Flock;
 use nix::unistd::{self, Gid, Uid};
@@ -32,7 +32,7 @@ pub(super) const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// What the server and the collector each hold while they run.
 pub(super) struct PageProcess {
     _lock: Flock<File>,
-    _log: LogScope,
+    _log: Option<LogScope>,
 }
 
 impl PageProcess {
@@ -44,13 +44,25 @@ impl PageProcess {
 
         let busy = || format!("`cias {command}` runs already: init keeps it running");
         let lock = files::try_lock(&root.path(&format!("{RUN_DIR}/{command}.lock")), busy)?;
-        let log = cias_platform::command::open_log(&root.path(STATUS_PAGE_LOG))?;
+        // A node whose disk has become read-only needs its page most.
+        let log = cias_platform::command::open_log(&root.path(STATUS_PAGE_LOG))
+            .inspect_err(|error| log::warn!("{error:#}"))
+            .ok();
         rustix::process::nice(NICENESS).context("lowering the priority")?;
         Ok(Self {
             _lock: lock,
             _log: log,
         })
     }
+}
+
+/// The URL of the page that this node serves at `address`, unless the page is turned off.
+pub(super) fn url(root: &Sysroot, address: Option<Ipv4Addr>) -> Option<String> {
+    let address = address?;
+    let settings = Reading::<PageSettings>::read_last(root)?.value;
+    settings
+        .is_enabled
+        .then(|| format!("http://{address}:{STATUS_PAGE_PORT}/"))
 }
 
 /// Serves the page until the program is replaced.

@@ -41,6 +41,7 @@ mod site;
 mod site_files;
 mod site_secrets;
 mod site_variants;
+mod status_page;
 #[path = "../support/mod.rs"]
 mod support;
 mod support_bundle;

@@ -351,9 +351,8 @@ fn installation() {
         // The run before had completed the installation.
         return;
     };
-    let console = Console::open(machine.root(), "");
     unattended::run_installer(
-        &console,
+        &|_| (),
         &machine.root().join("proxinstall"),
         &options(&machine).answers,
     )
@@ -406,9 +405,8 @@ fn the_answers_file_is_removed_even_if_the_installer_fails_or_cannot_start() {
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("proxinstall");
     let answers = dir.path().join("answers.json");
-    let console = Console::open(dir.path(), "");
     fs::write(&answers, "secret").unwrap();
-    let error = unattended::run_installer(&console, &program, &answers).unwrap_err();
+    let error = unattended::run_installer(&|_| (), &program, &answers).unwrap_err();
     assert!(format!("{error:#}").starts_with("starting "), "{error:#}");
     assert!(!answers.exists());
     fs::write(&answers, "secret").unwrap();
@@ -418,7 +416,7 @@ fn the_answers_file_is_removed_even_if_the_installer_fails_or_cannot_start() {
     )
     .unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    let error = unattended::run_installer(&console, &program, &answers).unwrap_err();
+    let error = unattended::run_installer(&|_| (), &program, &answers).unwrap_err();
     assert_eq!(error.to_string(), "no disk (exit status: 7)");
     assert!(!answers.exists());
 }

@@ -9,10 +9,10 @@ use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_site::{MAX_NODES, STATUS_PAGE_PORT, Site};
 use cias_status_page::readings::{ArrivalsReading, Reading, ServerProgress};
-use cias_status_page::snapshot::Setup;
 
 use super::Source;
 use crate::status::announcement::Announcement;
+use crate::status::install_announcer::is_rebooting;
 
 const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(15);
 
@@ -84,8 +84,9 @@ fn listen() -> Result<UdpSocket> {
 }
 
 fn lifetime(progress: &ServerProgress) -> Duration {
-    match &progress.setup {
-        Some(setup) if setup.stage == Setup::INSTALL_STAGE && !setup.has_failed => REBOOT_ALLOWANCE,
-        _ => ANNOUNCEMENT_LIFETIME,
+    if progress.setup.as_ref().is_some_and(is_rebooting) {
+        REBOOT_ALLOWANCE
+    } else {
+        ANNOUNCEMENT_LIFETIME
     }
 }

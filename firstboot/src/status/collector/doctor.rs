@@ -13,7 +13,10 @@ use cias_status_page::readings::{DoctorReading, ElectionReading, Reading, monoto
 use super::{Source, ViewerWatch, is_serving_master};
 
 /// No viewer can make the doctor run more often.
-const MIN_EXAMINATION_INTERVAL: Duration = Duration::from_mins(1);
+const MIN_PAUSE: Duration = Duration::from_mins(1);
+
+/// A pause also lasts this many times the examination before it, which spares a slow cluster.
+const PAUSE_TO_EXAMINATION_RATIO: u32 = 10;
 
 /// The doctor stays out of a failover: no node may have come or gone for so long.
 const CALM_PERIOD_MS: i64 = 20_000;
@@ -23,7 +26,7 @@ const EXAMINATION_TIMEOUT: Duration = Duration::from_mins(5);
 #[derive(Default)]
 pub(super) struct DoctorScheduler {
     viewers: ViewerWatch,
-    started_at: Option<Instant>,
+    paused_until: Option<Instant>,
 }
 
 impl Source for DoctorScheduler {
@@ -32,9 +35,7 @@ impl Source for DoctorScheduler {
 
     fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
         let is_viewed = self.viewers.poll_is_viewed(root);
-        let is_too_soon = self
-            .started_at
-            .is_some_and(|at| at.elapsed() < MIN_EXAMINATION_INTERVAL);
+        let is_too_soon = self.paused_until.is_some_and(|end| Instant::now() < end);
         // The watchers ignore `--root` and act on the real machine.
         if !is_viewed || is_too_soon || !root.is_real() || !is_serving_master(root) {
             return Ok(());
@@ -45,11 +46,22 @@ impl Source for DoctorScheduler {
         };
         let last = Reading::read_last(root);
         if is_examination_due(last.as_ref(), election.value.changed_at_ms, monotonic_ms()) {
-            self.started_at = Some(Instant::now());
-            // A check that hangs leaves a thread behind, so the doctor gets a process of its own.
-            let command = Command::new("cias-firstboot").args(["watch", "health", "--dry-run"]);
-            quiet_runner().run(&command.timeout(EXAMINATION_TIMEOUT))?;
+            self.examine()?;
         }
+        Ok(())
+    }
+}
+
+impl DoctorScheduler {
+    fn examine(&mut self) -> Result<()> {
+        // A check that hangs leaves a thread behind, so the doctor gets a process of its own.
+        let command = Command::new("cias-firstboot").args(["watch", "health", "--dry-run"]);
+        let started_at = Instant::now();
+        let result = quiet_runner().run(&command.timeout(EXAMINATION_TIMEOUT));
+
+        let pause = MIN_PAUSE.max(started_at.elapsed() * PAUSE_TO_EXAMINATION_RATIO);
+        self.paused_until = Some(Instant::now() + pause);
+        result?;
         Ok(())
     }
 }

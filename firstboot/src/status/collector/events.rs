@@ -1,13 +1,13 @@
-//! Moves this node's new events from the spool to its disk, where they survive a reboot.
+//! Takes this node's new events from the spool, and saves them so that they survive a reboot.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_site::Site;
 use cias_status_page::readings::{EventsReading, Reading};
-use cias_status_page::snapshot::Event;
+use cias_status_page::snapshot::{Event, Level};
 use cias_status_page::timeline::merge_events;
 
 use super::Source;
@@ -15,10 +15,15 @@ use crate::state::events::EVENT_SPOOL_DIR;
 
 const EVENTS_FILE: &str = "/var/lib/cias/events.json";
 
+/// However many events there are, the disk is written at most this often.
+const MIN_SAVE_INTERVAL: Duration = Duration::from_mins(1);
+
 #[derive(Default)]
 pub(super) struct EventLog {
-    /// `None` until the file has been read.
+    /// `None` until the earlier events have been read.
     events: Option<Vec<Event>>,
+    has_unsaved_events: bool,
+    saved_at: Option<Instant>,
 }
 
 impl Source for EventLog {
@@ -26,6 +31,14 @@ impl Source for EventLog {
     const INTERVAL: Duration = Duration::from_secs(1);
 
     fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
+        // The page comes first, because a full or broken disk may be what the events are about.
+        self.publish_new_events(root)?;
+        self.save_if_due(root)
+    }
+}
+
+impl EventLog {
+    fn publish_new_events(&mut self, root: &Sysroot) -> Result<()> {
         let mut names = root.list_dir(EVENT_SPOOL_DIR);
         // A file that is still being written has a name that begins with a dot.
         names.retain(|name| !name.starts_with('.'));
@@ -33,20 +46,92 @@ impl Source for EventLog {
             return Ok(());
         }
 
-        let events = self
-            .events
-            .get_or_insert_with(|| root.read_json(EVENTS_FILE).unwrap_or_default());
-        for name in &names {
-            let path = format!("{EVENT_SPOOL_DIR}/{name}");
-            merge_events(events, root.read_json(&path));
-            files::remove(&root.path(&path))?;
+        let mut events = match self.events.take() {
+            Some(events) => events,
+            None => self.read_earlier_events(root),
+        };
+        let paths: Vec<_> = names
+            .iter()
+            .map(|name| format!("{EVENT_SPOOL_DIR}/{name}"))
+            .collect();
+        for event in paths
+            .iter()
+            .filter_map(|path| root.read_json::<Event>(path))
+        {
+            // A takeover that is under way needs the disk itself.
+            self.has_unsaved_events |= event.level != Level::Busy;
+            merge_events(&mut events, [event]);
+        }
+        self.events = Some(events.clone());
+
+        Reading::now(EventsReading(events)).publish(root)?;
+        for path in &paths {
+            files::remove(&root.path(path))?;
+        }
+        Ok(())
+    }
+
+    /// The saved events, and those that the collector before this one has only published.
+    fn read_earlier_events(&mut self, root: &Sysroot) -> Vec<Event> {
+        let saved: Vec<Event> = root.read_json(EVENTS_FILE).unwrap_or_default();
+        let mut events = saved.clone();
+        if let Some(published) = Reading::<EventsReading>::read_last(root) {
+            merge_events(&mut events, published.value.0);
         }
 
-        // The page comes first, because a full or broken disk may be what the events are about.
-        Reading::now(EventsReading(events.clone())).publish(root)?;
-        if names.is_empty() {
+        self.has_unsaved_events = events != saved;
+        events
+    }
+
+    fn save_if_due(&mut self, root: &Sysroot) -> Result<()> {
+        let is_too_soon = self
+            .saved_at
+            .is_some_and(|at| at.elapsed() < MIN_SAVE_INTERVAL);
+        if !self.has_unsaved_events || is_too_soon {
             return Ok(());
         }
-        files::write(&root.path(EVENTS_FILE), serde_json::to_vec(events)?, 0o600)
+
+        self.saved_at = Some(Instant::now());
+        files::write(
+            &root.path(EVENTS_FILE),
+            serde_json::to_vec(&self.events)?,
+            0o600,
+        )?;
+        self.has_unsaved_events = false;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_site::testing::example_site;
+
+    use super::*;
+    use crate::state::events::{new_event, record};
+
+    #[test]
+    fn a_burst_of_events_is_shown_at_once_but_written_to_the_disk_only_once() {
+        let tree = Tree::from_text(&format!("{EVENT_SPOOL_DIR}/\n/var/lib/cias/\n"));
+        let (root, site) = (tree.root(), example_site());
+        let mut log = EventLog::default();
+        let saved_count = || {
+            root.read_json::<Vec<Event>>(EVENTS_FILE)
+                .map(|saved| saved.len())
+        };
+        let mut add_event = |level| {
+            record(&root, &new_event(level, "something".to_owned()));
+            log.collect(&root, &site).unwrap();
+            let shown = Reading::<EventsReading>::read_last(&root).unwrap();
+            (shown.value.0.len(), saved_count())
+        };
+
+        assert_eq!(add_event(Level::Busy), (1, None));
+        assert_eq!(add_event(Level::Ok), (2, Some(2)));
+        assert_eq!(add_event(Level::Warning), (3, Some(2)));
+
+        // An upgrade restarts the collector.
+        EventLog::default().collect(&root, &site).unwrap();
+        assert_eq!(saved_count(), Some(3));
     }
 }

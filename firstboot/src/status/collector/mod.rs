@@ -1,7 +1,7 @@
 //! `cias status-collector`: reads, as root, what the status page shows, and publishes it in `/run`.
 //!
 //! Each source has its own thread and its own file, so one that hangs holds up nothing else. The
-//! collector takes no lock that another process needs, and writes nothing to `/etc/pve`.
+//! collector takes none of the cluster's locks, and writes nothing to `/etc/pve`.
 
 mod arrivals;
 mod cluster;
@@ -101,10 +101,12 @@ fn spawn<S: Source>(root: &Sysroot, site: &EnabledSite, mut source: S) {
     });
 }
 
-/// Is this node the Master, and has it finished its own setup?
+/// Is this node the Master, and not busy with its own setup?
 fn is_serving_master(root: &Sysroot) -> bool {
     let node = Reading::<NodeReading>::read_last(root).filter(Reading::is_fresh);
-    node.is_some_and(|node| node.value.is_master && node.value.progress.setup.is_none())
+    node.is_some_and(|Reading { value: node, .. }| {
+        node.is_master && node.progress.setup.is_none_or(|setup| setup.has_failed)
+    })
 }
 
 /// Notices whether somebody watches the page of any node. Only changes of the marker's time count,

@@ -1,8 +1,8 @@
-//! This server's progress, role and running guests. Until it is set up, it also announces them.
+//! This server's progress, role and running guests. Until it has joined, it announces its progress.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_host::interfaces;
 use cias_host::system::Sysroot;
 use cias_machine::facts::ServerFacts;
@@ -13,11 +13,12 @@ use cias_status_page::readings::{NodeReading, Reading, ServerProgress};
 use cias_status_page::snapshot::{Setup, SetupStep};
 
 use super::Source;
+use crate::cluster::last_cluster;
 use crate::state::agent::{AGENT_STATE_FILE, AgentState};
 use crate::state::journal::{self, JournalState};
 use crate::state::role::MasterRole;
 use crate::state::runtime::{self, RuntimeStatus};
-use crate::status::announcement::{ANNOUNCEMENT_INTERVAL, Announcement};
+use crate::status::announcement::{self, ANNOUNCEMENT_INTERVAL, Announcement};
 use crate::status::{NodeStatus, OverallState};
 
 #[derive(Default)]
@@ -44,7 +45,9 @@ impl Source for ThisNode {
         };
         Reading::now(reading).publish(root)?;
 
+        // The other nodes ask a member themselves.
         if progress.setup.is_some()
+            && last_cluster::read(root).is_none()
             && let Ok(interface) = interfaces::lan_interface(root)
         {
             Announcement::new(&self.lowest_mac(root, site)?, progress)
@@ -56,11 +59,12 @@ impl Source for ThisNode {
 
 impl ThisNode {
     fn lowest_mac(&mut self, root: &Sysroot, site: &Site) -> Result<String> {
-        if self.lowest_mac.is_none() {
-            let facts = ServerFacts::gather_with_rules(root, &quiet_runner(), &site.network.ports);
-            self.lowest_mac = facts.hardware_id().macs.into_iter().min();
+        if let Some(mac) = &self.lowest_mac {
+            return Ok(mac.clone());
         }
-        self.lowest_mac.clone().context("found no NIC to use")
+        let facts = ServerFacts::gather_with_rules(root, &quiet_runner(), &site.network.ports);
+        let mac = announcement::lowest_mac(&facts)?;
+        Ok(self.lowest_mac.insert(mac).clone())
     }
 }
 

@@ -18,13 +18,13 @@ use crate::services::moosefs::web::WEB_VIEW_PORT;
 use crate::state::events::EVENT_SPOOL_DIR;
 use crate::state::pause::LEFT_MARKER;
 
-/// A file's inode and time, which change with each write.
+/// A file's inode and time of change, which each write and each `chmod` alter.
 type FileVersion = Option<(u64, i64, i64)>;
 
 #[derive(Default)]
 pub(super) struct SiteLoader {
-    /// The versions of the files from which the published settings were made.
-    published_from: Option<[FileVersion; 4]>,
+    /// The versions of the files that were read last.
+    read_versions: Option<[FileVersion; 4]>,
     enabled_site: Option<Arc<Site>>,
 }
 
@@ -39,11 +39,12 @@ impl SiteLoader {
         let network_conf = network_conf_path();
         let files = [installed::SITE_FILE, PEERS_FILE, LEFT_MARKER, &network_conf];
         let versions = files.map(|file| file_version(root, file));
-        if self.published_from == Some(versions) {
+        if self.read_versions == Some(versions) {
             return Ok(());
         }
 
-        let site = installed::load(root)?;
+        // A wrong site file stays wrong until it changes.
+        let site = installed::load(root).inspect_err(|_| self.read_versions = Some(versions))?;
         let settings = page_settings(root, &site);
         let is_enabled = settings.is_enabled;
         if is_enabled {
@@ -53,7 +54,7 @@ impl SiteLoader {
         }
         Reading::now(settings).publish(root)?;
 
-        self.published_from = Some(versions);
+        self.read_versions = Some(versions);
         self.enabled_site = is_enabled.then(|| Arc::new(site));
         Ok(())
     }
@@ -61,7 +62,7 @@ impl SiteLoader {
 
 fn file_version(root: &Sysroot, file: &str) -> FileVersion {
     let metadata = root.path(file).metadata().ok()?;
-    Some((metadata.ino(), metadata.mtime(), metadata.mtime_nsec()))
+    Some((metadata.ino(), metadata.ctime(), metadata.ctime_nsec()))
 }
 
 fn page_settings(root: &Sysroot, site: &Site) -> PageSettings {

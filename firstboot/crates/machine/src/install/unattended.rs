@@ -28,6 +28,19 @@ const PROXMOX_INSTALLER: &str = "/usr/bin/proxinstall";
 /// The directory of our `Gtk3` Perl module, which answers the installer's pages.
 const FRONT_END_DIR: &str = "/cias/perl";
 
+/// How the front end's lines begin.
+const FRONT_END_PREFIX: &str = "cias: ";
+
+/// How far an installation has got, once its disk is prepared.
+#[derive(Clone, Copy, Debug)]
+pub enum InstallProgress<'a> {
+    /// Proxmox's installer runs, and has last said this.
+    Installing(&'a str),
+    /// The server is about to reboot.
+    Installed,
+    Failed(&'a anyhow::Error),
+}
+
 /// Decides, and unless it is a dry run clears the disk and writes the answers. The returned lock
 /// keeps other processes off the disks.
 pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
@@ -69,8 +82,8 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
 }
 
 /// The whole installation. It returns only when all is installed, or when a person has read why it
-/// is not.
-pub fn install() -> Result<()> {
+/// is not. `report` is told of each change.
+pub fn install(report: impl Fn(InstallProgress)) -> Result<()> {
     let mut console = open_console(&Sysroot::default());
     console.print("\ncias: unattended installation");
 
@@ -79,7 +92,11 @@ pub fn install() -> Result<()> {
         let (_, site) = preinstall::read_site_region(&options.region)?;
         let runner = programs::quiet_runner();
         kernel_cmdline::override_cmdline(&runner, &site.install)?;
-        let result = run_installer(&console, Path::new(PROXMOX_INSTALLER), &options.answers);
+        let show_line = |line: &str| {
+            console.print(&format!("{FRONT_END_PREFIX}{line}"));
+            report(InstallProgress::Installing(line));
+        };
+        let result = run_installer(&show_line, Path::new(PROXMOX_INSTALLER), &options.answers);
         if let Err(error) = kernel_cmdline::restore_cmdline(&runner) {
             console.print(&format!("cias: {error:#}"));
         }
@@ -88,8 +105,11 @@ pub fn install() -> Result<()> {
     });
 
     if let Err(error) = &result {
+        report(InstallProgress::Failed(error));
         console.print(&failure_message(error));
         console.offer_shell()?;
+    } else {
+        report(InstallProgress::Installed);
     }
     result
 }
@@ -116,8 +136,8 @@ fn open_console(root: &Sysroot) -> Console {
 /// Runs Proxmox's installer `program`, shows the front end's lines as they come, and removes the
 /// answers however it ends. A person watches this long command, so it bypasses the runner, which
 /// would show nothing until the end.
-pub fn run_installer(console: &Console, program: &Path, answers: &Path) -> Result<()> {
-    let outcome = watch_installer(console, program, answers);
+pub fn run_installer(show_line: &dyn Fn(&str), program: &Path, answers: &Path) -> Result<()> {
+    let outcome = watch_installer(show_line, program, answers);
     // The password in them was for the installer's page only, but must not stay around.
     let removed = files::remove(answers);
     let (status, last_line) = outcome?;
@@ -127,14 +147,14 @@ pub fn run_installer(console: &Console, program: &Path, answers: &Path) -> Resul
         return Ok(());
     }
     let reason = last_line
-        .strip_prefix("cias: installation failed: ")
+        .strip_prefix("installation failed: ")
         .unwrap_or("Proxmox's installer ended without a reason");
     Err(ErrorClass::Failed.error(format!("{reason} ({status})")))
 }
 
 /// How the installer ended, and the front end's last line.
 fn watch_installer(
-    console: &Console,
+    show_line: &dyn Fn(&str),
     program: &Path,
     answers: &Path,
 ) -> Result<(ExitStatus, String)> {
@@ -157,10 +177,9 @@ fn watch_installer(
             .split(b'\n')
             .map_while(std::io::Result::ok)
         {
-            let line = String::from_utf8_lossy(&line).into_owned();
-            if line.starts_with("cias: ") {
-                console.print(&line);
-                last_line = line;
+            if let Some(line) = String::from_utf8_lossy(&line).strip_prefix(FRONT_END_PREFIX) {
+                show_line(line);
+                line.clone_into(&mut last_line);
             }
         }
     }

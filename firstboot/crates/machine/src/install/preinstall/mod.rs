@@ -103,7 +103,7 @@ pub struct InstallDecision {
 }
 
 /// Reads the site's region.
-pub(crate) fn read_site_region(path: &Path) -> Result<(RegionPayload, Site)> {
+pub fn read_site_region(path: &Path) -> Result<(RegionPayload, Site)> {
     let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     let payload = region::decode(&bytes)?;
     let site = payload.site()?;
