@@ -30,6 +30,9 @@ const SPARE_PORT_LINES: usize = 2;
 /// Bounds the form that a request can ask for, beyond the ports that the entry has.
 const MAX_POSTED_PORTS: usize = 200;
 
+/// The keys whose value can clash with the same key of another entry.
+const UNIQUE_KEYS: [&str; 5] = ["mac", "ip", "direct", "domain", "legacy"];
+
 /// Whether the Master keeps this entry in line with the site file.
 pub(crate) fn is_from_site_file(entry: &Entry) -> bool {
     entry.keys.get("auto") == Some(&Json::Bool(true))
@@ -151,6 +154,7 @@ impl EntryForm {
             for finding in &findings {
                 self.add_finding(finding);
             }
+            self.name_other_owners(&all_entries, entry);
             return Err(self.rejected(false));
         }
         Ok(edited)
@@ -214,6 +218,28 @@ impl EntryForm {
         let is_unchanged = own.is_some_and(is_typed_id);
         let mut others = all_entries.iter();
         !is_unchanged && others.any(|other| other.table == self.table.name && is_typed_id(other))
+    }
+
+    /// A finding names the other entry of a clash only by its line, which the page does not show.
+    fn name_other_owners(&mut self, all_entries: &[Entry], own: Option<&Entry>) {
+        for field in self.fields_mut() {
+            if field.errors.is_empty() || !UNIQUE_KEYS.contains(&field.key.as_str()) {
+                continue;
+            }
+
+            let is_own = |entry: &Entry| own.is_some_and(|own| std::ptr::eq(own, entry));
+            let owner = all_entries.iter().find(|entry| {
+                let value = field.stored_value(Some(entry));
+                let is_equal = !value.is_empty() && value.eq_ignore_ascii_case(&field.value);
+                entry.enabled && is_equal && !is_own(entry)
+            });
+            if let Some(owner) = owner
+                && let Some(table) = ENTRY_TABLES.iter().find(|table| table.name == owner.table)
+            {
+                let message = format!("See {} {}.", table.noun, owner.id);
+                field.errors.push(message);
+            }
+        }
     }
 
     fn add_error(&mut self, key: &str, message: String) {

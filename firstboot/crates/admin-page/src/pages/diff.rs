@@ -7,6 +7,9 @@ use similar::{ChangeTag, TextDiff};
 
 const CONTEXT_LINES: usize = 3;
 
+/// The working copy of `router.toml` has a header line above a version's text.
+const FIRST_LINE_NUMBER: usize = 2;
+
 const MAX_SHOWN_LINES: usize = 2000;
 
 /// After this long the comparison settles for a longer list of differences.
@@ -29,7 +32,8 @@ impl Diff {
 
         let mut diff = Self::default();
         for hunk in comparison.grouped_ops(CONTEXT_LINES) {
-            diff.push('@', "…");
+            let first_line = hunk.first().map_or(0, |step| step.new_range().start);
+            diff.push('@', &format!("Line {}", first_line + FIRST_LINE_NUMBER));
             for change in hunk.iter().flat_map(|step| comparison.iter_changes(step)) {
                 let sign = match change.tag() {
                     ChangeTag::Equal => ' ',

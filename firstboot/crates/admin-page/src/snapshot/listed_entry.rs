@@ -113,6 +113,8 @@ pub(crate) struct ListedEntry {
     pub(crate) address: String,
     mac: Option<String>,
     names: Vec<Link>,
+    /// Who may use the names, unless everybody may.
+    restricted_to: Option<AccessLevel>,
     /// Where a redirect or a DNS record leads, each with its label.
     targets: Vec<(&'static str, Link)>,
     ports: Vec<ListedPort>,
@@ -166,6 +168,7 @@ impl ListedEntry {
             names: names
                 .map(|name| Link::to_public_name(name, entry, router))
                 .collect(),
+            restricted_to: None,
             targets,
             ports: Vec::new(),
             direct: values("direct").pop(),
@@ -187,6 +190,10 @@ impl ListedEntry {
     /// Adds what is known only about an enabled machine.
     pub(super) fn add_ports(&mut self, machine: &MachineRow, ports: Vec<ListedPort>) {
         let is_proxied = !self.names.is_empty() && machine.scheme != BackendScheme::None;
+        if is_proxied && machine.level != AccessLevel::Public {
+            self.restricted_to = Some(machine.level);
+        }
+
         if is_proxied || machine.kind == MachineKind::Pve {
             self.probes = vec![SocketAddrV4::new(machine.address, machine.port)];
         } else {

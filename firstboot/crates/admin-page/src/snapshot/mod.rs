@@ -36,7 +36,8 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     fn of(version: &ConfigVersion) -> Result<Self> {
-        let loaded = load::load("router.toml", &version.text)?;
+        // The working copy has a header line. Add one, so that warnings have its line numbers.
+        let loaded = load::load("router.toml", &format!("\n{}", version.text))?;
         let router = loaded.router;
         let entries = entries::list(&version.text)?;
 

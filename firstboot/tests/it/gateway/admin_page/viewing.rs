@@ -27,6 +27,9 @@ fn the_tables_show_ports_notes_expiry_backends_and_leases() {
     ] {
         assert!(page.row(id).contains(words), "{}", page.row(id));
     }
+    let nas = alice.get("/nas").row("nas-master-rack-c-1-1");
+    assert!(nas.contains("nas1.example.com admin only"), "{nas}");
+
     let html = page.html.replace("&#x2f;", "/");
     for link in [
         "http://www.example.com/",
