@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike, Value};
+use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
 use super::numbers::Vmid;
 use super::store::ROUTER_TOML;
@@ -382,6 +382,10 @@ pub fn set_key(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> 
             inner.set_dotted(true);
             table.insert(key, Item::Table(inner));
         }
+        if let Some(inline) = table.get_mut(key).and_then(Item::as_inline_table_mut) {
+            return set_inline_key(inline, rest, value);
+        }
+
         let inner = table.get_mut(key).and_then(Item::as_table_like_mut);
         let wrong = || {
             ErrorClass::BadInput.error(format!(
@@ -403,6 +407,25 @@ pub fn set_key(table: &mut dyn TableLike, path: &str, value: Option<&Value>) -> 
         (_, None) => {
             table.remove(path);
         }
+    }
+    Ok(())
+}
+
+/// As [`set_key`]. The space before the closing brace belongs to the last value, so it moves to
+/// whichever value is last afterwards.
+fn set_inline_key(table: &mut InlineTable, path: &str, value: Option<&Value>) -> Result<()> {
+    let mut is_padded = false;
+    if let Some((_, last)) = table.iter_mut().last()
+        && last.decor().suffix().and_then(|suffix| suffix.as_str()) == Some(" ")
+    {
+        last.decor_mut().set_suffix("");
+        is_padded = true;
+    }
+
+    set_key(table, path, value)?;
+
+    if is_padded && let Some((_, last)) = table.iter_mut().last() {
+        last.decor_mut().set_suffix(" ");
     }
     Ok(())
 }

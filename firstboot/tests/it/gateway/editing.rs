@@ -68,9 +68,14 @@ fn a_change_touches_only_its_own_lines() {
             "vmid = 102\n\n[[dns.record]]\ndomain = \"example.com\"\ntxt = \"42\"\nmx = ['mail.example.org']\n",
         ),
         (
-            "dns add *.x.example.com --cname a.example.com",
+            "dns add x.example.com --cname a.example.com",
             bob,
-            "vmid = 102\n\n[[dns.record]]\ndomain = \"*.x.example.com\"\ncname = \"a.example.com\"\n",
+            "vmid = 102\n\n[[dns.record]]\ndomain = \"x.example.com\"\ncname = \"a.example.com\"\n",
+        ),
+        (
+            "dns add *.x.example.com --ip 192.0.2.1",
+            bob,
+            "vmid = 102\n\n[[dns.record]]\ndomain = \"*.x.example.com\"\nip = \"192.0.2.1\"\n",
         ),
         (
             "vm set 102 --set services.rdp.enable=true",
@@ -86,6 +91,11 @@ fn a_change_touches_only_its_own_lines() {
             "vm set 101 --set services.ssh.secure=public",
             "\"workplace\"",
             "\"public\"",
+        ),
+        (
+            "vm set 101 --set services.ssh.enable=true",
+            "\"workplace\" }",
+            "\"workplace\", enable = true }",
         ),
         (
             "vm set 101 --unset services",
@@ -191,6 +201,11 @@ fn an_invalid_change_leaves_the_file_unchanged() {
             "redirect add a.example.com --url https://example.org",
             3,
             "vm.domain",
+        ),
+        (
+            "dns add *.x.example.com --cname a.example.com",
+            3,
+            "a wildcard with ip alone",
         ),
         ("nas add store", 3, "nas.ip: found nothing"),
     ] {
