@@ -14,7 +14,7 @@ const MAX_COMPRESSED_BYTES: usize = 1 << 20;
 
 /// What [`MAX_COMPRESSED_BYTES`] means to a user.
 const CAPACITY_IN_GUESTS: &str = "all 124,245 guests with a name each, about 60,000 with a MAC address too, \
-                                  or about 20,000 with notes too";
+                                  or about 15,000 with four short notes too";
 
 /// `cias gateway check` warns about a file that uses more of the limit.
 const WARNING_PERCENT: usize = 80;
