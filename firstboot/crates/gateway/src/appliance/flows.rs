@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::System;
 use ipnet::Ipv4Net;
@@ -15,6 +16,9 @@ use crate::forwards::{ForwardTable, PortForward};
 use crate::schema::{AccessLevel, MachineKind, RouterConfig};
 
 const CONNTRACK: &str = "conntrack";
+
+/// The commands for `conntrack`. It can read them from a pipe only where `/dev/stdin` exists.
+const DELETIONS_FILE: &str = "/run/cias-router/stale-flows";
 
 const CONNTRACK_TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -216,11 +220,13 @@ fn try_end_stale(system: &System, router: &RouterConfig) -> Result<()> {
         return Ok(());
     }
 
+    let path = system.root.path(DELETIONS_FILE);
+    files::write(&path, deletions.into_iter().collect::<String>(), 0o600)?;
     let command = Command::new(CONNTRACK)
-        .args(["--load-file", "-"])
-        .stdin(deletions.into_iter().collect::<String>());
-    system.runner.run(&command.timeout(CONNTRACK_TIMEOUT))?;
-    Ok(())
+        .args(["--load-file", DELETIONS_FILE])
+        .timeout(CONNTRACK_TIMEOUT);
+    system.runner.run(&command)?;
+    files::remove(&path)
 }
 
 /// The flows with a translated address that match `filter`, which is options of `conntrack`.
