@@ -34,6 +34,9 @@ const OVERVIEW_EVENTS: usize = 6;
 /// How many guests or disks their own page shows at once.
 const ROWS_PER_PAGE: usize = 100;
 
+/// Above this, the doctor warns of a disk, too.
+const FULL_DISK_PERCENT: u64 = 90;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Page {
@@ -104,6 +107,7 @@ impl HtmlRenderer {
             format::duration(now.saturating_sub(time))
         });
         environment.add_function("used_percent", format::used_percent);
+        environment.add_function("usage_level", usage_level);
         Ok(Self { templates })
     }
 
@@ -133,6 +137,15 @@ impl HtmlRenderer {
             event_count => snapshot.events.len(),
         };
         self.templates.render("page.html", values)
+    }
+}
+
+/// The level of a bar that shows the used share of a disk.
+fn usage_level(percent: u64) -> &'static str {
+    if percent > FULL_DISK_PERCENT {
+        "warning"
+    } else {
+        "busy"
     }
 }
 
