@@ -11,9 +11,6 @@ pub(crate) const MAX_GUEST_INDEX: u8 = 250;
 /// The first port of the block that is forwarded to the Master's VIP.
 pub const MASTER_PORT_BLOCK: u16 = 60_000;
 
-/// The port of the status page on every node.
-pub(crate) const STATUS_PAGE_PORT: u16 = 8007;
-
 /// The HTTPS port of the admin page. The original module has Zentyal's interface there.
 pub const ADMIN_PAGE_PORT: u16 = 64_443;
 

@@ -116,17 +116,17 @@ fn wan_answer(world: &World, question: &str) -> String {
 #[test]
 fn the_wan_cannot_tell_internal_names_from_missing_ones() {
     needs_root!();
-    let world = World::with(&format!(
-        "{EXAMPLE}[[dns.record]]\ndomain = 'db.intern.example.com'\nip = '10.0.1.1'\n"
-    ));
-    // dnsmasq knows a guest that has a lease in one more way.
-    assert!(lease(&world, "52:54:00:00:01:01", 60).starts_with("10.0.1.1/8 "));
-    assert_eq!(world.read("/run/lease-names"), "vm101 example.com\n");
+    let record = "[[dns.record]]\ndomain = 'db.intern.example.com'\nip = '10.0.1.1'\n";
+    let world = World::with(&(with_dhcp("") + record));
+    // A guest learns its name with its lease, and dnsmasq must not add that name to the zone.
+    assert!(lease(&world, KNOWN, 60).starts_with("10.0.3.1/8 "));
+    assert_eq!(world.read("/run/lease-names"), "vm301 example.com\n");
     assert_eq!(world.lookup("db.intern.example.com"), "10.0.1.1");
     assert_eq!(world.lookup("-x 10.0.1.1"), "vm101.example.com.");
 
     let internal = [
         "vm101",
+        "vm301",
         "cias-router",
         "cias-pve-master",
         "pve.master-rack.b.1-2",

@@ -1,10 +1,11 @@
 //! Reads the forwarded ports of a machine: `services` and `ports`.
 
+use cias_site::STATUS_PAGE_PORT;
 use cias_site::reader::TableReader;
 use cias_site::values::dns_label;
 
 use super::{number, read_table};
-use crate::numbers::{self, MASTER_PORT_BLOCK, STATUS_PAGE_PORT, Vmid};
+use crate::numbers::{self, MASTER_PORT_BLOCK, Vmid};
 use crate::schema::{AccessLevel, BackendScheme, ForwardedPort, MachineKind, MachineRow};
 use crate::values;
 

@@ -11,14 +11,14 @@ use std::path::Path;
 
 use anyhow::Result;
 use cias_host::files;
-use cias_site::Network;
+use cias_site::{Network, STATUS_PAGE_PORT};
 use serde_json::json;
 
 pub(crate) use self::firewall::closed_firewall;
 pub(crate) use self::plan::{NetworkPlan, NicPlan};
 use super::forwards::ForwardTable;
 use super::names;
-use super::numbers::{ADMIN_PAGE_PORT, STATUS_PAGE_PORT};
+use super::numbers::ADMIN_PAGE_PORT;
 use super::schema::RouterConfig;
 
 pub(crate) const NFTABLES_CONF: &str = "nftables.conf";
