@@ -521,6 +521,25 @@ fn a_bad_certificate_file_is_a_warning_and_takes_nothing_down() {
 }
 
 #[test]
+fn a_damaged_self_signed_certificate_is_replaced() {
+    needs_root!();
+    let world = World::with(&example_with("tls = \"dir\"", "tls = 'selfsigned'"));
+    let file = "/etc/cias-router/selfsigned.pem";
+
+    // An empty file, and a key without the first line of its data.
+    for (vmid, damage) in [(102, "truncate -s 0"), (103, "sed -i 2d")] {
+        world.gate(&format!("{damage} {file}")).ok();
+        let damaged = world.read(file);
+
+        world
+            .gate(&format!("cias gateway vm add {vmid}"))
+            .fails(0, "selfsigned.pem of the gateway is replaced");
+        assert_eq!(world.read(&format!("{file}.bad")), damaged);
+        assert!(https_page(&world, INTERNET, "www.example.com").starts_with("vm101 "));
+    }
+}
+
+#[test]
 fn requests_and_errors_are_logged_and_the_log_is_rotated() {
     needs_root!();
     let log = "/var/log/cias-proxy.log";
@@ -537,9 +556,9 @@ fn requests_and_errors_are_logged_and_the_log_is_rotated() {
         INTERNET,
         "-H 'Host: www.example.com' 'http://192.168.56.104/page?ticket=secret'",
     );
-    assert!(is_error_page(
-        &world.page(INTERNET, "exp-rdp-2014.example.com")
-    ));
+    for name in ["unknown.example.com", "exp-rdp-2014.example.com"] {
+        assert!(is_error_page(&world.page(INTERNET, name)), "{name}");
+    }
     let failure = "203.0.113.1 exp-rdp-2014.example.com 503 SC 10.0.2.5:81 ";
     world.until("the failure", || {
         world.read(log).contains(failure) && world.read("/run/syslog").contains(failure)
@@ -554,7 +573,12 @@ fn requests_and_errors_are_logged_and_the_log_is_rotated() {
         text.contains(" GET /page\n") && !text.contains("secret"),
         "{text}"
     );
-    assert!(!world.read("/run/syslog").contains("/page"));
+    assert!(text.contains(" unknown.example.com 503 "), "{text}");
+    let system_log = world.read("/run/syslog");
+    assert!(
+        !system_log.contains("/page") && !system_log.contains("unknown.example.com"),
+        "{system_log}"
+    );
 
     let fill =
         format!("for old in 1 2 3 4 5; do echo $old >{log}.$old; done; truncate -s 10M {log}");

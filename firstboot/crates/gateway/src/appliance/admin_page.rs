@@ -12,7 +12,8 @@ use nix::unistd::Pid;
 
 use super::{CURRENT_LINK, read_network_plan};
 
-const SERVER_ARGUMENTS: [&str; 2] = ["gateway", "admin-page"];
+/// The server has a rotated log of its own, so only its warnings go to the service's.
+const SERVER_ARGUMENTS: [&str; 3] = ["gateway", "admin-page", "--quiet"];
 
 /// Lets a restarted service find the server that the previous one has left running.
 const PID_FILE: &str = "/run/cias-router/admin-page.pid";

@@ -204,11 +204,7 @@ pub(super) fn files(
     values["admin_page"]["backend"] = json!(ADMIN_PAGE_BACKEND);
 
     let lan = router.lan.address.network;
-    let admin_list = format!(
-        "{lan}
-{}",
-        one_per_line(&router.lists.admin)
-    );
+    let admin_list = format!("{lan}\n{}", one_per_line(&router.lists.admin));
     let workplace_list = admin_list.clone() + &one_per_line(&router.lists.workplace);
     Ok(vec![
         (
