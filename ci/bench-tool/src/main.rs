@@ -14,6 +14,7 @@ mod quick;
 mod report;
 mod scale;
 mod standin;
+mod status_page;
 mod storage;
 mod throttle;
 
@@ -28,7 +29,7 @@ use measurement::Measurement;
 use programs::ProgramsUnderTest;
 use report::BenchReport;
 
-/// Measures builds, memory use, formatting, the gateway and storage
+/// Measures builds, memory use, formatting, the gateway, the status page and storage
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 struct Cli {
@@ -83,6 +84,9 @@ enum HiddenCommand {
     /// Run one round of the storage workloads and print what each took
     #[command(hide = true)]
     StorageRound { programs: PathBuf },
+    /// Run the status page of a large cluster and print what it took
+    #[command(hide = true)]
+    StatusPageRound { firstboot: PathBuf, site: PathBuf },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -101,6 +105,8 @@ enum BenchPart {
     Scale,
     /// Rendering and applying router.toml
     Gateway,
+    /// The status page of 128 nodes and 5,000 guests
+    StatusPage,
     /// The shipped MooseFS against Debian 13's
     Storage,
 }
@@ -111,6 +117,9 @@ fn main() -> ExitCode {
         Some(HiddenCommand::Measure { command }) => measure::run_as_only_child(command),
         Some(HiddenCommand::Open { iso }) => quick::open_image(iso),
         Some(HiddenCommand::StorageRound { programs }) => storage::round::run_and_print(programs),
+        Some(HiddenCommand::StatusPageRound { firstboot, site }) => {
+            status_page::round::run_and_print(firstboot, site)
+        }
         None => run_benchmarks(&cli),
     })
 }
@@ -210,6 +219,9 @@ fn measure_own_programs(
     }
     if cli.wants(BenchPart::Gateway) {
         add(gateway::measure_gateway(&programs, work)?);
+    }
+    if cli.wants(BenchPart::StatusPage) {
+        add(status_page::measure_status_page(&programs)?);
     }
     Ok(())
 }

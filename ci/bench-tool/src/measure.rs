@@ -1,9 +1,10 @@
-//! Runs one command and measures it as a whole process.
+//! Measures whole processes: a command from its start to its end, or a daemon while it runs.
 //!
 //! The kernel keeps the peak memory of finished children as one maximum for the whole parent, and a
 //! child starts with its parent's. So every measured command gets a parent of its own: another
 //! instance of this program, which is small and has one child.
 
+use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -12,6 +13,9 @@ use anyhow::{Context, Result, bail};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use serde::{Deserialize, Serialize};
+
+/// The unit of the times in `/proc/PID/stat`.
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// What one run took.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -95,4 +99,34 @@ pub fn measure_command(program: &Path, args: &[&str]) -> Result<ProcessUsage> {
         );
     }
     Ok(run)
+}
+
+/// The CPU time that all threads of a running process have used so far, in seconds.
+pub fn cpu_seconds_of(process: u32) -> Result<f64> {
+    let stat = read_process_file(process, "stat")?;
+    // User and system time are the 12th and 13th field after the name: proc(5).
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+
+    let mut ticks = 0.0;
+    for field in after_name.split_whitespace().skip(11).take(2) {
+        ticks += field
+            .parse::<f64>()
+            .with_context(|| format!("reading {stat:?}"))?;
+    }
+    Ok(ticks / TICKS_PER_SECOND)
+}
+
+/// The peak resident memory of a running process so far, in bytes.
+pub fn peak_memory_of(process: u32) -> Result<f64> {
+    let status = read_process_file(process, "status")?;
+    let value = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let value = value.with_context(|| format!("process {process} has ended"))?;
+
+    let kib: f64 = value.trim_end_matches("kB").trim().parse()?;
+    Ok(kib * 1024.0)
+}
+
+fn read_process_file(process: u32, name: &str) -> Result<String> {
+    let path = format!("/proc/{process}/{name}");
+    fs::read_to_string(&path).with_context(|| format!("reading {path}"))
 }

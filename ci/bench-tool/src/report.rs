@@ -16,7 +16,7 @@ use crate::measurement::Measurement;
 const METHOD: &str = include_str!("method.md");
 
 /// The tables of docs/benchmarks.md: the part that each shows, and its heading.
-const SECTIONS: [(&str, &str); 9] = [
+const SECTIONS: [(&str, &str); 10] = [
     ("build", "Building an ISO"),
     ("size", "Size of the ISO"),
     ("quick", "Checking and inspecting"),
@@ -25,6 +25,7 @@ const SECTIONS: [(&str, &str); 9] = [
     ("parallel", "Formatting disks in parallel"),
     ("scale", "Ten times the usual size"),
     ("gateway", "Gateway"),
+    ("status-page", "Status page"),
     ("storage", "MooseFS"),
 ];
 

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::loops::run_program;
+use crate::measure::cpu_seconds_of;
 
 /// The tmpfs that holds everything. It covers the host's directory only in this mount namespace.
 const BASE_DIRECTORY: &str = "/run/lock";
@@ -27,9 +28,6 @@ const MASTER_ADDRESS: &str = "192.0.2.1";
 
 /// Debian 13's programs need its own C library, which is unpacked with them.
 const LIBRARY_DIRECTORY: &str = "usr/lib/x86_64-linux-gnu";
-
-/// The unit of the times in `/proc/PID/stat`.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -83,18 +81,10 @@ impl MooseFsDaemons {
 
     /// The CPU time that all daemons have used so far, in seconds.
     pub fn cpu_seconds(&self) -> Result<f64> {
-        let mut ticks = 0.0;
-        for child in &self.children {
-            let stat = fs::read_to_string(format!("/proc/{}/stat", child.id()))?;
-            // User and system time are the 12th and 13th field after the name: proc(5).
-            let after_name = stat.rsplit(')').next().unwrap_or_default();
-            for field in after_name.split_whitespace().skip(11).take(2) {
-                ticks += field
-                    .parse::<f64>()
-                    .with_context(|| format!("reading {stat:?}"))?;
-            }
-        }
-        Ok(ticks / TICKS_PER_SECOND)
+        self.children
+            .iter()
+            .map(|child| cpu_seconds_of(child.id()))
+            .sum()
     }
 
     fn spawn(&mut self, program: &str, args: &[&str]) -> Result<()> {
