@@ -10,11 +10,11 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, text};
-use cias_site::values::{accept_if, address, password_hash};
+use cias_site::values::{accept_if, address};
 
+use super::administrators::{self, unix_accounts};
 use super::appliance::{self, ActivationFailed};
 use super::edit::{self, Setting};
 use super::store::ROUTER_TOML;
@@ -40,8 +40,8 @@ pub const SCRIPT_NAMES: [&str; 5] = [
 /// The group of the appliance's administrators.
 pub const ADMIN_GROUP: &str = "cias-admin";
 
-/// Only the gateway runs these, so they are not in the table of a node's programs.
-const ACCOUNT_PROGRAMS: [&str; 4] = ["groupadd", "useradd", "usermod", "chpasswd"];
+/// The scripts that an administrator of the appliance may run with sudo.
+pub(crate) const ADDRESS_SCRIPTS: [&str; 3] = [SETUP_IP_PROXMOX, SETUP_IP_NAS, SETUP_IP_VM];
 
 /// The WAN address that a script sets.
 #[derive(Clone, Copy)]
@@ -222,7 +222,7 @@ fn with_address(text: &str, change: WanAddressChange) -> Result<String> {
     edit::set_keys(text, &settings)
 }
 
-fn user_name(text: &str) -> Result<String, String> {
+pub(crate) fn user_name(text: &str) -> Result<String, String> {
     let is_valid = text.len() <= 32
         && text.starts_with(|c: char| c.is_ascii_lowercase())
         && text
@@ -239,11 +239,7 @@ fn user_name(text: &str) -> Result<String, String> {
 fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRead) -> Result<()> {
     parse_argument("NAME", user, user_name)?;
 
-    let known = nix::unistd::User::from_name(user).context("reading /etc/passwd")?;
-    if known
-        .as_ref()
-        .is_some_and(|known| !(1000..60_000).contains(&known.uid.as_raw()))
-    {
+    if unix_accounts::is_system_account(user)? {
         return Err(ErrorClass::BadInput.error(format!(
             "NAME: found {user}, an account of the system, wanted a person's"
         )));
@@ -259,39 +255,13 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
         ));
     }
 
-    let [groupadd, useradd, usermod, chpasswd] = ACCOUNT_PROGRAMS.map(Command::new);
-    // In a Zentyal, members of the group sudo administer the web interface.
-    let group = if is_zentyal { "sudo" } else { ADMIN_GROUP };
-    system.runner.run(&groupadd.args(["-f", group]))?;
-    if known.is_none() {
-        // Use the group `users`: Debian already has groups with likely user names, such as
-        // `operator`.
-        system
-            .runner
-            .run(&useradd.args(["-m", "-s", "/bin/bash", "-g", "users", user]))?;
-    }
-    system
-        .runner
-        .run(&usermod.args(["-a", "-G", group, user]))?;
-    let chpasswd = if password_hash(password).is_ok() {
-        chpasswd.arg("-e")
-    } else {
-        chpasswd
-    };
-    system
-        .runner
-        .run(&chpasswd.stdin(format!("{user}:{password}\n")))?;
-
     if !is_zentyal {
-        // Allow only these scripts, not `cias gateway`, which can read and write any file.
-        let scripts: Vec<String> = [SETUP_IP_PROXMOX, SETUP_IP_NAS, SETUP_IP_VM]
-            .iter()
-            .map(|name| format!("{SCRIPT_DIR}/{name}"))
-            .collect();
-        let rule = format!("%{ADMIN_GROUP} ALL = (root) {}\n", scripts.join(", "));
-        files::write_if_changed(&system.root.path("/etc/sudoers.d/cias-admin"), rule, 0o440)?;
+        return administrators::create(system, user, password);
     }
-    Ok(())
+
+    unix_accounts::set_password(system, user, password)?;
+    // In a Zentyal, members of the group sudo administer the web interface.
+    unix_accounts::add_to_group(system, user, "sudo")
 }
 
 /// Removes what a clone of this machine must not inherit. `router.toml` and its versions stay.

@@ -19,11 +19,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::certificates::{self, InstallReport};
-use super::load;
 use super::sealed::Sealed;
 use super::store::{self, GatewayReport, ROUTER_TOML};
 use super::version_store::{ConfigVersion, VersionId, VersionStore};
 use super::wire::{self, GATEWAY_SERVICE_PORT, GatewayRequest};
+use super::{administrators, load};
 
 /// How often a node checks for a new version to copy.
 const MIRROR_INTERVAL: Duration = Duration::from_secs(3);
@@ -241,6 +241,9 @@ impl GatewayServer {
                 json!(certificates::storage::change_in_cluster(
                     &self.root, key, &change
                 )?)
+            }
+            GatewayRequest::Administrators(sent) => {
+                json!(administrators::merge_in_cluster(&self.root, key, &sent)?)
             }
         })
     }

@@ -1,6 +1,6 @@
 //! The protocol between the Master and the gateway VM or a node: one request and one reply per TCP
 //! connection, as JSON over a [`SignedChannel`]. It is not encrypted, because `router.toml` has no
-//! secrets. Whatever holds a private key is [`Sealed`].
+//! secrets. Whatever holds a private key or the hash of a password is [`Sealed`].
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -52,6 +52,8 @@ pub(crate) enum GatewayRequest {
     },
     /// Changes the site's certificates. The reply is their new revision, a `u64`.
     ChangeCertificates(Sealed),
+    /// The gateway VM sends its administrators. The reply is a [`Sealed`] with those of the site.
+    Administrators(Sealed),
 }
 
 /// A new key of 256 bits, in base64.

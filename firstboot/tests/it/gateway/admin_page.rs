@@ -1,6 +1,7 @@
 //! The admin page, used with curl through the gateway's own proxy and firewall.
 
 mod access;
+mod accounts;
 mod browser;
 mod editing;
 mod viewing;

@@ -57,6 +57,7 @@ pub fn run(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> Result<(
         log::error!("gateway: the proxy's requests are not logged: {error:#}");
     }
     crate::certificates::spawn_services(&system.root)?;
+    crate::administrators::spawn_service(&system.root)?;
 
     let mut admin_page = AdminPageProcess::default();
     let mut failed_update = None;

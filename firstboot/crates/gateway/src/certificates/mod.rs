@@ -43,7 +43,7 @@ pub(crate) fn spawn_services(root: &Sysroot) -> Result<()> {
 }
 
 /// Calls `poll` for as long as the process runs, and logs each new error.
-fn spawn_repeating(
+pub(crate) fn spawn_repeating(
     root: &Sysroot,
     subject: &'static str,
     mut poll: impl FnMut(&System) -> Result<()> + Send + 'static,
