@@ -142,9 +142,10 @@ fn member_files(index: usize, more: &str) -> Node {
     let name = MEMBERS[index].0;
     let node = Node::with(Tree::from_text(&format!(
         "/etc/hostname = {name}\n/etc/fstab = \n/var/lib/cias/member-of = DLLL-CIAS\n\
-         /proc/self/mountinfo = 15 1 253:1 / / rw - ext3 /dev/vda1 rw\n"
+         /proc/mounts = /dev/vda1 / ext3 rw 0 0\n"
     )));
     node.site(more);
+    make_world_readable(&node);
 
     let done = |stage| json!({"name": stage, "progress": "done", "steps": []});
     let journal = json!({
@@ -178,10 +179,14 @@ fn member_files(index: usize, more: &str) -> Node {
     node
 }
 
+/// The server reads its files as the user `nobody`.
+fn make_world_readable(node: &Node) {
+    fs::set_permissions(node.path(""), Permissions::from_mode(0o755)).unwrap();
+}
+
 /// Starts the collector and the server as init does, and returns the server's process.
 fn start_page(server: &mut Server) -> Pid {
-    // The server must reach its files as the user `nobody`.
-    fs::set_permissions(server.node.path(""), Permissions::from_mode(0o755)).unwrap();
+    make_world_readable(&server.node);
     server.namespace.run("ip link set lo up");
 
     server.begin(&["status-collector"]);
@@ -326,6 +331,20 @@ fn a_node_serves_its_page_without_a_master_and_while_pmxcfs_hangs() {
 }
 
 #[test]
+fn a_node_that_cannot_write_its_log_serves_its_page() {
+    needs_root!();
+    as_client(|lan| {
+        let mut member = Member::new(lan, 0, "");
+        member.server.node.put("var/log", "no directory");
+
+        member.server.begin(&["status-collector"]);
+        member.server.begin(&["status-page"]);
+
+        member.wait_for("the page", |snapshot| snapshot["served_by"] == "a");
+    });
+}
+
+#[test]
 fn only_the_networks_of_the_site_file_reach_the_page() {
     needs_root!();
     needs_program!("curl");
@@ -436,7 +455,6 @@ fn both_processes_end_when_their_program_is_replaced() {
     needs_root!();
     let mut lan = TestNetwork::new();
     let mut server = Member::new(&mut lan, 0, "").server;
-    fs::set_permissions(server.node.path(""), Permissions::from_mode(0o755)).unwrap();
     let program = PathBuf::from(server.node.command(&[], &[]).get_program());
     let directory = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
     let installed = directory.path().join("cias-firstboot");

@@ -89,9 +89,11 @@ fn spawn<S: Source>(root: &Sysroot, site: &EnabledSite, mut source: S) {
         loop {
             let cpu_time_before = clock::thread_cpu_time();
             let current_site = site.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            if let Some(site) = current_site {
-                // Sources fail whenever a node boots or the Master moves, and the page says so.
-                errors.observe_expected(&source.collect(&root, &site).context(S::SUBJECT));
+            let result = current_site.map_or(Ok(()), |site| source.collect(&root, &site));
+            // Sources fail whenever a node boots or the Master moves, and the page says so. A
+            // success may be a skipped turn, so it does not make the last error new again.
+            if result.is_err() {
+                errors.observe_expected(&result.context(S::SUBJECT));
             }
 
             let work = clock::thread_cpu_time().saturating_sub(cpu_time_before);
