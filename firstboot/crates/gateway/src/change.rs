@@ -74,11 +74,13 @@ pub fn edit(
     edit: impl Fn(&str) -> Result<String>,
 ) -> Result<ChangeOutcome> {
     commit_change(system, |base| {
-        let text = edit(&base.ok_or_else(store::no_version_error)?.text)?;
+        let mut text = edit(&base.ok_or_else(store::no_version_error)?.text)?;
         require_fits(&system.root, ROUTER_TOML, &text)?;
+
         // The user's copy has a header line. Add one, so that findings have the same line numbers.
-        log_warnings(&load::load(ROUTER_TOML, &format!("\n{text}"))?.warnings);
-        Ok(ConfigVersion::new(0, note, &text))
+        text.insert(0, '\n');
+        log_warnings(&load::load(ROUTER_TOML, &text)?.warnings);
+        Ok(ConfigVersion::new(0, note, &text[1..]))
     })
 }
 
@@ -108,8 +110,9 @@ pub fn apply(system: &System, path: &Path) -> Result<ChangeOutcome> {
     require_fits(&system.root, &file, &contents)?;
     log_warnings(&load::load(&file, &contents)?.warnings);
 
-    let (made_from, text) = working_copy::split_header(&contents);
-    let outcome = commit_change(system, |base| {
+    // The closure owns the contents, so that they are freed before the activation needs memory.
+    let outcome = commit_change(system, move |base| {
+        let (made_from, text) = working_copy::split_header(&contents);
         if let Some((old, base)) = made_from.zip(base)
             && text != base.text
             && !has_text_of(&system.root, base, old)
@@ -213,7 +216,7 @@ fn log_warnings(warnings: &[String]) {
 /// Numbers the version that `make` derives from the newest one, and has it activated.
 fn commit_change(
     system: &System,
-    make: impl Fn(Option<&ConfigVersion>) -> Result<ConfigVersion>,
+    make: impl FnOnce(Option<&ConfigVersion>) -> Result<ConfigVersion>,
 ) -> Result<ChangeOutcome> {
     let _lock = lock(&system.root, "change")?;
     let master = find_master(&system.root)?;
