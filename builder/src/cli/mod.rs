@@ -163,7 +163,7 @@ Examples:
     /// The program is static and runs on any Linux with an x86-64 processor.
     #[command(after_long_help = "\
 Exit codes: 0 written; 3 FILE's directory is missing; 5 FILE exists and --force
-was not given.
+was not given, or it is a device, a pipe, a socket or a link.
 
 Examples:
   cias-builder node-program cias-firstboot")]

@@ -24,6 +24,7 @@ pub struct NodeProgramArgs {
 
 pub(crate) fn run(args: &NodeProgramArgs) -> Result<()> {
     let shown = args.out.display();
+    workdir::refuse_special_file(&args.out)?;
     if !args.force && args.out.symlink_metadata().is_ok() {
         return Err(ErrorClass::Refused.error(format!(
             "{shown} exists; choose another name, or replace it with --force"

@@ -2,7 +2,7 @@
 //! this user can read it, and it is removed on drop.
 
 use std::fs::{File, OpenOptions, Permissions};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
@@ -39,11 +39,7 @@ pub(crate) fn require_replaceable<'a>(
             "{shown} is a directory; give --out a file's name in it"
         )));
     }
-    if !metadata.is_file() {
-        return Err(
-            ErrorClass::Refused.error(format!("{shown} is no plain file; choose another --out"))
-        );
-    }
+    refuse_special_file(out)?;
 
     if !force {
         return Err(exists_error(out));
@@ -60,6 +56,27 @@ pub(crate) fn require_replaceable<'a>(
         }
     }
     Ok(())
+}
+
+/// Refuses an output that is a device, a pipe, a socket or a link. Outputs are renamed into place,
+/// which would remove such a file instead of writing to it.
+pub(crate) fn refuse_special_file(out: &Path) -> Result<()> {
+    let Ok(metadata) = out.symlink_metadata() else {
+        return Ok(());
+    };
+    let description = match metadata.file_type() {
+        kind if kind.is_file() || kind.is_dir() => return Ok(()),
+        kind if kind.is_symlink() => "a symbolic link",
+        kind if kind.is_fifo() => "a pipe",
+        kind if kind.is_socket() => "a socket",
+        kind if kind.is_block_device() => "a drive (`write` copies an ISO to one)",
+        _ => "a device",
+    };
+
+    Err(ErrorClass::Refused.error(format!(
+        "{} is no plain file but {description}, and is never replaced; choose another name",
+        cias_site::escape_invisible(&out.display().to_string())
+    )))
 }
 
 /// Refuses an output whose directory is missing. `option` is the one that names the output.
@@ -185,6 +202,7 @@ impl WorkDir {
 
         // The last chance to stop: after the rename the new image is in place.
         interrupt.check()?;
+        refuse_special_file(out)?;
         let moved = if force {
             std::fs::rename(&self.image_path, out)
         } else {

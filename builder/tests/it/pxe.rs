@@ -123,7 +123,13 @@ fn bad_arguments_are_refused_with_a_reason_and_change_nothing() {
     let before = bench.names();
     for (args, code, wanted) in [
         (
-            &["pxe", "in.iso", "--out", "new"][..],
+            &[
+                "pxe",
+                "in.iso",
+                "--out",
+                "new",
+                "--firstboot=cias-firstboot",
+            ][..],
             3,
             "it carries no site; wanted an ISO that `cias-builder build` made",
         ),

@@ -129,9 +129,10 @@ fn unfinished_site_error(path: &Path, given: &SiteAnswers, findings: &[Finding])
 /// even with --force.
 fn require_writable(file: &Path, force: bool) -> Result<()> {
     let shown = cias_site::escape_invisible(&file.display().to_string());
+    workdir::refuse_special_file(file)?;
     match file.symlink_metadata() {
-        Ok(found) if !found.is_file() => Err(ErrorClass::Refused.error(format!(
-            "{shown} is no plain file, and nothing else is ever replaced: name another file"
+        Ok(found) if found.is_dir() => Err(ErrorClass::Refused.error(format!(
+            "{shown} is no plain file but a directory; name a file in it"
         ))),
         Ok(_) if !force => Err(ErrorClass::Refused.error(format!(
             "{shown} exists, and new secrets would lock its nodes out: name another file, or \

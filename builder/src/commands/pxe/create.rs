@@ -25,7 +25,7 @@ use crate::formats::{cpio, isolinux};
 use crate::image::plan::PACKAGES_DIR;
 use crate::image::{manifest, plan};
 use crate::io::progress::Progress;
-use crate::io::workdir::require_parent_directory;
+use crate::io::workdir::{refuse_special_file, require_parent_directory};
 use crate::payload::node_program;
 
 /// Ctrl-C is checked after each chunk.
@@ -100,6 +100,8 @@ pub(crate) fn create(
         older.copy_server_list_to(&directory)?;
     }
     interrupt.check()?;
+    // Something else may have taken the name while the image was copied.
+    require_replaceable(out, force)?;
     put_in_place(&work, out)?;
 
     // The temporary name now belongs to the older directory, if there was one.
@@ -160,6 +162,8 @@ fn put_in_place(work: &TempDir, out: &Path) -> Result<()> {
 
 /// Refuses to write over anything but an older directory of ours, and that only with `force`.
 fn require_replaceable(out: &Path, force: bool) -> Result<()> {
+    refuse_special_file(out)?;
+
     let shown = out.display();
     let Ok(found) = out.symlink_metadata() else {
         return Ok(());

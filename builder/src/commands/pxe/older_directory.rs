@@ -49,10 +49,13 @@ impl<'a> OlderDirectory<'a> {
     pub(crate) fn copy_server_list_to(&self, new: &NetbootDir) -> Result<()> {
         let mut servers = directory::server_list_in(self.path).read()?;
 
-        let is_same_build =
-            NetbootDir::open(self.path).is_ok_and(|old| old.build_id == new.build_id);
+        // The region has the build id and the site file. A corrected site file keeps the build id.
+        let new_region = new.read_site_region()?;
+        let is_same_iso = NetbootDir::open(self.path)
+            .and_then(|old| old.read_site_region())
+            .is_ok_and(|old_region| old_region == new_region);
         for server in servers.values_mut() {
-            server.has_new_build |= !is_same_build && server.attempts_left == 0;
+            server.has_new_iso |= !is_same_iso && server.attempts_left == 0;
         }
         new.server_list().update(|copy| *copy = servers)
     }

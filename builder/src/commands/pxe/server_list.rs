@@ -23,9 +23,9 @@ pub(crate) struct ServerRecord {
     /// Whether the server installs next time although its disk has the installed system.
     #[serde(default)]
     pub(crate) reinstall: bool,
-    /// Whether the directory has got another build since the server used up its attempts.
+    /// Whether the directory has got another ISO since the server used up its attempts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_new_build: bool,
+    pub(crate) has_new_iso: bool,
 }
 
 /// A record that the site's data were sent.
@@ -63,17 +63,17 @@ impl ServerRecord {
         self.attempts_left = times;
         self.installed = None;
         self.reinstall = reinstall;
-        self.has_new_build = false;
+        self.has_new_iso = false;
     }
 }
 
 /// Applies `--allow` or `--open` to a server. One that is on the list keeps its state, so that a
-/// restart of `serve` lets none install again. But one that never finished may try a new build.
+/// restart of `serve` lets none install again. But one that never finished may try a new ISO.
 pub(crate) fn admit(servers: &mut ServerRecords, mac: &str) {
     let server = servers
         .entry(mac.to_owned())
         .or_insert_with(ServerRecord::allowed);
-    if server.has_new_build && server.installed.is_none() {
+    if server.has_new_iso && server.installed.is_none() {
         server.allow(false, 1);
     }
 }
