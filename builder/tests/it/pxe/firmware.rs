@@ -1,4 +1,4 @@
-//! A server in QEMU boots through its firmware, the boot check and iPXE, up to the installer's menu.
+//! A server in QEMU boots through its firmware and the boot check, up to the installer's files.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -20,31 +20,77 @@ const BOOT_SECTOR_EXIT_CODE: i32 = 0x43;
 /// one test runs it at a time.
 static QEMU_LOCK: Mutex<()> = Mutex::new(());
 
-/// `pxe serve` on a tap device, and a server that boots from it.
+/// The ends of the lines of `serve` for the installer's menu, and for the last file that it names.
+const GOT_MENU: &str = " installs\n";
+const GOT_SITE_DATA: &str = " HTTP GET /site.cpio\n";
+
+/// The network's own DHCP server, which knows nothing of network boot.
+struct OtherDhcpServer {
+    _dnsmasq: Process,
+    _namespace: Namespace,
+}
+
+impl OtherDhcpServer {
+    /// Starts the DHCP server on a port of the bridge `lan` of `boot_server`.
+    fn start(boot_server: &Namespace) -> Self {
+        let namespace = Namespace::new();
+        boot_server.connect("dhcp", &namespace);
+        boot_server.ip("link set dhcp master lan up");
+        namespace.ip("address add 10.9.0.2/24 dev eth0");
+        namespace.ip("link set eth0 up");
+
+        let mut dnsmasq = namespace.command("dnsmasq");
+        dnsmasq
+            .args(["--no-daemon", "--conf-file=/dev/null", "--port=0"])
+            .args([
+                "--no-ping",
+                "--leasefile-ro",
+                "--dhcp-range=10.9.0.10,10.9.0.20",
+            ]);
+        let mut dhcp_server = Process::spawn(dnsmasq);
+        dhcp_server.wait_for("10.9.0.20");
+        Self {
+            _dnsmasq: dhcp_server,
+            _namespace: namespace,
+        }
+    }
+}
+
+/// `pxe serve` on a bridge, and a server that boots from it.
 struct NetworkBoot {
     qemu: Process,
     serve: Process,
+    _dhcp_server: Option<OtherDhcpServer>,
     _namespace: Namespace,
     _qemu_lock: MutexGuard<'static, ()>,
 }
 
 impl NetworkBoot {
-    /// The NIC that boots comes after those of `qemu_args`.
+    /// The NIC that boots comes after those of `qemu_args`. Unless `serve_args` has `--dhcp`, the
+    /// network has a DHCP server of its own.
     fn start(bench: &TestBench, serve_args: &[&str], qemu_args: &str) -> Self {
         let namespace = Namespace::new();
-        namespace.ip("tuntap add lan mode tap");
+        namespace.ip("link add lan address 52:54:00:ca:00:fe type bridge");
+        namespace.ip("tuntap add tap mode tap");
+        namespace.ip("link set tap master lan up");
         namespace.ip(&format!("address add {SERVER_ADDRESS}/24 dev lan"));
         namespace.ip("link set lan up");
 
-        let own_args = ["--allow", CLIENT_MAC, "--dhcp", "10.9.0.10-10.9.0.20"];
+        let is_proxy = !serve_args.contains(&"--dhcp");
+        let dhcp_server = is_proxy.then(|| OtherDhcpServer::start(&namespace));
+        let own_args = ["--allow", CLIENT_MAC];
         let mut serve = namespace.spawn_serve(bench, "net", &[&own_args, serve_args].concat());
-        serve.wait_for("lan has no link");
+        serve.wait_for(if is_proxy {
+            "serving build"
+        } else {
+            "lan has no link"
+        });
 
         let qemu_lock = QEMU_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let mut qemu = namespace.command(QEMU);
         qemu.args(["-nographic", "-no-reboot"])
             .args(qemu_args.split(' '))
-            .args(["-netdev", "tap,id=lan,ifname=lan,script=no,downscript=no"])
+            .args(["-netdev", "tap,id=lan,ifname=tap,script=no,downscript=no"])
             .args([
                 "-device",
                 &format!("e1000,netdev=lan,mac={CLIENT_MAC},bootindex=0"),
@@ -53,24 +99,20 @@ impl NetworkBoot {
         Self {
             qemu: Process::spawn(qemu),
             serve,
+            _dhcp_server: dhcp_server,
             _namespace: namespace,
             _qemu_lock: qemu_lock,
         }
     }
 
-    /// Waits until the server gets the installer's menu, gives up, or starts its disk. Returns what
-    /// `serve` and the server's screen have shown.
-    fn wait_for_outcome(&mut self) -> String {
+    /// Waits until `goal` is shown, or the server gives up or starts its disk. Returns what `serve`
+    /// and the server's screen have shown.
+    fn wait_for_outcome(&mut self, goal: &str) -> String {
         let mut shown = String::new();
         eventually(|| {
             let has_exited = self.qemu.has_exited();
             shown = self.serve.output() + &self.qemu.output();
-            let endings = [
-                " installs\n",
-                "can't load here",
-                "The next device",
-                "No bootable",
-            ];
+            let endings = [goal, "can't load here", "The next device", "No bootable"];
             has_exited || endings.iter().any(|ending| shown.contains(ending))
         });
         shown
@@ -90,13 +132,45 @@ fn a_large_server_installs_through_the_second_nic_that_it_booted_from() {
     // The first NIC is in a closed network that has a DHCP server of its own.
     let mut boot = NetworkBoot::start(
         &bench,
-        &["--without-ipxe", CLIENT_MAC],
+        &[
+            "--without-ipxe",
+            CLIENT_MAC,
+            "--dhcp",
+            "10.9.0.10-10.9.0.20",
+        ],
         "-machine q35 -m 3G -netdev user,id=other,restrict=on -device e1000,netdev=other,romfile=",
     );
 
-    let shown = boot.wait_for_outcome();
+    let shown = boot.wait_for_outcome(GOT_MENU);
     let installs = |line: &str| line.contains(CLIENT_MAC) && line.ends_with(" installs");
     assert!(shown.lines().any(installs), "{shown}");
+}
+
+#[test]
+fn a_new_server_with_ipxe_in_its_firmware_checks_its_disks_and_loads_every_file() {
+    needs_root!();
+    needs_program!(QEMU);
+    let bench = super::made();
+
+    let shown = NetworkBoot::start(&bench, &[], "-m 768").wait_for_outcome(GOT_SITE_DATA);
+
+    for wanted in ["TFTP cias.0\n", "has 100% of the image", GOT_SITE_DATA] {
+        assert!(shown.contains(wanted), "wanted {wanted:?} in {shown}");
+    }
+}
+
+#[test]
+fn a_server_can_load_every_file_with_pxelinux() {
+    needs_root!();
+    needs_program!(QEMU);
+    let bench = super::made();
+
+    let mut boot = NetworkBoot::start(&bench, &["--pxelinux", CLIENT_MAC], "-m 768");
+
+    let shown = boot.wait_for_outcome(GOT_SITE_DATA);
+    for wanted in ["TFTP lpxelinux.0\n", "has 100% of the image", GOT_SITE_DATA] {
+        assert!(shown.contains(wanted), "wanted {wanted:?} in {shown}");
+    }
 }
 
 /// Writes `disk.img`, which another build has installed.
@@ -130,7 +204,7 @@ fn a_node_of_another_build_starts_its_disk_although_the_list_takes_it_for_new() 
         "-m 768 -drive file=disk.img,format=raw -device isa-debug-exit,iobase=0xf4",
     );
 
-    let shown = boot.wait_for_outcome();
+    let shown = boot.wait_for_outcome(GOT_MENU);
     assert!(boot.qemu.has_exited(), "{shown}");
     assert_eq!(
         boot.qemu.exit_code(),

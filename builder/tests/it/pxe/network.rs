@@ -54,6 +54,14 @@ impl Namespace {
         ip(&format!("-n {} {arguments}", self.0));
     }
 
+    /// Adds the interface `name`, with a cable to the `eth0` of `other`.
+    pub fn connect(&self, name: &str, other: &Self) {
+        self.ip(&format!(
+            "link add {name} type veth peer name eth0 netns {}",
+            other.0
+        ));
+    }
+
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.0, program]);
@@ -114,10 +122,7 @@ pub struct TestNetwork {
 impl TestNetwork {
     pub fn new() -> Self {
         let (server, client) = (Namespace::new(), Namespace::new());
-        server.ip(&format!(
-            "link add lan type veth peer name eth0 netns {}",
-            client.0
-        ));
+        server.connect("lan", &client);
         server.ip(&format!("address add {SERVER_ADDRESS}/24 dev lan"));
         server.ip("link set lan up");
         client.ip("address add 10.9.0.2/24 dev eth0");
