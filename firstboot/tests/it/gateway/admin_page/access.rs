@@ -198,10 +198,7 @@ fn a_full_log_is_rotated_and_five_older_ones_are_kept() {
         logged_in(&world, "alice");
 
         let log = page_log(&world);
-        assert!(
-            log.lines().count() == 1 && log.contains("logged in"),
-            "{log}"
-        );
+        assert!(log.contains("logged in") && !log.contains("round"), "{log}");
     }
 
     let kept = world.gate(&format!("head -qn 1 {LOG_FILE}.*")).ok();

@@ -91,7 +91,7 @@ fn administrators_come_back_after_a_failover_and_with_a_new_image() {
     restore(&mut site, "/run/image.tar");
     site.world.gate(&create_admin("third-one")).ok();
     site.with_agents(&["founder"], || {
-        wait_until_restored(&site.world, &["alice"])
+        wait_until_restored(&site.world, &["alice"]);
     });
 
     let world = &site.world;
