@@ -130,6 +130,21 @@ fn clients_of_a_shared_name_stick_to_one_guest_and_avoid_a_dead_one() {
 }
 
 #[test]
+fn a_stopped_guest_gives_the_error_page_over_http_2_too() {
+    needs_root!();
+    let world = World::with(&format!(
+        "{EXAMPLE}[[vm]]\nvmid = 102\ndomain = 'off.example.com'\n"
+    ));
+
+    let url = "--connect-to ::192.168.56.104:443 https://off.example.com/";
+    let answer = world.curl(INTERNET, &format!("-ki --http2 {url}"));
+    assert!(
+        answer.starts_with("HTTP/2 503") && is_error_page(&answer),
+        "{answer}"
+    );
+}
+
+#[test]
 fn a_nodes_page_is_fetched_by_tls_for_administrators_only() {
     needs_root!();
     let world = World::shared();
@@ -556,7 +571,7 @@ fn requests_and_errors_are_logged_and_the_log_is_rotated() {
         INTERNET,
         "-H 'Host: www.example.com' 'http://192.168.56.104/page?ticket=secret'",
     );
-    for name in ["unknown.example.com", "exp-rdp-2014.example.com"] {
+    for name in ["unknown.example.com 200", "exp-rdp-2014.example.com"] {
         assert!(is_error_page(&world.page(INTERNET, name)), "{name}");
     }
     let failure = "203.0.113.1 exp-rdp-2014.example.com 503 SC 10.0.2.5:81 ";
@@ -573,7 +588,7 @@ fn requests_and_errors_are_logged_and_the_log_is_rotated() {
         text.contains(" GET /page\n") && !text.contains("secret"),
         "{text}"
     );
-    assert!(text.contains(" unknown.example.com 503 "), "{text}");
+    assert!(text.contains(" unknown.example.com%20200 503 "), "{text}");
     let system_log = world.read("/run/syslog");
     assert!(
         !system_log.contains("/page") && !system_log.contains("unknown.example.com"),
