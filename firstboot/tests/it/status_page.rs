@@ -549,17 +549,17 @@ impl Watch {
 fn the_terminal_shows_a_cluster_being_created_and_what_the_next_server_waits_for() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let mut founder = Server::new(&mut lan, 1, "");
+    // On a node, init starts the collector long before the cluster is created.
+    let wait_for_collector =
+        "until test -e $ROOT/run/cias/status-page/settings.json; do /bin/sleep 0.1; done";
+    let mut founder = Server::prepared(&mut lan, 1, "", |node| {
+        node.prepend_to_stub("pvecm", wait_for_collector)
+    });
     assert_eq!(founder.cias(&["status", "--watch"]), 6);
     assert!(founder.node.read("stderr").contains("status_page.enable"));
 
-    founder.wait_until_settled();
     start_page(&mut founder);
     let watch = Watch::start(&mut founder);
-    founder
-        .node
-        .put("etc/ssh/ssh_host_rsa_key.pub", "ssh-rsa AAAA root@x\n");
-    founder.node.set_cluster(1, &[]);
     let created = "the cluster DLLL-CIAS was created";
     watch.wait_for("the event", |snapshot| {
         entry(snapshot, "events", "title", created).is_object()
