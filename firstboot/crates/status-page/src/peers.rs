@@ -221,7 +221,8 @@ impl PeerPoller {
         timeline
     }
 
-    /// Notes that somebody watches the page. The first viewer waits briefly for a round.
+    /// Notes that somebody watches the page. The first viewer starts a round, and waits briefly for it
+    /// unless this node has the reports anyway, as the Master does.
     pub(crate) fn note_viewer(&self) {
         let mut state = self.lock();
         let is_first = !state.is_viewed();
@@ -232,9 +233,11 @@ impl PeerPoller {
 
         state.is_round_wanted = true;
         self.changed.notify_all();
-        let _state = self
-            .changed
-            .wait_timeout_while(state, FIRST_ROUND_TIMEOUT, |state| state.is_round_wanted);
+        if state.reports.nodes.is_empty() {
+            let _state = self
+                .changed
+                .wait_timeout_while(state, FIRST_ROUND_TIMEOUT, |state| state.is_round_wanted);
+        }
     }
 
     /// Polls for as long as the process runs.

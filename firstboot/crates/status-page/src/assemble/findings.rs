@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 
 use super::{Inputs, fresh_value_of, value_of};
 use crate::format::{count_of, duration};
-use crate::snapshot::{Election, Finding, Health, Level, Node, NodeState, Setup};
+use crate::snapshot::{
+    DiskState, Election, Finding, Health, Level, Node, NodeState, Setup, Sources,
+};
 
 /// The kinds of the doctor's findings that may end when a node comes or goes.
 const VOLATILE_KINDS: [&str; 7] = [
@@ -27,6 +29,7 @@ pub(super) fn list(inputs: &Inputs, election: &Election, nodes: &[Node]) -> Vec<
     };
     own.check_election(election);
     own.check_nodes(nodes);
+    own.check_disks(nodes);
     own.check_frozen_guests(inputs);
     own.check_chunks(inputs);
     own.check_freshness(inputs);
@@ -131,6 +134,26 @@ impl OwnFindings<'_> {
         }
     }
 
+    fn check_disks(&mut self, nodes: &[Node]) {
+        // Any other node may just be mounting or unmounting its disks.
+        for node in nodes.iter().filter(|node| node.state == NodeState::Online) {
+            for disk in &node.disks {
+                let trouble = match disk.state {
+                    DiskState::Mounted => continue,
+                    DiskState::ReadOnly => "is read-only",
+                    DiskState::Missing => "is not mounted",
+                };
+                self.findings.push(Finding {
+                    level: Level::Warning,
+                    kind: "disk".to_owned(),
+                    node: node.name.clone(),
+                    message: format!("{} {trouble}", disk.mount_point),
+                    command: Some("cias doctor".to_owned()),
+                });
+            }
+        }
+    }
+
     fn check_frozen_guests(&mut self, inputs: &Inputs) {
         let heard_nodes = inputs.heard_nodes();
         let count = heard_nodes
@@ -171,11 +194,19 @@ impl OwnFindings<'_> {
             .values()
             .any(|it| it.node.value.is_master);
         let storage = sources.storage.filter(|_| has_masters_report);
+        // Without a collector, nothing is known about the other sources.
+        let has_collector = sources.election.is_none_or(|it| !it.is_stale);
 
         for (freshness, subject) in [
             (sources.election, "its status collector"),
-            (sources.nodes, "its cluster file system, /etc/pve,"),
-            (storage, "the metadata server of MooseFS"),
+            (
+                sources.nodes.filter(|_| has_collector),
+                "its cluster file system, /etc/pve,",
+            ),
+            (
+                storage.filter(|_| has_collector),
+                "the metadata server of MooseFS",
+            ),
         ] {
             if let Some(freshness) = freshness.filter(|freshness| freshness.is_stale) {
                 let age = duration(freshness.age_seconds);
@@ -199,7 +230,7 @@ fn describe_unreachable(names: &[&str]) -> String {
     }
 }
 
-pub(super) fn health(findings: &[Finding], nodes: &[Node]) -> Health {
+pub(super) fn health(findings: &[Finding], nodes: &[Node], sources: &Sources) -> Health {
     let count_at = |level| findings.iter().filter(|it| it.level == level).count() as u64;
     let errors = count_at(Level::Error);
     let warnings = count_at(Level::Warning);
@@ -221,7 +252,7 @@ pub(super) fn health(findings: &[Finding], nodes: &[Node]) -> Health {
     } else if busy > 0 {
         let servers = count_of(busy, "server");
         (Level::Busy, format!("Setting up {servers}"))
-    } else if nodes.is_empty() {
+    } else if nodes.is_empty() || sources.nodes.is_none() {
         (Level::Busy, "Waiting for the first data".to_owned())
     } else {
         (Level::Ok, "Everything is fine".to_owned())

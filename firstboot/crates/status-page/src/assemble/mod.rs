@@ -61,7 +61,7 @@ impl Inputs {
         Snapshot {
             schema: SNAPSHOT_SCHEMA,
             time,
-            health: findings::health(&findings, &nodes),
+            health: findings::health(&findings, &nodes, &sources),
             cluster: self.settings.cluster,
             served_by: self.own_name,
             findings,

@@ -1,6 +1,7 @@
 use super::*;
-use crate::readings::{DoctorReading, ServerProgress, monotonic_ms};
-use crate::snapshot::{Finding, Level, NodeState, Setup, Storage};
+use crate::peers::ReportedNode;
+use crate::readings::{DisksReading, DoctorReading, ServerProgress, monotonic_ms};
+use crate::snapshot::{Disk, DiskState, Finding, Level, NodeState, Setup, Storage};
 use crate::testing::healthy_cluster;
 
 fn election_of(inputs: &mut Inputs) -> &mut ElectionReading {
@@ -104,6 +105,47 @@ fn a_warning_of_the_doctor_does_not_hide_lost_chunks() {
         snapshot.findings[0].message,
         "MooseFS has no copy of 1 chunk"
     );
+}
+
+#[test]
+fn a_node_that_has_never_read_its_cluster_does_not_call_it_fine() {
+    let mut inputs = healthy_cluster(1, 0);
+    inputs.cluster = None;
+
+    assert_eq!(inputs.into_snapshot(0).health.level, Level::Busy);
+}
+
+#[test]
+fn a_broken_disk_is_a_finding_before_the_doctor_has_seen_it() {
+    let mut inputs = healthy_cluster(2, 0);
+    let disk = Disk {
+        mount_point: "/mnt/disk1".to_owned(),
+        state: DiskState::ReadOnly,
+        size_bytes: 2,
+        free_bytes: 1,
+    };
+    let mut node = NodeReading::default();
+    node.progress.name = "node-1".to_owned();
+    let report = ReportedNode {
+        node: Reading::now(node),
+        disks: Some(Reading::now(DisksReading(vec![disk]))),
+    };
+    inputs.reports.nodes.insert("node-1".to_owned(), report);
+
+    let snapshot = inputs.into_snapshot(0);
+
+    assert_eq!(kinds(&snapshot), ["disk"]);
+    assert_eq!(snapshot.findings[0].node, "node-1");
+    assert_eq!(snapshot.findings[0].message, "/mnt/disk1 is read-only");
+}
+
+#[test]
+fn a_dead_collector_is_one_warning() {
+    let mut inputs = healthy_cluster(3, 3);
+    inputs.election.as_mut().unwrap().at_ms -= 300_000;
+    inputs.cluster.as_mut().unwrap().at_ms -= 300_000;
+
+    assert_eq!(kinds(&inputs.into_snapshot(0)), ["stale"]);
 }
 
 #[test]
