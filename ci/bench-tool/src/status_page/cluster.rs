@@ -254,8 +254,6 @@ pub fn publish_elector_view() -> Result<()> {
         peers.insert(node.machine(), peer);
     }
 
-    let mut fencing = FencingState::default();
-    fencing.heartbeat = master.heartbeat();
     let view = ElectorView {
         written_at: now,
         me: master.machine(),
@@ -274,7 +272,10 @@ pub fn publish_elector_view() -> Result<()> {
         }),
         peers,
         leading_since: Some(now),
-        fencing,
+        fencing: FencingState {
+            heartbeat: master.heartbeat(),
+            ..FencingState::default()
+        },
     };
     master.write("/run/cias/guard.json", serde_json::to_vec(&view)?)
 }
