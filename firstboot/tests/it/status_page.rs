@@ -553,7 +553,7 @@ fn the_terminal_shows_a_cluster_being_created_and_what_the_next_server_waits_for
     let wait_for_collector =
         "until test -e $ROOT/run/cias/status-page/settings.json; do /bin/sleep 0.1; done";
     let mut founder = Server::prepared(&mut lan, 1, "", |node| {
-        node.prepend_to_stub("pvecm", wait_for_collector)
+        node.prepend_to_stub("pvecm", wait_for_collector);
     });
     assert_eq!(founder.cias(&["status", "--watch"]), 6);
     assert!(founder.node.read("stderr").contains("status_page.enable"));
