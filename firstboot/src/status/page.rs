@@ -38,11 +38,12 @@ pub(super) struct PageProcess {
 impl PageProcess {
     /// Call this before any thread is started: each inherits its priority.
     pub(super) fn start(root: &Sysroot, command: &str) -> Result<Self> {
-        root.require_root(&format!("cias {command}"))?;
+        let command_line = format!("cias {command}");
+        root.require_root(&command_line)?;
         files::create_dir(&root.path(RUN_DIR), 0o755)?;
         files::create_dir(&root.path(READINGS_DIR), 0o755)?;
 
-        let busy = || format!("`cias {command}` runs already: init keeps it running");
+        let busy = || format!("`{command_line}` runs already: init keeps it running");
         let lock = files::try_lock(&root.path(&format!("{RUN_DIR}/{command}.lock")), busy)?;
         // A node whose disk has become read-only needs its page most.
         let log = cias_platform::command::open_log(&root.path(STATUS_PAGE_LOG))
