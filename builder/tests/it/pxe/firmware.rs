@@ -24,33 +24,35 @@ static QEMU_LOCK: Mutex<()> = Mutex::new(());
 const GOT_MENU: &str = " installs\n";
 const GOT_SITE_DATA: &str = " HTTP GET /site.cpio\n";
 
-/// The network's own DHCP server, which knows nothing of network boot.
-struct OtherDhcpServer {
+/// The network's router, which knows nothing of network boot. It advertises IPv6, because the
+/// firmware's iPXE would wait 15 seconds for that.
+struct Router {
     _dnsmasq: Process,
     _namespace: Namespace,
 }
 
-impl OtherDhcpServer {
-    /// Starts the DHCP server on a port of the bridge `lan` of `boot_server`.
-    fn start(boot_server: &Namespace) -> Self {
+impl Router {
+    /// Starts the router on a port of the bridge `lan` of `boot_server`.
+    fn start(boot_server: &Namespace, leases_addresses: bool) -> Self {
         let namespace = Namespace::new();
-        boot_server.connect("dhcp", &namespace);
-        boot_server.ip("link set dhcp master lan up");
+        boot_server.connect("router", &namespace);
+        boot_server.ip("link set router master lan up");
         namespace.ip("address add 10.9.0.2/24 dev eth0");
+        namespace.ip("address add fe80::2/64 dev eth0 nodad");
+        namespace.ip("address add fd00::2/64 dev eth0 nodad");
         namespace.ip("link set eth0 up");
 
-        let mut dnsmasq = namespace.command("dnsmasq");
-        dnsmasq
+        let mut command = namespace.command("dnsmasq");
+        command
             .args(["--no-daemon", "--conf-file=/dev/null", "--port=0"])
-            .args([
-                "--no-ping",
-                "--leasefile-ro",
-                "--dhcp-range=10.9.0.10,10.9.0.20",
-            ]);
-        let mut dhcp_server = Process::spawn(dnsmasq);
-        dhcp_server.wait_for("10.9.0.20");
+            .args(["--leasefile-ro", "--dhcp-range=fd00::,ra-only"]);
+        if leases_addresses {
+            command.args(["--no-ping", "--dhcp-range=10.9.0.10,10.9.0.20"]);
+        }
+        let mut dnsmasq = Process::spawn(command);
+        dnsmasq.wait_for("router advertisement");
         Self {
-            _dnsmasq: dhcp_server,
+            _dnsmasq: dnsmasq,
             _namespace: namespace,
         }
     }
@@ -60,14 +62,14 @@ impl OtherDhcpServer {
 struct NetworkBoot {
     qemu: Process,
     serve: Process,
-    _dhcp_server: Option<OtherDhcpServer>,
+    _router: Router,
     _namespace: Namespace,
     _qemu_lock: MutexGuard<'static, ()>,
 }
 
 impl NetworkBoot {
     /// The NIC that boots comes after those of `qemu_args`. Unless `serve_args` has `--dhcp`, the
-    /// network has a DHCP server of its own.
+    /// router leases the addresses.
     fn start(bench: &TestBench, serve_args: &[&str], qemu_args: &str) -> Self {
         let namespace = Namespace::new();
         namespace.ip("link add lan address 52:54:00:ca:00:fe type bridge");
@@ -76,15 +78,9 @@ impl NetworkBoot {
         namespace.ip(&format!("address add {SERVER_ADDRESS}/24 dev lan"));
         namespace.ip("link set lan up");
 
-        let is_proxy = !serve_args.contains(&"--dhcp");
-        let dhcp_server = is_proxy.then(|| OtherDhcpServer::start(&namespace));
+        let router = Router::start(&namespace, !serve_args.contains(&"--dhcp"));
         let own_args = ["--allow", CLIENT_MAC];
-        let mut serve = namespace.spawn_serve(bench, "net", &[&own_args, serve_args].concat());
-        serve.wait_for(if is_proxy {
-            "serving build"
-        } else {
-            "lan has no link"
-        });
+        let serve = namespace.serve(bench, &[&own_args, serve_args].concat());
 
         let qemu_lock = QEMU_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let mut qemu = namespace.command(QEMU);
@@ -99,7 +95,7 @@ impl NetworkBoot {
         Self {
             qemu: Process::spawn(qemu),
             serve,
-            _dhcp_server: dhcp_server,
+            _router: router,
             _namespace: namespace,
             _qemu_lock: qemu_lock,
         }
