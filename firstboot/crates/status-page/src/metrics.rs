@@ -3,6 +3,7 @@
 //! Each node reports the nodes and the election as it sees them. Only the Master reports storage,
 //! disks and guests, so that a site which scrapes all nodes gets these series once.
 
+use std::borrow::Cow;
 use std::fmt::{self, Display};
 
 use crate::snapshot::{Disk, DiskState, Freshness, GuestState, Level, NodeState, Snapshot};
@@ -62,11 +63,7 @@ impl GaugeWriter<'_, '_> {
 
         let mut separator = '{';
         for (label, text) in labels {
-            let escaped = text
-                .replace('\\', "\\\\")
-                .replace('"', "\\\"")
-                .replace('\n', "\\n");
-            write!(self.out, "{separator}{label}=\"{escaped}\"")?;
+            write!(self.out, "{separator}{label}=\"{}\"", escape_label(text))?;
             separator = ',';
         }
         let closing = if labels.is_empty() { "" } else { "}" };
@@ -78,6 +75,17 @@ impl GaugeWriter<'_, '_> {
         self.begin(name, help)?;
         self.sample(&[], value)
     }
+}
+
+/// Copies only a value that needs it: a large cluster has tens of thousands.
+fn escape_label(text: &str) -> Cow<'_, str> {
+    if !text.contains(['\\', '"', '\n']) {
+        return text.into();
+    }
+    text.replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
+        .into()
 }
 
 fn write_health(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
