@@ -57,6 +57,31 @@ const fn command(name: &'static str, seconds: u32, words: &'static [&'static str
     }
 }
 
+/// Tests TLS to old servers with the HAProxy and OpenSSL of the image that `gateway` has made.
+const IMAGE_TLS_JOB: CiJob = CiJob {
+    after: Some("gateway"),
+    ..command(
+        "TLS of the gateway's image",
+        20,
+        &[
+            "env",
+            // Tests run in the directory of their package.
+            "CIAS_GATEWAY_SYSTEM=../target/lab/run/with-services/gateway-image/system",
+            "cargo",
+            "test",
+            "--locked",
+            "--workspace",
+            "--all-features",
+            "-q",
+            "--test",
+            "it",
+            "--",
+            "--ignored",
+            "gateway::proxy::the_images_",
+        ],
+    )
+};
+
 /// The node's program as it is released.
 const NODE_PROGRAM: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
 
@@ -80,8 +105,15 @@ pub const CI_JOBS: &[CiJob] = &[
     scenario("remove-dead", 300),
     scenario("database-corrupt", 300),
     scenario("nemesis", 360),
+    scenario("status-page", 240),
     scenario("readme", 300),
     scenario("cman-dead", 300),
+    // Three nodes, an emulated VM and a browser take both processors.
+    CiJob {
+        runs_alone: true,
+        ..scenario("gateway", 600)
+    },
+    IMAGE_TLS_JOB,
     scenario("watcher-restores", 240),
     scenario("maintenance-refusals", 150),
     scenario("package-mismatch", 240),
@@ -144,6 +176,7 @@ pub const CI_JOBS: &[CiJob] = &[
     scenario("site-maintenance", 180),
     scenario("maintenance-last-copy", 400),
     scenario("doctor-guests", 180),
+    scenario("tagged-lan", 400),
     scenario("medium-left-in", 240),
     scenario("power-cut-disks", 380),
     scenario("join-interrupted", 600),

@@ -44,6 +44,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("cias upgrade", "needs a cluster"),
     ("cias watch", "needs a cluster"),
     ("cias gateway", "needs a site with a gateway"),
+    ("cias status-page", "runs until it is ended"),
     ("cias witness", "runs until it is ended"),
     ("cias-builder gateway-image", "needs a mirror"),
     ("cias-builder match", "needs the facts of a machine"),
