@@ -151,7 +151,7 @@ pub fn format_figure(figure: f64, unit: Unit) -> String {
         Unit::Bytes if figure < KIB * KIB => format!("{:.1} KiB", figure / KIB),
         Unit::Bytes if figure < KIB * KIB * KIB => format!("{:.1} MiB", figure / KIB / KIB),
         Unit::Bytes => format!("{:.2} GiB", figure / KIB / KIB / KIB),
-        Unit::Cores => format!("{:.2} % of a core", figure * 100.0),
+        Unit::Cores => format!("{:.2} %", figure * 100.0),
     }
 }
 
@@ -240,7 +240,7 @@ mod tests {
             (512.0, Unit::Bytes, "0.5 KiB"),
             (3.0 * 1024.0 * 1024.0, Unit::Bytes, "3.0 MiB"),
             (4.0 * 1024.0 * 1024.0 * 1024.0, Unit::Bytes, "4.00 GiB"),
-            (0.0025, Unit::Cores, "0.25 % of a core"),
+            (0.0025, Unit::Cores, "0.25 %"),
         ];
         for (figure, unit, wanted) in table {
             assert_eq!(format_figure(figure, unit), wanted);

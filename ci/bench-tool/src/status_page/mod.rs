@@ -63,9 +63,13 @@ fn process_lines(process: &str, figures: &ProcessFigures) -> [Measurement; 3] {
         line("peak memory", figures.peak_bytes, Unit::Bytes)
             .with_goal(Goal::Below(MEMORY_GOAL))
             .with_note(format!("after {FLOOD_CLIENTS} clients at once")),
-        line("CPU time while idle", figures.idle_cpu, Unit::Cores)
+        line("share of a core while idle", figures.idle_cpu, Unit::Cores)
             .with_goal(Goal::Below(IDLE_CPU_GOAL))
             .with_note(format!("over {} s", IDLE_PERIOD.as_secs())),
-        line("CPU time while watched", figures.watched_cpu, Unit::Cores),
+        line(
+            "share of a core while watched",
+            figures.watched_cpu,
+            Unit::Cores,
+        ),
     ]
 }
