@@ -18,13 +18,18 @@ fn back_up(world: &World, archive: &str) {
     world.gate(&format!("tar -C / -cf {archive} {files}")).ok();
 }
 
-/// Ends the gateway's service, restores `archive`, and starts the service again.
-fn restore(site: &mut Site, archive: &str) {
+/// Ends the gateway's service, and restores `archive`.
+fn restore_files(site: &Site, archive: &str) {
     let world = &site.world;
     world.end(&site.service);
     let removal = format!("cd /; rm -rf {ACCOUNT_FILES} {LOCAL_LEDGER}");
     world.gate(&format!("{removal}; tar -xf {archive}")).ok();
-    site.service = world.start("gate", "cias gateway run");
+}
+
+/// As [`restore_files`], and starts the service again.
+fn restore(site: &mut Site, archive: &str) {
+    restore_files(site, archive);
+    site.service = site.world.start("gate", "cias gateway run");
 }
 
 /// The accounts as the Master has stored them.
@@ -106,4 +111,31 @@ fn administrators_come_back_after_a_failover_and_with_a_new_image() {
         world.gate(&format!("stat -c %a /{LOCAL_LEDGER}")).ok(),
         "600"
     );
+}
+
+#[test]
+fn a_new_password_in_a_new_image_wins_although_the_old_vms_clock_was_ahead() {
+    needs_root!();
+    let mut site = Site::new(EXAMPLE);
+    site.world.wait_for_listeners("gate", "7792");
+    back_up(&site.world, "/run/image.tar");
+    let set_old_password = "echo old-one | /opt/cias/create_user.sh admin";
+    site.with_agents(&["founder"], || change_accounts(&site, set_old_password));
+
+    // Date the Master's copy some centuries ahead.
+    restore_files(&site, "/run/image.tar");
+    let edit = r#"sed -i 's/"time":/"time":1/'"#;
+    let postdate = format!("find /run/priv -name administrators.json -exec {edit} {{}} +");
+    site.world.gate(&postdate).ok();
+
+    // The Master sets the password before the new VM's first exchange of accounts.
+    site.with_agents(&["founder"], || create_user(&site.world, "admin"));
+    site.service = site.world.start("gate", "cias gateway run");
+    site.with_agents(&["founder"], || {
+        change_accounts(&site, "echo another | /opt/cias/create_user.sh alice");
+        change_accounts(&site, "userdel alice");
+    });
+
+    assert!(is_refused(&site.world, "admin", "old-one"));
+    logged_in(&site.world, "admin");
 }
