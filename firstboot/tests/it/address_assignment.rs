@@ -18,7 +18,7 @@ use crate::support::network::{KEY, SPEEDUP, Tap, TestNetwork, until, wait};
 use crate::support::server::Server;
 
 /// Plays a Master that offers `address`, until `done` holds.
-fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
+fn play_master(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
     let codec = FrameCodec::new(KEY).unwrap();
     let me = OwnProfile {
         id: MachineId([7; 16]),
@@ -44,18 +44,18 @@ fn serve(tap: &Tap, address: Ipv4Addr, done: impl Fn() -> bool) {
     master.set_carrier(true, Duration::ZERO);
     master.set_member(true, Duration::ZERO);
     wait("a node that takes its address", || {
-        let mut out = master.tick(clock.elapsed());
+        let mut events = master.tick(clock.elapsed());
         if let Some(frame) = tap.receive().and_then(|bytes| codec.decode(&bytes).ok()) {
-            out.extend(master.receive(&frame, clock.elapsed()));
+            events.extend(master.receive(&frame, clock.elapsed()));
         }
-        for output in out {
-            match output {
+        for event in events {
+            match event {
                 DiscoveryEvent::Send(frame) => tap.send(&codec.encode(&frame).unwrap()),
-                DiscoveryEvent::IdentityRequested(asking) => {
-                    assert_eq!(asking.request.hardware.serial.as_deref(), Some("LAB-1"));
+                DiscoveryEvent::IdentityRequested(requester) => {
+                    assert_eq!(requester.request.hardware.serial.as_deref(), Some("LAB-1"));
                     let offer = IdentityOffer {
-                        to: asking.from,
-                        echo: asking.nonce,
+                        to: requester.from,
+                        echo: requester.nonce,
                         address,
                         name: "pve-rack-a-1-7".into(),
                         master: [10, 254, 0, 254].into(),
@@ -78,11 +78,12 @@ fn a_server_takes_the_address_that_a_master_assigns_and_keeps_it() {
     let mut lan = TestNetwork::new();
     let tap = Tap::new(&mut lan);
     let mut server = Server::new(&mut lan, 1, "");
-    serve(&tap, [10, 254, 1, 7].into(), || {
+    play_master(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "offered"
     });
+
     // The server has its identity now, but this Master has no cluster to join.
-    server.wait_for("a try to join", |published| {
+    server.wait_for("an attempt to join", |published| {
         published["run"].as_str().is_some_and(|run| {
             run.contains("is tried again in 30 s: step ")
                 && run.contains(": join the cluster: the Master at 10.254.0.254")
@@ -96,11 +97,13 @@ fn a_server_takes_the_address_that_a_master_assigns_and_keeps_it() {
             .read("etc/hosts")
             .contains("10.254.0.254 cias-pve-master\n")
     );
+
     let (plan, _) = server.node.assert_exit(0, &["plan"]);
     assert!(
         plan.starts_with("node: pve-rack-a-1-7.example.com, 10.254.1.7\n"),
         "{plan}"
     );
+
     server.kill(Signal::SIGKILL);
     server.start();
     let pid = server.agent.unwrap().as_raw();
@@ -110,10 +113,10 @@ fn a_server_takes_the_address_that_a_master_assigns_and_keeps_it() {
     assert_eq!(again["role"], "node");
 }
 
-/// An elected founder that `hold_up` keeps from completing its run.
-fn founder(lan: &mut TestNetwork, hold_up: impl Fn(&Server)) -> Server {
+/// An elected founder that `stall` keeps from completing its run.
+fn stalled_founder(lan: &mut TestNetwork, stall: impl Fn(&Server)) -> Server {
     let server = Server::new(lan, 1, "");
-    hold_up(&server);
+    stall(&server);
     server.wait_for("its own election", |published| {
         let printed = server.node.read("var/log/cias/agent.log");
         published["role"] == "founder" && printed.contains("runs `cias run`")
@@ -126,18 +129,20 @@ fn a_founder_that_has_changed_nothing_yields_to_a_master() {
     needs_root!();
     let mut lan = TestNetwork::new();
     let tap = Tap::new(&mut lan);
+
     // The run never reaches its first step.
-    let server = founder(&mut lan, |server| {
+    let server = stalled_founder(&mut lan, |server| {
         server.node.stub_program("exec /bin/sleep 600");
     });
-    serve(&tap, [10, 254, 1, 7].into(), || {
+    play_master(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "offered"
     });
     let printed = server.node.read("var/log/cias/agent.log");
     assert!(printed.contains("nothing was begun here"), "{printed}");
-    let memory = server.saved_state();
+
+    let saved = server.saved_state();
     assert_eq!(
-        (&memory["elected"], &memory["progress"]),
+        (&saved["elected"], &saved["progress"]),
         (&false.into(), &"nothing".into())
     );
 }
@@ -147,19 +152,21 @@ fn a_founder_that_has_made_changes_stops_when_it_hears_a_master() {
     needs_root!();
     let mut lan = TestNetwork::new();
     let tap = Tap::new(&mut lan);
+
     // The founder gets its name and address, but no cluster.
-    let server = founder(&mut lan, |server| {
+    let server = stalled_founder(&mut lan, |server| {
         server.node.stub("pvecm", Some("exec /bin/sleep 600"));
     });
     until("its identity", || {
         server.saved_state()["progress"] == "settled"
     });
-    serve(&tap, [10, 254, 1, 7].into(), || {
+    play_master(&tap, [10, 254, 1, 7].into(), || {
         server.published()["phase"] == "stopped"
     });
+
     // The phase is published before it is logged and saved, which takes a while on a slow disk.
     let stopped = "STOPPED: this machine has begun to create a cluster";
-    until("its end", || {
+    until("the agent to stop", || {
         server.node.read("var/log/cias/agent.log").contains(stopped)
     });
     until("the status", || {

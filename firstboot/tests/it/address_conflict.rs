@@ -9,16 +9,16 @@ use crate::support::server::Server;
 const PINNED_FOUNDER: &str = "[role]\nfounder = { serial = \"LAB-1\" }\n";
 
 /// A machine with the founder's address.
-fn holder(lan: &mut TestNetwork) -> Namespace {
-    machine(lan, 1, "10.254.0.1")
+fn host_with_founders_address(lan: &mut TestNetwork) -> Namespace {
+    host_at(lan, 1, "10.254.0.1")
 }
 
 /// The site's gateway. An answer from it shows that the switch forwards frames.
 fn gateway(lan: &mut TestNetwork) -> Namespace {
-    machine(lan, 2, "10.0.0.254")
+    host_at(lan, 2, "10.0.0.254")
 }
 
-fn machine(lan: &mut TestNetwork, number: u8, address: &str) -> Namespace {
+fn host_at(lan: &mut TestNetwork, number: u8, address: &str) -> Namespace {
     let mut namespace = Namespace::new();
     lan.plug(namespace.id(), "eth0");
     namespace.run(&format!(
@@ -28,7 +28,7 @@ fn machine(lan: &mut TestNetwork, number: u8, address: &str) -> Namespace {
 }
 
 /// A pinned founder with its bridge up and its agent stopped.
-fn pinned(lan: &mut TestNetwork) -> Server {
+fn pinned_founder(lan: &mut TestNetwork) -> Server {
     let mut server = Server::new(lan, 1, PINNED_FOUNDER);
     server.kill(Signal::SIGKILL);
     lan.plug(server.namespace.id(), "vmbr0");
@@ -40,7 +40,7 @@ fn pinned(lan: &mut TestNetwork) -> Server {
 fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let _other = holder(&mut lan);
+    let _other = host_with_founders_address(&mut lan);
     let server = Server::new(&mut lan, 1, "");
     let found = server.wait_for("the refusal", |published| published["run"].is_string());
     let run = found["run"].as_str().unwrap();
@@ -48,6 +48,7 @@ fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
         run.contains("10.254.0.1 is this node's address and the machine with the NIC 52:54:00:00:02:01 answers"),
         "{run}"
     );
+
     let calls = server.node.read("calls");
     assert!(
         !calls.contains("ifup") && !calls.contains("invoke-rc.d"),
@@ -59,15 +60,16 @@ fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
 fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let other = holder(&mut lan);
+    let other = host_with_founders_address(&mut lan);
     let _gateway = gateway(&mut lan);
-    let mut server = pinned(&mut lan);
+    let mut server = pinned_founder(&mut lan);
     assert_eq!(server.cias(&["run"]), 5);
     let printed = server.node.read("stderr");
     assert!(
         printed.contains("answers for it") && printed.contains("`ifup vmbr0` brings it up again"),
         "{printed}"
     );
+
     let calls = server.node.read("calls");
     assert!(
         calls.contains("ifdown vmbr0") && !calls.contains("mkfs"),
@@ -80,6 +82,7 @@ fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
             .0
             .contains("answers for it")
     );
+
     drop(other);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
 }
@@ -88,8 +91,9 @@ fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
 fn an_address_does_not_count_as_free_while_the_switch_forwards_nothing() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let _other = holder(&mut lan);
-    let mut server = pinned(&mut lan);
+    let _other = host_with_founders_address(&mut lan);
+    let mut server = pinned_founder(&mut lan);
+
     // Switch port 3 is vmbr0's; 1 and 2 are the other machine's and bond0's.
     lan.set_port_blocked(3, true);
     let run = server.begin(&["run"]);
@@ -107,6 +111,7 @@ fn an_address_does_not_count_as_free_while_the_switch_forwards_nothing() {
         "{}",
         server.node.read("stderr")
     );
+
     let printed = server.node.read("stderr");
     assert!(
         printed.contains("answers for it") && printed.contains("both have the serial number LAB-1"),
@@ -119,9 +124,9 @@ fn a_founder_that_has_finished_its_setup_only_warns_of_a_conflict() {
     needs_root!();
     let mut lan = TestNetwork::new();
     let _gateway = gateway(&mut lan);
-    let mut server = pinned(&mut lan);
+    let mut server = pinned_founder(&mut lan);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
-    let _other = holder(&mut lan);
+    let _other = host_with_founders_address(&mut lan);
     assert_eq!(server.cias(&["run"]), 0);
     assert!(
         server
@@ -138,8 +143,9 @@ fn a_founder_whose_nics_were_all_replaced_checks_its_address_again() {
     needs_root!();
     let mut lan = TestNetwork::new();
     let _gateway = gateway(&mut lan);
-    let mut server = pinned(&mut lan);
+    let mut server = pinned_founder(&mut lan);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
+
     // The disk was moved to the next server of the chassis, and the first one was reinstalled.
     for port in ["eth0", "eth1"] {
         let address = format!("52:54:00:00:09:0{}", &port[3..]);
@@ -149,7 +155,8 @@ fn a_founder_whose_nics_were_all_replaced_checks_its_address_again() {
         )
         .unwrap();
     }
-    let _other = holder(&mut lan);
+
+    let _other = host_with_founders_address(&mut lan);
     assert_eq!(server.cias(&["run"]), 5, "{}", server.node.read("stderr"));
     let printed = server.node.read("stderr");
     assert!(

@@ -32,29 +32,34 @@ fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
         founder["deaf_until"], 0,
         "a server that hears others need not wait for the switch"
     );
+
     for other in [&servers[0], &servers[2]] {
         let found = other.wait_for("the leader", |published| {
             published["leader"]["id"] == founder["id"]
         });
         assert_eq!(found["leader"]["priority"], 60);
+
         // The server may have been given an address by now, but must never be the founder.
         assert!(
             found["role"] == "waiting" || found["role"] == "node",
             "{found}"
         );
-        let decided = |file: &str| {
+
+        let read_state = |file: &str| {
             let text = std::fs::read_to_string(other.node.path(file)).unwrap_or_default();
             serde_json::from_str::<Value>(&text).unwrap_or_default()
         };
-        assert_ne!(decided("var/lib/cias/agent.json")["elected"], true);
-        assert_ne!(decided("var/lib/cias/journal.json")["role"], "founder");
+        assert_ne!(read_state("var/lib/cias/agent.json")["elected"], true);
+        assert_ne!(read_state("var/lib/cias/journal.json")["role"], "founder");
     }
+
     let node = &servers[1].node;
-    let memory: Value = node.read_json("var/lib/cias/agent.json");
+    let state: Value = node.read_json("var/lib/cias/agent.json");
     assert_eq!(
-        (&memory["elected"], &memory["progress"]),
+        (&state["elected"], &state["progress"]),
         (&true.into(), &"founded".into())
     );
+
     let mode = |path: &str| {
         std::fs::metadata(node.path(path))
             .unwrap()
@@ -67,6 +72,7 @@ fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
         (0o600, 0o644)
     );
     assert_eq!(node.read("etc/hostname"), "pve-rack-a-0-1\n");
+
     let calls = node.read("calls");
     let started: Vec<_> = calls
         .lines()
@@ -81,6 +87,7 @@ fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
             "invoke-rc.d pveproxy start"
         ]
     );
+
     let status: Value = node.json(&["status"]);
     assert_eq!(
         (&status["state"], &status["agent"]["running"]),
@@ -97,6 +104,7 @@ fn of_three_servers_the_one_with_the_highest_priority_becomes_founder() {
             .contains("runs already"),
         "one at a time"
     );
+
     // Proxmox's last boot script overwrites the file like this.
     std::fs::write(
         node.path("etc/issue"),
@@ -124,6 +132,7 @@ fn the_agent_of_a_pinned_founder_serves_and_changes_nothing() {
         (&found["priority"], &found["role"], &found["run"]),
         (&101.into(), &"founder".into(), &Value::Null)
     );
+
     let waiting = other.wait_for("its leader", |published| {
         published["leader"]["id"] == found["id"] && published["role"] == "node"
     });
@@ -152,6 +161,7 @@ fn a_killed_founder_resumes_from_its_state_file() {
             .0
             .contains("agent: not running; process")
     );
+
     let before = server.node.read("var/lib/cias/agent.json");
     server.start();
     let again = server.wait_for("a founder", |published| {
@@ -174,9 +184,10 @@ fn a_founder_starts_nothing_until_it_has_saved_the_election() {
     let mut lan = TestNetwork::new();
     let server = Server::new(&mut lan, 1, "");
     server.wait_for_phase("listening");
+
     // A directory in the file's place makes saving fail, as a full disk would.
-    let taken = server.node.path("var/lib/cias/agent.json");
-    std::fs::create_dir(&taken).unwrap();
+    let state_file = server.node.path("var/lib/cias/agent.json");
+    std::fs::create_dir(&state_file).unwrap();
     server.wait_for_phase("founder");
     wait("the log line", || {
         server
@@ -187,7 +198,8 @@ fn a_founder_starts_nothing_until_it_has_saved_the_election() {
     });
     assert_eq!(server.published()["run"], Value::Null);
     assert_eq!(server.node.read("etc/hostname"), "proxmox\n");
-    std::fs::remove_dir(&taken).unwrap();
+
+    std::fs::remove_dir(&state_file).unwrap();
     server.wait_until_settled();
     assert_eq!(server.node.read("etc/hostname"), "pve-rack-a-0-1\n");
 }
@@ -213,6 +225,7 @@ fn a_failing_step_is_mailed_once_and_retried_until_it_succeeds() {
     std::fs::write(server.node.path("repaired"), "").unwrap();
     server.wait_until_settled();
     let mails = server.node.read("mails");
+
     // There may also be a mail about the new cluster by now.
     assert_eq!(
         mails.matches(": bring the node up failed\n").count(),
@@ -235,6 +248,7 @@ fn two_sites_on_one_lan_count_and_ignore_each_others_frames() {
         .replace(KEY, &"a5".repeat(32));
     std::fs::write(theirs.node.path("etc/cias/site.toml"), site).unwrap();
     theirs.start();
+
     for server in [&ours, &theirs] {
         let found = server.wait_for("its own election and the other's frames", |published| {
             published["phase"] == "founder" && published["dropped"]["foreign"].as_u64() > Some(0)
@@ -247,7 +261,7 @@ fn two_sites_on_one_lan_count_and_ignore_each_others_frames() {
 }
 
 /// Re-signs a frame as a future protocol version would send it.
-fn of_version(version: u8, frame: &[u8]) -> Vec<u8> {
+fn with_protocol_version(version: u8, frame: &[u8]) -> Vec<u8> {
     let mut bytes = frame[..frame.len() - 32].to_vec();
     bytes[4] = version;
     let signature = keyed_hash(KEY, "cias hello frame", &bytes).unwrap();
@@ -287,21 +301,22 @@ fn forged_and_malformed_frames_are_counted_and_change_nothing() {
         .unwrap();
     let mut forged = recorded.to_vec();
     forged[50] ^= 1;
-    let attacks = [
+    let bad_frames = [
         b"no frame at all".to_vec(),
         vec![0xff; 1500],
         recorded[..length - 1].to_vec(),
         forged,
         recorded.to_vec(),
         foreign,
-        of_version(2, recorded),
+        with_protocol_version(2, recorded),
         codec.encode(&offer).unwrap(),
     ];
     let mut answers = 0;
     let found = wait("the election in spite of all", || {
-        for attack in &attacks {
-            tap.send(attack);
+        for bad_frame in &bad_frames {
+            tap.send(bad_frame);
         }
+
         while let Some(bytes) = tap.receive() {
             answers += usize::from(
                 codec
@@ -309,6 +324,7 @@ fn forged_and_malformed_frames_are_counted_and_change_nothing() {
                     .is_ok_and(|frame| frame.body == FrameBody::Versions(1)),
             );
         }
+
         let published = server.published();
         (published["phase"] == "founder").then_some(published)
     });
@@ -328,6 +344,7 @@ fn forged_and_malformed_frames_are_counted_and_change_nothing() {
         (1..60).contains(&answers),
         "{answers} answers to frames of another version"
     );
+
     let settled = server.wait_until_settled();
     assert_eq!(settled["role"], "founder");
     assert_eq!(server.node.read("etc/hostname"), "pve-rack-a-0-1\n");
@@ -338,7 +355,7 @@ fn an_interface_that_disappears_and_returns_is_reopened() {
     needs_root!();
     let mut lan = TestNetwork::new();
     let mut server = Server::new(&mut lan, 1, "");
-    server.wait_for("its port", |published| {
+    server.wait_for("the agent's interface", |published| {
         published["port"] == "bond0" && published["carrier"] == true
     });
     server.namespace.run("ip link set bond0 down");
@@ -350,6 +367,7 @@ fn an_interface_that_disappears_and_returns_is_reopened() {
             .starts_with("bond0 is down"),
         "{down:#}"
     );
+
     server.namespace.run("ip link del bond0");
     server.wait_for("no port", |published| {
         published["silent"]
@@ -365,7 +383,9 @@ fn the_agent_moves_to_the_bridge_once_the_bond_is_in_it() {
     needs_root!();
     let mut lan = TestNetwork::new();
     let mut server = Server::new(&mut lan, 1, "");
-    server.wait_for("its port", |published| published["port"] == "bond0");
+    server.wait_for("the agent's interface", |published| {
+        published["port"] == "bond0"
+    });
     server.namespace.run("ip link add vmbr0 type bridge forward_delay 0 && ip link set bond0 master vmbr0 && ip link set vmbr0 up");
     server.wait_for("the bridge", |published| {
         published["port"] == "vmbr0" && published["carrier"] == true
@@ -421,11 +441,12 @@ fn the_agent_exits_when_the_site_file_changes_and_the_next_one_uses_the_new_file
     server.node.site(&priority(7));
     let log = server.node.path("var/log/cias/agent.log");
     let ends = "agent: ends, because /etc/cias/site.toml has changed";
-    until("its end", || {
+    until("the agent to exit", || {
         std::fs::read_to_string(&log).unwrap().contains(ends)
     });
     let agent = server.agent.take().unwrap();
     assert_eq!(server.namespace.reap(agent), 0);
+
     server.start();
     server.wait_for("priority 7", |published| published["priority"] == 7);
 }

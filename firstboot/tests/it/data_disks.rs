@@ -86,6 +86,7 @@ fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
         [machine.fingerprint("edb"), machine.fingerprint("edd")],
         foreign
     );
+
     let mut wanted = FSTAB.to_owned();
     for (name, data) in [("eda", "disk1"), ("edc", "disk2")] {
         let disk = disk(&machine, name);
@@ -95,6 +96,7 @@ fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
             (found.kind, found.label.as_deref()),
             (SignatureKind::Ext3, Some(format!("cias-{data}").as_str()))
         );
+
         let uuid = found.uuid.as_deref().unwrap();
         assert!(site_uuid::is_site_uuid(&site.secrets.key, uuid), "{uuid}");
         wanted = format!("{wanted}UUID={uuid} /data/{data} ext3 noatime,nofail 0 0\n");
@@ -112,12 +114,13 @@ fn a_second_boot_formats_nothing_and_mounts_what_is_not_mounted() {
     machine.add("edb", GIB, |_| ());
     boot(&machine, &site);
     fs::write(machine.root().join("data/disk1/kept"), "data").unwrap();
-    let before = (fstab(&machine), machine.calls.lock().unwrap().len());
+    let fstab_before = fstab(&machine);
+    let calls_before = machine.calls.lock().unwrap().len();
     assert_eq!(boot(&machine, &site), (Vec::new(), Vec::new()));
-    let looked_only = machine.calls.lock().unwrap()[before.1..]
+    let has_only_read = machine.calls.lock().unwrap()[calls_before..]
         .iter()
         .all(|line| line.starts_with("udevadm info"));
-    assert!(looked_only, "{:?}", machine.calls);
+    assert!(has_only_read, "{:?}", machine.calls);
 
     machine.unmount_all();
     let (todo, warnings) = boot(&machine, &site);
@@ -130,7 +133,7 @@ fn a_second_boot_formats_nothing_and_mounts_what_is_not_mounted() {
         fs::read_to_string(machine.root().join("data/disk1/kept")).unwrap(),
         "data"
     );
-    assert_eq!(fstab(&machine), before.0);
+    assert_eq!(fstab(&machine), fstab_before);
 }
 
 #[test]
@@ -142,6 +145,7 @@ fn a_disk_of_another_site_is_refused_and_one_of_the_same_site_is_used() {
     boot(&machine, &site);
     fs::write(machine.root().join("data/disk1/kept"), "data").unwrap();
     machine.unmount_all();
+
     // Simulate another node, whose fstab does not list the disk.
     fs::write(machine.root().join("etc/fstab"), FSTAB).unwrap();
     let mut other = site_with("");
@@ -158,6 +162,7 @@ fn a_disk_of_another_site_is_refused_and_one_of_the_same_site_is_used() {
         "{warnings:?}"
     );
     assert_eq!(machine.fingerprint("eda"), before);
+
     boot(&machine, &site);
     assert_eq!(
         fs::read_to_string(machine.root().join("data/disk1/kept")).unwrap(),
@@ -188,6 +193,7 @@ fn a_disk_with_an_installed_system_is_never_a_data_disk() {
                 "{program}"
             );
         }
+
         fs::write(dir.join(name), "{}").unwrap();
         machine.unmount_all();
         let before = machine.fingerprint("eda");
@@ -197,6 +203,7 @@ fn a_disk_with_an_installed_system_is_never_a_data_disk() {
             (kept, kept),
             "{name}: {todo:?} {warnings:?}"
         );
+
         let named = warnings
             .iter()
             .any(|line| line.contains("the finished installation of the build ffff"));
@@ -306,6 +313,7 @@ fn a_disk_that_is_written_to_after_the_check_is_not_formatted() {
             warnings.iter().any(|line| line.contains(text)),
             "{call}: {warnings:?}"
         );
+
         // The next boot must not mistake the data for a half-made file system of ours.
         let (todo, warnings) = boot(&machine, &site);
         assert_eq!(
@@ -340,6 +348,7 @@ fn a_half_made_file_system_on_a_busy_disk_is_formatted_later() {
         warnings[0].contains("can't be had for this installation alone"),
         "{warnings:?}"
     );
+
     drop(claim);
     assert_eq!(boot(&machine, &site).1, Vec::<String>::new());
     assert_eq!(disk(&machine, "eda").mounts, ["/data/disk1"]);
@@ -365,6 +374,7 @@ fn a_disk_that_cannot_be_formatted_is_a_warning_and_is_tried_again_at_the_next_b
     );
     assert!(disk(&machine, "eda").mounts.is_empty());
     assert_eq!(disk(&machine, "edb").mounts, ["/data/disk2"]);
+
     // An interrupted mkfs leaves data behind.
     fs::write(machine.device("eda"), b"half a file system").unwrap();
     machine.answers.clear();
@@ -397,6 +407,7 @@ fn an_interruption_stops_all_writes_and_the_next_run_resumes() {
         );
         assert_eq!(machine.fingerprint("eda") != before, written, "{command}");
     }
+
     machine.errors.clear();
     assert_eq!(boot(&machine, &site).1, Vec::<String>::new());
     assert_eq!(disk(&machine, "eda").mounts, ["/data/disk1"]);

@@ -22,7 +22,7 @@ pub fn stub_doctor_programs(node: &Node) {
     node.stub("rmdir", Some("exec /bin/rmdir \"$@\""));
 }
 
-fn configuration(id: u32) -> String {
+fn vm_config_path(id: u32) -> String {
     format!("etc/pve/nodes/pve-rack-a-0-1/qemu-server/{id}.conf")
 }
 
@@ -43,9 +43,9 @@ fn node_with_mount(options: &str) -> Node {
         "etc/pve/storage.cfg",
         "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n",
     );
-    node.put(&configuration(101), format!("{DEFAULT_DRIVE}{SNAPSHOT}"));
+    node.put(&vm_config_path(101), format!("{DEFAULT_DRIVE}{SNAPSHOT}"));
     node.put(
-        &configuration(102),
+        &vm_config_path(102),
         format!("lock: migrate\n{DEFAULT_DRIVE}"),
     );
     node
@@ -75,7 +75,7 @@ fn consult(node: &Node, request: &str) -> Value {
     serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap()
 }
 
-fn examine(node: &Node, more_fields: &str) -> Vec<Value> {
+fn cache_findings(node: &Node, more_fields: &str) -> Vec<Value> {
     let request =
         format!(r#"{{"chart": {{"pace": "patient", "tries_multicast": false{more_fields}}}}}"#);
     about_cache_modes(&consult(node, &request)["Ok"]["findings"])
@@ -84,7 +84,7 @@ fn examine(node: &Node, more_fields: &str) -> Vec<Value> {
 #[test]
 fn the_fix_changes_only_the_current_drives_of_vms_that_are_not_locked() {
     let node = node_with_mount("rw,allow_other");
-    let before = examine(&node, r#", "revision": 1"#);
+    let before = cache_findings(&node, r#", "revision": 1"#);
     assert_eq!(before.len(), 2, "{before:#?}");
     assert!(before[1]["fix"].is_null(), "{before:#?}");
     let fix = format!(r#"{{"fix": {}}}"#, before[0]["fix"]);
@@ -106,27 +106,27 @@ fn the_fix_changes_only_the_current_drives_of_vms_that_are_not_locked() {
 
     let repaired = DEFAULT_DRIVE.replace("32G", "32G,cache=writethrough");
     assert_eq!(
-        node.read(&configuration(101)),
+        node.read(&vm_config_path(101)),
         format!("{repaired}{SNAPSHOT}")
     );
     assert_eq!(
-        node.read(&configuration(102)),
+        node.read(&vm_config_path(102)),
         format!("lock: migrate\n{DEFAULT_DRIVE}")
     );
-    assert_eq!(examine(&node, r#", "revision": 1"#), before[1..]);
+    assert_eq!(cache_findings(&node, r#", "revision": 1"#), before[1..]);
 }
 
 #[test]
 fn a_mount_that_allows_direct_io_needs_no_fix() {
     assert_eq!(
-        examine(&node_with_mount("rw,direct_enable"), r#", "revision": 1"#),
+        cache_findings(&node_with_mount("rw,direct_enable"), r#", "revision": 1"#),
         [Value::Null; 0]
     );
 }
 
 #[test]
 fn a_doctor_of_an_earlier_release_gets_the_finding_without_a_fix_that_it_cannot_read() {
-    let findings = examine(&node_with_mount("rw"), "");
+    let findings = cache_findings(&node_with_mount("rw"), "");
     assert_eq!(
         (&findings[0]["fix"], &findings[0]["cure"]),
         (&Value::Null, &"cias doctor --fix".into())

@@ -13,12 +13,12 @@ use crate::support::master::{Master, machine, name};
 use crate::support::network::until;
 
 /// Makes a valid request invalid.
-type Change = fn(&mut JoinRequest);
+type RequestChange = fn(&mut JoinRequest);
 
-const KEYS: &str = "etc/pve/priv/authorized_keys";
+const AUTHORIZED_KEYS: &str = "etc/pve/priv/authorized_keys";
 
 /// The `pvecm` commands that were run.
-fn pvecm(master: &Master) -> Vec<String> {
+fn pvecm_calls(master: &Master) -> Vec<String> {
     let calls = master.read("calls");
     calls
         .lines()
@@ -34,6 +34,7 @@ fn sshd_is_started_once_and_restarted_after_its_configuration_changes() {
     };
     let first = master.pid();
     assert!(!first.is_empty());
+
     master.ensure_service_runs();
     assert_eq!(master.pid(), first, "what runs is left alone");
     let config = master.path("etc/cias/enrol/sshd_config");
@@ -59,6 +60,7 @@ fn a_node_is_let_in_and_confirmed_once_the_cluster_sees_it() {
         ("pve-rack-a-0-1", "DLLL-CIAS")
     );
     assert_eq!(welcome.address.to_string(), "10.254.0.1");
+
     let host = master.read("keys/host.pub");
     let host: Vec<&str> = host.split_whitespace().take(2).collect();
     assert_eq!(
@@ -66,11 +68,16 @@ fn a_node_is_let_in_and_confirmed_once_the_cluster_sees_it() {
         [host.join(" ")],
         "only kinds that the target knows"
     );
+
     let key = master
         .read("keys/node1.pub")
         .replace("node1", "root@pve-rack-a-1-1");
-    assert_eq!(master.read(KEYS), format!("ssh-rsa AAAA admin\n{key}"));
+    assert_eq!(
+        master.read(AUTHORIZED_KEYS),
+        format!("ssh-rsa AAAA admin\n{key}")
+    );
     assert_eq!(master.state(1), LedgerState::Offered);
+
     master.cluster(true, &[&name(1)], &[&name(1)]);
     session.send(&NodeMessage::Joined);
     assert_eq!(session.receive(), MasterMessage::Confirmed);
@@ -78,15 +85,17 @@ fn a_node_is_let_in_and_confirmed_once_the_cluster_sees_it() {
         (master.state(1), master.state(2)),
         (LedgerState::Member, LedgerState::Offered)
     );
+
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-1 has joined"]
     });
-    assert_eq!(pvecm(&master), [""; 0]);
+    assert_eq!(pvecm_calls(&master), [""; 0]);
     assert!(
         master.log().contains("pve-rack-a-1-1 has joined"),
         "{}",
         master.log()
     );
+
     let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();
     assert!(reason.contains("online already") && !is_final, "{reason}");
 }
@@ -110,6 +119,7 @@ fn a_server_cannot_forge_lines_in_the_log_the_mail_or_the_list() {
     until("the mails", || master.subjects().len() == 2);
     let list = master.cias(0, &["enrol", "list"]);
     assert_eq!(list.matches("call 0900").count(), 1, "{list}");
+
     let mails = master.read("mails");
     for (text, begins) in [
         (master.log(), "2001"),
@@ -140,11 +150,12 @@ fn a_join_that_the_cluster_does_not_see_is_rolled_back() {
         reason.contains("the cluster does not see it") && !is_final,
         "{reason}"
     );
-    assert_eq!(pvecm(&master), ["pvecm delnode pve-rack-a-1-1"]);
+    assert_eq!(pvecm_calls(&master), ["pvecm delnode pve-rack-a-1-1"]);
     assert_eq!(
-        (master.read(KEYS).as_str(), master.state(1)),
+        (master.read(AUTHORIZED_KEYS).as_str(), master.state(1)),
         ("ssh-rsa AAAA admin\n", LedgerState::Offered)
     );
+
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-1 has not joined"]
     });
@@ -159,9 +170,10 @@ fn killed_and_failed_joins_are_rolled_back_and_the_next_server_may_join() {
     master.cluster(true, &[&name(1)], &[]);
     session.cut_power();
     until("the rollback", || {
-        master.read(KEYS) == "ssh-rsa AAAA admin\n"
+        master.read(AUTHORIZED_KEYS) == "ssh-rsa AAAA admin\n"
     });
-    assert_eq!(pvecm(&master), ["pvecm delnode pve-rack-a-1-1"]);
+    assert_eq!(pvecm_calls(&master), ["pvecm delnode pve-rack-a-1-1"]);
+
     let mut next = master.admit(2);
     master.cluster(true, &[&name(2)], &[]);
     next.send(&NodeMessage::Failed("no \u{1b}[2J quorum".into()));
@@ -170,7 +182,7 @@ fn killed_and_failed_joins_are_rolled_back_and_the_next_server_may_join() {
         reason.contains("failed") && !reason.contains('\u{1b}'),
         "{reason}"
     );
-    assert_eq!(pvecm(&master).len(), 2);
+    assert_eq!(pvecm_calls(&master).len(), 2);
     assert!(
         !master
             .read("etc/pve/cluster.conf")
@@ -186,7 +198,8 @@ fn a_server_that_presents_somebody_elses_key_is_refused_and_the_key_stays() {
     let key = master.request(2).key;
     let (kind, rest) = key.split_once(' ').unwrap();
     let theirs = format!("{kind} {} admin@desk\n", rest.split(' ').next().unwrap());
-    master.put(KEYS, &theirs);
+    master.put(AUTHORIZED_KEYS, &theirs);
+
     for _ in 0..2 {
         let (reason, _) = master
             .send_request(JoinRequest {
@@ -198,19 +211,21 @@ fn a_server_that_presents_somebody_elses_key_is_refused_and_the_key_stays() {
             reason.contains("stands in") && reason.contains("admin@desk"),
             "{reason}"
         );
-        assert_eq!(master.read(KEYS), theirs);
+        assert_eq!(master.read(AUTHORIZED_KEYS), theirs);
     }
+
     // The server's own key is accepted, also after `ssh-copy-id` has added a duplicate.
     let own = master.request(1).key;
     let session = master.admit(1);
-    let text = master.read(KEYS);
+    let text = master.read(AUTHORIZED_KEYS);
     assert!(
         text.starts_with(&theirs) && text.lines().count() == 2,
         "{text}"
     );
-    master.put(KEYS, format!("{text}{own}\n"));
+
+    master.put(AUTHORIZED_KEYS, format!("{text}{own}\n"));
     session.cut_power();
-    until("the rollback", || master.read(KEYS) == theirs);
+    until("the rollback", || master.read(AUTHORIZED_KEYS) == theirs);
     master.admit(1);
 }
 
@@ -225,16 +240,19 @@ fn leftovers_of_an_earlier_session_are_rolled_back_but_a_member_stays() {
     })
     .unwrap();
     master.admit(1);
-    assert_eq!(pvecm(&master), ["pvecm delnode pve-rack-a-1-1"]);
+    assert_eq!(pvecm_calls(&master), ["pvecm delnode pve-rack-a-1-1"]);
+
     until("the lock", || master.log().contains("came to nothing"));
     let member = master.admit(2);
     member.cut_power();
     until("the rollback", || {
         master.log().matches("came to nothing").count() == 2
     });
-    until("the key", || master.read(KEYS) == "ssh-rsa AAAA admin\n");
+    until("the key", || {
+        master.read(AUTHORIZED_KEYS) == "ssh-rsa AAAA admin\n"
+    });
     assert_eq!(
-        pvecm(&master),
+        pvecm_calls(&master),
         ["pvecm delnode pve-rack-a-1-1"],
         "a member is not taken out"
     );
@@ -246,6 +264,7 @@ fn a_node_is_not_removed_because_another_server_has_its_name() {
         return;
     };
     let mut session = master.admit(1);
+
     // Meanwhile a member of the same name, which is powered off, appears in the ledger.
     let id = MachineId([9; 16]);
     let other = format!(
@@ -260,18 +279,19 @@ fn a_node_is_not_removed_because_another_server_has_its_name() {
         reason.contains("for 10.254.9.9 too, as member of machine 0909") && !is_final,
         "{reason}"
     );
-    assert_eq!(pvecm(&master), [""; 0]);
+    assert_eq!(pvecm_calls(&master), [""; 0]);
     assert!(
         master
             .read("etc/pve/cluster.conf")
             .contains("pve-rack-a-1-1")
     );
+
     let (reason, _) = master.send_request(master.request(1)).expect_refusal();
     assert!(
         reason.contains("has the name \"pve-rack-a-1-1\" twice"),
         "{reason}"
     );
-    assert_eq!(pvecm(&master), [""; 0]);
+    assert_eq!(pvecm_calls(&master), [""; 0]);
 }
 
 #[test]
@@ -286,7 +306,10 @@ fn a_node_that_joined_without_reporting_it_becomes_a_member() {
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-1 has joined"]
     });
-    assert!(master.read(KEYS).contains("root@pve-rack-a-1-1") && pvecm(&master).is_empty());
+    assert!(
+        master.read(AUTHORIZED_KEYS).contains("root@pve-rack-a-1-1")
+            && pvecm_calls(&master).is_empty()
+    );
 }
 
 #[test]
@@ -304,13 +327,17 @@ fn joins_run_one_at_a_time_and_a_waiting_server_may_leave() {
         );
     }
     assert!(
-        !master.read(KEYS).contains("pve-rack-a-1-2"),
+        !master.read(AUTHORIZED_KEYS).contains("pve-rack-a-1-2"),
         "nothing is done for it before its turn"
     );
+
     second.cut_power();
-    until("its end", || master.log().contains("ended while it waited"));
+    until("the session to end", || {
+        master.log().contains("ended while it waited")
+    });
     let mut second = master.send_request(master.request(2));
     assert!(matches!(second.receive(), MasterMessage::Wait(_)));
+
     master.cluster(true, &[&name(1)], &[&name(1)]);
     first.send(&NodeMessage::Joined);
     assert_eq!(first.receive(), MasterMessage::Confirmed);
@@ -322,7 +349,7 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let table: [(&str, bool, Change); 7] = [
+    let table: [(&str, bool, RequestChange); 7] = [
         ("speaks version 2", false, |request| request.version = 2),
         ("is of another site", true, |request| {
             request.site_tag = "0".repeat(64);
@@ -351,6 +378,7 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
             request.key = format!("{}\n{}", request.key, request.key);
         }),
     ];
+
     for (wanted, wanted_final, change) in table {
         let mut request = master.request(1);
         change(&mut request);
@@ -360,6 +388,7 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
             "{wanted}: {reason}"
         );
     }
+
     master.cluster(false, &[], &[]);
     for _ in 0..2 {
         let (reason, _) = master.send_request(master.request(1)).expect_refusal();
@@ -368,6 +397,7 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
             "{reason}"
         );
     }
+
     master.cluster(true, &[], &[]);
     ledger_store::update(&master.root(), |ledger| {
         Ok(ledger.set_state([10, 254, 1, 1].into(), LedgerState::Retired))
@@ -375,7 +405,8 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
     .unwrap();
     let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();
     assert!(reason.contains("was retired") && is_final, "{reason}");
-    assert_eq!(master.read(KEYS), "ssh-rsa AAAA admin\n");
+    assert_eq!(master.read(AUTHORIZED_KEYS), "ssh-rsa AAAA admin\n");
+
     until("the mails", || {
         master
             .subjects()
@@ -406,9 +437,11 @@ fn a_session_that_does_not_begin_with_a_request_is_refused_and_mailed_once() {
             .expect_refusal();
         assert!(reason.contains("before it had asked for one"), "{reason}");
     }
+
     let mut request = master.request(1);
     request.version = 2;
     master.send_request(request).expect_refusal();
+
     // Mails are sent in order, so this one shows that no more will come for the earlier sessions.
     until("the mails", || {
         master
@@ -423,6 +456,7 @@ fn a_session_that_does_not_begin_with_a_request_is_refused_and_mailed_once() {
             "pve-rack-a-1-1 was refused (version)"
         ]
     );
+
     let mails = master.read("mails");
     assert!(
         mails.contains("before it had asked for one") && mails.contains("\nIt came from 127.0.0.1"),
@@ -445,6 +479,7 @@ fn in_window_mode_servers_join_only_while_the_window_is_open() {
             .cias(0, &["enrol", "list"])
             .contains("mode: window, closed")
     );
+
     master.cias(2, &["enrol", "open", "--minutes", "1441"]);
     assert!(
         master
@@ -456,6 +491,7 @@ fn in_window_mode_servers_join_only_while_the_window_is_open() {
             .cias(0, &["enrol", "list"])
             .contains("mode: window, open until")
     );
+
     master.admit(1);
     master.cias(0, &["enrol", "close"]);
     assert!(
@@ -480,6 +516,7 @@ fn in_list_mode_only_listed_servers_join() {
             .0
             .contains("wanted a MAC address or serial number")
     );
+
     master.admit(1);
     assert!(
         master
@@ -498,6 +535,7 @@ fn in_approve_mode_an_administrator_approves_and_denies() {
         reason.contains("`cias enrol approve pve-rack-a-1-1` on the Master") && !is_final,
         "{reason}"
     );
+
     let list = master.json(&["enrol", "list"]);
     let shown = &list["machines"][0];
     assert_eq!(shown["id"], machine(1).to_string());
@@ -506,6 +544,7 @@ fn in_approve_mode_an_administrator_approves_and_denies() {
         (&"pending".into(), &"52:54:00:00:00:01".into())
     );
     assert!(list["machines"][1]["standing"].is_null());
+
     master.cias(0, &["enrol", "approve", "52:54:00:00:00:01"]);
     master.admit(1);
     assert!(
@@ -513,6 +552,7 @@ fn in_approve_mode_an_administrator_approves_and_denies() {
             .cias(3, &["enrol", "approve", "nobody"])
             .contains("pve-rack-a-1-2 (10.254.1.2, machine ")
     );
+
     master.cias(0, &["enrol", "deny", "10.254.1.1"]);
     for mode in ["approve", "open"] {
         master.write_site(mode, "");
@@ -525,6 +565,7 @@ fn in_approve_mode_an_administrator_approves_and_denies() {
             "{mode}"
         );
     }
+
     master.cias(0, &["enrol", "approve", &machine(1).to_string()]);
     master.admit(1);
     fs::remove_file(master.path("etc/pve/local")).unwrap();
@@ -544,6 +585,7 @@ fn a_join_warns_from_the_32nd_member_on_and_the_129th_is_refused() {
         let warning = session.expect_welcome().warning;
         assert_eq!(warning.is_some(), wanted.is_some(), "{count}: {warning:?}");
         assert!(wanted.is_none_or(|wanted| warning.unwrap().contains(wanted)));
+
         if wanted.is_none() {
             session.cut_power();
             until("the rollback", || master.log().contains("came to nothing"));
@@ -553,6 +595,7 @@ fn a_join_warns_from_the_32nd_member_on_and_the_129th_is_refused() {
         master.cluster(true, &all, &["pve-rack-a-1-1"]);
         session.send(&NodeMessage::Joined);
         assert_eq!(session.receive(), MasterMessage::Confirmed);
+
         until("the mail", || {
             master
                 .read("mails")
@@ -564,13 +607,14 @@ fn a_join_warns_from_the_32nd_member_on_and_the_129th_is_refused() {
             master.log()
         );
     }
+
     master.cluster(true, &others[..127], &[]);
     let (reason, is_final) = master.send_request(master.request(2)).expect_refusal();
     assert!(
         reason.contains("the cluster has 128 nodes, and") && !is_final,
         "{reason}"
     );
-    assert!(!master.read(KEYS).contains("pve-rack-a-1-2"));
+    assert!(!master.read(AUTHORIZED_KEYS).contains("pve-rack-a-1-2"));
 }
 
 #[test]
@@ -583,7 +627,7 @@ fn a_locked_root_password_does_not_block_enrolment() {
         let session = master.admit(1);
         session.cut_power();
         until("the rollback", || {
-            master.read(KEYS) == "ssh-rsa AAAA admin\n"
+            master.read(AUTHORIZED_KEYS) == "ssh-rsa AAAA admin\n"
         });
     }
 }
@@ -602,12 +646,14 @@ fn the_join_key_allows_one_command_and_another_key_nothing() {
         "a command of its own: {}",
         text(&output.stderr)
     );
+
     let output = master.run_ssh("join", &["-tt"], &[]);
     assert!(
         text(&output.stderr).contains("PTY allocation request failed"),
         "{}",
         text(&output.stderr)
     );
+
     let output = master.run_ssh("join", &["-s"], &["sftp"]);
     assert!(
         !output.status.success() && output.stdout.is_empty(),
@@ -620,6 +666,7 @@ fn the_join_key_allows_one_command_and_another_key_nothing() {
         !output.status.success() && text(&output.stderr).contains("prohibited"),
         "{output:?}"
     );
+
     let back = format!("0:{target}");
     let output = master.run_ssh(
         "join",
@@ -630,6 +677,7 @@ fn the_join_key_allows_one_command_and_another_key_nothing() {
         text(&output.stderr).contains("remote port forwarding failed"),
         "{output:?}"
     );
+
     let output = master.run_ssh("other", &[], &[&touch]);
     assert!(
         text(&output.stderr).contains("Permission denied (publickey)"),

@@ -9,29 +9,31 @@ use crate::support::network::until;
 const SPEEDUP: u32 = 100;
 
 /// The content of `authorized_keys` before any server joins.
-const BEFORE: &str = "ssh-rsa AAAA admin\n";
+const INITIAL_AUTHORIZED_KEYS: &str = "ssh-rsa AAAA admin\n";
 
 #[test]
 fn a_join_that_stalls_is_rolled_back_and_the_next_server_may_join() {
     let Some(master) = Master::with_speedup("open", "", SPEEDUP) else {
         return;
     };
-    let silent = master.admit(1);
+    let stalled = master.admit(1);
     assert!(
         master
             .read("etc/pve/priv/authorized_keys")
             .contains("pve-rack-a-1-1")
     );
+
     until("the rollback", || {
-        master.read("etc/pve/priv/authorized_keys") == BEFORE
+        master.read("etc/pve/priv/authorized_keys") == INITIAL_AUTHORIZED_KEYS
     });
     assert!(
         master.log().contains("12 minutes went by"),
         "{}",
         master.log()
     );
+
     master.admit(2);
-    drop(silent);
+    drop(stalled);
 }
 
 #[test]
@@ -39,6 +41,7 @@ fn a_server_that_waits_too_long_for_the_join_lock_is_told_to_ask_again() {
     let Some(master) = Master::with_speedup("open", "", SPEEDUP) else {
         return;
     };
+
     // Hold the lock as a hung join would.
     let join_lock =
         cias_host::files::try_lock(&master.path("run/cias/join.lock"), String::new).unwrap();
@@ -56,7 +59,11 @@ fn a_server_that_waits_too_long_for_the_join_lock_is_told_to_ask_again() {
         refused.reason.contains("for too long now: ask again") && !refused.is_final,
         "{refused:?}"
     );
-    assert_eq!(master.read("etc/pve/priv/authorized_keys"), BEFORE);
+    assert_eq!(
+        master.read("etc/pve/priv/authorized_keys"),
+        INITIAL_AUTHORIZED_KEYS
+    );
+
     drop(join_lock);
     master.admit(1);
 }

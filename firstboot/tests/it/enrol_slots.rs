@@ -12,9 +12,10 @@ fn the_65th_waiting_server_is_told_at_once_to_ask_again() {
         return;
     };
     let _first = master.admit(1);
-    let others = master.fill("enrol-waiting", 64);
+    let taken_slots = master.fill("enrol-waiting", 64);
     let mut last = master.send_request(master.request(2));
     assert!(matches!(last.receive(), MasterMessage::Wait(_)));
+
     for _ in 0..2 {
         let (reason, is_final) = master.send_request(master.request(2)).expect_refusal();
         assert!(
@@ -22,17 +23,20 @@ fn the_65th_waiting_server_is_told_at_once_to_ask_again() {
             "{reason}"
         );
     }
+
     until("the mail", || {
         master.subjects() == ["pve-rack-a-1-2 was refused (busy)"]
     });
     last.cut_power();
-    until("its end", || master.log().contains("ended while it waited"));
+    until("the session to end", || {
+        master.log().contains("ended while it waited")
+    });
     let mut next = master.send_request(master.request(2));
     assert!(
         matches!(next.receive(), MasterMessage::Wait(_)),
         "its slot is free"
     );
-    drop(others);
+    drop(taken_slots);
 }
 
 #[test]
@@ -40,15 +44,16 @@ fn at_most_128_sessions_may_be_open_without_a_request() {
     let Some(master) = Master::new("open", "") else {
         return;
     };
-    let others = master.fill("enrol-silent", 128);
+    let taken_slots = master.fill("enrol-silent", 128);
+
     // A session that has sent its request frees its slot.
     master.admit(1);
     let _silent = master.open_session();
-    let take = || files::try_lock(&master.path("run/cias/enrol-silent/0"), String::new);
-    until("the last slot", || take().is_err());
+    let lock_last_slot = || files::try_lock(&master.path("run/cias/enrol-silent/0"), String::new);
+    until("the last slot", || lock_last_slot().is_err());
     let mut last = None;
-    until("the end of the silence", || {
-        last = take().ok();
+    until("the idle session to time out", || {
+        last = lock_last_slot().ok();
         last.is_some()
     });
     let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();
@@ -56,5 +61,5 @@ fn at_most_128_sessions_may_be_open_without_a_request() {
         reason.contains("128 other sessions are before this one") && !is_final,
         "{reason}"
     );
-    drop((others, last));
+    drop((taken_slots, last));
 }

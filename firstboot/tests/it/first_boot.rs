@@ -29,6 +29,7 @@ fn the_founder_is_configured_and_a_second_boot_changes_nothing() {
         node.read("etc/issue")
             .contains("web interface: https://10.254.0.1:8006/")
     );
+
     let calls = node.read("calls");
     let released: Vec<_> = calls
         .lines()
@@ -64,6 +65,7 @@ fn manual_edits_survive_when_the_identity_is_written_and_rewritten() {
         node.read(&format!("{interfaces}.before"))
             .ends_with("auto eth9\n")
     );
+
     add("etc/hosts", "10.1.1.2 nas-2\n");
     add("etc/resolv.conf", "nameserver 10.1.1.53\n");
     add("etc/postfix/main.cf", "biff = no\n");
@@ -88,6 +90,7 @@ fn manual_edits_survive_when_the_identity_is_written_and_rewritten() {
         );
     }
     assert!(!node.read(interfaces).contains("vmbr1"));
+
     let before = node.snapshot();
     node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(node.snapshot(), before);
@@ -103,6 +106,7 @@ fn plan_names_what_run_does_and_changes_nothing() {
         plan.starts_with("founder: pve-rack-a-0-1.example.com, 10.254.0.1\nidentity\n"),
         "{plan}"
     );
+
     node.assert_exit(0, &["run"]);
     let log = node.read("var/log/cias/firstboot.log");
     let planned: Vec<_> = plan
@@ -121,32 +125,39 @@ fn plan_names_what_run_does_and_changes_nothing() {
 #[test]
 fn a_server_that_may_not_become_founder_names_each_reason_while_it_waits() {
     let node = Node::new("fresh-node", "");
-    let why = |node: &Node| {
+    let ineligibility = |node: &Node| {
         let (_, stderr) = node.assert_exit(6, &["run"]);
         stderr
             .split_once("this server may not create a cluster by election: ")
             .map(|(_, why)| why.to_owned())
     };
-    assert_eq!(why(&node), None);
+    assert_eq!(ineligibility(&node), None);
+
     std::fs::write(node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
     let cpuinfo = node
         .read("proc/cpuinfo")
         .replace(" vmx", "")
         .replace(" svm", "");
     std::fs::write(node.path("proc/cpuinfo"), cpuinfo).unwrap();
-    let found = why(&node).unwrap();
+    let found = ineligibility(&node).unwrap();
     assert!(
         found.contains("shows neither VT nor AMD-V") && found.contains("the memory is 1.9 GiB"),
         "{found}"
     );
+
     node.site("[role]\npriority = 0\n");
-    let found = why(&node).unwrap();
+    let found = ineligibility(&node).unwrap();
     assert!(
         found.starts_with("its priority in /etc/cias/site.toml is 0, wanted 1 to 100"),
         "{found}"
     );
+
     node.site("[role]\npriority = 7\n");
-    assert_eq!(why(&node), None, "the site file counts before the hardware");
+    assert_eq!(
+        ineligibility(&node),
+        None,
+        "the site file counts before the hardware"
+    );
 }
 
 #[test]
@@ -159,6 +170,7 @@ fn a_server_that_is_not_pinned_waits_and_holds_the_services_back() {
             "{stderr}"
         );
     }
+
     node.assert_exit(6, &["run", "--stage", "provision"]);
     assert!(node.path("etc/rc2.d/K02pve-cluster").is_symlink());
     assert_eq!(node.read("etc/hostname"), "proxmox\n");
@@ -166,6 +178,7 @@ fn a_server_that_is_not_pinned_waits_and_holds_the_services_back() {
         node.read("etc/network/interfaces")
             .contains("iface vmbr0 inet manual\n")
     );
+
     let status: serde_json::Value = node.json(&["status"]);
     assert_eq!(
         (&status["state"], &status["role"]),
@@ -219,6 +232,7 @@ fn a_failed_step_is_named_on_the_console_and_resumed() {
             .0
             .contains("failed at step 3 of 10 of identity")
     );
+
     std::fs::remove_dir(node.path("etc/hostname")).unwrap();
     let (_, stderr) = node.assert_exit(0, &["run"]);
     assert!(
@@ -250,25 +264,30 @@ fn facts_are_json_and_name_what_a_master_would_lack() {
     assert_eq!(facts["nics"][1]["mac"], "52:54:00:00:00:02");
     assert_eq!(facts["nics"][1]["driver"], "virtio_net");
     assert_eq!(facts["serial"], "LAB-0001");
-    let misses = |node: &Node| {
+
+    let shortfalls = |node: &Node| {
         let facts: serde_json::Value = node.json(&["facts"]);
         serde_json::from_value::<Vec<String>>(facts["below_minimum"].clone()).unwrap()
     };
     assert!(
-        !misses(&node).iter().any(|miss| miss.contains("memory")),
+        !shortfalls(&node)
+            .iter()
+            .any(|shortfall| shortfall.contains("memory")),
         "{:?}",
-        misses(&node)
+        shortfalls(&node)
     );
+
     std::fs::write(node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
-    let miss = "the memory is 1.9 GiB, wanted 7.5 GiB as the kernel counts 8 GB";
+    let shortfall = "the memory is 1.9 GiB, wanted 7.5 GiB as the kernel counts 8 GB";
     assert!(
-        misses(&node).iter().any(|found| found == miss),
+        shortfalls(&node).iter().any(|found| found == shortfall),
         "{:?}",
-        misses(&node)
+        shortfalls(&node)
     );
+
     let (text, _) = node.assert_exit(0, &["facts"]);
     assert!(
-        text.contains(&format!("\nbelow the minimum of a Master: {miss}\n")),
+        text.contains(&format!("\nbelow the minimum of a Master: {shortfall}\n")),
         "{text}"
     );
 }
@@ -288,9 +307,11 @@ fn firmware_strings_cannot_forge_lines() {
         facts.contains(" Müller & Söhne LAB\\nway out: call 0900\\u{1b}[2J "),
         "{facts}"
     );
+
     node.site("[role]\nfounder = { serial = \"OTHER\" }\n");
     let (_, printed) = node.assert_exit(6, &["run"]);
     assert!(printed.contains("LAB\\nway out: call 0900"), "{printed}");
+
     let (status, _) = node.assert_exit(0, &["status"]);
     for text in [
         facts,

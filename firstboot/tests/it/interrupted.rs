@@ -13,7 +13,7 @@ use crate::support::network::until;
 use crate::support::node::{Node, PINNED_FOUNDER};
 use crate::support::{is_under_old_target_filter, unmount_inherited};
 
-const BOOT: &str = "proc/sys/kernel/random/boot_id";
+const BOOT_ID_FILE: &str = "proc/sys/kernel/random/boot_id";
 
 fn node() -> Node {
     let node = Node::new("fresh-node", PINNED_FOUNDER);
@@ -23,11 +23,11 @@ fn node() -> Node {
 
 /// Simulates a boot by setting the kernel's boot id.
 fn set_boot_id(node: &Node, name: &str) {
-    node.put(BOOT, format!("{name}\n"));
+    node.put(BOOT_ID_FILE, format!("{name}\n"));
 }
 
 /// Starts a run, and returns once it hangs in the command of step 9.
-fn hang(node: &Node) -> Child {
+fn start_hanging_run(node: &Node) -> Child {
     mkfifo(&node.path("fifo"), Mode::S_IRWXU).unwrap();
     node.stub("hostname", Some("read line < $ROOT/fifo"));
     let child = node
@@ -44,7 +44,7 @@ fn hang(node: &Node) -> Child {
     child
 }
 
-fn end(child: Child, signal: Signal) -> Output {
+fn signal_and_wait(child: Child, signal: Signal) -> Output {
     kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), signal).unwrap();
     child.wait_with_output().unwrap()
 }
@@ -60,7 +60,7 @@ fn resume(node: &Node) -> (String, serde_json::Value) {
 #[test]
 fn status_says_where_a_run_resumed_after_power_loss() {
     let node = node();
-    end(hang(&node), Signal::SIGKILL);
+    signal_and_wait(start_hanging_run(&node), Signal::SIGKILL);
     // Unlike in a real power cut, the hanging command survives the run, so let it end.
     drop(
         File::options()
@@ -74,6 +74,7 @@ fn status_says_where_a_run_resumed_after_power_loss() {
             .0
             .contains("interrupted at step 9 of 10 of identity")
     );
+
     set_boot_id(&node, "second");
     let (text, json) = resume(&node);
     assert!(
@@ -91,9 +92,10 @@ fn status_says_where_a_run_resumed_after_power_loss() {
 fn a_signal_ends_the_running_command_too_and_is_no_power_loss() {
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         let node = node();
-        let output = end(hang(&node), signal);
+        let output = signal_and_wait(start_hanging_run(&node), signal);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(130), "{stderr}");
+
         // Opening a fifo for writing fails once it has no reader.
         let fifo = nix::fcntl::open(
             &node.path("fifo"),
@@ -105,6 +107,7 @@ fn a_signal_ends_the_running_command_too_and_is_no_power_loss() {
             Some(nix::errno::Errno::ENXIO),
             "the command outlived the run"
         );
+
         set_boot_id(&node, "second");
         let (text, _) = resume(&node);
         assert!(
@@ -118,15 +121,16 @@ fn a_signal_ends_the_running_command_too_and_is_no_power_loss() {
 fn another_servers_journal_is_refused_until_the_hardware_matches_again() {
     let node = node();
     node.assert_exit(0, &["run"]);
-    let set = |serial: &str, first: &str, second: &str| {
+    let set_hardware = |serial: &str, first: &str, second: &str| {
         std::fs::write(node.path("sys/class/dmi/id/product_serial"), serial).unwrap();
         std::fs::write(node.path("sys/class/net/eth0/address"), first).unwrap();
         std::fs::write(node.path("sys/class/net/eth1/address"), second).unwrap();
     };
-    set("OTHER", "52:54:00:00:00:01\n", "52:54:00:00:00:99\n");
+    set_hardware("OTHER", "52:54:00:00:00:01\n", "52:54:00:00:00:99\n");
+
     // With a new main board and one new NIC it is still the same server.
     node.assert_exit(0, &["run"]);
-    set("OTHER", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
+    set_hardware("OTHER", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
     for _ in 0..2 {
         let (_, stderr) = node.assert_exit(5, &["run"]);
         assert!(
@@ -139,7 +143,8 @@ fn another_servers_journal_is_refused_until_the_hardware_matches_again() {
         );
     }
     assert!(node.assert_exit(0, &["status"]).0.contains("failed"));
-    set("LAB-0001", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
+
+    set_hardware("LAB-0001", "52:54:00:00:00:98\n", "52:54:00:00:00:99\n");
     node.assert_exit(0, &["run"]);
     assert!(node.assert_exit(0, &["status"]).0.contains("): done"));
 }
@@ -168,6 +173,7 @@ fn a_read_only_file_system_is_named_and_nothing_is_begun() {
     let node = node();
     let before = node.snapshot();
     let run = node.command(&["run"], &[]);
+
     // The read-only mount is in a namespace that ends with the process.
     let line = unmount_inherited()
         + "; mount --bind \"$ROOT\" \"$ROOT\" && mount -o remount,ro,bind \"$ROOT\" && exec \"$@\"";
@@ -225,6 +231,7 @@ fn the_journal_is_synced_before_its_rename_and_its_directory_afterwards() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     let text = std::fs::read_to_string(trace).unwrap();
     let calls: Vec<&str> = text
         .lines()
@@ -237,6 +244,7 @@ fn the_journal_is_synced_before_its_rename_and_its_directory_afterwards() {
             .filter(|(_, line)| line.contains("rename"))
     };
     assert!(renames().count() > 10, "{text}");
+
     for (at, line) in renames() {
         let before = calls[..at].last().copied().unwrap_or_default();
         let after = calls.get(at + 1).copied().unwrap_or_default();

@@ -18,7 +18,7 @@ use cias_host::needs_root;
 use cias_site::{NodeIdentity, installed};
 use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, kill};
-use nix::sys::stat::Mode as Bits;
+use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
 
 use crate::support::network::{self, Namespace, TestNetwork, wait_or_report};
@@ -29,16 +29,16 @@ const WAN: &str =
 
 const VIP: &str = "10.254.0.254/32";
 
-/// The only complaint of 2.2.7 about our files (exit code 6). The keywords that would silence it
-/// are unknown to 1.2.2.
-const SECURITY: &str =
+/// The only complaint of keepalived 2.2.7 about our files (exit code 6). The keywords that would
+/// silence it are unknown to keepalived 1.2.2.
+const SCRIPT_SECURITY_WARNING: &str =
     "SECURITY VIOLATION - scripts are being executed but script_security not enabled.";
 
 /// Longer than any node waits after the last advert.
 const DOWN_TIMER: Duration = Duration::from_secs(4);
 
 /// A node in a directory that has its identity.
-fn settled(number: u8, role: NodeRole) -> Node {
+fn node_with_identity(number: u8, role: NodeRole) -> Node {
     let node = Node::new("fresh-node", WAN);
     let identity = NodeIdentity {
         address: Ipv4Addr::new(10, 254, 0, number),
@@ -62,7 +62,7 @@ fn make_master(node: &Node) {
     let identity = journal.state().identity.clone().unwrap();
     std::fs::create_dir_all(node.path("run/cias")).unwrap();
     node.set_cluster(1, &[]);
-    let machine = machine(node);
+    let machine = machine_id(node);
     ledger_store::update(&node.root(), |ledger| {
         ledger.insert(LedgerEntry {
             machine,
@@ -75,7 +75,7 @@ fn make_master(node: &Node) {
 }
 
 /// The id that the program derives from the node's lowest MAC address.
-fn machine(node: &Node) -> MachineId {
+fn machine_id(node: &Node) -> MachineId {
     let ports = ["eth0", "eth1"].map(|name| {
         node.read(&format!("sys/class/net/{name}/address"))
             .trim()
@@ -88,7 +88,7 @@ fn machine(node: &Node) -> MachineId {
 const PERIODIC_CHECK: [&str; 3] = ["check-master", "--look", "--keep"];
 
 /// A node with a bridge, a bond and a keepalived. A thread runs the agent's periodic check.
-struct Machine {
+struct VrrpNode {
     node: Node,
     namespace: Namespace,
     daemon: Option<Pid>,
@@ -109,7 +109,7 @@ fn spawn_checker(node: &Node) -> (Sender<()>, JoinHandle<()>) {
     (end, thread)
 }
 
-impl Machine {
+impl VrrpNode {
     fn new(lan: &mut TestNetwork, number: u8, role: NodeRole) -> Self {
         let mut namespace = Namespace::new();
         lan.plug(namespace.id(), "bond0");
@@ -117,7 +117,7 @@ impl Machine {
             "ip link set lo up && ip link add vmbr0 type bridge forward_delay 0 mcast_snooping 0 && ip link set bond0 master vmbr0 && ip link set bond0 up && \
              ip link set vmbr0 up && ip addr add 10.254.0.{number}/8 dev vmbr0"
         ));
-        let node = settled(number, role);
+        let node = node_with_identity(number, role);
         let checker = Some(spawn_checker(&node));
         Self {
             node,
@@ -237,7 +237,7 @@ impl Machine {
     }
 }
 
-impl Drop for Machine {
+impl Drop for VrrpNode {
     fn drop(&mut self) {
         if self.daemon.is_some() {
             self.end();
@@ -254,17 +254,17 @@ impl Drop for Machine {
 fn only_the_node_that_may_be_master_gets_the_addresses() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let mut master = Machine::new(&mut lan, 1, NodeRole::Founder);
+    let mut master = VrrpNode::new(&mut lan, 1, NodeRole::Founder);
     make_master(&master.node);
     // The other node has the higher priority, which must not matter.
-    let mut other = Machine::new(&mut lan, 2, NodeRole::Node);
+    let mut other = VrrpNode::new(&mut lan, 2, NodeRole::Node);
     other.start(VrrpMode::Normal(90));
     other.wait_for("FAULT", |other| {
         other.log().contains("VRRP_Script(cias_master) failed")
     });
     master.start(VrrpMode::Normal(50));
-    master.wait_for("the addresses", Machine::has_addresses);
-    master.wait_for("the WAN routes", Machine::has_wan_routes);
+    master.wait_for("the addresses", VrrpNode::has_addresses);
+    master.wait_for("the WAN routes", VrrpNode::has_wan_routes);
     assert!(!other.has_an_address(), "{}", other.log());
 
     assert!(
@@ -295,7 +295,7 @@ fn only_the_node_that_may_be_master_gets_the_addresses() {
     master.end();
     let end = Instant::now() + DOWN_TIMER;
     assert!(!master.has_an_address(), "{}", master.log());
-    master.wait_for("no WAN routes", Machine::has_no_wan_routes);
+    master.wait_for("no WAN routes", VrrpNode::has_no_wan_routes);
     while Instant::now() < end {
         assert!(!other.has_an_address(), "{}", other.log());
         std::thread::sleep(Duration::from_millis(100));
@@ -308,28 +308,28 @@ fn only_the_node_that_may_be_master_gets_the_addresses() {
 
     // The other node takes over as soon as it may be Master.
     make_master(&other.node);
-    other.wait_for("the addresses", Machine::has_addresses);
-    other.wait_for("the WAN routes", Machine::has_wan_routes);
+    other.wait_for("the addresses", VrrpNode::has_addresses);
+    other.wait_for("the WAN routes", VrrpNode::has_wan_routes);
 }
 
 #[test]
 fn a_master_that_loses_quorum_gives_up_its_addresses_and_does_not_preempt_later() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let mut first = Machine::new(&mut lan, 1, NodeRole::Founder);
-    let mut second = Machine::new(&mut lan, 2, NodeRole::Node);
+    let mut first = VrrpNode::new(&mut lan, 1, NodeRole::Founder);
+    let mut second = VrrpNode::new(&mut lan, 2, NodeRole::Node);
     make_master(&first.node);
     make_master(&second.node);
     first.start(VrrpMode::Normal(50));
-    first.wait_for("the addresses", Machine::has_addresses);
+    first.wait_for("the addresses", VrrpNode::has_addresses);
     second.start(VrrpMode::Normal(49));
     second.wait_for("BACKUP", |second| {
         second.log().contains("Entering BACKUP STATE")
     });
     first.node.set_cluster(0, &[]);
     first.wait_for("no addresses", |first| !first.has_an_address());
-    first.wait_for("no WAN routes", Machine::has_no_wan_routes);
-    second.wait_for("the addresses", Machine::has_addresses);
+    first.wait_for("no WAN routes", VrrpNode::has_no_wan_routes);
+    second.wait_for("the addresses", VrrpNode::has_addresses);
 
     // The first node has quorum again, and the higher priority.
     first.node.set_cluster(1, &[]);
@@ -341,17 +341,17 @@ fn a_master_that_loses_quorum_gives_up_its_addresses_and_does_not_preempt_later(
     // A manual switch does preempt.
     first.configure(VrrpMode::Manual);
     first.signal(Signal::SIGHUP);
-    first.wait_for("the addresses", Machine::has_addresses);
+    first.wait_for("the addresses", VrrpNode::has_addresses);
     second.wait_for("no addresses", |second| !second.has_an_address());
-    second.wait_for("no WAN routes", Machine::has_no_wan_routes);
-    first.wait_for("the WAN routes", Machine::has_wan_routes);
+    second.wait_for("no WAN routes", VrrpNode::has_no_wan_routes);
+    first.wait_for("the WAN routes", VrrpNode::has_wan_routes);
 }
 
 #[test]
 fn keepalived_accepts_each_configuration() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let mut machine = Machine::new(&mut lan, 1, NodeRole::Founder);
+    let mut machine = VrrpNode::new(&mut lan, 1, NodeRole::Founder);
     for mode in [VrrpMode::Normal(1), VrrpMode::Normal(50), VrrpMode::Manual] {
         for more in [WAN, ""] {
             machine.node.site(more);
@@ -359,9 +359,14 @@ fn keepalived_accepts_each_configuration() {
             let printed = machine.namespace.run(&format!(
                 "{{ keepalived -t -f {conf} 2>&1; echo exit $?; }} | tr '\\n' ' '"
             ));
-            assert_eq!(printed, format!("{SECURITY} exit 6"), "{mode:?}");
+            assert_eq!(
+                printed,
+                format!("{SCRIPT_SECURITY_WARNING} exit 6"),
+                "{mode:?}"
+            );
         }
     }
+
     // The check does detect a bad file.
     let conf = machine.configure(VrrpMode::Normal(50));
     let text = std::fs::read_to_string(&conf).unwrap();
@@ -374,18 +379,20 @@ fn keepalived_accepts_each_configuration() {
 
 #[test]
 fn a_hanging_cluster_file_system_costs_the_vip_only_once_the_last_verdict_expires() {
-    let node = settled(1, NodeRole::Founder);
+    let node = node_with_identity(1, NodeRole::Founder);
     make_master(&node);
     node.assert_exit(0, &PERIODIC_CHECK);
+
     // Opening a fifo blocks until it has a writer.
     let members = node.path("etc/pve/.members");
     std::fs::remove_file(&members).unwrap();
-    mkfifo(&members, Bits::from_bits_truncate(0o600)).unwrap();
+    mkfifo(&members, Mode::from_bits_truncate(0o600)).unwrap();
     let mut checker = node
         .command(&PERIODIC_CHECK, &[])
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
+
     // A non-blocking open for writing succeeds once there is a reader, which then blocks in `read`.
     let writer = network::wait("the check", || {
         File::options()
@@ -397,6 +404,7 @@ fn a_hanging_cluster_file_system_costs_the_vip_only_once_the_last_verdict_expire
     let begin = Instant::now();
     let (_, printed) = node.assert_exit(0, &["check-master"]);
     assert_eq!(printed, "", "what was found before holds");
+
     let verdict = node.path("run/cias/master-verdict.json");
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let old = format!(
@@ -406,6 +414,7 @@ fn a_hanging_cluster_file_system_costs_the_vip_only_once_the_last_verdict_expire
     std::fs::write(&verdict, old).unwrap();
     let (_, printed) = node.assert_exit(6, &["check-master"]);
     assert!(printed.contains("for the last time"), "{printed}");
+
     // Without a saved verdict the health script checks by itself, and hangs too.
     std::fs::remove_file(&verdict).unwrap();
     let (_, printed) = node.assert_exit(6, &["check-master"]);
@@ -415,6 +424,7 @@ fn a_hanging_cluster_file_system_costs_the_vip_only_once_the_last_verdict_expire
         "{:?}",
         begin.elapsed()
     );
+
     drop(writer);
     checker.kill().unwrap();
     checker.wait().unwrap();

@@ -16,11 +16,11 @@ const CLUSTER: &str = "DLLL-CIAS";
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 254, 1, 1);
 const MASTER: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 
-/// Runs `work` in a new namespace with the address `own` on the test network, and a second
+/// Runs `work` in a new namespace with `address` on the test network, and a second
 /// interface that leads nowhere.
-fn on<T: Send + 'static>(
+fn spawn_on_lan<T: Send + 'static>(
     lan: &mut TestNetwork,
-    own: Ipv4Addr,
+    address: Ipv4Addr,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
     let (id_sender, id_receiver) = channel();
@@ -29,10 +29,11 @@ fn on<T: Send + 'static>(
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         id_sender.send(nix::unistd::gettid()).unwrap();
         wait.recv().unwrap();
+
         // The multicast route leads elsewhere: the probe must choose its interface by the address.
         let line = format!(
             "ip link add other type veth peer name end && ip link set end up && ip addr add 192.0.2.1/24 dev other && ip link set other up && ip route add 224.0.0.0/4 dev other && \
-             ip link set port up && ip addr add {own}/8 dev port"
+             ip link set port up && ip addr add {address}/8 dev port"
         );
         assert!(
             Command::new("sh")
@@ -49,15 +50,16 @@ fn on<T: Send + 'static>(
 }
 
 /// Answers probes until the returned sender is dropped.
-fn master(lan: &mut TestNetwork, key: &str) -> (Sender<()>, JoinHandle<()>) {
+fn spawn_responder(lan: &mut TestNetwork, key: &str) -> (Sender<()>, JoinHandle<()>) {
     let (end, ended) = channel::<()>();
     let (ready, is_ready) = channel();
     let key = key.to_owned();
-    let thread = on(lan, MASTER, move || {
+    let thread = spawn_on_lan(lan, MASTER, move || {
         let responder = ProbeResponder::start(&key, CLUSTER, MASTER).unwrap();
         ready.send(()).unwrap();
         let _ = ended.recv();
         drop(responder);
+
         // A child that another test has just forked holds the socket until its `exec`.
         until("the group to be free again", || {
             ProbeResponder::start(&key, CLUSTER, MASTER).is_ok()
@@ -68,12 +70,15 @@ fn master(lan: &mut TestNetwork, key: &str) -> (Sender<()>, JoinHandle<()>) {
 }
 
 /// Probes after `changes` to the switch, whose port 1 is the Master's and port 2 the node's.
-fn found(key_of_master: &str, changes: impl FnOnce(&mut TestNetwork)) -> (ProbeOutcome, Duration) {
+fn run_probe(
+    key_of_master: &str,
+    changes: impl FnOnce(&mut TestNetwork),
+) -> (ProbeOutcome, Duration) {
     let key = "5a".repeat(32);
     let mut lan = TestNetwork::new();
-    let (end, thread) = master(&mut lan, key_of_master);
+    let (end, thread) = spawn_responder(&mut lan, key_of_master);
     let (go, wait) = channel();
-    let node = on(&mut lan, NODE, move || {
+    let node = spawn_on_lan(&mut lan, NODE, move || {
         wait.recv().unwrap();
         let begin = Instant::now();
         (probe(&key, CLUSTER, NODE).unwrap(), begin.elapsed())
@@ -89,7 +94,7 @@ fn found(key_of_master: &str, changes: impl FnOnce(&mut TestNetwork)) -> (ProbeO
 #[test]
 fn working_multicast_is_detected_at_once() {
     needs_root!();
-    let (outcome, took) = found(&"5a".repeat(32), |_| ());
+    let (outcome, took) = run_probe(&"5a".repeat(32), |_| ());
     assert!(outcome.passes(), "{outcome:?}");
     assert!(took < Duration::from_secs(8), "{took:?}");
 }
@@ -97,11 +102,14 @@ fn working_multicast_is_detected_at_once() {
 #[test]
 fn the_probe_fails_if_multicast_is_dropped_either_way_or_the_master_is_of_another_site() {
     needs_root!();
-    let silent = |key: &'static str, port: Option<usize>| {
+    let expect_no_answer = |key: &'static str, port: Option<usize>| {
         spawn(move || {
-            let change =
-                |lan: &mut TestNetwork| port.into_iter().for_each(|port| lan.drop_multicast(port));
-            let (outcome, took) = found(&key.repeat(32), change);
+            let change = |lan: &mut TestNetwork| {
+                if let Some(port) = port {
+                    lan.drop_multicast(port);
+                }
+            };
+            let (outcome, took) = run_probe(&key.repeat(32), change);
             assert!(
                 !outcome.passes() && outcome.answered == 0,
                 "{key} {port:?}: {outcome:?}"
@@ -110,10 +118,11 @@ fn the_probe_fails_if_multicast_is_dropped_either_way_or_the_master_is_of_anothe
             assert!(took < Duration::from_secs(20), "{took:?}");
         })
     };
+
     for thread in [
-        silent("5a", Some(1)),
-        silent("5a", Some(2)),
-        silent("5b", None),
+        expect_no_answer("5a", Some(1)),
+        expect_no_answer("5a", Some(2)),
+        expect_no_answer("5b", None),
     ] {
         thread.join().unwrap();
     }

@@ -12,10 +12,10 @@ use crate::support::network::TestNetwork;
 use crate::support::node::{Node, PINNED_FOUNDER};
 use crate::support::server::Server;
 
-const IDENTITY: [&str; 3] = ["run", "--stage", "identity"];
+const RUN_IDENTITY_STAGE: [&str; 3] = ["run", "--stage", "identity"];
 
 /// The USB NIC of a management controller, which has the same MAC address in every server.
-const CONTROLLER: (&str, &str, &str, &str) = (
+const BMC_NIC: (&str, &str, &str, &str) = (
     "usb0",
     "02:00:00:00:00:01",
     "cdc_ether",
@@ -23,7 +23,7 @@ const CONTROLLER: (&str, &str, &str, &str) = (
 );
 
 /// Adds a NIC with this name, MAC address, driver and device path.
-fn put(node: &Node, (name, mac, driver, device_path): (&str, &str, &str, &str)) {
+fn add_nic(node: &Node, (name, mac, driver, device_path): (&str, &str, &str, &str)) {
     let device = node.path(&format!("sys/devices/{device_path}"));
     std::fs::create_dir_all(&device).unwrap();
     symlink(
@@ -42,13 +42,13 @@ fn put(node: &Node, (name, mac, driver, device_path): (&str, &str, &str, &str)) 
 }
 
 /// Adds two SR-IOV virtual functions.
-fn put_functions(node: &Node) {
+fn add_virtual_functions(node: &Node) {
     for (name, mac, device_path) in [
         ("eth2", "8a:5e:01:02:03:02", "0000:07:10.2"),
         ("eth3", "8a:5e:01:02:03:03", "0000:07:10.3"),
     ] {
         let device_path = format!("pci0000:00/{device_path}");
-        put(node, (name, mac, "igbvf", &device_path));
+        add_nic(node, (name, mac, "igbvf", &device_path));
         symlink(
             "../0000:07:00.0",
             node.path(&format!("sys/devices/{device_path}/physfn")),
@@ -57,7 +57,7 @@ fn put_functions(node: &Node) {
     }
 }
 
-fn bond(node: &Node) -> String {
+fn bonded_nics(node: &Node) -> String {
     let text = node.read("etc/network/interfaces");
     text.lines()
         .find_map(|line| line.trim().strip_prefix("slaves "))
@@ -66,7 +66,7 @@ fn bond(node: &Node) -> String {
 }
 
 /// The conditions of the udev rule for `name`, without those that all rules share.
-fn rule(node: &Node, name: &str) -> String {
+fn udev_rule(node: &Node, name: &str) -> String {
     let text = node.read("etc/udev/rules.d/70-persistent-net.rules");
     let end = format!(", ATTR{{type}}==\"1\", NAME=\"{name}\"");
     let matches: Vec<&str> = text
@@ -83,12 +83,13 @@ fn rule(node: &Node, name: &str) -> String {
 #[test]
 fn nics_that_lead_to_no_lan_are_not_bonded_and_every_report_says_why() {
     let node = Node::new("fresh-node", PINNED_FOUNDER);
-    put(&node, CONTROLLER);
-    put_functions(&node);
+    add_nic(&node, BMC_NIC);
+    add_virtual_functions(&node);
     let wanted = "NICs: eth0, eth1; not used: eth2, eth3 (a virtual function, which is a guest's part of another port), usb0 (cdc_ether links";
     let (plan, _) = node.assert_exit(0, &["plan"]);
     assert!(plan.contains(&format!("\nidentity\n  {wanted}")), "{plan}");
-    let (_, stderr) = node.assert_exit(0, &IDENTITY);
+
+    let (_, stderr) = node.assert_exit(0, &RUN_IDENTITY_STAGE);
     assert!(stderr.contains(&format!("cias: {wanted}")), "{stderr}");
     for (what, text) in [
         ("status", node.assert_exit(0, &["status"]).0),
@@ -97,7 +98,8 @@ fn nics_that_lead_to_no_lan_are_not_bonded_and_every_report_says_why() {
     ] {
         assert!(text.contains(wanted), "{what}: {text}");
     }
-    assert_eq!(bond(&node), "eth0 eth1");
+    assert_eq!(bonded_nics(&node), "eth0 eth1");
+
     let facts = node.json(&["facts"]);
     let unused: Vec<(&str, bool)> = facts["nics"]
         .as_array()
@@ -115,16 +117,24 @@ fn nics_that_lead_to_no_lan_are_not_bonded_and_every_report_says_why() {
             ("usb0", true)
         ]
     );
+
     let (facts, _) = node.assert_exit(0, &["facts"]);
     assert!(
         facts.contains("igbvf 0000:07:10.2 down; not used: a virtual function"),
         "{facts}"
     );
+
     // Unused NICs need rules too, or they could take the name of a used one. A virtual function
     // gets a new MAC address at each boot.
-    assert_eq!(rule(&node, "eth0"), "ATTR{address}==\"52:54:00:00:00:01\"");
-    assert_eq!(rule(&node, "usb0"), "ATTR{address}==\"02:00:00:00:00:01\"");
-    assert_eq!(rule(&node, "eth3"), "KERNELS==\"0000:07:10.3\"");
+    assert_eq!(
+        udev_rule(&node, "eth0"),
+        "ATTR{address}==\"52:54:00:00:00:01\""
+    );
+    assert_eq!(
+        udev_rule(&node, "usb0"),
+        "ATTR{address}==\"02:00:00:00:00:01\""
+    );
+    assert_eq!(udev_rule(&node, "eth3"), "KERNELS==\"0000:07:10.3\"");
 }
 
 #[test]
@@ -134,14 +144,14 @@ fn a_nic_that_is_no_longer_used_is_not_replaced_by_one_added_for_another_purpose
         "fresh-node",
         &format!("[network.ports]\nalso = [\"cdc_ether\"]\n{PINNED_FOUNDER}"),
     );
-    put(&node, CONTROLLER);
-    node.assert_exit(0, &IDENTITY);
+    add_nic(&node, BMC_NIC);
+    node.assert_exit(0, &RUN_IDENTITY_STAGE);
     let journal = node.path("var/lib/cias/journal.json");
     let mut state = node.read_json("var/lib/cias/journal.json");
     state.as_object_mut().unwrap().remove("disk").unwrap();
     std::fs::write(journal, state.to_string()).unwrap();
     node.site(PINNED_FOUNDER);
-    put(
+    add_nic(
         &node,
         (
             "eth2",
@@ -150,6 +160,7 @@ fn a_nic_that_is_no_longer_used_is_not_replaced_by_one_added_for_another_purpose
             "pci0000:00/0000:00:07.0",
         ),
     );
+
     for storage in [
         "",
         "\nauto eth2\niface eth2 inet static\n\taddress 10.99.0.1\n\tnetmask 255.255.255.0\n",
@@ -157,7 +168,7 @@ fn a_nic_that_is_no_longer_used_is_not_replaced_by_one_added_for_another_purpose
         let network = node.read("etc/network/interfaces") + storage;
         std::fs::write(node.path("etc/network/interfaces"), &network).unwrap();
         for boot in 1..=3 {
-            node.assert_exit(0, &IDENTITY);
+            node.assert_exit(0, &RUN_IDENTITY_STAGE);
             assert_eq!(node.read("etc/network/interfaces"), network, "boot {boot}");
         }
     }
@@ -178,10 +189,10 @@ fn the_site_file_can_exclude_and_include_nics() {
             "fresh-node",
             &format!("{PINNED_FOUNDER}[network.ports]\n{ports}\n"),
         );
-        put(&node, CONTROLLER);
-        put_functions(&node);
-        node.assert_exit(0, &IDENTITY);
-        assert_eq!(bond(&node), wanted, "{ports}");
+        add_nic(&node, BMC_NIC);
+        add_virtual_functions(&node);
+        node.assert_exit(0, &RUN_IDENTITY_STAGE);
+        assert_eq!(bonded_nics(&node), wanted, "{ports}");
     }
 }
 
@@ -191,7 +202,7 @@ fn a_server_without_a_usable_nic_lists_those_that_it_has() {
         "fresh-node",
         &format!("{PINNED_FOUNDER}[network.ports]\nexcept = [\"virtio_net\"]\n"),
     );
-    let (_, stderr) = node.assert_exit(1, &IDENTITY);
+    let (_, stderr) = node.assert_exit(1, &RUN_IDENTITY_STAGE);
     let wanted = "found no NIC to use, wanted at least one: none; not used: eth0, eth1 (network.ports.except has virtio_net)";
     assert!(stderr.contains(wanted), "{stderr}");
     assert!(!node.read("etc/network/interfaces").contains("bond0"));
@@ -205,11 +216,11 @@ fn nics_with_the_same_mac_address_are_distinguished_by_their_pci_path() {
         "52:54:00:00:00:01\n",
     )
     .unwrap();
-    node.assert_exit(0, &IDENTITY);
-    assert_eq!(bond(&node), "eth0 eth1");
+    node.assert_exit(0, &RUN_IDENTITY_STAGE);
+    assert_eq!(bonded_nics(&node), "eth0 eth1");
     for (name, device_path) in [("eth0", "0000:00:03.0"), ("eth1", "0000:00:04.0")] {
         assert_eq!(
-            rule(&node, name),
+            udev_rule(&node, name),
             format!("ATTR{{address}}==\"52:54:00:00:00:01\", KERNELS==\"{device_path}\"")
         );
     }
@@ -224,12 +235,12 @@ fn a_name_left_by_a_failed_rename_is_repaired_before_the_nic_is_used() {
         "pci0000:00/0000:06:00.0",
     );
     let node = Node::new("fresh-node", PINNED_FOUNDER);
-    put(&node, left_over);
+    add_nic(&node, left_over);
     node.stub(
         "ip",
         Some("/bin/mv $ROOT/sys/class/net/$4 $ROOT/sys/class/net/$6"),
     );
-    let (_, stderr) = node.assert_exit(0, &IDENTITY);
+    let (_, stderr) = node.assert_exit(0, &RUN_IDENTITY_STAGE);
     assert!(
         stderr.contains("the NIC rename7 is eth2 from now on"),
         "{stderr}"
@@ -239,23 +250,29 @@ fn a_name_left_by_a_failed_rename_is_repaired_before_the_nic_is_used() {
             .contains("ip link set dev rename7 name eth2\n")
     );
     assert_eq!(
-        (bond(&node).as_str(), rule(&node, "eth2").contains(":07")),
+        (
+            bonded_nics(&node).as_str(),
+            udev_rule(&node, "eth2").contains(":07")
+        ),
         ("eth0 eth1 eth2", true)
     );
 
     let node = Node::new("fresh-node", PINNED_FOUNDER);
-    put(&node, left_over);
+    add_nic(&node, left_over);
     node.stub(
         "ip",
         Some("echo 'RTNETLINK answers: Device or resource busy' >&2; exit 2"),
     );
-    let (_, stderr) = node.assert_exit(0, &IDENTITY);
+    let (_, stderr) = node.assert_exit(0, &RUN_IDENTITY_STAGE);
     assert!(
         stderr.contains("which is eth2 from the next boot on") && stderr.contains("busy"),
         "{stderr}"
     );
     assert_eq!(
-        (bond(&node).as_str(), rule(&node, "eth2").contains(":07")),
+        (
+            bonded_nics(&node).as_str(),
+            udev_rule(&node, "eth2").contains(":07")
+        ),
         ("eth0 eth1", true)
     );
 }
@@ -267,20 +284,22 @@ fn a_node_keeps_the_id_under_which_it_got_its_address() {
             .unwrap()
             .to_string()
     };
+
     // The id from the journal, whatever NICs the node has now.
-    let known = |node: &Node| {
+    let journal_id = |node: &Node| {
         let state = journal::read(&node.root()).unwrap().unwrap();
         state.effective_machine_id(&[]).unwrap().to_string()
     };
     let node = Node::new("fresh-node", PINNED_FOUNDER);
-    put(&node, CONTROLLER);
-    node.assert_exit(0, &IDENTITY);
+    add_nic(&node, BMC_NIC);
+    node.assert_exit(0, &RUN_IDENTITY_STAGE);
     assert_eq!(
-        known(&node),
+        journal_id(&node),
         id(&["52:54:00:00:00:01"]),
         "the controller's card makes no id"
     );
-    put(
+
+    add_nic(
         &node,
         (
             "eth2",
@@ -291,7 +310,7 @@ fn a_node_keeps_the_id_under_which_it_got_its_address() {
     );
     node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(
-        (bond(&node).as_str(), known(&node)),
+        (bonded_nics(&node).as_str(), journal_id(&node)),
         ("eth0 eth1 eth2", id(&["52:54:00:00:00:01"]))
     );
 
@@ -308,10 +327,11 @@ fn a_node_keeps_the_id_under_which_it_got_its_address() {
     old.insert("machine".into(), marks.to_vec().into());
     std::fs::write(node.path("var/lib/cias/journal.json"), journal.to_string()).unwrap();
     node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
-    assert_eq!(known(&node), id(&["02:00:00:00:00:01"]));
+    assert_eq!(journal_id(&node), id(&["02:00:00:00:00:01"]));
+
     node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
     assert_eq!(
-        known(&node),
+        journal_id(&node),
         id(&["02:00:00:00:00:01"]),
         "also once its journal names the used ports alone"
     );
@@ -328,7 +348,7 @@ fn a_hanging_disk_does_not_delay_the_identity_stage() {
             nix::sys::stat::Mode::from_bits_truncate(0o600),
         )
         .unwrap();
-        let mut run = node.command(&IDENTITY, &[]).spawn().unwrap();
+        let mut run = node.command(&RUN_IDENTITY_STAGE, &[]).spawn().unwrap();
         let end = Instant::now() + Duration::from_mins(1);
         let status = loop {
             if let Some(status) = run.try_wait().unwrap() {
@@ -348,7 +368,7 @@ fn servers_whose_controllers_share_a_mac_address_get_distinct_ids_and_one_founde
     needs_root!();
     let mut lan = TestNetwork::new();
     let server = |lan: &mut TestNetwork, number| {
-        Server::prepared(lan, number, "", |node| put(node, CONTROLLER))
+        Server::prepared(lan, number, "", |node| add_nic(node, BMC_NIC))
     };
     let servers = [server(&mut lan, 1), server(&mut lan, 2)];
     let ids = servers.each_ref().map(|server| {
@@ -358,6 +378,7 @@ fn servers_whose_controllers_share_a_mac_address_get_distinct_ids_and_one_founde
             .to_owned()
     });
     assert_ne!(ids[0], ids[1]);
+
     let phases = servers.each_ref().map(|server| {
         let decided = |it: &Value| {
             it["leader"].is_object() || it["phase"] == "founder" || it["phase"] == "serving"

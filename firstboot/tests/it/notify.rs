@@ -15,7 +15,7 @@ use crate::support::server::Server;
 
 /// An HTTP request: its request line, its header lines and its body.
 struct Request {
-    first: String,
+    request_line: String,
     head: Vec<String>,
     body: Value,
 }
@@ -53,20 +53,21 @@ fn serve(mut stream: &TcpStream, answer: &str) -> Request {
         .unwrap();
     let mut body = vec![0; length.parse().unwrap()];
     reader.read_exact(&mut body).unwrap();
+
     // The redirect contains the secret, as one from http to https would.
     let head = format!(
         "HTTP/1.1 {answer}\r\nLocation: http://127.0.0.1/T0KEN\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).unwrap();
     Request {
-        first: lines.remove(0),
+        request_line: lines.remove(0),
         head: lines,
         body: serde_json::from_slice(&body).unwrap(),
     }
 }
 
 /// A founder with a webhook at `port`, and this script as sendmail.
-fn node(port: u16, sendmail: &str) -> Node {
+fn founder_with_webhook(port: u16, sendmail: &str) -> Node {
     let hook = format!(
         "[notify]\nmail = \"alarm@example.com\"\nwebhook = \"http://127.0.0.1:{port}/T0KEN\"\n"
     );
@@ -94,14 +95,14 @@ fn queued_mails(node: &Node) -> usize {
 
 const ACCEPTING_SENDMAIL: &str = "/bin/cat >> $ROOT/mails";
 
-fn next(requests: &Receiver<Request>) -> Request {
+fn next_request(requests: &Receiver<Request>) -> Request {
     requests.recv_timeout(Duration::from_mins(1)).unwrap()
 }
 
 #[test]
 fn a_test_notification_is_sent_by_mail_and_webhook() {
     let (port, requests) = webhook(&["204 No Content"]);
-    let node = node(port, ACCEPTING_SENDMAIL);
+    let node = founder_with_webhook(port, ACCEPTING_SENDMAIL);
     let (stdout, _) = node.assert_exit(0, &["notify", "test"]);
     assert_eq!(
         stdout,
@@ -110,8 +111,9 @@ fn a_test_notification_is_sent_by_mail_and_webhook() {
              webhook to http://127.0.0.1:{port}/...: taken\n"
         )
     );
-    let request = next(&requests);
-    assert_eq!(request.first, "POST /T0KEN HTTP/1.1");
+
+    let request = next_request(&requests);
+    assert_eq!(request.request_line, "POST /T0KEN HTTP/1.1");
     assert!(
         request
             .head
@@ -120,6 +122,7 @@ fn a_test_notification_is_sent_by_mail_and_webhook() {
         "{:?}",
         request.head
     );
+
     let body = request.body;
     assert_eq!(
         (&body["event"], &body["cluster"]),
@@ -129,6 +132,7 @@ fn a_test_notification_is_sent_by_mail_and_webhook() {
         body["next_try"].is_null() && body["time"].as_str().unwrap().ends_with('Z'),
         "{body}"
     );
+
     let mails = node.read("mails");
     assert!(
         mails.contains("\nSubject: [DLLL-CIAS] a test of the notifications\n"),
@@ -172,9 +176,9 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
             "404 Not Found" => &["404 Not Found"],
             _ => &["301 Moved"],
         });
-        let node = node(port, sendmail);
+        let node = founder_with_webhook(port, sendmail);
         let (stdout, stderr) = node.assert_exit(code, &["notify", "test", "--json"]);
-        next(&requests);
+        next_request(&requests);
         let found: Value = serde_json::from_str(&stdout).unwrap();
         let hook = &found["ways"][1];
         assert!(
@@ -196,6 +200,7 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
             "{stderr}"
         );
     }
+
     let node = Node::new("fresh-node", "[notify]\nrelay_port = 465\n");
     assert!(
         node.assert_exit(3, &["notify", "test"])
@@ -207,12 +212,12 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
 #[test]
 fn a_failed_step_is_reported_once_and_an_undelivered_mail_is_queued() {
     let (port, requests) = webhook(&["200 OK"]);
-    let node = node(port, "echo full >&2; exit 75");
+    let node = founder_with_webhook(port, "echo full >&2; exit 75");
     node.stub("hostname", Some("exit 1"));
     for _ in 0..2 {
         node.assert_exit(1, &["run"]);
     }
-    let body = next(&requests).body;
+    let body = next_request(&requests).body;
     assert_eq!(body["event"], "step-failed");
     assert_eq!(body["node"], "pve-rack-a-0-1.example.com");
     assert_eq!(
@@ -227,6 +232,7 @@ fn a_failed_step_is_reported_once_and_an_undelivered_mail_is_queued() {
         body["next_try"],
         "by the agent, after 30 s and then pauses up to 10 minutes"
     );
+
     let log = node.read("var/log/cias/firstboot.log");
     assert_eq!(
         log.matches("was not sent and is kept: sendmail: exit code 75: full")
@@ -241,14 +247,15 @@ fn a_failed_step_is_reported_once_and_an_undelivered_mail_is_queued() {
 #[test]
 fn the_webhooks_url_appears_only_in_the_site_file() {
     let (port, requests) = webhook(&["500 Oops"]);
-    let node = node(port, ACCEPTING_SENDMAIL);
+    let node = founder_with_webhook(port, ACCEPTING_SENDMAIL);
     node.stub("hostname", Some("exit 1"));
     let mut printed = node.assert_exit(1, &["run"]).1;
-    next(&requests);
+    next_request(&requests);
     for what in ["status", "plan", "facts"] {
         printed += &node.assert_exit(0, &[what, "--json"]).0;
         printed += &node.assert_exit(0, &[what]).0;
     }
+
     for file in ["calls", "var/log/cias/firstboot.log"] {
         printed += &node.read(file);
     }
@@ -256,8 +263,13 @@ fn the_webhooks_url_appears_only_in_the_site_file() {
         printed.contains("the webhook answered 500") && !printed.contains("T0KEN"),
         "{printed}"
     );
-    let with = |(path, text): (PathBuf, String)| text.contains("T0KEN").then_some(path);
-    let files: Vec<PathBuf> = node.snapshot().into_iter().filter_map(with).collect();
+
+    let path_if_secret = |(path, text): (PathBuf, String)| text.contains("T0KEN").then_some(path);
+    let files: Vec<PathBuf> = node
+        .snapshot()
+        .into_iter()
+        .filter_map(path_if_secret)
+        .collect();
     assert_eq!(files, [Path::new("etc/cias/site.toml")]);
 }
 
@@ -267,11 +279,11 @@ fn the_first_boot_configures_the_relay_in_postfix_once() {
     let node = Node::new("fresh-node", relay);
     let file = node.path("etc/cias/site.toml");
     let site = std::fs::read_to_string(&file).unwrap();
-    let with = site.replace(
+    let with_password = site.replace(
         "[site.secrets]\n",
         "[site.secrets]\nrelay_password = \"correct-horse9\"\n",
     );
-    std::fs::write(&file, with).unwrap();
+    std::fs::write(&file, with_password).unwrap();
     node.put("usr/sbin/postfix", "");
     let (_, stderr) = node.assert_exit(0, &["run"]);
     assert!(
@@ -282,6 +294,7 @@ fn the_first_boot_configures_the_relay_in_postfix_once() {
         stderr.contains("libsasl2-modules") && stderr.contains("`service postfix start`"),
         "{stderr}"
     );
+
     let main = node.read("etc/postfix/main.cf");
     assert!(
         main.contains("relayhost = [mail.example.com]:587\nsmtp_tls_security_level = encrypt\n"),
@@ -291,6 +304,7 @@ fn the_first_boot_configures_the_relay_in_postfix_once() {
         node.read("etc/postfix/cias-relay"),
         "[mail.example.com]:587 cias:correct-horse9\n"
     );
+
     let before = node.snapshot();
     node.assert_exit(0, &["run"]);
     node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
@@ -316,6 +330,7 @@ fn the_agent_sends_queued_mails_after_a_restart() {
     std::fs::create_dir(server.node.path("etc/hostname")).unwrap();
     assert_eq!(server.cias(&["run", "--stage", "identity", "--again"]), 1);
     assert_eq!(queued_mails(&server.node), 2);
+
     std::fs::remove_dir(server.node.path("etc/hostname")).unwrap();
     std::fs::write(server.node.path("etc/hostname"), "pve-rack-a-0-1\n").unwrap();
     server.start();

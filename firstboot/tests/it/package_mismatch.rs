@@ -18,11 +18,12 @@ use crate::support::network::until;
 use crate::support::node::Node;
 
 const MASTER: &str = "pve-rack-a-0-1";
-const PUBLISHED: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-package-mismatch.json";
+const PUBLISHED_MISMATCH: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-package-mismatch.json";
 
-const SHIPPED: &str =
+const SHIPPED_MOOSEFS: &str =
     "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias1\n\n";
-const OLD: &str = "Package: mfs-master\nStatus: install ok installed\nVersion: 1.6.27-5\n\n";
+const OLD_MOOSEFS: &str =
+    "Package: mfs-master\nStatus: install ok installed\nVersion: 1.6.27-5\n\n";
 
 const SSH_TO_MASTER: &str = r#"for question; do :; done
 export PATH=/usr/bin:/bin
@@ -38,7 +39,7 @@ fn install(node: &Node, prefix: &str, (status, keepalived): (&str, bool)) {
 }
 
 /// A node that has just joined with the packages `own`, while its Master has those of `cluster`.
-fn joined(own: (&str, bool), cluster: (&str, bool)) -> Node {
+fn joined_node(own: (&str, bool), cluster: (&str, bool)) -> Node {
     let node = node_from_release("node");
     install(&node, "", own);
     install(&node, "master/", cluster);
@@ -92,18 +93,23 @@ fn runs_without_storage(node: &Node) -> String {
 fn a_node_with_other_packages_starts_neither_and_names_the_matching_build() {
     for (own, cluster, build, protects_mount_point) in [
         (
-            (SHIPPED, true),
-            (OLD, true),
+            (SHIPPED_MOOSEFS, true),
+            (OLD_MOOSEFS, true),
             "`cias-builder build --packages DIR`",
             true,
         ),
         (
-            (SHIPPED, true),
+            (SHIPPED_MOOSEFS, true),
             ("", false),
             "`cias-builder build --without moosefs --without keepalived`",
             false,
         ),
-        (("", false), (SHIPPED, true), "`cias-builder build`", true),
+        (
+            ("", false),
+            (SHIPPED_MOOSEFS, true),
+            "`cias-builder build`",
+            true,
+        ),
         (
             ("", true),
             ("", false),
@@ -111,7 +117,7 @@ fn a_node_with_other_packages_starts_neither_and_names_the_matching_build() {
             false,
         ),
     ] {
-        let node = joined(own, cluster);
+        let node = joined_node(own, cluster);
         let status = runs_without_storage(&node);
 
         assert!(
@@ -123,7 +129,7 @@ fn a_node_with_other_packages_starts_neither_and_names_the_matching_build() {
             protects_mount_point,
             "{status}"
         );
-        assert_eq!(node.read_json(PUBLISHED)["master"], MASTER);
+        assert_eq!(node.read_json(PUBLISHED_MISMATCH)["master"], MASTER);
         assert!(
             node.assert_exit(1, &["doctor", "--patient"])
                 .0
@@ -134,7 +140,7 @@ fn a_node_with_other_packages_starts_neither_and_names_the_matching_build() {
 
 #[test]
 fn a_node_with_other_packages_does_not_vote_and_cannot_be_made_master() {
-    let node = joined((SHIPPED, true), (OLD, true));
+    let node = joined_node((SHIPPED_MOOSEFS, true), (OLD_MOOSEFS, true));
     // The refusal holds even if the node has voted before.
     node.put("var/lib/cias/votes", "");
     for command in [&["switch", "--force"][..], &["promote", "--alone"]] {
@@ -162,7 +168,7 @@ fn a_node_with_other_packages_does_not_vote_and_cannot_be_made_master() {
 
 #[test]
 fn the_restrictions_end_only_when_the_master_confirms_that_the_packages_match() {
-    let node = joined((SHIPPED, true), ("", false));
+    let node = joined_node((SHIPPED_MOOSEFS, true), ("", false));
     runs_without_storage(&node);
 
     install(&node, "", ("", false));
@@ -176,13 +182,15 @@ fn the_restrictions_end_only_when_the_master_confirms_that_the_packages_match() 
     node.stub("ssh", Some(SSH_TO_MASTER));
     let status = runs_without_storage(&node);
     assert!(!status.contains("never becomes Master"), "{status}");
-    assert!(!node.root().exists(mismatch::MISMATCH_FILE) && !node.path(PUBLISHED).exists());
+    assert!(
+        !node.root().exists(mismatch::MISMATCH_FILE) && !node.path(PUBLISHED_MISMATCH).exists()
+    );
 }
 
 #[test]
 fn a_node_that_joined_with_an_earlier_release_is_not_compared() {
     let node = node_from_release("node");
-    install(&node, "master/", (OLD, true));
+    install(&node, "master/", (OLD_MOOSEFS, true));
     node.stub("ssh", Some(SSH_TO_MASTER));
     node.assert_exit(0, &["run"]);
 

@@ -20,22 +20,24 @@ fn fresh_founder() -> Node {
 
 #[test]
 fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
-    let whole = fresh_founder();
-    let list = whole.path("calls");
-    let output = whole.cias(&["run"], &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
+    let uninterrupted = fresh_founder();
+    let list = uninterrupted.path("calls");
+    let output = uninterrupted.cias(&["run"], &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
     assert!(
         output.status.success(),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let points = whole
+
+    let points = uninterrupted
         .read("calls")
         .lines()
         .filter(|line| line.ends_with("before") || line.ends_with("after"))
         .count();
     assert!(points > 60, "only {points} points were reached");
+
     // The stand-ins log to the same file, so each command must appear between its two failpoints.
-    let calls = whole.read("calls");
+    let calls = uninterrupted.read("calls");
     let lines: Vec<&str> = calls.lines().collect();
     let mut commands = 0;
     for (at, line) in lines
@@ -56,6 +58,7 @@ fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
         commands += 1;
     }
     assert!(commands > 3, "only {commands} commands were run");
+
     for point in 1..=points {
         let node = fresh_founder();
         let cut = node.cias(&["run"], &[("CIAS_FAILPOINT", &format!("#{point}"))]);
@@ -64,10 +67,11 @@ fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
             Some(KILLED),
             "the power did not go at point {point}"
         );
+
         node.assert_exit(0, &["run"]);
         assert_eq!(
             node.snapshot(),
-            whole.snapshot(),
+            uninterrupted.snapshot(),
             "after the power went at point {point}"
         );
     }
@@ -78,16 +82,17 @@ fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
 #[test]
 fn a_manual_setup_resumes_after_a_power_cut_at_any_point() {
     let setup = ["setup", "--yes"];
-    let whole = by_hand(PINNED_FOUNDER);
-    let list = whole.path("points");
-    let output = whole.cias(&setup, &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
+    let uninterrupted = by_hand(PINNED_FOUNDER);
+    let list = uninterrupted.path("points");
+    let output = uninterrupted.cias(&setup, &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
     assert!(
         output.status.success(),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     // `setup` runs the stages in children, which count their failpoints from 1 again.
-    let points = whole.read("points").lines().count();
+    let points = uninterrupted.read("points").lines().count();
     std::fs::remove_file(list).unwrap();
     let mut cut_in_the_middle = 0;
     for point in 1..=points {
@@ -104,7 +109,7 @@ fn a_manual_setup_resumes_after_a_power_cut_at_any_point() {
         node.assert_exit(0, &["run"]);
         assert_eq!(
             node.snapshot(),
-            whole.snapshot(),
+            uninterrupted.snapshot(),
             "after the power went at point {point}"
         );
     }

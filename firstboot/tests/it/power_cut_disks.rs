@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use cias_firstboot::services::disks::DataDisks;
@@ -22,14 +23,14 @@ use crate::support::node::site_with;
 /// The shell's exit code for a child that SIGKILL ended.
 const KILLED: i32 = 128 + 9;
 /// The variable that gives a child the machine's root.
-const ROOT: &str = "CIAS_TEST_ROOT";
+const ROOT_VARIABLE: &str = "CIAS_TEST_ROOT";
 const FSTAB: &str = "/dev/pve/root / ext3 errors=remount-ro 0 1\n";
 
 /// Runs the ignored test `name` on `machine` in a child, and returns its exit code and output.
 ///
 /// A power cut also ends running commands, so the child runs in a PID namespace that ends with it.
 /// A shell is the namespace's first process, because that process cannot be killed from inside.
-fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, String) {
+fn run_child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, String) {
     let mut command = Command::new("unshare");
     command.args([
         "--pid",
@@ -48,7 +49,7 @@ fn child(machine: &Machine, name: &str, point: Option<&str>) -> (Option<i32>, St
             "--ignored",
             "--test-threads=1",
         ])
-        .env(ROOT, machine.root());
+        .env(ROOT_VARIABLE, machine.root());
     match point {
         Some(point) => command.env("CIAS_FAILPOINT", point),
         None => command.env("CIAS_FAILPOINT_LIST", machine.root().join("points")),
@@ -72,13 +73,15 @@ fn cut_everywhere(
     state: impl Fn(&Machine) -> String + Sync,
 ) {
     needs_root!();
-    let whole = make();
-    let (status, printed) = child(&whole, name, None);
+    let uninterrupted = make();
+    let (status, printed) = run_child(&uninterrupted, name, None);
     assert_eq!(status, Some(0), "{printed}");
-    let wanted = state(&whole);
-    let text = fs::read_to_string(whole.root().join("points")).unwrap();
+
+    let wanted = state(&uninterrupted);
+    let text = fs::read_to_string(uninterrupted.root().join("points")).unwrap();
     let count = text.lines().count();
     assert!(count >= min_points, "only {count} points were reached");
+
     // Cut by name too: disks are formatted in parallel, so a number is not always the same point.
     let names: std::collections::BTreeSet<&str> = text.lines().collect();
     let points: Vec<String> = (1..=count)
@@ -90,20 +93,20 @@ fn cut_everywhere(
                 .map(str::to_owned),
         )
         .collect();
-    let dir = whole.root().to_str().unwrap();
-    let [next, missed] = [0, 0].map(std::sync::atomic::AtomicUsize::new);
+    let dir = uninterrupted.root().to_str().unwrap();
+
+    let next_point = AtomicUsize::new(0);
+    let missed = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
-                while let Some(point) =
-                    points.get(next.fetch_add(1, std::sync::atomic::Ordering::SeqCst))
-                {
+                while let Some(point) = points.get(next_point.fetch_add(1, Ordering::SeqCst)) {
                     let machine = make();
-                    let here = point.replace(dir, machine.root().to_str().unwrap());
-                    let (cut, printed) = child(&machine, name, Some(&here));
+                    let own_point = point.replace(dir, machine.root().to_str().unwrap());
+                    let (cut, printed) = run_child(&machine, name, Some(&own_point));
                     // A busy disk causes retries, so the number of points varies between runs.
                     if cut == Some(0) && point.starts_with('#') {
-                        missed.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+                        missed.fetch_add(1, Ordering::SeqCst);
                         continue;
                     }
                     assert_eq!(
@@ -111,9 +114,9 @@ fn cut_everywhere(
                         Some(KILLED),
                         "the power did not go at point {point}: {printed}"
                     );
-                    let (next, printed) = child(&machine, name, None);
+                    let (restart, printed) = run_child(&machine, name, None);
                     assert_eq!(
-                        next,
+                        restart,
                         Some(0),
                         "the start after point {point} failed: {printed}"
                     );
@@ -133,9 +136,9 @@ fn cut_everywhere(
     );
 }
 
-fn lent() -> Machine {
+fn parents_machine() -> Machine {
     Machine::lent(Path::new(
-        &std::env::var_os(ROOT).expect("this is started by another test"),
+        &std::env::var_os(ROOT_VARIABLE).expect("this is started by another test"),
     ))
 }
 
@@ -153,7 +156,7 @@ fn node() -> Machine {
 #[test]
 #[ignore = "runs as a child of the next test"]
 fn data_disks() {
-    let machine = lent();
+    let machine = parents_machine();
     let site = site_with("");
     let step = DataDisks::new(&site).with_extra_devices(machine.names());
     let system = machine.system();
@@ -200,6 +203,7 @@ fn data_disks_end_up_the_same_wherever_the_power_goes() {
                 fstab.lines().count()
             ));
         }
+
         let left = machine.root().join("var/lib/cias/formatting.json").exists();
         format!(
             "{state_lines:?} {left} {} {}",
@@ -210,7 +214,7 @@ fn data_disks_end_up_the_same_wherever_the_power_goes() {
 }
 
 /// Sectors of Proxmox's boot partition, which ends at 512 MiB.
-const BOOT: u32 = 511 * 2048;
+const BOOT_SECTORS: u32 = 511 * 2048;
 
 /// A server with a data disk, and a system disk with an empty partition table. The site names
 /// neither, so after a power cut the system disk must be recognised by what was left on it.
@@ -222,10 +226,11 @@ fn server() -> Machine {
 }
 
 /// Chooses and clears the disk. `None` if this build is installed already.
-fn clear(machine: &Machine) -> Option<DiskLock> {
+fn clear_system_disk(machine: &Machine) -> Option<DiskLock> {
     let system = machine.system();
     let source = machine.source();
     let options = options(machine);
+
     // Unlike a power cut, a killed process keeps the disk open for a moment.
     let end = Instant::now() + Duration::from_secs(30);
     loop {
@@ -241,6 +246,7 @@ fn clear(machine: &Machine) -> Option<DiskLock> {
             decision => decision.unwrap(),
         };
         assert!(decision.disk.path.ends_with("edb"));
+
         let mut console = Console::open(machine.root(), "");
         match preinstall::apply(
             &system,
@@ -256,8 +262,8 @@ fn clear(machine: &Machine) -> Option<DiskLock> {
     }
 }
 
-fn lent_server() -> Machine {
-    let mut machine = lent();
+fn parents_server() -> Machine {
+    let mut machine = parents_machine();
     machine.answers.push(("vgs ".into(), 0, String::new()));
     machine
 }
@@ -265,7 +271,7 @@ fn lent_server() -> Machine {
 #[test]
 #[ignore = "runs as a child of the next test"]
 fn system_disk() {
-    assert!(clear(&lent_server()).is_some());
+    assert!(clear_system_disk(&parents_server()).is_some());
 }
 
 #[test]
@@ -283,7 +289,7 @@ fn the_system_disk_ends_up_the_same_wherever_the_power_goes() {
 }
 
 /// The steps of the stand-in for Proxmox's installer. A failpoint follows each.
-const STEPS: [(&str, &str); 6] = [
+const INSTALLER_STEPS: [(&str, &str); 6] = [
     (
         "table",
         "dd if=$ROOT/table of=$DISK conv=notrunc 2>&1; addpart $DISK 1 2048 1046528",
@@ -315,7 +321,7 @@ fn server_with_installer() -> Machine {
     table[446] = 0x80;
     table[446 + 4] = 0x83;
     table[446 + 8..446 + 12].copy_from_slice(&2048_u32.to_le_bytes());
-    table[446 + 12..446 + 16].copy_from_slice(&BOOT.to_le_bytes());
+    table[446 + 12..446 + 16].copy_from_slice(&BOOT_SECTORS.to_le_bytes());
     table[510..].copy_from_slice(&[0x55, 0xaa]);
     fs::write(machine.root().join("table"), table).unwrap();
     let mut script = format!(
@@ -331,7 +337,7 @@ fn server_with_installer() -> Machine {
     let step = |(name, command)| {
         format!("{command}\ntest \"$CIAS_FAILPOINT\" != 'proxinstall {name}' || kill -9 $PPID $$\n")
     };
-    script.extend(STEPS.map(step));
+    script.extend(INSTALLER_STEPS.map(step));
     let path = machine.root().join("proxinstall");
     fs::write(&path, script).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -341,13 +347,13 @@ fn server_with_installer() -> Machine {
 #[test]
 #[ignore = "runs as a child of the next test"]
 fn installation() {
-    let machine = lent_server();
+    let machine = parents_server();
     // The installer's root is in memory, and so is empty at each start.
     let work = machine.root().join("work");
     if work.exists() {
         fs::remove_dir_all(&work).unwrap();
     }
-    let Some(disk_lock) = clear(&machine) else {
+    let Some(disk_lock) = clear_system_disk(&machine) else {
         // The run before had completed the installation.
         return;
     };
@@ -363,7 +369,7 @@ fn installation() {
 /// Before the marker is written, the next start installs again; after that it changes nothing.
 #[test]
 fn an_installation_ends_up_the_same_wherever_the_power_goes() {
-    let points: Vec<String> = STEPS
+    let points: Vec<String> = INSTALLER_STEPS
         .iter()
         .map(|(name, _)| format!("proxinstall {name}"))
         .collect();
@@ -409,6 +415,7 @@ fn the_answers_file_is_removed_even_if_the_installer_fails_or_cannot_start() {
     let error = unattended::run_installer(&|_| (), &program, &answers).unwrap_err();
     assert!(format!("{error:#}").starts_with("starting "), "{error:#}");
     assert!(!answers.exists());
+
     fs::write(&answers, "secret").unwrap();
     fs::write(
         &program,

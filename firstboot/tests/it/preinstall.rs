@@ -34,11 +34,13 @@ fn the_chosen_disk_is_cleared_at_its_ends_and_nothing_else_is_touched() {
         put(file, 4 * GIB - 4096, b"at the end of the disk");
     });
     let partition = machine.add_partition("edb", PARTITION);
+
     // The kernel shows an extended partition with this size.
     installer::tool("addpart", &[machine.device("edb"), "2", "300000", "2"]);
     let other = machine.fingerprint("eda");
     preinstall(&machine, machine.root()).unwrap();
     assert_eq!(machine.fingerprint("eda"), other);
+
     for at in [0, MIB, partition_end - MIB, 4 * GIB - MIB] {
         assert!(
             machine
@@ -113,6 +115,7 @@ fn disks_that_may_never_be_cleared_are_refused_with_the_table() {
             .unwrap()
             .success()
     );
+
     for wanted in [
         "/dev/eda (it is read-only) may be the disk that is meant, so none is chosen: no disk was touched",
         "/dev/eda, 4.2 GB: refused, it is read-only",
@@ -150,6 +153,7 @@ fn a_volume_group_or_array_with_a_member_on_another_disk_is_refused() {
     groups.add("eda", 4 * GIB, lvm("lvm"));
     groups.add("edb", 4 * GIB, lvm("lvm_other"));
     assert_refused(&groups, "of pve, which has another member on /dev/edb");
+
     let mut arrays = installer(&named("eda"));
     arrays.add("eda", 4 * GIB, array);
     arrays.add("edb", 4 * GIB, array);
@@ -193,6 +197,7 @@ fn a_disk_with_an_operating_system_is_chosen_unnamed_and_its_content_is_shown() 
         "  /dev/eda, 4.2 GB: chosen, it holds Debian 7 on ext3"
     );
     assert_eq!(decision.content.describe(), Some("Debian 7 on ext3"));
+
     let other = machine.fingerprint("edb");
     installer::apply(&machine, machine.root(), &decision).unwrap();
     assert_eq!(machine.fingerprint("edb"), other);
@@ -209,14 +214,15 @@ fn a_server_without_a_nic_is_refused_before_anything_is_written() {
     let source = machine.source();
     let options = options(&machine);
     let mut console = cias_host::console::Console::open(machine.root(), "");
-    let taken_out = Nic {
+    let excluded_nic = Nic {
         unused_reason: Some("network.ports.except has driver e1000".into()),
         ..Nic::default()
     };
+
     for (nics, wanted) in [
         (vec![], "found no physical Ethernet port"),
         (
-            vec![taken_out],
+            vec![excluded_nic],
             "(network.ports.except has driver e1000); network.ports.also in site.toml takes one in",
         ),
     ] {
@@ -251,6 +257,7 @@ fn only_a_finished_installation_needs_cias_reinstall() {
         machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
         put_boot_partition(&machine, "eda", &marker);
         assert_refused(&machine, wanted);
+
         fs::write(
             machine.root().join("proc/cmdline"),
             "cias.reinstall cias.countdown=0",
@@ -258,10 +265,11 @@ fn only_a_finished_installation_needs_cias_reinstall() {
         .unwrap();
         preinstall(&machine, machine.root()).unwrap();
     }
-    let mut half = installer("");
-    half.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
-    put_boot_partition(&half, "eda", "vmlinuz");
-    preinstall(&half, half.root()).unwrap();
+
+    let mut unfinished = installer("");
+    unfinished.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
+    put_boot_partition(&unfinished, "eda", "vmlinuz");
+    preinstall(&unfinished, unfinished.root()).unwrap();
 }
 
 #[test]
@@ -309,6 +317,7 @@ fn an_installation_on_another_disk_is_listed_and_refused_if_it_is_of_this_build(
             ),
             "{line}"
         );
+
         preinstall(&machine, machine.root()).unwrap();
         assert_eq!(machine.fingerprint("edb"), other);
     }
@@ -336,13 +345,13 @@ fn a_disk_that_another_process_writes_to_is_refused_and_one_that_it_reads_is_not
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     let partition = machine.add_partition("eda", PARTITION);
-    for (how, device, writes) in [
+    for (redirection, device, writes) in [
         ("<>", machine.device("eda"), true),
         ("<>", &partition, true),
         ("<", machine.device("eda"), false),
     ] {
         // The check ignores our direct children, so a grandchild opens the device.
-        let script = format!("sh -c 'exec 3{how}{device}; echo $$; read line'; true");
+        let script = format!("sh -c 'exec 3{redirection}{device}; echo $$; read line'; true");
         let input = Stdio::piped();
         let output = Stdio::piped();
         let mut other = Command::new("sh")
@@ -413,6 +422,7 @@ fn a_key_press_during_the_countdown_cancels_the_installation() {
             "{shown}"
         );
         assert!(shown.contains("It holds unknown data, 4.2 GB."), "{shown}");
+
         nix::unistd::write(&pty.master, b" ").unwrap();
         running.join().unwrap()
     });

@@ -13,7 +13,7 @@ use crate::support::installer::{
 };
 use crate::support::loop_devices::{Machine, put, put_signature, put_table};
 
-fn written(machine: &Machine, disk: &str, write: impl FnOnce(&mut File)) {
+fn write_to_disk(machine: &Machine, disk: &str, write: impl FnOnce(&mut File)) {
     let mut file = File::options()
         .write(true)
         .open(machine.device(disk))
@@ -27,7 +27,8 @@ fn a_chosen_disk_whose_content_changes_is_not_cleared() {
     needs_root!();
     let mut machine = installer(&named("eda"));
     machine.add("eda", 4 * GIB, |_| ());
-    let change = |machine: &mut Machine| written(machine, "eda", |file| put_signature(file, "xfs"));
+    let change =
+        |machine: &mut Machine| write_to_disk(machine, "eda", |file| put_signature(file, "xfs"));
     assert_refused_after(
         &mut machine,
         change,
@@ -80,26 +81,26 @@ fn a_chosen_disk_that_comes_into_use_is_not_cleared() {
 #[test]
 fn a_new_disk_that_changes_the_choice_or_fails_a_precondition_stops_the_installation() {
     needs_root!();
-    let two = |site: &str| {
+    let server_with_one_disk = |site: &str| {
         let mut machine = installer(site);
         machine.add("eda", 5 * GIB, |_| ());
         machine
     };
-    let mut machine = two("[install.disk]\npick = \"smallest\"\n");
+    let mut machine = server_with_one_disk("[install.disk]\npick = \"smallest\"\n");
     assert_refused_after(
         &mut machine,
         |machine| machine.add("edb", 4 * GIB, |_| ()),
         "/dev/eda was chosen, and now /dev/edb would be",
     );
 
-    let mut machine = two("");
+    let mut machine = server_with_one_disk("");
     assert_refused_after(
         &mut machine,
         |machine| machine.add("edb", 4 * GIB, |_| ()),
         "2 disks are fit for the system",
     );
 
-    let mut machine = two("[install.disk]\npath = \"/dev/eda\"\n");
+    let mut machine = server_with_one_disk("[install.disk]\npath = \"/dev/eda\"\n");
     let change =
         |machine: &mut Machine| machine.add("edb", 4 * GIB, |file| put_signature(file, "lvm"));
     assert_refused_after(
@@ -108,7 +109,7 @@ fn a_new_disk_that_changes_the_choice_or_fails_a_precondition_stops_the_installa
         "/dev/edb carries LVM physical volume of \"pve\"",
     );
 
-    let mut machine = two("[install.disk]\npath = \"/dev/eda\"\n");
+    let mut machine = server_with_one_disk("[install.disk]\npath = \"/dev/eda\"\n");
     let change = |machine: &mut Machine| {
         machine.add("edb", 4 * GIB, |file| put_table(file, PARTITION));
         put_boot_partition(machine, "edb", &format!("cias-installed-{BUILD}"));
@@ -119,7 +120,7 @@ fn a_new_disk_that_changes_the_choice_or_fails_a_precondition_stops_the_installa
         "/dev/edb carries the finished installation of this very build",
     );
 
-    let mut machine = two("");
+    let mut machine = server_with_one_disk("");
     let change = |machine: &mut Machine| {
         machine
             .answers
@@ -139,7 +140,7 @@ fn changes_to_other_disks_that_do_not_affect_the_decision_are_ignored() {
     machine.add("eda", 4 * GIB, |file| put(file, 0, b"data"));
     machine.add("edb", 4 * GIB, |_| ());
     let decision = decide(&machine).unwrap();
-    written(&machine, "edb", |file| put_signature(file, "xfs"));
+    write_to_disk(&machine, "edb", |file| put_signature(file, "xfs"));
     machine.add("edc", 4 * GIB, |_| ());
     let before = [machine.fingerprint("edb"), machine.fingerprint("edc")];
     apply(&machine, machine.root(), &decision).unwrap();

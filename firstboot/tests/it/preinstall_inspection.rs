@@ -21,7 +21,7 @@ use crate::support::loop_devices::{Machine, put, put_table};
 use crate::support::node::site_with;
 
 /// An inspection that takes longer counts as hanging.
-const LIMIT: Duration = Duration::from_mins(2);
+const INSPECTION_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The line for `disk` in the decision's table.
 fn table_line(machine: Machine, disk: &str) -> String {
@@ -36,11 +36,12 @@ fn table_line(machine: Machine, disk: &str) -> String {
             &HardwareId::default(),
             &options,
         );
+
         // The test may have given up.
         let _ = sender.send(decision.map(|decision| decision.table));
     });
     let table = receiver
-        .recv_timeout(LIMIT)
+        .recv_timeout(INSPECTION_TIMEOUT)
         .expect("the inspection hangs")
         .unwrap();
     inspection.join().unwrap();
@@ -59,31 +60,33 @@ fn with_other_disk(prepare: impl FnOnce(&std::path::Path)) -> Machine {
 #[test]
 fn a_marker_that_is_not_a_small_regular_file_names_its_build_but_is_not_read() {
     needs_root!();
-    let named = |machine| {
+    let assert_names_the_build = |machine| {
         let line = table_line(machine, "/dev/edb");
         assert!(
             line.ends_with("carries the finished installation of the build ffff"),
             "{line}"
         );
     };
-    named(with_other_disk(|dir| {
+    assert_names_the_build(with_other_disk(|dir| {
         tool(
             "mkfifo",
             &[dir.join("cias-installed-ffff").to_str().unwrap()],
         );
     }));
+
     let outside = tempfile::NamedTempFile::new().unwrap();
     fs::write(outside.path(), "{\"site\": \"outside\"}").unwrap();
-    named(with_other_disk(|dir| {
+    assert_names_the_build(with_other_disk(|dir| {
         symlink(outside.path(), dir.join("cias-installed-ffff")).unwrap();
     }));
-    named(with_other_disk(|dir| {
+    assert_names_the_build(with_other_disk(|dir| {
         let mut file = File::create(dir.join("cias-installed-ffff")).unwrap();
+
         // The content is valid JSON, so only the size can keep it from being read.
         put(&mut file, 0, &vec![b' '; 1 << 20]);
         put(&mut file, 1 << 20, b"{\"site\": \"large\"}");
     }));
-    named(with_other_disk(|dir| {
+    assert_names_the_build(with_other_disk(|dir| {
         fs::create_dir(dir.join("cias-installed-ffff")).unwrap();
     }));
 }
@@ -119,6 +122,7 @@ fn only_short_printable_marker_names_are_shown() {
             "{line:?}"
         );
     }
+
     let long = format!("cias-installed-{}", "f".repeat(200));
     let line = table_line(
         with_other_disk(|dir| fs::write(dir.join(&long), "{}").unwrap()),
@@ -154,6 +158,7 @@ fn many_entries_and_markers_make_neither_a_slow_inspection_nor_a_long_line() {
         for number in 0..20_000 {
             File::create(dir.join(format!("entry-{number}"))).unwrap();
         }
+
         fs::create_dir(dir.join("boot")).unwrap();
         for number in 0..2_000 {
             File::create(dir.join(format!("boot/cias-installed-{number:08x}"))).unwrap();
@@ -164,6 +169,7 @@ fn many_entries_and_markers_make_neither_a_slow_inspection_nor_a_long_line() {
         line.contains("carries the finished installation of the build 0") && line.len() < 1000,
         "{line}"
     );
+
     // The current build is found among many markers too.
     let machine = with_other_disk(|dir| {
         for number in 0..2_000 {
@@ -187,9 +193,11 @@ fn inspecting_an_unclean_file_system_changes_no_byte_and_mounts_nothing() {
         .write(true)
         .open(format!("{}p1", machine.device("edb")))
         .unwrap();
+
     for (at, bytes) in [(0x60, [6, 0, 0, 0]), (0xe8, [12, 0, 0, 0])] {
         partition.write_all_at(&bytes, 1024 + at).unwrap();
     }
+
     partition.sync_all().unwrap();
     drop(partition);
     let before = machine.fingerprints();
@@ -199,6 +207,7 @@ fn inspecting_an_unclean_file_system_changes_no_byte_and_mounts_nothing() {
         "{table:?}"
     );
     assert_eq!(machine.fingerprints(), before);
+
     let calls = machine.calls.lock().unwrap();
     assert!(
         !calls.iter().any(|line| line.starts_with("mount ")),
@@ -216,6 +225,7 @@ fn an_unreadable_file_system_is_assumed_to_hold_an_installation() {
         prepare_boot_partition(&machine, disk, |dir| {
             fs::write(dir.join(format!("cias-installed-{BUILD}")), "{}").unwrap();
         });
+
         // The list of block groups follows the superblock, whatever the size of a block.
         let partition = File::options()
             .write(true)
@@ -234,18 +244,21 @@ fn an_unreadable_file_system_is_assumed_to_hold_an_installation() {
         &damaged("[install.disk]\npath = \"/dev/eda\"\n", "eda"),
         doubt,
     );
+
     // Naming the disk is not enough: `cias.reinstall` is needed too.
     let mut machine = damaged(&named("eda"), "eda");
     assert_refused(
         &machine,
         "/dev/eda carries perhaps a finished installation (",
     );
+
     fs::write(
         machine.root().join("proc/cmdline"),
         "cias.reinstall cias.countdown=0",
     )
     .unwrap();
     preinstall(&machine, machine.root()).unwrap();
+
     // Such a disk is not formatted as a data disk either.
     machine = damaged("", "eda");
     fs::write(machine.root().join("etc/fstab"), "").unwrap();
@@ -280,6 +293,7 @@ fn an_interrupted_inspection_treats_no_disk_as_free() {
         .apply(&machine.system())
         .expect_err("the disk was formatted");
     let as_system = decide(&machine).expect_err("the disk was chosen");
+
     for error in [as_data, as_system] {
         assert_eq!(ErrorClass::of(&error), ErrorClass::Interrupted, "{error:#}");
     }

@@ -14,7 +14,7 @@ use crate::support::installer::{GIB, PARTITION, decide, installer, options, put_
 use crate::support::loop_devices::{Machine, put_table};
 use crate::support::node::site_with;
 
-const LIMIT: Duration = Duration::from_mins(1);
+const LOCK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// `eda` is blank; the other disks carry an installation each.
 fn server_with_three_installations() -> Machine {
@@ -66,6 +66,7 @@ fn concurrent_inspections_of_data_disks_agree() {
         (2, 3),
         "{wanted:?}"
     );
+
     thread::scope(|scope| {
         for _ in 0..6 {
             scope.spawn(|| assert_eq!(check(), wanted));
@@ -78,7 +79,7 @@ fn a_second_inspection_waits_for_the_lock_and_times_out() {
     needs_root!();
     let machine = server_with_three_installations();
     let lock_path = options(&machine).lock_path;
-    let lock = DiskLock::acquire(&lock_path, LIMIT).unwrap();
+    let lock = DiskLock::acquire(&lock_path, LOCK_TIMEOUT).unwrap();
     let error = DiskLock::acquire(&lock_path, Duration::from_millis(50)).unwrap_err();
     assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
     assert!(
@@ -87,6 +88,7 @@ fn a_second_inspection_waits_for_the_lock_and_times_out() {
             .contains("another cias is at work on the disks"),
         "{error:#}"
     );
+
     thread::scope(|scope| {
         let (sender, receiver) = mpsc::channel();
         let machine = &machine;
@@ -103,7 +105,8 @@ fn a_second_inspection_waits_for_the_lock_and_times_out() {
                 .iter()
                 .any(|line| line.starts_with("udevadm "))
         );
+
         drop(lock);
-        assert_eq!(receiver.recv_timeout(LIMIT).unwrap().len(), 4);
+        assert_eq!(receiver.recv_timeout(LOCK_TIMEOUT).unwrap().len(), 4);
     });
 }

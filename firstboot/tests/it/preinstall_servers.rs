@@ -26,7 +26,7 @@ const RAID: &str = "0000:05:00.0";
 const USB: &str = "usb1/1-1";
 
 /// An offset on a disk, and the bytes there.
-type Bytes = (u64, Vec<u8>);
+type BytesAt = (u64, Vec<u8>);
 
 struct Server {
     tree: Tree,
@@ -85,7 +85,7 @@ impl Server {
         name: &str,
         bus: &str,
         size: u64,
-        carries: &[Bytes],
+        content: &[BytesAt],
         part: Option<u64>,
         udev: &str,
     ) -> Self {
@@ -106,7 +106,7 @@ impl Server {
         let image = |name: &str, from: u64, size: u64| {
             let file = File::create(root.join("dev").join(name)).unwrap();
             file.set_len(size).unwrap();
-            for (at, bytes) in carries
+            for (at, bytes) in content
                 .iter()
                 .filter(|(at, _)| (from..from + size).contains(at))
             {
@@ -125,25 +125,25 @@ impl Server {
     }
 
     /// The RAID volume that is meant for the system.
-    fn own(self, name: &str, unique: &str) -> Self {
+    fn system_volume(self, name: &str, volume_serial: &str) -> Self {
         let udev = format!(
-            "ID_SCSI_SERIAL=PBOX0CTRL00001 ID_SERIAL_SHORT={unique} ID_WWN=0x0000000000000000"
+            "ID_SCSI_SERIAL=PBOX0CTRL00001 ID_SERIAL_SHORT={volume_serial} ID_WWN=0x0000000000000000"
         );
         self.disk(name, RAID, 146 * GB, &[], None, &udev)
     }
 
     /// A disk with the customer's data.
-    fn data(self, name: &str) -> Self {
+    fn data_disk(self, name: &str) -> Self {
         let boot_sector = [
             (MIB + 3, b"NTFS    ".to_vec()),
             (MIB + 510, vec![0x55, 0xaa]),
         ];
-        let carries = [table(7).as_slice(), &boot_sector].concat();
+        let content = [partition_table(7).as_slice(), &boot_sector].concat();
         self.disk(
             name,
             SATA,
             1500 * GB,
-            &carries,
+            &content,
             Some(1490 * GB),
             "ID_SERIAL_SHORT=DATA-1",
         )
@@ -174,7 +174,7 @@ impl Server {
 }
 
 /// A DOS partition table with one partition of that type from the first MiB on.
-fn table(kind: u8) -> Vec<Bytes> {
+fn partition_table(kind: u8) -> Vec<BytesAt> {
     let mut entry = vec![0, 0, 0, 0, kind, 0, 0, 0, 0, 8, 0, 0];
     entry.extend(u32::try_from(890 * GB / 512).unwrap().to_le_bytes());
     vec![(446, entry), (510, vec![0x55, 0xaa])]
@@ -201,7 +201,7 @@ fn assert_decisions(cases: Vec<(&str, Server, Result<&str, &str>)>) {
 }
 
 /// Adds a disk that is still spinning up, and so has no block device.
-fn add_late(tree: &Tree) {
+fn add_late_disk(tree: &Tree) {
     let device = tree.path().join("sys/bus/scsi/devices/0:0:0:0");
     fs::create_dir_all(device.join("driver")).unwrap();
     fs::write(device.join("type"), "0\n").unwrap();
@@ -215,49 +215,55 @@ fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
     assert_decisions(vec![
         (
             "both are there",
-            Server::new("").own("sda", "1").data("sdb"),
+            Server::new("").system_volume("sda", "1").data_disk("sdb"),
             Ok("/dev/sda"),
         ),
         (
             "two volumes of one controller",
-            Server::new("").own("sda", "1").own("sdb", "2").data("sdc"),
+            Server::new("")
+                .system_volume("sda", "1")
+                .system_volume("sdb", "2")
+                .data_disk("sdc"),
             Err("2 disks are fit for the system"),
         ),
         (
             "the system's disk can't be read at its end",
-            Server::new("").own("sda", "1").data("sdb").with(|tree| {
-                File::options()
-                    .write(true)
-                    .open(tree.path().join("dev/sda"))
-                    .unwrap()
-                    .set_len(GB)
-                    .unwrap();
-            }),
+            Server::new("")
+                .system_volume("sda", "1")
+                .data_disk("sdb")
+                .with(|tree| {
+                    File::options()
+                        .write(true)
+                        .open(tree.path().join("dev/sda"))
+                        .unwrap()
+                        .set_len(GB)
+                        .unwrap();
+                }),
             Err("/dev/sda (it cannot be read: "),
         ),
         (
             "it still spins up",
-            Server::new("").data("sda").with(add_late),
+            Server::new("").data_disk("sda").with(add_late_disk),
             Err("the SCSI disk 0:0:0:0 (it has no block device) may be the disk that is meant"),
         ),
         (
             "it shows no size",
             Server::new("")
-                .own("sda", "1")
-                .data("sdb")
+                .system_volume("sda", "1")
+                .data_disk("sdb")
                 .with(|tree| fs::write(tree.path().join("sys/block/sda/size"), "0\n").unwrap()),
             Err("/dev/sda (it cannot be read: it shows no size"),
         ),
         (
             "the smallest of those that are there",
-            Server::new(smallest).data("sda"),
+            Server::new(smallest).data_disk("sda"),
             Err(HOLDS_DATA),
         ),
         (
             "named by its serial number",
             Server::new("[install.disk]\nserial = \"DATA-1\"\n")
-                .own("sda", "1")
-                .data("sdb"),
+                .system_volume("sda", "1")
+                .data_disk("sdb"),
             Ok("/dev/sdb"),
         ),
     ]);
@@ -266,12 +272,12 @@ fn a_data_disk_is_not_taken_because_it_is_the_last_one_left() {
 #[test]
 fn an_esxi_datastore_is_not_chosen_when_the_hypervisor_is_on_a_memory_card() {
     let vmfs = [
-        table(0xfb).as_slice(),
+        partition_table(0xfb).as_slice(),
         &[(2 * MIB, vec![0x0d, 0xd0, 0x01, 0xc0])],
     ]
     .concat();
     let server = Server::new("")
-        .disk("sda", USB, 8 * GB, &table(6), None, "")
+        .disk("sda", USB, 8 * GB, &partition_table(6), None, "")
         .disk(
             "sdb",
             RAID,
@@ -290,24 +296,28 @@ fn an_esxi_datastore_is_not_chosen_when_the_hypervisor_is_on_a_memory_card() {
 #[test]
 fn volumes_of_one_controller_are_distinguished_by_their_own_serial_numbers() {
     let site = |serial: &str| format!("[install.disk]\nserial = \"{serial}\"\n");
-    let two = |site: &str| Server::new(site).own("sda", "6005-1").own("sdb", "6005-2");
+    let with_two_volumes = |site: &str| {
+        Server::new(site)
+            .system_volume("sda", "6005-1")
+            .system_volume("sdb", "6005-2")
+    };
     assert_decisions(vec![
         (
             "picked",
-            two("[install.disk]\npick = \"first\"\n"),
+            with_two_volumes("[install.disk]\npick = \"first\"\n"),
             Ok("/dev/sda"),
         ),
-        ("named", two(&site("6005-2")), Ok("/dev/sdb")),
+        ("named", with_two_volumes(&site("6005-2")), Ok("/dev/sdb")),
         (
             "named as the controller",
-            two(&site("PBOX0CTRL00001")),
+            with_two_volumes(&site("PBOX0CTRL00001")),
             Err("no disk is fit for the system"),
         ),
         (
             "named as the controller, which has one volume",
             Server::new(&site("PBOX0CTRL00001"))
-                .own("sda", "6005-1")
-                .data("sdb"),
+                .system_volume("sda", "6005-1")
+                .data_disk("sdb"),
             Ok("/dev/sda"),
         ),
     ]);
@@ -319,12 +329,12 @@ fn a_device_path_alone_does_not_allow_erasing_a_data_disk() {
     assert_decisions(vec![
         (
             "first boot",
-            Server::new(site).own("sda", "1").data("sdb"),
+            Server::new(site).system_volume("sda", "1").data_disk("sdb"),
             Ok("/dev/sda"),
         ),
         (
             "second boot",
-            Server::new(site).data("sda").own("sdb", "1"),
+            Server::new(site).data_disk("sda").system_volume("sdb", "1"),
             Err(HOLDS_DATA),
         ),
     ]);
@@ -339,10 +349,10 @@ fn a_late_disk_is_not_waited_for_if_the_named_disk_is_present() {
         (512 + 24, b"LVM2 001".to_vec()),
     ];
     for (what, server, waits) in [
-        ("named", Server::new(named).own("sda", "1"), false),
+        ("named", Server::new(named).system_volume("sda", "1"), false),
         (
             "named, and not there",
-            Server::new(named).own("sda", "2"),
+            Server::new(named).system_volume("sda", "2"),
             true,
         ),
         (
@@ -350,9 +360,9 @@ fn a_late_disk_is_not_waited_for_if_the_named_disk_is_present() {
             Server::new(named).disk("sda", RAID, 146 * GB, &lvm, None, "ID_SERIAL_SHORT=1"),
             true,
         ),
-        ("not named", Server::new("").own("sda", "1"), true),
+        ("not named", Server::new("").system_volume("sda", "1"), true),
     ] {
-        let server = server.with(add_late);
+        let server = server.with(add_late_disk);
         let decision = server.decide();
         assert_eq!(server.now() > Duration::ZERO, waits, "{what}: {decision:?}");
     }

@@ -222,6 +222,7 @@ fn the_reference_documents_every_key_that_the_parser_knows() {
             writeln!(text, "| `{key}` | {meaning} | {values} | {default} |").unwrap();
         }
     }
+
     text.push_str(FOOT);
     assert!(
         meanings.is_empty(),

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::support::program;
 
-const LIMIT: usize = 8 << 20;
+const MAX_BINARY_SIZE: usize = 8 << 20;
 
 /// Kinds of program headers (`p_type` in the ELF specification).
 const DYNAMIC: u32 = 2;
@@ -30,10 +30,11 @@ fn binary() -> PathBuf {
 fn the_binary_is_small_and_needs_no_loader() {
     let bytes = std::fs::read(binary()).unwrap();
     assert!(
-        bytes.len() <= LIMIT,
-        "{} bytes, wanted at most {LIMIT}",
+        bytes.len() <= MAX_BINARY_SIZE,
+        "{} bytes, wanted at most {MAX_BINARY_SIZE}",
         bytes.len()
     );
+
     let number = |at: usize, width: usize| {
         bytes[at..at + width]
             .iter()
@@ -43,6 +44,7 @@ fn the_binary_is_small_and_needs_no_loader() {
     let start = number(32, 8);
     let size = number(54, 2);
     let count = number(56, 2);
+
     for index in 0..count {
         let kind = u32::try_from(number(start + index * size, 4)).unwrap();
         assert!(

@@ -39,11 +39,13 @@ pub fn node_from_release(name: &str) -> Node {
     {
         fs::remove_file(node.path(path)).unwrap();
     }
-    lay_over(&dir.join(name), &node.path(""));
+
+    copy_tree(&dir.join(name), &node.path(""));
     // Git does not store these modes.
     for path in ["etc/cias/site.toml", "var/lib/cias/agent.json"] {
         fs::set_permissions(node.path(path), Permissions::from_mode(0o600)).unwrap();
     }
+
     node.stub("sendmail", Some("/bin/cat > $ROOT/mails"));
     // The files of Proxmox's programs come from today's stand-ins, which are more complete.
     let mut create_cluster = Command::new("/bin/sh");
@@ -57,7 +59,7 @@ pub fn node_from_release(name: &str) -> Node {
     node
 }
 
-fn lay_over(from: &Path, to: &Path) {
+fn copy_tree(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let from = entry.path();
@@ -65,7 +67,7 @@ fn lay_over(from: &Path, to: &Path) {
         if from.is_symlink() {
             symlink(fs::read_link(from).unwrap(), to).unwrap();
         } else if from.is_dir() {
-            lay_over(&from, &to);
+            copy_tree(&from, &to);
         } else {
             fs::copy(from, to).unwrap();
         }
@@ -79,22 +81,24 @@ fn a_node_of_the_release_keeps_its_name_its_address_and_its_role() {
         ("node", "node", "pve-rack-a-1-1", "10.254.1.1"),
     ] {
         let node = node_from_release(name);
-        let is_itself = |when: &str| {
+        let assert_identity = |when: &str| {
             let status = node.json(&["status"]);
             let found =
                 ["role", "name", "address", "state"].map(|key| status[key].as_str().unwrap());
             assert_eq!(found, [role, host, address, "done"], "{when}");
         };
-        is_itself("before today's program did anything");
+        assert_identity("before today's program did anything");
+
         let plan = node.json(&["plan"]);
         assert_eq!(
             (&plan["role"], &plan["address"]),
             (&role.into(), &address.into())
         );
         assert_eq!(plan["stages"][0]["settled"], true, "{plan:#}");
+
         let network = node.read("etc/network/interfaces");
         node.assert_exit(0, &["run"]);
-        is_itself("after a run of today's program");
+        assert_identity("after a run of today's program");
         assert_eq!(node.read("etc/hostname"), format!("{host}\n"));
         assert_eq!(
             node.read("etc/network/interfaces"),
@@ -124,11 +128,9 @@ fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
             serial: None,
         };
         match agent::read(&node.root(), &hardware).unwrap() {
-            AgentStateFile::Valid(memory) => assert_eq!(
-                memory.decision(Some("another boot")),
-                Some(wanted),
-                "{name}"
-            ),
+            AgentStateFile::Valid(saved) => {
+                assert_eq!(saved.decision(Some("another boot")), Some(wanted), "{name}")
+            }
             other => panic!("{name}: {other:?}"),
         }
     }
@@ -185,6 +187,7 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
         [founder, node].map(|id| id.to_string()),
         [FOUNDER.0, NODE.0]
     );
+
     for (kind, from) in [
         ("hello", founder),
         ("request", node),
@@ -202,6 +205,7 @@ fn frames_of_the_release_are_understood_and_sent_as_they_were() {
             "{kind}: a node of the release would not read it"
         );
         assert_eq!(frame.from, from, "{kind}");
+
         match (kind, frame.body) {
             ("hello", FrameBody::Hello(hello)) => {
                 let rank = hello.rank;
@@ -277,10 +281,12 @@ fn every_link_that_the_release_made_in_the_management_directory_is_still_made() 
         ("keepalived.conf", "/etc/keepalived/keepalived.conf"),
         ("keepalived-manual.conf", "/etc/cias/keepalived-manual.conf"),
     ];
+
     // A link is made only if its target exists.
     for (_, target) in links {
         node.put(target.trim_start_matches('/'), "x");
     }
+
     node.assert_exit(0, &["run"]);
     for (name, target) in links {
         let found = fs::read_link(node.path("data/cias").join(name)).unwrap_or_default();

@@ -30,10 +30,11 @@ fn each_script_name_runs_its_command() {
             help.status.success() && text.contains(&format!("Usage: cias {command}")),
             "{name}: {text}"
         );
+
         // Without a site file each name fails as its command does.
-        let did = run(dir.path(), name, &[]);
-        let printed = String::from_utf8(did.stderr).unwrap();
-        assert_eq!(did.status.code(), Some(3), "{name}: {printed}");
+        let result = run(dir.path(), name, &[]);
+        let printed = String::from_utf8(result.stderr).unwrap();
+        assert_eq!(result.status.code(), Some(3), "{name}: {printed}");
         assert!(printed.contains("site.toml"), "{name}: {printed}");
     }
 }

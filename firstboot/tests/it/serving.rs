@@ -10,7 +10,7 @@ use crate::support::network::{self, TestNetwork, until, wait};
 use crate::support::server::Server;
 
 /// Another node that is offline, so that quorum can be lost.
-const OTHER: &[(&str, u8)] = &[("other", 0)];
+const OFFLINE_PEER: &[(&str, u8)] = &[("other", 0)];
 
 /// Installs a sendmail that takes `seconds` for each mail.
 fn stub_sendmail(server: &Server, seconds: u8) {
@@ -63,14 +63,15 @@ fn serving_founder(lan: &mut TestNetwork) -> Server {
         .put("etc/ssh/ssh_host_rsa_key.pub", "ssh-rsa AAAA root@x\n");
     founder.node.set_cluster(1, &[]);
     founder.wait_for_phase("serving");
-    let memory: Value = founder.saved_state();
-    assert_eq!(memory["progress"], "founded");
+    let state: Value = founder.saved_state();
+    assert_eq!(state["progress"], "founded");
     assert!(
         founder
             .node
             .read("etc/pve/priv/cias/ledger/0")
             .contains("\"10.254.0.1\"")
     );
+
     until("the mail about the new cluster", || {
         !founder.node.read("sent").is_empty()
     });
@@ -90,8 +91,9 @@ fn node_that_is_refused_without_quorum(lan: &mut TestNetwork, founder: &Server) 
     for file in ["sent", "mails"] {
         std::fs::remove_file(founder.node.path(file)).unwrap();
     }
+
     stub_sendmail(founder, 19);
-    founder.node.set_cluster(0, OTHER);
+    founder.node.set_cluster(0, OFFLINE_PEER);
     let node = Server::new(lan, 2, "");
     node.wait_for("a refusal", |published| {
         published["refused"].as_str().is_some_and(|reason| {
@@ -107,6 +109,7 @@ fn node_that_is_refused_without_quorum(lan: &mut TestNetwork, founder: &Server) 
         node.node.read("stderr")
     );
     assert_eq!(founder.published()["phase"], "serving");
+
     // Each refusal is logged, but a repeated one is mailed only once.
     let log = || founder.node.read("var/log/cias/agent.log");
     until("some refusals", || {
@@ -117,6 +120,7 @@ fn node_that_is_refused_without_quorum(lan: &mut TestNetwork, founder: &Server) 
         "",
         "a mail that takes its time holds nobody up"
     );
+
     let mails = founder.node.read("mails");
     assert_eq!(mails.matches("\nSubject: ").count(), 1, "{mails}");
     assert!(
@@ -139,8 +143,8 @@ fn assert_joins_when_quorum_returns(founder: &Server, node: &Server) {
             .is_some_and(|run| run.contains("waits and is tried again"))
             && published["refused"].is_null()
     });
-    let memory: Value = node.saved_state();
-    let offer = &memory["offer"];
+    let state: Value = node.saved_state();
+    let offer = &state["offer"];
     assert_eq!(
         (&offer["address"], &offer["master"]),
         (&"10.254.1.1".into(), &"10.254.0.1".into())
@@ -152,6 +156,7 @@ fn assert_joins_when_quorum_returns(founder: &Server, node: &Server) {
             .read("etc/pve/priv/cias/ledger/1")
             .contains("\"10.254.1.1\"")
     );
+
     node.node.set_cluster(1, &[]);
     node.wait_for_phase("member");
 }
@@ -168,7 +173,7 @@ fn assert_stays_stopped_after_removal(founder: &Server, node: &mut Server) {
         node.kill(Signal::SIGKILL);
         std::fs::remove_file(node.node.path("calls")).unwrap();
         node.start();
-        node.wait_for("its end", |published| {
+        node.wait_for("the agent to stop", |published| {
             published["pid"] != before
                 && published["phase"] == "stopped"
                 && published["run"]
@@ -209,6 +214,7 @@ fn a_serving_founder_retries_what_failed_during_its_boot() {
     founder.node.set_cluster(1, &[]);
     founder.wait_for_phase("serving");
     founder.kill(Signal::SIGKILL);
+
     // The journal as a run leaves it that started too early in the boot.
     let journal = founder.node.path("var/lib/cias/journal.json");
     let mut json: Value =
@@ -230,7 +236,8 @@ fn a_lone_master_that_lost_quorum_by_a_removal_serves_again() {
     founder.wait_until_settled();
     founder.node.set_cluster(1, &[]);
     founder.wait_for_phase("serving");
-    founder.node.set_cluster(0, OTHER);
+    founder.node.set_cluster(0, OFFLINE_PEER);
+
     // By the time a server is refused, the Master has checked the cluster several times.
     let node = Server::new(&mut lan, 2, "");
     node.wait_for("a refusal", |published| {
@@ -242,6 +249,7 @@ fn a_lone_master_that_lost_quorum_by_a_removal_serves_again() {
         !founder.node.read("calls").contains("pvecm expected"),
         "with another member a person decides"
     );
+
     founder.node.set_cluster(0, &[]);
     node.wait_for("its address", |published| published["refused"].is_null());
     assert!(
@@ -266,6 +274,7 @@ fn two_founders_that_meet_report_it_on_the_console_and_by_mail_and_the_lower_one
     let lower = Server::new(&mut other, 2, "");
     stub_sendmail(&master, 0);
     stub_sendmail(&lower, 0);
+
     // The lower one formats its disks, and then fails to create a cluster.
     lower
         .node
@@ -275,11 +284,12 @@ fn two_founders_that_meet_report_it_on_the_console_and_by_mail_and_the_lower_one
         .unwrap()
         .to_owned();
     wait("a founder that has begun", || {
-        let memory: Value = lower.saved_state();
-        (memory["progress"] == "settled").then_some(())
+        let state: Value = lower.saved_state();
+        (state["progress"] == "settled").then_some(())
     });
     let found = lower.wait_for_phase("founder");
     let lower_id = found["id"].as_str().unwrap().to_owned();
+
     for (server, has_cluster) in [(&master, true), (&lower, false)] {
         let mails = server.node.read("mails");
         let early = ["another founder", "has stopped"]
@@ -290,12 +300,14 @@ fn two_founders_that_meet_report_it_on_the_console_and_by_mail_and_the_lower_one
             "{mails}"
         );
     }
+
     lan.connect_to(&mut other);
     lower.wait_for_phase("stopped");
     let rival = |id: &str| format!("another founder or Master is there: {id}");
     let stopped = format!(
         "this machine has begun to create a cluster and {master_id} leads one already; which of them"
     );
+
     for (server, subject, sentence) in [
         (
             &master,

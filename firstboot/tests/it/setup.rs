@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 use cias_host::{needs, testing};
 use nix::pty::openpty;
 
-use crate::support::by_hand::{CREATE, by_hand};
+use crate::support::by_hand::{CREATE_DATABASE_SCRIPT, by_hand};
 use crate::support::node::{Node, PINNED_FOUNDER};
 
 /// Moves the site file away from its default path, and returns the new path.
@@ -61,6 +61,7 @@ fn a_server_becomes_the_founder_with_the_steps_in_the_order_that_pmxcfs_needs() 
         plan.starts_with("founder: pve-rack-a-0-1.example.com, 10.254.0.1\nsetup\n"),
         "{plan}"
     );
+
     for part in [
         "- keep /etc/pve/user.cfg\n",
         "- rename /var/lib/pve-cluster/config.db to",
@@ -70,6 +71,7 @@ fn a_server_becomes_the_founder_with_the_steps_in_the_order_that_pmxcfs_needs() 
         assert!(plan.contains(part), "{part}: {plan}");
     }
     assert_is_a_node(&node);
+
     let mode = std::os::unix::fs::PermissionsExt::mode(
         &node
             .path("etc/cias/site.toml")
@@ -78,6 +80,7 @@ fn a_server_becomes_the_founder_with_the_steps_in_the_order_that_pmxcfs_needs() 
             .permissions(),
     );
     assert_eq!(mode & 0o777, 0o600);
+
     let calls = node.read("calls");
     let position_of = |line: &str| {
         calls
@@ -97,12 +100,14 @@ fn a_server_becomes_the_founder_with_the_steps_in_the_order_that_pmxcfs_needs() 
         "invoke-rc.d pve-cluster start",
     ];
     assert!(order.map(position_of).is_sorted(), "{calls}");
+
     let status: serde_json::Value = node.json(&["status"]);
     assert_eq!(
         (&status["state"], &status["role"]),
         (&"done".into(), &"founder".into()),
         "{stderr}"
     );
+
     // A second call finds that the server is a node already.
     let (_, stderr) = node.assert_exit(5, &["setup", "--yes"]);
     assert!(
@@ -133,6 +138,7 @@ fn the_given_file_loses_the_join_key_and_nothing_else_once_the_node_has_joined()
     let node = by_hand(PINNED_FOUNDER);
     let site = move_site_file(&node);
     let before = std::fs::read_to_string(&site).unwrap();
+
     // The administrator may name a link to the file.
     let link = node.path("link.toml");
     std::os::unix::fs::symlink(&site, &link).unwrap();
@@ -147,6 +153,7 @@ fn the_given_file_loses_the_join_key_and_nothing_else_once_the_node_has_joined()
         stderr.contains(&format!("setup: the join key was removed from {site}")),
         "{stderr}"
     );
+
     let after = std::fs::read_to_string(&site).unwrap();
     assert_eq!(
         (private_key_count(&before), private_key_count(&after)),
@@ -158,6 +165,7 @@ fn the_given_file_loses_the_join_key_and_nothing_else_once_the_node_has_joined()
         "{after}"
     );
     assert!(after.ends_with(PINNED_FOUNDER), "{after}");
+
     let mode =
         std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&site).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
@@ -194,9 +202,17 @@ fn a_secrets_file_loses_the_join_key_even_if_a_later_run_completes_the_join() {
         format!("{head}secrets_file = \"hidden.toml\"\n[install]{tail}"),
     )
     .unwrap();
-    let second = node.path("hidden.toml");
-    std::fs::write(&second, format!("[site]\nroot_password_hash{secrets}")).unwrap();
-    std::fs::set_permissions(&second, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    let secrets_file = node.path("hidden.toml");
+    std::fs::write(
+        &secrets_file,
+        format!("[site]\nroot_password_hash{secrets}"),
+    )
+    .unwrap();
+    std::fs::set_permissions(
+        &secrets_file,
+        std::os::unix::fs::PermissionsExt::from_mode(0o600),
+    )
+    .unwrap();
     let (plan, stderr) = node.assert_exit(6, &["setup", "--site", &site, "--yes"]);
     assert!(
         plan.contains("/hidden.toml once this node has joined"),
@@ -212,6 +228,7 @@ fn a_secrets_file_loses_the_join_key_even_if_a_later_run_completes_the_join() {
         "{stderr}"
     );
     assert_eq!(private_key_count(&node.read("hidden.toml")), 2);
+
     // The agent does this once the founder is decided.
     node.site(PINNED_FOUNDER);
     node.assert_exit(0, &["run"]);
@@ -232,17 +249,19 @@ fn a_file_on_another_file_system_is_left_alone() {
         device(usb_drive.path()) != device(&node.path("")),
         "needs /dev/shm on another file system than the temporary directory"
     );
-    let there = usb_drive.path().join("site.toml");
-    std::fs::copy(&site, &there).unwrap();
-    let (plan, stderr) =
-        node.assert_exit(0, &["setup", "--site", there.to_str().unwrap(), "--yes"]);
+    let site_on_drive = usb_drive.path().join("site.toml");
+    std::fs::copy(&site, &site_on_drive).unwrap();
+    let (plan, stderr) = node.assert_exit(
+        0,
+        &["setup", "--site", site_on_drive.to_str().unwrap(), "--yes"],
+    );
     assert!(
         plan.contains("is on another file system and keeps the site's join key"),
         "{plan}"
     );
     assert!(stderr.contains("so remove it from this node"), "{stderr}");
     assert_eq!(
-        private_key_count(&std::fs::read_to_string(there).unwrap()),
+        private_key_count(&std::fs::read_to_string(site_on_drive).unwrap()),
         2
     );
 }
@@ -260,6 +279,7 @@ fn every_obstacle_is_listed_and_nothing_is_changed() {
     std::fs::remove_file(node.path("var/lib/dpkg/status")).unwrap();
     let before = node.snapshot();
     let (stdout, stderr) = node.assert_exit(5, &["setup", "--yes"]);
+
     for part in [
         "for 4 reason(s)",
         "no installed pve-manager",
@@ -298,11 +318,13 @@ fn a_server_that_nobody_pinned_waits_without_a_name_and_with_its_services_held_b
             .contains("iface vmbr0 inet manual\n")
     );
     assert!(node.path("etc/rc2.d/K20pve-cluster").is_symlink());
+
     let calls = node.read("calls");
     assert!(
         calls.contains("ifup bond0\nifup vmbr0\n") && !calls.contains("start"),
         "{calls}"
     );
+
     // The agent does this once the founder is decided.
     node.site(PINNED_FOUNDER);
     node.assert_exit(0, &["run"]);
@@ -340,7 +362,8 @@ fn a_failed_setup_is_resumed_by_the_next_boot_or_the_next_call() {
         let (_, stderr) = node.assert_exit(1, &["setup", "--site", &site, "--yes"]);
         assert!(stderr.contains("make a fresh database"), "{stderr}");
         assert_eq!(node.read("etc/hostname"), "byhand\n");
-        node.stub("create_pmxcfs_db", Some(CREATE));
+
+        node.stub("create_pmxcfs_db", Some(CREATE_DATABASE_SCRIPT));
         let (_, stderr) = node.assert_exit(0, next);
         assert!(
             stderr.contains("setup: resumed at step 5 of 5 after a failure"),
@@ -351,25 +374,29 @@ fn a_failed_setup_is_resumed_by_the_next_boot_or_the_next_call() {
 }
 
 /// A terminal with `cias setup` on it.
-struct Session {
+struct TerminalSession {
     keys: File,
     child: Child,
     shown: String,
 }
 
-impl Session {
+impl TerminalSession {
     fn begin(node: &Node, args: &[&str]) -> Self {
         let pty = openpty(None, None).unwrap();
-        let end = || Stdio::from(pty.slave.try_clone().unwrap());
+        let terminal = || Stdio::from(pty.slave.try_clone().unwrap());
         let mut command = node.command(args, &[]);
-        command.stdin(end()).stdout(end()).stderr(end());
+        command
+            .stdin(terminal())
+            .stdout(terminal())
+            .stderr(terminal());
+
         // Ctrl-C reaches only processes that have the terminal as their controlling terminal.
-        let script = command.get_program().to_owned();
+        let program = command.get_program().to_owned();
         let mut setsid = std::process::Command::new("/usr/bin/setsid");
         setsid
             .arg("--ctty")
             .arg("--wait")
-            .arg(script)
+            .arg(program)
             .args(command.get_args())
             .env_clear();
         setsid.envs(
@@ -378,9 +405,9 @@ impl Session {
                 .filter_map(|(name, value)| Some((name, value?))),
         );
         let child = setsid
-            .stdin(end())
-            .stdout(end())
-            .stderr(end())
+            .stdin(terminal())
+            .stdout(terminal())
+            .stderr(terminal())
             .process_group(0)
             .spawn()
             .unwrap();
@@ -416,7 +443,7 @@ impl Session {
     }
 }
 
-const ENTER: &str = "Press Enter to do all this";
+const CONFIRMATION_PROMPT: &str = "Press Enter to do all this";
 
 #[test]
 fn at_a_terminal_missing_values_are_asked_for_and_enter_starts_the_setup() {
@@ -429,11 +456,11 @@ fn at_a_terminal_missing_values_are_asked_for_and_enter_starts_the_setup() {
             .replace("accept_eula = true\n", ""),
     )
     .unwrap();
-    let mut session = Session::begin(&node, &["setup", "--site", &site]);
+    let mut session = TerminalSession::begin(&node, &["setup", "--site", &site]);
     session.answer("The administrator's mail address: ", "nobody\n");
     session.answer("The administrator's mail address: ", "me@example.org\n");
     session.answer("(yes): ", "yes\n");
-    session.answer(ENTER, "\n");
+    session.answer(CONFIRMATION_PROMPT, "\n");
     let (code, shown) = session.end();
     assert_eq!(code, Some(0), "{shown}");
     assert!(
@@ -448,8 +475,8 @@ fn another_answer_or_ctrl_c_leaves_everything_as_it_is() {
     for (keys, code) in [("no\n", 1), ("\u{4}", 1), ("\u{3}", 130)] {
         let node = by_hand(PINNED_FOUNDER);
         let before = node.snapshot();
-        let mut session = Session::begin(&node, &["setup"]);
-        session.answer(ENTER, keys);
+        let mut session = TerminalSession::begin(&node, &["setup"]);
+        session.answer(CONFIRMATION_PROMPT, keys);
         let (found, shown) = session.end();
         assert_eq!(found, Some(code), "{shown}");
         assert_eq!(node.snapshot(), before);

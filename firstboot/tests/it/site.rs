@@ -17,9 +17,9 @@ use cias_site::{Finding, LoadedSite};
 struct Case {
     name: String,
     /// `tables`, `mode` or `mode2`; see INDEX and bad.txt.
-    how: String,
-    first: Vec<u8>,
-    second: Vec<u8>,
+    flags: String,
+    site_file: Vec<u8>,
+    secrets_file: Vec<u8>,
 }
 
 fn cases_dir() -> PathBuf {
@@ -39,17 +39,17 @@ fn fields(line: &str) -> (String, String) {
 }
 
 /// The cases that are accepted.
-fn good() -> Vec<Case> {
+fn good_cases() -> Vec<Case> {
     let index = read("INDEX");
     let case = |line: &str| {
-        let (name, how) = fields(line);
+        let (name, flags) = fields(line);
         let own = fs::read(cases_dir().join(format!("{name}.secrets.toml")));
-        let second = own.unwrap_or_else(|_| read("secrets.toml").into_bytes());
+        let secrets_file = own.unwrap_or_else(|_| read("secrets.toml").into_bytes());
         Case {
-            first: fs::read(cases_dir().join(format!("{name}.toml"))).unwrap(),
-            second,
+            site_file: fs::read(cases_dir().join(format!("{name}.toml"))).unwrap(),
+            secrets_file,
             name,
-            how,
+            flags,
         }
     };
     index
@@ -60,7 +60,7 @@ fn good() -> Vec<Case> {
 }
 
 /// The cases of `bad.txt`, each with the range of its expected findings in `text`.
-fn bad(text: &str) -> Vec<(Case, Range<usize>)> {
+fn bad_cases(text: &str) -> Vec<(Case, Range<usize>)> {
     let starts: Vec<usize> = text.match_indices("\n=== ").map(|(at, _)| at + 1).collect();
     let head: String = text[..starts[0]]
         .lines()
@@ -69,32 +69,32 @@ fn bad(text: &str) -> Vec<(Case, Range<usize>)> {
     let ends = starts.iter().skip(1).copied().chain([text.len()]);
     let case = |(start, end): (usize, usize)| {
         let (title, rest) = text[start + 4..end].split_once('\n').unwrap();
-        let (name, how) = fields(title);
+        let (name, flags) = fields(title);
         let (body, findings) = rest
             .split_once("--- findings\n")
             .unwrap_or_else(|| panic!("{name}: no findings"));
-        let (first, own) = body
+        let (site_file, own) = body
             .split_once("--- secrets.toml\n")
-            .map_or((body, None), |(first, own)| (first, Some(own)));
-        let first = if how.contains("whole") {
-            first.to_owned()
+            .map_or((body, None), |(site_file, own)| (site_file, Some(own)));
+        let site_file = if flags.contains("whole") {
+            site_file.to_owned()
         } else {
-            head.clone() + first
+            head.clone() + site_file
         };
-        let first = if how.contains("bytes") {
-            bytes(&first)
+        let site_file = if flags.contains("bytes") {
+            unescape_bytes(&site_file)
         } else {
-            first.into_bytes()
+            site_file.into_bytes()
         };
-        let second = own
+        let secrets_file = own
             .map_or_else(|| read("secrets.toml"), str::to_owned)
             .into_bytes();
         (
             Case {
                 name,
-                how,
-                first,
-                second,
+                flags,
+                site_file,
+                secrets_file,
             },
             end - findings.len()..end - findings.len() + findings.trim_end().len(),
         )
@@ -103,7 +103,7 @@ fn bad(text: &str) -> Vec<(Case, Range<usize>)> {
 }
 
 /// Decodes `\xNN` as that byte; a backslash at the end of a line joins it with the next.
-fn bytes(text: &str) -> Vec<u8> {
+fn unescape_bytes(text: &str) -> Vec<u8> {
     let text = text.replace("\\\n", "");
     let mut parts = text.split("\\x");
     let mut all = parts.next().unwrap_or_default().as_bytes().to_vec();
@@ -115,27 +115,28 @@ fn bytes(text: &str) -> Vec<u8> {
 }
 
 /// Writes a case's files to a new directory, with their modes, and loads them as the programs do.
-fn examine(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
+fn load_case(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
     let work = tempfile::tempdir().unwrap();
-    let put = |bytes: &[u8], to: &str, open: bool| {
+    let put = |bytes: &[u8], to: &str, is_world_readable: bool| {
         let to = work.path().join(to);
         fs::write(&to, bytes).unwrap();
         fs::set_permissions(
             &to,
-            Permissions::from_mode(if open { 0o644 } else { 0o600 }),
+            Permissions::from_mode(if is_world_readable { 0o644 } else { 0o600 }),
         )
         .unwrap();
         to
     };
-    let has = |word: &str| case.how.split(' ').any(|found| found == word);
-    put(&case.second, "secrets.toml", has("mode2"));
-    // The first file may be world-readable if its secrets are in the second.
-    let first = put(&case.first, "site.toml", has("mode") || has("mode2"));
+    let has = |word: &str| case.flags.split(' ').any(|found| found == word);
+    put(&case.secrets_file, "secrets.toml", has("mode2"));
+
+    // The site file may be world-readable if its secrets are in the secrets file.
+    let site_file = put(&case.site_file, "site.toml", has("mode") || has("mode2"));
     let tables = InstallerTables {
         country: fs::read_to_string(cases_dir().join("country.dat")).unwrap(),
         zones: fs::read_to_string(cases_dir().join("zone.tab")).unwrap(),
     };
-    let result = cias_site::validate_site(&first)
+    let result = cias_site::validate_site(&site_file)
         .unwrap()
         .and_then(|loaded| {
             let findings = if has("tables") {
@@ -165,7 +166,7 @@ fn examine(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
     })
 }
 
-fn compare(file: &Path, found: &str) {
+fn assert_matches_fixture(file: &Path, found: &str) {
     if rewrites_fixtures() {
         fs::write(file, found).unwrap();
     }
@@ -182,8 +183,8 @@ fn rewrites_fixtures() -> bool {
 fn every_bad_site_gives_exactly_its_findings() {
     let mut text = read("bad.txt");
     // Backwards, so that rewriting one case does not shift the ranges of the remaining ones.
-    for (case, range) in bad(&text).into_iter().rev() {
-        let findings = examine(&case)
+    for (case, range) in bad_cases(&text).into_iter().rev() {
+        let findings = load_case(&case)
             .err()
             .unwrap_or_else(|| panic!("{} passes", case.name));
         let found = findings
@@ -197,6 +198,7 @@ fn every_bad_site_gives_exactly_its_findings() {
             assert_eq!(found, text[range], "{}", case.name);
         }
     }
+
     if rewrites_fixtures() {
         fs::write(cases_dir().join("bad.txt"), text).unwrap();
     }
@@ -204,22 +206,22 @@ fn every_bad_site_gives_exactly_its_findings() {
 
 #[test]
 fn every_good_site_is_read_as_it_is_meant() {
-    for case in good() {
+    for case in good_cases() {
         let loaded =
-            examine(&case).unwrap_or_else(|findings| panic!("{}: {findings:#?}", case.name));
+            load_case(&case).unwrap_or_else(|findings| panic!("{}: {findings:#?}", case.name));
         let json = serde_json::to_string_pretty(&loaded.site).unwrap() + "\n";
-        compare(&cases_dir().join(format!("{}.json", case.name)), &json);
+        assert_matches_fixture(&cases_dir().join(format!("{}.json", case.name)), &json);
         let warnings = cases_dir().join(format!("{}.warnings", case.name));
         if warnings.exists() || !loaded.warnings.is_empty() {
-            compare(&warnings, &(loaded.warnings.join("\n") + "\n"));
+            assert_matches_fixture(&warnings, &(loaded.warnings.join("\n") + "\n"));
         }
     }
 }
 
 #[test]
 fn a_merged_site_needs_no_second_file_and_has_the_same_values() {
-    for case in good() {
-        let loaded = examine(&case).unwrap();
+    for case in good_cases() {
+        let loaded = load_case(&case).unwrap();
         let merged = cias_site::from_text(&loaded.text).unwrap();
         assert_eq!(
             serde_json::to_string(&merged).unwrap(),
@@ -250,6 +252,7 @@ fn no_secret_is_ever_shown() {
         .filter(|part| !part.contains("AAAAE2VjZHNh"))
         .collect();
     assert!(values.len() > 6, "{values:?}");
+
     let mut shown: Vec<(String, String)> = Vec::new();
     for file in fs::read_dir(cases_dir().join("good")).unwrap() {
         let path = file.unwrap().path();
@@ -260,12 +263,14 @@ fn no_secret_is_ever_shown() {
             ));
         }
     }
+
     let text = read("bad.txt");
     shown.extend(
-        bad(&text)
+        bad_cases(&text)
             .into_iter()
             .map(|(case, range)| (case.name, text[range].to_owned())),
     );
+
     for (name, text) in shown {
         for value in values.iter().chain(&["hunter2", "$y$j9T"]) {
             assert!(!text.contains(value), "{value} in {name}");
@@ -276,15 +281,19 @@ fn no_secret_is_ever_shown() {
 #[test]
 fn every_site_is_listed_once_and_no_file_is_left_over() {
     let text = read("bad.txt");
-    let refused: Vec<String> = bad(&text).into_iter().map(|(case, _)| case.name).collect();
-    let accepted: Vec<String> = good().into_iter().map(|case| case.name).collect();
+    let refused: Vec<String> = bad_cases(&text)
+        .into_iter()
+        .map(|(case, _)| case.name)
+        .collect();
+    let accepted: Vec<String> = good_cases().into_iter().map(|case| case.name).collect();
+
     for listed in [&refused, &accepted] {
         assert!(
             listed.is_sorted_by(|a, b| a < b),
             "in order, and each name once: {listed:?}"
         );
     }
-    let there: BTreeSet<String> = fs::read_dir(cases_dir().join("good"))
+    let present: BTreeSet<String> = fs::read_dir(cases_dir().join("good"))
         .unwrap()
         .map(|file| format!("good/{}", file.unwrap().file_name().into_string().unwrap()))
         .collect();
@@ -292,12 +301,13 @@ fn every_site_is_listed_once_and_no_file_is_left_over() {
         .iter()
         .flat_map(|name| [format!("{name}.toml"), format!("{name}.json")])
         .collect();
+
     // A second file of its own and warnings are optional, but they belong to a site.
     for ending in ["secrets.toml", "warnings"] {
         let names = accepted.iter().map(|name| format!("{name}.{ending}"));
-        wanted.extend(names.filter(|name| there.contains(name)));
+        wanted.extend(names.filter(|name| present.contains(name)));
     }
-    assert_eq!(there, wanted);
+    assert_eq!(present, wanted);
     assert!(
         refused.len() >= 120 && accepted.len() >= 20,
         "{} bad, {} good",
@@ -310,7 +320,7 @@ fn every_site_is_listed_once_and_no_file_is_left_over() {
 fn no_two_bad_sites_give_the_same_findings() {
     let text = read("bad.txt");
     let mut seen = BTreeMap::new();
-    for (case, range) in bad(&text) {
+    for (case, range) in bad_cases(&text) {
         if let Some(other) = seen.insert(text[range].to_owned(), case.name.clone()) {
             panic!("{} and {other} give the same findings", case.name);
         }

@@ -119,6 +119,7 @@ fn the_secrets_file_must_be_in_the_same_directory() {
         let line = format!("site.toml:5:16: site.secrets_file: found \"{shown}\", {wanted}");
         assert_eq!(report(dir.path(), "site.toml"), line);
     }
+
     let dir = with_secrets_file("\"link.toml\"");
     fs::create_dir(dir.path().join("vault")).unwrap();
     fs::rename(
@@ -192,6 +193,7 @@ fn no_finding_contains_a_control_character() {
     ];
     let is_control = |c: &char| c.is_control() || *c == '\u{202e}';
     let dir = tempfile::tempdir().unwrap();
+
     for name in ["site.toml", &format!("{evil}.toml")] {
         let path = dir.path().join(name);
         for (at, text) in texts.iter().enumerate() {
@@ -222,6 +224,7 @@ fn no_finding_contains_a_control_character() {
             );
             assert!(at > 0 || error.contains("\\u{1b}]0;x"), "{error}");
         }
+
         fs::remove_file(&path).unwrap();
         let error = format!("{:#}", cias_site::load(&path).unwrap_err());
         assert_eq!(error.chars().find(is_control), None, "{error:?}");

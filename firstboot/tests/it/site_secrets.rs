@@ -10,7 +10,7 @@ use cias_site::region::RegionPayload;
 
 /// Keys that hold a secret, or get one by mistake: a private key in a public one's place, a token
 /// in a URL.
-const KEYS: [(&str, &str); 12] = [
+const SECRET_KEYS: [(&str, &str); 12] = [
     ("site", "root_password_hash"),
     ("site", "ssh_keys"),
     ("site.secrets", "key"),
@@ -26,7 +26,7 @@ const KEYS: [(&str, &str); 12] = [
 ];
 
 /// Keys with other texts, into which a whole secret may be pasted.
-const TEXTS: [(&str, &str); 20] = [
+const OTHER_KEYS: [(&str, &str); 20] = [
     ("site", "cluster_name"),
     ("site", "domain"),
     ("site", "rack"),
@@ -83,14 +83,14 @@ const SECRETS: [&str; 4] = [
     "https://user:hunter2Kq7@alarm.example.com/hunter2Kq7\u{1}",
 ];
 
-const MAIN: [(&str, &str); 4] = [
+const MINIMAL_SITE: [(&str, &str); 4] = [
     ("", "schema = 1"),
     ("site", "domain = \"example.com\""),
     ("site", "mail = \"admin@example.com\""),
     ("install", "accept_eula = true"),
 ];
 
-fn secrets() -> Vec<(String, String)> {
+fn secret_lines() -> Vec<(String, String)> {
     let text = include_str!("../site/secrets.toml")
         .parse::<toml_edit::DocumentMut>()
         .unwrap();
@@ -108,13 +108,14 @@ fn secrets() -> Vec<(String, String)> {
 }
 
 fn main_lines() -> Vec<(String, String)> {
-    MAIN.iter()
+    MINIMAL_SITE
+        .iter()
         .map(|(table, line)| ((*table).to_owned(), (*line).to_owned()))
         .collect()
 }
 
 /// The lines as a file, with `text` instead of the line of `key`.
-fn file(lines: &[(String, String)], table: &str, key: &str, text: &str) -> String {
+fn file_with(lines: &[(String, String)], table: &str, key: &str, text: &str) -> String {
     let mut lines = lines.to_vec();
     lines.retain(|(other, line)| other != table || !line.starts_with(&format!("{key} =")));
     lines.push((table.to_owned(), text.to_owned()));
@@ -179,38 +180,43 @@ fn a_secret_in_the_wrong_place_or_form_is_never_shown() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("site.toml");
     let secrets_path = dir.path().join("secrets.toml");
-    let one = [main_lines(), secrets()].concat();
-    let mut two = main_lines();
-    two.push(("site".into(), "secrets_file = \"secrets.toml\"".into()));
+    let with_secrets = [main_lines(), secret_lines()].concat();
+    let mut without_secrets = main_lines();
+    without_secrets.push(("site".into(), "secrets_file = \"secrets.toml\"".into()));
     let mut shown = Vec::new();
     let mut tried = 0;
     let mut check = |what: String, secret: bool| {
-        let (good, printed) = all_output(&path);
+        let (is_valid, printed) = all_output(&path);
         tried += 1;
+
         // Some values are valid, such as a password of eight letters. Those must not be shown
         // either.
-        assert!(good || printed.contains("found"), "{what}: {printed}");
+        assert!(is_valid || printed.contains("found"), "{what}: {printed}");
+
         // A valid value of a key that holds no secret may be shown.
-        if printed.contains(SECRET_PART) && (secret || !good) {
+        if printed.contains(SECRET_PART) && (secret || !is_valid) {
             shown.push(what);
         }
     };
     for syntax in SYNTAXES {
         for secret in SECRETS {
-            for (table, key) in KEYS {
+            for (table, key) in SECRET_KEYS {
                 let text = syntax.replace("KEY", key).replace("SECRET", secret);
-                put(&path, &file(&one, table, key, &text));
+                put(&path, &file_with(&with_secrets, table, key, &text));
                 check(format!("{table}.{key} in one file: {text}"), true);
-                put(&path, &file(&two, "site", "-", ""));
-                put(&secrets_path, &file(&secrets(), table, key, &text));
+                put(&path, &file_with(&without_secrets, "site", "-", ""));
+                put(
+                    &secrets_path,
+                    &file_with(&secret_lines(), table, key, &text),
+                );
                 check(format!("{table}.{key} in the second file: {text}"), true);
             }
             // A value that looks like a secret is hidden under any key. A password can't be
             // recognised.
             if secret != SECRET_PART && !syntax.starts_with("KEY.") {
-                for (table, key) in TEXTS {
+                for (table, key) in OTHER_KEYS {
                     let text = syntax.replace("KEY", key).replace("SECRET", secret);
-                    put(&path, &file(&one, table, key, &text));
+                    put(&path, &file_with(&with_secrets, table, key, &text));
                     check(format!("{table}.{key}: {text}"), false);
                 }
             }
@@ -231,15 +237,16 @@ fn a_good_site_shows_none_of_its_secrets() {
     let path = dir.path().join("site.toml");
     put(
         &path,
-        &file(
-            &[main_lines(), secrets()].concat(),
+        &file_with(
+            &[main_lines(), secret_lines()].concat(),
             "notify",
             "webhook",
             "webhook = \"https://h.example.com/hunter2Kq7\"",
         ),
     );
-    let (good, printed) = all_output(&path);
-    assert!(good, "{printed}");
+    let (is_valid, printed) = all_output(&path);
+    assert!(is_valid, "{printed}");
+
     for secret in [
         "hunter2",
         "qFmFH.bQmmtX",

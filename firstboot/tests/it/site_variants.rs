@@ -141,7 +141,7 @@ fn utf_16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 }
 
 /// Loads these files; the first is the site file.
-fn examine(files: &[(&str, Vec<u8>)]) -> Result<LoadedSite, Vec<Finding>> {
+fn load_files(files: &[(&str, Vec<u8>)]) -> Result<LoadedSite, Vec<Finding>> {
     let dir = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
         let path = dir.path().join(name);
@@ -178,11 +178,12 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
         (0..SERVERS).map(|number| format!("\n[[nodes.machine]]\nserial = \"LARGE{number}\"\n"));
     let large = fixture("good/everything.toml")
         .replace("\n[role]", &(servers.collect::<String>() + "\n[role]"));
-    let one = fixture("good/one-file-rsa.toml");
+    let single_file = fixture("good/one-file-rsa.toml");
     let secrets = fixture("secrets.toml");
+
     // Each file of a sample is saved in each variant, while the others stay unchanged.
     for (sample, files) in [
-        ("one file", vec![("site.toml", &one)]),
+        ("one file", vec![("site.toml", &single_file)]),
         (
             "the least",
             vec![("site.toml", &least), ("secrets.toml", &secrets)],
@@ -196,7 +197,7 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
             .iter()
             .map(|(name, text)| (*name, text.as_bytes().to_vec()))
             .collect();
-        let wanted = all_values(&examine(&clean).unwrap());
+        let wanted = all_values(&load_files(&clean).unwrap());
         for (at, (name, text)) in files.iter().enumerate() {
             let numbers =
                 NUMBERS
@@ -218,7 +219,7 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
                 saved[at].1 = bytes;
                 assert_ne!(saved[at].1, clean[at].1, "{variant}");
                 let what = format!("{sample}, {name} with {variant}");
-                match examine(&saved) {
+                match load_files(&saved) {
                     Ok(loaded) => {
                         assert_eq!(
                             (all_values(&loaded).as_str(), cause),
@@ -227,12 +228,15 @@ fn a_site_is_the_same_however_it_was_saved_or_the_cause_is_named() {
                         );
                     }
                     Err(findings) => {
-                        let names = |finding: &Finding| {
+                        let names_the_cause = |finding: &Finding| {
                             finding.found.contains(cause)
                                 && finding.file.ends_with(name)
                                 && !cause.is_empty()
                         };
-                        assert!(findings.iter().any(names), "{what}: {findings:#?}");
+                        assert!(
+                            findings.iter().any(names_the_cause),
+                            "{what}: {findings:#?}"
+                        );
                     }
                 }
             }

@@ -15,9 +15,9 @@ use cias_host::{needs, needs_program, needs_root};
 use crate::support::node::Node;
 use crate::support::unmount_inherited;
 
-const MORE: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n[notify]\nwebhook = \"https://hooks.example.com/services/T0KEN0/B1/xYzZy\"\n";
+const SITE_EXTRAS: &str = "[role]\nfounder = { mac = \"52:54:00:00:00:02\" }\n[notify]\nwebhook = \"https://hooks.example.com/services/T0KEN0/B1/xYzZy\"\n";
 const SITE_KEY: &str = "0f1e2d3c4b5a69788796a5b4c3d2e1f00f1e2d3c4b5a69788796a5b4c3d2e1f0";
-const HASH: &str = "$6$Na1.y$Qb7kTz0WcV4e1RfUuXh3sD9mLpG6yJ2nA8oBvE5iKxHtZwCqYrSjMlP0dFgNhIaO7u3T6R9W2Q5E8Y1U4I7O0/";
+const PASSWORD_HASH: &str = "$6$Na1.y$Qb7kTz0WcV4e1RfUuXh3sD9mLpG6yJ2nA8oBvE5iKxHtZwCqYrSjMlP0dFgNhIaO7u3T6R9W2Q5E8Y1U4I7O0/";
 const COROSYNC_KEY: &[u8] =
     b"\x00\x01binary\xffcorosync-authkey-of-the-cluster\xfe\n\x07tail-of-the-authkey";
 const BUNDLED_FILES: [&str; 18] = [
@@ -56,8 +56,8 @@ fn secrets(pem: &str) -> Vec<String> {
         SITE_KEY.to_owned(),
         SITE_KEY.to_ascii_uppercase(),
         STANDARD.encode(site_key),
-        HASH.to_owned(),
-        HASH.replace('$', "\\$"),
+        PASSWORD_HASH.to_owned(),
+        PASSWORD_HASH.replace('$', "\\$"),
         "pw4VRRPx".to_owned(),
         "services/T0KEN0/B1/xYzZy".to_owned(),
         "\\/services\\/T0KEN0\\/B1".to_owned(),
@@ -67,9 +67,16 @@ fn secrets(pem: &str) -> Vec<String> {
             .filter(|line| !line.starts_with("-----"))
             .map(ToOwned::to_owned),
     );
-    for plain in [SITE_KEY, HASH, "pw4VRRPx", "/services/T0KEN0/B1/xYzZy"] {
+
+    for plain in [
+        SITE_KEY,
+        PASSWORD_HASH,
+        "pw4VRRPx",
+        "/services/T0KEN0/B1/xYzZy",
+    ] {
         all.extend([STANDARD.encode(plain), hex(plain.as_bytes())]);
     }
+
     all.extend([
         STANDARD.encode(COROSYNC_KEY),
         hex(COROSYNC_KEY),
@@ -81,7 +88,7 @@ fn secrets(pem: &str) -> Vec<String> {
 /// A private key that the site does not know.
 const FOREIGN_KEY: &str = "-----BEGIN RSA PRIVATE KEY-----\nMIIEpAIBAAKCAQEAforeignforeignforeign\nshort==\n-----END RSA PRIVATE KEY-----";
 
-fn planted(pem: &str) -> String {
+fn text_with_secrets(pem: &str) -> String {
     let mut text = "the first line\n".to_owned();
     for secret in secrets(pem) {
         writeln!(
@@ -90,6 +97,7 @@ fn planted(pem: &str) -> String {
         )
         .unwrap();
     }
+
     let prefixed = FOREIGN_KEY.replace('\n', "\n12:00 node: ");
     writeln!(
         text,
@@ -108,6 +116,7 @@ fn entries(bundle: &Path) -> BTreeMap<String, Vec<u8>> {
     for entry in archive.entries().unwrap() {
         let mut entry = entry.unwrap();
         assert_eq!(entry.header().mode().unwrap(), 0o600);
+
         let path = entry
             .path()
             .unwrap()
@@ -126,7 +135,7 @@ fn entries(bundle: &Path) -> BTreeMap<String, Vec<u8>> {
 
 /// A node whose site has distinctive secrets, and the site's private key.
 fn with_secrets() -> (Node, String) {
-    let node = Node::new("fresh-node", MORE);
+    let node = Node::new("fresh-node", SITE_EXTRAS);
     let site = node.path("etc/cias/site.toml");
     let text = std::fs::read_to_string(&site).unwrap();
     let pem = text.split("\"\"\"").nth(1).unwrap().to_owned();
@@ -138,13 +147,13 @@ fn with_secrets() -> (Node, String) {
         .find_map(|line| line.strip_prefix("root_password_hash = "))
         .unwrap()
         .to_owned();
-    std::fs::write(&site, text.replace(&hash, &format!("{HASH:?}"))).unwrap();
+    std::fs::write(&site, text.replace(&hash, &format!("{PASSWORD_HASH:?}"))).unwrap();
     std::fs::create_dir_all(node.path("root")).unwrap();
     node.put("var/lib/pve-cluster/corosync.authkey", COROSYNC_KEY);
     (node, pem)
 }
 
-fn assert_clean(bundle: &Path, pem: &str) {
+fn assert_has_no_secret(bundle: &Path, pem: &str) {
     for (name, bytes) in entries(bundle) {
         let text = String::from_utf8_lossy(&bytes);
         for secret in
@@ -162,11 +171,15 @@ fn assert_clean(bundle: &Path, pem: &str) {
 fn no_secret_comes_out_wherever_it_was_planted() {
     let (node, pem) = with_secrets();
     for path in BUNDLED_FILES {
-        node.put(path, planted(&pem));
+        node.put(path, text_with_secrets(&pem));
     }
+
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    packed.write_all(planted(&pem).as_bytes()).unwrap();
+    packed
+        .write_all(text_with_secrets(&pem).as_bytes())
+        .unwrap();
     node.put("var/log/cias/firstboot.log.2.gz", packed.finish().unwrap());
+
     // The size limit cuts the syslog in the middle of a private key.
     let end = format!(
         "\nthe end of the syslog{}\n",
@@ -174,7 +187,7 @@ fn no_secret_comes_out_wherever_it_was_planted() {
     );
     node.put(
         "var/log/syslog",
-        format!("{}{FOREIGN_KEY}{end}", planted(&pem).repeat(20)),
+        format!("{}{FOREIGN_KEY}{end}", text_with_secrets(&pem).repeat(20)),
     );
 
     let (stdout, stderr) = node.assert_exit(0, &["support", "--json"]);
@@ -184,6 +197,7 @@ fn no_secret_comes_out_wherever_it_was_planted() {
         serde_json::Value::Null,
         "{stdout}"
     );
+
     let bundle = Path::new(written["path"].as_str().unwrap());
     let metadata = bundle.metadata().unwrap();
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
@@ -198,6 +212,7 @@ fn no_secret_comes_out_wherever_it_was_planted() {
             "{path}"
         );
     }
+
     let unpacked = String::from_utf8(found["files/var/log/cias/firstboot.log.2"].clone()).unwrap();
     assert!(
         unpacked.starts_with("the first line\n") && unpacked.contains("[redacted], and more\n")
@@ -209,7 +224,8 @@ fn no_secret_comes_out_wherever_it_was_planted() {
         printed.starts_with("[cias support: only its end: ") && end.len() <= 1 << 20,
         "{printed}"
     );
-    assert_clean(bundle, &pem);
+    assert_has_no_secret(bundle, &pem);
+
     for secret in secrets(&pem) {
         assert!(
             !stdout.contains(&secret) && !stderr.contains(&secret),
@@ -230,7 +246,7 @@ fn without_enough_space_a_log_keeps_its_newest_lines_and_says_what_was_left_out(
         writeln!(text, "2026-01-01T00:00:00Z line {at}").unwrap();
         text
     });
-    log += &planted(&pem);
+    log += &text_with_secrets(&pem);
     node.put("var/log/cias/firstboot.log", &log);
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(log.as_bytes()).unwrap();
@@ -263,6 +279,7 @@ fn without_enough_space_a_log_keeps_its_newest_lines_and_says_what_was_left_out(
         "{}",
         String::from_utf8_lossy(&limited.stderr)
     );
+
     let found = entries(&bundle);
     let manifest: serde_json::Value = serde_json::from_slice(&found["manifest.json"]).unwrap();
     for name in [
@@ -284,6 +301,7 @@ fn without_enough_space_a_log_keeps_its_newest_lines_and_says_what_was_left_out(
             "{name}: {}",
             text.len()
         );
+
         let item = manifest
             .as_array()
             .unwrap()
@@ -292,7 +310,7 @@ fn without_enough_space_a_log_keeps_its_newest_lines_and_says_what_was_left_out(
             .unwrap();
         assert!(printed.contains(item["reason"].as_str().unwrap()), "{item}");
     }
-    assert_clean(&bundle, &pem);
+    assert_has_no_secret(&bundle, &pem);
 }
 
 #[test]
@@ -302,18 +320,18 @@ fn a_site_file_that_cannot_be_loaded_still_keeps_its_secrets() {
     let text = std::fs::read_to_string(&site).unwrap();
     std::fs::write(&site, text.replace("[install]", "[install")).unwrap();
     for path in BUNDLED_FILES {
-        node.put(path, planted(&pem));
+        node.put(path, text_with_secrets(&pem));
     }
     let bundle = node.path("b.tar.gz");
     let (stdout, _) = node.assert_exit(0, &["support", "--out", bundle.to_str().unwrap()]);
     assert_eq!(stdout, format!("{}\n", bundle.display()));
-    assert_clean(&bundle, &pem);
+    assert_has_no_secret(&bundle, &pem);
     assert!(!entries(&bundle).contains_key("site.json"));
 }
 
 #[test]
 fn missing_files_are_listed_in_the_manifest_and_are_no_error() {
-    let node = Node::new("fresh-node", MORE);
+    let node = Node::new("fresh-node", SITE_EXTRAS);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     std::fs::create_dir_all(node.path("var/log/cias")).unwrap();
     nix::unistd::mkfifo(
@@ -325,6 +343,7 @@ fn missing_files_are_listed_in_the_manifest_and_are_no_error() {
     let out = ["support", "--out", bundle.to_str().unwrap()];
     let (_, stderr) = node.assert_exit(0, &out);
     assert!(stderr.contains("cias: support: /etc/hosts\n"), "{stderr}");
+
     let found = entries(&bundle);
     let manifest: serde_json::Value = serde_json::from_slice(&found["manifest.json"]).unwrap();
     let reason = |name: &str| {
@@ -351,7 +370,7 @@ fn a_bundle_on_a_drive_without_file_modes_is_written_with_a_warning() {
     needs_root!();
     needs_program!("mkntfs");
     needs_program!("ntfs-3g");
-    let node = Node::new("fresh-node", MORE);
+    let node = Node::new("fresh-node", SITE_EXTRAS);
     let cias = node.command(&["support", "--out", "stick/b.tar.gz"], &[]);
     let variables = cias.get_envs().filter_map(|(name, value)| {
         Some(format!(
@@ -382,7 +401,7 @@ fn a_bundle_on_a_drive_without_file_modes_is_written_with_a_warning() {
 
 #[test]
 fn a_file_name_cannot_forge_a_line() {
-    let node = Node::new("fresh-node", MORE);
+    let node = Node::new("fresh-node", SITE_EXTRAS);
     node.put("var/log/cias/a\nerror: b\u{1b}[2J.log", "x\n");
     let (_, stderr) = node.assert_exit(
         0,
@@ -397,7 +416,7 @@ fn a_file_name_cannot_forge_a_line() {
 
 #[test]
 fn a_cluster_file_system_that_hangs_is_left_out_and_listed() {
-    let node = Node::new("fresh-node", MORE);
+    let node = Node::new("fresh-node", SITE_EXTRAS);
     std::fs::create_dir_all(node.path("etc/pve")).unwrap();
     // Reading a fifo without a writer blocks for ever.
     nix::unistd::mkfifo(

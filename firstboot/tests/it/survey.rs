@@ -22,7 +22,7 @@ fn survey(machine: &Machine) -> Survey {
 
 /// Asserts that forecast and decision agree. Returns the chosen disk's line, or the refusal.
 #[track_caller]
-fn compare(machine: &Machine, survey: &Survey, more: &str) -> String {
+fn assert_forecast_matches(machine: &Machine, survey: &Survey, more: &str) -> String {
     let site =
         cias_site::from_text(&format!("{}{more}", include_str!("../support/site.toml"))).unwrap();
     let reinstall = fs::read_to_string(machine.root().join("proc/cmdline"))
@@ -86,15 +86,15 @@ fn the_forecast_matches_the_installers_decision() {
         (
             "one blank disk",
             String::new(),
-            |it| it.add("eda", 4 * GIB, |_| ()),
+            |machine| machine.add("eda", 4 * GIB, |_| ()),
             "/dev/eda, 4.2 GB: chosen",
         ),
         (
             "two",
             String::new(),
-            |it| {
-                it.add("eda", 4 * GIB, |_| ());
-                it.add("edb", 5 * GIB, |_| ());
+            |machine| {
+                machine.add("eda", 4 * GIB, |_| ());
+                machine.add("edb", 5 * GIB, |_| ());
             },
             "2 disks are fit for the system",
         ),
@@ -119,18 +119,19 @@ fn the_forecast_matches_the_installers_decision() {
         (
             "a group that also lies elsewhere",
             named("eda"),
-            |it| {
-                it.add("eda", 4 * GIB, |file| put_signature(file, "lvm"));
-                it.add("edb", 4 * GIB, |file| put_signature(file, "lvm_other"));
+            |machine| {
+                machine.add("eda", 4 * GIB, |file| put_signature(file, "lvm"));
+                machine.add("edb", 4 * GIB, |file| put_signature(file, "lvm_other"));
             },
             "of pve, which has another member on /dev/edb",
         ),
         (
             "Proxmox's volume group on an array",
             String::new(),
-            |it| {
-                it.add("eda", 4 * GIB, |_| ());
-                it.answers
+            |machine| {
+                machine.add("eda", 4 * GIB, |_| ());
+                machine
+                    .answers
                     .insert(0, ("vgs ".into(), 0, "  pve,/dev/md0\n".into()));
             },
             "/dev/md0 belongs to a volume group \"pve\"",
@@ -138,23 +139,24 @@ fn the_forecast_matches_the_installers_decision() {
         (
             "a disk that is read-only",
             "[install.disk]\npick = \"first\"\n".into(),
-            |it| {
-                it.add_read_only("eda", 4 * GIB);
-                it.add("edb", 4 * GIB, |_| ());
+            |machine| {
+                machine.add_read_only("eda", 4 * GIB);
+                machine.add("edb", 4 * GIB, |_| ());
             },
             "/dev/eda (it is read-only) may be the disk that is meant",
         ),
         (
             "unknown data",
             String::new(),
-            |it| it.add("eda", 4 * GIB, |file| put(file, 0, b"data")),
+            |machine| machine.add("eda", 4 * GIB, |file| put(file, 0, b"data")),
             "no disk is fit for the system",
         ),
     ];
+
     for (what, site, prepare, wanted) in cases {
         let mut machine = installer(&site);
         prepare(&mut machine);
-        let found = compare(&machine, &survey(&machine), &site);
+        let found = assert_forecast_matches(&machine, &survey(&machine), &site);
         assert!(found.contains(wanted), "{what}: {found}");
     }
 }
@@ -170,18 +172,20 @@ fn a_mounted_disk_is_forecast_as_the_installer_will_find_it() {
     tool("mount", &[&partition, mounted.to_str().unwrap()]);
     let before = survey(&machine);
     assert_eq!(before.report.disks[0].mounts, ["/boot"]);
+
     machine.unmount_all();
-    let refusal = compare(&machine, &before, "");
+    let refusal = assert_forecast_matches(&machine, &before, "");
     assert!(
         refusal.starts_with("/dev/eda carries the finished installation of the build ffff"),
         "{refusal}"
     );
+
     fs::write(
         machine.root().join("proc/cmdline"),
         "cias.reinstall cias.countdown=0",
     )
     .unwrap();
-    let chosen = compare(&machine, &before, "");
+    let chosen = assert_forecast_matches(&machine, &before, "");
     assert!(
         chosen.contains("/dev/eda, 4.2 GB: chosen, it holds Proxmox VE"),
         "{chosen}"
@@ -199,6 +203,7 @@ fn gathering_facts_changes_no_byte_on_any_disk() {
     let calls = machine.calls.lock().unwrap().len();
     survey(&machine);
     assert_eq!(machine.fingerprints(), before);
+
     let calls = machine.calls.lock().unwrap().split_off(calls);
     assert!(
         calls

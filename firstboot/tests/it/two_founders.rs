@@ -31,17 +31,17 @@ fn wait_until_hanging(server: &Server) -> [Pid; 2] {
     })
 }
 
-/// Starts a founder of priority 10 on `here`, whose `cias run` hangs in the command `name word`,
-/// and a Master on `there`.
+/// Starts a founder of priority 10 on `own_lan`, whose `cias run` hangs in the command `name word`,
+/// and a Master on `other_lan`.
 fn founder_and_master(
-    here: &mut TestNetwork,
-    there: &mut TestNetwork,
+    own_lan: &mut TestNetwork,
+    other_lan: &mut TestNetwork,
     name: &str,
     word: &str,
 ) -> (Server, Server) {
-    let server = Server::new(here, 1, "[role]\npriority = 10\n");
+    let server = Server::new(own_lan, 1, "[role]\npriority = 10\n");
     server.node.stub(name, Some(&hanging_stub(word)));
-    let other = Server::new(there, 2, "[role]\npriority = 60\n");
+    let other = Server::new(other_lan, 2, "[role]\npriority = 60\n");
     other
         .node
         .put("etc/ssh/ssh_host_rsa_key.pub", "ssh-rsa AAAA root@x\n");
@@ -59,7 +59,7 @@ fn cut_power(server: &mut Server) {
     for pid in all {
         kill(pid, Signal::SIGKILL).unwrap();
         // The process holds its locks until it is gone.
-        until("its end", || {
+        until("the process to exit", || {
             std::fs::read_link(format!("/proc/{pid}/exe")).is_err()
         });
     }
@@ -68,17 +68,18 @@ fn cut_power(server: &mut Server) {
 #[test]
 fn a_founder_that_has_changed_nothing_yields_and_gets_an_address_from_the_other() {
     needs_root!();
-    let mut here = TestNetwork::new();
-    let mut there = TestNetwork::new();
-    let (server, other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
+    let mut own_lan = TestNetwork::new();
+    let mut other_lan = TestNetwork::new();
+    let (server, other) = founder_and_master(&mut own_lan, &mut other_lan, "udevadm", "settle");
     let [run, _] = wait_until_hanging(&server);
     let before = server.saved_state();
     assert_eq!(
         (&before["elected"], &before["progress"]),
         (&true.into(), &"nothing".into())
     );
+
     server.node.stub("udevadm", None);
-    here.connect_to(&mut there);
+    own_lan.connect_to(&mut other_lan);
     wait_for_address(&server);
     let log = server.node.read("var/log/cias/agent.log");
     let id = other.published()["id"].as_str().unwrap().to_owned();
@@ -90,11 +91,13 @@ fn a_founder_that_has_changed_nothing_yields_and_gets_an_address_from_the_other(
         kill(run, None).is_err(),
         "the run that was creating the cluster has ended"
     );
+
     let after = server.saved_state();
     assert_eq!(
         (&after["elected"], &after["progress"]),
         (&false.into(), &"nothing".into())
     );
+
     until("the assigned name", || {
         server.node.read("etc/hostname") == "pve-rack-a-1-1\n"
     });
@@ -103,27 +106,28 @@ fn a_founder_that_has_changed_nothing_yields_and_gets_an_address_from_the_other(
 #[test]
 fn a_founder_that_has_begun_to_write_its_identity_stops() {
     needs_root!();
-    let mut here = TestNetwork::new();
-    let mut there = TestNetwork::new();
-    let (server, _other) = founder_and_master(&mut here, &mut there, "hostname", "-F");
+    let mut own_lan = TestNetwork::new();
+    let mut other_lan = TestNetwork::new();
+    let (server, _other) = founder_and_master(&mut own_lan, &mut other_lan, "hostname", "-F");
     until("the saved progress", || {
         server.saved_state()["progress"] == "settled"
     });
-    here.connect_to(&mut there);
+    own_lan.connect_to(&mut other_lan);
     assert_stops(&server);
 }
 
 #[test]
 fn of_two_founders_pinned_by_one_serial_number_the_later_stops_and_names_the_remedy() {
     needs_root!();
-    let mut here = TestNetwork::new();
-    let mut there = TestNetwork::new();
+    let mut own_lan = TestNetwork::new();
+    let mut other_lan = TestNetwork::new();
     let pin = "[role]\nfounder = { serial = \"LAB-1\" }\n";
-    let server = Server::new(&mut here, 1, pin);
+    let server = Server::new(&mut own_lan, 1, pin);
+
     // The first server gets its name and address, but no cluster.
     server.node.stub("pvecm", Some("exec /bin/sleep 600"));
     // The second server is in the same chassis, and so has the same serial number.
-    let mut other = Server::new(&mut there, 2, pin);
+    let mut other = Server::new(&mut other_lan, 2, pin);
     other.kill(Signal::SIGKILL);
     std::fs::write(other.node.path("sys/class/dmi/id/product_serial"), "LAB-1").unwrap();
     other.start();
@@ -131,8 +135,10 @@ fn of_two_founders_pinned_by_one_serial_number_the_later_stops_and_names_the_rem
     until("the saved progress", || {
         server.saved_state()["progress"] == "settled"
     });
-    here.connect_to(&mut there);
-    let stopped = server.wait_for("its end", |published| published["stopped"].is_string());
+    own_lan.connect_to(&mut other_lan);
+    let stopped = server.wait_for("the agent to stop", |published| {
+        published["stopped"].is_string()
+    });
     let reason = stopped["stopped"].as_str().unwrap();
     assert!(
         reason.contains("share a serial number: pin the one by a MAC address"),
@@ -151,7 +157,9 @@ fn wait_for_address(server: &Server) {
 
 /// Asserts that the agent stops and saves the reason.
 fn assert_stops(server: &Server) {
-    let stopped = server.wait_for("its end", |published| published["stopped"].is_string());
+    let stopped = server.wait_for("the agent to stop", |published| {
+        published["stopped"].is_string()
+    });
     assert_eq!(stopped["phase"], "stopped");
     let reason = stopped["stopped"].as_str().unwrap();
     assert!(
@@ -168,24 +176,27 @@ fn assert_stops(server: &Server) {
 #[test]
 fn a_founder_does_not_yield_while_another_process_is_writing_its_identity() {
     needs_root!();
-    let mut here = TestNetwork::new();
-    let mut there = TestNetwork::new();
-    let (mut server, _other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
+    let mut own_lan = TestNetwork::new();
+    let mut other_lan = TestNetwork::new();
+    let (mut server, _other) =
+        founder_and_master(&mut own_lan, &mut other_lan, "udevadm", "settle");
     cut_power(&mut server);
+
     // Somebody starts a run without the agent. The election is from this boot, so it is valid.
     std::fs::remove_file(server.node.path(HANGING_PIDS)).unwrap();
     let run = server.begin(&["run", "--stage", "identity"]);
     let [_, sleep] = wait_until_hanging(&server);
     server.start();
-    server.wait_for("its doubt", |published| {
+    server.wait_for("the agent to wait for the other run", |published| {
         published["run"]
             .as_str()
             .is_some_and(|run| run.starts_with("it cannot tell yet"))
     });
-    here.connect_to(&mut there);
+    own_lan.connect_to(&mut other_lan);
     let found = server.wait_for("the other one", |published| published["leader"].is_object());
     assert_ne!(found["phase"], "offered");
     assert_eq!(server.saved_state()["progress"], "nothing");
+
     kill(sleep, Signal::SIGKILL).unwrap();
     assert_stops(&server);
     server.namespace.reap(run);
@@ -194,19 +205,22 @@ fn a_founder_does_not_yield_while_another_process_is_writing_its_identity() {
 #[test]
 fn a_founder_that_died_before_any_change_yields_to_its_successor() {
     needs_root!();
-    let mut here = TestNetwork::new();
-    let mut there = TestNetwork::new();
-    let (mut server, _other) = founder_and_master(&mut here, &mut there, "udevadm", "settle");
+    let mut own_lan = TestNetwork::new();
+    let mut other_lan = TestNetwork::new();
+    let (mut server, _other) =
+        founder_and_master(&mut own_lan, &mut other_lan, "udevadm", "settle");
     cut_power(&mut server);
     server.node.stub("udevadm", None);
     server
         .node
         .put("proc/sys/kernel/random/boot_id", "another-boot\n");
     assert_eq!(server.saved_state()["elected"], true);
+
     // init runs this at boot, before the agent can have heard anybody.
     server.node.assert_exit(6, &["run", "--stage", "identity"]);
     assert_eq!(server.node.read("etc/hostname"), "proxmox\n");
-    here.connect_to(&mut there);
+
+    own_lan.connect_to(&mut other_lan);
     server.start();
     wait_for_address(&server);
     assert_eq!(server.saved_state()["elected"], false);

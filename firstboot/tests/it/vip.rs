@@ -42,16 +42,17 @@ fn master(lan: &mut TestNetwork) -> Server {
     ] {
         node.stub(name, Some(script));
     }
+
     node.prepend_to_stub(
         "service",
         &SERVICE.replace("PROGRAM", env!("CARGO_BIN_EXE_cias-firstboot")),
     );
-    has_all(&mut server, "at first");
+    wait_for_addresses(&mut server, "at first");
     server
 }
 
 /// Waits until the server has the Master's addresses and the WAN routes.
-fn has_all(server: &mut Server, when: &str) {
+fn wait_for_addresses(server: &mut Server, when: &str) {
     let logs = [
         "run/log",
         "var/log/cias/agent.log",
@@ -86,7 +87,7 @@ fn the_masters_addresses_return_after_the_bridge_is_recreated_and_after_a_crash(
     let mut lan = TestNetwork::new();
     let mut server = master(&mut lan);
     server.namespace.run(&format!("{IFDOWN}; {IFUP}"));
-    has_all(&mut server, "on the new bridge");
+    wait_for_addresses(&mut server, "on the new bridge");
 
     let pid = server.node.read("run/keepalived.pid");
     server.namespace.run(&format!("kill -9 {}", pid.trim()));
@@ -97,7 +98,7 @@ fn the_masters_addresses_return_after_the_bridge_is_recreated_and_after_a_crash(
             (!now.is_empty() && now != pid).then_some(())
         },
     );
-    has_all(&mut server, "after the crash");
+    wait_for_addresses(&mut server, "after the crash");
     server.namespace.run(&format!(
         "kill {}",
         server.node.read("run/keepalived.pid").trim()
@@ -160,12 +161,13 @@ fn another_site_with_the_same_vrrp_id_is_shown_and_mailed() {
             .0
             .contains("10.7.0.9 sends VRRP messages")
     );
+
     kill(keepalived, Signal::SIGTERM).unwrap();
     other.reap(keepalived);
 }
 
 /// The journal of a run that has done everything that does not need the VIP.
-const WAITING: &str = r#"{"schema": 1, "role": "founder", "boot": "this", "stages": [
+const WAITING_JOURNAL: &str = r#"{"schema": 1, "role": "founder", "boot": "this", "stages": [
     {"name": "identity", "progress": "done", "reason": null, "steps": []},
     {"name": "provision", "progress": "waiting", "reason": "no address", "steps": []}
 ], "place": {"address": "10.254.0.1", "name": "pve-rack-a-0-1", "fqdn": "pve-rack-a-0-1.example.com"}}"#;
@@ -177,7 +179,7 @@ fn a_run_that_waits_for_the_vip_resumes_as_soon_as_it_arrives() {
     let mut server = Server::new(&mut lan, 1, "");
     let node = &server.node;
     node.put("proc/sys/kernel/random/boot_id", "this\n");
-    node.put("waiting", WAITING);
+    node.put("waiting", WAITING_JOURNAL);
     node.stub_program(
         "/bin/cp $ROOT/waiting $ROOT/new; /bin/mv $ROOT/new $ROOT/var/lib/cias/journal.json; echo 'error: the address is not here' >&2; exit 6",
     );
@@ -187,18 +189,19 @@ fn a_run_that_waits_for_the_vip_resumes_as_soon_as_it_arrives() {
             .is_some_and(|run| run.starts_with("`cias run` waits and is tried again in"))
     };
     server.wait_for("a run that waits", waits);
-    let has_gone_on = |server: &Server| {
+    let has_resumed = |server: &Server| {
         server
             .node
             .read("var/log/cias/agent.log")
             .contains("the Master's address has come, so that what waits goes on")
     };
-    assert!(!has_gone_on(&server));
+    assert!(!has_resumed(&server));
+
     server
         .namespace
         .run("ip addr add 10.254.0.254/32 dev bond0");
     wait_or_report(
         || server.node.read("var/log/cias/agent.log"),
-        || has_gone_on(&server).then_some(()),
+        || has_resumed(&server).then_some(()),
     );
 }

@@ -3,7 +3,7 @@
 use super::node::Node;
 
 /// Stand-in for `create_pmxcfs_db`: stores the name and first line of each file that it is given.
-pub const CREATE: &str =
+pub const CREATE_DATABASE_SCRIPT: &str =
     "(cd $1; for file in *; do echo $file; read -r line < $file; echo \"$line\"; done) > $2";
 
 /// A server with the test site plus `more`, on which `cias setup` has not run yet.
@@ -22,7 +22,7 @@ pub fn by_hand(more: &str) -> Node {
              for link in $ROOT/etc/rc2.d/$from??$1; do test ! -L $link || /bin/mv $link $ROOT/etc/rc2.d/$to$1; done",
         ),
     );
-    node.stub("create_pmxcfs_db", Some(CREATE));
+    node.stub("create_pmxcfs_db", Some(CREATE_DATABASE_SCRIPT));
     node.stub("ping", Some("true"));
     node.stub(
         "ifup",

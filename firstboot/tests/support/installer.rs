@@ -45,6 +45,7 @@ pub fn installer(site: &str) -> Machine {
         site_toml,
     };
     write("site.bin", &region::encode(&payload).unwrap());
+
     // The real `vgs` would scan the disks of the machine that runs the tests.
     machine.answers.push(("vgs ".into(), 0, String::new()));
     machine
@@ -94,7 +95,8 @@ pub fn apply(machine: &Machine, terminals: &Path, decision: &InstallDecision) ->
     let source = machine.source();
     let options = options(machine);
     let mut console = Console::open(terminals, "");
-    preinstall::apply(&system, &source, &facts(), &mut console, decision, &options).map(drop)
+    preinstall::apply(&system, &source, &facts(), &mut console, decision, &options)?;
+    Ok(())
 }
 
 /// Asserts that the installer refuses with `wanted` in its message, and changes no disk.

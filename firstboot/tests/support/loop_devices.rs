@@ -45,14 +45,14 @@ pub fn wwn(name: &str) -> String {
     })
 }
 
-struct Loop {
+struct LoopDevice {
     device: String,
     image: PathBuf,
     /// The device belongs to the parent process, which detaches it.
     lent: bool,
 }
 
-impl Drop for Loop {
+impl Drop for LoopDevice {
     fn drop(&mut self) {
         if !self.lent {
             let _ = std::process::Command::new("losetup")
@@ -76,10 +76,10 @@ pub struct Machine {
     pub calls: Mutex<Vec<String>>,
     /// The simulated clock, which only `sleep` advances.
     clock: Mutex<Duration>,
-    loops: BTreeMap<String, Loop>,
+    loops: BTreeMap<String, LoopDevice>,
     root: PathBuf,
     /// `None` if the parent process owns the directory.
-    own: Option<tempfile::TempDir>,
+    owned_dir: Option<tempfile::TempDir>,
 }
 
 impl Machine {
@@ -109,7 +109,7 @@ impl Machine {
                 .to_owned();
             (
                 name,
-                Loop {
+                LoopDevice {
                     device,
                     image,
                     lent: true,
@@ -123,7 +123,11 @@ impl Machine {
         )
     }
 
-    fn at(root: PathBuf, loops: BTreeMap<String, Loop>, own: Option<tempfile::TempDir>) -> Self {
+    fn at(
+        root: PathBuf,
+        loops: BTreeMap<String, LoopDevice>,
+        owned_dir: Option<tempfile::TempDir>,
+    ) -> Self {
         Self {
             answers: Vec::new(),
             errors: Vec::new(),
@@ -133,7 +137,7 @@ impl Machine {
             clock: Mutex::default(),
             loops,
             root,
-            own,
+            owned_dir,
         }
     }
 
@@ -161,6 +165,7 @@ impl Machine {
         file.set_len(size).unwrap();
         prepare(&mut file);
         drop(file);
+
         let device = run(
             "losetup",
             &[&["-f", "--show"], options, &[image.to_str().unwrap()]].concat(),
@@ -180,9 +185,10 @@ impl Machine {
             )
             .unwrap();
         }
+
         self.loops.insert(
             name.to_owned(),
-            Loop {
+            LoopDevice {
                 device,
                 image,
                 lent: false,
@@ -199,6 +205,7 @@ impl Machine {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
+
         for disk in disks {
             let entry = block.join(disk);
             let slave = block.join(device).join("slaves").join(disk);
@@ -259,6 +266,7 @@ impl Machine {
         let size = file.metadata().unwrap().len();
         let mut at = 0;
         let mut hash = Sha256::new();
+
         // Blocks of zeroes count as holes, so the hash does not depend on the allocation.
         while let Ok(data) = lseek(&file, at, Whence::SeekData) {
             let block = u64::try_from(data).unwrap() / BLOCK as u64 * BLOCK as u64;
@@ -325,6 +333,7 @@ impl Machine {
             }
             true
         };
+
         self.mounts().iter().rev().all(|(device, point)| {
             let unmount = || {
                 let mut umount = std::process::Command::new("umount");
@@ -334,14 +343,14 @@ impl Machine {
                     .status()
                     .is_ok_and(|status| status.success())
             };
-            let alone = || {
+            let is_released = || {
                 let opened = File::options()
                     .read(true)
                     .custom_flags(OFlag::O_EXCL.bits())
                     .open(device);
                 opened.err().and_then(|error| error.raw_os_error()) != Some(Errno::EBUSY as i32)
             };
-            until(&unmount) && until(&alone)
+            until(&unmount) && until(&is_released)
         })
     }
 }
@@ -371,7 +380,7 @@ pub fn mount_read_only(device: &str, dir: &Path) {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if self.own.is_none() {
+        if self.owned_dir.is_none() {
             return;
         }
         if !self.try_unmount_all() {
@@ -393,14 +402,14 @@ impl Machine {
         }
     }
 
-    fn fails(&self, line: &str) -> Result<()> {
-        let error = self
-            .errors
-            .iter()
-            .find(|(start, _)| line.starts_with(start));
-        error.map_or(Ok(()), |(_, class)| {
-            Err(class.error("it did not come to its end"))
-        })
+    /// The error that `errors` has for this command, if any.
+    fn injected_error(&self, line: &str) -> Result<()> {
+        for (start, class) in &self.errors {
+            if line.starts_with(start) {
+                return Err(class.error("it did not come to its end"));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -409,11 +418,11 @@ impl Runner for Machine {
         *self.clock.lock().unwrap()
     }
 
-    /// Returns at once. `meanwhile` and `errors` see the call as the command `sleep`.
+    /// Returns at once. `pending_event` and `errors` see the call as the command `sleep`.
     fn sleep(&self, pause: Duration) -> Result<()> {
         *self.clock.lock().unwrap() += pause;
         self.run_pending_event("sleep");
-        self.fails("sleep")
+        self.injected_error("sleep")
     }
 
     fn output(&self, call: &Command) -> Result<Output> {
@@ -425,7 +434,8 @@ impl Runner for Machine {
         {
             barrier.wait();
         }
-        self.fails(&line)?;
+
+        self.injected_error(&line)?;
         if let Some((_, code, text)) = self
             .answers
             .iter()
@@ -437,6 +447,7 @@ impl Runner for Machine {
                 stderr: text.clone(),
             });
         }
+
         // The real udev knows no disk by these names.
         if let Some((_, name)) = line.split_once("udevadm info --query=property --path=/sys/block/")
         {
@@ -448,19 +459,21 @@ impl Runner for Machine {
         if line.starts_with("modprobe ") {
             return Ok(Output::default());
         }
-        let real = |arg: &String| match arg.strip_prefix("/dev/") {
+
+        let translate = |arg: &String| match arg.strip_prefix("/dev/") {
             Some(name) if self.loops.contains_key(name) => self.device(name).to_owned(),
             Some(name) => {
-                let own = |disk: &Loop| arg.starts_with(&format!("{}p", disk.device));
+                let is_its_partition =
+                    |disk: &LoopDevice| arg.starts_with(&format!("{}p", disk.device));
                 assert!(
-                    self.loops.values().any(own),
+                    self.loops.values().any(is_its_partition),
                     "{name} is no disk of this machine: {line}"
                 );
                 arg.clone()
             }
             None => arg.clone(),
         };
-        let args: Vec<String> = call.arguments().iter().map(real).collect();
+        let args: Vec<String> = call.arguments().iter().map(translate).collect();
         cias_platform::programs::quiet_runner().output(&Command::new(call.program()).args(args))
     }
 }

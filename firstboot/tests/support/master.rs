@@ -23,7 +23,7 @@ use nix::fcntl::Flock;
 use super::network::{DEADLINE, until};
 use super::node::Node;
 
-const LISTEN: Ipv4Addr = Ipv4Addr::LOCALHOST;
+const LISTEN_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// The Master's timeouts are divided by this.
 const SPEEDUP: u32 = 10;
 
@@ -42,7 +42,7 @@ const FILES: &str = "/proc -> /proc
 pub struct Master {
     node: Node,
     port: u16,
-    hurry: u32,
+    speedup: u32,
 }
 
 impl std::ops::Deref for Master {
@@ -60,37 +60,44 @@ impl Master {
         Self::with_speedup(mode, more_site, SPEEDUP)
     }
 
-    /// Like [`Master::new`], with all timeouts divided by `hurry`.
-    pub fn with_speedup(mode: &str, more_site: &str, hurry: u32) -> Option<Self> {
+    /// Like [`Master::new`], with all timeouts divided by `speedup`.
+    pub fn with_speedup(mode: &str, more_site: &str, speedup: u32) -> Option<Self> {
         cias_host::needs!(
             !super::is_under_old_target_filter(),
             "Debian 12's OpenSSH does not run under the filter of ci/old-target",
             None
         );
         cias_host::needs_root!(None);
+
         // sshd rejects keys below a world-writable directory such as /tmp, and chroots to
         // /run/sshd.
         fs::create_dir_all("/run/sshd").unwrap();
         let node = Node::with(Tree::within(Path::new("/run"), FILES));
-        let port = TcpListener::bind((LISTEN, 0))
+        let port = TcpListener::bind((LISTEN_ADDRESS, 0))
             .unwrap()
             .local_addr()
             .unwrap()
             .port();
-        let master = Self { node, port, hurry };
+        let master = Self {
+            node,
+            port,
+            speedup,
+        };
+
         for name in ["join", "host", "other", "node1", "node2"] {
-            let kind = [
+            let options = [
                 "-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f",
             ];
             assert!(
                 Command::new("ssh-keygen")
-                    .args(kind)
+                    .args(options)
                     .arg(master.key(name))
                     .status()
                     .unwrap()
                     .success()
             );
         }
+
         master.write_site(mode, more_site);
         master.put(
             "etc/ssh/ssh_host_ecdsa_key.pub",
@@ -98,6 +105,7 @@ impl Master {
         );
         master.stub("sendmail", Some("/bin/cat >> $ROOT/mails"));
         master.set_cluster(1, &[]);
+
         let site = master.site();
         ledger_store::update(&master.root(), |ledger| {
             for number in 1..=2 {
@@ -106,6 +114,7 @@ impl Master {
             Ok(())
         })
         .unwrap();
+
         master.ensure_service_runs();
         Some(master)
     }
@@ -134,9 +143,10 @@ impl Master {
 
     /// Makes sure that the enrolment service runs, as the agent does.
     pub fn ensure_service_runs(&self) {
-        let command = self.line(&["enrol", "serve", "--hurry", &self.hurry.to_string()]);
+        let command = self.line(&["enrol", "serve", "--hurry", &self.speedup.to_string()]);
         self.as_system(|system| {
-            service::ensure_running_with_command(system, &self.site(), LISTEN, &command).unwrap();
+            service::ensure_running_with_command(system, &self.site(), LISTEN_ADDRESS, &command)
+                .unwrap();
         });
     }
 
@@ -153,10 +163,11 @@ impl Master {
             None => format!("{line}\n"),
         };
         self.put("shadow", real.lines().map(line).collect::<String>());
+
         let script = super::unmount_inherited()
             + "; mount --bind \"$0\" /etc/shadow && exec /usr/sbin/sshd -f \"$1\"";
-        let [shadow, config] =
-            ["/shadow", service::ENROL_SSHD_CONFIG].map(|path| self.root().path(path));
+        let shadow = self.root().path("/shadow");
+        let config = self.root().path(service::ENROL_SSHD_CONFIG);
         let status = Command::new("unshare")
             .args(["-m", "/bin/sh", "-c", &script])
             .args([shadow, config])
@@ -185,8 +196,8 @@ impl Master {
     }
 
     /// Sets whether the cluster has quorum, its other nodes, and which of those are online.
-    pub fn cluster(&self, quorate: bool, counted: &[&str], online: &[&str]) {
-        let others = counted
+    pub fn cluster(&self, quorate: bool, other_nodes: &[&str], online: &[&str]) {
+        let others = other_nodes
             .iter()
             .map(|name| (*name, u8::from(online.contains(name))));
         self.set_cluster(u8::from(quorate), &others.collect::<Vec<_>>());
@@ -215,8 +226,8 @@ impl Master {
     }
 
     /// Takes all connection slots of this kind except the first, as other sessions would.
-    pub fn fill(&self, kind: &str, count: usize) -> Vec<Flock<fs::File>> {
-        let dir = self.path("run/cias").join(kind);
+    pub fn fill(&self, slot_kind: &str, count: usize) -> Vec<Flock<fs::File>> {
+        let dir = self.path("run/cias").join(slot_kind);
         fs::create_dir_all(&dir).unwrap();
         (1..count)
             .map(|number| files::try_lock(&dir.join(number.to_string()), String::new).unwrap())
@@ -234,12 +245,17 @@ impl Master {
         let known = self.key("known_hosts");
         fs::write(
             &known,
-            format!("[{LISTEN}]:{} {}", self.port, self.read("keys/host.pub")),
+            format!(
+                "[{LISTEN_ADDRESS}]:{} {}",
+                self.port,
+                self.read("keys/host.pub")
+            ),
         )
         .unwrap();
+
         let mut command = Command::new("ssh");
         let known = format!("UserKnownHostsFile={}", known.display());
-        let ours = [
+        let fixed_options = [
             "BatchMode=yes",
             "IdentitiesOnly=yes",
             "LogLevel=INFO",
@@ -248,14 +264,14 @@ impl Master {
         ];
         command
             .args(["-F", "none"])
-            .args(ours.iter().flat_map(|option| ["-o", option]));
+            .args(fixed_options.iter().flat_map(|option| ["-o", option]));
         command
             .arg("-i")
             .arg(self.key(key))
             .args(["-p", &self.port.to_string()]);
         command
             .args(options)
-            .arg(format!("root@{LISTEN}"))
+            .arg(format!("root@{LISTEN_ADDRESS}"))
             .args(words);
         command
             .stdin(Stdio::null())
@@ -323,9 +339,9 @@ impl Drop for Master {
         self.as_system(|system| service::stop(system).unwrap());
         // A process that is still rolling back a join would write into the directory as it is
         // removed.
-        let own = self.path("").display().to_string();
+        let dir = self.path("").display().to_string();
         let end = Instant::now() + DEADLINE;
-        while is_named_by_a_process(own.trim_end_matches('/')) && Instant::now() < end {
+        while is_named_by_a_process(dir.trim_end_matches('/')) && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(20));
         }
     }

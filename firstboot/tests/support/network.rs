@@ -21,24 +21,24 @@ pub const SPEEDUP: u32 = 10;
 /// How long a test waits for anything before it fails.
 pub const DEADLINE: Duration = Duration::from_secs(90);
 
-/// Polls `what` until it returns a value.
-pub fn wait<T>(why: &str, what: impl FnMut() -> Option<T>) -> T {
-    wait_or_report(|| why.to_owned(), what)
+/// Calls `poll` until it returns a value. `what` names that value if the wait times out.
+pub fn wait<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
+    wait_or_report(|| what.to_owned(), poll)
 }
 
 /// Polls until the condition holds.
-pub fn until(why: &str, mut holds: impl FnMut() -> bool) {
-    wait(why, || holds().then_some(()));
+pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    wait(what, || holds().then_some(()));
 }
 
-/// Like [`wait`]; `tell` is called for the message only on a timeout.
-pub fn wait_or_report<T>(tell: impl Fn() -> String, mut what: impl FnMut() -> Option<T>) -> T {
+/// Like [`wait`]; `describe` is called for the message only on a timeout.
+pub fn wait_or_report<T>(describe: impl Fn() -> String, mut poll: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = what() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(Instant::now() < end, "waited too long for {}", tell());
+        assert!(Instant::now() < end, "waited too long for {}", describe());
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -124,38 +124,42 @@ pub const KEY: &str = "5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5
 
 /// A simulated Ethernet switch.
 pub struct TestNetwork {
-    hub: Namespace,
+    switch: Namespace,
     ports: usize,
 }
 
 impl TestNetwork {
     /// An empty network. The test must have checked `needs_root!()`.
     pub fn new() -> Self {
-        let mut hub = Namespace::new();
+        let mut switch = Namespace::new();
         // Forwards at once, as a switch without spanning tree does.
-        hub.run(
+        switch.run(
             "ip link add wire type bridge forward_delay 0 mcast_snooping 0 && ip link set wire up",
         );
-        Self { hub, ports: 0 }
+        Self { switch, ports: 0 }
     }
 
     /// Stops multicast to switch port `number` (from 1), as IGMP snooping without a querier does.
     pub fn drop_multicast(&mut self, number: usize) {
-        self.hub
+        self.switch
             .run(&format!("bridge link set dev p{number} mcast_flood off"));
     }
 
     /// Blocks or unblocks switch port `number` (from 1), as spanning tree does.
-    pub fn set_port_blocked(&mut self, number: usize, is_closed: bool) {
-        let master = if is_closed { "nomaster" } else { "master wire" };
-        self.hub.run(&format!("ip link set p{number} {master}"));
+    pub fn set_port_blocked(&mut self, number: usize, is_blocked: bool) {
+        let master = if is_blocked {
+            "nomaster"
+        } else {
+            "master wire"
+        };
+        self.switch.run(&format!("ip link set p{number} {master}"));
     }
 
     /// Joins two networks, as when an uplink comes back.
     pub fn connect_to(&mut self, other: &mut Self) {
-        self.plug(other.hub.id(), "uplink");
+        self.plug(other.switch.id(), "uplink");
         other
-            .hub
+            .switch
             .run("ip link set uplink master wire && ip link set uplink up");
     }
 
@@ -163,7 +167,7 @@ impl TestNetwork {
     pub fn plug(&mut self, id: u32, name: &str) {
         self.ports += 1;
         let port = format!("p{}", self.ports);
-        self.hub.run(&format!(
+        self.switch.run(&format!(
             "ip link add {port} type veth peer name {name} netns {id} && ip link set {port} master wire && ip link set {port} up"
         ));
     }
@@ -172,18 +176,20 @@ impl TestNetwork {
 /// A switch port on which the test itself sends and receives frames.
 pub struct Tap {
     to_send: Option<Sender<Vec<u8>>>,
-    heard: Receiver<Vec<u8>>,
+    received: Receiver<Vec<u8>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Tap {
     pub fn new(lan: &mut TestNetwork) -> Self {
-        let (to_send, sending) = channel::<Vec<u8>>();
-        let (hear, heard) = channel();
-        let (tell, id_receiver) = channel();
+        let (to_send, outgoing) = channel::<Vec<u8>>();
+        let (received_sender, received) = channel();
+        let (id_sender, id_receiver) = channel();
+
         let thread = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            tell.send(u32::try_from(nix::unistd::gettid().as_raw()).unwrap())
+            id_sender
+                .send(u32::try_from(nix::unistd::gettid().as_raw()).unwrap())
                 .unwrap();
             let link = wait("the tap's port", || EthernetLink::open("tap").unwrap());
             assert!(
@@ -196,21 +202,22 @@ impl Tap {
             // Discard the error from the time when the interface was down.
             let _ = link.receive();
             loop {
-                match sending.try_recv() {
+                match outgoing.try_recv() {
                     Ok(bytes) => drop(link.send(&bytes).unwrap()),
                     Err(std::sync::mpsc::TryRecvError::Empty) => {}
                     Err(std::sync::mpsc::TryRecvError::Disconnected) => return,
                 }
                 match link.receive().unwrap() {
-                    ReceiveOutcome::Frame(bytes) => drop(hear.send(bytes)),
+                    ReceiveOutcome::Frame(bytes) => drop(received_sender.send(bytes)),
                     _ => std::thread::sleep(Duration::from_millis(1)),
                 }
             }
         });
+
         lan.plug(id_receiver.recv_timeout(DEADLINE).unwrap(), "tap");
         Self {
             to_send: Some(to_send),
-            heard,
+            received,
             thread: Some(thread),
         }
     }
@@ -221,7 +228,7 @@ impl Tap {
 
     /// The next frame, if one arrives within 20 ms.
     pub fn receive(&self) -> Option<Vec<u8>> {
-        self.heard.recv_timeout(Duration::from_millis(20)).ok()
+        self.received.recv_timeout(Duration::from_millis(20)).ok()
     }
 }
 

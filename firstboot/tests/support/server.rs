@@ -45,8 +45,10 @@ impl Server {
             )
             .unwrap();
         }
+
         node.install_program();
         prepare(&node);
+
         let mut server = Self {
             node,
             namespace: Namespace::new(),
@@ -131,8 +133,8 @@ impl Drop for Server {
             self.kill(Signal::SIGKILL);
         }
         // The agent's children outlive it, such as a stand-in that hangs.
-        let own = format!("ROOT={}", self.node.path("").display());
-        for pid in processes_with(own.trim_end_matches('/')) {
+        let root_variable = format!("ROOT={}", self.node.path("").display());
+        for pid in processes_with(root_variable.trim_end_matches('/')) {
             let _ = kill(pid, Signal::SIGKILL);
         }
     }
@@ -140,7 +142,7 @@ impl Drop for Server {
 
 /// The processes that have `variable` in their environment.
 fn processes_with(variable: &str) -> Vec<Pid> {
-    let has_it = |pid: &Pid| {
+    let has_variable = |pid: &Pid| {
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment
             .split(|byte| *byte == 0)
@@ -153,7 +155,7 @@ fn processes_with(variable: &str) -> Vec<Pid> {
     let pids = names
         .filter_map(|name| name.to_str()?.parse().ok())
         .map(Pid::from_raw);
-    pids.filter(has_it).collect()
+    pids.filter(has_variable).collect()
 }
 
 fn mac(number: u8) -> String {

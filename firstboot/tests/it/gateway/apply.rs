@@ -70,13 +70,16 @@ fn open_sessions_survive_a_change_but_not_the_blacklist() {
         let mut session = connect.join().unwrap();
         let mut lines = BufReader::new(session.try_clone().unwrap()).lines();
         assert!(lines.next().unwrap().unwrap().starts_with("vm101 22"));
+
         world.until("the request", || world.path("/run/asked").exists());
         world.apply(&newer()).ok();
         assert!(is_newer(&world));
+
         world.write("/run/go", "");
         assert!(page.join().unwrap().starts_with("late / "));
         writeln!(session, "still here").unwrap();
         assert_eq!(lines.next().unwrap().unwrap(), "still here");
+
         world
             .apply(&example_with("198.51.100.66/32", "192.168.56.1"))
             .ok();
@@ -95,12 +98,15 @@ fn a_file_with_findings_or_one_that_a_program_refuses_changes_nothing() {
     world
         .apply(&newer().replace("vmid = 205", "vmid = 200"))
         .fails(3, "vm.vmid: found 200");
+
     world
         .apply(&newer().replace("wan0", "wan7"))
         .fails(1, "no NIC wan7");
+
     world
         .apply(&newer().replace("\"appliance\"", "\"zentyal3\""))
         .fails(3, "site.mode");
+
     for (program, file) in [
         ("nft", "nftables.conf"),
         ("haproxy", "haproxy.cfg"),
@@ -140,6 +146,7 @@ fn a_version_that_fails_after_the_switch_is_rolled_back_with_its_addresses() {
             .starts_with("node 22")
     );
     assert!(!world.gate("ip -4 address").ok().contains("192.168.56.112"));
+
     world.end(&other);
     world.apply(&text).ok();
     assert!(
@@ -167,19 +174,24 @@ fn after_a_kill_at_any_point_the_old_or_the_new_version_is_complete() {
         .gate("CIAS_FAILPOINT_LIST=/run/points cias gateway apply /run/true.toml")
         .ok();
     let points = world.read("/run/points");
+
     // Each skipped point leaves the same state as the point before it.
-    let matters = |name: &str| {
+    let is_worth_testing = |name: &str| {
         let is_one_of_many = name.contains("/rendered/") && !name.contains("haproxy.cfg");
         name.ends_with(" after") && !name.starts_with("mkdir") && !is_one_of_many
     };
     let mut was_newer = true;
     let mut outcomes = std::collections::BTreeSet::new();
-    for (number, name) in (1..).zip(points.lines()).filter(|(_, name)| matters(name)) {
+    for (number, name) in (1..)
+        .zip(points.lines())
+        .filter(|(_, name)| is_worth_testing(name))
+    {
         let killed = world.gate(&format!(
             "CIAS_FAILPOINT='#{number}' cias gateway apply /run/{}.toml",
             !was_newer
         ));
         assert_eq!(killed.code, 137, "{name}: {killed:?}");
+
         let service = world.start("gate", "cias gateway run");
         world.until(name, || world.path("/run/cias-router/whole").exists());
         world.end(&service);
@@ -212,35 +224,39 @@ fn the_service_is_closed_without_a_file_and_restores_the_last_one_after_a_boot_o
             .contains("\"version\": 0")
     );
     assert!(world.is_closed(VM101, "10.0.0.254:22"));
+
     world.gate("cias gateway run").fails(6, "runs already");
     world.apply(&newer().replace("tls = \"dir\"", "")).ok();
-    let daemon = |name: &str| {
+    let pid_of = |name: &str| {
         world
             .read(&format!("/run/cias-router/{name}.pid"))
             .trim()
             .to_owned()
     };
-    let is_back = |times| {
+    let has_applied = |times| {
         world
             .read("/run/gate.log")
             .matches("version 1 is in force")
             .count()
             == times
     };
-    world.end(&daemon("dnsmasq"));
-    world.until("dnsmasq", || is_back(1));
+    world.end(&pid_of("dnsmasq"));
+    world.until("dnsmasq", || has_applied(1));
     assert!(is_newer(&world));
-    for pid in [service, daemon("haproxy"), daemon("dnsmasq")] {
+
+    for pid in [service, pid_of("haproxy"), pid_of("dnsmasq")] {
         world.end(&pid);
     }
+
     world
         .gate(
             "rm -r /run/cias-router; nft flush ruleset; ip address flush dev lan0; ip address flush dev wan0",
         )
         .ok();
     assert!(world.is_closed(INTERNET, "192.168.56.104:80"));
+
     world.start("gate", "cias gateway run");
-    world.until("the boot", || is_back(2));
+    world.until("the boot", || has_applied(2));
     assert!(is_newer(&world));
 }
 
@@ -251,6 +267,7 @@ fn ten_versions_are_kept_and_each_rollback_goes_back_one_more() {
     world
         .gate("cias gateway rollback")
         .fails(3, "no version before 1");
+
     world
         .gate("for last in $(seq 2 11); do cias gateway dns add n$last.example.com --ip 192.0.2.$last; done")
         .ok();
@@ -259,6 +276,7 @@ fn ten_versions_are_kept_and_each_rollback_goes_back_one_more() {
         listed.lines().count() == 10 && listed.starts_with("2  "),
         "{listed}"
     );
+
     world
         .gate("cias gateway rollback 1")
         .fails(3, "no version 1");
@@ -275,6 +293,7 @@ fn ten_versions_are_kept_and_each_rollback_goes_back_one_more() {
         ),
         ("192.0.2.9".into(), String::new())
     );
+
     world.gate("cias gateway rollback 11").ok();
     assert_eq!(world.lookup("n11.example.com"), "192.0.2.11");
 }
@@ -289,6 +308,7 @@ fn a_machine_that_is_no_gateway_keeps_its_network() {
     world
         .apply(EXAMPLE)
         .fails(3, "found no version of router.toml");
+
     for line in [
         "gateway run",
         "gateway adopt",
@@ -298,6 +318,7 @@ fn a_machine_that_is_no_gateway_keeps_its_network() {
             .gate(&format!("cias {line}"))
             .fails(5, "wanted the gateway's own machine");
     }
+
     world
         .gate("/opt/cias/dev_clean.sh")
         .fails(1, "ERROR found neither");
@@ -327,6 +348,7 @@ fn all_495_guests_of_ten_addresses_have_their_ports_and_names() {
             .concat(),
         );
     }
+
     let world = World::with(&text);
     world
         .on("vm101", "ip address add 10.9.5.99/8 dev eth0")

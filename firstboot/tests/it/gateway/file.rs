@@ -75,6 +75,7 @@ fn the_example_has_the_ports_and_names_of_the_plan() {
     let table: Value = serde_json::from_str(&dir.cias("table router.toml --json").ok()).unwrap();
     assert_eq!(table["forwards"][1]["count"], 100);
     assert_eq!(table["forwards"][2]["inside"], "10.254.1.2:22");
+
     let outside = dir.cias("hosts router.toml").ok();
     assert!(
         outside.contains("192.168.56.103  nas1.example.com\n") && !outside.contains("vm101"),
@@ -85,6 +86,7 @@ fn the_example_has_the_ports_and_names_of_the_plan() {
             .ok()
             .contains("10.0.1.1        vm101.example.com vm101\n")
     );
+
     let checked = dir.cias("check router.toml");
     assert!(
         checked
@@ -493,7 +495,7 @@ fn each_mistake_is_one_finding_that_says_what_is_wanted() {
 }
 
 /// The text to replace, its replacement, and part of the one warning.
-const DOUBTFUL: &[(&str, &str, &str)] = &[
+const WARNING_CASES: &[(&str, &str, &str)] = &[
     (
         "vmid = 101",
         "vmid = 101\nport = 8080",
@@ -547,7 +549,7 @@ const DOUBTFUL: &[(&str, &str, &str)] = &[
 ];
 
 /// Replacements that resemble a mistake, and are right.
-const HARMLESS: &[(&str, &str)] = &[
+const HARMLESS_CASES: &[(&str, &str)] = &[
     ("contact = \"bob\"", "ram = 8"),
     (
         "vmid = 101",
@@ -581,14 +583,16 @@ fn a_row_that_cannot_work_as_meant_gets_one_warning() {
             serde_json::from_str(&dir.cias("check router.toml --json").ok()).unwrap();
         result["warnings"].as_array().unwrap().clone()
     };
-    for (old, new, words) in DOUBTFUL {
+
+    for (old, new, words) in WARNING_CASES {
         let found = warnings(old, new);
         assert!(
             matches!(&found[..], [one] if one.as_str().unwrap().contains(words)),
             "{new}: {found:?}"
         );
     }
-    for (old, new) in HARMLESS {
+
+    for (old, new) in HARMLESS_CASES {
         let found = warnings(old, new);
         assert!(found.is_empty(), "{new}: {found:?}");
     }
@@ -689,17 +693,18 @@ fn row_order_encoding_and_line_ends_do_not_change_the_result() {
             "{rows:?}"
         );
     }
+
     let windows = format!(
         "\u{feff}{}",
         EXAMPLE
             .replace('\n', "\r\n")
             .replace("www.example.com\"]", "WWW.Example.com\"]")
     );
-    let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf_16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(
         (
             RouterDir::with(windows).rendered(),
-            RouterDir::with(wide).rendered()
+            RouterDir::with(utf_16).rendered()
         ),
         (wanted.clone(), wanted.clone())
     );
@@ -715,15 +720,19 @@ fn empty_oversized_missing_and_non_text_files_are_refused() {
         3,
         "found an empty file, wanted a router.toml that starts with schema = 1",
     );
+
     RouterDir::with(b"# \xe4\n")
         .cias("check router.toml")
         .fails(3, "UTF-8");
+
     RouterDir::with(vec![b'#'; (8 << 20) + 1])
         .cias("check router.toml")
         .fails(3, "at most 8388608 bytes");
+
     RouterDir::with("")
         .cias("check .")
         .fails(3, "found a directory");
+
     RouterDir::with("")
         .cias("table")
         .fails(3, "etc/cias-router/router.toml: found no file");

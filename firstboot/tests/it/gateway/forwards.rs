@@ -64,6 +64,7 @@ fn the_masters_ports_follow_the_vip_and_the_founders_stay() {
             .greeting(ADMIN, "192.168.56.102:60022")
             .starts_with("founder 22")
     );
+
     world
         .on("founder", "ip address delete 10.254.0.254/32 dev eth0")
         .ok();
@@ -95,6 +96,7 @@ fn udp_is_forwarded_only_for_rows_that_ask_for_it() {
             &format!("socat -u UDP4-RECV:{port} OPEN:/run/udp,creat,append"),
         );
     }
+
     world.until("two listeners", || {
         world.on("vm205", "ss -Hlun").ok().lines().count() == 2
     });
@@ -106,6 +108,7 @@ fn udp_is_forwarded_only_for_rows_that_ask_for_it() {
             )
             .ok();
     }
+
     world.until("the datagram", || {
         world.read("/run/udp").contains("192.168.56.50 20514")
     });
@@ -151,10 +154,10 @@ fn the_blacklist_reaches_no_public_port() {
 #[test]
 fn outgoing_traffic_has_the_wan_address_of_its_kind_or_index() {
     needs_root!();
-    for (client, last) in [(VM101, 104), (VM10501, 105), (NODE, 102), (NAS, 103)] {
+    for (client, last_octet) in [(VM101, 104), (VM10501, 105), (NODE, 102), (NAS, 103)] {
         assert_eq!(
             World::shared().greeting(client, "203.0.113.1:7"),
-            format!("outside 7 from 192.168.56.{last}")
+            format!("outside 7 from 192.168.56.{last_octet}")
         );
     }
 }
@@ -175,6 +178,7 @@ fn nothing_from_the_wan_is_routed_into_the_lan_whatever_its_source() {
             .starts_with("vm101")
     );
     assert!(world.is_closed(ADMIN, "10.0.1.1:22"));
+
     // The proxy would take this address for an administrator's.
     assert!(world.is_closed(("outside", "10.9.9.9"), "192.168.56.104:80"));
     let rules = world.gate("nft list chain ip cias outside").ok();
@@ -196,9 +200,11 @@ fn the_gateways_ssh_is_open_only_to_the_vip() {
             .ok(),
         "in"
     );
+
     for client in [FOUNDER, NODE, VM101] {
         assert!(world.is_closed(client, "10.0.0.254:22"), "{client:?}");
     }
+
     for client in [ADMIN, MASTER] {
         assert!(world.is_closed(client, "192.168.56.102:22"), "{client:?}");
     }
@@ -213,6 +219,7 @@ fn ssh_can_be_restricted_to_mac_addresses_and_is_closed_for_ipv6() {
     ));
     let ssh = world.sshd();
     assert!(world.is_closed(MASTER, "10.0.0.254:22"));
+
     world
         .on("founder", "ip link set eth0 address 52:54:00:aa:00:01")
         .ok();
@@ -245,10 +252,10 @@ fn each_address_answers_arp_only_on_its_own_nic() {
             .unwrap()
             .to_uppercase()
     };
-    let asked =
+    let arp_requests =
         "for last in 102 103 104 105; do arping -b -c 2 -I eth0 192.168.56.$last & done; wait";
     for (host, line, own, other) in [
-        ("outside", asked, "wan0", "lan0"),
+        ("outside", arp_requests, "wan0", "lan0"),
         ("vm101", "arping -b -c 2 -I eth0 10.0.0.254", "lan0", "wan0"),
     ] {
         let answers = world.on(host, line).out;
@@ -276,6 +283,7 @@ fn a_direct_guest_has_all_ports_of_its_own_address_until_it_loses_it() {
     );
     assert_eq!(world.lookup("exp-rdp-2014.example.com"), "192.168.56.120");
     assert!(world.is_closed(BLACKLISTED, "192.168.56.120:3389"));
+
     world.gate("cias gateway vm set 205 --set level=admin").ok();
     assert!(world.is_closed(INTERNET, "192.168.56.120:3389"));
     assert!(
@@ -283,6 +291,7 @@ fn a_direct_guest_has_all_ports_of_its_own_address_until_it_loses_it() {
             .greeting(ADMIN, "192.168.56.120:3389")
             .starts_with("vm205")
     );
+
     world.gate("cias gateway vm set 205 --unset direct").ok();
     assert!(!world.gate("ip -4 address").ok().contains("192.168.56.120"));
     assert_eq!(
@@ -355,7 +364,7 @@ fn add_masters_routes(world: &World) {
 }
 
 /// Starts servers that answer with their port and the client's address.
-fn greet(world: &World, host: &str, ports: &str) {
+fn start_greeting_servers(world: &World, host: &str, ports: &str) {
     for port in ports.split(' ') {
         world.start(
             host,
@@ -371,7 +380,7 @@ fn greet(world: &World, host: &str, ports: &str) {
 fn an_administrator_on_the_wan_reaches_a_master_that_has_its_wan_address() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    greet(&world, "founder", "9425 8007");
+    start_greeting_servers(&world, "founder", "9425 8007");
     let assert_ports_answer = || {
         for (port, start) in [
             (60_022, "founder 22 "),
@@ -405,7 +414,7 @@ fn consoles_reach_the_master_for_administrators_unless_a_row_has_the_port() {
     let world = World::with(&text);
     add_masters_wan_address(&world);
     add_masters_routes(&world);
-    greet(&world, "founder", "3128 5900 5951 5999");
+    start_greeting_servers(&world, "founder", "3128 5900 5951 5999");
 
     for port in [3128, 5900, 5951, 5999] {
         let greeting = world.greeting(ADMIN, &format!("192.168.56.102:{port}"));
@@ -436,7 +445,7 @@ fn a_range_forwards_each_of_its_ports_and_no_other() {
         "vmid = 101",
         &format!("vmid = 101\n{ranges}"),
     ));
-    greet(&world, "vm101", "7050 7059 7060 9999");
+    start_greeting_servers(&world, "vm101", "7050 7059 7060 9999");
 
     for (client, wan_port, lan_port) in [
         (INTERNET, 10_150, 7050),

@@ -33,8 +33,11 @@ fn foreign_names_are_resolved_for_the_lan_and_refused_on_the_wan() {
     needs_root!();
     let world = World::shared();
     assert_eq!(world.lookup("www.example.net"), "192.0.2.9");
-    for how in ["+notcp", "+tcp"] {
-        let answer = world.dig(ADMIN, &format!("{how} @192.168.56.102 www.example.net"));
+    for dig_options in ["+notcp", "+tcp"] {
+        let answer = world.dig(
+            ADMIN,
+            &format!("{dig_options} @192.168.56.102 www.example.net"),
+        );
         assert!(
             answer.contains("REFUSED") && !answer.contains("192.0.2.9"),
             "{answer}"
@@ -61,6 +64,7 @@ fn the_wan_gets_authoritative_answers_and_no_lan_address() {
         world.dig(INTERNET, "+short @192.168.56.102 example.com NS"),
         "ns.example.com."
     );
+
     for question in [
         "vm101.example.com",
         "+tcp vm101.example.com",
@@ -119,7 +123,7 @@ fn the_wan_cannot_tell_internal_names_from_missing_ones() {
     let record = "[[dns.record]]\ndomain = 'db.intern.example.com'\nip = '10.0.1.1'\n";
     let world = World::with(&(with_dhcp("") + record));
     // A guest learns its name with its lease, and dnsmasq must not add that name to the zone.
-    assert!(lease(&world, KNOWN, 60).starts_with("10.0.3.1/8 "));
+    assert!(lease(&world, KNOWN_MAC, 60).starts_with("10.0.3.1/8 "));
     assert_eq!(world.read("/run/lease-names"), "vm301 example.com\n");
     assert_eq!(world.lookup("db.intern.example.com"), "10.0.1.1");
     assert_eq!(world.lookup("-x 10.0.1.1"), "vm101.example.com.");
@@ -134,9 +138,10 @@ fn the_wan_cannot_tell_internal_names_from_missing_ones() {
         "db.intern",
         "intern",
     ];
+
     for name in ["vm199"].into_iter().chain(internal) {
-        for how in ["A", "TXT +tcp"] {
-            let question = format!("{name}.example.com {how}");
+        for dig_options in ["A", "TXT +tcp"] {
+            let question = format!("{name}.example.com {dig_options}");
             assert_eq!(wan_answer(&world, &question), "NXDOMAIN", "{question}");
         }
     }
@@ -283,6 +288,7 @@ fn the_most_specific_name_or_wildcard_wins_and_the_master_has_a_name() {
     ] {
         let name = format!("{name}.example.com");
         assert_eq!(world.lookup(&name), address, "{name}");
+
         let answer = wan_answer(&world, &name);
         assert!(
             answer.ends_with(&format!("; A {address}")),
@@ -312,19 +318,19 @@ fn lease(world: &World, mac: &str, seconds: u8) -> String {
         .out
 }
 
-const KNOWN: &str = "52:54:00:00:03:01";
-const UNKNOWN: &str = "52:54:00:99:99:99";
+const KNOWN_MAC: &str = "52:54:00:00:03:01";
+const UNKNOWN_MAC: &str = "52:54:00:99:99:99";
 
-/// The example with these `[dhcp]` keys, and a guest with the MAC address [`KNOWN`].
+/// The example with these `[dhcp]` keys, and a guest with the MAC address [`KNOWN_MAC`].
 fn with_dhcp(keys: &str) -> String {
-    example_with("unknown = \"pool\"", keys) + &format!("[[vm]]\nvmid = 301\nmac = '{KNOWN}'\n")
+    example_with("unknown = \"pool\"", keys) + &format!("[[vm]]\nvmid = 301\nmac = '{KNOWN_MAC}'\n")
 }
 
 #[test]
 fn on_an_isolated_lan_an_unknown_mac_gets_a_working_lease_but_no_name() {
     needs_root!();
     let world = World::with(&with_dhcp("").replace("[wan]", "isolated = true\n[wan]"));
-    let lease = lease(&world, UNKNOWN, 60);
+    let lease = lease(&world, UNKNOWN_MAC, 60);
     let address = lease
         .strip_suffix(" 10.0.0.254 10.0.0.254")
         .unwrap_or_else(|| panic!("{lease}"));
@@ -332,6 +338,7 @@ fn on_an_isolated_lan_an_unknown_mac_gets_a_working_lease_but_no_name() {
         address.starts_with("10.251.") && address.ends_with("/8"),
         "{lease}"
     );
+
     let connect = "ip route add default via 10.0.0.254; socat -t 60 - TCP4:203.0.113.1:7";
     let seen = world
         .on(
@@ -347,11 +354,14 @@ fn on_an_isolated_lan_an_unknown_mac_gets_a_working_lease_but_no_name() {
 fn by_default_only_a_known_mac_gets_a_lease() {
     needs_root!();
     let world = World::with(&with_dhcp(""));
-    assert_eq!(lease(&world, KNOWN, 60), "10.0.3.1/8 10.0.0.254 10.0.0.254");
-    assert_eq!(lease(&world, UNKNOWN, 2), "");
+    assert_eq!(
+        lease(&world, KNOWN_MAC, 60),
+        "10.0.3.1/8 10.0.0.254 10.0.0.254"
+    );
+    assert_eq!(lease(&world, UNKNOWN_MAC, 2), "");
     assert_eq!(lease(&world, "02:00:00:00:00:00", 1), "");
     world.apply(&with_dhcp("enable = false")).ok();
-    assert_eq!(lease(&world, KNOWN, 1), "");
+    assert_eq!(lease(&world, KNOWN_MAC, 1), "");
 }
 
 /// Asks to keep a lease of 192.168.56.77, and returns the options of the answer if one comes in
@@ -394,12 +404,15 @@ fn the_lease_of_another_network_is_left_alone_unless_dhcp_is_authoritative() {
         .on("stranger", "ip route add 10.0.0.0/8 dev eth0")
         .ok();
     assert_eq!(answer_to_a_foreign_lease(&world, 1), None);
+
     // Without a pool the server is authoritative, but only towards the MAC addresses of its rows.
     world.apply(&with_dhcp("")).ok();
     assert_eq!(answer_to_a_foreign_lease(&world, 1), None);
+
     world
         .apply(&with_dhcp("unknown = 'pool'\nauthoritative = true"))
         .ok();
+
     // The first option is the type of the message, and 6 is DHCPNAK.
     assert_eq!(
         answer_to_a_foreign_lease(&world, 60).unwrap()[..3],

@@ -8,7 +8,7 @@ use super::apply::wrap;
 use super::world::{ADMIN, BLACKLISTED, Client, INTERNET, NODE, VM205, WORKPLACE, World};
 use super::{EXAMPLE, example_with};
 
-const FAR: [&str; 8] = [
+const INTERNET_ADDRESSES: [&str; 8] = [
     "203.0.113.1",
     "203.0.113.2",
     "203.0.113.3",
@@ -63,9 +63,9 @@ fn serve_https(world: &World, host: &str, port: u16, name: &str) {
 fn a_known_name_reaches_its_guest_and_an_unknown_one_the_error_page() {
     needs_root!();
     let world = World::shared();
-    let asked = "-H 'Host: exp-rdp-2014.example.com' -H 'X-Forwarded-For: 10.1.1.1' 'http://192.168.56.104/x?y'";
+    let request = "-H 'Host: exp-rdp-2014.example.com' -H 'X-Forwarded-For: 10.1.1.1' 'http://192.168.56.104/x?y'";
     assert_eq!(
-        world.curl(INTERNET, asked),
+        world.curl(INTERNET, request),
         "vm205 /x?y 203.0.113.1 http from 10.0.0.254 200"
     );
     let page = world.page(INTERNET, "other.example.com");
@@ -115,13 +115,14 @@ fn clients_of_a_shared_name_stick_to_one_guest_and_avoid_a_dead_one() {
             let page = world.page(client, "public-web-2014.example.com");
             page.split(' ').next().unwrap().to_owned()
         };
-        FAR.map(|from| guest(("outside", from)))
+        INTERNET_ADDRESSES.map(|from| guest(("outside", from)))
     };
     let first = guests();
     assert_eq!(
         BTreeSet::from(first.clone()),
         ["vm101".to_owned(), "vm10501".to_owned()].into()
     );
+
     world.gate("cias gateway vm add 102").ok();
     assert_eq!(guests(), first);
     world.end(world.read("/run/web-vm101.pid").trim());
@@ -154,10 +155,12 @@ fn a_nodes_page_is_fetched_by_tls_for_administrators_only() {
         "socat OPENSSL-LISTEN:8006,fork,reuseaddr,cert=/run/node.pem,verify=0 'EXEC:/run/web node'",
     );
     world.wait_for_listeners("node", "8006");
+
     for client in [ADMIN, NODE] {
         let page = https_page(world, client, "pve2.example.com");
         assert!(page.starts_with("node / "), "{client:?}: {page}");
     }
+
     for client in [INTERNET, WORKPLACE] {
         let page = https_page(world, client, "pve2.example.com");
         assert!(page.ends_with(" 403"), "{client:?}: {page}");
@@ -186,11 +189,12 @@ fn a_shared_name_gets_the_strictest_access_level_of_its_guests() {
 fn https_uses_the_given_certificate_or_a_self_signed_one_or_is_closed() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    let trusting = "--cacert /etc/cias-router/certs/site.pem --connect-to ::192.168.56.104:443 https://www.example.com/";
+    let verified_request = "--cacert /etc/cias-router/certs/site.pem --connect-to ::192.168.56.104:443 https://www.example.com/";
     assert_eq!(
-        world.curl(INTERNET, trusting),
+        world.curl(INTERNET, verified_request),
         "vm101 / 203.0.113.1 https from 10.0.0.254 200"
     );
+
     let subject = || {
         let shown = "openssl s_client -connect 192.168.56.104:443 2>/dev/null | openssl x509 -noout -subject";
         world.on("outside", shown).ok().replace(' ', "")
@@ -198,10 +202,12 @@ fn https_uses_the_given_certificate_or_a_self_signed_one_or_is_closed() {
     world.certificate("/etc/cias-router/certs/site.pem", "renewed.example.com");
     assert!(world.apply(EXAMPLE).ok().starts_with("nothing to change"));
     assert_eq!(subject(), "subject=CN=renewed.example.com");
+
     world
         .apply(&example_with("tls = \"dir\"", "tls = \"selfsigned\""))
         .ok();
     assert_eq!(subject(), "subject=CN=cias-router");
+
     world.gate("rm /etc/cias-router/certs/*").ok();
     world
         .apply(EXAMPLE)
@@ -213,6 +219,7 @@ fn https_uses_the_given_certificate_or_a_self_signed_one_or_is_closed() {
             .ok(),
         "600"
     );
+
     world.apply(&example_with("tls = \"dir\"", "")).ok();
     assert!(world.is_closed(INTERNET, "192.168.56.104:443"));
 }
@@ -229,7 +236,8 @@ fn a_guest_reaches_a_public_name_from_the_lan_and_the_blacklist_reaches_none() {
     assert!(world.is_closed(BLACKLISTED, "192.168.56.104:80"));
 }
 
-fn redirect(world: &World, name: &str) -> String {
+/// The status and the location with which the proxy answers a request for `/a/b?c=d`.
+fn redirect_of(world: &World, name: &str) -> String {
     world.curl(
         INTERNET,
         &format!("-w '%{{http_code}} %{{redirect_url}}' -H 'Host: {name}' 'http://192.168.56.102/a/b?c=d'"),
@@ -241,11 +249,11 @@ fn a_redirect_keeps_the_path_unless_its_url_has_one() {
     needs_root!();
     let world = World::shared();
     assert_eq!(
-        redirect(world, "old.example.com"),
+        redirect_of(world, "old.example.com"),
         "302 https://www.example.org/a/b?c=d"
     );
     assert_eq!(
-        redirect(world, "go.example.com"),
+        redirect_of(world, "go.example.com"),
         "302 http://www.example.com/start"
     );
 }
@@ -394,6 +402,7 @@ fn an_exact_name_wins_over_a_wildcard_and_a_longer_wildcard_over_a_shorter() {
         let page = world.page(ADMIN, name);
         assert!(page.starts_with(guest), "{name}: {page}");
     }
+
     for name in ["apps.example.com", "xapps.example.com"] {
         assert!(is_error_page(&world.page(ADMIN, name)), "{name}");
     }
@@ -403,7 +412,7 @@ fn an_exact_name_wins_over_a_wildcard_and_a_longer_wildcard_over_a_shorter() {
             .ends_with(" 403")
     );
     assert_eq!(
-        redirect(&world, "a.old.example.com"),
+        redirect_of(&world, "a.old.example.com"),
         "302 https://www.example.org/a/b?c=d"
     );
 }
@@ -420,14 +429,14 @@ fn passthrough_shows_the_guests_own_certificate_and_keeps_its_level() {
     serve_https(&world, "vm205", 443, name);
 
     // The guest sees an address other than the one whose headers it may trust.
-    let trusting =
+    let verified_request =
         format!("--cacert /run/vm205.pem --connect-to ::192.168.56.104:443 https://{name}/");
     assert_eq!(
-        world.curl(WORKPLACE, &trusting),
+        world.curl(WORKPLACE, &verified_request),
         "vm205-tls / from 192.168.56.102 200"
     );
     assert!(https_page(&world, WORKPLACE, "a.own.example.com").starts_with("vm205-tls "));
-    assert_eq!(world.curl(INTERNET, &trusting), "000");
+    assert_eq!(world.curl(INTERNET, &verified_request), "000");
 
     // The proxy still ends the TLS of other names, and knows their clients.
     assert_eq!(
@@ -448,7 +457,7 @@ fn passthrough_shows_the_guests_own_certificate_and_keeps_its_level() {
     );
 
     world.apply(&text.replace("tls = \"dir\"", "")).ok();
-    assert!(world.curl(WORKPLACE, &trusting).ends_with(" 200"));
+    assert!(world.curl(WORKPLACE, &verified_request).ends_with(" 200"));
     assert_eq!(https_page(&world, INTERNET, "www.example.com"), "000");
 }
 
@@ -466,8 +475,8 @@ fn guests_that_share_a_name_or_have_open_https_get_tls_passed_through() {
     }
     world.apply(&text).ok();
 
-    let pages =
-        FAR.map(|from| https_page(&world, ("outside", from), "public-web-2014.example.com"));
+    let pages = INTERNET_ADDRESSES
+        .map(|from| https_page(&world, ("outside", from), "public-web-2014.example.com"));
     let expected = ["vm101", "vm10501"].map(|host| format!("{host}-tls / from 192.168.56.102 200"));
     assert_eq!(BTreeSet::from(pages), BTreeSet::from(expected));
 
@@ -589,6 +598,7 @@ fn requests_and_errors_are_logged_and_the_log_is_rotated() {
         "{text}"
     );
     assert!(text.contains(" unknown.example.com%20200 503 "), "{text}");
+
     let system_log = world.read("/run/syslog");
     assert!(
         !system_log.contains("/page") && !system_log.contains("unknown.example.com"),
@@ -604,6 +614,7 @@ fn requests_and_errors_are_logged_and_the_log_is_rotated() {
             &format!("-H 'Host: www.example.com' http://192.168.56.104/{path}"),
         );
     }
+
     world.until("a new log", || {
         world.read(&format!("{log}.1")).ends_with(" GET /last\n")
             && world.read(log).ends_with(" GET /first\n")

@@ -8,22 +8,20 @@ use super::{CommandResult, EXAMPLE, example_with};
 
 /// Runs a script, and asserts that its last line agrees with its exit code.
 #[track_caller]
-fn script(world: &World, line: &str) -> CommandResult {
+fn run_script(world: &World, line: &str) -> CommandResult {
     let result = world.gate(&format!("PATH=/opt/cias:$PATH; {line}"));
     let last = result.out.lines().last().unwrap_or_default();
-    assert!(
-        if result.code == 0 {
-            last == "OK"
-        } else {
-            last.starts_with("ERROR ")
-        },
-        "{line}: {result:?}"
-    );
+    let agrees = if result.code == 0 {
+        last == "OK"
+    } else {
+        last.starts_with("ERROR ")
+    };
+    assert!(agrees, "{line}: {result:?}");
     result
 }
 
-/// Calls that are wrong in both kinds of gateway.
-fn refuses_wrong_calls(world: &World) {
+/// Makes the calls that are wrong in both kinds of gateway.
+fn assert_wrong_calls_are_refused(world: &World) {
     for (line, code, words) in [
         (
             "setup_ip_proxmox.sh 192.168.56.102",
@@ -59,7 +57,7 @@ fn refuses_wrong_calls(world: &World) {
         ),
         ("echo long-enough | create_user.sh -o", 3, "NAME: found"),
     ] {
-        script(world, line).fails(code, words);
+        run_script(world, line).fails(code, words);
     }
 }
 
@@ -75,9 +73,12 @@ fn is_password(world: &World, password: &str) -> bool {
 fn the_address_scripts_are_idempotent_and_refuse_bad_arguments() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    refuses_wrong_calls(&world);
-    script(&world, "setup_ip_nas.sh 192.168.56.113 255.255.0.0").fails(3, "wanted 255.255.255.0");
-    script(&world, "setup_ip_vm.sh 10 -").fails(3, "10501, whose index has no WAN address");
+    assert_wrong_calls_are_refused(&world);
+
+    run_script(&world, "setup_ip_nas.sh 192.168.56.113 255.255.0.0")
+        .fails(3, "wanted 255.255.255.0");
+    run_script(&world, "setup_ip_vm.sh 10 -").fails(3, "10501, whose index has no WAN address");
+
     for line in [
         "setup_ip_proxmox.sh 192.168.56.112 255.255.255.0 192.168.56.50",
         "setup_ip_nas.sh 192.168.56.113 255.255.255.0",
@@ -85,9 +86,10 @@ fn the_address_scripts_are_idempotent_and_refuse_bad_arguments() {
         "setup_ip_vm.sh 7 192.168.56.117",
         "setup_ip_vm.sh 7 -",
     ] {
-        script(&world, &format!("{line}; {line}")).ok();
+        run_script(&world, &format!("{line}; {line}")).ok();
     }
     assert_eq!(world.gate("cias gateway versions").ok().lines().count(), 6);
+
     for (endpoint, machine) in [
         ("112:10222", "node"),
         ("113:10122", "nas"),
@@ -129,29 +131,31 @@ fn a_script_whose_change_is_rolled_back_exits_with_4() {
         "dnsmasq",
         "! grep -q 56.113 /run/cias-router/dnsmasq.conf || exit 1",
     );
-    script(&world, "setup_ip_nas.sh 192.168.56.113").fails(4, "version 1 is in force again");
+    run_script(&world, "setup_ip_nas.sh 192.168.56.113").fails(4, "version 1 is in force again");
     assert_eq!(world.lookup("nas1.example.com"), "192.168.56.103");
-    script(&world, "setup_ip_nas.sh 192.168.56.114").ok();
+    run_script(&world, "setup_ip_nas.sh 192.168.56.114").ok();
 }
 
 #[test]
 fn an_administrator_may_run_the_address_scripts_and_nothing_else() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    script(&world, "echo 'first: one' | create_user.sh anna").ok();
+    run_script(&world, "echo 'first: one' | create_user.sh anna").ok();
     assert!(is_password(&world, "first: one") && !is_password(&world, "second one"));
-    script(
+
+    run_script(
         &world,
         "openssl passwd -6 'second one' | create_user.sh anna",
     )
     .ok();
     assert!(is_password(&world, "second one") && !is_password(&world, "first: one"));
-    let may = |line: &str| world.gate(&format!("sudo -n -l -U anna {line}")).code == 0;
-    assert!(may("/opt/cias/setup_ip_nas.sh 192.168.56.113"));
+
+    let may_run = |line: &str| world.gate(&format!("sudo -n -l -U anna {line}")).code == 0;
+    assert!(may_run("/opt/cias/setup_ip_nas.sh 192.168.56.113"));
     assert!(
-        !may("/opt/cias/create_user.sh bob")
-            && !may("/usr/sbin/cias gateway apply")
-            && !may("/bin/sh")
+        !may_run("/opt/cias/create_user.sh bob")
+            && !may_run("/usr/sbin/cias gateway apply")
+            && !may_run("/bin/sh")
     );
     assert!(
         world
@@ -159,7 +163,8 @@ fn an_administrator_may_run_the_address_scripts_and_nothing_else() {
             .ok()
             .contains("192.168.56.104:10180")
     );
-    script(
+
+    run_script(
         &world,
         "runuser -u anna -- /opt/cias/setup_ip_nas.sh 192.168.56.113",
     )
@@ -179,13 +184,15 @@ fn cleaning_removes_traces_and_keeps_the_configuration() {
         "/etc/machine-id",
         "/var/lib/cias-router/leases",
     ];
+
     for path in traces {
         world.write(path, "trace");
     }
+
     world
         .gate("ln -s /etc/cias-router/router.toml /var/log/link")
         .ok();
-    script(&world, "dev_clean.sh; dev_clean.sh").ok();
+    run_script(&world, "dev_clean.sh; dev_clean.sh").ok();
     assert_eq!(traces.map(|path| world.read(path)), [""; 5]);
     assert!(
         world
@@ -197,7 +204,7 @@ fn cleaning_removes_traces_and_keeps_the_configuration() {
 
 /// A stand-in for Zentyal's shell. Like the real one it splits at semicolons, prints errors and
 /// exits with 0. Its modules record every call; `/run/refuse` makes `setViface` fail.
-const SHELL: &str = r#"#!/usr/bin/perl
+const ZENTYAL_SHELL: &str = r#"#!/usr/bin/perl
 use strict;
 package Module;
 sub DESTROY {}
@@ -220,7 +227,7 @@ for (map { split /;/ } @ARGV) { my $value = eval; print $@ || "$value\n" }
 
 fn zentyal() -> World {
     let world = World::new();
-    world.write("/run/shell", SHELL);
+    world.write("/run/shell", ZENTYAL_SHELL);
     world.write(
         "/run/global-action",
         "#!/bin/sh\necho \"$2\" >>/run/calls\n",
@@ -232,9 +239,9 @@ fn zentyal() -> World {
 }
 
 /// The calls that a script makes.
-fn calls(world: &World, line: &str) -> String {
+fn zentyal_calls(world: &World, line: &str) -> String {
     world.write("/run/calls", "");
-    script(world, line).ok();
+    run_script(world, line).ok();
     world.read("/run/calls")
 }
 
@@ -242,8 +249,9 @@ fn calls(world: &World, line: &str) -> String {
 fn in_a_zentyal_the_scripts_call_its_modules_with_the_same_exit_codes() {
     needs_root!();
     let world = zentyal();
-    refuses_wrong_calls(&world);
+    assert_wrong_calls_are_refused(&world);
     assert_eq!(world.read("/run/calls"), "");
+
     for (line, wanted) in [
         (
             "setup_ip_proxmox.sh 192.168.56.102 255.255.255.0 192.168.56.1",
@@ -263,16 +271,21 @@ fn in_a_zentyal_the_scripts_call_its_modules_with_the_same_exit_codes() {
             "removeViface eth1 vm10 1\nremoveRow cias 10 vm10501 ssh\n",
         ),
     ] {
-        assert_eq!(calls(&world, line), format!("{wanted}saveAllModules\n"));
+        assert_eq!(
+            zentyal_calls(&world, line),
+            format!("{wanted}saveAllModules\n")
+        );
     }
+
     world.write("/run/refuse", "");
-    script(&world, "setup_ip_nas.sh 192.168.56.102").fails(4, "Address is in use");
+    run_script(&world, "setup_ip_nas.sh 192.168.56.102").fails(4, "Address is in use");
     assert!(
         world
             .read("/run/calls")
             .ends_with("stor 1\nrevokeAllModules\n")
     );
-    script(&world, "echo first-one | create_user.sh anna").ok();
+
+    run_script(&world, "echo first-one | create_user.sh anna").ok();
     assert!(is_password(&world, "first-one") && world.gate("id -nG anna").ok().contains("sudo"));
     assert_eq!(world.gate("nft list ruleset").ok(), "");
 }
@@ -285,7 +298,7 @@ fn a_zentyal_with_a_file_gets_the_forwards_of_the_index_and_no_others() {
         "/etc/cias-router/router.toml",
         &example_with("\"appliance\"", "\"zentyal3\""),
     );
-    let calls = calls(&world, "setup_ip_vm.sh 10 192.168.56.115");
+    let calls = zentyal_calls(&world, "setup_ip_vm.sh 10 192.168.56.115");
     let rows: Vec<&str> = calls
         .lines()
         .filter(|line| line.starts_with("addRow interface wan0 "))

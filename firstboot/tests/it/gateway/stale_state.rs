@@ -18,7 +18,7 @@ const NEW_MAC: &str = "52:54:00:00:09:09";
 const LONG_TIMEOUT: Option<Duration> = Some(Duration::from_mins(1));
 
 /// Runs `make` in the network of `host`. A socket stays in the network in which it was made.
-fn made_on<T: Send>(world: &World, host: &str, make: impl FnOnce() -> T + Send) -> T {
+fn in_network_of<T: Send>(world: &World, host: &str, make: impl FnOnce() -> T + Send) -> T {
     let enter_and_make = || {
         world.enter(host);
         make()
@@ -27,7 +27,7 @@ fn made_on<T: Send>(world: &World, host: &str, make: impl FnOnce() -> T + Send) 
 }
 
 fn udp_socket(world: &World, host: &str, address: &str) -> UdpSocket {
-    let socket = made_on(world, host, || UdpSocket::bind(address).unwrap());
+    let socket = in_network_of(world, host, || UdpSocket::bind(address).unwrap());
     socket.set_read_timeout(LONG_TIMEOUT).unwrap();
     socket
 }
@@ -138,7 +138,7 @@ fn has_valid_udp_checksum(packet: &[u8]) -> bool {
 fn a_dhcp_answer_has_a_finished_checksum() {
     needs_root!();
     let world = World::with(EXAMPLE);
-    let capture = made_on(&world, "stranger", || {
+    let capture = in_network_of(&world, "stranger", || {
         let packets = socket(
             AddressFamily::Packet,
             SockType::Datagram,
@@ -213,7 +213,7 @@ struct EchoSession(BufReader<TcpStream>);
 
 impl EchoSession {
     fn open(world: &World, endpoint: &str) -> Self {
-        let stream = made_on(world, "outside", || TcpStream::connect(endpoint).unwrap());
+        let stream = in_network_of(world, "outside", || TcpStream::connect(endpoint).unwrap());
         stream.set_read_timeout(LONG_TIMEOUT).unwrap();
 
         let mut reader = BufReader::new(stream);
@@ -270,7 +270,7 @@ fn arp_entries_follow_an_address_to_its_new_nic() {
     needs_root!();
     let world = World::with(EXAMPLE);
     let former_owner = "lladdr 52:54:00:77:77:77";
-    let remember = |host, address, nic| {
+    let add_stale_entry = |host, address, nic| {
         world
             .on(
                 host,
@@ -278,8 +278,8 @@ fn arp_entries_follow_an_address_to_its_new_nic() {
             )
             .ok();
     };
-    remember("outside", "192.168.56.120", "eth0");
-    remember("gate", "10.0.2.5", "lan0");
+    add_stale_entry("outside", "192.168.56.120", "eth0");
+    add_stale_entry("gate", "10.0.2.5", "lan0");
 
     world
         .gate("cias gateway vm set 205 --direct 192.168.56.120")

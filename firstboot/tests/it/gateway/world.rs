@@ -30,7 +30,7 @@ pub const VM205: Client = ("vm205", "10.0.2.5");
 pub const VM10501: Client = ("vm10501", "10.10.5.1");
 
 /// The hosts on the LAN, and the ports on which they send a greeting.
-const INSIDE: [(Client, &str); 6] = [
+const LAN_HOSTS: [(Client, &str); 6] = [
     (FOUNDER, "22 8006"),
     (NODE, "22"),
     (NAS, "22"),
@@ -39,8 +39,8 @@ const INSIDE: [(Client, &str); 6] = [
     (VM10501, "22"),
 ];
 
-/// The first process. `$1` is the program under test.
-const FIRST: &str = r#"set -e
+/// The first process, which sets the namespaces up. `$1` is the program under test.
+const INIT_SCRIPT: &str = r#"set -e
 exec 3<"$1"
 mount -t tmpfs world /mnt
 mkdir /mnt/upper /mnt/work /mnt/root
@@ -73,7 +73,7 @@ read -r _ || :
 "#;
 
 /// A web server that answers with its host, the path, the proxy's headers and the peer's address.
-const WEB: &str = r#"#!/bin/sh
+const WEB_SERVER_SCRIPT: &str = r#"#!/bin/sh
 read -r _ path _ || exit 0
 while read -r name value && [ -n "$value" ]; do
     case $name in [Xx]-[Ff]orwarded-*) told="$told ${value%?}" ;; esac
@@ -81,21 +81,23 @@ done
 printf 'HTTP/1.0 200 OK\r\n\r\n%s' "$1 $path$told from $SOCAT_PEERADDR"
 "#;
 
+/// The running site. Its host `gate` is the gateway VM, `outside` is the upstream router with the
+/// Internet behind it, and `stranger` is a host without an address.
 pub struct World {
-    first: Child,
+    init: Child,
 }
 
 impl Drop for World {
     fn drop(&mut self) {
-        drop(self.first.stdin.take());
-        let _ = self.first.wait();
+        drop(self.init.stdin.take());
+        let _ = self.init.wait();
     }
 }
 
 impl World {
     /// Starts the hosts and their servers, and an appliance that has no configuration yet.
     pub fn new() -> Self {
-        let mut first = Command::new("unshare")
+        let mut init = Command::new("unshare")
             .args([
                 "--net",
                 "--mount",
@@ -104,7 +106,7 @@ impl World {
                 "--kill-child",
                 "sh",
                 "-c",
-                FIRST,
+                INIT_SCRIPT,
                 "sh",
             ])
             .arg(env!("CARGO_BIN_EXE_cias-firstboot"))
@@ -113,13 +115,15 @@ impl World {
             .spawn()
             .unwrap();
         let mut first_line = String::new();
-        BufReader::new(first.stdout.take().unwrap())
+        BufReader::new(init.stdout.take().unwrap())
             .read_line(&mut first_line)
             .unwrap();
         assert_eq!(first_line, "ready\n", "the namespaces could not be made");
-        let world = Self { first };
+
+        let world = Self { init };
         world.write(appliance::APPLIANCE_MARKER, "");
-        world.write("/run/web", WEB);
+        world.write("/run/web", WEB_SERVER_SCRIPT);
+
         let links = script::SCRIPT_NAMES.map(|name| {
             format!(
                 "ln -s /usr/sbin/cias-firstboot {}/{name}",
@@ -133,6 +137,7 @@ impl World {
                 links.join("; ")
             ))
             .ok();
+
         world.populate();
         world
     }
@@ -151,6 +156,7 @@ impl World {
         SHARED.get_or_init(|| Self::with(EXAMPLE))
     }
 
+    /// Gives the hosts their addresses, and starts their servers.
     fn populate(&self) {
         let greet = |host: &str, ports: &str| {
             let greeting = format!("SYSTEM:\"echo {host} $port from \\$SOCAT_PEERADDR; cat\"");
@@ -158,7 +164,7 @@ impl World {
                 "for port in {ports}; do socat TCP4-LISTEN:$port,fork,reuseaddr {greeting} >/dev/null 2>&1 & done"
             )
         };
-        for ((host, address), ports) in INSIDE {
+        for ((host, address), ports) in LAN_HOSTS {
             let nic_setup =
                 format!("ip address add {address}/8 dev eth0; ip route add default via 10.0.0.254");
             let web = format!(
@@ -173,26 +179,28 @@ impl World {
             )
             .ok();
         }
+
         self.on("founder", "ip address add 10.254.0.254/32 dev eth0")
             .ok();
         // The upstream router also plays the Internet behind it.
         let nic_setup =
             "ip address add 192.168.56.1/24 dev eth0; ip address add 192.168.56.50/24 dev eth0";
-        let far = "for far in 192.168.7.7 198.51.100.66 $(seq -f 203.0.113.%g 8); do ip address add $far dev lo; done";
+        let remote_addresses = "for far in 192.168.7.7 198.51.100.66 $(seq -f 203.0.113.%g 8); do ip address add $far dev lo; done";
         self.on(
             "outside",
-            &format!("{nic_setup}; {far}; {}", greet("outside", "7")),
+            &format!("{nic_setup}; {remote_addresses}; {}", greet("outside", "7")),
         )
         .ok();
-        for (host, ports) in INSIDE.map(|((host, _), ports)| (host, format!("80 {ports}"))) {
+        for (host, ports) in LAN_HOSTS.map(|((host, _), ports)| (host, format!("80 {ports}"))) {
             self.wait_for_listeners(host, &ports);
         }
+
         self.wait_for_listeners("outside", "7");
         self.upstream_dns("");
     }
 
-    /// Starts the upstream router's resolver, or restarts it with more options for dnsmasq. It has
-    /// an address for every name outside `example.com`.
+    /// Starts the upstream router's resolver, or restarts it with more options for dnsmasq. The
+    /// resolver has an address for every name outside `example.com`.
     pub fn upstream_dns(&self, options: &str) {
         let running = self.read("/run/upstream.pid");
         if !running.is_empty() {
@@ -208,21 +216,21 @@ impl World {
 
     /// Waits until something listens on each of these ports, by TCP or UDP.
     pub fn wait_for_listeners(&self, host: &str, ports: &str) {
-        let look = || self.on(host, "ss -Hltun").ok();
+        let listeners = || self.on(host, "ss -Hltun").ok();
         let has_all = |found: String| {
             ports
                 .split(' ')
                 .all(|port| found.contains(&format!(":{port} ")))
         };
         wait_or_report(
-            || format!("{ports} on {host}: {}", look()),
-            || has_all(look()).then_some(()),
+            || format!("{ports} on {host}: {}", listeners()),
+            || has_all(listeners()).then_some(()),
         );
     }
 
     /// The path by which the test process reaches a file of this site.
     pub fn path(&self, path: &str) -> PathBuf {
-        format!("/proc/{}/root{path}", self.first.id()).into()
+        format!("/proc/{}/root{path}", self.init.id()).into()
     }
 
     pub fn write(&self, path: &str, text: &str) {
@@ -244,7 +252,7 @@ impl World {
     /// Runs a shell command on `host`.
     pub fn on(&self, host: &str, line: &str) -> CommandResult {
         let namespace =
-            |kind: &str, name: &str| format!("--{kind}=/proc/{}/ns/{name}", self.first.id());
+            |kind: &str, name: &str| format!("--{kind}=/proc/{}/ns/{name}", self.init.id());
         let mut command = Command::new("nsenter");
         command.args([
             namespace("mount", "mnt"),
@@ -255,6 +263,7 @@ impl World {
             "--net={}",
             self.path(&format!("/run/netns/{host}")).display()
         ));
+
         // Keep the user's proxy settings away from curl.
         command
             .env_clear()
@@ -280,6 +289,7 @@ impl World {
         self.until("the end of a process", is_gone);
     }
 
+    /// Waits until the condition holds. A timeout shows the gateway's log.
     pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
         wait_or_report(
             || format!("{what}: {}", self.read("/run/gate.log")),

@@ -9,15 +9,15 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use super::PeerState::{Alive, Died};
 use super::{assert_prints, master, pve_snapshot};
 
-const SHARED: &str = "memory: 512\nvirtio0: a_mfs:101/disk.raw\n";
+const VM_ON_SHARED_STORAGE: &str = "memory: 512\nvirtio0: a_mfs:101/disk.raw\n";
 
 #[test]
 fn a_node_that_cannot_hand_everything_over_does_not_begin_to_leave() {
     for (others, guest, wanted) in [
-        (&[][..], SHARED, "the only node"),
+        (&[][..], VM_ON_SHARED_STORAGE, "the only node"),
         (
             &[Alive, Died],
-            SHARED,
+            VM_ON_SHARED_STORAGE,
             "would have no majority: first power on or remove c",
         ),
         (
@@ -62,9 +62,10 @@ fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
     ] {
         node.put(
             &format!("etc/pve/nodes/a/qemu-server/{id}.conf"),
-            format!("{SHARED}{more}"),
+            format!("{VM_ON_SHARED_STORAGE}{more}"),
         );
     }
+
     node.put(
         "var/lib/vz/images/103/vm-103-disk-1.raw",
         "left over from a moved disk",
@@ -80,6 +81,7 @@ fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
         "guest 102 cannot move: ide2 has the local ISO local:iso/a.iso",
         "guest 103 cannot move: it does not use the local disk local:103/vm-103-disk-1.raw",
     ];
+
     for words in ["leave --yes", "maintenance on"] {
         assert_prints(&node, words, 5, &obstacles);
     }
@@ -96,7 +98,7 @@ fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
 #[test]
 fn a_vm_that_qm_list_hides_prevents_maintenance() {
     let node = master(&[Alive], "");
-    node.put("etc/pve/nodes/b/qemu-server/101.conf", SHARED);
+    node.put("etc/pve/nodes/b/qemu-server/101.conf", VM_ON_SHARED_STORAGE);
     // This process plays the VM's process, which holds a lock on its pid file.
     let pid_file = File::create(node.put("var/run/qemu-server/101.pid", "")).unwrap();
     fcntl_lock(&pid_file, FlockOperation::LockExclusive).unwrap();
@@ -175,13 +177,14 @@ fn without_quorum_nothing_begins() {
 #[test]
 fn remove_lists_what_happens_to_each_guest_and_asks_for_the_nodes_name() {
     let node = master(&[Alive, Died], "");
-    node.put("etc/pve/nodes/c/qemu-server/101.conf", SHARED);
+    node.put("etc/pve/nodes/c/qemu-server/101.conf", VM_ON_SHARED_STORAGE);
     for id in [102, 103] {
         node.put(
             &format!("etc/pve/nodes/c/qemu-server/{id}.conf"),
             format!("virtio0: local:{id}/disk.raw\n"),
         );
     }
+
     node.put("mnt/mfs/a/dump/vzdump-qemu-102-2014_03_10-01_00_00.vma", "");
     node.stub("vma", Some("echo 'virtio0: local:102/disk.raw'"));
     let before = pve_snapshot(&node);
@@ -191,6 +194,7 @@ fn remove_lists_what_happens_to_each_guest_and_asks_for_the_nodes_name() {
         "guest 102 is RESTORED on another node from /mnt/mfs/a/dump/vzdump-qemu-102-",
         "left to you: guest 103 has its disks on c, and no archive: no archive of it was found on MooseFS or a NAS",
     ];
+
     for name in ["c", "C.example.com", "10.254.1.2"] {
         assert_prints(&node, &format!("remove {name} --dry-run"), 0, &plan);
     }

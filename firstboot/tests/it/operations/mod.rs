@@ -70,6 +70,7 @@ fn master(others: &[PeerState], more: &str) -> Node {
         "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n",
     );
     set_peers(&node, others);
+
     for index in (0..).take(others.len() + 1) {
         let entry = LedgerEntry {
             machine: id(index),
@@ -85,6 +86,7 @@ fn master(others: &[PeerState], more: &str) -> Node {
         ledger_store::update(&node.root(), |ledger| ledger.insert(entry)).unwrap();
     }
     assert!(peers::refresh(&node.root(), "a").unwrap());
+
     node.stub("sendmail", Some("/bin/cat >> $ROOT/mails"));
     for program in ["qm", "pvectl", "poweroff"] {
         node.stub(program, Some("true"));
@@ -103,6 +105,7 @@ fn set_peers(node: &Node, others: &[PeerState]) {
         )
     };
     node.set_cluster(1, &all.iter().map(online).collect::<Vec<_>>());
+
     // A timestamp in the future keeps the view fresh for the whole test.
     let now = clock::monotonic() + Duration::from_hours(1);
     let heartbeat = Heartbeat {

@@ -8,12 +8,13 @@ use crate::support::node::Node;
 
 #[test]
 fn if_the_administrator_must_decide_the_node_stays_and_one_mail_names_the_command() {
-    let machine = |storage| {
+    let vm_on = |storage| {
         Some((
             "qemu-server/101.conf",
             format!("virtio0: {storage}:101/disk.raw\n"),
         ))
     };
+
     for (others, site, guest, wanted) in [
         (&[Died][..], "", None, "only two nodes"),
         (
@@ -33,20 +34,20 @@ fn if_the_administrator_must_decide_the_node_stays_and_one_mail_names_the_comman
         (
             &[Died, Alive],
             "[guests]\ntakeover = \"leave\"\n",
-            machine("a_mfs"),
+            vm_on("a_mfs"),
             "guests.takeover",
         ),
         // Nothing rules the removal out, but without MooseFS the copies of chunks can't be checked.
         (
             &[Died, Alive],
             "",
-            machine("a_mfs"),
+            vm_on("a_mfs"),
             "MooseFS is not installed",
         ),
         (
             &[Died, Alive],
             "",
-            machine("local"),
+            vm_on("local"),
             "MooseFS is not installed",
         ),
     ] {
@@ -68,6 +69,7 @@ fn if_the_administrator_must_decide_the_node_stays_and_one_mail_names_the_comman
             &["b is unreachable, and has 30 more minutes"],
         );
         assert_eq!(node.read("mails"), "", "{wanted}");
+
         for _ in 0..2 {
             assert_prints(&node, "watch nodes --later 30", 0, &[wanted]);
         }
@@ -89,6 +91,7 @@ fn a_node_that_returns_restarts_its_timer_and_a_joint_failure_is_remembered() {
         0,
         &["b is unreachable, and has 60 more"],
     );
+
     set_peers(&node, &[Died, Alive, Alive]);
     assert_prints(
         &node,
@@ -96,6 +99,7 @@ fn a_node_that_returns_restarts_its_timer_and_a_joint_failure_is_remembered() {
         0,
         &["b is unreachable, and is not removed: several nodes"],
     );
+
     set_peers(&node, &[Alive, Alive, Died]);
     assert_prints(
         &node,
@@ -103,6 +107,7 @@ fn a_node_that_returns_restarts_its_timer_and_a_joint_failure_is_remembered() {
         0,
         &["d is unreachable, and has 60 more"],
     );
+
     node.site("[watch]\nminutes = 0\n");
     assert_prints(
         &node,
@@ -113,7 +118,7 @@ fn a_node_that_returns_restarts_its_timer_and_a_joint_failure_is_remembered() {
 }
 
 /// A lone Master that has seen these `targets` answer. 10.0.9.9 belongs to guest 101.
-fn with_power(targets: &str) -> Node {
+fn master_with_power_targets(targets: &str) -> Node {
     let node = master(&[], &format!("[power]\ntargets = [{targets}]\n"));
     node.put(
         "proc/net/arp",
@@ -139,7 +144,7 @@ fn losing_the_internet_or_an_address_of_the_site_itself_is_no_power_cut() {
         "\"10.0.0.254\", \"10.254.0.254\", \"10.254.0.1\"",
         "\"10.0.9.9\"",
     ] {
-        let node = with_power(targets);
+        let node = master_with_power_targets(targets);
         set_ping_answers(&node, false);
         for words in ["watch power", "watch power --later 99"] {
             assert_prints(&node, words, 0, &["the power is on"]);
@@ -149,7 +154,7 @@ fn losing_the_internet_or_an_address_of_the_site_itself_is_no_power_cut() {
 
 #[test]
 fn guests_shut_down_before_their_node_unless_the_power_returns_in_time() {
-    let node = with_power("\"10.0.9.1\"");
+    let node = master_with_power_targets("\"10.0.9.1\"");
     node.stub(
         "qm",
         Some("test $1 != list || echo '101 name running 512 1.00 7'"),
@@ -162,6 +167,7 @@ fn guests_shut_down_before_their_node_unless_the_power_returns_in_time() {
         0,
         &["shuts down now"],
     );
+
     set_ping_answers(&node, true);
     assert_prints(
         &node,
@@ -169,6 +175,7 @@ fn guests_shut_down_before_their_node_unless_the_power_returns_in_time() {
         0,
         &["the shutdown is called off"],
     );
+
     set_ping_answers(&node, false);
     assert_prints(
         &node,
@@ -178,6 +185,7 @@ fn guests_shut_down_before_their_node_unless_the_power_returns_in_time() {
     );
     assert!(!node.read("calls").contains("shutdown") && !node.read("calls").contains("poweroff"));
     assert_prints(&node, "watch power --later 30", 0, &["shuts down now"]);
+
     let calls = node.read("calls");
     assert!(
         calls.ends_with("qm shutdown 101 -timeout 120 -forceStop 1\npoweroff \n"),
@@ -217,7 +225,7 @@ fn an_isolated_node_with_running_guests_stays_on_unless_its_ups_is_on_battery() 
 
 #[test]
 fn one_reading_of_a_low_battery_shuts_nothing_down() {
-    let node = with_power("\"10.0.9.1\"");
+    let node = master_with_power_targets("\"10.0.9.1\"");
     let once = "test $1 = -l && echo ups && exit; test -e $ROOT/was-read && echo OL && exit; : >$ROOT/was-read; echo OB LB";
     node.stub("upsc", Some(once));
     assert_prints(
@@ -254,6 +262,7 @@ fn no_watcher_acts_during_site_maintenance_and_timers_restart_afterwards() {
         0,
         &["the power is on"],
     );
+
     for watcher in ["nodes", "mounts", "health"] {
         assert_prints(
             &node,
@@ -276,7 +285,7 @@ fn no_watcher_acts_during_site_maintenance_and_timers_restart_afterwards() {
 
 #[test]
 fn in_maintenance_only_a_ups_counts() {
-    let node = with_power("\"10.0.9.1\"");
+    let node = master_with_power_targets("\"10.0.9.1\"");
     node.put("etc/pve/priv/cias/maintenance/a", "[]");
     cias_firstboot::cluster::peers::refresh(&node.root(), "a").unwrap();
     set_ping_answers(&node, false);
@@ -286,6 +295,7 @@ fn in_maintenance_only_a_ups_counts() {
         0,
         &["the power is on"],
     );
+
     node.stub("upsc", Some("test $1 = -l && echo ups || echo 'OB LB'"));
     assert_prints(
         &node,

@@ -30,6 +30,7 @@ fn a_server_uses_the_vlan_before_and_after_it_has_an_identity() {
             guests.starts_with("auto vmbr30\niface vmbr30 inet manual\n"),
             "{text}"
         );
+
         for (stanza, vlan) in [(lan, 20), (guests, 30)] {
             let lines =
                 format!("name bond0.{vlan} type vlan id {vlan}\n\tbridge_ports bond0.{vlan}\n");

@@ -12,6 +12,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::Mode;
 
+/// A site file without its secrets, which are in [`SECRETS`].
 const PUBLIC_HALF: &str = include_str!("../../site/good/least.toml");
 const SECRETS: &str = include_str!("../../site/secrets.toml");
 
@@ -71,7 +72,7 @@ fn a_named_file_that_others_can_read_gives_a_warning() {
 }
 
 #[test]
-fn a_mode_other_than_0600_is_taken_only_on_a_read_only_mount() {
+fn a_mode_other_than_0600_is_accepted_only_on_a_read_only_mount() {
     needs_root!();
     let directory = tempfile::tempdir().unwrap();
     let mount_point = directory.path();
@@ -94,7 +95,7 @@ fn a_mode_other_than_0600_is_taken_only_on_a_read_only_mount() {
             cias_site::load(&site).unwrap();
             let given = GivenSecrets::from_path(&file).unwrap();
             assert_eq!(load_with(PUBLIC_HALF, &given).unwrap().warnings, [""; 0]);
-            // A node's disk becomes read-only after an error, which excuses nothing.
+            // A node makes no such exception, because its disk becomes read-only after an error.
             assert_fails(
                 cias_site::load_on_node(&site),
                 ErrorClass::BadInput,
@@ -103,6 +104,7 @@ fn a_mode_other_than_0600_is_taken_only_on_a_read_only_mount() {
             set_mount(mount_point, MsFlags::MS_REMOUNT);
         }
     };
+
     // The namespace, and the mount in it, end with this thread.
     std::thread::scope(|scope| scope.spawn(check).join()).unwrap();
 }

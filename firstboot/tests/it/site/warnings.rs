@@ -63,6 +63,7 @@ fn a_host_that_the_gateway_would_not_resolve_gives_a_warning() {
             usize::from(wanted.is_some()),
             "{kind} {more}: {found:?}"
         );
+
         if let Some(wanted) = wanted {
             assert!(found[0].contains(wanted), "{found:?}");
         }

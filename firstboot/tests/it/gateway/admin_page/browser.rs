@@ -10,7 +10,7 @@ pub struct Browser<'w> {
     world: &'w World,
     client: Client,
     /// The start of the paths of this browser's files.
-    files: String,
+    file_prefix: String,
 }
 
 #[derive(Debug)]
@@ -37,17 +37,17 @@ impl<'w> Browser<'w> {
         Self {
             world,
             client,
-            files: format!("/run/browser-{number}"),
+            file_prefix: format!("/run/browser-{number}"),
         }
     }
 
     /// Requests `target` with more options for curl, and follows redirects.
     pub fn request(&self, target: &str, options: &str) -> Page {
-        let files = &self.files;
+        let file_prefix = &self.file_prefix;
         let (host, from) = self.client;
         let line = format!(
-            ": >{files}.html; curl -skL -m 120 --interface {from} -b {files}.jar -c {files}.jar -D {files}.head \
-             -o {files}.html -w '%{{http_code}} %{{url_effective}}' {options} '{ORIGIN}{target}'"
+            ": >{file_prefix}.html; curl -skL -m 120 --interface {from} -b {file_prefix}.jar -c {file_prefix}.jar -D {file_prefix}.head \
+             -o {file_prefix}.html -w '%{{http_code}} %{{url_effective}}' {options} '{ORIGIN}{target}'"
         );
         let summary = self.world.on(host, &line).out;
 
@@ -55,8 +55,11 @@ impl<'w> Browser<'w> {
         Page {
             status: status.parse().unwrap(),
             url: url.strip_prefix(ORIGIN).unwrap().to_owned(),
-            headers: self.world.read(&format!("{files}.head")).to_lowercase(),
-            html: self.world.read(&format!("{files}.html")),
+            headers: self
+                .world
+                .read(&format!("{file_prefix}.head"))
+                .to_lowercase(),
+            html: self.world.read(&format!("{file_prefix}.html")),
         }
     }
 
@@ -75,7 +78,7 @@ impl<'w> Browser<'w> {
             pairs.push(format!("{name}={}", percent_encoded(&value)));
         }
 
-        let body = format!("{}.body", self.files);
+        let body = format!("{}.body", self.file_prefix);
         self.world.write(&body, &pairs.join("&"));
         self.request(&form.action, &format!("{options} --data-binary @{body}"))
     }
@@ -95,11 +98,12 @@ impl<'w> Browser<'w> {
     }
 
     pub fn cookies(&self) -> String {
-        self.world.read(&format!("{}.jar", self.files))
+        self.world.read(&format!("{}.jar", self.file_prefix))
     }
 
     pub fn set_cookies(&self, cookies: &str) {
-        self.world.write(&format!("{}.jar", self.files), cookies);
+        self.world
+            .write(&format!("{}.jar", self.file_prefix), cookies);
     }
 }
 

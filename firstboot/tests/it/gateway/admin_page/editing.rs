@@ -53,6 +53,7 @@ fn a_vm_added_through_the_master_is_reachable_and_logged_with_its_user() {
             .starts_with("vm101 22")
     );
     assert!(world.is_closed(ADMIN, "192.168.56.104:10222"));
+
     let log = page_log(world);
     assert!(
         log.contains("alice from 192.168.56.50: add VM 102: version 2"),
@@ -61,7 +62,7 @@ fn a_vm_added_through_the_master_is_reachable_and_logged_with_its_user() {
 }
 
 #[test]
-fn each_other_table_takes_new_entries_and_gives_them_up() {
+fn nodes_nas_redirects_and_dns_records_can_be_added_and_removed() {
     needs_root!();
     let text = example_with("ip = \"10.254.0.1\"", "auto = true\nip = \"10.254.0.1\"");
     let world = gateway_with_page(&text, "");
@@ -98,8 +99,8 @@ fn each_other_table_takes_new_entries_and_gives_them_up() {
     );
 
     for (table, typed) in entries {
-        let question = alice.get(&format!("/{table}/remove?id={}", typed[0].1));
-        let page = alice.submit(&question.form("remove-form"));
+        let confirmation = alice.get(&format!("/{table}/remove?id={}", typed[0].1));
+        let page = alice.submit(&confirmation.form("remove-form"));
         page.shows(200, "Done: remove");
     }
     assert_eq!(active_text(&world), text);
@@ -140,6 +141,7 @@ fn errors_stand_beside_their_fields_and_comments_survive_the_correction() {
         page.error("mac")
     );
     assert!(page.error("meta.email").contains("nobody"));
+
     let form = page.form("entry-form");
     for (name, value) in typed {
         assert_eq!(form.value(name), Some(value));
@@ -166,7 +168,8 @@ fn two_editors_never_overwrite_each_other_unasked() {
     needs_root!();
     let world = gateway_with_page(EXAMPLE, "");
     create_user(&world, "bob");
-    let (alice, bob) = (logged_in(&world, "alice"), logged_in(&world, "bob"));
+    let alice = logged_in(&world, "alice");
+    let bob = logged_in(&world, "bob");
     let target = "/vms/edit?id=101";
     let stored = |name: &str| alice.fill_in(target, &[]).value(name).unwrap().to_owned();
 

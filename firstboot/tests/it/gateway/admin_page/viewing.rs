@@ -71,10 +71,10 @@ fn a_long_table_is_paged_and_searched() {
     let mut text = EXAMPLE.to_owned();
     for number in (1..=120).rev() {
         let entry = format!("domain = 'r{number:03}.example.com'\nurl = 'http://example.org'");
+        let parity = if number % 2 == 0 { "Even" } else { "Odd" };
         writeln!(
             text,
-            "[[redirect]]\n{entry}\nmeta.description = 'Course {}'",
-            ["Odd", "Even"][1 - number % 2]
+            "[[redirect]]\n{entry}\nmeta.description = 'Course {parity}'"
         )
         .unwrap();
     }
@@ -161,6 +161,7 @@ fn hostile_text_stays_text_and_every_response_has_the_security_policy() {
         ] {
             assert!(!page.html.contains(forbidden), "{forbidden}: {page:?}");
         }
+
         for header in [
             "content-security-policy: default-src 'none';",
             "frame-ancestors 'none'",
