@@ -101,6 +101,19 @@ fn the_owner_can_allow_and_replace_after_root_has_served() {
 }
 
 #[test]
+fn serve_tells_an_ordinary_user_that_it_needs_root() {
+    needs_root!();
+    let bench = made_by_ordinary_user();
+    let names = bench.names();
+    let lan = TestNetwork::new();
+
+    let serve = ["pxe", "serve", "net", "--interface", "lan"];
+    let output = lan.server.enter(|| run_as_ordinary_user(&bench, &serve));
+
+    assert_refused(&bench, &output, 1, "run it with sudo or as root", &names);
+}
+
+#[test]
 fn files_of_root_are_reported_with_the_remedy_and_leave_nothing_behind() {
     needs_root!();
     let bench = made_by_ordinary_user();
