@@ -91,8 +91,7 @@ Exit codes: 0 shown, whatever the state is; 1 the journal is not readable;
 
 Examples:
   cias status
-  cias status --json
-  cias status --watch")]
+  cias status --json")]
     Status(StatusArgs),
     /// Serve the status page and the metrics on port 8007
     ///
@@ -103,7 +102,7 @@ Examples:
 Exit codes: 0 its program was replaced; 1 not root; 6 it runs already.
 
 Examples:
-  cias status-page --help")]
+  cias status-page --verbose")]
     StatusPage(PageAddressArgs),
     /// Read what the status page shows; init keeps it running
     #[command(hide = true)]
