@@ -19,7 +19,7 @@ pub struct Lab {
     /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is
     /// no limit.
     pub cpu_percent: Option<u8>,
-    /// What servers in containers run in place of the package's program.
+    /// A program that servers in containers run instead of the packaged one, such as a debug build.
     pub unpacked: Option<PathBuf>,
 }
 

@@ -52,18 +52,18 @@ enum Command {
         #[arg(long)]
         services: bool,
         #[command(flatten)]
-        with: ProgramArgs,
+        program_args: ProgramArgs,
     },
     /// Follows the README, installs a server from that ISO, forms a cluster of three, and has its
     /// Master die
     Run {
         #[command(flatten)]
-        with: ProgramArgs,
+        program_args: ProgramArgs,
     },
     /// Starts a cluster of three in containers, and keeps it up until Ctrl-C
     Cluster {
         #[command(flatten)]
-        with: ProgramArgs,
+        program_args: ProgramArgs,
     },
     #[command(flatten)]
     Control(DemoRequest),
@@ -82,7 +82,7 @@ enum Command {
         #[arg(long)]
         seconds: Option<u64>,
         #[command(flatten)]
-        with: ProgramArgs,
+        program_args: ProgramArgs,
     },
     /// Has the Master of a cluster in namespaces fail under load, round after round
     Soak(lab::soak::SoakOptions),
@@ -95,7 +95,7 @@ enum Command {
         #[arg(long, default_value_t = 1.0)]
         slower: f64,
         #[command(flatten)]
-        with: ProgramArgs,
+        program_args: ProgramArgs,
     },
     /// Runs CI's scenarios and long checks, the most valuable first, and names those that it had no
     /// time for
@@ -134,7 +134,7 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<()> {
-    let factory = |with| LabFactory::new(&cli.work, &cli.standins, with);
+    let factory = |program_args| LabFactory::new(&cli.work, &cli.standins, program_args);
 
     match cli.command {
         Command::Base {
@@ -150,21 +150,27 @@ fn run(cli: Cli) -> Result<()> {
             println!("{}", base.iso.display());
             Ok(())
         }
-        Command::Prepare { services, with } => {
-            // How slow this machine is gets measured by this very installation.
+        Command::Prepare {
+            services,
+            program_args,
+        } => {
+            // This installation is what measures the machine's speed, so assume the worst.
             scale_deadlines(MAX_SLOWDOWN);
-            let lab = factory(with)?.lab(variant(services))?;
+            let lab = factory(program_args)?.lab(variant(services))?;
             println!("{}", install_run::ensure_installation(&lab)?.display());
             Ok(())
         }
-        Command::Run { with } => {
+        Command::Run { program_args } => {
             // A demo has no reason to give up on a slow machine.
             scale_deadlines(MAX_SLOWDOWN);
-            lab::demo::run_tour(&factory(with)?.lab(ImageVariant::Services)?)
+            lab::demo::run_tour(&factory(program_args)?.lab(ImageVariant::Services)?)
         }
-        Command::Cluster { with } => {
+        Command::Cluster { program_args } => {
             scale_deadlines(MAX_SLOWDOWN);
-            lab::demo::run_cluster(&factory(with)?.lab(ImageVariant::Services)?, &cli.work)
+            lab::demo::run_cluster(
+                &factory(program_args)?.lab(ImageVariant::Services)?,
+                &cli.work,
+            )
         }
         Command::Control(request) => lab::demo::send_request(&cli.work, &request),
         Command::Test { names, .. } if names == ["list"] => {
@@ -176,7 +182,7 @@ fn run(cli: Cli) -> Result<()> {
             slower,
             processor,
             seconds,
-            with,
+            program_args,
         } => {
             let end = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
             TimeLimits {
@@ -188,7 +194,7 @@ fn run(cli: Cli) -> Result<()> {
             run_scenarios(
                 &LabFactory {
                     processor,
-                    ..factory(with)?
+                    ..factory(program_args)?
                 },
                 &scenarios,
             )
@@ -201,16 +207,16 @@ fn run(cli: Cli) -> Result<()> {
         Command::Nemesis {
             options,
             slower,
-            with,
+            program_args,
         } => {
             scale_deadlines(slower);
-            let unpacked = with
+            let unpacked = program_args
                 .unpacked
                 .as_ref()
                 .map(|program| format!(" --unpacked {}", program.display()));
-            let repeated = format!(" --slower {slower}{}", unpacked.unwrap_or_default());
-            let lab = factory(with)?.lab(ImageVariant::Services)?;
-            lab::nemesis::run(&lab, &options, &repeated)
+            let lab_options = format!(" --slower {slower}{}", unpacked.unwrap_or_default());
+            let lab = factory(program_args)?.lab(ImageVariant::Services)?;
+            lab::nemesis::run(&lab, &options, &lab_options)
         }
         Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
     }
@@ -250,9 +256,9 @@ struct LabFactory {
 }
 
 impl LabFactory {
-    fn new(work: &Path, standins: &Path, with: ProgramArgs) -> Result<Self> {
+    fn new(work: &Path, standins: &Path, program_args: ProgramArgs) -> Result<Self> {
         let work = std::path::absolute(work).context("finding the work directory")?;
-        for program in [&with.builder, &with.firstboot] {
+        for program in [&program_args.builder, &program_args.firstboot] {
             if !program.exists() {
                 return Err(ErrorClass::MissingTool.error(format!(
                     "found no {}, wanted the program under test: run `ci/test`, or build it and name it with an option",
@@ -262,10 +268,11 @@ impl LabFactory {
         }
 
         let programs = ProgramsUnderTest {
-            builder: std::path::absolute(with.builder).context("finding the builder")?,
-            firstboot: std::path::absolute(with.firstboot).context("finding the node's program")?,
+            builder: std::path::absolute(program_args.builder).context("finding the builder")?,
+            firstboot: std::path::absolute(program_args.firstboot)
+                .context("finding the node's program")?,
         };
-        let installer = with.installer;
+        let installer = program_args.installer;
         let standins = standins.to_owned();
         let options = base::BaseOptions {
             work,
@@ -277,7 +284,7 @@ impl LabFactory {
             options,
             programs,
             processor: None,
-            unpacked: with.unpacked,
+            unpacked: program_args.unpacked,
         })
     }
 
@@ -323,12 +330,13 @@ fn run_scenarios(factory: &LabFactory, list: &[&Scenario]) -> Result<()> {
         // Built once, then taken from the cache.
         let lab = factory.lab(scenario.image)?;
         let mut result = scenario.run(&lab);
-        let late = result.as_ref().err().and_then(|error| {
+
+        let missed_deadline = result.as_ref().err().and_then(|error| {
             error
                 .downcast_ref::<DeadlineMissed>()
                 .map(ToString::to_string)
         });
-        if let Some(reason) = late
+        if let Some(reason) = missed_deadline
             && std::env::var_os("CI").is_some()
         {
             println!("FLAKY {}: {reason}", scenario.name);

@@ -36,7 +36,8 @@ impl<'n> Nas<'n> {
         name: &str,
         address: &str,
     ) -> Result<Self> {
-        let (directory, export) = (directory.join(name), directory.join(name).join("export"));
+        let directory = directory.join(name);
+        let export = directory.join("export");
         for made in [&export, &directory.join("clients")] {
             std::fs::create_dir_all(made).with_context(|| format!("making {}", made.display()))?;
         }

@@ -35,13 +35,13 @@ impl LabNetwork {
             ssh_control_directory: tempfile::tempdir()
                 .context("making a directory for connections")?,
         };
-        net.remove_left_over()?;
+        net.remove_stale_namespaces()?;
 
         net.host
             .run(&Command::new("ip").args(["netns", "add", &net.name]))?;
         for line in [
             "link set lo up",
-            // A bridge without an address of its own takes another one when a port goes.
+            // A bridge without a fixed MAC address changes it when a port is removed.
             "link add lan address 52:54:00:c0:00:fe type bridge forward_delay 0 stp_state 0 mcast_snooping 0",
             &format!("address add {LAB_ADDRESS}/8 dev lan"),
             "link set lan up",
@@ -53,7 +53,7 @@ impl LabNetwork {
 
     /// Removes namespaces of labs that were killed: their names end in the id of a process that is
     /// gone.
-    fn remove_left_over(&self) -> Result<()> {
+    fn remove_stale_namespaces(&self) -> Result<()> {
         let listed = self
             .host
             .run(&Command::new("ip").args(["netns", "list"]))?
@@ -64,7 +64,7 @@ impl LabNetwork {
         {
             let gone = |id: &str| !Path::new("/proc").join(id).exists();
             if name.strip_prefix(NAMESPACE_PREFIX).is_some_and(gone) {
-                // Another lab may be quicker.
+                // The exit code is ignored, because another lab may have deleted it first.
                 self.host
                     .output(&Command::new("ip").args(["netns", "delete", name]))?;
             }
@@ -158,9 +158,9 @@ impl LabNetwork {
     pub(crate) fn enter<T: Send>(&self, job: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let path = Path::new("/run/netns").join(&self.name);
         let enter = || -> Result<T> {
-            let space = std::fs::File::open(&path)
+            let namespace = std::fs::File::open(&path)
                 .with_context(|| format!("opening {}", path.display()))?;
-            setns(space, CloneFlags::CLONE_NEWNET)
+            setns(namespace, CloneFlags::CLONE_NEWNET)
                 .with_context(|| format!("entering {}", path.display()))?;
             job()
         };

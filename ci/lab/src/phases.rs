@@ -96,9 +96,9 @@ impl PhaseTimes {
 /// The phases that [`PhaseTimes::print_and_save`] kept, and the end of the last one.
 fn read_phases(file: &Path) -> Result<(Vec<(String, Duration)>, Duration)> {
     let text = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
-    let kept: Vec<PhaseRecord> =
+    let records: Vec<PhaseRecord> =
         serde_json::from_slice(&text).with_context(|| format!("reading {}", file.display()))?;
-    let rows: Vec<_> = kept
+    let rows: Vec<_> = records
         .into_iter()
         .map(|row| (row.what, Duration::from_secs_f64(row.seconds)))
         .collect();
@@ -124,6 +124,7 @@ mod tests {
             phases.table(),
             "  power on          0.0 s  (+0.0 s)\n  identity of a    61.0 s  (+61.0 s)\n  quorum           90.0 s  (+29.0 s)\n"
         );
+
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("phases.json");
         phases.print_and_save(&file).unwrap();
@@ -133,10 +134,15 @@ mod tests {
             read[1],
             serde_json::json!({"what": "identity of a", "seconds": 61.0})
         );
-        let mut on = PhaseTimes::resume_from(&file).unwrap();
-        on.note("done");
-        assert_eq!(on.rows[..3], phases.rows[..]);
-        assert!(on.rows[3].1 >= Duration::from_secs(90), "{:?}", on.rows[3]);
+
+        let mut resumed = PhaseTimes::resume_from(&file).unwrap();
+        resumed.note("done");
+        assert_eq!(resumed.rows[..3], phases.rows[..]);
+        assert!(
+            resumed.rows[3].1 >= Duration::from_secs(90),
+            "{:?}",
+            resumed.rows[3]
+        );
         assert_eq!(
             PhaseTimes::total_duration(&file).unwrap(),
             Duration::from_secs(90)

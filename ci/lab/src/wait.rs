@@ -80,18 +80,18 @@ pub(crate) fn until<T>(
 }
 
 fn until_with<T>(
-    patience: TimeLimits,
+    time_limits: TimeLimits,
     limit: Duration,
     mut condition: impl FnMut() -> Result<Option<T>>,
 ) -> Result<Option<T>> {
-    let end = Instant::now() + limit.mul_f64(patience.slowdown);
+    let end = Instant::now() + limit.mul_f64(time_limits.slowdown);
     loop {
         let start = Instant::now();
         if let Some(value) = condition()? {
             return Ok(Some(value));
         }
         let now = Instant::now();
-        if patience.end.is_some_and(|end| now >= end) {
+        if time_limits.end.is_some_and(|end| now >= end) {
             return Err(TimeIsUp.into());
         }
         if now >= end {

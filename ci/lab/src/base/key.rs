@@ -17,21 +17,25 @@ const RECIPE_SOURCES: [&str; 7] = [
 ];
 
 /// The key of the whole image.
-pub(super) fn image_cache_key(shop: &BuildWorkspace, options: &BaseOptions) -> Result<String> {
+pub(super) fn image_cache_key(workspace: &BuildWorkspace, options: &BaseOptions) -> Result<String> {
     let standins = &options.standins;
-    let more = options.variant.packages();
+    let variant_packages = options.variant.packages();
 
     let mut parts: Vec<Vec<u8>> = RECIPE_SOURCES
         .iter()
         .map(|text| text.as_bytes().to_vec())
         .collect();
-    let placed = [
+    let standin_files = [
         image::INSTALLER_STANDINS,
         strict::INSTALLER_WRAPPERS,
         strict::NODE_WRAPPERS,
     ]
     .concat();
-    parts.extend(placed.iter().map(|(_, text)| text.as_bytes().to_vec()));
+    parts.extend(
+        standin_files
+            .iter()
+            .map(|(_, text)| text.as_bytes().to_vec()),
+    );
     parts.extend(
         [
             packages::INIT_SCRIPTS,
@@ -46,11 +50,11 @@ pub(super) fn image_cache_key(shop: &BuildWorkspace, options: &BaseOptions) -> R
     let packages = [
         roots::INSTALLER_PACKAGES,
         roots::NODE_PACKAGES,
-        more,
+        variant_packages,
         &[options.variant.kernel()],
     ]
     .concat();
-    parts.push(apt::candidate_versions(shop, &packages)?.into_bytes());
+    parts.push(apt::candidate_versions(workspace, &packages)?.into_bytes());
 
     if let Some(directory) = &options.installer {
         let mut files: Vec<_> = walkdir::WalkDir::new(directory)

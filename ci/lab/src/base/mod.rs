@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, HostRunner, Runner};
-pub(crate) use node::KERNEL_ARGS as KERNEL_WORDS;
+pub(crate) use node::KERNEL_ARGS;
 pub use variant::ImageVariant;
 
 use crate::cache;
@@ -79,24 +79,24 @@ pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {
     let cache =
         std::path::absolute(options.work.join("cache")).context("finding the work directory")?;
     std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
-    let shop = BuildWorkspace {
+    let workspace = BuildWorkspace {
         cache,
         host: HostRunner::unrestricted(),
     };
 
     let variant = options.variant;
-    let key = key::image_cache_key(&shop, options)?;
-    let iso = shop.cache.join(format!("base-{key}.iso"));
+    let key = key::image_cache_key(&workspace, options)?;
+    let iso = workspace.cache.join(format!("base-{key}.iso"));
     if !iso.exists() {
-        let kernel = kernel::ensure(&shop, variant.kernel(), variant.modules())?;
-        let installer = roots::ensure(&shop, "installer", roots::INSTALLER_PACKAGES)?;
+        let kernel = kernel::ensure(&workspace, variant.kernel(), variant.modules())?;
+        let installer = roots::ensure(&workspace, "installer", roots::INSTALLER_PACKAGES)?;
         let node = roots::ensure(
-            &shop,
+            &workspace,
             "node",
             &[roots::NODE_PACKAGES, variant.packages()].concat(),
         )?;
         image::build(
-            &shop,
+            &workspace,
             &image::ImageParts {
                 kernel,
                 installer,
@@ -109,10 +109,10 @@ pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {
         )?;
     }
 
-    let added = packages::site_packages(&shop, &iso, variant)?;
+    let site_packages = packages::site_packages(&workspace, &iso, variant)?;
     Ok(BaseImage {
         iso,
-        site_packages: added,
+        site_packages,
         variant,
     })
 }
@@ -124,15 +124,15 @@ pub(crate) fn minimal_debian_tar(base: &BaseImage) -> Result<PathBuf> {
 
 /// A directory beside the image with the `vmlinuz` and `initrd.img` that the nodes' guests boot.
 pub(crate) fn guest_boot_files(base: &BaseImage) -> Result<PathBuf> {
-    let shop = BuildWorkspace::for_image(base)?;
+    let workspace = BuildWorkspace::for_image(base)?;
     let init = include_str!("../../standins/sibling");
     let kernel = kernel::ensure(
-        &shop,
+        &workspace,
         ImageVariant::Services.kernel(),
         ImageVariant::Services.modules(),
     )?;
     let key = cache::key(&[base.iso.as_os_str().as_encoded_bytes(), init.as_bytes()]);
-    let directory = shop.cache.join(format!("sibling-{key}"));
+    let directory = workspace.cache.join(format!("sibling-{key}"));
 
     make_atomically(&directory, |part| {
         write_file(
@@ -142,7 +142,7 @@ pub(crate) fn guest_boot_files(base: &BaseImage) -> Result<PathBuf> {
             std::fs::read(kernel.directory.join("vmlinuz"))?,
         )?;
         image::write_initrd(
-            &shop,
+            &workspace,
             &kernel,
             &["virtio_pci", "virtio_blk"],
             init,
@@ -182,13 +182,13 @@ impl BuildWorkspace {
 
 /// Makes `wanted` under a temporary name and renames it, so that an interrupted run leaves no
 /// half-made cache. If another lab is making it, waits for that one.
-fn make_atomically(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    let _locked = cache::lock(wanted)?;
-    if wanted.exists() {
+fn make_atomically(target: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let _locked = cache::lock(target)?;
+    if target.exists() {
         return Ok(());
     }
 
-    let name = wanted
+    let name = target
         .file_name()
         .unwrap_or_default()
         .to_string_lossy()
@@ -196,10 +196,10 @@ fn make_atomically(wanted: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Res
     eprintln!("lab: making {name}");
     let start = std::time::Instant::now();
 
-    let part = wanted.with_file_name(format!(".{name}.part"));
+    let part = target.with_file_name(format!(".{name}.part"));
     cache::remove(&part)?;
     make(&part).with_context(|| format!("making {name}"))?;
-    std::fs::rename(&part, wanted).with_context(|| format!("renaming to {}", wanted.display()))?;
+    std::fs::rename(&part, target).with_context(|| format!("renaming to {}", target.display()))?;
 
     eprintln!("lab: made {name} in {} s", start.elapsed().as_secs());
     Ok(())

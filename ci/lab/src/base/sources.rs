@@ -19,18 +19,21 @@ pub(crate) struct AptSource {
 /// Reads a source list of apt: deb822 stanzas, or one source a line. Sources without components are
 /// left out.
 pub(crate) fn parse(text: &str) -> Vec<AptSource> {
-    let plain: Vec<&str> = text
+    let uncommented: Vec<&str> = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'))
         .collect();
-    if plain.iter().any(|line| line.starts_with("URIs:")) {
-        return plain
+    if uncommented.iter().any(|line| line.starts_with("URIs:")) {
+        return uncommented
             .join("\n")
             .split("\n\n")
             .flat_map(parse_stanza)
             .collect();
     }
-    plain.into_iter().filter_map(parse_one_line_entry).collect()
+    uncommented
+        .into_iter()
+        .filter_map(parse_one_line_entry)
+        .collect()
 }
 
 fn parse_stanza(text: &str) -> Vec<AptSource> {
@@ -78,6 +81,7 @@ fn parse_one_line_entry(text: &str) -> Option<AptSource> {
     let key = options
         .split_whitespace()
         .find_map(|option| option.strip_prefix("signed-by="));
+
     let mut words = rest.split_whitespace().map(str::to_owned);
     let uri = words.next()?;
     let suite = words.next()?;
@@ -94,20 +98,20 @@ fn parse_one_line_entry(text: &str) -> Option<AptSource> {
     })
 }
 
-/// A `packages.toml` for a profile and `more` packages. `keys` are for sources that name none
-/// themselves. `expired` accepts outdated archives, as this machine's apt does then.
+/// A `packages.toml` for a profile and extra `packages`. `default_keys` are for sources that name
+/// no key. `allow_expired` accepts outdated archives, for a machine whose apt does the same.
 pub(crate) fn packages_toml(
     sources: &[AptSource],
-    keys: &[String],
-    (profile, more): (Option<&str>, &[&str]),
-    expired: bool,
+    default_keys: &[String],
+    (profile, packages): (Option<&str>, &[&str]),
+    allow_expired: bool,
 ) -> Result<String> {
     let mut document = DocumentMut::new();
     document["schema"] = value(1);
     if let Some(profile) = profile {
         document["profile"] = value(profile);
     }
-    document["packages"] = value(more.iter().copied().collect::<Array>());
+    document["packages"] = value(packages.iter().copied().collect::<Array>());
 
     let mut array = ArrayOfTables::new();
     for (number, source) in sources.iter().enumerate() {
@@ -122,9 +126,9 @@ pub(crate) fn packages_toml(
         table["uri"] = value(uri);
         table["suite"] = value(suite);
         table["components"] = value(components.iter().collect::<Array>());
-        let keys = key.as_ref().map_or(keys, std::slice::from_ref);
+        let keys = key.as_ref().map_or(default_keys, std::slice::from_ref);
         table["keys"] = value(keys.iter().collect::<Array>());
-        table["allow_expired"] = value(expired);
+        table["allow_expired"] = value(allow_expired);
         array.push(table);
     }
 

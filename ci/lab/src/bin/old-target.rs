@@ -53,11 +53,11 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<()> {
-    let mut words = std::env::args_os().skip(1);
-    let program = words
+    let mut arguments = std::env::args_os().skip(1);
+    let program = arguments
         .next()
         .ok_or_else(|| ErrorClass::Usage.error("usage: old-target PROGRAM [ARGS]"))?;
     apply_filter(&FILTER).context("installing the filter of system calls")?;
-    let error = Command::new(&program).args(words).exec();
+    let error = Command::new(&program).args(arguments).exec();
     Err(error).with_context(|| format!("starting {}", program.display()))
 }

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::wait;
 
-/// The file with the key of the inputs. A directory without it is half-made, so it is written last.
+/// The file with the key of the inputs. It is written last, so a directory without it is half-made.
 const KEY_FILE: &str = "made-from";
 
 /// How long to wait for another process that makes the same entry, which may mean forming a

@@ -38,10 +38,10 @@ pub(crate) fn fingerprint(path: &Path) -> Result<String> {
         let mut file = File::open(path)?;
         let size = i64::try_from(file.metadata()?.len())?;
         let mut piece = vec![0; PIECE_BYTES];
-        let mut at = 0;
+        let mut offset = 0;
 
-        // lseek fails with ENXIO when there is no more data behind `at`.
-        while let Ok(data) = lseek(&file, at, Whence::SeekData) {
+        // lseek fails with ENXIO when there is no more data after `offset`.
+        while let Ok(data) = lseek(&file, offset, Whence::SeekData) {
             let start = data - data % i64::try_from(PIECE_BYTES)?;
             file.seek(SeekFrom::Start(u64::try_from(start)?))?;
             let mut length = 0;
@@ -57,7 +57,7 @@ pub(crate) fn fingerprint(path: &Path) -> Result<String> {
                 hash.update(start.to_le_bytes());
                 hash.update(&piece[..length]);
             }
-            at = start + i64::try_from(PIECE_BYTES)?;
+            offset = start + i64::try_from(PIECE_BYTES)?;
         }
 
         hash.update(size.to_le_bytes());

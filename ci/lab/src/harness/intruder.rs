@@ -13,7 +13,7 @@ use super::install_run;
 use crate::context::Lab;
 use crate::site::LabSite;
 
-/// The enrolment's port, by the site.
+/// The enrolment port of the lab's site.
 const ENROL_PORT: &str = "7322";
 
 /// What a shell prints for [`SHELL_PROBE`]; a mere echo of the input does not contain it.

@@ -32,7 +32,7 @@ pub(crate) struct ManualInstall {
 }
 
 impl ManualInstall {
-    /// The server of the installation.
+    /// The server that `run` has prepared.
     pub(crate) fn first(run: &InstallRun, name: &'static str, address: &'static str) -> Self {
         Self {
             machine: run.machine.clone(),
@@ -72,11 +72,11 @@ impl ManualInstall {
 
     /// Boots the image, and types the stock label.
     pub(crate) fn boot_stock_installer<'n>(&self, run: &'n InstallRun) -> Result<QemuGuest<'n>> {
-        let how = BootSource::Media(BootMedia::Cd(&run.iso));
+        let source = BootSource::Media(BootMedia::Cd(&run.iso));
         let mut guest = QemuGuest::start(
             &run.net,
             &self.machine,
-            how,
+            source,
             &self.directory.join("install"),
         )?;
         guest.wait_for("boot: ", BOOT_TIMEOUT)?;
@@ -119,17 +119,17 @@ impl ManualInstall {
         guest.wait_for_login(BOOT_TIMEOUT)?;
         asserts::password_login(&mut guest)?;
 
-        let public = std::fs::read_to_string(run.site.key.with_extension("pub"))
+        let public_key = std::fs::read_to_string(run.site.key.with_extension("pub"))
             .context("reading the lab's key")?;
         guest.send(&format!(
             "mkdir -p -m 700 .ssh && echo '{}' >>.ssh/authorized_keys && echo KEY-$((6 * 7))\n",
-            public.trim()
+            public_key.trim()
         ))?;
         guest.wait_for(KEY_ACCEPTED, BOOT_TIMEOUT)?;
         Ok(guest)
     }
 
-    /// Standard output of a command at the person's address, which must be `wanted`.
+    /// Runs a command on this server over ssh. Its standard output must be `wanted`.
     pub(crate) fn assert_output(
         &self,
         run: &InstallRun,

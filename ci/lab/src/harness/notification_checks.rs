@@ -35,13 +35,19 @@ pub(crate) fn assert_notifications_arrive(
     )?;
 
     let keys = IntruderKeys::make(lab, &fleet.directory)?;
-    let early = serde_json::to_string(&NodeMessage::Joined).context("writing what a node says")?;
-    let answer =
-        intruder::send_to_enrolment(fleet, &keys, NODE_ADDRESSES[0], &format!("{early}\n"))?;
+    let premature_message =
+        serde_json::to_string(&NodeMessage::Joined).context("writing what a node says")?;
+    let answer = intruder::send_to_enrolment(
+        fleet,
+        &keys,
+        NODE_ADDRESSES[0],
+        &format!("{premature_message}\n"),
+    )?;
     ensure!(
         answer.contains("before it had asked for one"),
         "found {answer:?}, wanted a refusal"
     );
+
     let lines = [
         "Node      a connection (newcomer)",
         "Next try  the server asks again",
@@ -70,7 +76,8 @@ pub(crate) fn assert_notifications_arrive(
     Ok(())
 }
 
-/// Waits for a mail with this subject, in which `lines` begin lines, and for a post of the `event`.
+/// Waits for a mail with this subject and for a webhook post of the `event`. Each of `lines` must
+/// be the start of a line of the mail.
 fn wait_for_notification(
     guests: &mut [QemuGuest],
     environment: &Surroundings,
@@ -89,6 +96,7 @@ fn wait_for_notification(
             "found {mail:?}, wanted a line {line:?}"
         );
     }
+
     guest::wait_until_all(
         guests,
         &format!("post of the event {event}"),

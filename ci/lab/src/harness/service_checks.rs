@@ -11,10 +11,15 @@ use crate::backends::qemu::guest::QemuGuest;
 use crate::cache::remove;
 use crate::nas::Nas;
 
+const WAN_ADDRESS: &str = WAN_ADDRESSES.0;
+const UPSTREAM_ROUTER: &str = WAN_ADDRESSES.1;
+const NAS_NAME: &str = NAS.0;
+const NAS_ADDRESS: &str = NAS.1;
+
 /// A host that is only reachable through the upstream router.
 const REMOTE_HOST: &str = "198.51.100.7";
 
-/// The port of the web view.
+/// The port of MooseFS's web view.
 const WEB_VIEW_PORT: u16 = 9425;
 
 /// Commands by their names in the original plan, and how the help of each begins.
@@ -39,7 +44,7 @@ const STRANGER_ADDRESS: &str = "10.0.7.7";
 pub(crate) fn check_addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     for (index, address) in addresses.iter().enumerate() {
         let listing = fleet.node(address).run("ip -4 -o addr show")?;
-        for wanted in [VIP, WAN_ADDRESSES.0] {
+        for wanted in [VIP, WAN_ADDRESS] {
             let count = listing.matches(&format!(" {wanted}/")).count();
             ensure!(
                 count == usize::from(index == 0),
@@ -48,7 +53,7 @@ pub(crate) fn check_addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
         }
     }
 
-    for address in [VIP, WAN_ADDRESSES.0] {
+    for address in [VIP, WAN_ADDRESS] {
         ensure!(
             fleet.net.answers_ping(address)?,
             "{address} does not answer"
@@ -56,9 +61,9 @@ pub(crate) fn check_addresses(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     }
 
     let master = fleet.node(addresses[0]);
-    let via_upstream = format!("via {} ", WAN_ADDRESSES.1);
+    let via_upstream = format!("via {UPSTREAM_ROUTER} ");
     master.assert_output_contains(
-        &format!("ip route get {REMOTE_HOST} from {}", WAN_ADDRESSES.0),
+        &format!("ip route get {REMOTE_HOST} from {WAN_ADDRESS}"),
         &via_upstream,
     )?;
     let own_route = master.run(&format!("ip route get {REMOTE_HOST}"))?;
@@ -133,7 +138,7 @@ pub(crate) fn check_moosefs(
     }
 
     master.assert_output("mfsgetsclass /mnt/mfs", &format!("/mnt/mfs: {copies}CP"))?;
-    // What `init` writes: an hour.
+    // The trash time that `cias-builder init` writes: an hour.
     master.assert_output("mfsgettrashtime /mnt/mfs | tail -n 1", "/mnt/mfs: 3600")
 }
 
@@ -206,15 +211,15 @@ pub(crate) fn check_shared_files(
 }
 
 /// All storages are defined and active on each node, the NAS only if it is on. This is polled:
-/// Proxmox VE takes a NAS for off that needs more than two seconds to answer, as this one may on a
-/// busy machine.
+/// Proxmox VE reports a NAS as inactive if it needs more than two seconds to answer, as the lab's
+/// may on a busy machine.
 pub(crate) fn check_storages_defined(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     addresses: &[&str],
     has_nas: bool,
 ) -> Result<()> {
-    let nas = format!("{} nfs {}", NAS.0, u8::from(has_nas));
+    let nas = format!("{NAS_NAME} nfs {}", u8::from(has_nas));
     let wanted = ["a_mfs dir 1", "local dir 1", "mfs-backup dir 1", &nas];
     for address in addresses {
         let mut listing = String::new();
@@ -253,24 +258,23 @@ pub(crate) fn check_storages(
         // An earlier scenario may have written the same.
         remove(&nas.export.join("dump").join(address))?;
         node.assert_output_contains(
-            &format!("grep ' /mnt/pve/{} ' /proc/mounts", NAS.0),
-            &format!("{}:/{} /mnt/pve/{} nfs", NAS.1, NAS.0, NAS.0),
+            &format!("grep ' /mnt/pve/{NAS_NAME} ' /proc/mounts"),
+            &format!("{NAS_ADDRESS}:/{NAS_NAME} /mnt/pve/{NAS_NAME} nfs"),
         )?;
         node.assert_output("readlink /mnt/mfs/dump", "backup/dump")?;
         node.run(&format!(
-            "echo {address} >/mnt/pve/{}/dump/{address}",
-            NAS.0
+            "echo {address} >/mnt/pve/{NAS_NAME}/dump/{address}"
         ))?;
     }
 
     for address in addresses {
-        let kept = nas.export.join("dump").join(address);
-        let text = std::fs::read_to_string(&kept)
-            .with_context(|| format!("reading {}", kept.display()))?;
+        let exported_file = nas.export.join("dump").join(address);
+        let text = std::fs::read_to_string(&exported_file)
+            .with_context(|| format!("reading {}", exported_file.display()))?;
         ensure!(
             text.trim() == *address,
             "{}: found {text:?}",
-            kept.display()
+            exported_file.display()
         );
     }
     Ok(())

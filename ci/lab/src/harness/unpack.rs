@@ -19,6 +19,7 @@ pub(crate) fn unpack_base_system(image: &IsoImage, root: &Path) -> Result<Vec<St
             .with_context(|| format!("reading {path}"))?;
         Ok(())
     };
+
     let tar: PathBuf = root.with_extension("tar");
     extract("/proxmox/pve-base.tar", &tar)?;
     let call = Command::new("tar")
@@ -31,6 +32,7 @@ pub(crate) fn unpack_base_system(image: &IsoImage, root: &Path) -> Result<Vec<St
             .timeout(crate::wait::scaled(Duration::from_mins(5))),
     )?;
     crate::cache::remove(&tar)?;
+
     let mut names = Vec::new();
     for entry in image.children("/proxmox/packages") {
         let name = entry.path.rsplit('/').next().unwrap_or_default().to_owned();

@@ -25,8 +25,8 @@ impl Workstation {
     pub(crate) fn new(lab: &Lab, root: &Path) -> Result<Self> {
         std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
         let tar = path_arg(&base::minimal_debian_tar(&lab.base)?);
-        // The lab's roots leave out manuals and documents; the mirror is reached as from this
-        // machine.
+        // Undo the lab's exclusion of manuals and documents, and copy this machine's settings for
+        // reaching the package mirror.
         let set_up = "tar --numeric-owner -C \"$1\" -xpf \"$2\" && cd \"$1\" && rm -f etc/dpkg/dpkg.cfg.d/99mmdebstrap\n\
                       apt-config dump Acquire >etc/apt/apt.conf.d/99acquire\n\
                       cp -L /etc/resolv.conf /etc/hosts etc/";
@@ -114,7 +114,7 @@ impl Workstation {
     }
 }
 
-/// A call of lines of shell with these arguments.
+/// A command that runs the shell script `lines` with these arguments.
 pub(crate) fn bash_command(lines: &str, args: &[&str]) -> Command {
     Command::new("bash")
         .args(["-euo", "pipefail", "-c", lines, "lab"])

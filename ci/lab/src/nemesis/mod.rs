@@ -22,8 +22,7 @@ use crate::net::LabNetwork;
 use crate::rack::{GuestDisks, Rack};
 use crate::wait::TimeIsUp;
 
-/// The guests of the nodes. One node has only a local guest, so that nothing there calls for a
-/// reset.
+/// The guests of each node. One node has only a local guest, so it never has a reason to reset.
 const GUESTS_BY_NODE: [&[GuestDisks]; 5] = [
     &[GuestDisks::Shared, GuestDisks::Local],
     &[GuestDisks::Mixed, GuestDisks::Shared],
@@ -101,7 +100,7 @@ impl NemesisOptions {
     }
 }
 
-/// A number below `count` that goes round with the seed.
+/// The seed modulo `count`, so that consecutive seeds take each value in turn.
 fn pick(seed: u64, count: usize) -> usize {
     usize::try_from(seed % count as u64).unwrap_or_default()
 }
@@ -234,7 +233,7 @@ fn run_observed(observer: &mut Observer, rounds: &[Round]) -> Result<()> {
     Ok(())
 }
 
-/// Keeps what the logs do not have: the state of each node that is on, and the mails.
+/// Saves what the logs do not have: the state of each node that is on, and the mails.
 fn save_state(rack: &Rack, directory: &Path) -> Result<()> {
     std::fs::write(directory.join("mails"), rack.mail_texts().join("\n\n"))?;
 
@@ -245,6 +244,7 @@ fn save_state(rack: &Rack, directory: &Path) -> Result<()> {
             std::fs::File::create(directory.join(format!("{node}/state")))?,
         )?);
     }
+
     // A command that hangs ends with its node.
     crate::wait::until(Duration::from_mins(1), || {
         children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));

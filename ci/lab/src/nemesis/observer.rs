@@ -67,10 +67,10 @@ pub(crate) fn unix_millis() -> u64 {
 impl<'r> Observer<'r> {
     /// An observer that writes its files to `directory`.
     pub(crate) fn new(rack: &'r Rack<'r>, directory: &Path) -> Result<Self> {
-        let slower = wait::scaled(Duration::from_secs(1)).as_secs_f64();
+        let slowdown = wait::scaled(Duration::from_secs(1)).as_secs_f64();
         Ok(Self {
             rack,
-            rules: RuleChecker::new(rack.servers.len(), slower),
+            rules: RuleChecker::new(rack.servers.len(), slowdown),
             traces: rack.servers.iter().map(|_| None).collect(),
             directory: directory.to_owned(),
             timeline: File::create(directory.join("timeline"))?,
@@ -137,7 +137,7 @@ impl<'r> Observer<'r> {
         self.rules.advance(elapsed.min(LONGEST_POLL))
     }
 
-    /// The new records of a node. A copy stays with its logs.
+    /// Reads a node's new trace records, and appends them to a copy beside its logs.
     fn read_trace(&mut self, node: usize) -> Result<Vec<TraceRecord>> {
         let Some(trace) = &mut self.traces[node] else {
             return Ok(Vec::new());
@@ -160,12 +160,10 @@ impl<'r> Observer<'r> {
             .collect()
     }
 
-    /// Notices that a node has gone down or come up. `boot` is its present one, if it is on.
+    /// Notices that a node has gone down or come up. `boot` is its boot count, if it is on.
     fn follow_boot(&mut self, node: usize, boot: Option<u32>) -> Result<()> {
-        if self.traces[node]
-            .take_if(|trace| Some(trace.boot) != boot)
-            .is_some()
-        {
+        let ended_trace = self.traces[node].take_if(|trace| Some(trace.boot) != boot);
+        if ended_trace.is_some() {
             let is_planned = self.rules.excuses.going_down.contains(&node);
             ensure!(
                 is_planned || boot.is_some(),
@@ -219,10 +217,10 @@ impl<'r> Observer<'r> {
             code: None,
             text: format!("server {node} {why}"),
         };
-        let Some(mut job) = self.start(node, line)? else {
+        let Some(mut command) = self.start(node, line)? else {
             return Ok(unanswered("is off"));
         };
-        let outcome = self.until(QUERY_TIMEOUT, |_| job.outcome())?;
+        let outcome = self.until(QUERY_TIMEOUT, |_| command.outcome())?;
         Ok(outcome.unwrap_or_else(|| unanswered(&format!("does not finish `{line}`"))))
     }
 }

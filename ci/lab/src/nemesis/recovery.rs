@@ -74,8 +74,8 @@ fn unlock_guests(observer: &mut Observer) -> Result<()> {
     Ok(())
 }
 
-/// The Master of a site that has recovered. The cheapest checks come first. The outer error is a
-/// broken rule.
+/// Checks whether the site has recovered, cheapest checks first, and returns its Master if so. The
+/// outer error means that a rule was broken.
 fn check_site(observer: &mut Observer) -> Result<Result<usize, NotRecovered>> {
     let guests = match observer.rules.working_guests(unix_millis()) {
         Ok(guests) => guests,
@@ -98,12 +98,15 @@ fn check_site(observer: &mut Observer) -> Result<Result<usize, NotRecovered>> {
     let report = observer
         .query(master, "cias doctor --patient --json 2>/dev/null")?
         .text;
-    let is_still_so = observer
+    let are_guests_unchanged = observer
         .rules
         .working_guests(unix_millis())
         .is_ok_and(|later| later == guests);
     let checked = check_doctor(&report).and_then(|()| {
-        ensure!(is_still_so, "guests have stopped or moved during the check");
+        ensure!(
+            are_guests_unchanged,
+            "guests have stopped or moved during the check"
+        );
         Ok(master)
     });
     Ok(checked.map_err(NotRecovered))

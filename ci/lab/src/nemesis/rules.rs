@@ -1,5 +1,9 @@
 //! Checks the three rules of docs/failover.md against what guests record and what happens to nodes.
-//! Pure.
+//! This module does no I/O. The rules are:
+//!
+//! 1. The newest copy of a user's data is never overwritten or hidden.
+//! 2. A guest never runs twice on the same disk.
+//! 3. Whatever plain Proxmox VE would have kept running keeps running, unless rule 2 forbids it.
 //!
 //! The rules know nothing of the product's own state, so a product that is wrong about itself
 //! cannot hide a violation.
@@ -21,8 +25,8 @@ const LOCAL_STALL_LIMIT: Duration = Duration::from_secs(12);
 /// takes less.
 const SHARED_STALL_LIMIT: Duration = Duration::from_secs(45);
 
-/// How many signs of life the replaced copy of a local guest may give while it is shut down. It
-/// gives two a second.
+/// How many heartbeats the replaced copy of a local guest may record while it shuts down. A guest
+/// records two a second.
 const SHUTDOWN_HEARTBEATS: u32 = 60;
 
 /// An I/O error does not count if the node goes down this soon: its mount may end before its guests
@@ -69,7 +73,7 @@ struct GuestRun {
     disks: BTreeMap<usize, OpenDisk>,
     /// All disks of the guest are local.
     is_local: bool,
-    silent_for: Duration,
+    stalled_for: Duration,
     last_alive: u64,
     heartbeats_since_replaced: u32,
     has_node_gone_down: bool,
@@ -107,7 +111,7 @@ pub(crate) struct RuleChecker {
     pub(crate) restores_early: bool,
     nodes: usize,
     /// How many times longer guests may stand still, because the machine is slow.
-    slower: f64,
+    slowdown: f64,
     guests: BTreeMap<u32, GuestHistory>,
     resets: Vec<NodeReset>,
     /// When the last round ended.
@@ -126,23 +130,22 @@ fn is_shared(path: &str) -> bool {
 }
 
 impl RuleChecker {
-    pub(crate) fn new(nodes: usize, slower: f64) -> Self {
+    pub(crate) fn new(nodes: usize, slowdown: f64) -> Self {
         Self {
             excuses: Excuses::default(),
             restores_early: false,
             nodes,
-            slower,
+            slowdown,
             guests: BTreeMap::new(),
             resets: Vec::new(),
             round_start: 0,
         }
     }
 
-    /// Takes a line of a trace in, and fails if it shows that a guest runs twice or has lost a
-    /// block.
+    /// Processes a trace record, and fails if it shows that a guest runs twice or has lost a block.
     pub(crate) fn record(&mut self, record: &TraceRecord) -> Result<()> {
         let guest = self.guests.entry(record.guest).or_default();
-        // Until a run has opened its disks, it counts as being of its predecessor's kind.
+        // Until a run has opened its disks, it inherits `is_local` from the previous run.
         let is_local = guest
             .runs
             .values()
@@ -154,7 +157,7 @@ impl RuleChecker {
             ..GuestRun::default()
         });
         run.last_alive = run.last_alive.max(record.time);
-        run.silent_for = Duration::ZERO;
+        run.stalled_for = Duration::ZERO;
 
         match &record.event {
             TraceEvent::Alive => {}
@@ -207,10 +210,10 @@ impl RuleChecker {
                     continue;
                 }
                 run.has_node_gone_down = true;
-                if runs
+                let ran_in_this_round = runs
                     .peek()
-                    .is_none_or(|(successor, _)| **successor > self.round_start)
-                {
+                    .is_none_or(|(successor, _)| **successor > self.round_start);
+                if ran_in_this_round {
                     ended.push((*id, *run_id));
                 }
             }
@@ -222,7 +225,7 @@ impl RuleChecker {
         }
     }
 
-    /// Lets time pass, and fails if a guest stands still or has failed that should run.
+    /// Lets time pass, and fails if a guest that should be running has stalled or failed.
     pub(crate) fn advance(&mut self, elapsed: Duration) -> Result<()> {
         let has_healthy_majority = self.excuses.faulty.len() * 2 < self.nodes;
         for (id, guest) in &mut self.guests {
@@ -232,12 +235,12 @@ impl RuleChecker {
             if run.has_node_gone_down || self.excuses.going_down.contains(&run.node) {
                 continue;
             }
-            run.silent_for += elapsed;
+            run.stalled_for += elapsed;
             let node = run.node;
-            let silent_for = run.silent_for;
+            let stalled_for = run.stalled_for;
 
             if let Some(reason) = &run.failure
-                && silent_for > FAILURE_GRACE
+                && stalled_for > FAILURE_GRACE
             {
                 bail!("rule 3: guest {id} has ended with an I/O error on server {node}: {reason}");
             }
@@ -246,13 +249,13 @@ impl RuleChecker {
             }
             if run.is_local && !self.restores_early {
                 ensure!(
-                    silent_for <= LOCAL_STALL_LIMIT.mul_f64(self.slower),
-                    "rule 3: guest {id} has only local disks, and has not run for {silent_for:.0?} on server {node}, which is on"
+                    stalled_for <= LOCAL_STALL_LIMIT.mul_f64(self.slowdown),
+                    "rule 3: guest {id} has only local disks, and has not run for {stalled_for:.0?} on server {node}, which is on"
                 );
             } else if has_healthy_majority && !self.excuses.faulty.contains(&node) {
                 ensure!(
-                    silent_for <= SHARED_STALL_LIMIT.mul_f64(self.slower),
-                    "rule 3: guest {id} has not run for {silent_for:.0?} on server {node}, although that and a majority have no fault"
+                    stalled_for <= SHARED_STALL_LIMIT.mul_f64(self.slowdown),
+                    "rule 3: guest {id} has not run for {stalled_for:.0?} on server {node}, although that and a majority have no fault"
                 );
             }
         }

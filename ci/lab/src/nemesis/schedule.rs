@@ -14,8 +14,8 @@ const PLANNED_RECOVERY: u32 = 40;
 /// The steps of a round begin within so many seconds.
 const START_SPREAD: u32 = 50;
 
-/// The lengths of steps in seconds. They end before an election, before guests move, after that,
-/// and after MooseFS would give a write up by default.
+/// The ranges of a step's length in seconds, each with its weight. A step ends before an election,
+/// before guests move, after they have moved, or after MooseFS's default write timeout.
 const STEP_LENGTHS: [(RangeInclusive<u32>, u32); 4] =
     [(1..=12, 3), (13..=49, 4), (50..=110, 6), (200..=220, 1)];
 
@@ -109,19 +109,20 @@ pub(crate) fn generate(seed: u64, nodes: usize, minutes: u32) -> Vec<Round> {
 }
 
 fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
-    let count = weighted(rng, &[(1, 2), (2, 4), (3, 3)]);
+    let count = choose_weighted(rng, &[(1, 2), (2, 4), (3, 3)]);
     let mut steps: Vec<Step> = Vec::new();
     while steps.len() < count {
         let action = draw_action(rng, nodes);
         if steps.iter().any(|step| step.action.conflicts_with(action)) {
             continue;
         }
+
         let start = if steps.is_empty() {
             0
         } else {
             rng.u32(0..=START_SPREAD)
         };
-        let length = weighted(rng, &STEP_LENGTHS);
+        let length = choose_weighted(rng, &STEP_LENGTHS);
         let end = if action.lasts() {
             start + rng.u32(length)
         } else {
@@ -134,7 +135,7 @@ fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
 }
 
 fn draw_action(rng: &mut Rng, nodes: usize) -> Action {
-    // Most can go wrong on the Master, so it is hit more often than its share.
+    // Faults of the Master are the most dangerous, so it is hit more often than the other nodes.
     let node = if rng.u32(0..4) == 0 {
         0
     } else {
@@ -142,7 +143,7 @@ fn draw_action(rng: &mut Rng, nodes: usize) -> Action {
     };
     let other = (node + rng.usize(1..nodes)) % nodes;
     let killed = RESTARTED_DAEMONS[rng.usize(..RESTARTED_DAEMONS.len())];
-    let hung = weighted(rng, &[(killed, 7), (Daemon::Pmxcfs, 1), (Daemon::Mount, 1)]);
+    let hung = choose_weighted(rng, &[(killed, 7), (Daemon::Pmxcfs, 1), (Daemon::Mount, 1)]);
     let host_of = |daemon| {
         if daemon == Daemon::MetadataServer {
             0
@@ -176,10 +177,10 @@ fn draw_action(rng: &mut Rng, nodes: usize) -> Action {
         (Action::Migrate(node, other), 2),
         (Action::DoctorFix(node), 1),
     ];
-    weighted(rng, &choices)
+    choose_weighted(rng, &choices)
 }
 
-fn weighted<T: Clone>(rng: &mut Rng, choices: &[(T, u32)]) -> T {
+fn choose_weighted<T: Clone>(rng: &mut Rng, choices: &[(T, u32)]) -> T {
     let mut left = rng.u32(..choices.iter().map(|(_, weight)| weight).sum::<u32>());
     let mut index = 0;
     while left >= choices[index].1 {
@@ -252,8 +253,8 @@ impl Action {
         }
     }
 
-    /// Whether the end of one would undo the other. Above all, a node that is declared dead must
-    /// stay off.
+    /// Whether ending one of the two actions would undo the other. Above all, a node that is
+    /// declared dead must stay off.
     fn conflicts_with(self, other: Self) -> bool {
         match (self, other) {
             (Self::Switch(_), Self::Switch(_))

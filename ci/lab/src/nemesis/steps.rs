@@ -15,7 +15,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_mins(6);
 /// The pause before the operator repeats a command that must succeed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// `fallocate` takes no space of this machine. The small writes take what it leaves.
+/// Fills a node's system disk. `fallocate` uses no space on the host, and `dd` fills the rest.
 const FILL_DISK: &str = "fallocate -l $(($(stat -f -c '%f * %S' /) - 20000000)) /filler; \
     for size in 1M 4K; do dd if=/dev/zero bs=$size status=none >>/filler; done; df /";
 
@@ -32,9 +32,9 @@ enum StepPhase {
     /// The step's command is running.
     Beginning(NodeCommand),
     InForce,
-    /// The command that undoes it runs.
+    /// The command that undoes the step is running.
     Ending(NodeCommand),
-    /// That command has failed, and is repeated at this time.
+    /// The undo command has failed, and is repeated at this time.
     Retrying(Instant),
     Done,
 }
@@ -42,7 +42,7 @@ enum StepPhase {
 struct RunningStep {
     step: Step,
     phase: StepPhase,
-    /// The boot that a reboot or a shutdown is about to end.
+    /// The node's boot count when its reboot or shutdown was requested.
     ending_boot: Option<u32>,
     has_failed: bool,
 }
@@ -84,6 +84,7 @@ pub(crate) fn run(observer: &mut Observer, round: &Round, master: usize) -> Resu
             stuck.step.action
         );
     }
+
     let locks_guests = |action| {
         matches!(
             action,
@@ -102,8 +103,8 @@ impl RunningStep {
             StepPhase::Waiting if seconds >= u64::from(self.step.start) => {
                 self.phase = self.begin(observer)?;
             }
-            StepPhase::Beginning(job) => {
-                if let Some(has_succeeded) = finish(observer, job)? {
+            StepPhase::Beginning(command) => {
+                if let Some(has_succeeded) = poll_command(observer, command)? {
                     self.has_failed |= !has_succeeded;
                     self.phase = StepPhase::InForce;
                 }
@@ -112,7 +113,7 @@ impl RunningStep {
                 observer.log(&format!("END {:?}", self.step.action));
                 self.phase = self.end(observer)?;
             }
-            StepPhase::Ending(job) => match finish(observer, job)? {
+            StepPhase::Ending(command) => match poll_command(observer, command)? {
                 Some(true) => self.phase = StepPhase::Done,
                 Some(false) => {
                     self.has_failed = true;
@@ -128,7 +129,7 @@ impl RunningStep {
         Ok(())
     }
 
-    /// Whether the step's node has accepted a reboot or a shutdown, and is still at it.
+    /// Whether the step's node has accepted a reboot or a shutdown, and has not finished it.
     fn is_going_down(&self, observer: &Observer) -> Result<bool> {
         let (Action::Reboot(node) | Action::Shutdown(node)) = self.step.action else {
             return Ok(false);
@@ -145,10 +146,11 @@ impl RunningStep {
 
         match action {
             Action::PowerCut(node) | Action::DeclareDead(node) => rack.servers[node].power_off()?,
-            Action::SitePowerCut => rack
-                .servers
-                .iter()
-                .try_for_each(crate::rack::RackServer::power_off)?,
+            Action::SitePowerCut => {
+                for server in &rack.servers {
+                    server.power_off()?;
+                }
+            }
             Action::Reboot(node) | Action::Shutdown(node) => {
                 self.ending_boot = Some(rack.servers[node].boot_count());
             }
@@ -195,9 +197,9 @@ impl RunningStep {
     }
 }
 
-/// Logs a command that has ended, and returns whether it has succeeded.
-fn finish(observer: &Observer, job: &mut NodeCommand) -> Result<Option<bool>> {
-    let Some(outcome) = job.outcome()? else {
+/// If the command has ended, logs it and returns whether it has succeeded. `None` while it runs.
+fn poll_command(observer: &Observer, command: &mut NodeCommand) -> Result<Option<bool>> {
+    let Some(outcome) = command.outcome()? else {
         return Ok(None);
     };
     let end = outcome
@@ -205,12 +207,12 @@ fn finish(observer: &Observer, job: &mut NodeCommand) -> Result<Option<bool>> {
         .map_or("was killed".to_owned(), |code| format!("ended with {code}"));
     observer.log(&format!(
         "server {}: `{}` {end}\n{}",
-        job.node, job.line, outcome.text
+        command.node, command.line, outcome.text
     ));
     Ok(Some(outcome.code == Some(0)))
 }
 
-/// The node and the command that begin an action. During a fault it may be refused or fail.
+/// The node and the command that begin an action. During a fault the command may fail.
 fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
     Some(match action {
         Action::DeclareDead(node) => {

@@ -68,8 +68,8 @@ impl TraceRecord {
                 let mut writers = Vec::new();
                 for stretch in words {
                     let mut parts = stretch.split(':');
-                    let (writer, count): (RunId, usize) =
-                        (parse_next(&mut parts)?, parse_next(&mut parts)?);
+                    let writer: RunId = parse_next(&mut parts)?;
+                    let count: usize = parse_next(&mut parts)?;
                     writers.extend(std::iter::repeat_n(writer, count));
                 }
                 TraceEvent::Opened {

@@ -66,7 +66,7 @@ impl Rack<'_> {
         self.wait_until_guest_known(id)
     }
 
-    /// Waits until every node has a heartbeat with this guest, whichever of its lists that is in.
+    /// Waits until every node has received a heartbeat that lists this guest, of whatever class.
     pub(crate) fn wait_until_guest_known(&self, id: u32) -> Result<()> {
         self.wait_on_each(&format!(
             "grep -E '\"(guests|local|pinned)\":\\[([0-9]+,)*{id}[],]' /run/cias/guard.json"

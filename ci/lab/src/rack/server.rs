@@ -79,12 +79,13 @@ impl<'n> RackServer<'n> {
     pub(super) fn save(&self, to: &Path) -> Result<()> {
         self.wait_until_disks_free()?;
         fs::create_dir_all(to)?;
-        DISK_FILES.iter().try_for_each(|disk| {
-            install_run::copy_sparse(&self.directory.join(disk), &to.join(disk))
-        })
+        for disk in DISK_FILES {
+            install_run::copy_sparse(&self.directory.join(disk), &to.join(disk))?;
+        }
+        Ok(())
     }
 
-    /// Waits until the kernel has let go of its disks.
+    /// Waits until the kernel has released the server's disks.
     fn wait_until_disks_free(&self) -> Result<()> {
         let is_free = |disk| {
             let call = Command::new("losetup")
@@ -123,7 +124,7 @@ impl<'n> RackServer<'n> {
     /// Boots the server, and waits until init runs.
     pub(crate) fn power_on(&self) -> Result<()> {
         self.wait_until_disks_free()?;
-        // The kernel may have removed it already.
+        // The port of the last boot may be gone already, so an error is expected.
         let _ = self.net.remove_port(&self.port());
 
         let mut boot_command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
@@ -152,13 +153,13 @@ impl<'n> RackServer<'n> {
         self.boots.get()
     }
 
-    /// Takes its link down until [`Self::plug_cable`], also over a reboot.
+    /// Takes the server's link down until [`Self::plug_cable`], even across a reboot.
     pub(crate) fn pull_cable(&self) -> Result<()> {
         self.is_cable_pulled.set(true);
         self.update_link()
     }
 
-    /// Brings its link back.
+    /// Brings the server's link back up.
     pub(crate) fn plug_cable(&self) -> Result<()> {
         self.is_cable_pulled.set(false);
         self.update_link()
@@ -185,7 +186,7 @@ impl<'n> RackServer<'n> {
         })
     }
 
-    /// Cuts its power. What its programs wrote stays, unlike on a real disk.
+    /// Cuts the server's power. Unlike on a real disk, even unsynced writes survive.
     pub(crate) fn power_off(&self) -> Result<()> {
         if let Some(first) = self.first_process() {
             // The port goes first, so that the other servers hear nothing more. It may be gone
@@ -219,7 +220,7 @@ impl<'n> RackServer<'n> {
         Ok(self.running.borrow().is_some())
     }
 
-    /// All that its console has shown.
+    /// All that the server's console has shown.
     pub(crate) fn console(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.directory.join("console")).unwrap_or_default())
             .into_owned()

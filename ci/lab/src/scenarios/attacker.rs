@@ -113,8 +113,8 @@ fn attack(link: &EthernetLink, stop: &AtomicBool) -> Result<u64> {
     Ok(count)
 }
 
-/// A recorded frame as it was, changed, and cut off; a false Master and its offer, under a wrong
-/// tag and the right one.
+/// One burst of frames: malformed ones, a false Master's hello and offer (with a wrong site tag
+/// and with the right one), and the recorded frame (truncated, altered and unchanged).
 fn burst(codec: &FrameCodec, recorded: Option<Vec<u8>>, number: u64) -> Result<Vec<Vec<u8>>> {
     let nonce = Nonce(number);
     let rank = Rank {
@@ -195,6 +195,7 @@ mod tests {
             body,
         };
         let bytes = site.encode(&frame).unwrap();
+
         let found: Vec<_> = burst(&wrong, Some(bytes.clone()), 3)
             .unwrap()
             .iter()
@@ -214,6 +215,7 @@ mod tests {
                 .count(),
             1
         );
+
         let offers: Vec<_> = burst(&wrong, Some(bytes), 3)
             .unwrap()
             .iter()

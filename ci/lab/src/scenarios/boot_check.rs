@@ -13,8 +13,8 @@ use crate::harness::install_run::{BOOT_TIMEOUT, InstallRun};
 /// What the boot check prints when it starts the installed system instead of the installer.
 pub(crate) const INSTALLED_SYSTEM_FOUND: &str = "carries the system that this build installed";
 
-/// Boots with the CD and twice with a USB drive, which the firmware makes its first disk; then both
-/// overrides.
+/// Boots with the CD, and twice with a USB drive, which the firmware makes its first disk. Then
+/// tries the two boot labels that override the boot check.
 pub(crate) fn medium_left_in(lab: &Lab) -> Result<()> {
     let run = InstallRun::installed(lab, "medium-left-in")?;
     let cd = BootMedia::Cd(&run.iso);
@@ -39,8 +39,8 @@ pub(crate) fn medium_left_in(lab: &Lab) -> Result<()> {
 }
 
 /// Boots with the media in, up to the login prompt of the installed system.
-fn boot_to_login<'r>(run: &'r InstallRun, medium: BootMedia) -> Result<QemuGuest<'r>> {
-    let mut guest = run.boot_media(medium)?;
+fn boot_to_login<'r>(run: &'r InstallRun, media: BootMedia) -> Result<QemuGuest<'r>> {
+    let mut guest = run.boot_media(media)?;
     guest.wait_for(INSTALLED_SYSTEM_FOUND, BOOT_TIMEOUT)?;
     guest.wait_for_login(BOOT_TIMEOUT)?;
     let console = guest.console();
@@ -52,8 +52,8 @@ fn boot_to_login<'r>(run: &'r InstallRun, medium: BootMedia) -> Result<QemuGuest
 }
 
 /// Boots with the media in until the node is done; returns what identifies its system.
-fn boot_until_done(run: &InstallRun, medium: BootMedia) -> Result<String> {
-    let mut guest = boot_to_login(run, medium)?;
+fn boot_until_done(run: &InstallRun, media: BootMedia) -> Result<String> {
+    let mut guest = boot_to_login(run, media)?;
     asserts::wait_until_done(run, &mut guest)?;
     let node = run.node();
     node.run(

@@ -35,11 +35,13 @@ pub(crate) fn refused(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "refused", FOUNDER_SERIAL, |site| {
         site["install"]["disk"]["serial"] = value("NO-SUCH-DISK");
     })?;
+
     let before: Vec<String> = fingerprints(&run)?;
     let mut guest = run.boot_image()?;
     guest.wait_for("NO-SUCH-DISK", BOOT_TIMEOUT)?;
     guest.wait_for("DATA1", BOOT_TIMEOUT)?;
     wait_for_screen_text(&mut guest, "The installation stopped")?;
+
     // A shell is offered on the console.
     guest.send("\necho LAB-$((6 * 7))\n")?;
     guest.wait_for("LAB-42", BOOT_TIMEOUT)?;

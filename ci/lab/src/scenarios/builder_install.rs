@@ -60,12 +60,11 @@ pub(crate) fn tool(lab: &Lab) -> Result<()> {
     let clone = directory.join("clone");
     std::fs::create_dir_all(&clone).with_context(|| format!("making {}", clone.display()))?;
     run_script(CLONE_SCRIPT, &[&path_arg(&clone)])?;
+
     // Kept from run to run, because it holds the compiled dependencies.
-    let built = path_arg(&lab.directory.join("cargo"));
-    let (repository, path) = (
-        format!("file://{}", path_arg(&clone)),
-        path_arg(&clone.join("builder")),
-    );
+    let cargo_target = path_arg(&lab.directory.join("cargo"));
+    let repository = format!("file://{}", path_arg(&clone));
+    let path = path_arg(&clone.join("builder"));
     let git = ["--git", &repository, "cias-builder"];
     let path = ["--path", &path];
     // The first way has to build the nodes' program; the second is given it.
@@ -73,14 +72,14 @@ pub(crate) fn tool(lab: &Lab) -> Result<()> {
         ("git", git.as_slice(), None),
         ("path", path.as_slice(), Some(&lab.programs.firstboot)),
     ];
-    for (name, from, node) in ways {
+    for (name, source_args, node_binary) in ways {
         let root = path_arg(&workstation.home().join(name));
         let mut call = bash_command(
             CARGO_INSTALL_SCRIPT,
-            &[&[&built, "--root", &root], from].concat(),
+            &[&[&cargo_target, "--root", &root], source_args].concat(),
         );
-        if let Some(node) = node {
-            call = call.env("CIAS_NODE_BINARY", node);
+        if let Some(node_binary) = node_binary {
+            call = call.env("CIAS_NODE_BINARY", node_binary);
         }
         run(call)?;
 
@@ -107,6 +106,7 @@ fn pack_twice() -> Result<()> {
         files.sort();
         Ok(files)
     };
+
     let packages = pack()?;
     let names: Vec<_> = packages.iter().map(|(path, _)| path.clone()).collect();
     ensure!(

@@ -95,8 +95,9 @@ pub(crate) fn busy_disks(lab: &Lab) -> Result<()> {
     {
         ensure!(*old == new, "{serial} was written to");
     }
-    // The policy works: the disk with foreign data was formatted, and the others are once they are
-    // free.
+
+    // The wipe policy is in force: the idle disk with foreign data was formatted, and the busy
+    // disks are formatted once they are free.
     node.assert_output("grep -c ' /data/' /proc/mounts", "3")?;
     node.run(STOP_USING_DISKS)?;
     node.run("cias run --stage provision --again")?;
@@ -106,13 +107,13 @@ pub(crate) fn busy_disks(lab: &Lab) -> Result<()> {
 /// Fingerprints of all [`BUSY_DISKS`], taken while the server is paused.
 fn fingerprints(run: &InstallRun, guest: &QemuGuest) -> Result<Vec<String>> {
     guest.qmp("stop", &json!({}))?;
-    let prints = || {
+    let read_all = || {
         BUSY_DISKS
             .iter()
             .map(|(serial, ..)| asserts::fingerprint(run.disk_image(serial)?))
             .collect()
     };
-    let found: Result<Vec<String>> = prints();
+    let found: Result<Vec<String>> = read_all();
     guest.qmp("cont", &json!({}))?;
     found.context("reading the disks")
 }

@@ -71,7 +71,7 @@ pub(crate) fn cold_boot(lab: &Lab) -> Result<()> {
             "found no probes in:\n{before}"
         );
 
-        // The servers by address: which of them became the Master varies.
+        // Which server has which address varies, because any of them may have become the Master.
         let servers = NODE_ADDRESSES
             .iter()
             .map(|address| fleet.index_of(address))
@@ -133,6 +133,7 @@ fn power_off_all(fleet: &Fleet, mut guests: Vec<QemuGuest>, is_clean_shutdown: b
             // Unwritten data is lost in a power cut, which is not what this tests.
             fleet.node(address).run("sync")?;
         }
+        // Dropping `guests` cuts their power.
         return Ok(());
     }
 

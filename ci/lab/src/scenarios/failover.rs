@@ -58,7 +58,7 @@ fn run(lab: &Lab, name: &str, fault: MasterFault) -> Result<()> {
     let environment = Surroundings::start(&fleet)?;
     let mut guests = fleet.start(0..3)?;
     let result = fail_over(lab, &fleet, &environment, &mut guests, fault);
-    keep_logs(&fleet);
+    save_logs(&fleet);
     result.map_err(|error| {
         let decisions = last_decisions(&fleet);
         if error.is::<DeadlineMissed>() {
@@ -89,7 +89,7 @@ fn last_decisions(fleet: &Fleet) -> String {
 
 /// Copies the logs of the nodes that answer into the scenario's directory: their disks go with the
 /// saved state.
-fn keep_logs(fleet: &Fleet) {
+fn save_logs(fleet: &Fleet) {
     const LOGS: &str = "cd /var/log && tail -n 400 cias/{master,agent,firstboot}.log && grep -hi 'keepalived\\|mfs' syslog";
     for address in NODE_ADDRESSES
         .into_iter()
@@ -144,48 +144,48 @@ fn fail_over<'f>(
     }
 
     let index = fleet.index_of(NODE_ADDRESSES[0])?;
-    let mut old = Some(guests.remove(index));
+    let mut old_master = Some(guests.remove(index));
     if fault == MasterFault::Killed {
         // Dropping a server cuts its power.
-        old = None;
+        old_master = None;
     }
     let begin = Instant::now();
-    let set_fault = |is_active: bool| match &old {
-        Some(old) if fault == MasterFault::Hung => old.set_hung(is_active),
-        _ => old
+    let set_fault = |is_active: bool| match &old_master {
+        Some(old_master) if fault == MasterFault::Hung => old_master.set_hung(is_active),
+        _ => old_master
             .iter()
             .flat_map(QemuGuest::ports)
             .try_for_each(|port| fleet.net.set_connected(port, !is_active)),
     };
     set_fault(true)?;
-    let order = wait_for_new_master(fleet, environment, guests, begin)?;
+    let addresses = wait_for_new_master(fleet, environment, guests, begin)?;
 
-    let name = fleet.node(order[1]).run("hostname")?;
-    wait_for_guest_writes(guests, &shared, &name)?;
+    let other_node_name = fleet.node(addresses[1]).run("hostname")?;
+    wait_for_guest_writes(guests, &shared, &other_node_name)?;
     ensure!(
-        shared.nodes() == [&*founder, &name],
+        shared.nodes() == [&*founder, &other_node_name],
         "found the guest 101 started on {:?}",
         shared.nodes()
     );
-    fleet.node(order[1]).run("qm stop 101")?;
+    fleet.node(addresses[1]).run("qm stop 101")?;
 
     set_fault(false)?;
-    let mut old = old.map_or_else(|| fleet.boot(index), Ok)?;
-    // A server that has run on must restart by itself.
-    old.wait_for("GNU GRUB", BOOT_TIMEOUT)?;
-    guests.push(old);
+    let mut old_master = old_master.map_or_else(|| fleet.boot(index), Ok)?;
+    // A Master that was isolated or hung must reset by itself.
+    old_master.wait_for("GNU GRUB", BOOT_TIMEOUT)?;
+    guests.push(old_master);
 
-    // A Master that gets no processor for 3 s rightly loses the role, so this is a deadline like
-    // others.
+    // A Master that gets no processor time for 3 s rightly loses the role. A second takeover
+    // therefore counts as a missed deadline, which CI retries.
     let takeovers = fleet
-        .node(order[0])
+        .node(addresses[0])
         .run("ls -d /var/lib/mfs/before-reign-*")?;
     ensure!(
         takeovers.lines().count() == 1,
         DeadlineMissed(format!("the role has moved more than once:\n{takeovers}"))
     );
 
-    check_former_master(fleet, guests, &order)?;
+    check_former_master(fleet, guests, &addresses)?;
     fleet
         .node(NODE_ADDRESSES[0])
         .assert_output("ls /etc/pve/local/qemu-server", "100.conf")?;
@@ -196,9 +196,9 @@ fn fail_over<'f>(
     );
     shared.verify_blocks(&fleet.node(NODE_ADDRESSES[0]).run(PRINT_GUEST_BLOCKS)?)?;
 
-    check_aftermath(fleet, environment, guests, order[0], fault)?;
+    check_aftermath(fleet, environment, guests, addresses[0], fault)?;
     if fault == MasterFault::Killed {
-        check_double_run_is_noticed(fleet, guests, &shared, &order)?;
+        check_double_run_is_noticed(fleet, guests, &shared, &addresses)?;
     }
     probe.finish()
 }
@@ -276,7 +276,7 @@ fn wait_for_new_master(
     } else {
         2
     };
-    let order = [
+    let addresses = [
         NODE_ADDRESSES[master],
         NODE_ADDRESSES[3 - master],
         NODE_ADDRESSES[0],
@@ -288,7 +288,7 @@ fn wait_for_new_master(
     saved_clusters::wait_for_condition(
         fleet,
         guests,
-        order[0],
+        addresses[0],
         serves,
         "new Master that lets servers join",
     )?;
@@ -296,7 +296,7 @@ fn wait_for_new_master(
     for address in &NODE_ADDRESSES[1..] {
         fleet.node(address).run("touch /root/enough")?;
     }
-    Ok(order)
+    Ok(addresses)
 }
 
 /// The new Master has run a Master's steps, no failure was reported, and an isolated Master has
@@ -345,22 +345,24 @@ fn wait_for_guest_writes(
     })
 }
 
-/// The check of the guest's disk can fail: two nodes run it at once, behind the back of Proxmox VE.
+/// Proves that the check of the guest's disk can fail, by running the guest on two nodes at once
+/// without Proxmox VE.
 fn check_double_run_is_noticed(
     fleet: &Fleet,
     guests: &mut [QemuGuest],
     sibling: &SiblingGuest,
-    order: &[&str; 3],
+    addresses: &[&str; 3],
 ) -> Result<()> {
     let start = format!(
         "exec -a kvm qm -pidfile /run/twice {} -drive {GUEST_DISK}",
         sibling.kvm_options()
     );
-    for address in &order[1..] {
+    for address in &addresses[1..] {
         fleet.node(address).run(&format!(
             "setsid -f bash -c '{start}' >/dev/null 2>&1 </dev/null"
         ))?;
     }
+
     let is_refused = |blocks: String| sibling.verify_blocks(&blocks).is_err().then_some(());
     guest::wait_until_all(
         guests,
@@ -369,7 +371,7 @@ fn check_double_run_is_noticed(
         |_| {
             Ok(sibling
                 .has_seen_corruption()
-                .then(|| fleet.node(order[0]).run(PRINT_GUEST_BLOCKS))
+                .then(|| fleet.node(addresses[0]).run(PRINT_GUEST_BLOCKS))
                 .transpose()?
                 .and_then(is_refused))
         },
@@ -388,7 +390,7 @@ fn start_writers(fleet: &Fleet) -> Result<()> {
 
 /// Waits until each writer has written two more files.
 fn wait_for_writers(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
-    NODE_ADDRESSES[1..].iter().try_for_each(|address| {
+    for address in &NODE_ADDRESSES[1..] {
         let before = fleet.node(address).run("wc -l </root/written")?;
         saved_clusters::wait_for_condition(
             fleet,
@@ -396,16 +398,22 @@ fn wait_for_writers(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
             address,
             &format!("[ $(wc -l </root/written) -gt $(({before} + 1)) ]"),
             "writer",
-        )
-    })
+        )?;
+    }
+    Ok(())
 }
 
-/// The former Master, the last of `order`, is an ordinary node and reads what the others wrote.
-fn check_former_master(fleet: &Fleet, guests: &mut [QemuGuest], order: &[&str; 3]) -> Result<()> {
-    let old = fleet.node(NODE_ADDRESSES[0]);
+/// The former Master, the last of `addresses`, is an ordinary node and reads what the others wrote.
+fn check_former_master(
+    fleet: &Fleet,
+    guests: &mut [QemuGuest],
+    addresses: &[&str; 3],
+) -> Result<()> {
+    let former_master = fleet.node(NODE_ADDRESSES[0]);
     guest::wait_until_all(guests, "answer of the former Master", BOOT_TIMEOUT, |_| {
         Ok(fleet.net.answers_ping(NODE_ADDRESSES[0])?.then_some(()))
     })?;
+
     let is_node = "grep -q ' /mnt/mfs fuse' /proc/mounts && grep -q '\"phase\": \"member\"' /run/cias/agent.json \
         && ls /var/lib/mfs/before-reign-*/metadata.mfs* && grep -q '3 of 3 voters are heard' /etc/issue";
     saved_clusters::wait_for_condition(
@@ -416,20 +424,20 @@ fn check_former_master(fleet: &Fleet, guests: &mut [QemuGuest], order: &[&str; 3
         "former Master that is a node",
     )?;
     guest::wait_until_all(guests, "former Master that is done", BOOT_TIMEOUT, |_| {
-        Ok(old.is_done()?.then_some(()))
+        Ok(former_master.is_done()?.then_some(()))
     })?;
 
-    service_checks::check_addresses(fleet, order)?;
-    old.assert_output("ss -Hltn 'sport = :9421' | wc -l", "0")?;
+    service_checks::check_addresses(fleet, addresses)?;
+    former_master.assert_output("ss -Hltn 'sport = :9421' | wc -l", "0")?;
     for address in &NODE_ADDRESSES[1..] {
         let written = fleet.node(address).run("cat /root/written")?;
-        let whole: usize = old
+        let intact: usize = former_master
             .run_with_stdin("md5sum -c | grep -c ': OK$'", &written)?
             .parse()?;
-        // A writer has one file at most within the Master's last second.
+        // Files of the Master's last second may be lost, and each writer has at most one of those.
         ensure!(
-            whole + 1 >= written.lines().count(),
-            "found {whole} of these files whole:\n{written}"
+            intact + 1 >= written.lines().count(),
+            "found {intact} of these files whole:\n{written}"
         );
     }
     Ok(())

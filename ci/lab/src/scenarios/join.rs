@@ -63,12 +63,12 @@ fn check_removed_node_stops(guest: &mut QemuGuest) -> Result<()> {
 /// Waits until the Master's configuration has the node `name`: it has begun to join, and is not in
 /// yet.
 fn wait_until_join_begun(fleet: &Fleet, guests: &mut [QemuGuest], name: &str) -> Result<()> {
-    let there = format!("grep -q {name} /etc/pve/cluster.conf");
+    let is_listed = format!("grep -q {name} /etc/pve/cluster.conf");
     saved_clusters::wait_for_condition_every(
         fleet,
         guests,
         NODE_ADDRESSES[0],
-        &there,
+        &is_listed,
         &format!("{name} in the Master's configuration"),
         0.2,
     )?;
@@ -121,6 +121,7 @@ pub(crate) fn late_joiner(lab: &Lab) -> Result<()> {
             &NODE_ADDRESSES[..=count],
             &mut phases,
         )?;
+
         let clock = |address: &str| -> Result<i64> {
             fleet
                 .node(address)
@@ -167,13 +168,14 @@ pub(crate) fn rejoin(lab: &Lab) -> Result<()> {
     let fleet = saved_clusters::saved_three_nodes(lab, "rejoin")?;
     let mut guests = fleet.start(0..3)?;
     let mut phases = PhaseTimes::begin();
+
     let index = fleet.index_of(NODE_ADDRESSES[2])?;
     let node = fleet.node(NODE_ADDRESSES[0]);
     drop(guests.remove(index));
     fleet.reinstall(index, &template)?;
     guests.insert(index, fleet.boot(index)?);
     phases.note("installed again");
-    // Until then the others still take it for the node that they know.
+    // Until the new installation is done, the others take it for the node that they know.
     guests[index].wait_for("10.254.1.2): done", BOOT_TIMEOUT)?;
     saved_clusters::wait_until_joined(&fleet, &mut guests, &NODE_ADDRESSES, &mut phases)?;
     saved_clusters::assert_cluster_complete(&fleet, &NODE_ADDRESSES)?;
@@ -187,6 +189,7 @@ pub(crate) fn rejoin(lab: &Lab) -> Result<()> {
         saved_clusters::read_ledger(&fleet, NODE_ADDRESSES[0])?.is_retired([10, 254, 1, 2].into()),
         "the ledger does not have the node as retired"
     );
+
     // The node boots with its old cluster configuration and key, and learns that it was removed.
     guests.insert(index, fleet.boot(index)?);
     check_removed_node_stops(&mut guests[index])?;

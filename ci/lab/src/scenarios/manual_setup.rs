@@ -61,10 +61,10 @@ pub(crate) fn manual_setup(lab: &Lab) -> Result<()> {
     check_refusal_without_terminal(&run, &servers[0])?;
     for guest in &guests {
         let console = guest.console();
-        let since = console.rsplit(KEY_ACCEPTED).next().unwrap_or_default();
+        let since_login = console.rsplit(KEY_ACCEPTED).next().unwrap_or_default();
         ensure!(
-            !since.contains("cias"),
-            "the console is the person's, and it said: {since}"
+            !since_login.contains("cias"),
+            "the console is the person's, and it said: {since_login}"
         );
     }
 

@@ -10,7 +10,7 @@ use crate::site::FOUNDER_SERIAL;
 /// What the installer says last before it writes to the system's disk, the second one of the bus.
 const COUNTDOWN_LINE: &str = "Press any key to stop. Erasing /dev/vdb";
 
-/// Seconds; long enough that the server is off before they end.
+/// The installer's countdown, long enough that the server is off before it ends.
 const COUNTDOWN_SECS: i64 = 600;
 
 /// Builds from an image that only a CD drive can start, and starts the result from each kind of
@@ -19,23 +19,23 @@ pub(crate) fn media(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "media", FOUNDER_SERIAL, |site| {
         site["install"]["countdown"] = toml_edit::value(COUNTDOWN_SECS);
     })?;
-    for medium in [
+    for boot_media in [
         BootMedia::UsbDrive(&run.iso),
         BootMedia::Disk(&run.iso),
         BootMedia::Cd(&run.iso),
     ] {
-        let mut guest = run.boot_media(medium)?;
+        let mut guest = run.boot_media(boot_media)?;
         guest
             .wait_for(COUNTDOWN_LINE, BOOT_TIMEOUT)
-            .with_context(|| format!("starting from {medium:?}"))?;
+            .with_context(|| format!("starting from {boot_media:?}"))?;
         // The installer sees a USB drive or a hard disk among its disks, and must refuse it.
         let console = guest.console();
         let is_refused = console
             .lines()
             .any(|line| line.contains("/dev/sda, ") && line.contains("refused"));
-        let is_disk = !matches!(medium, BootMedia::Cd(_));
-        ensure!(is_refused == is_disk, "{medium:?}:\n{console}");
-        eprintln!("lab: media: installer started from {medium:?}");
+        let is_disk = !matches!(boot_media, BootMedia::Cd(_));
+        ensure!(is_refused == is_disk, "{boot_media:?}:\n{console}");
+        eprintln!("lab: media: installer started from {boot_media:?}");
     }
     Ok(())
 }

@@ -78,10 +78,10 @@ pub(crate) fn one_node(lab: &Lab) -> Result<()> {
     node.run("until [ -z \"$(pidof -x rc)\" ] && grep -q '^CIAS ' /etc/issue; do sleep 0.2; done")?;
 
     // A second run changes nothing.
-    let state = "md5sum /etc/fstab /etc/hosts /etc/network/interfaces /etc/hostname; dumpe2fs -h /dev/vda 2>/dev/null | grep UUID";
-    let before = node.run(state)?;
+    let print_state = "md5sum /etc/fstab /etc/hosts /etc/network/interfaces /etc/hostname; dumpe2fs -h /dev/vda 2>/dev/null | grep UUID";
+    let before = node.run(print_state)?;
     node.run("cias run")?;
-    node.assert_output(state, &before)?;
+    node.assert_output(print_state, &before)?;
 
     asserts::password_login(&mut guest)?;
     drop(guest);
@@ -133,8 +133,8 @@ pub(crate) fn used_disk(lab: &Lab) -> Result<()> {
 /// identity.
 pub(crate) fn not_founder(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::installed(lab, "not-founder")?;
-    // Only the serial number tells it from the founder, and nothing reads that before the first
-    // boot.
+    // Only the serial number distinguishes this server from the founder, and nothing reads it
+    // before the first boot.
     "LAB-OTHER".clone_into(&mut run.machine.serial);
     let mut guest = run.boot()?;
     asserts::password_login(&mut guest)?;

@@ -81,8 +81,8 @@ pub(crate) fn package(lab: &Lab) -> Result<()> {
     lint(&root.join("tmp").join(our_package))?;
 
     let chroot = Chroot(&root);
-    let inittab = ["-c", "grep -c . /etc/inittab; sha256sum </etc/inittab"];
-    let init_before = chroot.run("sh", &inittab)?.stdout;
+    let hash_inittab = ["-c", "grep -c . /etc/inittab; sha256sum </etc/inittab"];
+    let inittab_before = chroot.run("sh", &hash_inittab)?.stdout;
     let before = chroot.leftover_files()?;
     ensure!(
         before.is_empty(),
@@ -110,19 +110,20 @@ pub(crate) fn package(lab: &Lab) -> Result<()> {
     for (path, wanted) in MODES_AND_OWNERS {
         chroot.assert_prints("stat", &["-c", "%a %U:%G", path], wanted)?;
     }
-    let others = "dpkg-query -L cias-firstboot | xargs stat -c '%U:%G' | sort -u";
-    chroot.assert_prints("sh", &["-c", others], "root:root")?;
-    let links = [
+    let list_owners = "dpkg-query -L cias-firstboot | xargs stat -c '%U:%G' | sort -u";
+    chroot.assert_prints("sh", &["-c", list_owners], "root:root")?;
+
+    let list_boot_links = [
         "-c",
         "ls /etc/rcS.d /etc/rc2.d | grep -o 'S[0-9]*cias.*' | sed 's/S[0-9]*//' | sort",
     ];
-    chroot.assert_prints("sh", &links, "cias-identity\ncias-provision")?;
+    chroot.assert_prints("sh", &list_boot_links, "cias-identity\ncias-provision")?;
 
-    let entries = [
+    let count_agent_entries = [
         "-c",
         "grep -c '^cias:2345:respawn:/usr/sbin/cias-firstboot agent$' /etc/inittab || true",
     ];
-    chroot.assert_prints("sh", &entries, "1")?;
+    chroot.assert_prints("sh", &count_agent_entries, "1")?;
 
     // What an administrator changed, and the site, outlive an upgrade and a removal.
     std::fs::write(root.join("etc/cias/site.toml"), "secret").context("writing a site")?;
@@ -135,8 +136,8 @@ pub(crate) fn package(lab: &Lab) -> Result<()> {
     chroot.run("dpkg", &["-i", &format!("/tmp/{}", newer.file_name())])?;
     chroot.assert_prints("dpkg-query", &status, "install ok installed 9.9.9")?;
     chroot.assert_prints("tail", &["-n", "1", "/etc/init.d/cias-provision"], "# mine")?;
-    chroot.assert_prints("sh", &links, "cias-identity\ncias-provision")?;
-    chroot.assert_prints("sh", &entries, "1")?;
+    chroot.assert_prints("sh", &list_boot_links, "cias-identity\ncias-provision")?;
+    chroot.assert_prints("sh", &count_agent_entries, "1")?;
 
     chroot.run("dpkg", &["-r", "cias-firstboot"])?;
     ensure!(
@@ -146,7 +147,7 @@ pub(crate) fn package(lab: &Lab) -> Result<()> {
     chroot.assert_prints("cat", &["/etc/cias/site.toml"], "secret")?;
 
     chroot.run("dpkg", &["-P", "cias-firstboot"])?;
-    chroot.assert_prints("sh", &inittab, init_before.trim())?;
+    chroot.assert_prints("sh", &hash_inittab, inittab_before.trim())?;
     let left = chroot.leftover_files()?;
     ensure!(left.is_empty(), "a purge left: {left}");
     crate::cache::remove(&root)

@@ -25,7 +25,7 @@ pub(crate) const SCENARIO: Scenario = Scenario {
 /// The ISO that the README's commands make.
 pub(crate) const ISO_NAME: &str = "cluster.iso";
 
-/// Writes a file on the shared storage. It fails until each of its chunks has two copies.
+/// Writes a file on the shared storage, and fails unless its chunk has two copies.
 const WRITE_FILE: &str = "rm -f /mnt/mfs/a/kept; seq 99999 | dd of=/mnt/mfs/a/kept conv=fsync && mfsfileinfo /mnt/mfs/a/kept | grep 'copy 2'";
 
 /// Reads that file back, and writes another one.

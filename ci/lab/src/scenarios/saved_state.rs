@@ -10,7 +10,7 @@ use crate::harness::saved_clusters;
 /// A founder's processes and clocks resume twice from the same state, and both servers hear each
 /// other again.
 pub(crate) fn saved_fleet(lab: &Lab) -> Result<()> {
-    let mut before = None;
+    let mut previous_round = None;
     for round in 0..2 {
         let fleet = saved_clusters::saved_elected_pair(lab, "saved-fleet")?;
         let start = std::time::Instant::now();
@@ -32,14 +32,15 @@ pub(crate) fn saved_fleet(lab: &Lab) -> Result<()> {
             .run("cut -d ' ' -f 1 /proc/uptime")?
             .parse()
             .context("reading the uptime")?;
-        if let Some((old, up)) = before.replace((boot.clone(), uptime)) {
+        let earlier = previous_round.replace((boot.clone(), uptime));
+        if let Some((earlier_boot, earlier_uptime)) = earlier {
             ensure!(
-                old == boot,
-                "the second time found {boot:?}, wanted {old:?}"
+                earlier_boot == boot,
+                "the second time found {boot:?}, wanted {earlier_boot:?}"
             );
             ensure!(
-                (uptime - up).abs() < 60.0,
-                "found an uptime of {uptime} s, wanted one near {up} s"
+                (uptime - earlier_uptime).abs() < 60.0,
+                "found an uptime of {uptime} s, wanted one near {earlier_uptime} s"
             );
         }
 

@@ -27,7 +27,7 @@ pub(crate) fn two_sites(lab: &Lab) -> Result<()> {
 
 /// Two sites that share nothing but the wire.
 fn with_separate_addresses(lab: &Lab) -> Result<()> {
-    let apart = |site: &mut DocumentMut| {
+    let use_other_addresses = |site: &mut DocumentMut| {
         let (founder, _, cluster) = SITES[1];
         site["site"]["cluster_name"] = value(cluster);
         site["site"]["rack"] = value("rack-b");
@@ -37,7 +37,7 @@ fn with_separate_addresses(lab: &Lab) -> Result<()> {
     };
 
     let mut fleet = Fleet::new(lab, "two-sites", &DiskTemplate::unpinned(lab)?, 2)?;
-    let other = other_site_template(lab, "other-site", apart)?;
+    let other = other_site_template(lab, "other-site", use_other_addresses)?;
     fleet.add(&other)?;
     fleet.add(&other)?;
     let mut guests = fleet.start(0..4)?;
@@ -70,12 +70,12 @@ fn with_separate_addresses(lab: &Lab) -> Result<()> {
             "{name}: found the nodes {found:?}, wanted {founder} and {node}"
         );
 
-        let there = fleet.node(node);
+        let joined_node = fleet.node(node);
         guest::wait_until_all(
             &mut guests,
             &format!("done at {node}"),
             BOOT_TIMEOUT,
-            |_| Ok(there.is_done()?.then_some(())),
+            |_| Ok(joined_node.is_done()?.then_some(())),
         )?;
     }
     Ok(())

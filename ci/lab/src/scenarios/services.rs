@@ -31,6 +31,7 @@ pub fn services(lab: &Lab) -> Result<()> {
     })?;
     saved_clusters::assert_cluster_complete(&fleet, &NODE_ADDRESSES)?;
     phases.note("the cluster goes on");
+
     check_services(
         &fleet,
         &mut guests,
@@ -38,12 +39,16 @@ pub fn services(lab: &Lab) -> Result<()> {
         (&NODE_ADDRESSES, 2),
         &mut phases,
     )?;
+
     service_checks::check_strangers_refused(&fleet, NODE_ADDRESSES[1])?;
     phases.note("a stranger is refused");
+
     service_checks::check_killed_daemons_return(&fleet, &mut guests, NODE_ADDRESSES[2])?;
     phases.note("what was killed is back");
+
     check_cron_jobs(&fleet, &mut guests)?;
     phases.note("jobs run");
+
     notification_checks::assert_notifications_arrive(lab, &fleet, &mut guests, &environment)?;
     phases.note("what happened is told");
     phases.print_and_save(&fleet.directory.join(PHASES_FILE))
@@ -70,6 +75,7 @@ pub(crate) fn one_node(lab: &Lab) -> Result<()> {
     )?;
     service_checks::check_storages_defined(&fleet, &mut guests, &NODE_ADDRESSES[..1], false)?;
     phases.note("a NAS that is off stalls nothing");
+
     environment.nas.power_on()?;
     saved_clusters::wait_until_founder_serves(&fleet, &mut guests)?;
 

@@ -48,11 +48,11 @@ fn serve_client(mut client: &TcpStream, keep: &mut dyn FnMut(WebhookPost)) -> st
 }
 
 /// Reads a POST request; `None` for every other one.
-fn read_post(from: &mut impl BufRead) -> std::io::Result<Option<WebhookPost>> {
+fn read_post(reader: &mut impl BufRead) -> std::io::Result<Option<WebhookPost>> {
     let mut head = Vec::new();
     loop {
         let mut line = String::new();
-        if from.read_line(&mut line)? == 0 {
+        if reader.read_line(&mut line)? == 0 {
             return Ok(None);
         }
         let line = line.trim_end();
@@ -62,11 +62,11 @@ fn read_post(from: &mut impl BufRead) -> std::io::Result<Option<WebhookPost>> {
         head.push(line.to_owned());
     }
 
-    let first: Vec<&str> = head
+    let request_line: Vec<&str> = head
         .first()
         .map(|line| line.split(' ').collect())
         .unwrap_or_default();
-    let ["POST", path, version] = first.as_slice() else {
+    let ["POST", path, version] = request_line.as_slice() else {
         return Ok(None);
     };
 
@@ -80,19 +80,22 @@ fn read_post(from: &mut impl BufRead) -> std::io::Result<Option<WebhookPost>> {
     let length = field("Content-Length")
         .and_then(|text| text.parse().ok())
         .filter(|length| *length <= MAX_BODY_BYTES);
-    let (Some(length), true) = (length, version.starts_with("HTTP/1.")) else {
+    let Some(length) = length else {
         return Ok(None);
     };
+    if !version.starts_with("HTTP/1.") {
+        return Ok(None);
+    }
 
     let mut body = vec![0; length];
-    from.read_exact(&mut body)?;
+    reader.read_exact(&mut body)?;
     let Ok(body) = String::from_utf8(body) else {
         return Ok(None);
     };
-    let kind = field("Content-Type").unwrap_or_default().to_owned();
+    let content_type = field("Content-Type").unwrap_or_default().to_owned();
     Ok(Some(WebhookPost {
         path: (*path).to_owned(),
-        content_type: kind,
+        content_type,
         body,
     }))
 }
@@ -103,9 +106,9 @@ mod tests {
 
     #[test]
     fn a_request_of_wget_is_kept_whole_and_others_are_refused() {
-        let of = |text: &str| read_post(&mut text.as_bytes()).unwrap();
+        let read = |text: &str| read_post(&mut text.as_bytes()).unwrap();
         let head = "POST /T0KEN HTTP/1.1\r\nUser-Agent: Wget/1.13.4 (linux-gnu)\r\nContent-Type: application/json\r\ncontent-length: 17\r\n\r\n";
-        let post = of(&format!("{head}{{\"event\":\"test\"}}\nmore")).unwrap();
+        let post = read(&format!("{head}{{\"event\":\"test\"}}\nmore")).unwrap();
         assert_eq!(
             (post.path.as_str(), post.content_type.as_str()),
             ("/T0KEN", "application/json")
@@ -122,14 +125,14 @@ mod tests {
             "POST / HTTP/2\r\nContent-Length: 0\r\n\r\n",
             "rubbish\r\n\r\n",
         ] {
-            assert_eq!(of(other), None, "{other:?}");
+            assert_eq!(read(other), None, "{other:?}");
         }
         assert!(
             read_post(&mut "POST / HTTP/1.1\r\nContent-Length: 5\r\n\r\nabc".as_bytes()).is_err(),
             "cut off"
         );
         assert_eq!(
-            of("POST / HTTP/1.0\r\nContent-Length: 0\r\n\r\n")
+            read("POST / HTTP/1.0\r\nContent-Length: 0\r\n\r\n")
                 .unwrap()
                 .json(),
             serde_json::Value::Null

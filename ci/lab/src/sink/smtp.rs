@@ -19,7 +19,7 @@ pub(crate) struct Mail {
     pub(crate) from: String,
     /// The envelope's recipients.
     pub(crate) to: Vec<String>,
-    /// Head and body, with a line feed behind each line.
+    /// Head and body, with a line feed after each line.
     pub(crate) text: String,
 }
 
@@ -27,8 +27,8 @@ impl Mail {
     /// The value of a header field; folded lines are joined.
     pub(crate) fn header(&self, name: &str) -> Option<String> {
         let head = self.text.split("\n\n").next().unwrap_or_default();
-        let plain = head.replace("\n ", " ").replace("\n\t", " ");
-        plain.lines().find_map(|line| {
+        let unfolded = head.replace("\n ", " ").replace("\n\t", " ");
+        unfolded.lines().find_map(|line| {
             let (found, value) = line.split_once(':')?;
             found
                 .eq_ignore_ascii_case(name)
@@ -52,7 +52,7 @@ fn serve_client(mut client: &TcpStream, keep: &mut dyn FnMut(Mail)) -> std::io::
         let SmtpReply {
             text,
             mail,
-            ends_session: ends,
+            ends_session,
         } = session.handle_line(text.trim_end_matches(['\r', '\n']));
         // The mail is kept before the client gets the answer, so that whoever looks after that
         // finds it.
@@ -60,7 +60,7 @@ fn serve_client(mut client: &TcpStream, keep: &mut dyn FnMut(Mail)) -> std::io::
             keep(mail);
         }
         client.write_all(text.as_bytes())?;
-        if ends {
+        if ends_session {
             break;
         }
         line.clear();

@@ -326,15 +326,15 @@ fn check_former_master(round: &SoakRound, index: usize, voters: usize) -> Result
 
 fn killed(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| round.power_off(0))?;
-    let new = round.wait_for_successor(0)?;
+    let new_master = round.wait_for_successor(0)?;
     for text in [
         "pve-rack-a-0-1 was last heard",
         "metadata restored from",
         "clients write again",
     ] {
-        round.wait_for_mail(new, text)?;
+        round.wait_for_mail(new_master, text)?;
     }
-    round.nodes[3 - new]
+    round.nodes[3 - new_master]
         .run("cias status | grep 'is the Master in term .*; 2 of 3 voters are heard'")?;
     round.wait_for_writers()?;
 
@@ -359,7 +359,7 @@ fn isolated(round: &mut SoakRound) -> Result<()> {
 }
 
 /// The whole machine hangs. Its keepalived, which has the highest priority, is the first program to
-/// go on.
+/// resume.
 fn hung(round: &mut SoakRound) -> Result<()> {
     const KEEPALIVED: &str = "$(cat /run/keepalived.pid /run/vrrp.pid)";
     round.inject_lossy_fault(|round| {
@@ -367,7 +367,7 @@ fn hung(round: &mut SoakRound) -> Result<()> {
         round.nodes[0].run("kill -STOP -1")?;
         Ok(())
     })?;
-    let new = round.wait_for_successor(0)?;
+    let new_master = round.wait_for_successor(0)?;
     round.wait_for_writers()?;
     let term = round.term()?;
 
@@ -375,39 +375,40 @@ fn hung(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run(&format!("kill -CONT {KEEPALIVED}"))?;
     let woken = Instant::now();
     round.wait_until("some adverts", |round| {
-        round.master() != Some(new) || woken.elapsed() > Duration::from_secs(4)
+        round.master() != Some(new_master) || woken.elapsed() > Duration::from_secs(4)
     })?;
     ensure!(
-        round.master() == Some(new),
+        round.master() == Some(new_master),
         "the former Master's keepalived has taken the address from its successor"
     );
+
     round.nodes[0].run("kill -CONT -1")?;
     check_former_master(round, 0, 3)?;
     ensure!(round.term()? == term, "the role has moved again");
     Ok(())
 }
 
-/// Both spellings of the original plan's script, and the command for another node. Nothing may be
-/// lost.
+/// Moves the role by hand: with both spellings of the original plan's script, and with
+/// `cias switch NODE`. Nothing may be lost.
 fn by_hand(round: &mut SoakRound) -> Result<()> {
     ensure!(
         round.nodes[0].output("cias switch nobody")?.code == 3,
         "an unknown node is not refused"
     );
-    for (on, name, arguments, to) in [
+    for (caller, name, arguments, target) in [
         (1, "dlll_cias-switch_to_master.sh", "", 1),
         (2, "dlll_cias-swtich_to_master.sh", "", 2),
         (1, "cias", "switch pve-rack-a-0-1", 0),
     ] {
-        round.nodes[on].run(&format!(
+        round.nodes[caller].run(&format!(
             "ln -s /usr/sbin/cias-firstboot /run/cias/{name} && /run/cias/{name} {arguments}"
         ))?;
         ensure!(
-            round.master() == Some(to),
-            "found {:?} as the Master, wanted {to}",
+            round.master() == Some(target),
+            "found {:?} as the Master, wanted {target}",
             round.master()
         );
-        round.wait_for_mail(to, "no change is missing")?;
+        round.wait_for_mail(target, "no change is missing")?;
         round.wait_for_writers()?;
         round.wait_until_healthy(3)?;
     }
@@ -417,6 +418,7 @@ fn by_hand(round: &mut SoakRound) -> Result<()> {
     for node in &round.nodes {
         node.run("grep nopreempt /etc/keepalived/keepalived.conf")?;
     }
+
     let refused = round.nodes[1].output("cias switch")?;
     ensure!(
         refused.code == 5 && refused.stderr.contains("10.254.1.2 is away"),
@@ -434,7 +436,8 @@ fn stall_elector(round: &mut SoakRound, seconds: u8) -> Result<()> {
     round.wait_until_healthy(3)
 }
 
-/// Only the kernel is left to close the ports.
+/// The election daemon and the failover manager hang, so only the kernel's firewall rules can close
+/// the metadata server's ports when the lease ends.
 fn programs_hang(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
         round.nodes[0].run(&format!("kill -STOP {ELECTOR_PID} {FAILOVER_MANAGER_PID}"))?;
@@ -499,6 +502,7 @@ fn killed_twice(round: &mut SoakRound) -> Result<()> {
         })
     };
     round.wait_until("a takeover", |round| successor(round).is_some())?;
+
     let second = successor(round).context("finding the successor")?;
     sleep(Duration::from_millis(fastrand::u64(0..2500)));
     round.inject_lossy_fault(|round| round.power_off(second))?;
@@ -508,6 +512,7 @@ fn killed_twice(round: &mut SoakRound) -> Result<()> {
     round.wait_until_healthy(3)
 }
 
+/// The only possible successor has a stale metalogger, and must fetch the third node's metadata.
 fn freshest_elsewhere(round: &mut SoakRound) -> Result<()> {
     round.nodes[2].run("service keepalived stop")?;
     round.nodes[1].run(&format!(
@@ -606,8 +611,8 @@ fn last_node(round: &mut SoakRound) -> Result<()> {
     check_former_master(round, 0, 2)
 }
 
-/// The founder of two, which counts twice, hands over and gives its votes back. Nothing may be
-/// lost.
+/// The founder of two nodes, which has two votes, shuts down: it hands the role over and gives its
+/// votes back. Nothing may be lost.
 fn shutdown(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run("cias end-services")?;
     round.power_off(0)?;

@@ -35,9 +35,9 @@ fn add_site_keys(round: &SoakRound, index: usize, keys: &str) -> Result<()> {
         daemons.trim()
     );
     round.wait_until("the new site file", |_| node.run(&have_ended).is_ok())?;
-    let ended = node.view().map(|view| view.written_at);
+    let last_written_at = node.view().map(|view| view.written_at);
     round.wait_until("the new election daemon", |_| {
-        node.view().map(|view| view.written_at) > ended
+        node.view().map(|view| view.written_at) > last_written_at
     })
 }
 
@@ -49,7 +49,7 @@ fn add_site_keys_everywhere(round: &SoakRound, keys: &str) -> Result<()> {
     round.wait_until_healthy(round.nodes.len())
 }
 
-/// Gives a node the list of members, which the agent keeps on a whole node.
+/// Writes a node's list of peers. On a real node the agent does this, but a soak node has none.
 fn list_members(round: &SoakRound, index: usize) -> Result<()> {
     let members = round.nodes.iter().map(|node| ClusterPeer {
         name: node.identity.name.clone(),
@@ -111,7 +111,7 @@ fn read_guest_journal(round: &SoakRound, id: u32) -> String {
 /// that it runs.
 fn wait_for_guest_writes(round: &SoakRound, index: usize, id: u32) -> Result<()> {
     let node = &round.nodes[index];
-    let name = &round.nodes[index].identity.name;
+    let name = &node.identity.name;
     let before = read_guest_journal(round, id).matches(name).count();
     round.wait_until(&format!("the guest {id} on {name}"), |round| {
         let mut views = round
@@ -142,6 +142,7 @@ fn wait_for_guest_move(round: &SoakRound, index: usize, id: u32) -> Result<()> {
 fn assert_ran_on(round: &SoakRound, id: u32, nodes: &[usize], keeps_disk: bool) -> Result<()> {
     let last = &round.nodes[nodes[nodes.len() - 1]];
     last.run(&format!("qm stop {id}"))?;
+
     let journal = read_guest_journal(round, id);
     let mut found: Vec<&str> = journal.lines().map(|line| line[9..].trim()).collect();
     found.dedup();
@@ -200,8 +201,12 @@ pub(crate) fn killed(round: &mut SoakRound) -> Result<()> {
 
     let begin = Instant::now();
     round.inject_lossy_fault(|round| round.power_off(0))?;
-    let new = round.wait_for_successor(0)?;
-    let wanted = [(100, new), (101, 3 - new), (102, 3 - new)];
+    let new_master = round.wait_for_successor(0)?;
+    let wanted = [
+        (100, new_master),
+        (101, 3 - new_master),
+        (102, 3 - new_master),
+    ];
     round.wait_until("the guests", |round| {
         wanted.iter().all(|(id, index)| {
             read_guest_journal(round, *id)
@@ -211,16 +216,17 @@ pub(crate) fn killed(round: &mut SoakRound) -> Result<()> {
         })
     })?;
     round.guest_recovery_time = Some(begin.elapsed());
+
     for text in [
         "clients write again",
         "zentyal.tar.vma",
         "with its own disks",
         "guest 103 of pve-rack-a-0-1 STAYS DOWN",
     ] {
-        round.wait_for_mail(new, text)?;
+        round.wait_for_mail(new_master, text)?;
     }
     ensure!(
-        round.nodes[new].mails().matches("Subject:").count() == 1,
+        round.nodes[new_master].mails().matches("Subject:").count() == 1,
         "found more than one mail"
     );
 
@@ -229,9 +235,10 @@ pub(crate) fn killed(round: &mut SoakRound) -> Result<()> {
     round.wait_for_mail(0, "has set the disks of guest 102 aside")?;
     round.nodes[0].run("ls /etc/pve/local/qemu-server/104.conf && qm start 103")?;
     wait_for_guest_writes(round, 0, 103)?;
-    wanted
-        .iter()
-        .try_for_each(|(id, index)| assert_ran_on(round, *id, &[0, *index], *id == 101))
+    for (id, index) in wanted {
+        assert_ran_on(round, id, &[0, index], id == 101)?;
+    }
+    Ok(())
 }
 
 /// A node is cut off and comes back, with a write of its guest still in its mount. Its local guest
@@ -261,10 +268,12 @@ pub(crate) fn isolated(round: &mut SoakRound) -> Result<()> {
     round.wait_until("a reset", |round| round.nodes[2].wants_reset())?;
     round.nodes[2].run("grep 'old copy of 100 has shut down cleanly' /var/log/cias/master.log")?;
     let gateway_writes = read_guest_journal(round, 100);
+
     // A reset may come late, and the mount tries again meanwhile.
     round.let_time_pass(Duration::from_secs(20))?;
     wait_for_reset(round, 2)?;
     round.boot(2)?;
+
     round.wait_until("an empty journal", |round| {
         round.nodes[0]
             .run("! find /etc/pve/priv/cias/moves /etc/pve/priv/cias/taken -type f | grep .")
@@ -280,8 +289,8 @@ pub(crate) fn isolated(round: &mut SoakRound) -> Result<()> {
     assert_ran_on(round, 101, &[2, 1], true)
 }
 
-/// An election daemon that is stopped cleanly disarms the watchdog. One that hangs leaves the
-/// guests to it.
+/// An election daemon that is stopped cleanly disarms the watchdog. If it hangs, the watchdog
+/// resets the node, and the guests move.
 pub(crate) fn elector_hangs(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
     round.nodes[2].run(&format!("touch /etc/no-guard && kill {ELECTOR_PID}"))?;
@@ -290,6 +299,7 @@ pub(crate) fn elector_hangs(round: &mut SoakRound) -> Result<()> {
         !round.nodes[2].wants_reset(),
         "the watchdog stays armed after its election daemon was stopped"
     );
+
     round.nodes[2].run("rm /etc/no-guard")?;
     round.wait_until("the watchdog", |round| {
         round.nodes[2]
@@ -329,12 +339,8 @@ pub(crate) fn switch_off(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 0, 102, "local")?;
     start_guest(round, 2, 101, "a_mfs")?;
     wait_until_classified(round, 0, 102, FencingClass::Local)?;
-    round.inject_lossy_fault(|round| {
-        round
-            .nodes
-            .iter()
-            .try_for_each(|node| node.set_connected(false))
-    })?;
+
+    round.inject_lossy_fault(|round| round.set_all_connected(false))?;
     round.let_time_pass(Duration::from_mins(1))?;
     ensure!(
         round.master().is_none(),
@@ -345,10 +351,8 @@ pub(crate) fn switch_off(round: &mut SoakRound) -> Result<()> {
         "a shared guest runs without a Master"
     );
     wait_for_guest_writes(round, 0, 102)?;
-    round
-        .nodes
-        .iter()
-        .try_for_each(|node| node.set_connected(true))?;
+
+    round.set_all_connected(true)?;
     round.wait_until_healthy(3)?;
     for (id, index) in [(102, 0), (101, 2)] {
         wait_for_guest_writes(round, index, id)?;
@@ -361,8 +365,8 @@ pub(crate) fn switch_off(round: &mut SoakRound) -> Result<()> {
     Ok(())
 }
 
-/// With `leave` the guests of the second of two nodes run on while it is cut off, and move on the
-/// administrator's command.
+/// With `guests.takeover = "leave"`, the guests of the second of two nodes keep running while it is
+/// cut off, and move only on the administrator's command.
 pub(crate) fn left(round: &mut SoakRound) -> Result<()> {
     for node in &round.nodes {
         node.run("printf '[guests]\\ntakeover = \"leave\"\\n[master]\\nwatchdog = \"off\"\\n' >>/etc/cias/site.toml")?;
@@ -373,6 +377,7 @@ pub(crate) fn left(round: &mut SoakRound) -> Result<()> {
     round.wait_until_healthy(2)?;
     start_guest(round, 1, 101, "a_mfs")?;
     start_guest(round, 1, 102, "local")?;
+
     let declare_dead = |round: &SoakRound, name: &str, typed: &str, wanted| {
         let output = round.nodes[0].output(&format!("echo {typed} | cias dead {name}"))?;
         ensure!(
@@ -383,13 +388,16 @@ pub(crate) fn left(round: &mut SoakRound) -> Result<()> {
     };
     declare_dead(round, "nobody", "nobody", 3)?;
     declare_dead(round, "pve-rack-a-1-1", "pve-rack-a-1-1", 5)?;
+
     round.nodes[1].set_connected(false)?;
     round.wait_for_mail(0, "`cias dead pve-rack-a-1-1`")?;
     wait_for_guest_writes(round, 1, 102)?;
+
     round.power_off(1)?;
     declare_dead(round, "pve-rack-a-1-1", "yes", 5)?;
     declare_dead(round, "PVE-RACK-A-1-1.example.com", "pve-rack-a-1-1", 0)?;
     wait_for_guest_writes(round, 0, 101)?;
+
     round.boot(1)?;
     round.wait_until_healthy(2)?;
     round.start_writers_on(1)?;

@@ -30,14 +30,14 @@ pub(crate) fn server_hangs(round: &mut SoakRound) -> Result<()> {
         Ok(())
     })?;
     assert_role_stays(round, 50)?;
-    let new = round.wait_for_successor(0)?;
-    round.wait_for_mail(new, "pve-rack-a-0-1: its metadata server has hung")?;
+    let new_master = round.wait_for_successor(0)?;
+    round.wait_for_mail(new_master, "pve-rack-a-0-1: its metadata server has hung")?;
     round.wait_until_healthy(3)
 }
 
 /// All nodes lose `/etc/pve`, which moves nothing. Then all but the Master get it back.
 pub(crate) fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
-    let give_back = |round: &SoakRound, index: usize| -> Result<()> {
+    let restore_etc_pve = |round: &SoakRound, index: usize| -> Result<()> {
         round.nodes[index].run("mv /etc/pve/gone /etc/pve/local")?;
         Ok(())
     };
@@ -46,11 +46,11 @@ pub(crate) fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
     }
     assert_role_stays(round, 45)?;
 
-    give_back(round, 1)?;
-    give_back(round, 2)?;
-    let new = round.wait_for_successor(0)?;
-    round.wait_for_mail(new, "pve-rack-a-0-1: its /etc/pve is not mounted")?;
-    give_back(round, 0)?;
+    restore_etc_pve(round, 1)?;
+    restore_etc_pve(round, 2)?;
+    let new_master = round.wait_for_successor(0)?;
+    round.wait_for_mail(new_master, "pve-rack-a-0-1: its /etc/pve is not mounted")?;
+    restore_etc_pve(round, 0)?;
     round.wait_until_healthy(3)
 }
 
@@ -69,6 +69,7 @@ pub(crate) fn disk_full(round: &mut SoakRound) -> Result<()> {
     round.wait_for_mail(second, "pve-rack-a-1-1: its system disk is full")?;
     round.nodes[second].run("cias release")?;
     round.wait_for_writers()?;
+
     let third = 2 - second;
     round.wait_until("a node that could succeed it", |round| {
         round.nodes[third]
@@ -98,14 +99,14 @@ pub(crate) fn disk_read_only(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run(
         "mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias",
     )?;
-    let new = round.wait_for_successor(0)?;
-    round.wait_for_mail(new, "pve-rack-a-0-1: its system disk is read-only")?;
+    let new_master = round.wait_for_successor(0)?;
+    round.wait_for_mail(new_master, "pve-rack-a-0-1: its system disk is read-only")?;
     round.nodes[0].run("umount /var/lib/cias")?;
     round.wait_until_healthy(3)
 }
 
-/// There is no Master for longer than a mount of earlier releases waited. A write of that time must
-/// not fail.
+/// There is no Master for longer than the mounts of earlier releases would wait. A write that is
+/// issued meanwhile must not fail.
 pub(crate) fn master_away(round: &mut SoakRound) -> Result<()> {
     const AWAY: Duration = Duration::from_mins(4);
     round.nodes[1].run("echo before >/mnt/mfs/disk && mkfifo /run/opened /run/go")?;
@@ -113,10 +114,10 @@ pub(crate) fn master_away(round: &mut SoakRound) -> Result<()> {
         "(exec 3<>/mnt/mfs/disk; : >/run/opened; cat /run/go; echo after. | dd conv=fsync >&3; echo $? >/run/result) \
          >/dev/null 2>&1 & cat /run/opened",
     )?;
+
     round.inject_lossy_fault(|round| {
-        [0, 2]
-            .into_iter()
-            .try_for_each(|index| round.power_off(index))
+        round.power_off(0)?;
+        round.power_off(2)
     })?;
     round.nodes[1].run(": >/run/go")?;
     let begin = Instant::now();

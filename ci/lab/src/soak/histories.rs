@@ -12,8 +12,8 @@ use crate::net::LAB_ADDRESS;
 /// Succeeds if a node's chunkserver runs.
 const CHUNKSERVER_RUNS: &str = "mfschunkserver test 2>&1 | grep pid:";
 
-/// The founder of two is only cut off when the other node goes on alone, and both write to one
-/// chunk.
+/// A split brain: the second of two nodes is promoted while the founder is merely cut off, and both
+/// write to the same chunk.
 pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
     let write = |text: &str| format!("echo {text} | dd of=/mnt/mfs/disk conv=fsync,notrunc");
     round.nodes[0].run(&format!(
@@ -21,6 +21,7 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
         write("before")
     ))?;
     round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
+
     // Two Masters are this fault's premise, so the probe must not find the founder when it is back.
     round.nodes[0].run(&format!(
         "iptables -t raw -I PREROUTING -s {LAB_ADDRESS} -p tcp --dport 9421 -j DROP"
@@ -28,6 +29,7 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
     round.wait_until("a node that has given up", |round| {
         round.nodes[1].run("! cias check-master").is_ok()
     })?;
+
     round.nodes[1].run("echo DLLL-CIAS | cias promote --alone")?;
     round.nodes[1].run(&write("winner"))?;
     round.let_time_pass(Duration::from_secs(10))?;
@@ -37,6 +39,7 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
     round.wait_until_healthy(2)?;
     round.wait_for_mail(0, "keeps its chunkserver out")?;
     round.nodes[0].run(&format!("! {CHUNKSERVER_RUNS}"))?;
+
     // The chunkserver stays out after a boot, too.
     round.power_off(0)?;
     round.boot(0)?;
@@ -53,6 +56,7 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
             == 5,
         "the chunks get in unasked"
     );
+
     round.nodes[0].run(&format!(
         "cias rival-chunks set-aside && {CHUNKSERVER_RUNS}"
     ))?;
@@ -87,6 +91,7 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
             .iter()
             .all(|node| node.run("mfsmetalogger test 2>&1 | grep pid:").is_err())
     })?;
+
     round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services")?;
     round.power_off(0)?;
     for index in 1..3 {
@@ -98,7 +103,7 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
 
     round.boot(1)?;
     round.boot(2)?;
-    // They wait two minutes for the last Master.
+    // The two nodes wait two minutes for the last Master.
     round.let_time_pass(Duration::from_secs(90))?;
     round.wait_for_successor(0)?;
     round.start_writers_on(1)?;
@@ -109,17 +114,22 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
 /// The new metadata server skips its change log without an error. The takeover must notice, and
 /// restore first.
 pub(crate) fn log_skipped(round: &mut SoakRound) -> Result<()> {
-    const SPOILER: &str = "#!/bin/sh\n# A stand-in for a metadata server that cannot read its log.\n\
+    const LOG_DAMAGING_WRAPPER: &str = "#!/bin/sh\n# A stand-in for a metadata server that cannot read its log.\n\
         [ \"$1\" != -a ] || printf x 1<>/var/lib/mfs/changelog.0.mfs\nexec /usr/sbin/real/mfsmaster \"$@\"\n";
     for node in &round.nodes[1..] {
         node.run("mkdir /usr/sbin/real && mv /usr/sbin/mfsmaster /usr/sbin/real")?;
-        crate::base::write_file(&node.directory, "/usr/sbin/mfsmaster", 0o755, SPOILER)?;
+        crate::base::write_file(
+            &node.directory,
+            "/usr/sbin/mfsmaster",
+            0o755,
+            LOG_DAMAGING_WRAPPER,
+        )?;
     }
 
     round.inject_lossy_fault(|round| round.power_off(0))?;
-    let new = round.wait_for_successor(0)?;
+    let new_master = round.wait_for_successor(0)?;
     round.wait_for_mail(
-        new,
+        new_master,
         "restored before it is loaded: the metadata server has loaded version",
     )?;
     round.boot(0)?;
@@ -139,7 +149,8 @@ pub(crate) fn million_files(round: &mut SoakRound) -> Result<()> {
         .run("cd /mnt/mfs/many/0 && for copy in $(seq 9); do mfsmakesnapshot 0 $copy; done")?;
     round.nodes[0]
         .run("cd /mnt/mfs/many && for copy in $(seq 99); do mfsmakesnapshot 0 $copy; done")?;
-    // A switch saves the metadata, as the server does every hour.
+
+    // `cias switch` saves the metadata, as the server does every hour.
     round.nodes[1].run("cias switch && cias release")?;
     round.wait_until_healthy(3)?;
     for node in &round.nodes {
@@ -155,28 +166,28 @@ pub(crate) fn million_files(round: &mut SoakRound) -> Result<()> {
     round.wait_for_writers()?;
 
     round.measure_from_now();
-    let died = SystemTime::now();
+    let fault_time = SystemTime::now();
     round.inject_lossy_fault(|round| round.power_off(1))?;
-    let new = round.wait_for_successor(1)?;
-    round.wait_for_mail(new, "clients write again")?;
-    let log = round.nodes[new].run("cat /var/log/cias/master.log")?;
-    print_phases(&log, died)?;
+    let new_master = round.wait_for_successor(1)?;
+    round.wait_for_mail(new_master, "clients write again")?;
+    let log = round.nodes[new_master].run("cat /var/log/cias/master.log")?;
+    print_phases(&log, fault_time)?;
     ensure!(
         !log.contains("is restored before it is loaded"),
         "the metadata was loaded twice"
     );
     eprintln!(
         "lab: soak: the new Master's peak memory:\n{}",
-        round.nodes[new].run(PRINT_PEAK_MEMORY)?
+        round.nodes[new_master].run(PRINT_PEAK_MEMORY)?
     );
     Ok(())
 }
 
-/// Prints the lines of a takeover's timeline in `log` from the time `died` on, each with its
+/// Prints the lines of a takeover's timeline in `log` from `fault_time` on, each with its
 /// duration.
-fn print_phases(log: &str, died: SystemTime) -> Result<()> {
+fn print_phases(log: &str, fault_time: SystemTime) -> Result<()> {
     eprintln!("lab: soak: since the fault | this phase | ended by");
-    let mut last = died;
+    let mut last = fault_time;
     for line in log
         .lines()
         .filter_map(|line| Some(line.split_once(" takeover: ")?.1))
@@ -190,7 +201,7 @@ fn print_phases(log: &str, died: SystemTime) -> Result<()> {
         else {
             continue;
         };
-        let total = time.duration_since(died)?;
+        let total = time.duration_since(fault_time)?;
         let phase = time.duration_since(last)?;
         eprintln!(
             "lab: soak: {:13.1} s | {:8.1} s | {event}",

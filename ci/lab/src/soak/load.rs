@@ -39,9 +39,10 @@ fn content(name: &str) -> String {
 }
 
 impl WrittenFile {
-    /// Whether the file is intact in the file system that is mounted at `point`?
-    pub(crate) fn is_in(&self, point: &Path) -> bool {
-        fs::read_to_string(point.join(&self.name)).is_ok_and(|found| found == content(&self.name))
+    /// Whether the file is intact in the file system that is mounted at `mount_point`.
+    pub(crate) fn is_intact_in(&self, mount_point: &Path) -> bool {
+        fs::read_to_string(mount_point.join(&self.name))
+            .is_ok_and(|found| found == content(&self.name))
     }
 }
 
@@ -49,14 +50,14 @@ impl WrittenFile {
 pub(crate) struct FileWriter(Arc<Mutex<Vec<WrittenFile>>>);
 
 impl FileWriter {
-    /// Writes files whose names begin with `prefix` below `point`.
-    pub(crate) fn start(point: PathBuf, prefix: String) -> Result<Self> {
-        let all = Arc::new(Mutex::new(Vec::new()));
-        let noted = Arc::downgrade(&all);
+    /// Writes files whose names begin with `prefix` below `mount_point`.
+    pub(crate) fn start(mount_point: PathBuf, prefix: String) -> Result<Self> {
+        let files = Arc::new(Mutex::new(Vec::new()));
+        let shared_files = Arc::downgrade(&files);
         let (sender, receiver) = mpsc::channel();
         thread::spawn(move || {
-            // A program that the lab starts would inherit the open file, and wait for the Master
-            // when it closes that.
+            // This thread gets its own file descriptor table. Otherwise a program that the lab
+            // starts would inherit the open file, and block in `close` while there is no Master.
             let _ = sender.send(unshare(CloneFlags::CLONE_FILES));
             for number in 0..u32::MAX {
                 let name = format!("{prefix}-{number}");
@@ -65,15 +66,20 @@ impl FileWriter {
                     file.write_all(content(&name).as_bytes())
                         .and_then(|()| file.sync_all())
                 };
-                let is_written = File::create(point.join(&name)).and_then(write).is_ok();
-                let Some(noted) = noted.upgrade() else { return };
+                let is_written = File::create(mount_point.join(&name))
+                    .and_then(write)
+                    .is_ok();
+
+                let Some(shared_files) = shared_files.upgrade() else {
+                    return;
+                };
                 if is_written {
                     let written = WrittenFile {
                         name,
                         begun,
                         acknowledged: Instant::now(),
                     };
-                    noted
+                    shared_files
                         .lock()
                         .unwrap_or_else(PoisonError::into_inner)
                         .push(written);
@@ -82,7 +88,7 @@ impl FileWriter {
             }
         });
         receiver.recv()??;
-        Ok(Self(all))
+        Ok(Self(files))
     }
 
     /// The files written so far.

@@ -16,12 +16,17 @@ pub(crate) fn write_members_files(nodes: &[SoakNode]) -> Result<()> {
         };
         let is_quorate =
             nodes.iter().filter(sees).count() * 2 > nodes.len() || root.exists("/run/expects-one");
+
         let entry = |other| json!({"online": u8::from(sees(&other)), "ip": other.identity.address});
         let list: serde_json::Map<_, _> = nodes
             .iter()
             .map(|other| (other.identity.name.clone(), entry(other)))
             .collect();
-        let members = json!({"nodename": node.identity.name, "cluster": {"name": "DLLL-CIAS", "quorate": u8::from(is_quorate)}, "nodelist": list});
+        let members = json!({
+            "nodename": node.identity.name,
+            "cluster": {"name": "DLLL-CIAS", "quorate": u8::from(is_quorate)},
+            "nodelist": list,
+        });
         files::write_if_changed(
             &node.directory.join("etc/pve/.members"),
             members.to_string(),

@@ -14,28 +14,30 @@ const BLOCK_METALOGGERS: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP"
 /// The end of a write reaches no metalogger, so that its chunk is locked in their copies.
 pub(crate) fn write_unfinished(round: &mut SoakRound) -> Result<()> {
     const WRITE: &str = "echo line | timeout -s KILL 60 dd of=/mnt/mfs/locked conv=fsync,notrunc";
-    let chunkservers = |round: &SoakRound, signal: &str| -> Result<()> {
+    let signal_chunkservers = |round: &SoakRound, signal: &str| -> Result<()> {
         for node in round.nodes.iter().filter(|node| node.is_reachable()) {
             node.run(&format!("kill -{signal} {}", moosefs_pid("mfschunkserver")))?;
         }
         Ok(())
     };
+
     round.nodes[0].run(WRITE)?;
     round.inject_lossy_fault(|round| {
-        chunkservers(round, "STOP")?;
-        let number = round.nodes[0].run(&format!(
+        signal_chunkservers(round, "STOP")?;
+        let inode = round.nodes[0].run(&format!(
             "stat -c %i /mnt/mfs/locked; ({WRITE}) >/dev/null 2>&1 &"
         ))?;
         let is_logged = format!(
             "[ $(grep -c '|WRITE({},' /var/lib/mfs/changelog_ml.0.mfs) -ge 2 ]",
-            number.trim()
+            inode.trim()
         );
         round.wait_until("the write's beginning", |round| {
             round.nodes[1].run(&is_logged).is_ok()
         })?;
         round.power_off(0)?;
-        chunkservers(round, "CONT")
+        signal_chunkservers(round, "CONT")
     })?;
+
     round.nodes[1].run(&format!("({WRITE} && : >/run/written) >/dev/null 2>&1 &"))?;
     round.wait_until("a write to the chunk that was locked", |round| {
         round.nodes[1].run("[ -e /run/written ]").is_ok()
@@ -55,7 +57,7 @@ pub(crate) fn switch_unanswered(round: &mut SoakRound) -> Result<()> {
 /// A client goes on writing to a file whose creation no metalogger has got.
 pub(crate) fn file_unlogged(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
-        round.is_unlogged = true;
+        round.blocks_metaloggers = true;
         round.nodes[0].run(BLOCK_METALOGGERS)?;
         round.nodes[1].run(
             "mkfifo /run/opened /run/go; (exec 3>/mnt/mfs/one 4>/mnt/mfs/two 5>/mnt/mfs/three; : >/run/opened; cat /run/go; \
@@ -65,15 +67,16 @@ pub(crate) fn file_unlogged(round: &mut SoakRound) -> Result<()> {
     })?;
     round.wait_for_successor(0)?;
     round.wait_for_writers()?;
+
     round.nodes[1].run(": >/run/go")?;
     round.wait_until("the late writes", |round| {
         round.nodes[1].run("[ -e /run/written ]").is_ok()
     })
 }
 
-/// The only living chunkserver that has the chunks of the Master's last moment comes late.
+/// The only surviving chunkserver with the most recently written chunks connects late.
 pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
-    const LATE: &str = "OUTPUT -p tcp --dport 9420 -j REJECT --reject-with tcp-reset";
+    const REJECT_RULE: &str = "OUTPUT -p tcp --dport 9420 -j REJECT --reject-with tcp-reset";
     // A chunk that is being written there keeps one copy, which may be on the Master's node.
     round.inject_lossy_fault(|round| {
         round.nodes[1].run("mfschunkserver stop")?;
@@ -81,15 +84,16 @@ pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     })?;
     round.wait_for_writers()?;
     round.inject_lossy_fault(|round| {
-        round.is_unlogged = true;
+        round.blocks_metaloggers = true;
         round.nodes[0].run(BLOCK_METALOGGERS)?;
         round.wait_for_writers()?;
         round.power_off(0)
     })?;
-    round.nodes[2].run(&format!("iptables -I {LATE}"))?;
+
+    round.nodes[2].run(&format!("iptables -I {REJECT_RULE}"))?;
     round.nodes[1].run("mfschunkserver start")?;
     round.let_time_pass(Duration::from_secs(25))?;
-    round.nodes[2].run(&format!("iptables -D {LATE}"))?;
+    round.nodes[2].run(&format!("iptables -D {REJECT_RULE}"))?;
     round.wait_for_successor(0)?;
     round.wait_until("the chunkserver", |round| {
         round.nodes[2]
@@ -102,14 +106,17 @@ pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
 /// died.
 pub(crate) fn old_history_longer(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
-    // By this address its lease does not end the changes, as if the machine were quicker.
+    // A mount over loopback is not stopped by the end of the lease. That stands in for a machine
+    // that is quick enough to make all these changes within its lease.
     round.nodes[0].run(
         "mfsmount /mnt/guests -o mfsmaster=127.0.0.1,mfsbind=10.254.0.1 && cd /mnt/guests && seq 30000 | xargs -P 4 -n 2500 mkdir",
     )?;
     round.power_off(0)?;
+
     let second = round.wait_for_successor(0)?;
     round.wait_for_writers()?;
     round.let_time_pass(Duration::from_secs(2))?;
+
     round.inject_lossy_fault(|round| round.power_off(second))?;
     round.boot(0)?;
     round.wait_for_successor(second)?;
@@ -128,35 +135,39 @@ pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
             round.nodes[0].root()?.path("/run/steward-variables"),
             variables,
         )?;
-        let old = round.nodes[0].run(&format!(
+        let old_pid = round.nodes[0].run(&format!(
             "echo {FAILOVER_MANAGER_PID}; kill -KILL {FAILOVER_MANAGER_PID}"
         ))?;
-        let is_another = |round: &SoakRound, old: &str| {
+        let is_replaced = |round: &SoakRound, old_pid: &str| {
             round.nodes[0]
-                .run(&format!("[ {FAILOVER_MANAGER_PID} != {} ]", old.trim()))
+                .run(&format!("[ {FAILOVER_MANAGER_PID} != {} ]", old_pid.trim()))
                 .is_ok()
         };
-        round.wait_until("a new failover manager", |round| is_another(round, &old))?;
-        let new = round.nodes[0].run(&format!("echo {FAILOVER_MANAGER_PID}"))?;
+        round.wait_until("a new failover manager", |round| {
+            is_replaced(round, &old_pid)
+        })?;
+
+        let new_pid = round.nodes[0].run(&format!("echo {FAILOVER_MANAGER_PID}"))?;
         round.inject_lossy_fault(|round| {
             round.nodes[0].run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))?;
             Ok(())
         })?;
         round.wait_until("a new term", |round| {
-            round.term().is_ok_and(|new| new > term)
+            round.term().is_ok_and(|current| current > term)
         })?;
         round.wait_until_healthy(2)?;
         round.wait_for_writers()?;
-        anyhow::Ok(is_another(round, &new))
+        anyhow::Ok(is_replaced(round, &new_pid))
     };
 
-    // The first takeover finds other files than all later ones.
+    // The first takeover touches different files from all later ones, so only the second one's
+    // failpoints are listed.
     takeover(round, "")?;
     takeover(round, "CIAS_FAILPOINT_LIST=/run/points")?;
     let list = round.nodes[0]
         .run("cat /run/points")
         .context("the program has no failpoints: see `--firstboot`")?;
-    let listed = format!("reign-{}", round.term()?);
+    let listed_term = format!("reign-{}", round.term()?);
     let points: BTreeSet<&str> = list
         .lines()
         .filter(|point| point.contains("mfs") && point.ends_with(" after"))
@@ -164,8 +175,9 @@ pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
 
     let mut cuts = 0;
     for point in &points {
-        let point = point.replace(&listed, &format!("reign-{}", round.term()? + 1));
-        cuts += usize::from(takeover(round, &format!("CIAS_FAILPOINT={point}")).context(point)?);
+        let point = point.replace(&listed_term, &format!("reign-{}", round.term()? + 1));
+        let was_killed = takeover(round, &format!("CIAS_FAILPOINT={point}")).context(point)?;
+        cuts += usize::from(was_killed);
     }
     eprintln!(
         "lab: soak: the failover manager was killed at {cuts} of {} points",

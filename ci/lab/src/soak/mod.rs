@@ -30,8 +30,8 @@ use self::storage::StoragePrograms;
 use crate::cache;
 use crate::net::{LAB_ADDRESS, LabNetwork};
 
-/// How long the writers work before a fault, in milliseconds. Each keepalived has seen its node fit
-/// by then.
+/// How long the writers work before a fault, in milliseconds. By then each keepalived has found
+/// its node eligible for the VIP.
 const WARM_UP_MILLIS: std::ops::Range<u64> = 5000..7000;
 
 /// What to run.
@@ -95,7 +95,7 @@ pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
         .as_ref()
         .and_then(|file| fs::read_to_string(file).ok())
         .unwrap_or_default();
-    let mut all: Vec<PassedRound> = earlier
+    let mut passed_rounds: Vec<PassedRound> = earlier
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok())
         .collect();
@@ -104,7 +104,7 @@ pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
         .zip(chosen.iter().cycle())
         .take(options.rounds.unwrap_or(chosen.len()))
     {
-        if all
+        if passed_rounds
             .iter()
             .any(|passed| (&*passed.fault, passed.seed) == (fault.name, seed))
         {
@@ -138,9 +138,9 @@ pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
                 .and_then(|mut opened| opened.write_all(line.as_bytes()))
                 .with_context(|| format!("writing {}", file.display()))?;
         }
-        all.push(passed);
+        passed_rounds.push(passed);
     }
-    print_table(&all);
+    print_table(&passed_rounds);
     Ok(())
 }
 
@@ -184,21 +184,21 @@ fn run_round(
     let figures = (fault.run)(&mut round).and_then(|()| round.verify_files(begin));
     let figures = probe.finish().and(figures)?;
 
-    // The logs stay.
-    for (node, part) in
-        (0..fault.nodes).flat_map(|node| ["etc", "mnt", "usr", "var/lib"].map(|part| (node, part)))
-    {
-        cache::remove(&directory.join(format!("node-{node}/{part}")))?;
+    // Free the disk space, but keep the logs.
+    for node in 0..fault.nodes {
+        for part in ["etc", "mnt", "usr", "var/lib"] {
+            cache::remove(&directory.join(format!("node-{node}/{part}")))?;
+        }
     }
     Ok(figures)
 }
 
-fn print_table(all: &[PassedRound]) {
+fn print_table(passed_rounds: &[PassedRound]) {
     println!(
         "| fault | rounds | quickest writer, median | slowest writer, most | files | lost | guests, most |\n|---|--:|--:|--:|--:|--:|--:|"
     );
     for SoakFault { name, .. } in ALL_FAULTS {
-        let mut rounds: Vec<RoundFigures> = all
+        let mut rounds: Vec<RoundFigures> = passed_rounds
             .iter()
             .filter(|passed| passed.fault == *name)
             .map(|passed| passed.figures)
@@ -207,6 +207,7 @@ fn print_table(all: &[PassedRound]) {
         let Some(median) = rounds.get(rounds.len() / 2) else {
             continue;
         };
+
         let slowest = rounds.iter().map(|round| round.slowest).fold(0.0, f64::max);
         let guests = rounds
             .iter()
@@ -215,9 +216,8 @@ fn print_table(all: &[PassedRound]) {
         let guests = guests
             .map(|seconds| format!("{seconds:.0} s"))
             .unwrap_or_default();
-        let (files, lost) = rounds.iter().fold((0, 0), |(files, lost), round| {
-            (files + round.files, lost + round.lost)
-        });
+        let files: usize = rounds.iter().map(|round| round.files).sum();
+        let lost: usize = rounds.iter().map(|round| round.lost).sum();
         println!(
             "| {name} | {} | {:.1} s | {slowest:.1} s | {files} | {lost} | {guests} |",
             rounds.len(),

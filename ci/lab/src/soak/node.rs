@@ -14,6 +14,8 @@ use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{Ledger, LedgerEntry, LedgerState};
 use cias_firstboot::master::elector::view::ElectorView;
 use cias_firstboot::services::keepalived::conf::{self as keepalived, VrrpMode};
+use cias_firstboot::services::moosefs::config_file::ConfigFile;
+use cias_firstboot::services::moosefs::data_disks::{DataDisk, DiskAccess};
 use cias_firstboot::services::moosefs::soft_mount::RETRY_FOREVER;
 use cias_firstboot::services::moosefs::{conf as moosefs, detect};
 use cias_firstboot::state::journal::{self, Journal, NodeRole, StageRecord, WorkProgress};
@@ -38,7 +40,7 @@ pub(crate) struct NodeRecipe<'a> {
     pub(crate) firstboot: &'a Path,
     /// Their `MooseFS` and keepalived.
     pub(crate) storage: &'a StoragePrograms,
-    /// The precaution that their program leaves out; mostly empty.
+    /// The precaution that their program leaves out (`--without`), or an empty string.
     pub(crate) omitted_precaution: &'a str,
     /// The text of the site file.
     pub(crate) site: String,
@@ -88,7 +90,7 @@ impl<'n> SoakNode<'n> {
     /// A node with the files that `cias run` leaves on a member of the cluster; number 0 is the
     /// founder.
     pub(crate) fn install(net: &'n LabNetwork, recipe: &NodeRecipe, number: u8) -> Result<Self> {
-        let own = planned_identity(number);
+        let own_identity = planned_identity(number);
         let directory = recipe.directory.join(format!("node-{number}"));
         let paths = [&directory, recipe.firstboot].map(|path| path.display().to_string());
         HostRunner::unrestricted().run(
@@ -102,8 +104,12 @@ impl<'n> SoakNode<'n> {
             |path: &str, mode, text: &str| crate::base::write_file(&directory, path, mode, text);
         put(cias_site::installed::SITE_FILE, 0o600, &recipe.site)?;
         let site = cias_site::installed::load(&root)?;
-        pve::install(&directory, &own.name, &own.address.to_string())?;
-        put("/etc/hostname", 0o644, &own.name)?;
+        pve::install(
+            &directory,
+            &own_identity.name,
+            &own_identity.address.to_string(),
+        )?;
+        put("/etc/hostname", 0o644, &own_identity.name)?;
         put(
             "/etc/hosts",
             0o644,
@@ -117,7 +123,7 @@ impl<'n> SoakNode<'n> {
             0o600,
             &keepalived::render_config(
                 &site,
-                &own.name,
+                &own_identity.name,
                 VrrpMode::Normal(50 - number),
                 keepalived::SCRIPT_PROGRAM,
             )?,
@@ -126,17 +132,24 @@ impl<'n> SoakNode<'n> {
         recipe.storage.install(&directory)?;
         let dialect = detect::installed_dialect(&root)?
             .context("found no MooseFS on this machine: run ci/setup")?;
-        let disks = [cias_firstboot::services::moosefs::data_disks::DataDisk {
+        let disks = [DataDisk {
             mount_point: "/mnt/disk".to_owned(),
             size: 0,
-            access: cias_firstboot::services::moosefs::data_disks::DiskAccess::ReadWrite,
+            access: DiskAccess::ReadWrite,
         }];
-        for file in cias_firstboot::services::moosefs::config_file::ConfigFile::ALL {
+        for file in ConfigFile::ALL {
             let requires_auth = true;
             put(
                 &file.path(),
                 0o644,
-                &moosefs::render_config(dialect, file, &site, &own, &disks, requires_auth)?,
+                &moosefs::render_config(
+                    dialect,
+                    file,
+                    &site,
+                    &own_identity,
+                    &disks,
+                    requires_auth,
+                )?,
             )?;
         }
 
@@ -160,7 +173,8 @@ impl<'n> SoakNode<'n> {
         }
 
         Journal::open(&root)?.update(|state| {
-            (state.machine_id, state.identity) = (Some(MachineId([number; 16])), Some(own.clone()));
+            state.machine_id = Some(MachineId([number; 16]));
+            state.identity = Some(own_identity.clone());
             state.role = Some(if number == 0 {
                 NodeRole::Founder
             } else {
@@ -180,7 +194,7 @@ impl<'n> SoakNode<'n> {
         Ok(Self {
             net,
             number,
-            identity: own,
+            identity: own_identity,
             directory,
             running: None,
             is_connected: Cell::default(),
@@ -229,8 +243,8 @@ impl<'n> SoakNode<'n> {
         })
     }
 
-    /// Cuts its power. The others hear nothing of that; what its programs wrote stays, unlike on a
-    /// real disk.
+    /// Cuts the node's power, with no last packet to the others. Unlike on a real disk, even
+    /// unsynced writes survive.
     pub(crate) fn power_off(&mut self) -> Result<()> {
         let Some((container, first)) = self.running.take() else {
             return Ok(());
@@ -285,14 +299,14 @@ impl<'n> SoakNode<'n> {
             .timeout(wait::scaled(Duration::from_mins(2))))
     }
 
-    /// The output of a line that must succeed there.
+    /// The output of a line that must succeed on the node.
     pub(crate) fn run(&self, line: &str) -> Result<String> {
         Ok(HostRunner::unrestricted()
             .run(&self.shell_command(line)?)?
             .stdout)
     }
 
-    /// Runs a line there, whatever its exit code.
+    /// Runs a line on the node, whatever its exit code.
     pub(crate) fn output(&self, line: &str) -> Result<Output> {
         HostRunner::unrestricted().output(&self.shell_command(line)?)
     }
@@ -314,7 +328,7 @@ impl<'n> SoakNode<'n> {
         Ok(())
     }
 
-    /// All mails that it has sent.
+    /// All mails that the node has sent.
     pub(crate) fn mails(&self) -> String {
         fs::read_to_string(self.directory.join("var/log/mails")).unwrap_or_default()
     }

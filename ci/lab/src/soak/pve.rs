@@ -16,7 +16,7 @@ const STANDINS_PROGRAM: &str = "target/x86_64-unknown-linux-musl/release/pve-sta
 
 const STORAGE_CFG: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images\n\ndir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n\tcontent images,backup\n";
 
-/// Programs that must not reach this machine, or have no other end here.
+/// Stubs for programs that must not affect the host, or that have no server to talk to here.
 const STUB_SCRIPTS: [(&str, &str); 6] = [
     ("sendmail", "cat >>/var/log/mails"),
     ("reboot", ": >/run/reset"),
@@ -37,9 +37,9 @@ const STUB_SCRIPTS: [(&str, &str); 6] = [
 /// Installs the stand-in in the `directory` of a node, which sees that directory's parent as
 /// `/mnt/all`.
 pub(crate) fn install(directory: &Path, name: &str, address: &str) -> Result<()> {
-    let own = format!("../pve/nodes/{name}/qemu-server");
+    let guest_configs = format!("../pve/nodes/{name}/qemu-server");
     for path in [
-        &own,
+        &guest_configs,
         "etc/pve/nodes",
         "etc/pve/priv",
         "mnt/all",
@@ -73,7 +73,8 @@ pub(crate) fn install(directory: &Path, name: &str, address: &str) -> Result<()>
 
     let standins = fs::canonicalize(STANDINS_PROGRAM)
         .with_context(|| format!("finding {STANDINS_PROGRAM}: run `ci/build standins`"))?;
-    ["qm", "qmrestore", "vma"]
-        .iter()
-        .try_for_each(|name| Ok(symlink(&standins, directory.join(clear_program(name)?))?))
+    for name in ["qm", "qmrestore", "vma"] {
+        symlink(&standins, directory.join(clear_program(name)?))?;
+    }
+    Ok(())
 }

@@ -23,7 +23,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(100);
 /// What was acknowledged within this time before a fault may be lost.
 const LAST_SECOND: Duration = Duration::from_secs(1);
 
-/// The most files that may be lost so: what was on its way to the metaloggers.
+/// How many of those files may be lost: the ones still on their way to the metaloggers.
 const MAX_LOST_FILES: usize = 20;
 
 /// Starts the daemons of a node, as `cias run` does at a boot. The failover manager may be starting
@@ -54,8 +54,8 @@ pub(crate) struct SoakRound<'n> {
     pub(crate) nodes: Vec<SoakNode<'n>>,
     /// How long after the fault guests wrote on their new nodes.
     pub(crate) guest_recovery_time: Option<Duration>,
-    /// The fault keeps the whole last second from the metaloggers.
-    pub(crate) is_unlogged: bool,
+    /// The fault cuts the metaloggers off, so that [`MAX_LOST_FILES`] does not apply.
+    pub(crate) blocks_metaloggers: bool,
     /// The writers of each node that is on.
     writers: Vec<(usize, FileWriter)>,
     /// The files of writers that have ended.
@@ -78,7 +78,7 @@ impl<'n> SoakRound<'n> {
             net,
             nodes,
             guest_recovery_time: None,
-            is_unlogged: false,
+            blocks_metaloggers: false,
             writers: Vec::new(),
             written: Vec::new(),
             faults: Vec::new(),
@@ -105,7 +105,9 @@ impl<'n> SoakRound<'n> {
         for node in &round.nodes {
             node.run(START_DAEMONS)?;
         }
-        // What is written before has one copy, and goes with that node.
+
+        // Wait for all chunkservers: a file written earlier would have one copy, and die with its
+        // node.
         let has_all_copies = format!(
             "cd /mnt/mfs && rm -f probe && {} && echo >probe && {} && [ $(mfsfileinfo probe | grep -c 'copy ') = {} ]",
             set_copies_command(round.nodes.len(), "."),
@@ -236,8 +238,8 @@ impl<'n> SoakRound<'n> {
                         .voter_set
                         .is_some_and(|voter_set| voter_set.voters.count() == voters)
             };
-            let mut on = round.nodes.iter().filter(|node| node.root().is_ok());
-            round.master().is_some() && on.all(|node| node.view().is_some_and(is_ready))
+            let mut running_nodes = round.nodes.iter().filter(|node| node.root().is_ok());
+            round.master().is_some() && running_nodes.all(|node| node.view().is_some_and(is_ready))
         })
     }
 
@@ -257,7 +259,7 @@ impl<'n> SoakRound<'n> {
     /// Waits until each writer has written some more files.
     pub(crate) fn wait_for_writers(&self) -> Result<()> {
         let now = Instant::now();
-        let goes_on = |writer: &FileWriter| {
+        let has_progressed = |writer: &FileWriter| {
             writer
                 .written()
                 .iter()
@@ -266,11 +268,14 @@ impl<'n> SoakRound<'n> {
                 >= 10
         };
         self.wait_until("all writers", |round| {
-            round.writers.iter().all(|(_, writer)| goes_on(writer))
+            round
+                .writers
+                .iter()
+                .all(|(_, writer)| has_progressed(writer))
         })
     }
 
-    /// Makes a `fault` by which the Master's last changes may be lost.
+    /// Runs a `fault` that may lose the Master's last changes, and records its start and end.
     pub(crate) fn inject_lossy_fault(
         &mut self,
         fault: impl FnOnce(&mut Self) -> Result<()>,
@@ -286,12 +291,20 @@ impl<'n> SoakRound<'n> {
         self.measured_from = Some(Instant::now());
     }
 
+    /// Connects or disconnects all nodes, like a switch that is powered on or off.
+    pub(crate) fn set_all_connected(&self, is_connected: bool) -> Result<()> {
+        for node in &self.nodes {
+            node.set_connected(is_connected)?;
+        }
+        Ok(())
+    }
+
     /// Cuts a node's power.
     pub(crate) fn power_off(&mut self, index: usize) -> Result<()> {
         self.nodes[index].power_off()?;
-        let gone = self.writers.extract_if(.., |(node, _)| *node == index);
+        let ended_writers = self.writers.extract_if(.., |(node, _)| *node == index);
         self.written
-            .extend(gone.flat_map(|(_, writer)| writer.written()));
+            .extend(ended_writers.flat_map(|(_, writer)| writer.written()));
         Ok(())
     }
 
@@ -333,7 +346,7 @@ impl<'n> SoakRound<'n> {
             .context("all nodes are off")?;
         // A read of a chunk that is lost would be repeated for minutes.
         node.mount("/mnt/new -o mfsioretries=8")?;
-        let point = node.root()?.path("/mnt/new/a");
+        let mount_point = node.root()?.path("/mnt/new/a");
 
         let is_excused = |file: &WrittenFile| {
             self.faults
@@ -341,7 +354,11 @@ impl<'n> SoakRound<'n> {
                 .any(|(from, to)| file.acknowledged + LAST_SECOND > *from && file.begun < *to)
         };
         let mut lost = 0;
-        for file in self.written.iter().filter(|file| !file.is_in(&point)) {
+        for file in self
+            .written
+            .iter()
+            .filter(|file| !file.is_intact_in(&mount_point))
+        {
             ensure!(
                 is_excused(file),
                 "the file {} is lost or damaged",
@@ -350,7 +367,7 @@ impl<'n> SoakRound<'n> {
             lost += 1;
         }
         ensure!(
-            lost <= MAX_LOST_FILES || self.is_unlogged,
+            lost <= MAX_LOST_FILES || self.blocks_metaloggers,
             "{lost} files of the last second are lost"
         );
 

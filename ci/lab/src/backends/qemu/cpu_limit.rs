@@ -19,12 +19,12 @@ impl CpuLimit {
     pub(crate) fn apply(pid: u32, percent: u8) -> Result<Self> {
         let quota = QUOTA_PERIOD_MICROS / 100 * u32::from(percent);
         let cgroup_v1_cpu = Path::new(CGROUP_ROOT).join("cpu");
-        let (parent, limits) = if cgroup_v1_cpu.join("cpu.cfs_quota_us").exists() {
-            let limits = [
+        let (parent, settings) = if cgroup_v1_cpu.join("cpu.cfs_quota_us").exists() {
+            let settings = [
                 ("cpu.cfs_period_us", QUOTA_PERIOD_MICROS.to_string()),
                 ("cpu.cfs_quota_us", quota.to_string()),
             ];
-            (cgroup_v1_cpu, limits.to_vec())
+            (cgroup_v1_cpu, settings.to_vec())
         } else {
             let parent = PathBuf::from(CGROUP_ROOT);
             write(&parent.join("cgroup.subtree_control"), "+cpu")?;
@@ -37,13 +37,13 @@ impl CpuLimit {
         let group = parent.join(format!("lab-{pid}"));
         std::fs::create_dir(&group)
             .with_context(|| format!("making the control group {}", group.display()))?;
-        let share = Self(group);
+        let limit = Self(group);
 
-        for (file, value) in limits {
-            write(&share.0.join(file), &value)?;
+        for (file, value) in settings {
+            write(&limit.0.join(file), &value)?;
         }
-        write(&share.0.join("cgroup.procs"), &pid.to_string())?;
-        Ok(share)
+        write(&limit.0.join("cgroup.procs"), &pid.to_string())?;
+        Ok(limit)
     }
 }
 
@@ -71,25 +71,28 @@ mod tests {
     #[test]
     fn a_process_gets_no_more_than_its_share() {
         cias_host::needs_root!();
-        let counts = "read start; i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; times";
+        let busy_loop = "read start; i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; times";
         let mut child = Command::new("sh")
-            .args(["-c", counts])
+            .args(["-c", busy_loop])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let share = CpuLimit::apply(child.id(), 10).unwrap();
+
+        let limit = CpuLimit::apply(child.id(), 10).unwrap();
         // The shell begins to count when its input ends.
         drop(child.stdin.take());
         child.wait().unwrap();
-        let statistics = std::fs::read_to_string(share.0.join("cpu.stat")).unwrap();
+
+        let statistics = std::fs::read_to_string(limit.0.join("cpu.stat")).unwrap();
         let throttled = statistics
             .lines()
             .find_map(|line| line.strip_prefix("nr_throttled "))
             .unwrap();
         assert_ne!(throttled, "0", "{statistics}");
-        let group = share.0.clone();
-        drop(share);
+
+        let group = limit.0.clone();
+        drop(limit);
         assert!(!group.exists());
     }
 }

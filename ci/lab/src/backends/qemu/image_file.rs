@@ -11,8 +11,8 @@ use cias_host::runner::{Command, HostRunner, Runner};
 /// Partitions and extents of LVM begin at multiples of this many bytes.
 const ALIGNMENT: u64 = 1 << 20;
 
-/// Offset of the super block, its magic number, and where that is in it. Source: the kernel's
-/// fs/ext2/ext2.h.
+/// The superblock's offset, the magic number, and that number's offset in the superblock. Source:
+/// the kernel's fs/ext2/ext2.h.
 const SUPERBLOCK_OFFSET: u64 = 1024;
 const EXT_MAGIC: [u8; 2] = [0x53, 0xef];
 const MAGIC_OFFSET: usize = 56;
@@ -29,13 +29,13 @@ impl<'a> FileInImage<'a> {
     /// Finds the file system of the image that has the file.
     pub(crate) fn find(image: &'a Path, path: &'a str) -> Result<Self> {
         for offset in file_system_offsets(image)? {
-            let inside = Self {
+            let candidate = Self {
                 image,
                 path,
                 offset,
             };
-            if inside.read().is_ok_and(|text| !text.is_empty()) {
-                return Ok(inside);
+            if candidate.read().is_ok_and(|text| !text.is_empty()) {
+                return Ok(candidate);
             }
         }
         anyhow::bail!(
@@ -113,27 +113,30 @@ mod tests {
         std::fs::create_dir_all(&tree).unwrap();
         std::fs::write(tree.join("file"), "old\n").unwrap();
         File::create(&image).unwrap().set_len(32 << 20).unwrap();
+
         let host = HostRunner::unrestricted();
-        for (offset, more) in [(1, None), (11, Some(directory.path().join("tree")))] {
+        for (offset, contents) in [(1, None), (11, Some(directory.path().join("tree")))] {
             let mut call = Command::new("mkfs.ext3").args([
                 "-q",
                 "-F",
                 "-E",
                 &format!("offset={}", offset * ALIGNMENT),
             ]);
-            if let Some(tree) = &more {
+            if let Some(tree) = &contents {
                 call = call.args(["-d", &tree.display().to_string()]);
             }
             host.run(&call.args([image.display().to_string(), "8M".to_owned()]))
                 .unwrap();
         }
-        let inside = FileInImage::find(&image, "/etc/file").unwrap();
-        assert_eq!(inside.offset, 11 * ALIGNMENT);
-        assert_eq!(inside.read().unwrap(), "old\n");
+
+        let image_file = FileInImage::find(&image, "/etc/file").unwrap();
+        assert_eq!(image_file.offset, 11 * ALIGNMENT);
+        assert_eq!(image_file.read().unwrap(), "old\n");
+
         let new = "new\n".repeat(5000);
-        inside.write(&new).unwrap();
-        assert_eq!(inside.read().unwrap(), new);
-        let shown = inside.debugfs(&["-R", "stat /etc/file"]).unwrap();
+        image_file.write(&new).unwrap();
+        assert_eq!(image_file.read().unwrap(), new);
+        let shown = image_file.debugfs(&["-R", "stat /etc/file"]).unwrap();
         assert!(shown.contains("Mode:  0600"), "{shown}");
         assert!(FileInImage::find(&image, "/etc/other").is_err());
     }

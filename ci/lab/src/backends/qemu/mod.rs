@@ -1,4 +1,5 @@
 //! Servers in QEMU: their hardware, their consoles and their clocks.
+
 pub(crate) mod cpu_limit;
 pub(crate) mod guest;
 pub(crate) mod hardware;

@@ -54,14 +54,14 @@ impl SiblingGuest {
             starts: Arc::default(),
         };
 
-        let system = base::guest_boot_files(base)?;
+        let boot_files = base::guest_boot_files(base)?;
         let directory = directory.to_owned();
         let starts = Arc::downgrade(&sibling.starts);
         std::thread::spawn(move || {
             // `accept` fails once the listener is shut down by `drop`.
             for (number, disk) in listener.incoming().map_while(Result::ok).enumerate() {
                 let console = directory.join(format!("guest-{id}-{number}.console"));
-                match (start_qemu(&system, disk, console), starts.upgrade()) {
+                match (start_qemu(&boot_files, disk, console), starts.upgrade()) {
                     (Ok(started), Some(starts)) => locked(&starts).push(started),
                     (Ok(_), None) => {}
                     (Err(error), _) => eprintln!("lab: the guest {id} does not start: {error:#}"),
@@ -147,15 +147,16 @@ fn locked(starts: &Mutex<Vec<GuestRun>>) -> MutexGuard<'_, Vec<GuestRun>> {
     starts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The blocks of which a console says that the disk has taken them.
+/// The blocks whose write the disk has acknowledged, according to the guest's console.
 fn acknowledged_blocks(console: &str) -> impl Iterator<Item = &str> {
     console
         .split_inclusive('\n')
         .filter_map(|line| line.strip_prefix("wrote ")?.strip_suffix("\r\n"))
 }
 
-/// Starts the `system` on a connection that brings a line with the node's name, and then the disk.
-fn start_qemu(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<GuestRun> {
+/// Boots the kernel in the directory `boot_files`. The connection `disk` first carries a line with
+/// the node's name, and then serves the guest's disk over NBD.
+fn start_qemu(boot_files: &Path, mut disk: TcpStream, console: PathBuf) -> Result<GuestRun> {
     let mut node = String::new();
     let mut byte = [0];
     loop {
@@ -176,8 +177,8 @@ fn start_qemu(system: &Path, mut disk: TcpStream, console: PathBuf) -> Result<Gu
         .args("-kernel vmlinuz -initrd initrd.img -serial file:/dev/stdout".split(' '))
         .args("-blockdev driver=nbd,node-name=disk,server.type=fd,server.str=0".split(' '))
         .args(["-device", "virtio-blk-pci,drive=disk", "-append"])
-        .arg(format!("{} panic=-1 NODE={node}", base::KERNEL_WORDS))
-        .current_dir(system)
+        .arg(format!("{} panic=-1 NODE={node}", base::KERNEL_ARGS))
+        .current_dir(boot_files)
         .stdin(OwnedFd::from(disk))
         .stdout(log)
         .stderr(File::create(console.with_extension("qemu"))?)

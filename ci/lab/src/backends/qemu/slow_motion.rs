@@ -58,7 +58,7 @@ impl SlowMotion {
 /// Removes the shared memory that the library leaves when the QEMU with this process id is killed.
 pub(crate) fn clean_up(qemu: u32) {
     for name in ["faketime_shm", "sem.faketime_sem"] {
-        // Other servers have none.
+        // A server that ran at normal speed has no such files.
         let _ = std::fs::remove_file(format!("/dev/shm/{name}_{qemu}"));
     }
 }

@@ -22,8 +22,8 @@ pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
         "{MOVE_ARCHIVE_TO_NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"
     ))?;
 
-    let process = || rack.servers[1].run("pgrep -f ^guest-101");
-    let before = process()?;
+    let guest_pid = || rack.servers[1].run("pgrep -f ^guest-101");
+    let before = guest_pid()?;
     rack.servers[1].run(DAMAGE_DATABASE)?;
     apply_remedy(rack, 0, "pmxcfs-down", "")?;
     rack.servers[1].run("qm status 101 && grep rubbish /var/lib/cias/saved/*/config.db")?;
@@ -46,7 +46,7 @@ pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
     for id in [102, 103] {
         assert_runs_on(rack, id, 2)?;
     }
-    ensure!(process()? == before, "guest 101 did not run on");
+    ensure!(guest_pid()? == before, "guest 101 did not run on");
     rack.wait_on_each("grep rubbish /var/lib/cias/saved/*-rebuild/config.db")?;
     rack.wait_for_mail(&["the cluster was rebuilt"])
 }
@@ -80,9 +80,10 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
     )?;
     rack.run_and_show(1, "cias rebuild --yes", &["the cluster was created again"])?;
     rack.wait_until_healthy(2)?;
-    guests
-        .into_iter()
-        .try_for_each(|(at, id, _)| assert_runs_on(rack, id, at))
+    for (index, id, _) in guests {
+        assert_runs_on(rack, id, index)?;
+    }
+    Ok(())
 }
 
 pub(crate) fn two_histories(rack: &mut Rack) -> Result<()> {
@@ -122,7 +123,7 @@ pub(crate) fn two_histories(rack: &mut Rack) -> Result<()> {
     rack.wait_for_mail(&["guest 101 differs between the nodes"])
 }
 
-/// Holds while pmxcfs shows the quorum that it had, and takes no writes.
+/// Succeeds while pmxcfs still reports its former quorum, but accepts no writes.
 const IS_PMXCFS_FROZEN: &str =
     "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy";
 
@@ -149,19 +150,19 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
 
     rack.servers[0].run("service cman stop")?;
     rack.wait_on(0, IS_PMXCFS_FROZEN)?;
-    for on in [0, 1] {
-        let blamed = wait_for_finding(rack, on, "pmxcfs-behind")?.node;
+    for observer in [0, 1] {
+        let blamed = wait_for_finding(rack, observer, "pmxcfs-behind")?.node;
         ensure!(
             blamed == NODE_NAMES[0],
-            "the doctor on server {on} blames {blamed}, wanted {}",
+            "the doctor on server {observer} blames {blamed}, wanted {}",
             NODE_NAMES[0]
         );
     }
 
     rack.wait_on(1, "touch /etc/pve/user.cfg")?;
     start_guest(rack, 1, 120, "local")?;
-    let process = || rack.servers[1].run("pgrep -f ^guest-120/kvm");
-    let before = process()?;
+    let guest_pid = || rack.servers[1].run("pgrep -f ^guest-120/kvm");
+    let before = guest_pid()?;
 
     // The node freezes its guest, and then asks the Master whether that is still its own.
     rack.net.set_connected(&rack.servers[1].port(), false)?;
@@ -177,7 +178,7 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
     ))?;
     rack.wait_for_mail(&["cman had ended, and was started again"])?;
     assert_runs_on(rack, 120, 1)?;
-    ensure!(process()? == before, "guest 120 did not run on");
+    ensure!(guest_pid()? == before, "guest 120 did not run on");
     rack.wait_until_healthy(3)
 }
 
@@ -215,9 +216,9 @@ fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
 
 pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run("mfssetsclass -r 3CP /mnt/mfs/a")?;
-    (0..3)
-        .zip(101..)
-        .try_for_each(|(at, id)| start_guest(rack, at, id, "a_mfs"))?;
+    for (index, id) in (0..3).zip(101..) {
+        start_guest(rack, index, id, "a_mfs")?;
+    }
     rack.servers[..2]
         .iter()
         .try_for_each(RackServer::power_off)?;
@@ -256,12 +257,13 @@ pub(crate) fn half_joined(rack: &mut Rack) -> Result<()> {
     third.power_on()?;
     rack.wait_on(2, "[ ! -e /usr/sbin/rsync ]")?;
 
-    [0, 2]
-        .iter()
-        .try_for_each(|at| rack.servers[*at].power_off())?;
+    for index in [0, 2] {
+        rack.servers[index].power_off()?;
+    }
     rack.servers[0].power_on()?;
     apply_remedy(rack, 1, "half-joined", NODE_NAMES[2])?;
     rack.wait_until_healthy(2)?;
+
     rack.servers[2].power_on()?;
     rack.wait_on(2, "hostname | grep pve-rack-a-1-3")?;
     rack.wait_until_healthy(3)

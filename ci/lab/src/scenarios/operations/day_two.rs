@@ -145,18 +145,19 @@ fn upgrade_and_go_back(rack: &Rack) -> Result<()> {
 /// After `cias rotate` a server with the old site file is refused, and joins with the new one.
 fn rotate_secrets(rack: &mut Rack) -> Result<()> {
     let second = &rack.servers[1];
-    let old = second.run("grep '^key =' /etc/cias/site.toml")?;
+    let old_key_line = second.run("grep '^key =' /etc/cias/site.toml")?;
     let csrf_secret = second.run("sha256sum /etc/pve/pve-www.key")?;
     rack.run_and_show(1, "cias rotate --yes", &["old media are refused"])?;
     ensure!(
         second.run("sha256sum /etc/pve/pve-www.key")? != csrf_secret,
         "Proxmox VE has kept its keys"
     );
-    let new = second.run("cat /root/site-rotated.toml")?;
-    rack.wait_on_each(&format!("! grep -xF '{old}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
+
+    let rotated_site = second.run("cat /root/site-rotated.toml")?;
+    rack.wait_on_each(&format!("! grep -xF '{old_key_line}' /etc/cias/site.toml && [ $(grep -c 'BEGIN.*PRIVATE' /etc/cias/site.toml) = 1 ] && ! grep -rE \"PRIVATE|$(sed -n 's/^key = \"\\(.*\\)\"/\\1/p' /etc/cias/site.toml)\" /var/log/cias"))?;
     rack.wait_until_healthy(3)?;
 
-    // A data disk that fstab does not have, as after a new installation, is still the site's.
+    // A data disk that is missing from fstab, as after a reinstall, still counts as the site's.
     second.run_expecting(
         "sed -i.all '\\,/data/,d' /etc/fstab; cias plan; mv /etc/fstab.all /etc/fstab",
         0,
@@ -165,7 +166,7 @@ fn rotate_secrets(rack: &mut Rack) -> Result<()> {
 
     rack.add_server()?.power_on()?;
     rack.wait_on(3, "cias status; cias status | grep 'has replaced'")?;
-    rack.servers[3].write_file("/etc/cias/site.toml", 0o600, new)?;
+    rack.servers[3].write_file("/etc/cias/site.toml", 0o600, rotated_site)?;
     rack.wait_until_healthy(4)
 }
 
@@ -198,7 +199,7 @@ pub(crate) fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
         programs.builder.exists(),
         "found no programs in {EARLIER_RELEASE_DIR}: run `ci/upgrade COMMIT`"
     );
-    let old = Lab {
+    let earlier_lab = Lab {
         directory: lab.directory.join("earlier"),
         base: lab.base.clone(),
         programs,
@@ -208,15 +209,16 @@ pub(crate) fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
 
     let net = LabNetwork::new()?;
     let package = std::fs::read(image::ensure(lab)?.join("cias.deb"))?;
-    let mut rack = Rack::new(&old, &net, "upgrade")?;
+    let mut rack = Rack::new(&earlier_lab, &net, "upgrade")?;
     rack.has_old_mounts = true;
     rack.grow_to(3)?;
 
     let founder = &rack.servers[0];
-    let server = "pgrep -xo mfsmaster";
-    let mut before = founder.run(server)?;
+    let print_mfsmaster_pid = "pgrep -xo mfsmaster";
+    let mut before = founder.run(print_mfsmaster_pid)?;
     let has_elector = founder.run("cias guard --help").is_ok();
     start_writer(&rack)?;
+
     for index in [1, 0, 2] {
         ensure!(
             has_elector || founder.run("[ ! -e /var/lib/cias/votes ]").is_ok(),
@@ -240,11 +242,11 @@ pub(crate) fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
 
         if has_elector && index == 1 {
             ensure!(
-                founder.run(server)? == before,
+                founder.run(print_mfsmaster_pid)? == before,
                 "the metadata server was restarted"
             );
             move_role_between_releases(&rack)?;
-            before = founder.run(server)?;
+            before = founder.run(print_mfsmaster_pid)?;
         }
     }
 
@@ -261,7 +263,7 @@ pub(crate) fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
         "iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config",
     )?;
     ensure!(
-        founder.run(server)? == before,
+        founder.run(print_mfsmaster_pid)? == before,
         "the metadata server was restarted"
     );
 

@@ -28,7 +28,8 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     rack.wait_on_each(ADD_GATEWAY)?;
     first.run(START_SHARED_CONTAINER)?;
     first.run(START_LOCAL_CONTAINER)?;
-    // Some of these have their only copy on each node.
+
+    // These files have one copy each, so every node holds the only copy of some of them.
     first.run(&format!(
         "qm stop 103 && mkdir /mnt/mfs/one && {}",
         set_copies_command(1, "/mnt/mfs/one")
@@ -66,6 +67,7 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
         rack.wait_for_mail(&[to, "pve-rack-a-0-1 has left", "guest 102 is on"])?;
     }
     rack.wait_until_healthy(2)?;
+
     for (id, index) in [(100, 1), (101, 2), (102, 2)] {
         assert_runs_on(rack, id, index)?;
     }
@@ -101,7 +103,7 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     Ok(())
 }
 
-/// Gives a node one guest of each fate: it runs on, is restored, or is lost with the node.
+/// Gives a node guests for each outcome of its removal: restarted elsewhere, restored, or lost.
 pub(crate) fn populate(rack: &Rack, index: usize) -> Result<()> {
     for (id, storage) in [
         (101, "a_mfs"),
@@ -116,16 +118,16 @@ pub(crate) fn populate(rack: &Rack, index: usize) -> Result<()> {
 }
 
 /// Checks what has become of the guests of [`populate`] after their node's removal.
-pub(crate) fn check_guests_adopted(rack: &Rack, on: usize, name: &str) -> Result<()> {
+pub(crate) fn check_guests_adopted(rack: &Rack, index: usize, name: &str) -> Result<()> {
     wait_for_guest_host(rack, 101)?;
-    rack.servers[on].run(&format!("cd /etc/pve && ls nodes/*/qemu-server/{{102,104}}.conf nodes/*/openvz/110.conf priv/cias/removed/{name}/qemu-server-103.conf && [ ! -e nodes/{name} ] && ! grep {name} priv/authorized_keys"))?;
+    rack.servers[index].run(&format!("cd /etc/pve && ls nodes/*/qemu-server/{{102,104}}.conf nodes/*/openvz/110.conf priv/cias/removed/{name}/qemu-server-103.conf && [ ! -e nodes/{name} ] && ! grep {name} priv/authorized_keys"))?;
     rack.wait_for_mail(&[&format!("{name} was removed"), "qemu-server-103.conf"])
 }
 
 pub(crate) fn remove_dead(rack: &mut Rack) -> Result<()> {
     populate(rack, 0)?;
-    let starts = "grep -c pve-rack-a-0-1 /var/lib/pve-cluster/started-as";
-    let before = rack.servers[0].run(starts)?;
+    let count_starts = "grep -c pve-rack-a-0-1 /var/lib/pve-cluster/started-as";
+    let before = rack.servers[0].run(count_starts)?;
     rack.servers[0].power_off()?;
 
     rack.wait_on(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;
@@ -143,7 +145,7 @@ pub(crate) fn remove_dead(rack: &mut Rack) -> Result<()> {
     rack.wait_on(0, "hostname | grep pve-rack-a-1-3")?;
     rack.wait_until_joined(3)?;
     ensure!(
-        rack.servers[0].run(starts)? == before,
+        rack.servers[0].run(count_starts)? == before,
         "the removed node has started pmxcfs under its old name"
     );
     rack.servers[0].run("[ -s /var/lib/vz/removed-pve-rack-a-0-1/images/103/disk.raw ] && [ -z \"$(qm list)\" ] && [ -z \"$(ls /etc/pve/priv/cias/returning)\" ]")?;

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::start_guest;
 use crate::rack::{NODE_NAMES, Rack};
 
-/// The finding, the server, and what is done there to get it.
+/// Each fault: the kind of finding that it causes, the server, and the command that injects it.
 const FAULTS: &[(&str, usize, &str)] = &[
     (
         "metalogger",
@@ -15,7 +15,7 @@ const FAULTS: &[(&str, usize, &str)] = &[
         "kill -STOP $(pgrep -x mfsmetalogger); mkdir /mnt/mfs/a/new",
     ),
     ("mount", 2, "kill -STOP $(pgrep -x mfsmount)"),
-    // The mark keeps the agent from being quicker than the doctor.
+    // The marker file keeps the agent from restarting the chunkserver before the doctor runs.
     (
         "chunks",
         2,
@@ -112,8 +112,8 @@ pub(crate) struct Finding {
     pub(crate) remedy: Option<String>,
 }
 
-fn run_doctor(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
-    let output = rack.servers[on].output("cias doctor --patient --json")?;
+fn run_doctor(rack: &Rack, doctor_server: usize) -> Result<Vec<Finding>> {
+    let output = rack.servers[doctor_server].output("cias doctor --patient --json")?;
     let mut report: serde_json::Value = serde_json::from_str(&output.stdout)?;
     let findings: Vec<Finding> =
         serde_json::from_value(report["findings"].take()).context(output.stderr)?;
@@ -125,50 +125,57 @@ fn run_doctor(rack: &Rack, on: usize) -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Waits until the doctor `on` a server has a finding of this kind.
-pub(crate) fn wait_for_finding(rack: &Rack, on: usize, kind: &str) -> Result<Finding> {
+/// Waits until the doctor on `doctor_server` has a finding of this kind.
+pub(crate) fn wait_for_finding(rack: &Rack, doctor_server: usize, kind: &str) -> Result<Finding> {
     let finding = rack.retry(|| {
-        let mut all = run_doctor(rack, on)?;
-        let at = all
+        let mut findings = run_doctor(rack, doctor_server)?;
+        let index = findings
             .iter()
             .position(|finding| finding.kind == kind)
-            .with_context(|| format!("wanted {kind}, found {all:#?}"))?;
-        Ok(all.swap_remove(at))
+            .with_context(|| format!("wanted {kind}, found {findings:#?}"))?;
+        Ok(findings.swap_remove(index))
     })?;
     rack.note(&format!("{}: {}", finding.node, finding.found));
     Ok(finding)
 }
 
-fn wait_until_finding_gone(rack: &Rack, on: usize, kind: &str) -> Result<()> {
+fn wait_until_finding_gone(rack: &Rack, doctor_server: usize, kind: &str) -> Result<()> {
     rack.retry(|| {
-        let all = run_doctor(rack, on)?;
-        // A node that was too slow to answer may still have it.
+        let findings = run_doctor(rack, doctor_server)?;
+        // A node that was too slow to answer may still have the fault.
         let is_open = |finding: &Finding| {
             [kind, "slow"].contains(&&*finding.kind) || finding.found.contains("ssh fails")
         };
-        ensure!(!all.iter().any(is_open), "{kind} is still found: {all:#?}");
+        ensure!(
+            !findings.iter().any(is_open),
+            "{kind} is still found: {findings:#?}"
+        );
         Ok(())
     })
 }
 
 /// Waits for a finding, runs its remedy with this `answer` to its question, and waits until the
 /// finding is gone.
-pub(crate) fn apply_remedy(rack: &Rack, on: usize, kind: &str, answer: &str) -> Result<()> {
-    let Finding {
-        node, remedy: cure, ..
-    } = wait_for_finding(rack, on, kind)?;
-    let at = NODE_NAMES
+pub(crate) fn apply_remedy(
+    rack: &Rack,
+    doctor_server: usize,
+    kind: &str,
+    answer: &str,
+) -> Result<()> {
+    let Finding { node, remedy, .. } = wait_for_finding(rack, doctor_server, kind)?;
+    let index = NODE_NAMES
         .iter()
         .position(|name| *name == node)
         .context(node)?;
+
     // The remedy ends with 6 while the agent is at work, and `--fix` with 1 while anything else is
     // wrong.
-    let cure = cure.context("the finding has no remedy")?;
+    let remedy = remedy.context("the finding has no remedy")?;
     let line = format!(
-        "while ({cure}) <<<'{answer}'; code=$?; [ $code = 6 ]; do sleep 1; done; [ $code -le 1 ]"
+        "while ({remedy}) <<<'{answer}'; code=$?; [ $code = 6 ]; do sleep 1; done; [ $code -le 1 ]"
     );
-    rack.run_and_show(at, &line, &[])?;
-    wait_until_finding_gone(rack, on, kind)
+    rack.run_and_show(index, &line, &[])?;
+    wait_until_finding_gone(rack, doctor_server, kind)
 }
 
 pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
@@ -181,8 +188,11 @@ pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
     wait_for_finding(rack, 2, "stranger")?;
     rack.change_lab_address("delete", "10.254.1.2")?;
 
-    let multicast =
-        |word| rack.servers[1].run(&format!("iptables {word} INPUT -d 239.192.0.0/16 -j DROP"));
+    let multicast = |action| {
+        rack.servers[1].run(&format!(
+            "iptables {action} INPUT -d 239.192.0.0/16 -j DROP"
+        ))
+    };
     multicast("-I")?;
     wait_for_finding(rack, 0, "multicast")?;
     multicast("-D")?;
@@ -193,10 +203,10 @@ pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
     )?;
     rack.wait_for_mail(&["NO BACKUP RUNS", "cias doctor --fix"])?;
 
-    // The agent must not be quicker than the doctor where cman is stopped.
+    // The agent must not restart a stopped cman before the doctor has found it.
     rack.wait_on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
-    for (kind, at, fault) in FAULTS {
-        rack.servers[*at].run(fault)?;
+    for (kind, index, fault) in FAULTS {
+        rack.servers[*index].run(fault)?;
         apply_remedy(rack, 0, kind, "").context(*fault)?;
     }
 

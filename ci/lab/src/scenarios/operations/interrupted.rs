@@ -7,30 +7,31 @@ use crate::rack::Rack;
 
 const FAILPOINT_VARIABLE: &str = "CIAS_FAILPOINT_EACH=/run/cut";
 
-/// Runs a line until it succeeds. Each run ends at the first write at which none has ended yet.
+/// Repeats a command until it succeeds. Each attempt is killed at the first write that no earlier
+/// attempt was killed at.
 pub(super) fn run_with_kills(rack: &Rack, index: usize, line: &str) -> Result<()> {
     rack.wait_on_each(&format!(
         "echo {FAILPOINT_VARIABLE} >/etc/environment; : >/run/cut"
     ))?;
-    let count = || {
+    let count_kills = || {
         rack.servers
             .iter()
             .filter_map(|server| server.run("wc -l </run/cut").ok()?.parse::<usize>().ok())
             .sum::<usize>()
     };
 
-    let mut cuts = 0;
+    let mut kills = 0;
     while let Err(error) = rack.servers[index].run(&format!("{FAILPOINT_VARIABLE} {line}")) {
-        let previous_cuts = cuts;
-        cuts = count();
-        if cuts == previous_cuts {
+        let previous_kills = kills;
+        kills = count_kills();
+        if kills == previous_kills {
             let passed_points = rack.servers[index].run("cat /run/cut")?;
             return Err(error.context(format!("after these cuts:\n{passed_points}")));
         }
     }
 
-    ensure!(cuts > 0, "the program has no failpoints: see --unpacked");
-    rack.note(&format!("`{line}` was killed {cuts} times"));
+    ensure!(kills > 0, "the program has no failpoints: see --unpacked");
+    rack.note(&format!("`{line}` was killed {kills} times"));
     rack.wait_on_each(": >/etc/environment")
 }
 
@@ -52,7 +53,8 @@ pub(crate) fn rebuild(rack: &mut Rack) -> Result<()> {
         .run("vzdump 102 -storage a_mfs && qm stop 102 && rm /var/lib/vz/images/102/*")?;
     run_with_kills(rack, 0, "cias rebuild --yes")?;
     rack.wait_until_healthy(2)?;
-    [101, 102]
-        .into_iter()
-        .try_for_each(|id| assert_runs_on(rack, id, 1))
+    for id in [101, 102] {
+        assert_runs_on(rack, id, 1)?;
+    }
+    Ok(())
 }

@@ -24,7 +24,8 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     rack.wait_on(1, "cias watch nodes && [ -z \"$(ls /etc/pve/priv/cias/going)\" ] && [ $(ls /etc/pve/nodes) = pve-rack-a-1-1 ]")?;
     rack.wait_until_healthy(1)?;
     rack.wait_for_mail(&["pve-rack-a-0-1 has left"])?;
-    [100, 101, 105]
-        .into_iter()
-        .try_for_each(|id| assert_runs_on(rack, id, 1))
+    for id in [100, 101, 105] {
+        assert_runs_on(rack, id, 1)?;
+    }
+    Ok(())
 }

@@ -23,10 +23,10 @@ use crate::rack::Rack;
 
 /// A scenario that begins with a healthy cluster of so many nodes.
 macro_rules! scenario {
-    ($name:literal, $count:literal, $run:path, $shows:literal) => {
+    ($name:literal, $count:literal, $run:path, $description:literal) => {
         Scenario {
             name: $name,
-            description: $shows,
+            description: $description,
             image: ImageVariant::Services,
             run: |lab| run_on_cluster(lab, $name, $count, $run),
         }
@@ -187,7 +187,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
 ];
 
-/// Forms a cluster and runs the scenario, which a file on `MooseFS` must outlive.
+/// Forms a cluster and runs the scenario. A file written to `MooseFS` before must be intact after.
 fn run_on_cluster(
     lab: &Lab,
     name: &str,
@@ -230,10 +230,8 @@ fn wait_for_guest_host(rack: &Rack, id: u32) -> Result<usize> {
             );
             rack.servers[*index].run(&line).is_ok()
         };
-        match (0..rack.servers.len())
-            .filter(runs_there)
-            .collect::<Vec<_>>()[..]
-        {
+        let hosts: Vec<usize> = (0..rack.servers.len()).filter(runs_there).collect();
+        match hosts[..] {
             [index] => Ok(index),
             ref found => anyhow::bail!("found guest {id} on the servers {found:?}, wanted one"),
         }

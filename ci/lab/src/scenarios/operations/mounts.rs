@@ -6,6 +6,7 @@ use crate::rack::Rack;
 
 pub(crate) fn hangs(rack: &mut Rack) -> Result<()> {
     rack.run_and_show(1, "cias watch mounts", &["no mount hangs"])?;
+
     rack.servers[1].run("kill -STOP $(pgrep mfsmount)")?;
     rack.run_and_show(
         1,
@@ -14,6 +15,7 @@ pub(crate) fn hangs(rack: &mut Rack) -> Result<()> {
     )?;
     rack.wait_on(0, "cias watch health | grep 'pve-rack-a-1-1.*/mnt/mfs'")?;
     rack.wait_for_mail(&["the doctor has found something", "/mnt/mfs"])?;
+
     rack.run_and_show(
         1,
         "cias watch mounts --later 3 && cias watch mounts",

@@ -7,9 +7,10 @@ use crate::net::LAB_ADDRESS;
 use crate::rack::{INTERNET_ADDRESS, Rack, UPSTREAM_ROUTER};
 
 fn change_upstream_addresses(rack: &Rack, verb: &str) -> Result<()> {
-    [UPSTREAM_ROUTER, INTERNET_ADDRESS]
-        .iter()
-        .try_for_each(|address| rack.change_lab_address(verb, address))
+    for address in [UPSTREAM_ROUTER, INTERNET_ADDRESS] {
+        rack.change_lab_address(verb, address)?;
+    }
+    Ok(())
 }
 
 fn set_ups_status(rack: &Rack, index: usize, status: &str) -> Result<()> {
@@ -21,18 +22,20 @@ fn set_ups_status(rack: &Rack, index: usize, status: &str) -> Result<()> {
 }
 
 pub(crate) fn flicker(rack: &mut Rack) -> Result<()> {
-    let is_on = "cias watch power && cias watch power --later 99 | grep 'the power is on'";
+    let reports_power_on =
+        "cias watch power && cias watch power --later 99 | grep 'the power is on'";
     rack.change_lab_address("add", INTERNET_ADDRESS)?;
-    rack.wait_on_each(is_on)?;
+    rack.wait_on_each(reports_power_on)?;
 
-    let gateway = |verb| {
+    // An unreachable gateway is not a power failure.
+    let change_gateway_block = |verb| {
         rack.wait_on_each(&format!(
             "iptables {verb} INPUT -s {LAB_ADDRESS},{INTERNET_ADDRESS} -j DROP"
         ))
     };
-    gateway("-I")?;
-    rack.wait_on_each(is_on)?;
-    gateway("-D")?;
+    change_gateway_block("-I")?;
+    rack.wait_on_each(reports_power_on)?;
+    change_gateway_block("-D")?;
 
     change_upstream_addresses(rack, "delete")?;
     rack.run_and_show(
@@ -46,15 +49,17 @@ pub(crate) fn flicker(rack: &mut Rack) -> Result<()> {
         "cias watch power --later 15 --dry-run",
         &["shuts down now"],
     )?;
-    rack.servers[1].run(is_on)?;
+    rack.servers[1].run(reports_power_on)?;
     change_upstream_addresses(rack, "add")?;
     rack.run_and_show(0, "cias watch power --later 15", &["the power is on"])?;
     rack.wait_for_mail(&["the shutdown is called off"])?;
 
+    // A UPS that reports mains power overrides the unreachable upstream addresses.
     set_ups_status(rack, 0, "ONLINE")?;
     change_upstream_addresses(rack, "delete")?;
-    rack.servers[0].run(is_on)?;
+    rack.servers[0].run(reports_power_on)?;
     change_upstream_addresses(rack, "add")?;
+
     set_ups_status(rack, 1, "ONBATT")?;
     rack.run_and_show(
         1,
@@ -62,7 +67,7 @@ pub(crate) fn flicker(rack: &mut Rack) -> Result<()> {
         &["the UPS runs on its battery: this node shuts down in 24 minutes"],
     )?;
     set_ups_status(rack, 1, "ONLINE")?;
-    rack.servers[1].run(is_on)?;
+    rack.servers[1].run(reports_power_on)?;
 
     // The Master's UPS gives one wrong reading.
     let wrong_once = "#!/bin/sh\n# A stand-in for apcupsd.\n\
@@ -74,9 +79,9 @@ pub(crate) fn flicker(rack: &mut Rack) -> Result<()> {
 }
 
 pub(crate) fn loss(rack: &mut Rack) -> Result<()> {
-    (0..3)
-        .zip(101..)
-        .try_for_each(|(index, id)| start_guest(rack, index, id, "a_mfs"))?;
+    for (index, id) in (0..3).zip(101..) {
+        start_guest(rack, index, id, "a_mfs")?;
+    }
     rack.change_lab_address("add", INTERNET_ADDRESS)?;
     rack.wait_on_each("cias watch power")?;
 
@@ -96,11 +101,11 @@ pub(crate) fn loss(rack: &mut Rack) -> Result<()> {
     rack.wait_on(1, "cias status | grep 'is the Master.*2 of 3 voters'")?;
     rack.servers[0].power_on()?;
     rack.wait_until_healthy(3)?;
-    (0..3)
-        .zip(101..)
-        .try_for_each(|(index, id)| assert_runs_on(rack, id, index))?;
+    for (index, id) in (0..3).zip(101..) {
+        assert_runs_on(rack, id, index)?;
+    }
 
-    let times = |what: &str| -> Result<Vec<String>> {
+    let log_times = |what: &str| -> Result<Vec<String>> {
         rack.servers
             .iter()
             .map(|server| {
@@ -110,11 +115,14 @@ pub(crate) fn loss(rack: &mut Rack) -> Result<()> {
             })
             .collect()
     };
-    let guests = times("qm shutdown")?;
-    let off = times("poweroff")?;
+    let guest_shutdowns = log_times("qm shutdown")?;
+    let node_poweroffs = log_times("poweroff")?;
     ensure!(
-        guests.iter().max() <= off.iter().min() && off[1..].iter().all(|node| *node <= off[0]),
-        "guests ended at {guests:?}, nodes at {off:?}"
+        guest_shutdowns.iter().max() <= node_poweroffs.iter().min()
+            && node_poweroffs[1..]
+                .iter()
+                .all(|node| *node <= node_poweroffs[0]),
+        "guests ended at {guest_shutdowns:?}, nodes at {node_poweroffs:?}"
     );
     ensure!(rack.count_mails(&["are lost"]) == 0, "changes were lost");
     Ok(())

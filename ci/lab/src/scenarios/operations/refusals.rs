@@ -25,7 +25,7 @@ pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
     let node = &rack.servers[2];
     start_guest(rack, 2, 101, "a_mfs")?;
     start_guest(rack, 2, 100, "local")?;
-    let process = node.run("cat /run/qemu-server/100.pid")?;
+    let guest_pid = node.run("cat /run/qemu-server/100.pid")?;
 
     let config = "/etc/pve/local/qemu-server/101.conf";
     node.run(&format!(
@@ -41,9 +41,10 @@ pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
         "cat /root/101.conf >{config} && rm -r /var/lib/vz/images/101"
     ))?;
 
-    let plant = "mkdir -p /var/lib/vz/images/100 && echo newer >/var/lib/vz/images/100/disk.raw";
-    rack.servers[0].run(plant)?;
-    rack.servers[1].run(plant)?;
+    let create_conflicting_disk =
+        "mkdir -p /var/lib/vz/images/100 && echo newer >/var/lib/vz/images/100/disk.raw";
+    rack.servers[0].run(create_conflicting_disk)?;
+    rack.servers[1].run(create_conflicting_disk)?;
     node.run_expecting(
         "cias maintenance on",
         5,
@@ -51,7 +52,7 @@ pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
     )?;
     node.run(&format!(
         "[ $(cat /run/qemu-server/100.pid) = {} ] && [ ! -e /etc/pve/priv/cias/maintenance/{} ]",
-        process.trim(),
+        guest_pid.trim(),
         NODE_NAMES[2]
     ))?;
 
@@ -63,7 +64,7 @@ pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
         "cias maintenance on",
         &[&format!("guest 100 is on {}", NODE_NAMES[0])],
     )?;
-    node.run(plant)?;
+    node.run(create_conflicting_disk)?;
     rack.run_and_show(
         2,
         "cias maintenance off",
@@ -82,7 +83,7 @@ pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
 
 /// A node that has the only copy of a chunk.
 pub(crate) fn last_copy(rack: &mut Rack) -> Result<()> {
-    // Some of these files have their only copy on each node.
+    // These files have one copy each, so every node holds the only copy of some of them.
     let first = &rack.servers[0];
     first.run(&format!(
         "mkdir /mnt/mfs/one && {}",

@@ -33,19 +33,20 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     old_copy_shuts_down_before_a_reset(rack)
 }
 
-/// The node must reset for its shared guest, and has the frozen original of a restored one.
+/// The node must reset because its shared guest has moved. Before that, it must shut down the
+/// frozen original of a local guest that was restored elsewhere.
 fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
-    let away = &rack.servers[ISOLATED_NODE];
+    let isolated = &rack.servers[ISOLATED_NODE];
     rack.edit_site(r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml")?;
-    create_local_vm(away, 116, "notes", 5)?;
-    back_up(away, 116)?;
-    away.run("qm start 116")?;
+    create_local_vm(isolated, 116, "notes", 5)?;
+    back_up(isolated, 116)?;
+    isolated.run("qm start 116")?;
     start_guest(rack, ISOLATED_NODE, 115, "a_mfs")?;
     for id in [115, 116] {
         rack.wait_until_guest_known(id)?;
     }
 
-    rack.net.set_connected(&away.port(), false)?;
+    rack.net.set_connected(&isolated.port(), false)?;
     rack.wait_on(
         ISOLATED_NODE,
         "ps -o stat= -p $(pgrep -f ^guest-116/kvm) | grep T",
@@ -54,32 +55,32 @@ fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
     rack.wait_for_mail(&["guest 116", "RESTORED from"])?;
     rack.wait_for_mail(&["guest 115", "with its own disks"])?;
 
-    rack.net.set_connected(&away.port(), true)?;
+    rack.net.set_connected(&isolated.port(), true)?;
     rack.wait_for_mail(&["has set the disks of guest 116 aside"])?;
     let log = "/var/log/cias/master.log";
-    away.run(&format!(
+    isolated.run(&format!(
         "sed -n '/this machine restarts/,$p' {log} | grep 'old copy of 116 has shut down cleanly'"
     ))?;
     Ok(())
 }
 
 fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
-    let away = &rack.servers[ISOLATED_NODE];
-    create_local_vm(away, 112, "web", 1)?;
-    create_local_vm(away, 113, "old-test-box", 2)?;
+    let isolated = &rack.servers[ISOLATED_NODE];
+    create_local_vm(isolated, 112, "web", 1)?;
+    create_local_vm(isolated, 113, "old-test-box", 2)?;
     for id in [112, 113] {
-        back_up(away, id)?;
+        back_up(isolated, id)?;
     }
-    create_local_vm(away, 113, "payroll", 3)?;
-    away.run(&format!(
+    create_local_vm(isolated, 113, "payroll", 3)?;
+    isolated.run(&format!(
         "echo newest >{GUEST_112_DISK} && qm start 112 && qm start 113"
     ))?;
     for id in [112, 113] {
         rack.wait_until_guest_known(id)?;
     }
-    let payroll = away.run("pgrep -f ^guest-113/kvm")?;
+    let payroll_pid = isolated.run("pgrep -f ^guest-113/kvm")?;
 
-    rack.net.set_connected(&away.port(), false)?;
+    rack.net.set_connected(&isolated.port(), false)?;
     declare_dead(rack)?;
     rack.wait_for_mail(&[
         "guest 112",
@@ -92,9 +93,10 @@ fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
         "another guest with this number",
         "old-test-box",
     ])?;
+
     // The node that was declared dead still runs its own copy.
-    let host = (0..ISOLATED_NODE).find(|at| {
-        rack.servers[*at]
+    let host = (0..ISOLATED_NODE).find(|index| {
+        rack.servers[*index]
             .run("qm status 112 | grep running")
             .is_ok()
     });
@@ -103,14 +105,14 @@ fn cut_off_node_keeps_the_newest_disk(rack: &Rack) -> Result<()> {
         "grep backed-up {GUEST_112_DISK} && echo since-the-restore >{GUEST_112_DISK}"
     ))?;
 
-    rack.net.set_connected(&away.port(), true)?;
+    rack.net.set_connected(&isolated.port(), true)?;
     rack.wait_for_mail(&["has set the disks of guest 112 aside", "`cias revert 112-"])?;
-    away.run(&format!(
+    isolated.run(&format!(
         "grep 'old copy of 112 has shut down cleanly' /var/log/cias/master.log && grep newest {GUEST_112_DISK}.set-aside-* && [ ! -e {GUEST_112_DISK} ]"
     ))?;
     assert_runs_on(rack, 113, ISOLATED_NODE)?;
     ensure!(
-        away.run("pgrep -f ^guest-113/kvm")? == payroll,
+        isolated.run("pgrep -f ^guest-113/kvm")? == payroll_pid,
         "guest 113 did not run on"
     );
 
@@ -134,6 +136,7 @@ fn revert_twice(rack: &Rack, host: usize) -> Result<()> {
         name.map(|name| format!("cias revert {name}"))
             .with_context(|| format!("no command in {text:?}"))
     };
+
     let revert = command_in(&rack.mail_texts().concat())?;
     rack.servers[0].run_expecting(
         "cias revert 112",
@@ -179,24 +182,24 @@ fn migration_overwrites_nothing(rack: &Rack) -> Result<()> {
 }
 
 fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
-    let away = &rack.servers[ISOLATED_NODE];
-    let data = "/mnt/mfs/a/images/114/vm-114-disk-1.raw";
-    create_local_vm(away, 114, "mixed", 4)?;
-    away.run(&format!(
-        "mkdir -p /mnt/mfs/a/images/114 /var/lib/vz/template/iso /var/lib/vz/private/110 && echo backed-up >{data} \
+    let isolated = &rack.servers[ISOLATED_NODE];
+    let shared_disk = "/mnt/mfs/a/images/114/vm-114-disk-1.raw";
+    create_local_vm(isolated, 114, "mixed", 4)?;
+    isolated.run(&format!(
+        "mkdir -p /mnt/mfs/a/images/114 /var/lib/vz/template/iso /var/lib/vz/private/110 && echo backed-up >{shared_disk} \
          && : >/var/lib/vz/template/iso/debian.iso && echo backed-up >/var/lib/vz/private/110/state \
          && printf '%s\\n' 'virtio1: a_mfs:114/vm-114-disk-1.raw' 'ide2: local:iso/debian.iso,media=cdrom' >>/etc/pve/local/qemu-server/114.conf \
          && printf '%s\\n' 'HOSTNAME=\"ct\"' 'ONBOOT=\"yes\"' 'VE_PRIVATE=\"/var/lib/vz/private/$VEID\"' >/etc/pve/local/openvz/110.conf"
     ))?;
     for id in [110, 114] {
-        back_up(away, id)?;
+        back_up(isolated, id)?;
     }
-    away.run(&format!(
-        "echo newest | dd of={data} conv=fsync && echo newest >/var/lib/vz/private/110/state && qm start 114 && pvectl start 110"
+    isolated.run(&format!(
+        "echo newest | dd of={shared_disk} conv=fsync && echo newest >/var/lib/vz/private/110/state && qm start 114 && pvectl start 110"
     ))?;
     rack.wait_until_guest_known(114)?;
 
-    away.power_off()?;
+    isolated.power_off()?;
     declare_dead(rack)?;
     rack.wait_for_mail(&[
         "guest 114",
@@ -204,13 +207,14 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
         "debian.iso was EJECTED",
     ])?;
     rack.servers[wait_for_guest_host(rack, 114)?].run(&format!(
-        "grep 'virtio1: a_mfs:114/vm-114-disk-1.raw' /etc/pve/local/qemu-server/114.conf && grep newest {data} \
+        "grep 'virtio1: a_mfs:114/vm-114-disk-1.raw' /etc/pve/local/qemu-server/114.conf && grep newest {shared_disk} \
          && [ \"$(ls /mnt/mfs/a/images/114)\" = vm-114-disk-1.raw ]"
     ))?;
     rack.wait_for_mail(&[
         "guest 110",
         "RESTORED from /mnt/mfs/a/dump/vzdump-openvz-110-",
     ])?;
+
     let has_container = |server: &&RackServer| {
         server
             .run("pvectl list | grep '110 .* running' && grep backed-up /var/lib/vz/private/110/state")
@@ -225,13 +229,13 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
         "container 110 does not run once"
     );
 
-    away.power_on()?;
+    isolated.power_on()?;
     rack.wait_for_mail(&["has set the disks of guest 110 aside"])?;
     rack.wait_for_mail(&["has set the disks of guest 114 aside"])?;
-    away.run(
+    isolated.run(
         "grep newest /var/lib/vz/private/110.set-aside-*/state && [ ! -e /var/lib/vz/private/110 ]",
     )?;
-    rack.servers[0].run(&format!("grep newest {data}"))?;
+    rack.servers[0].run(&format!("grep newest {shared_disk}"))?;
     rack.wait_until_joined(3)?;
-    rack.wait_on(ISOLATED_NODE, &format!("grep newest {data}"))
+    rack.wait_on(ISOLATED_NODE, &format!("grep newest {shared_disk}"))
 }

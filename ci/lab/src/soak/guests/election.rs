@@ -137,7 +137,7 @@ pub(crate) fn founder_boots_alone(round: &mut SoakRound) -> Result<()> {
 
 /// All nodes end their services at once. The site starts again without its last Master.
 pub(crate) fn site_shutdown(round: &mut SoakRound) -> Result<()> {
-    // The writers would hold their mounts.
+    // Reboot the nodes with writers, which would keep their mounts busy.
     for index in 1..3 {
         round.power_off(index)?;
         round.boot(index)?;
@@ -156,7 +156,7 @@ pub(crate) fn site_shutdown(round: &mut SoakRound) -> Result<()> {
     (0..3).try_for_each(|index| round.power_off(index))?;
 
     (1..3).try_for_each(|index| round.boot(index))?;
-    // They wait two minutes for the last Master.
+    // The two nodes wait two minutes for the last Master.
     round.let_time_pass(Duration::from_secs(80))?;
     round.wait_until_healthy(3)?;
     round.boot(0)?;

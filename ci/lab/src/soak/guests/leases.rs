@@ -146,21 +146,13 @@ pub(crate) fn thawed_by_hand(round: &mut SoakRound) -> Result<()> {
 /// The switch comes back from an outage and no longer passes corosync's multicast.
 pub(crate) fn no_quorum(round: &mut SoakRound) -> Result<()> {
     start_guest(round, 2, 101, "a_mfs")?;
-    round.inject_lossy_fault(|round| {
-        round
-            .nodes
-            .iter()
-            .try_for_each(|node| node.set_connected(false))
-    })?;
+    round.inject_lossy_fault(|round| round.set_all_connected(false))?;
     for node in &round.nodes {
         node.run(": >/run/no-corosync")?;
     }
     round.wait_until("a frozen guest", |round| is_frozen(round, 2, 101))?;
 
-    round
-        .nodes
-        .iter()
-        .try_for_each(|node| node.set_connected(true))?;
+    round.set_all_connected(true)?;
     wait_for_guest_writes(round, 2, 101)?;
     round.nodes[2].run("grep 'may run, says every member' /var/log/cias/master.log")?;
 
@@ -231,8 +223,8 @@ pub(crate) fn not_startable(round: &mut SoakRound) -> Result<()> {
     assert_ran_on(round, 101, &[2], true)
 }
 
-/// A node dies during a live migration, whose target process waits on. That delays neither another
-/// guest nor the mail.
+/// A node dies during a live migration, whose target process keeps waiting. That must delay neither
+/// another guest nor the mail.
 pub(crate) fn move_stuck(round: &mut SoakRound) -> Result<()> {
     const PID_FILE: &str = "/var/run/qemu-server/103.pid";
     start_guest(round, 2, 101, "a_mfs")?;
