@@ -15,7 +15,7 @@ use crate::support::server::Server;
 
 /// An HTTP request: its request line, its header lines and its body.
 struct Request {
-    request_line: String,
+    first_line: String,
     head: Vec<String>,
     body: Value,
 }
@@ -60,7 +60,7 @@ fn serve(mut stream: &TcpStream, answer: &str) -> Request {
     );
     stream.write_all(head.as_bytes()).unwrap();
     Request {
-        request_line: lines.remove(0),
+        first_line: lines.remove(0),
         head: lines,
         body: serde_json::from_slice(&body).unwrap(),
     }
@@ -113,7 +113,7 @@ fn a_test_notification_is_sent_by_mail_and_webhook() {
     );
 
     let request = next_request(&requests);
-    assert_eq!(request.request_line, "POST /T0KEN HTTP/1.1");
+    assert_eq!(request.first_line, "POST /T0KEN HTTP/1.1");
     assert!(
         request
             .head

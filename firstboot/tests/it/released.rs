@@ -129,7 +129,7 @@ fn the_agent_of_a_node_of_the_release_remembers_what_was_decided() {
         };
         match agent::read(&node.root(), &hardware).unwrap() {
             AgentStateFile::Valid(saved) => {
-                assert_eq!(saved.decision(Some("another boot")), Some(wanted), "{name}")
+                assert_eq!(saved.decision(Some("another boot")), Some(wanted), "{name}");
             }
             other => panic!("{name}: {other:?}"),
         }

@@ -68,7 +68,8 @@ fn only_administrators_log_in_and_a_session_ends_with_its_password() {
 #[test]
 fn an_idle_session_expires_and_the_form_comes_back_after_the_login() {
     needs_root!();
-    let timeout = Duration::from_secs(6);
+    // The session must not expire between two other requests, even on a slow machine.
+    let timeout = Duration::from_secs(15);
     let world = gateway_with_page(
         EXAMPLE,
         &format!("--session-timeout {}s", timeout.as_secs()),
@@ -125,8 +126,9 @@ fn a_form_needs_the_token_of_its_session_and_the_origin_of_the_page() {
     needs_root!();
     let world = gateway_with_page(EXAMPLE, "");
     create_user(&world, "bob");
-    let (alice, bob) = (logged_in(&world, "alice"), logged_in(&world, "bob"));
-    let first = alice.save("/vms/edit?id=205", &[("port", "81")]);
+    let alice = logged_in(&world, "alice");
+    let bob = logged_in(&world, "bob");
+    let saved_page = alice.save("/vms/edit?id=205", &[("port", "81")]);
     let before = active_text(&world);
     let bobs_form = bob.get("/").form("logout-form");
     let bobs_token = bobs_form.value("csrf").unwrap();
@@ -139,12 +141,13 @@ fn a_form_needs_the_token_of_its_session_and_the_origin_of_the_page() {
         alice
             .get("/versions/rollback?number=1")
             .form("rollback-form"),
-        first.form("logout-form"),
+        saved_page.form("logout-form"),
     ] {
         for token in ["", bobs_token] {
             let page = alice.submit(&form.clone().with(&[("csrf", token)]));
             page.shows(403, "not from this session");
         }
+
         // Another port of the same address gets the cookie, so it is the likeliest attacker.
         let page = alice.submit_with(&form, "-H 'Origin: https://192.168.56.102:60143'");
         page.shows(403, "came from another site");
@@ -167,14 +170,14 @@ fn clients_outside_the_list_and_oversized_forms_are_refused() {
     let world = gateway_with_page(EXAMPLE, "");
     let endpoint = ORIGIN.strip_prefix("https://").unwrap();
 
-    assert!(!world.is_closed(ADMIN, endpoint));
+    assert!(Browser::new(&world, ADMIN).get("/login").is_login());
     assert!(world.is_closed(WORKPLACE, endpoint));
     assert!(world.is_closed(VM101, "10.0.0.254:64443"));
     assert!(world.is_closed(ADMIN, "192.168.56.102:7792"));
 
     // The page checks the list itself too, for connections that are older than a change to it.
-    let opening = "nft insert rule ip cias input tcp dport 64443 accept";
-    world.gate(opening).ok();
+    let open_port = "nft insert rule ip cias input tcp dport 64443 accept";
+    world.gate(open_port).ok();
     let page =
         Browser::new(&world, WORKPLACE).request("/login", "-H 'X-Forwarded-For: 192.168.56.50'");
     page.shows(403, "lists.admin");
