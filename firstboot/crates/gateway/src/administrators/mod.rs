@@ -1,8 +1,9 @@
 //! The gateway VM's administrators. docs/admin-page.md is the manual.
 //!
 //! They are Unix accounts, so a VM that is restored from a backup or a new image would lose them.
-//! The VM therefore exchanges an [`AccountLedger`] of them with the Master, and for each name the later change
-//! wins. Both sides keep the whole ledger, so either can restore what the other has lost.
+//! The VM therefore exchanges an [`AccountLedger`] of them with the Master, and for each name the
+//! later change wins. Both sides keep the whole ledger, so either can restore what the other has
+//! lost.
 
 mod ledger;
 pub(crate) mod unix_accounts;
@@ -63,6 +64,12 @@ impl LocalState {
 /// Creates an administrator of the appliance, or gives one a new password. The change is recorded
 /// at once, so that a backup never has it without its time.
 pub(crate) fn create(system: &System, name: &str, password: &str) -> Result<()> {
+    // A new VM must know the last change in order to date this one after it. Otherwise the old
+    // password would come back if the old VM's clock was ahead.
+    if let Err(error) = exchange_with_master(system) {
+        log::debug!("gateway: fetching the administrators: {error:#}");
+    }
+
     let root = &system.root;
     let _lock = lock(root, LOCK_NAME)?;
     let mut state: LocalState = read_or_default(root, LOCAL_STATE_FILE)?;
@@ -87,7 +94,7 @@ fn exchange_with_master(system: &System) -> Result<()> {
         return Ok(());
     };
 
-    // The lock is not held during the request, so that a Master that hangs delays no script.
+    // The lock is not held during the request, because the Master may hang.
     let own = {
         let _lock = lock(root, LOCK_NAME)?;
         current_state(root)?.ledger
