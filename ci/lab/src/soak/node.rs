@@ -86,6 +86,32 @@ fn planned_identity(number: u8) -> NodeIdentity {
     }
 }
 
+/// Writes `cluster.conf` and the address ledger of a cluster of `count` nodes into a node's
+/// `directory`.
+fn write_membership(directory: &Path, count: u8) -> Result<()> {
+    let put = |path: &str, mode, text: &str| crate::base::write_file(directory, path, mode, text);
+
+    let mut ledger = Ledger::default();
+    let mut nodes = Vec::new();
+    for other in 0..count {
+        ledger.insert(LedgerEntry {
+            machine: MachineId([other; 16]),
+            state: LedgerState::Member,
+            identity: planned_identity(other),
+            serial: None,
+        })?;
+        nodes.push(format!(
+            "<clusternode name=\"{}\"/>\n",
+            planned_identity(other).name
+        ));
+    }
+    put("/etc/pve/cluster.conf", 0o644, &nodes.concat())?;
+    for (row, text) in ledger.to_files()? {
+        put(&format!("/../pve/priv/cias/ledger/{row}"), 0o600, &text)?;
+    }
+    Ok(())
+}
+
 impl<'n> SoakNode<'n> {
     /// A node with the files that `cias run` leaves on a member of the cluster; number 0 is the
     /// founder.
@@ -153,24 +179,7 @@ impl<'n> SoakNode<'n> {
             )?;
         }
 
-        let mut ledger = Ledger::default();
-        let mut nodes = Vec::new();
-        for other in 0..recipe.count {
-            ledger.insert(LedgerEntry {
-                machine: MachineId([other; 16]),
-                state: LedgerState::Member,
-                identity: planned_identity(other),
-                serial: None,
-            })?;
-            nodes.push(format!(
-                "<clusternode name=\"{}\"/>\n",
-                planned_identity(other).name
-            ));
-        }
-        put("/etc/pve/cluster.conf", 0o644, &nodes.concat())?;
-        for (row, text) in ledger.to_files()? {
-            put(&format!("/../pve/priv/cias/ledger/{row}"), 0o600, &text)?;
-        }
+        write_membership(&directory, recipe.count)?;
 
         Journal::open(&root)?.update(|state| {
             state.machine_id = Some(MachineId([number; 16]));
