@@ -3,11 +3,11 @@
 //! Stand-in: Debian's programs and files, moved to the names and paths of those distributions in a
 //! mount namespace.
 
-use cias_builder::formats::iso9660::IsoImage;
 use cias_host::needs_root;
 
 use crate::bench::TestBench;
 use crate::build::leftovers::in_namespace;
+use crate::common;
 use crate::mirror_bench::assert_success;
 
 #[test]
@@ -16,22 +16,19 @@ fn grub_is_found_under_the_names_and_paths_of_suse() {
     let bench = TestBench::new();
     assert_success(&bench.build("debian.iso", &[]));
 
+    // Through a link, GRUB would report another name with its version, which the ISO records.
+    let wrapper = b"#!/bin/sh\nexec /usr/bin/grub-mkimage \"$@\"\n";
+    common::put(bench.path(), "bin/grub2-mkimage", 0o755, wrapper);
     in_namespace(
         &bench,
-        "mkdir bin\nln -s /usr/bin/xorriso bin\nln -s /usr/bin/grub-mkimage bin/grub2-mkimage\n\
+        "ln -s /usr/bin/xorriso bin\n\
          mount -t tmpfs none /usr/share\nmkdir /usr/share/grub2\n\
          cp -r /usr/lib/grub/i386-pc /usr/share/grub2\nmount -t tmpfs none /usr/lib/grub\n\
          PATH=$PWD/bin\nbuilder --out suse.iso\n",
     );
 
     assert_success(&bench.run(&["inspect", "--verify", "suse.iso"]));
-
-    // The content differs, because the image's id depends on the names of the tools.
-    let boot_check_size = |iso: &str| {
-        let image = IsoImage::open(&bench.path().join(iso)).unwrap();
-        image.get("/boot/isolinux/cias.lnx").unwrap().size()
-    };
-    assert_eq!(boot_check_size("suse.iso"), boot_check_size("debian.iso"));
+    assert!(bench.bytes("suse.iso") == bench.bytes("debian.iso"));
 }
 
 #[test]

@@ -11,6 +11,7 @@ fn each_example_site_passes_check_without_a_warning() {
     let examples: Vec<_> = fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|ending| ending == "toml"))
         .collect();
     assert!(examples.len() >= 2, "{examples:?}");
 
