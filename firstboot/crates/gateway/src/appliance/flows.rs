@@ -17,7 +17,7 @@ use crate::schema::{AccessLevel, MachineKind, RouterConfig};
 
 const CONNTRACK: &str = "conntrack";
 
-/// The commands for `conntrack`. It can read them from a pipe only where `/dev/stdin` exists.
+/// The commands for `conntrack --load-file`.
 const DELETIONS_FILE: &str = "/run/cias-router/stale-flows";
 
 const CONNTRACK_TIMEOUT: Duration = Duration::from_mins(2);
@@ -187,11 +187,7 @@ impl<'r> Translations<'r> {
 }
 
 fn parse_networks(list: &[String]) -> Result<Vec<Ipv4Net>> {
-    let parse = |text: &String| match text.parse::<Ipv4Addr>() {
-        Ok(address) => Ok(Ipv4Net::from(address)),
-        Err(_) => Ok(text.parse()?),
-    };
-    list.iter().map(parse).collect()
+    list.iter().map(|text| Ok(text.parse()?)).collect()
 }
 
 /// Ends the flows that contradict `router`, whose firewall is loaded. The version works without

@@ -10,6 +10,7 @@ mod certificate_files;
 mod daemons;
 mod flows;
 pub mod leases;
+pub mod log_rotation;
 mod network;
 mod proxy_log;
 pub mod service;

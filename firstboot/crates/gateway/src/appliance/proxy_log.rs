@@ -9,19 +9,15 @@ use std::thread;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result};
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_host::text::escape_invisible;
 
-use super::PROXY_LOG_ADDRESS;
+use super::{PROXY_LOG_ADDRESS, log_rotation};
 
 const PROXY_LOG: &str = "/var/log/cias-proxy.log";
 
 /// The log is rotated once it has this size.
 const MAX_LOG_BYTES: u64 = 10 << 20;
-
-/// The older logs end in `.1`, which is the newest, up to this number.
-const ROTATED_LOGS: u8 = 5;
 
 /// The longest line that `haproxy` is configured to send.
 const MAX_LINE_BYTES: usize = 2048;
@@ -72,17 +68,7 @@ fn append(root: &Sysroot, line: &str) -> Result<()> {
     log.write_all(line.as_bytes())?;
 
     if log.metadata()?.len() >= MAX_LOG_BYTES {
-        rotate(root)?;
+        log_rotation::rotate(root, PROXY_LOG)?;
     }
     Ok(())
-}
-
-fn rotate(root: &Sysroot) -> Result<()> {
-    let rotated = |number: u8| root.path(&format!("{PROXY_LOG}.{number}"));
-    for number in (1..ROTATED_LOGS).rev() {
-        if rotated(number).exists() {
-            files::rename(&rotated(number), &rotated(number + 1))?;
-        }
-    }
-    files::rename(&root.path(PROXY_LOG), &rotated(1))
 }

@@ -1,5 +1,5 @@
-//! Reads the rows of `router.toml`: machines and redirects. A disabled row is
-//! validated by itself and then left out.
+//! Reads the rows of `router.toml`: machines and redirects. A disabled row is validated by itself
+//! and then left out.
 
 use std::net::Ipv4Addr;
 use std::time::SystemTime;
