@@ -173,7 +173,7 @@ fn write_masters_state(site: &Path, cluster_name: &str) -> Result<()> {
     let journal = json!({
         "schema": 1,
         "place": master.identity(),
-        "role": "node",
+        "role": "founder",
         "stages": [done("identity"), done("provision")],
     });
 

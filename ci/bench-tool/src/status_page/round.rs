@@ -31,7 +31,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 pub const FLOOD_CLIENTS: usize = 8;
 const FLOOD_REQUESTS: usize = 500;
 
-const START_TIMEOUT: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 const ELECTOR_INTERVAL: Duration = Duration::from_millis(500);
 const READINGS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -118,11 +118,17 @@ fn start_processes(program: &Path) -> Result<[u32; 2]> {
     let collector = BenchNode::MASTER.spawn(program, &["status-collector"])?;
     let server = serve(BenchNode::MASTER)?;
 
-    // A request for the metrics does not count as a viewer, so the page stays idle.
+    // A request for the metrics does not count as a viewer, so the page stays idle. Only a node
+    // that knows itself as the Master then fetches the other nodes' disks.
     let all_running = format!("cias_guests{{state=\"running\"}} {GUEST_COUNT}\n");
+    let is_complete =
+        |metrics: String| metrics.contains(&all_running) && metrics.contains("cias_disk_up{");
     let is_ready = Wait::new(&HostRunner::unrestricted(), START_TIMEOUT)
-        .until(|| Ok(fetch("/metrics").is_ok_and(|metrics| metrics.contains(&all_running))))?;
-    ensure!(is_ready, "the Master's page did not list all guests");
+        .until(|| Ok(fetch("/metrics").is_ok_and(is_complete)))?;
+    ensure!(
+        is_ready,
+        "the Master's page did not list the guests and disks"
+    );
     Ok([server, collector])
 }
 
