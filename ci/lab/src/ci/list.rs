@@ -57,7 +57,7 @@ const fn command(name: &'static str, seconds: u32, words: &'static [&'static str
     }
 }
 
-/// Tests TLS to old servers with the HAProxy and OpenSSL of the image that `gateway` has made.
+/// Tests TLS to old servers with the proxy and OpenSSL of the image that `gateway` has made.
 const IMAGE_TLS_JOB: CiJob = CiJob {
     after: Some("gateway"),
     ..command(

@@ -77,6 +77,12 @@ fn watch_guests_start(rack: &Rack, browser: &Browser) -> Result<()> {
         let row = format!("tr#guest-{id}[data-state=running]");
         wait_for_text(rack, browser, &row, NODE_NAMES[index])?;
     }
+
+    ensure!(
+        browser.ensure_shows("#findings", "cias remove").is_err(),
+        "the page advises removing a node of a healthy cluster"
+    );
+    wait_for_text(rack, browser, "#health", "Everything is fine")?;
     browser.save_screenshot("three-nodes")?;
     rack.note("the page shows three nodes and their guests");
     Ok(())

@@ -148,6 +148,8 @@ pub struct ClusterReading {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LedgerNode {
     pub name: String,
+    /// The server's machine id, by which its announcements are recognised before it knows its name.
+    pub machine_id: String,
     pub address: Ipv4Addr,
     /// Otherwise the server only has its address so far.
     pub is_member: bool,

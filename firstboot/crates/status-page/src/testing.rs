@@ -42,6 +42,7 @@ pub(crate) fn healthy_cluster(node_count: u8, guest_count: u32) -> Inputs {
             frozen_guests: [].into(),
         });
         ledger_nodes.push(LedgerNode {
+            machine_id: format!("id of {name}"),
             name,
             address,
             is_member: true,

@@ -6,9 +6,12 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use cias_election::founder::MachineId;
 use cias_host::system::Sysroot;
 use cias_site::{MAX_NODES, STATUS_PAGE_PORT, Site};
-use cias_status_page::readings::{ArrivalsReading, Reading, ServerProgress};
+use cias_status_page::readings::{
+    ArrivalsReading, ClusterReading, LedgerNode, Reading, ServerProgress,
+};
 
 use super::Source;
 use crate::status::announcement::Announcement;
@@ -50,8 +53,18 @@ impl Source for ArrivalListener {
         if !had_servers && self.servers.is_empty() {
             return Ok(());
         }
-        let servers = self.servers.values().map(|(_, progress)| progress.clone());
-        Reading::now(ArrivalsReading(servers.collect())).publish(root)
+
+        let cluster = Reading::<ClusterReading>::read_last(root);
+        let ledger = cluster.map(|it| it.value.nodes).unwrap_or_default();
+        let mut servers = Vec::new();
+        for (mac, (_, progress)) in &self.servers {
+            let mut progress = progress.clone();
+            if let Some(name) = offered_name(&ledger, mac) {
+                name.clone_into(&mut progress.name);
+            }
+            servers.push(progress);
+        }
+        Reading::now(ArrivalsReading(servers)).publish(root)
     }
 }
 
@@ -76,6 +89,16 @@ impl ArrivalListener {
     }
 }
 
+/// The name that the Master has offered this server. The server goes by its MAC address until it
+/// has taken that name, and would be listed under both.
+fn offered_name<'l>(ledger: &'l [LedgerNode], lowest_mac: &str) -> Option<&'l str> {
+    let machine_id = MachineId::from_macs(&[lowest_mac.to_owned()])?.to_string();
+    let node = ledger
+        .iter()
+        .find(|node| node.machine_id == machine_id && !node.is_member)?;
+    Some(&node.name)
+}
+
 fn listen() -> Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, STATUS_PAGE_PORT))
         .with_context(|| format!("listening on UDP port {STATUS_PAGE_PORT}"))?;
@@ -88,5 +111,29 @@ fn lifetime(progress: &ServerProgress) -> Duration {
         REBOOT_ALLOWANCE
     } else {
         ANNOUNCEMENT_LIFETIME
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_listed_under_the_name_that_it_was_offered() {
+        let macs = ["52:54:00:00:00:02", "52:54:00:00:00:01"].map(str::to_owned);
+        let mut ledger = [LedgerNode {
+            name: "node-2".to_owned(),
+            machine_id: MachineId::from_macs(&macs).unwrap().to_string(),
+            address: Ipv4Addr::new(10, 254, 1, 2),
+            is_member: false,
+            is_online: false,
+        }];
+
+        assert_eq!(offered_name(&ledger, &macs[1]), Some("node-2"));
+        assert_eq!(offered_name(&ledger, "52:54:00:00:00:09"), None);
+
+        // The page ignores announcements under a member's name, which would hide a reinstallation.
+        ledger[0].is_member = true;
+        assert_eq!(offered_name(&ledger, &macs[1]), None);
     }
 }

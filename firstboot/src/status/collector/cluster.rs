@@ -46,6 +46,7 @@ impl Source for ClusterNodes {
         {
             nodes.push(LedgerNode {
                 name: entry.identity.name.clone(),
+                machine_id: entry.machine.to_string(),
                 address: entry.identity.address,
                 is_member: entry.state == LedgerState::Member,
                 is_online: members.is_online(&entry.identity.name),

@@ -8,8 +8,12 @@ use crate::snapshot::{
     DiskState, Election, Finding, Health, Level, Node, NodeState, Setup, Sources,
 };
 
+/// The doctor's finding about an unfinished join, whose command removes the node.
+const HALF_JOINED_KIND: &str = "half-joined";
+
 /// The kinds of the doctor's findings that may end when a node comes or goes.
-const VOLATILE_KINDS: [&str; 7] = [
+const VOLATILE_KINDS: [&str; 8] = [
+    HALF_JOINED_KIND,
     "unreachable",
     "no-master",
     "no-quorum",
@@ -36,7 +40,7 @@ pub(super) fn list(inputs: &Inputs, election: &Election, nodes: &[Node]) -> Vec<
 
     // The doctor has the better commands, so its finding replaces one of the same kind, unless that
     // is more serious.
-    let mut findings = doctors_findings(inputs);
+    let mut findings = doctors_findings(inputs, nodes);
     own.findings.retain(|own| {
         let covers = |doctors: &Finding| doctors.kind == own.kind && doctors.level >= own.level;
         !findings.iter().any(covers)
@@ -47,7 +51,7 @@ pub(super) fn list(inputs: &Inputs, election: &Election, nodes: &[Node]) -> Vec<
 }
 
 /// The findings of the last examination, without those that a later change may have ended.
-fn doctors_findings(inputs: &Inputs) -> Vec<Finding> {
+fn doctors_findings(inputs: &Inputs, nodes: &[Node]) -> Vec<Finding> {
     let Some(doctor) = inputs
         .reports
         .doctor
@@ -62,6 +66,12 @@ fn doctors_findings(inputs: &Inputs) -> Vec<Finding> {
     let mut findings = doctor.value.0.clone();
     if is_outdated {
         findings.retain(|finding| !VOLATILE_KINDS.contains(&finding.kind.as_str()));
+    }
+
+    // The doctor cannot tell a join that is under way from one that was abandoned.
+    let is_joining = |node: &Node| matches!(node.state, NodeState::Joining | NodeState::Starting);
+    if nodes.iter().any(is_joining) {
+        findings.retain(|finding| finding.kind != HALF_JOINED_KIND);
     }
     findings
 }

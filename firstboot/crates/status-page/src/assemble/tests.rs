@@ -88,6 +88,36 @@ fn the_doctors_word_on_a_node_counts_until_a_node_comes_or_goes() {
 }
 
 #[test]
+fn the_page_does_not_advise_removing_a_server_that_is_joining_or_has_joined() {
+    let examined_during_a_join = || {
+        let mut inputs = healthy_cluster(2, 0);
+        let finding = doctors_finding(Level::Warning, "half-joined");
+        inputs.reports.doctor = Some(Reading::now(DoctorReading(vec![finding])));
+        inputs
+    };
+
+    let abandoned = examined_during_a_join();
+    assert_eq!(kinds(&abandoned.into_snapshot(0)), ["half-joined"]);
+
+    let mut under_way = examined_during_a_join();
+    under_way.arrivals = Some(Reading::now(ArrivalsReading(vec![ServerProgress {
+        name: "new".to_owned(),
+        setup: Some(Setup {
+            stage: "provision".to_owned(),
+            step: None,
+            reason: None,
+            has_failed: false,
+        }),
+        ..ServerProgress::default()
+    }])));
+    assert!(under_way.into_snapshot(0).findings.is_empty());
+
+    let mut finished = examined_during_a_join();
+    election_of(&mut finished).changed_at_ms = monotonic_ms() + 60_000;
+    assert!(finished.into_snapshot(0).findings.is_empty());
+}
+
+#[test]
 fn a_warning_of_the_doctor_does_not_hide_lost_chunks() {
     let mut inputs = healthy_cluster(3, 0);
     let warning = doctors_finding(Level::Warning, "chunks");
