@@ -105,13 +105,13 @@ pub const CI_JOBS: &[CiJob] = &[
     scenario("remove-dead", 300),
     scenario("database-corrupt", 300),
     scenario("nemesis", 360),
-    scenario("status-page", 240),
+    scenario("status-page", 180),
     scenario("readme", 300),
     scenario("cman-dead", 300),
     // Three nodes, an emulated VM and a browser take both processors.
     CiJob {
         runs_alone: true,
-        ..scenario("gateway", 600)
+        ..scenario("gateway", 480)
     },
     IMAGE_TLS_JOB,
     scenario("watcher-restores", 240),

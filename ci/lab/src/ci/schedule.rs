@@ -175,7 +175,9 @@ mod tests {
 
     #[test]
     fn a_quick_machine_runs_all_and_a_slow_one_what_is_worth_most() {
-        assert_eq!(run(0.5, 50 * 60).0.len(), CI_JOBS.len());
+        // Of CI's 70 minutes, builds and tests take about 15 on a quick machine, and half of that on
+        // one that is twice as quick.
+        assert_eq!(run(0.5, 62 * 60).0.len(), CI_JOBS.len());
         let most = [
             "old target",
             "three-nodes",
