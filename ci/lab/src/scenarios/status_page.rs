@@ -82,7 +82,15 @@ fn watch_guests_start(rack: &Rack, browser: &Browser) -> Result<()> {
         browser.ensure_shows("#findings", "cias remove").is_err(),
         "the page advises removing a node of a healthy cluster"
     );
-    wait_for_text(rack, browser, "#health", "Everything is fine")?;
+    rack.retry(|| {
+        // MooseFS takes up to five minutes to copy what the founder wrote while it was alone.
+        let findings = browser.evaluate(
+            "return [...document.querySelectorAll('#findings li:not([data-kind=chunks])')]\
+             .map(each => each.innerText).join('; ')",
+        )?;
+        ensure!(findings == "", "a healthy cluster has findings: {findings}");
+        Ok(())
+    })?;
     browser.save_screenshot("three-nodes")?;
     rack.note("the page shows three nodes and their guests");
     Ok(())
@@ -135,10 +143,7 @@ fn watch_the_master_die(rack: &Rack, browser: &Browser) -> Result<()> {
     wait_for_node(rack, browser, 0, "unreachable")?;
     wait_for_text(rack, browser, "#findings li", NODE_NAMES[0])?;
     wait_for_text(rack, browser, "#events ol.steps li", "clients write again")?;
-    ensure!(
-        browser.ensure_shows("#health[data-level=ok]", "").is_err(),
-        "the page says that all is fine while a node is dead"
-    );
+    wait_for_text(rack, browser, "#health[data-level=error]", "attention")?;
     browser.save_screenshot("takeover")?;
     rack.note("the page shows the dead node, and the steps of the takeover");
 
