@@ -262,6 +262,10 @@ pub(crate) fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
     rack.wait_on_each(
         "iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config",
     )?;
+    rack.wait_on_each(&format!(
+        "busybox wget -qO- http://127.0.0.1:{}/status.json | grep -F '\"online\"'",
+        crate::rack::STATUS_PAGE_PORT
+    ))?;
     ensure!(
         founder.run(print_mfsmaster_pid)? == before,
         "the metadata server was restarted"
