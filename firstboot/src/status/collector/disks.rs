@@ -10,7 +10,7 @@ use cias_status_page::readings::{DisksReading, Reading};
 use cias_status_page::snapshot::{Disk, DiskState};
 use nix::sys::statvfs::statvfs;
 
-use super::Source;
+use super::{Source, has_finished_setup};
 use crate::services::disks;
 
 /// The file systems that Proxmox VE puts on the system disk.
@@ -23,18 +23,28 @@ impl Source for LocalDisks {
     const INTERVAL: Duration = Duration::from_secs(15);
 
     fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
-        let mounts = mounts::all(root);
-        let mount_at = |point: &str| mounts.iter().rfind(|mount| mount.point == point);
-
-        let mut found = Vec::new();
-        for mount in SYSTEM_MOUNT_POINTS.into_iter().filter_map(mount_at) {
-            found.push(measure(root, &mount.point, Some(mount)));
-        }
-        for point in disks::data_mount_points(root)? {
-            found.push(measure(root, &point, mount_at(&point)));
-        }
-        Reading::now(DisksReading(found)).publish(root)
+        Reading::now(DisksReading(measure_all(root)?)).publish(root)
     }
+}
+
+fn measure_all(root: &Sysroot) -> Result<Vec<Disk>> {
+    let mounts = mounts::all(root);
+    let mount_at = |point: &str| mounts.iter().rfind(|mount| mount.point == point);
+
+    let mut found = Vec::new();
+    for mount in SYSTEM_MOUNT_POINTS.into_iter().filter_map(mount_at) {
+        found.push(measure(root, &mount.point, Some(mount)));
+    }
+
+    // A disk that the boot is about to mount would stay missing until the next reading.
+    let is_booting = !has_finished_setup(root);
+    for point in disks::data_mount_points(root)? {
+        let mount = mount_at(&point);
+        if mount.is_some() || !is_booting {
+            found.push(measure(root, &point, mount));
+        }
+    }
+    Ok(found)
 }
 
 /// As in `df`, what is reserved for root counts as neither used nor free. A file system that cannot
@@ -60,4 +70,25 @@ fn measure(root: &Sysroot, mount_point: &str, mount: Option<&Mount>) -> Disk {
         };
     }
     disk
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_status_page::readings::{NodeReading, READINGS_DIR};
+
+    use super::*;
+
+    #[test]
+    fn a_data_disk_is_missing_only_once_the_boot_has_had_its_turn() {
+        let tree = Tree::from_text(&format!("{READINGS_DIR}/\n/etc/\n"));
+        let root = tree.root();
+        let fstab = "UUID=0a1b2c3d-0000-4000-8000-000000000001 /data/disk1 ext3 noauto 0 0\n";
+        std::fs::write(root.path("/etc/fstab"), fstab).unwrap();
+
+        assert!(measure_all(&root).unwrap().is_empty());
+
+        Reading::now(NodeReading::default()).publish(&root).unwrap();
+        assert_eq!(measure_all(&root).unwrap()[0].state, DiskState::Missing);
+    }
 }

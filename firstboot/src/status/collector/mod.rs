@@ -105,10 +105,20 @@ fn spawn<S: Source>(root: &Sysroot, site: &EnabledSite, mut source: S) {
 
 /// Is this node the Master, and not busy with its own setup?
 fn is_serving_master(root: &Sysroot) -> bool {
-    let node = Reading::<NodeReading>::read_last(root).filter(Reading::is_fresh);
-    node.is_some_and(|Reading { value: node, .. }| {
-        node.is_master && node.progress.setup.is_none_or(|setup| setup.has_failed)
-    })
+    read_settled_node(root).is_some_and(|node| node.is_master)
+}
+
+/// Have this node's steps ended, in success or failure?
+fn has_finished_setup(root: &Sysroot) -> bool {
+    read_settled_node(root).is_some()
+}
+
+/// This node's last reading, unless that is stale or its steps are running.
+fn read_settled_node(root: &Sysroot) -> Option<NodeReading> {
+    let reading = Reading::<NodeReading>::read_last(root).filter(Reading::is_fresh)?;
+    let setup = reading.value.progress.setup.as_ref();
+    let is_settled = setup.is_none_or(|setup| setup.has_failed);
+    is_settled.then_some(reading.value)
 }
 
 /// Notices whether somebody watches the page of any node. Only changes of the marker's time count,
