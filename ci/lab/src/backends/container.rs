@@ -6,9 +6,11 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{self, Child, ChildStdin, ExitStatus};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_host::runner::Command;
+use cias_host::runner::{Command, HostRunner};
+use cias_host::wait::Wait;
 use nix::unistd::Pid;
 
 /// A stand-in for the hardware watchdog, which the boot scripts run as `watchdog`.
@@ -95,6 +97,12 @@ impl Container {
     /// How the first process has ended; `None` while it runs.
     pub(crate) fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.unshare.try_wait()?)
+    }
+
+    /// Whether the first process ends within this time.
+    pub(crate) fn exits_within(&mut self, limit: Duration) -> Result<bool> {
+        let host = HostRunner::unrestricted();
+        Wait::fast(&host, limit).until(|| Ok(self.exit_status()?.is_some()))
     }
 
     /// Waits until the first process has ended.

@@ -2,4 +2,5 @@
 //! host.
 
 pub(crate) mod container;
+pub(crate) mod fuse;
 pub(crate) mod qemu;

@@ -13,9 +13,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::backends::container::{Container, ContainerKind};
+use crate::backends::fuse::FuseConnections;
 use crate::harness::install_run;
 use crate::net::LabNetwork;
 use crate::{base, cache, wait};
+
+/// A server that has not ended this long after it was killed hangs on one of its mounts.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A rack server boots the lab's whole base system from its own disks.
 const CONTAINER_KIND: ContainerKind = ContainerKind {
@@ -188,6 +192,7 @@ impl<'n> RackServer<'n> {
 
     /// Cuts the server's power. Unlike on a real disk, even unsynced writes survive.
     pub(crate) fn power_off(&self) -> Result<()> {
+        let fuse_connections = self.init_process().map(FuseConnections::of);
         if let Some(first) = self.first_process() {
             // The port goes first, so that the other servers hear nothing more. It may be gone
             // already.
@@ -195,10 +200,15 @@ impl<'n> RackServer<'n> {
             kill(first, Signal::SIGKILL)?;
         }
 
-        if let Some(container) = self.running.take() {
-            container.wait_for_exit()?;
+        let Some(mut container) = self.running.take() else {
+            return Ok(());
+        };
+        if let Some(fuse_connections) = fuse_connections
+            && !container.exits_within(KILL_TIMEOUT)?
+        {
+            fuse_connections.abort()?;
         }
-        Ok(())
+        container.wait_for_exit()
     }
 
     /// Whether the server is on. Boots it again if it has asked for a reboot, which the kernel
