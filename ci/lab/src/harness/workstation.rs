@@ -110,6 +110,8 @@ impl Workstation {
             .args(UNSHARE_ARGS)
             .arg(path_arg(&self.0))
             .args(words.iter().copied());
+        // This machine's temporary directory need not exist in there.
+        let call = call.env("TMPDIR", "/tmp");
         run(call.env("DEBIAN_FRONTEND", "noninteractive"))
     }
 }
