@@ -78,6 +78,8 @@ fn type_readme_commands(lab: &Lab, directory: &Path) -> Result<PathBuf> {
 fn install_in_qemu(lab: &Lab, directory: &Path, iso: &Path) -> Result<()> {
     let name = "demo-server";
     let disk_directory = lab.directory.join(name);
+    fs::create_dir_all(&disk_directory)
+        .with_context(|| format!("making {}", disk_directory.display()))?;
     let disks = vec![
         disk(&disk_directory, "LARGE", 40, false)?,
         disk(&disk_directory, SYSTEM_DISK_SERIAL, 8, true)?,
