@@ -25,12 +25,25 @@ pub fn run_tour(lab: &Lab) -> Result<()> {
     let directory = lab.directory.join("demo-iso");
     let iso = type_readme_commands(lab, &directory)?;
 
-    println!("\nA virtual server boots that ISO, and installs itself.\n");
-    install_in_qemu(lab, &directory, &iso)?;
+    println!(
+        "\nA virtual server boots that ISO, and installs itself. To save time, three containers \
+         with the packages of that ISO form a cluster meanwhile.\n"
+    );
+    let server = virtual_server(lab, &directory, &iso)?;
+    std::thread::scope(|scope| {
+        let installation = scope.spawn(|| server.install());
+        show_failover(lab, &server.net, &directory)?;
+        installation
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })?;
 
-    println!("\nTo save time, the three nodes are containers with the packages of that ISO.\n");
-    let net = LabNetwork::new()?;
-    let rack = readme::form_cluster(lab, &net, NAME, &directory)?;
+    cache::remove(&directory)
+}
+
+/// Forms a cluster of three from the ISO in `directory`, and kills its Master.
+fn show_failover(lab: &Lab, net: &LabNetwork, directory: &Path) -> Result<()> {
+    let rack = readme::form_cluster(lab, net, NAME, directory)?;
     let master = readme::prepare_failover(&rack)?;
     println!("{}", rack.servers[master].run(SHOW_STATUS)?);
 
@@ -38,9 +51,7 @@ pub fn run_tour(lab: &Lab) -> Result<()> {
     let successor = readme::kill_master(&rack, master)?;
     println!("{}", rack.servers[successor].run(SHOW_STATUS)?);
     println!("\nAnother node answers at {VIP}, and the file on /mnt/mfs is whole.");
-
-    drop(rack);
-    cache::remove(&directory)
+    Ok(())
 }
 
 /// Runs the README's commands at a terminal in `directory`, and returns the ISO that they make.
@@ -74,8 +85,8 @@ fn type_readme_commands(lab: &Lab, directory: &Path) -> Result<PathBuf> {
     Ok(directory.join(readme::ISO_NAME))
 }
 
-/// Installs one server that has two blank disks.
-fn install_in_qemu(lab: &Lab, directory: &Path, iso: &Path) -> Result<()> {
+/// A server that has two blank disks, and the ISO in its drive.
+fn virtual_server(lab: &Lab, directory: &Path, iso: &Path) -> Result<InstallRun> {
     let name = "demo-server";
     let disk_directory = lab.directory.join(name);
     fs::create_dir_all(&disk_directory)
@@ -91,6 +102,5 @@ fn install_in_qemu(lab: &Lab, directory: &Path, iso: &Path) -> Result<()> {
     if !run.machine.uses_kvm {
         eprintln!("lab: there is no KVM, so the server is emulated, which takes a few minutes");
     }
-    run.install()?;
-    Ok(())
+    Ok(run)
 }
