@@ -99,7 +99,15 @@ fn build_node_program(out_dir: &Path) -> Result<PathBuf, String> {
     // The outer build has locked its own target directory.
     let target_dir = out_dir.join("node");
 
-    let output = Command::new(cargo_var("CARGO")?)
+    let mut cargo = Command::new(cargo_var("CARGO")?);
+    // Only the workspace's own profile keeps the node program within its size limit.
+    for (name, _) in env::vars_os() {
+        if name.to_string_lossy().starts_with("CARGO_PROFILE_") {
+            cargo.env_remove(name);
+        }
+    }
+
+    let output = cargo
         .args([
             "build",
             "--locked",
