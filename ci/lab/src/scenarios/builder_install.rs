@@ -153,7 +153,7 @@ fn check_storage_compiled_once(workstation: &Workstation, bin: &str) -> Result<(
         "{bin}/cias-builder packages storage 2>&1 || echo \"exit code $?\""
     ))?;
     let command = refusal
-        .split("`sudo ")
+        .split("install them with `")
         .nth(1)
         .and_then(|rest| rest.split('`').next());
     let command = command.filter(|_| refusal.ends_with("exit code 4\n"));
