@@ -32,6 +32,7 @@ const RUNS_PER_PROGRESS_LINE: u64 = 250;
 
 pub fn dispatch(cli: Cli) -> Result<()> {
     let root = Sysroot::new(cli.root);
+    cias_platform::programs::select_for(&root);
     match cli.command {
         Command::Run(options) => run::run(&run::RunRequest {
             root,
@@ -199,7 +200,7 @@ fn run_postinstall(args: cli::PostinstallArgs) -> Result<()> {
         ..postinstall::PostinstallOptions::default()
     };
     // Each command goes to standard error, which is the installer's log.
-    let runner = HostRunner::with_command_log(cias_platform::programs::NODE_PROGRAMS, |line| {
+    let runner = HostRunner::with_command_log(cias_platform::programs::selected(), |line| {
         eprintln!("{}", cias_host::text::line(line));
     });
     postinstall::postinstall(&options, &runner)

@@ -1,4 +1,4 @@
-//! All that CIAS knows of Proxmox VE 3.2 and Debian 7.
+//! All that CIAS knows of Proxmox VE 3.2 on Debian 7, and of Proxmox VE 9 on Debian 13.
 //!
 //! No code above this crate names an init tool, a Proxmox program or a path below `/etc/pve`.
 #![cfg_attr(
@@ -12,6 +12,11 @@ pub mod command;
 pub mod guests;
 pub mod init;
 pub mod packages;
+mod platform;
 pub mod pmxcfs;
 pub mod programs;
 pub mod storage;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
+pub use platform::Platform;

@@ -26,7 +26,7 @@ type DialogPeer = Arc<dyn Fn(UnixStream) + Send + Sync>;
 
 /// Names the table against which a [`FakeRunner`] checks calls.
 pub trait ProgramTable: Sync {
-    const ROWS: &'static [table::ProgramSpec];
+    fn rows() -> &'static [table::ProgramSpec];
 }
 
 /// The few programs that the tests of this crate call through a fake.
@@ -36,10 +36,13 @@ pub struct TestPrograms;
 
 #[cfg(test)]
 impl ProgramTable for TestPrograms {
-    const ROWS: &'static [table::ProgramSpec] = &[
-        test_row("ethtool", &["-P"]),
-        test_row("modprobe", &["-q", "-r"]),
-    ];
+    fn rows() -> &'static [table::ProgramSpec] {
+        const ROWS: &[table::ProgramSpec] = &[
+            test_row("ethtool", &["-P"]),
+            test_row("modprobe", &["-q", "-r"]),
+        ];
+        ROWS
+    }
 }
 
 #[cfg(test)]
@@ -161,7 +164,7 @@ impl<T: ProgramTable> FakeRunner<T> {
     }
 
     fn record(&self, command: &Command) -> Result<String> {
-        table::check_command(T::ROWS, command)?;
+        table::check_command(T::rows(), command)?;
         let line = command.line();
         let index = {
             let mut lines = self.lines.lock().unwrap();

@@ -6,13 +6,13 @@ use anyhow::Result;
 use crate::runner::Command;
 
 /// One program of the target.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct ProgramSpec {
     /// The name, without a directory.
     pub program: &'static str,
     /// The Debian package that has the program.
     pub package: &'static str,
-    /// The package's upstream version in wheezy.
+    /// The package's upstream version on the target.
     pub version: &'static str,
     /// The options that may be used, such as `-x` and `--long`. For a program with subcommands
     /// these are listed too, and each call must have one.

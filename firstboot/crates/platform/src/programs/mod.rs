@@ -2,24 +2,49 @@
 
 mod moosefs;
 mod proxmox;
+mod pve9;
 mod scripted;
 mod table;
 #[cfg(test)]
 mod tests;
 
+use std::sync::OnceLock;
+
 use cias_host::runner::HostRunner;
+use cias_host::runner::table::ProgramSpec;
+use cias_host::system::Sysroot;
+pub use pve9::{PVE9_PROGRAMS, pve9_own_programs};
 pub use scripted::SCRIPT_PROGRAMS;
 pub use table::NODE_PROGRAMS;
 
-/// The runner for a node or the installer. It logs each command, and refuses one outside
-/// [`NODE_PROGRAMS`].
+use crate::Platform;
+
+/// The platform whose programs this process may run.
+static SELECTED_PLATFORM: OnceLock<Platform> = OnceLock::new();
+
+/// Makes all runners of this process use the programs of the system at `root`. Only the first call
+/// counts. Without one, they use those of Proxmox VE 3.2.
+pub fn select_for(root: &Sysroot) {
+    SELECTED_PLATFORM.get_or_init(|| Platform::of(root));
+}
+
+/// The programs that this process may run; see [`select_for`].
+pub fn selected() -> &'static [ProgramSpec] {
+    match SELECTED_PLATFORM.get() {
+        Some(Platform::Pve9) => &PVE9_PROGRAMS,
+        Some(Platform::Pve3) | None => NODE_PROGRAMS,
+    }
+}
+
+/// The runner for a node or the installer. It logs each command, and refuses one outside the
+/// [`selected`] programs.
 pub fn runner() -> HostRunner<'static> {
-    HostRunner::logged(NODE_PROGRAMS)
+    HostRunner::logged(selected())
 }
 
 /// A [`runner`] that keeps out of the log, for commands that run every few seconds.
 pub fn quiet_runner() -> HostRunner<'static> {
-    HostRunner::unlogged(NODE_PROGRAMS)
+    HostRunner::unlogged(selected())
 }
 
 /// Ties a fake runner to [`NODE_PROGRAMS`].
@@ -29,9 +54,27 @@ pub struct NodePrograms;
 
 #[cfg(any(test, feature = "testing"))]
 impl cias_host::runner::fake::ProgramTable for NodePrograms {
-    const ROWS: &'static [cias_host::runner::table::ProgramSpec] = NODE_PROGRAMS;
+    fn rows() -> &'static [ProgramSpec] {
+        NODE_PROGRAMS
+    }
 }
 
-/// The runner for tests, which checks every call as [`runner`] does.
+/// Ties a fake runner to [`PVE9_PROGRAMS`].
+#[cfg(any(test, feature = "testing"))]
+#[derive(Default)]
+pub struct Pve9Programs;
+
+#[cfg(any(test, feature = "testing"))]
+impl cias_host::runner::fake::ProgramTable for Pve9Programs {
+    fn rows() -> &'static [ProgramSpec] {
+        &PVE9_PROGRAMS
+    }
+}
+
+/// The runner for tests, which checks every call as [`runner`] does on Proxmox VE 3.2.
 #[cfg(any(test, feature = "testing"))]
 pub type Fake = cias_host::runner::fake::FakeRunner<NodePrograms>;
+
+/// As [`Fake`], for Proxmox VE 9.
+#[cfg(any(test, feature = "testing"))]
+pub type Pve9Fake = cias_host::runner::fake::FakeRunner<Pve9Programs>;

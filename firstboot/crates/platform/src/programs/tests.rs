@@ -8,7 +8,7 @@ use super::*;
 
 #[test]
 fn the_tables_are_sorted_and_have_no_duplicates() {
-    for table in [NODE_PROGRAMS, SCRIPT_PROGRAMS] {
+    for table in [NODE_PROGRAMS, SCRIPT_PROGRAMS, &pve9_own_programs()] {
         assert!(
             table
                 .windows(2)
@@ -35,6 +35,7 @@ fn the_sources_call_exactly_what_the_table_lists() {
     }
     let listed: BTreeSet<String> = NODE_PROGRAMS
         .iter()
+        .chain(PVE9_PROGRAMS.iter())
         .map(|row| row.program.to_owned())
         .collect();
     assert_eq!(called, listed);
