@@ -7,4 +7,5 @@ pub mod iso9660;
 pub mod isolinux;
 pub(crate) mod kernel_args;
 pub mod mbr;
+pub mod squashfs;
 pub(crate) mod vma;

@@ -14,6 +14,11 @@ pub(crate) const STOCK_SUFFIX: &str = ".vendor";
 pub(crate) const CIAS_DIR: &str = "/cias";
 /// The directory from which the stock installer takes its packages.
 pub(crate) const PACKAGES_DIR: &str = "/proxmox/packages";
+/// The base system of Proxmox VE 9, and the installer's layer above it (docs/facts-pve-9.md 2.1).
+pub const BASE_SQUASHFS: &str = "/pve-base.squashfs";
+pub const INSTALLER_SQUASHFS: &str = "/pve-installer.squashfs";
+/// Our archive that follows Proxmox's initrd on Proxmox VE 9.
+pub const INITRD_ARCHIVE: &str = "/cias/initrd.cpio";
 /// xorriso rewrites this many bytes at the start of an image when it adds files.
 pub(crate) const REWRITTEN_HEAD_BYTES: u64 = 32 * BLOCK_BYTES;
 pub(crate) const MENU_FILE: &str = "isolinux.cfg";

@@ -1,0 +1,100 @@
+//! Unpacks the blocks of a squashfs.
+
+use std::io::Read;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use ruzstd::decoding::StreamingDecoder;
+
+/// The length of the header of an xz stream.
+const XZ_STREAM_HEADER_BYTES: usize = 12;
+/// The most that follows the only block of an xz stream: padding, checksum, index and footer.
+const MAX_XZ_TAIL_BYTES: usize = 80;
+/// No block is larger than 1 MiB, but a compressor may name a larger window than it uses.
+const MAX_ZSTD_WINDOW_BYTES: u64 = 8 << 20;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Compressor {
+    Gzip,
+    Xz,
+    Zstd,
+}
+
+impl Compressor {
+    /// The compressor with this number in the superblock.
+    pub(super) fn from_id(id: u16) -> Result<Self> {
+        let found = match id {
+            1 => return Ok(Self::Gzip),
+            4 => return Ok(Self::Xz),
+            6 => return Ok(Self::Zstd),
+            2 => "lzma".to_owned(),
+            3 => "lzo".to_owned(),
+            5 => "lz4".to_owned(),
+            other => format!("number {other}"),
+        };
+        bail!("found the compressor {found}, wanted gzip, xz or zstd")
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Gzip => "gzip",
+            Self::Xz => "xz",
+            Self::Zstd => "zstd",
+        }
+    }
+
+    /// Unpacks a block. More than `limit` bytes are an error.
+    pub(super) fn unpack(self, mut packed: &[u8], limit: usize) -> Result<Vec<u8>> {
+        let mut plain = Vec::new();
+        let too_many = limit as u64 + 1;
+        match self {
+            Self::Gzip => {
+                let decoder = flate2::bufread::ZlibDecoder::new(packed);
+                decoder.take(too_many).read_to_end(&mut plain)?;
+            }
+            Self::Xz => {
+                // `lzma_rs` unpacks a whole block before it writes any of it.
+                let size = xz_unpacked_size(packed).context("a block is no xz stream")?;
+                ensure!(size <= limit, "a block unpacks to more than {limit} bytes");
+                lzma_rs::xz_decompress(&mut packed, &mut plain)?;
+            }
+            Self::Zstd => {
+                let decoder =
+                    StreamingDecoder::new_with_max_window_size(packed, MAX_ZSTD_WINDOW_BYTES)
+                        .map_err(|error| anyhow!("{error}"))?;
+                decoder.take(too_many).read_to_end(&mut plain)?;
+            }
+        }
+        ensure!(
+            plain.len() <= limit,
+            "a block unpacks to more than {limit} bytes"
+        );
+        Ok(plain)
+    }
+}
+
+/// What an xz stream of one block unpacks to, by the headers of its LZMA2 chunks. `None` if it is
+/// no such stream. Sources: The .xz File Format 1.0.4, section 3.1; Linux `lib/xz/xz_dec_lzma2.c`.
+fn xz_unpacked_size(stream: &[u8]) -> Option<usize> {
+    let byte = |at: usize| stream.get(at).copied().map(usize::from);
+    let length = |at: usize| Some((byte(at)? << 8 | byte(at + 1)?) + 1);
+
+    let block_header_bytes = (byte(XZ_STREAM_HEADER_BYTES)? + 1) * 4;
+    let mut at = XZ_STREAM_HEADER_BYTES + block_header_bytes;
+    let mut size = 0;
+    loop {
+        match byte(at)? {
+            0 => return (stream.len() - at <= MAX_XZ_TAIL_BYTES).then_some(size),
+            // A stored chunk.
+            1 | 2 => {
+                size += length(at + 1)?;
+                at += 3 + length(at + 1)?;
+            }
+            // A packed chunk, which from 0xC0 on has a byte of properties.
+            control @ 0x80.. => {
+                size += ((control & 0x1f) << 16) + length(at + 1)?;
+                at += 5 + usize::from(control >= 0xc0) + length(at + 3)?;
+            }
+            _ => return None,
+        }
+    }
+}
