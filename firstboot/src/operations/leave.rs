@@ -116,7 +116,7 @@ fn hand_everything_over(
 fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<OperationReport> {
     let root = local_node.root;
     let system = local_node.system;
-    init::disable(system.runner, keepalived::service::KEEPALIVED_SERVICE)?;
+    init::disable(system, keepalived::service::KEEPALIVED_SERVICE)?;
     keepalived::service::stop_keepalived(system)?;
     files::remove(&root.path(backup::step::GATEWAY_BACKUP_CRON.path))?;
 

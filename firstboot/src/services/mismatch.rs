@@ -111,7 +111,7 @@ impl ComparePackages {
                     None => files::remove(&path),
                 }
             }
-            Action::DisableInitScript(script) => init::disable(system.runner, script),
+            Action::DisableInitScript(script) => init::disable(system, script),
         }
     }
 }

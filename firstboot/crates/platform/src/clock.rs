@@ -7,14 +7,16 @@ use crate::init::{self, ServiceAction};
 
 /// Copies the time to the hardware clock and restarts ntp, which exits when the time has jumped.
 pub fn persist_clock(system: &System) {
-    let mut commands = vec![Command::new("hwclock").args(["--systohc", "--utc"])];
-    if init::is_installed(&system.root, "ntp") {
-        commands.push(init::invoke_rc("ntp", ServiceAction::Restart));
+    let hwclock = Command::new("hwclock").args(["--systohc", "--utc"]);
+    if let Err(error) = system.runner.run(&hwclock) {
+        log::warn!("agent: {error:#}");
     }
 
-    for command in commands {
-        if let Err(error) = system.runner.run(&command) {
-            log::warn!("agent: {error:#}");
+    if init::is_installed(&system.root, "ntp") {
+        match init::control(system, "ntp", ServiceAction::Restart) {
+            Ok(None) => {}
+            Ok(Some(stderr)) => log::warn!("agent: ntp was not restarted: {stderr}"),
+            Err(error) => log::warn!("agent: {error:#}"),
         }
     }
 }

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod command;
 pub mod guests;
 pub mod init;
+pub mod iptables;
 pub mod packages;
 mod platform;
 pub mod pmxcfs;

@@ -157,7 +157,7 @@ pub(crate) fn resume_setup(system: &System, journal: &mut Journal, site: &Site) 
 /// started.
 pub(crate) fn setup_required_reason(root: &Sysroot, journal: &JournalState) -> Option<String> {
     let was_installed_by_hand =
-        journal.identity.is_none() && init::is_enabled(root, PMXCFS_SERVICE);
+        journal.identity.is_none() && init::starts_at_boot(root, PMXCFS_SERVICE);
     if !was_installed_by_hand || journal.stage(rename::SETUP_STAGE).is_some() {
         return None;
     }

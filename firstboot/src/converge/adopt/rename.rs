@@ -12,7 +12,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, ssh_keys};
 use cias_platform::cluster::database::{self, DATABASE_FILE};
-use cias_platform::init::{self, HELD_SERVICES_FILE, ServiceAction, is_enabled};
+use cias_platform::init::{self, ServiceAction};
 use cias_platform::pmxcfs::{self, LOCAL_NODE_LINK, MOUNT_POINT};
 use cias_site::Site;
 use serde::{Deserialize, Serialize};
@@ -138,7 +138,7 @@ impl Step for HoldServicesStep {
     fn check(&self, system: &System) -> Result<StepFinding> {
         let enabled = init::installed_proxmox_services(&system.root)
             .rev()
-            .filter(|service| is_enabled(&system.root, service));
+            .filter(|service| init::starts_at_boot(&system.root, service));
         Ok(StepFinding {
             todo: enabled
                 .map(|service| format!("keep {service} from starting in its runlevels"))
@@ -148,20 +148,7 @@ impl Step for HoldServicesStep {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let root = &system.root;
-        let installed: Vec<&str> = init::installed_proxmox_services(root).rev().collect();
-        files::write(
-            &root.path(HELD_SERVICES_FILE),
-            installed.join("\n") + "\n",
-            0o644,
-        )?;
-        // Dependent services first: insserv does not disable one that an enabled script requires.
-        for service in installed
-            .into_iter()
-            .filter(|service| is_enabled(root, service))
-        {
-            init::disable(system.runner, service)?;
-        }
+        init::hold_proxmox_services(system)?;
         Ok(Vec::new())
     }
 }

@@ -182,10 +182,7 @@ impl Step for ReleaseServicesStep {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        for service in held_proxmox_services(&system.root) {
-            init::enable(system.runner, service)?;
-        }
-        files::remove(&system.root.path(HELD_SERVICES_FILE))?;
+        init::release_proxmox_services(system)?;
         Ok(Vec::new())
     }
 }

@@ -7,8 +7,8 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Result, ensure};
-use cias_host::iptables;
 use cias_host::system::System;
+use cias_platform::iptables;
 use cias_site::Site;
 
 use crate::cluster::peers;
@@ -33,7 +33,7 @@ pub(super) fn is_due(system: &System, site: &Site) -> Result<bool> {
         "found no iptables, so every guest can reach MooseFS: install the package iptables"
     );
 
-    let found = iptables::rules(system.runner)?;
+    let found = iptables::rules(system)?;
     let in_chain = found
         .iter()
         .filter(|rule| rule.starts_with(&format!("-A {ACCESS_CHAIN} ")));
@@ -44,10 +44,10 @@ pub(super) fn is_due(system: &System, site: &Site) -> Result<bool> {
 pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
     let mut lines = vec![format!(":{ACCESS_CHAIN} - [0:0]")];
     lines.extend(wanted_rules(site, &member_addresses(system)));
-    if !has_jump(&iptables::rules(system.runner)?) {
+    if !has_jump(&iptables::rules(system)?) {
         lines.push(format!("-I {JUMP_RULE}"));
     }
-    iptables::restore(system.runner, &lines)?;
+    iptables::restore(system, &lines)?;
 
     ensure!(
         !is_due(system, site)?,

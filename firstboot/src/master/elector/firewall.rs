@@ -13,9 +13,9 @@ use cias_election::master::state::LEASE_SLOTS;
 use cias_election::master::timing::ElectorTiming;
 use cias_host::failpoint::{Precaution, is_left_out};
 use cias_host::files;
-use cias_host::iptables::restore;
 use cias_host::runner::Runner;
-use cias_host::system::Sysroot;
+use cias_host::system::{Sysroot, System};
+use cias_platform::iptables::restore;
 
 use crate::services::keepalived::advert::VRRP_PROTOCOL;
 use crate::services::moosefs::CHUNKSERVER_PORT;
@@ -120,7 +120,7 @@ impl FirewallLease {
         }
 
         self.admitted = None;
-        restore(runner, &chain_rules())?;
+        restore(&System::new(self.root.clone(), runner), &chain_rules())?;
         self.is_prepared = true;
         Ok(())
     }
@@ -169,7 +169,7 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
         if missing_rules.is_empty() {
             return Ok(());
         }
-        restore(runner, &missing_rules)
+        restore(&System::new(self.root.clone(), runner), &missing_rules)
     }
 
     /// Clears the slot's grant, and then restarts its timer.

@@ -9,6 +9,7 @@ use anyhow::Result;
 use cias_election::master::wire::{PeerStatus, ShutdownScope};
 use cias_host::system::Sysroot;
 use cias_host::{clock, files};
+use cias_platform::init;
 
 use super::view::ElectorView;
 
@@ -18,15 +19,6 @@ const ANNOUNCEMENT_FILE: &str = "/run/cias/site-shutdown.json";
 
 /// How long an announcement is valid. A shutdown that has not happened by then was abandoned.
 const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_mins(30);
-
-/// init's record of the runlevel and the logins.
-const UTMP_FILE: &str = "/run/utmp";
-
-/// The size of a `struct utmp` on x86-64.
-const UTMP_RECORD_SIZE: usize = 384;
-
-/// The `ut_type` of the record with the runlevel.
-const RUN_LVL: [u8; 2] = 1_i16.to_le_bytes();
 
 /// Tells all nodes, through this node's election daemon, that the whole site is about to shut down.
 pub fn announce_site_shutdown(root: &Sysroot) -> Result<()> {
@@ -53,16 +45,7 @@ pub(super) fn detect_shutdown(root: &Sysroot) -> Option<ShutdownScope> {
         return Some(ShutdownScope::Node);
     }
 
-    // Without a readable utmp the runlevel is unknown, which counts as no shutdown.
-    let utmp = std::fs::read(root.path(UTMP_FILE)).ok()?;
-    matches!(runlevel(&utmp)?, b'0' | b'6').then_some(ShutdownScope::Node)
-}
-
-/// The present runlevel, which is the lowest byte of its record's `ut_pid`.
-fn runlevel(utmp: &[u8]) -> Option<u8> {
-    utmp.chunks_exact(UTMP_RECORD_SIZE)
-        .find(|record| record.starts_with(&RUN_LVL))
-        .map(|record| record[4])
+    init::is_shutting_down(root).then_some(ShutdownScope::Node)
 }
 
 /// Is the whole site shutting down? `voters` yields the status of every reachable voter.

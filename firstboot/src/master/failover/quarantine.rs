@@ -11,9 +11,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::clock;
 use cias_host::failpoint::{Precaution, is_left_out};
 use cias_host::system::{Sysroot, System};
-use cias_host::{clock, iptables};
+use cias_platform::iptables;
 use nix::sys::signal::Signal;
 
 use super::metadata_sources::MetadataSource;
@@ -133,7 +134,8 @@ pub(super) fn refuse_absent_nodes(
     let wanted: Vec<String> = absent.iter().map(rule).collect();
 
     let runner = cias_platform::programs::quiet_runner();
-    let current = iptables::rules(&runner)?;
+    let system = System::new(root.clone(), &runner);
+    let current = iptables::rules(&system)?;
     let lacks_jump = !wanted.is_empty() && !current.contains(&format!("-A {JUMP_RULE}"));
     let in_chain = current
         .iter()
@@ -144,7 +146,7 @@ pub(super) fn refuse_absent_nodes(
         if lacks_jump {
             lines.push(format!("-I {JUMP_RULE}"));
         }
-        iptables::restore(&runner, &lines)?;
+        iptables::restore(&system, &lines)?;
     }
     Ok(absent)
 }

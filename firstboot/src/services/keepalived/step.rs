@@ -252,8 +252,8 @@ impl ConfigureKeepalived {
                 files::write(&file, wanted, 0o600)
             }
             Action::Remove => files::remove(&file),
-            Action::Enable => init::enable(system.runner, KEEPALIVED_SERVICE),
-            Action::Disable => init::disable(system.runner, KEEPALIVED_SERVICE),
+            Action::Enable => init::enable(system, KEEPALIVED_SERVICE),
+            Action::Disable => init::disable(system, KEEPALIVED_SERVICE),
             Action::Start => service::start(system),
             Action::Reload => service::reload(system),
             Action::Stop => service::stop_keepalived(system),

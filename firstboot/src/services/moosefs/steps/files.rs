@@ -50,7 +50,7 @@ impl Action {
     fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
-            Self::DisableInitScript(script) => init::disable(system.runner, script),
+            Self::DisableInitScript(script) => init::disable(system, script),
             Self::SetAside(file) => files::rename(
                 &root.path(&file.path()),
                 &root.path(&format!("{}.before", file.path())),
