@@ -27,7 +27,9 @@ mod sink; // a mail relay and a webhook receiver
 
 mod backends; // QEMU, and the container launcher
 
-pub mod base; // the stand-in for the stock ISO
+pub mod pve9; // the stand-in for the ISO of Proxmox VE 9
+
+pub mod base; // the stand-in for the ISO of Proxmox VE 3.2
 
 mod net; // the lab's network
 

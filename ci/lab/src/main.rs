@@ -44,6 +44,9 @@ enum Command {
         /// The image of the scenarios with the services
         #[arg(long)]
         services: bool,
+        /// The image of Proxmox VE 9
+        #[arg(long, conflicts_with = "services")]
+        pve9: bool,
     },
     /// Makes what scenarios begin with, unless it is cached: the image, and a server installed from
     /// it
@@ -140,12 +143,14 @@ fn run(cli: Cli) -> Result<()> {
         Command::Base {
             installer,
             services,
+            pve9,
         } => {
-            let base = base::ensure(&base::BaseOptions {
+            let variant = if pve9 { ImageVariant::Pve9 } else { variant(services) };
+            let base = ensure_image(&base::BaseOptions {
                 work: cli.work,
                 installer,
                 standins: cli.standins,
-                variant: variant(services),
+                variant,
             })?;
             println!("{}", base.iso.display());
             Ok(())
@@ -247,6 +252,13 @@ fn variant(services: bool) -> ImageVariant {
     }
 }
 
+fn ensure_image(options: &base::BaseOptions) -> Result<base::BaseImage> {
+    match options.variant {
+        ImageVariant::Pve9 => lab::pve9::ensure(options),
+        _ => base::ensure(options),
+    }
+}
+
 /// What each [`Lab`] is made from; an image is only built when the first scenario needs it.
 struct LabFactory {
     options: base::BaseOptions,
@@ -293,7 +305,7 @@ impl LabFactory {
     }
 
     fn lab(&self, variant: ImageVariant) -> Result<Lab> {
-        let base = base::ensure(&base::BaseOptions {
+        let base = ensure_image(&base::BaseOptions {
             variant,
             ..self.options.clone()
         })?;

@@ -12,7 +12,7 @@ mod node;
 mod packages;
 mod roots;
 pub mod shipped;
-mod sources;
+pub(crate) mod sources;
 mod strict;
 mod variant;
 
@@ -42,6 +42,19 @@ pub struct BaseOptions {
     pub variant: ImageVariant,
 }
 
+impl BaseOptions {
+    /// Fails unless the program of the stand-ins has been built.
+    pub(crate) fn require_standins(&self) -> Result<()> {
+        if self.standins.exists() {
+            return Ok(());
+        }
+        Err(ErrorClass::MissingTool.error(format!(
+            "found no {}, wanted the program of the cluster's stand-ins: run `ci/build`, or name it with --standins",
+            self.standins.display()
+        )))
+    }
+}
+
 /// What `lab base` made, or found already made.
 #[derive(Clone, Debug)]
 pub struct BaseImage {
@@ -69,20 +82,8 @@ impl BaseImage {
 
 /// Makes the image, unless it is there already.
 pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {
-    if !options.standins.exists() {
-        return Err(ErrorClass::MissingTool.error(format!(
-            "found no {}, wanted the program of the cluster's stand-ins: run `ci/build`, or name it with --standins",
-            options.standins.display()
-        )));
-    }
-
-    let cache =
-        std::path::absolute(options.work.join("cache")).context("finding the work directory")?;
-    std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
-    let workspace = BuildWorkspace {
-        cache,
-        host: HostRunner::unrestricted(),
-    };
+    options.require_standins()?;
+    let workspace = BuildWorkspace::below(&options.work)?;
 
     let variant = options.variant;
     let key = key::image_cache_key(&workspace, options)?;
@@ -153,12 +154,22 @@ pub(crate) fn guest_boot_files(base: &BaseImage) -> Result<PathBuf> {
 }
 
 /// Where caches are, and how commands are run.
-struct BuildWorkspace {
-    cache: PathBuf,
+pub(crate) struct BuildWorkspace {
+    pub(crate) cache: PathBuf,
     host: HostRunner<'static>,
 }
 
 impl BuildWorkspace {
+    /// The workspace of the lab that works in the directory `work`.
+    pub(crate) fn below(work: &Path) -> Result<Self> {
+        let cache = std::path::absolute(work.join("cache")).context("finding the work directory")?;
+        std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
+        Ok(Self {
+            cache,
+            host: HostRunner::unrestricted(),
+        })
+    }
+
     /// The workspace in which `base` was built.
     fn for_image(base: &BaseImage) -> Result<Self> {
         let cache = base.iso.parent().context("finding the cache")?.to_owned();
@@ -169,7 +180,7 @@ impl BuildWorkspace {
     }
 
     /// Runs a shell pipeline, which fails if any of its parts fails.
-    fn shell(&self, line: &str) -> Result<String> {
+    pub(crate) fn shell(&self, line: &str) -> Result<String> {
         let call = Command::new("bash")
             .args(["-euo", "pipefail", "-c", line])
             .timeout(crate::wait::scaled(std::time::Duration::from_mins(15)));
@@ -178,11 +189,24 @@ impl BuildWorkspace {
             .run(&call.env("SOURCE_DATE_EPOCH", BUILD_EPOCH.to_string()))?
             .stdout)
     }
+
+    /// Runs a shell pipeline in `directory`.
+    pub(crate) fn shell_in(&self, directory: &Path, line: &str) -> Result<String> {
+        self.shell(&format!("cd {} && {line}", directory.display()))
+    }
+
+    /// The machine's own package sources, whatever they are.
+    pub(crate) fn apt_sources(&self) -> Result<Vec<sources::AptSource>> {
+        let list = self
+            .shell("cat \"$({ grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list || true; } | head -n 1)\"")
+            .context("looking for this machine's package sources")?;
+        Ok(sources::parse(&list))
+    }
 }
 
 /// Makes `wanted` under a temporary name and renames it, so that an interrupted run leaves no
 /// half-made cache. If another lab is making it, waits for that one.
-fn make_atomically(target: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+pub(crate) fn make_atomically(target: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let _locked = cache::lock(target)?;
     if target.exists() {
         return Ok(());

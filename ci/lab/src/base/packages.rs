@@ -42,9 +42,6 @@ const IDLE_SERVICES: [(&str, &str); 8] = [
     ("rgmanager", "+cman vz qemu-server"),
 ];
 
-/// Prints the machine's own package sources, whatever they are.
-const PRINT_APT_SOURCES: &str = "cat \"$({ grep -slE '^(deb |URIs:)' /etc/apt/sources.list.d/*.sources /etc/apt/sources.list || true; } | head -n 1)\"";
-
 fn stand_in_package(name: &str, version: &str, depends: &str) -> DebPackage {
     let fields = [
         ("Package", name),
@@ -234,16 +231,13 @@ pub(crate) fn site_packages(
         return Ok(None);
     }
 
-    let list = shop
-        .shell(PRINT_APT_SOURCES)
-        .context("looking for this machine's package sources")?;
     let keys = shop.shell("ls /usr/share/keyrings/debian-archive-keyring.gpg /etc/apt/trusted.gpg.d/*.{asc,gpg} 2>/dev/null || true")?;
     let keys: Vec<String> = keys.lines().map(str::to_owned).collect();
     let dates = shop.shell("apt-config dump Acquire::Check-Valid-Until")?;
 
     let wanted = (variant.profile(), variant.added_packages());
     let request = sources::packages_toml(
-        &sources::parse(&list),
+        &shop.apt_sources()?,
         &keys,
         wanted,
         dates.contains("\"false\""),

@@ -98,6 +98,23 @@ fn parse_one_line_entry(text: &str) -> Option<AptSource> {
     })
 }
 
+/// Deb822 stanzas for the Debian release `wanted`, from the same mirrors as the `sources` of the
+/// release `own`.
+pub(crate) fn for_release(sources: &[AptSource], own: &str, wanted: &str) -> String {
+    let stanza = |source: &AptSource| {
+        let pocket = source.suite.strip_prefix(own)?;
+        ["", "-updates", "-security"].contains(&pocket).then(|| {
+            format!(
+                "Types: deb\nURIs: {}\nSuites: {wanted}{pocket}\nComponents: main\n\
+                 Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg\n",
+                source.uri
+            )
+        })
+    };
+    let stanzas: Vec<String> = sources.iter().filter_map(stanza).collect();
+    stanzas.join("\n")
+}
+
 /// A `packages.toml` for a profile and extra `packages`. `default_keys` are for sources that name
 /// no key. `allow_expired` accepts outdated archives, for a machine whose apt does the same.
 pub(crate) fn packages_toml(
@@ -172,6 +189,18 @@ mod tests {
         assert_eq!(
             parse(lines),
             [source(uri, "bookworm", &["main", "contrib"], key)]
+        );
+    }
+
+    #[test]
+    fn another_release_comes_from_the_same_mirrors() {
+        let uri = "http://mirror.example.com/debian";
+        let own = ["bookworm", "bookworm-backports", "bookworm-security", "tools"]
+            .map(|suite| source(uri, suite, &["main", "contrib"], None));
+        let key = Some("/usr/share/keyrings/debian-archive-keyring.gpg");
+        assert_eq!(
+            parse(&for_release(&own, "bookworm", "trixie")),
+            ["trixie", "trixie-security"].map(|suite| source(uri, suite, &["main"], key))
         );
     }
 

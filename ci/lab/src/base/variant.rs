@@ -15,6 +15,8 @@ pub enum ImageVariant {
     OwnStorage,
     /// As plain, but only a CD drive starts it, and its kernel has drivers for USB.
     Media,
+    /// Proxmox VE 9, with all that `Services` has. The module `pve9` makes it.
+    Pve9,
 }
 
 impl ImageVariant {
@@ -22,7 +24,7 @@ impl ImageVariant {
     pub(super) fn kernel(self) -> &'static str {
         match self {
             Self::Plain | Self::Services | Self::OwnStorage => "linux-image-cloud-amd64",
-            Self::Media => "linux-image-amd64",
+            Self::Media | Self::Pve9 => "linux-image-amd64",
         }
     }
 
@@ -34,7 +36,7 @@ impl ImageVariant {
     /// Packages of the node's base system beside those of every image.
     pub(super) fn packages(self) -> &'static [&'static str] {
         match self {
-            Self::Plain | Self::Media => &[],
+            Self::Plain | Self::Media | Self::Pve9 => &[],
             Self::Services | Self::OwnStorage => &[
                 "nfs-common",
                 "rpcbind",
@@ -51,7 +53,7 @@ impl ImageVariant {
     /// Modules of the kernel beside those of every image, if they are not built in.
     pub(super) fn modules(self) -> &'static [&'static str] {
         match self {
-            Self::Plain | Self::Media => &[],
+            Self::Plain | Self::Media | Self::Pve9 => &[],
             Self::Services | Self::OwnStorage => &[
                 "nfs",
                 "nfsv3",
@@ -68,7 +70,7 @@ impl ImageVariant {
     /// The profile of `cias-builder packages` that the site asks for.
     pub(super) fn profile(self) -> Option<&'static str> {
         match self {
-            Self::Plain | Self::Media | Self::Services => None,
+            Self::Plain | Self::Media | Self::Services | Self::Pve9 => None,
             Self::OwnStorage => Some("lab"),
         }
     }
@@ -85,7 +87,7 @@ impl ImageVariant {
 
     /// Whether the nodes run keepalived and `MooseFS`.
     pub(super) fn has_services(self) -> bool {
-        matches!(self, Self::Services | Self::OwnStorage)
+        matches!(self, Self::Services | Self::OwnStorage | Self::Pve9)
     }
 
     /// Whether the node's base system sends mail.
@@ -100,6 +102,7 @@ impl ImageVariant {
             Self::Services => "with-services",
             Self::OwnStorage => "with-own-storage",
             Self::Media => "for-media",
+            Self::Pve9 => "pve9",
         }
     }
 }

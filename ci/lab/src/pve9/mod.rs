@@ -1,0 +1,37 @@
+//! `lab base --pve9`: a stand-in of the Proxmox VE 9 image, in the stock layout
+//! (docs/facts-pve-9.md 2), from Debian 13 packages.
+//!
+//! It is made in three stages, each cached under a key of its inputs, so that a changed stand-in
+//! costs only the last: Debian's packages, the system that is made of them, and the image.
+
+mod boot;
+mod debian;
+mod image;
+mod initrd;
+mod kernel;
+mod locales;
+pub(crate) mod packages;
+mod system;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+
+use crate::base::{BaseImage, BaseOptions, BuildWorkspace, ImageVariant};
+
+/// Makes the image, unless it is there already.
+pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {
+    options.require_standins()?;
+    let workspace = BuildWorkspace::below(&options.work)?;
+    let system = system::ensure(&workspace)?;
+    Ok(BaseImage {
+        iso: image::ensure(&workspace, &system, options)?,
+        site_packages: None,
+        variant: ImageVariant::Pve9,
+    })
+}
+
+/// The directory of which the image's /pve-base.squashfs is made. Callers must not change it.
+pub fn base_root(work: &Path) -> Result<PathBuf> {
+    Ok(system::ensure(&BuildWorkspace::below(work)?)?.root())
+}
