@@ -145,7 +145,11 @@ fn run(cli: Cli) -> Result<()> {
             services,
             pve9,
         } => {
-            let variant = if pve9 { ImageVariant::Pve9 } else { variant(services) };
+            let variant = if pve9 {
+                ImageVariant::Pve9
+            } else {
+                variant(services)
+            };
             let base = ensure_image(&base::BaseOptions {
                 work: cli.work,
                 installer,

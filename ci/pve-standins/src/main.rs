@@ -40,6 +40,7 @@ mod fs;
 mod group;
 mod guests;
 mod host;
+mod installer;
 mod pmxcfs;
 mod pvecm;
 mod pvesm;
@@ -80,6 +81,7 @@ fn main() -> ExitCode {
         "cman_tool" => cman::tool::run(args),
         "cmand" => cman::daemon::run(args),
         "cman-init" => Ok(cman::init(args)),
+        name if name.starts_with("proxmox-") => Ok(installer::run(args)),
         "create_pmxcfs_db" => createdb::run(&args),
         _ => Err(anyhow::anyhow!(
             "found {program:?}, wanted one of {PROGRAM_NAMES}"

@@ -162,7 +162,8 @@ pub(crate) struct BuildWorkspace {
 impl BuildWorkspace {
     /// The workspace of the lab that works in the directory `work`.
     pub(crate) fn below(work: &Path) -> Result<Self> {
-        let cache = std::path::absolute(work.join("cache")).context("finding the work directory")?;
+        let cache =
+            std::path::absolute(work.join("cache")).context("finding the work directory")?;
         std::fs::create_dir_all(&cache).with_context(|| format!("making {}", cache.display()))?;
         Ok(Self {
             cache,

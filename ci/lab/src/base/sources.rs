@@ -195,8 +195,13 @@ mod tests {
     #[test]
     fn another_release_comes_from_the_same_mirrors() {
         let uri = "http://mirror.example.com/debian";
-        let own = ["bookworm", "bookworm-backports", "bookworm-security", "tools"]
-            .map(|suite| source(uri, suite, &["main", "contrib"], None));
+        let own = [
+            "bookworm",
+            "bookworm-backports",
+            "bookworm-security",
+            "tools",
+        ]
+        .map(|suite| source(uri, suite, &["main", "contrib"], None));
         let key = Some("/usr/share/keyrings/debian-archive-keyring.gpg");
         assert_eq!(
             parse(&for_release(&own, "bookworm", "trixie")),

@@ -23,8 +23,7 @@ const INSTALLER_PROGRAMS: [&str; 4] = [
 ];
 
 const CD_ID: &str = "5a885216-0000-0000-0000-1ab000000092\n";
-const CD_INFO: &str =
-    "RELEASE='9.2'\nISORELEASE='1'\nISONAME='proxmox-ve'\nPRODUCT='pve'\nPRODUCTLONG='Proxmox VE'\n";
+const CD_INFO: &str = "RELEASE='9.2'\nISORELEASE='1'\nISONAME='proxmox-ve'\nPRODUCT='pve'\nPRODUCTLONG='Proxmox VE'\n";
 
 /// The options that were published for the stock image (docs/facts-pve-9.md 2.2).
 const XORRISO_OPTIONS: &str = "\
@@ -48,7 +47,7 @@ pub(super) fn ensure(
     inputs.extend(
         [
             include_str!("image.rs"),
- include_str!("locales.rs"),
+            include_str!("locales.rs"),
             INIT,
             UNCONFIGURED,
             MENU,
@@ -94,7 +93,10 @@ fn add_small_files(workspace: &BuildWorkspace, tree: &Path) -> Result<()> {
         ("/.pve-cd-id.txt", CD_ID),
         ("/auto-installer-capable", ""),
         ("/EULA", "A stand-in: the lab has no licence to accept.\n"),
-        ("/boot/grub/grub.cfg", &MENU.replace("@LAB_ARGS@", &lab_args)),
+        (
+            "/boot/grub/grub.cfg",
+            &MENU.replace("@LAB_ARGS@", &lab_args),
+        ),
     ] {
         write_file(tree, path, 0o644, text)?;
     }

@@ -5,8 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-const KEYBOARDS: &str =
-    "de de-ch dk en-gb en-us es fi fr fr-be fr-ca fr-ch hu is it jp lt mk nl no pl pt pt-br se si tr";
+const KEYBOARDS: &str = "de de-ch dk en-gb en-us es fi fr fr-be fr-ca fr-ch hu is it jp lt mk nl no pl pt pt-br se si tr";
 
 /// The installer's `locale-info.json`, from the time zone tables of the system at `root`.
 pub(super) fn locale_info(root: &Path) -> Result<String> {

@@ -25,8 +25,16 @@ pub(crate) fn stock_packages(standins: &Path) -> Result<Vec<(String, Vec<u8>)>> 
     let mut cluster = package("pve-cluster", "9.1.6");
     cluster.gzip_level = 1;
     cluster
-        .add("/usr/bin/pve-standins", 0o755, FileContent::File(standins.to_owned()))
-        .add("/usr/bin/create_pmxcfs_db", 0o777, FileContent::Link("pve-standins".into()))
+        .add(
+            "/usr/bin/pve-standins",
+            0o755,
+            FileContent::File(standins.to_owned()),
+        )
+        .add(
+            "/usr/bin/create_pmxcfs_db",
+            0o777,
+            FileContent::Link("pve-standins".into()),
+        )
         .add("/var/lib/pve-cluster", 0o700, FileContent::Directory)
         .add("/etc/pve", 0o755, FileContent::Directory);
 

@@ -66,7 +66,8 @@ const MASKED_UNITS: &str = "\
 
 /// The options of mksquashfs. File data is stored, because an emulated server reads faster than it
 /// decompresses.
-pub(super) const SQUASHFS_OPTIONS: &str = "-quiet -no-progress -comp zstd -Xcompression-level 1 -noD -noF";
+pub(super) const SQUASHFS_OPTIONS: &str =
+    "-quiet -no-progress -comp zstd -Xcompression-level 1 -noD -noF";
 
 /// A directory with these parts.
 pub(super) struct SystemParts(PathBuf);
@@ -151,7 +152,12 @@ fn make_base_system(workspace: &BuildWorkspace, debian: &Path, parts: &SystemPar
 fn add_kernel(workspace: &BuildWorkspace, deb: &Path, parts: &SystemParts) -> Result<()> {
     let kernel = UnpackedKernel::unpack(workspace, deb, &parts.0.join("kernel"))?;
     let tree = parts.iso_tree();
-    write_file(&tree, "/boot/linux26", 0o644, std::fs::read(kernel.image())?)?;
+    write_file(
+        &tree,
+        "/boot/linux26",
+        0o644,
+        std::fs::read(kernel.image())?,
+    )?;
     kernel.copy_all_modules(workspace, &parts.installer_tree())?;
     initrd::make_media_tree(workspace, &kernel, &parts.initrd_tree())?;
 

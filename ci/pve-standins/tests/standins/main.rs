@@ -5,6 +5,7 @@ mod cman;
 mod contract;
 mod filesystem;
 mod guests;
+mod installer;
 mod lab;
 mod members;
 #[path = "../../../../firstboot/tests/support/program.rs"]
