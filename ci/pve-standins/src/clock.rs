@@ -30,6 +30,11 @@ pub fn log_timestamp() -> String {
     format!("{} {} {}", month_name(&now), &now[8..10], &now[11..19])
 }
 
+/// The same on 9: `2026-12-26 06:59:46`.
+pub fn date_and_time() -> String {
+    rfc3339(SystemTime::now())[..19].replace('T', " ")
+}
+
 /// `06:59:46.347`
 pub fn time_of_day() -> String {
     rfc3339(SystemTime::now())[11..23].to_owned()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
 
 use crate::quorum::QuorumSettings;
 
@@ -13,7 +14,7 @@ pub const AUTHKEY_PATH: &str = "/var/lib/pve-cluster/corosync.authkey";
 const ADDRESS_ATTRIBUTE: &str = "standin_address";
 
 /// One `<clusternode>`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterNode {
     pub name: String,
     pub votes: u32,
@@ -24,7 +25,7 @@ pub struct ClusterNode {
 }
 
 /// The parts of cluster.conf that the stand-ins use.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterConf {
     pub name: String,
     /// `config_version`.

@@ -1,7 +1,8 @@
 //! Stand-ins for programs of Proxmox VE 3.2 that have no Debian package: pmxcfs, pvecm and cman,
 //! which form a cluster; pvesm and vma; and qm, qmrestore, kvm, pvectl, vzdump, vzrestore and
 //! startall for guests. All are one program, selected by the name it is called by, or by the first
-//! argument in `pve-standins NAME ...`.
+//! argument in `pve-standins NAME ...`. On a node of Proxmox VE 9, those of [`pve9`] take their
+//! place.
 //!
 //! Written from docs/facts.md, not from Proxmox's code. The deliberate differences:
 //! - config.db and its journal have a format of their own; the backup of `pvecm add` is a copy of
@@ -41,7 +42,9 @@ mod group;
 mod guests;
 mod host;
 mod installer;
+mod platform;
 mod pmxcfs;
+mod pve9;
 mod pvecm;
 mod pvesm;
 mod quorum;
@@ -51,6 +54,7 @@ mod wire;
 use std::process::ExitCode;
 
 use args::Args;
+use platform::Platform;
 
 const PROGRAM_NAMES: &str = "pmxcfs, create_pmxcfs_db, pvecm, pvesm, vma, qm, qmrestore, kvm, pvectl, vzdump, vzrestore, startall, cman_tool, cmand, cman-init";
 
@@ -62,11 +66,27 @@ fn main() -> ExitCode {
         program = command_line.next().unwrap_or_default();
     }
     let args = Args {
-        program: program.clone(),
+        program,
         remaining: command_line.collect(),
     };
 
-    let result = match program.as_str() {
+    let result = match Platform::current() {
+        Platform::Pve3 => run_pve3(args),
+        Platform::Pve9 => pve9::run(args),
+    };
+
+    match result {
+        Ok(code) => ExitCode::from(code),
+        Err(error) => {
+            eprintln!("{error:#}");
+            ExitCode::from(failure::exit_code(&error))
+        }
+    }
+}
+
+fn run_pve3(args: Args) -> anyhow::Result<u8> {
+    let program = args.program.clone();
+    match program.as_str() {
         "pmxcfs" => pmxcfs::run(args),
         "pvecm" => pvecm::run(args),
         "pvesm" => pvesm::run(args),
@@ -86,14 +106,6 @@ fn main() -> ExitCode {
         _ => Err(anyhow::anyhow!(
             "found {program:?}, wanted one of {PROGRAM_NAMES}"
         )),
-    };
-
-    match result {
-        Ok(code) => ExitCode::from(code),
-        Err(error) => {
-            eprintln!("{error:#}");
-            ExitCode::from(failure::exit_code(&error))
-        }
     }
 }
 

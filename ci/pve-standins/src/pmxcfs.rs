@@ -1,5 +1,5 @@
 //! A stand-in for pmxcfs, the cluster file system: its options, its start and its fatal errors
-//! (docs/facts.md 15). The long options are the stand-in's own, for tests.
+//! (docs/facts.md 15, docs/facts-pve-9.md 6.2). The long options are the stand-in's own, for tests.
 
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -16,6 +16,8 @@ use crate::db::{FileTree, Operation, WriteStamp, store};
 use crate::fs::ClusterFs;
 use crate::group::view::{CmanMembership, FakeMembership};
 use crate::group::{GroupConfig, LOCK_LIFETIME, ReplicationGroup};
+use crate::platform::Platform;
+use crate::pve9::membership::CorosyncMembership;
 use crate::wire::{self, ChannelKey};
 
 const DATABASE_DIRECTORY: &str = "/var/lib/pve-cluster";
@@ -52,7 +54,7 @@ pub fn run(mut args: Args) -> Result<u8> {
     let options = PmxcfsOptions {
         local: args.take_flag("-l"),
         mount_point: args.take_path("--mount", "/etc/pve"),
-        cluster_conf: args.take_path("--cluster-conf", "/etc/cluster/cluster.conf"),
+        cluster_conf: args.take_path("--cluster-conf", Platform::current().cluster_conf_copy()),
         key_file: database_directory.join("corosync.authkey"),
         pid_file: args.take_path("--pid-file", "/var/run/pve-cluster.pid"),
         name: args.take_value("--name").unwrap_or_else(crate::node_name),
@@ -85,17 +87,26 @@ pub fn run(mut args: Args) -> Result<u8> {
 }
 
 fn start(options: &PmxcfsOptions) -> Result<()> {
-    own_address(options).context("Unable to get local IP address")?;
+    let platform = Platform::current();
+    own_address(options).map_err(|error| match platform {
+        Platform::Pve3 => error.context("Unable to get local IP address"),
+        Platform::Pve9 => anyhow::anyhow!(
+            "Unable to resolve node name '{}' to a non-loopback IP address - missing entry in '/etc/hosts' or DNS?",
+            options.name
+        ),
+    })?;
     std::fs::create_dir_all(&options.database_directory)
         .context("making the directory of the database")?;
     let _lock = lock_instance(&options.database_directory.join(".pmxcfs.lockfile"))?;
 
     let tree = open_database(options)?;
-    let clustered = !options.local && tree.read("cluster.conf").is_some();
-    let secret = if clustered {
-        Some(read_secret(&options.key_file)?)
-    } else {
-        None
+    let clustered = !options.local && tree.read(platform.cluster_conf_name()).is_some();
+    let secret = match platform {
+        _ if !clustered => None,
+        Platform::Pve3 => Some(read_secret(&options.key_file)?),
+        // The real pmxcfs of 9 never reads corosync's key, so it runs without one, and goes on
+        // when the key is replaced. Only corosync decides who is a member.
+        Platform::Pve9 => Some(ChannelKey::new(b"no secret".to_vec(), "pmxcfs")),
     };
 
     let old_copy = std::fs::read(&options.cluster_conf).ok();
@@ -120,6 +131,7 @@ fn start(options: &PmxcfsOptions) -> Result<()> {
             .with_context(|| format!("listening at {}", options.listen))?;
         match &options.fake_membership {
             Some(file) => group.join(listener, FakeMembership(file.clone())),
+            None if platform == Platform::Pve9 => group.join(listener, CorosyncMembership::new()),
             None => group.join(listener, CmanMembership::new(options.cman_socket.clone())),
         }
     }
@@ -173,7 +185,7 @@ fn open_database(options: &PmxcfsOptions) -> Result<FileTree> {
         if let Ok(conf) = std::fs::read(&options.cluster_conf)
             && !options.local
         {
-            import_file(&mut tree, "cluster.conf", conf)?;
+            import_file(&mut tree, Platform::current().cluster_conf_name(), conf)?;
         }
         store::save(&path, &tree)?;
         tree

@@ -275,6 +275,7 @@ impl Cman {
             members: members
                 .filter_map(|id| Some((id, state.addresses.get(&id)?.pmxcfs)))
                 .collect(),
+            loaded_conf: None,
         }
     }
 

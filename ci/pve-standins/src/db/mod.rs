@@ -10,8 +10,6 @@ pub use tree::{FileTree, Revision, TreeEntry};
 
 /// The inode of the root.
 pub const ROOT_INODE: u64 = 0;
-/// The size limit of one file (docs/facts.md 15).
-pub const MAX_FILE_SIZE: usize = 128 * 1024;
 /// The size limit of all files together.
 pub const MAX_TOTAL_SIZE: usize = 30 * 1024 * 1024;
 pub const MAX_INODES: usize = 10_000;

@@ -6,9 +6,8 @@ use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::tree::{EntryContent, FileTree, TreeEntry};
-use super::{
-    LOCK_DIRECTORY, MAX_FILE_SIZE, MAX_INODES, MAX_TOTAL_SIZE, ROOT_INODE, split_path, vm,
-};
+use super::{LOCK_DIRECTORY, MAX_INODES, MAX_TOTAL_SIZE, ROOT_INODE, split_path, vm};
+use crate::platform::Platform;
 
 /// A change, as it is sent to the other members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,7 +153,7 @@ impl FileTree {
         };
 
         let (length, edit) = plan(bytes);
-        if length > MAX_FILE_SIZE {
+        if length > Platform::current().max_file_size() {
             return Err(Errno::EFBIG);
         }
         let total = total - bytes.len() + length;

@@ -4,6 +4,8 @@ use nix::errno::Errno;
 
 use super::*;
 
+const MAX_FILE_SIZE: usize = crate::platform::Platform::Pve3.max_file_size();
+
 /// A name, earlier changes, the change, its result, and the node that owns the VMID afterwards.
 type VmidCase<'a> = (
     &'a str,

@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 pub enum GuestKind {
     /// A KVM guest.
     Qemu,
-    /// A container.
+    /// A container of 3.2.
     OpenVz,
+    /// A container of 9.
+    Lxc,
 }
 
 /// The owner of a VMID.
@@ -85,6 +87,7 @@ pub fn guest_of_path(path: &str) -> Option<(u32, &str, GuestKind)> {
     let kind = match directory {
         "qemu-server" => GuestKind::Qemu,
         "openvz" => GuestKind::OpenVz,
+        "lxc" => GuestKind::Lxc,
         _ => return None,
     };
     Some((vmid_of_file_name(name)?, node, kind))

@@ -16,6 +16,7 @@ use synthetic::SyntheticEntry;
 
 use crate::db::{Operation, ROOT_INODE, TreeEntry, is_private};
 use crate::group::{GroupState, ReplicationGroup};
+use crate::platform::Platform;
 
 /// Inodes of synthetic entries start here; the database's are shifted by one, because FUSE's root
 /// is 1.
@@ -48,7 +49,7 @@ fn resolve_inode(number: INodeNo) -> Result<Inode, Errno> {
         None => Ok(Inode::Database(number.0 - 1)),
         Some(index) => {
             let index = usize::try_from(index).map_err(|_| Errno::ENOENT)?;
-            synthetic::SYNTHETIC_ENTRIES
+            synthetic::entries()
                 .get(index)
                 .map(|(_, item)| Inode::Synthetic(*item))
                 .ok_or(Errno::ENOENT)
@@ -85,11 +86,7 @@ impl ClusterFs {
         else {
             return Err(Errno::EACCES);
         };
-        if directory == ROOT_INODE
-            && synthetic::SYNTHETIC_ENTRIES
-                .iter()
-                .any(|(item, _)| *item == name)
-        {
+        if directory == ROOT_INODE && synthetic::entries().iter().any(|(item, _)| *item == name) {
             return Err(Errno::EACCES);
         }
 
@@ -128,7 +125,7 @@ impl ClusterFs {
             return Err(Errno::ENOTDIR);
         };
 
-        let synthetic_index = synthetic::SYNTHETIC_ENTRIES
+        let synthetic_index = synthetic::entries()
             .iter()
             .position(|(synthetic_name, _)| *synthetic_name == name);
         let number = match synthetic_index {
@@ -146,13 +143,19 @@ impl ClusterFs {
         let state = self.state();
         let writable = self.0.group.is_quorate(&state);
 
+        // On 9 everybody may enter directories and follow links, and links have no time.
+        let (public_mode, link_time) = match Platform::current() {
+            Platform::Pve3 => (0o750, self.start_time()),
+            Platform::Pve9 => (0o755, 0),
+        };
+
         let (kind, mode, size, time) = match item {
             Inode::Database(inode) => {
                 let path = state.tree.path(inode).ok_or(Errno::ENOENT)?;
                 let entry = state.tree.entry(inode);
                 let is_directory = entry.is_none_or(TreeEntry::is_directory);
                 let mode: u16 = match (is_directory, is_private(&path)) {
-                    (true, false) => 0o750,
+                    (true, false) => public_mode,
                     (true, true) => 0o700,
                     (false, false) => 0o640,
                     (false, true) => 0o600,
@@ -172,7 +175,7 @@ impl ClusterFs {
             Inode::Synthetic(item) => {
                 let started = self.start_time();
                 if let Some(target) = item.link_target(&self.0.node_name) {
-                    (FileType::Symlink, 0o750, target.len(), started)
+                    (FileType::Symlink, public_mode, target.len(), link_time)
                 } else {
                     let size = item
                         .text(&self.0.group, &state, &self.0.node_name, started)
@@ -191,12 +194,36 @@ impl ClusterFs {
         Ok(self.file_attr(number, kind, mode, size as u64, time))
     }
 
+    /// Changes nothing. 9 accepts the mode and the owner that a file has anyway (read in the
+    /// source).
+    fn set_permissions(
+        &self,
+        number: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+    ) -> Result<FileAttr, Errno> {
+        if Platform::current() == Platform::Pve3 {
+            return Err(Errno::ENOSYS);
+        }
+        let is_private = is_private(&self.writable_path(number)?);
+        let fixed_mode = if is_private { 0o600 } else { 0o640 };
+        let is_unchanged = mode.is_none_or(|mode| mode & 0o7777 == fixed_mode)
+            && uid.is_none_or(|uid| uid == 0)
+            && gid.is_none_or(|gid| gid == self.0.gid);
+        if !is_unchanged {
+            return Err(Errno::EPERM);
+        }
+        self.attributes(number)
+    }
+
     fn file_attr(&self, ino: INodeNo, kind: FileType, perm: u16, size: u64, time: u64) -> FileAttr {
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(time);
+        let has_blocks = kind != FileType::Symlink || Platform::current() == Platform::Pve3;
         FileAttr {
             ino,
             size,
-            blocks: size.div_ceil(512),
+            blocks: if has_blocks { size.div_ceil(512) } else { 0 },
             atime: time,
             mtime: time,
             ctime: time,
@@ -249,7 +276,7 @@ impl ClusterFs {
             return Ok(entries);
         }
 
-        for (index, (name, item)) in synthetic::SYNTHETIC_ENTRIES.iter().enumerate() {
+        for (index, (name, item)) in synthetic::entries().iter().enumerate() {
             let kind = if item.link_target("").is_some() {
                 FileType::Symlink
             } else {

@@ -89,7 +89,7 @@ impl Filesystem for ClusterFs {
         reply: ReplyAttr,
     ) {
         if mode.is_some() || uid.is_some() || gid.is_some() {
-            return reply.error(fuser::Errno::ENOSYS);
+            return answer_attributes(reply, self.set_permissions(ino, mode, uid, gid));
         }
 
         let op = self

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::group::{GroupState, ReplicationGroup};
+use crate::platform::Platform;
 
 /// What a name in the root stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,6 +11,7 @@ pub enum SyntheticEntry {
     Local,
     QemuServer,
     OpenVz,
+    Lxc,
     Members,
     VmList,
     Version,
@@ -18,7 +20,8 @@ pub enum SyntheticEntry {
     Debug,
 }
 
-pub const SYNTHETIC_ENTRIES: [(&str, SyntheticEntry); 9] = [
+/// The last one exists only on 9.
+const SYNTHETIC_ENTRIES: [(&str, SyntheticEntry); 10] = [
     ("local", SyntheticEntry::Local),
     ("qemu-server", SyntheticEntry::QemuServer),
     ("openvz", SyntheticEntry::OpenVz),
@@ -28,7 +31,16 @@ pub const SYNTHETIC_ENTRIES: [(&str, SyntheticEntry); 9] = [
     (".clusterlog", SyntheticEntry::ClusterLog),
     (".rrd", SyntheticEntry::Rrd),
     (".debug", SyntheticEntry::Debug),
+    ("lxc", SyntheticEntry::Lxc),
 ];
+
+/// The synthetic entries of this platform, with their names.
+pub fn entries() -> &'static [(&'static str, SyntheticEntry)] {
+    match Platform::current() {
+        Platform::Pve3 => &SYNTHETIC_ENTRIES[..9],
+        Platform::Pve9 => &SYNTHETIC_ENTRIES,
+    }
+}
 
 /// Files whose versions `.version` shows.
 const VERSIONED_FILES: [&str; 7] = [
@@ -48,6 +60,7 @@ impl SyntheticEntry {
             Self::Local => Some(format!("nodes/{me}")),
             Self::QemuServer => Some(format!("nodes/{me}/qemu-server")),
             Self::OpenVz => Some(format!("nodes/{me}/openvz")),
+            Self::Lxc => Some(format!("nodes/{me}/lxc")),
             _ => None,
         }
     }
@@ -66,7 +79,7 @@ impl SyntheticEntry {
             Self::Version => render_version(state, started),
             Self::ClusterLog => "{\n\"data\": []\n}\n".to_owned(),
             Self::Debug => "0\n".to_owned(),
-            Self::Local | Self::QemuServer | Self::OpenVz | Self::Rrd => String::new(),
+            Self::Local | Self::QemuServer | Self::OpenVz | Self::Lxc | Self::Rrd => String::new(),
         }
     }
 }

@@ -24,6 +24,7 @@ use view::{MembershipSource, MembershipView};
 use crate::clock::unix_now;
 use crate::clusterconf::ClusterConf;
 use crate::db::{FileTree, Operation, WriteStamp, store};
+use crate::platform::Platform;
 use crate::wire::ChannelKey;
 
 /// How long a change waits for a leader before it fails.
@@ -64,10 +65,11 @@ pub struct GroupState {
 }
 
 impl GroupState {
-    /// The database's cluster.conf, if it has a valid one.
+    /// The configuration that corosync has loaded, or else the database's, if that is valid.
     pub fn cluster_conf(&self) -> Option<ClusterConf> {
-        let text = std::str::from_utf8(self.tree.read("cluster.conf")?).ok()?;
-        ClusterConf::parse(text).ok()
+        let platform = Platform::current();
+        let stored = || platform.parse_cluster_conf(self.tree.read(platform.cluster_conf_name())?);
+        self.view.loaded_conf.clone().or_else(stored)
     }
 
     fn remember_addresses(&mut self) {
@@ -244,9 +246,14 @@ impl ReplicationGroup {
             crate::log(&format!("{error:#}"));
             return Err(Errno::EIO);
         }
+        let platform = Platform::current();
+        let name = platform.cluster_conf_name();
+        let is_conf_changed = state.tree.read(name) != tree.read(name);
         state.tree = tree;
         state.locks.update(&state.tree, Instant::now());
-        self.copy_cluster_conf(state);
+        if is_conf_changed || platform == Platform::Pve3 {
+            self.copy_cluster_conf(state);
+        }
         Ok(())
     }
 
@@ -276,6 +283,10 @@ impl ReplicationGroup {
         if view.me == 0 {
             state.is_frozen = state.view.me != 0;
             state.is_synchronised = false;
+            // Unlike that of 3.2, the pmxcfs of 9 gives up quorum when corosync ends.
+            if Platform::current() == Platform::Pve9 {
+                state.view.quorate = false;
+            }
             return;
         }
         if state.view == view && !state.is_frozen {
@@ -311,12 +322,14 @@ impl ReplicationGroup {
         }
     }
 
-    /// Copies cluster.conf for cman, unless the copy is newer.
+    /// Copies the cluster's configuration for cman or corosync, unless the copy is newer.
     fn copy_cluster_conf(&self, state: &GroupState) {
         if !self.is_clustered() {
             return;
         }
-        let Some(text) = state.tree.read("cluster.conf") else {
+        let platform = Platform::current();
+        let name = platform.cluster_conf_name();
+        let Some(text) = state.tree.read(name) else {
             return;
         };
 
@@ -326,22 +339,27 @@ impl ReplicationGroup {
             return;
         }
 
-        let version = |bytes: &[u8]| {
-            ClusterConf::parse(&String::from_utf8_lossy(bytes))
-                .ok()
-                .map(|conf| conf.version)
-        };
+        let version = |bytes: &[u8]| platform.parse_cluster_conf(bytes).map(|conf| conf.version);
         let Some(new) = version(text) else { return };
         if version(&copy).is_some_and(|old| old > new) {
-            return crate::log("local cluster.conf is newer");
+            return crate::log(&format!("local {name} is newer"));
         }
 
         if let Some(directory) = path.parent() {
             // If this fails, so does the write below, which logs it.
             let _ = std::fs::create_dir_all(directory);
         }
-        if let Err(error) = store::write_atomically(path, text, 0o640) {
-            crate::log(&format!("{error:#}"));
+        let mode = match platform {
+            Platform::Pve3 => 0o640,
+            Platform::Pve9 => 0o644,
+        };
+        if let Err(error) = store::write_atomically(path, text, mode) {
+            return crate::log(&format!("{error:#}"));
+        }
+
+        // The node that made the change tells the corosync of all nodes.
+        if platform == Platform::Pve9 && !copy.is_empty() && state.tree.writer == state.view.me {
+            crate::pve9::membership::reload_corosync_soon();
         }
     }
 }

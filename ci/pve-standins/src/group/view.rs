@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::clusterconf::ClusterConf;
+
 /// The members as one node sees them. Without a running cman there are none, and no quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipView {
@@ -18,6 +20,9 @@ pub struct MembershipView {
     pub quorate: bool,
     /// Where each member's pmxcfs listens, this node's too.
     pub members: BTreeMap<u32, SocketAddr>,
+    /// On 9: the configuration that corosync has loaded, which lags behind the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loaded_conf: Option<ClusterConf>,
 }
 
 impl MembershipView {

@@ -45,15 +45,16 @@ impl VmConfig {
 
     /// The disks and CD drives, sorted by key.
     pub fn drives(&self) -> impl Iterator<Item = Drive<'_>> {
-        self.numbered_settings(&["ide", "sata", "scsi", "virtio"])
-            .map(|(key, value)| {
-                let (volume, options) = value.split_once(',').unwrap_or((value, ""));
-                Drive {
-                    key,
-                    volume: volume.trim_start_matches("file="),
-                    options,
-                }
-            })
+        self.numbered_settings(&["efidisk", "ide", "sata", "scsi", "tpmstate", "virtio"])
+            .map(|(key, value)| Drive::new(key, value))
+    }
+
+    /// The root file system and the mount points of an LXC container.
+    pub fn mount_points(&self) -> impl Iterator<Item = Drive<'_>> {
+        let root = self.values.get("rootfs").map(|value| ("rootfs", &**value));
+        root.into_iter()
+            .chain(self.numbered_settings(&["mp"]))
+            .map(|(key, value)| Drive::new(key, value))
     }
 
     /// The settings whose key is one of `names` followed by a number.
@@ -105,8 +106,17 @@ impl fmt::Display for VmConfig {
     }
 }
 
-impl Drive<'_> {
-    fn option(&self, name: &str) -> Option<&str> {
+impl<'a> Drive<'a> {
+    pub fn new(key: &'a str, value: &'a str) -> Self {
+        let (volume, options) = value.split_once(',').unwrap_or((value, ""));
+        Self {
+            key,
+            volume: volume.trim_start_matches("file="),
+            options,
+        }
+    }
+
+    pub fn option(&self, name: &str) -> Option<&str> {
         self.options
             .split(',')
             .find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
@@ -117,7 +127,7 @@ impl Drive<'_> {
     }
 
     pub fn is_excluded_from_backup(&self) -> bool {
-        self.option("backup") == Some("no")
+        matches!(self.option("backup"), Some("no" | "0"))
     }
 
     /// Whether the drive is backed by a file, unlike an empty or a physical CD drive.

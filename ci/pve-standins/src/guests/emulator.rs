@@ -24,7 +24,7 @@ const QEMU_DIRECTORY: &str = "/opt/qemu";
 impl Guest {
     /// The guest's disk, if QEMU runs the guest: the node has QEMU, and the disk is larger than 1
     /// MiB.
-    pub(super) fn emulated_disk(&self, host: &Host) -> Option<PathBuf> {
+    pub fn emulated_disk(&self, host: &Host) -> Option<PathBuf> {
         let disk = pvesm::volume_path(host, self.value("virtio0:").split(',').next()?).ok()?;
         let is_emulated =
             host.path(QEMU_DIRECTORY).exists() && disk.metadata().ok()?.len() > 1 << 20;
@@ -77,7 +77,7 @@ impl Guest {
 
     /// Presses the power button of a guest that QEMU runs, and waits at most `limit` until it is
     /// off.
-    pub(super) fn shut_down(&self, host: &Host, limit: Duration) -> Result<()> {
+    pub fn shut_down(&self, host: &Host, limit: Duration) -> Result<()> {
         if self.emulated_disk(host).is_none() || self.pid(host).is_none() {
             return Ok(());
         }
@@ -96,11 +96,7 @@ impl Guest {
     }
 
     /// Runs `work` while the guest is frozen, so that its disk is consistent.
-    pub(super) fn while_frozen(
-        &self,
-        host: &Host,
-        work: impl FnOnce() -> Result<()>,
-    ) -> Result<()> {
+    pub fn while_frozen(&self, host: &Host, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let send = |signal| {
             self.pid(host)
                 .map_or(Ok(()), |pid| kill(Pid::from_raw(pid), signal))

@@ -61,7 +61,7 @@ pub fn run(host: &Host, kind: GuestKind, id: &str, target: &str, is_online: bool
     };
     let result = match kind {
         GuestKind::Qemu => migration.move_vm(),
-        GuestKind::OpenVz => migration.move_container(),
+        GuestKind::OpenVz | GuestKind::Lxc => migration.move_container(),
     };
     let duration = clock::format_duration(started.elapsed());
     if let Err(error) = result {

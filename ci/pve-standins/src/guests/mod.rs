@@ -1,7 +1,7 @@
 //! Stand-ins for the programs that list, start and back up this node's guests: `qm`, `pvectl`,
 //! `vzdump`, and `startall` behind the service pve-manager (docs/facts.md 8, 16 and 19).
 
-mod config;
+pub mod config;
 mod emulator;
 pub mod kvm;
 pub mod migrate;
@@ -30,16 +30,17 @@ use crate::{etc_pve, pvesm};
 #[derive(Clone)]
 pub struct Guest {
     pub id: u32,
-    kind: GuestKind,
-    config_path: PathBuf,
-    config_text: String,
+    pub kind: GuestKind,
+    pub config_path: PathBuf,
+    pub config_text: String,
 }
 
 /// The directory with the configurations of a node's guests of this kind.
-fn config_directory(host: &Host, node: &str, kind: GuestKind) -> PathBuf {
+pub fn config_directory(host: &Host, node: &str, kind: GuestKind) -> PathBuf {
     let name = match kind {
         GuestKind::Qemu => "qemu-server",
         GuestKind::OpenVz => "openvz",
+        GuestKind::Lxc => "lxc",
     };
     host.path(&format!("/etc/pve/nodes/{node}/{name}"))
 }
@@ -75,7 +76,7 @@ pub fn find_guest(host: &Host, kind: GuestKind, id: &str) -> Result<Guest> {
     find_guest_on(host, &host.name(), kind, id)
 }
 
-fn find_guest_on(host: &Host, node: &str, kind: GuestKind, id: &str) -> Result<Guest> {
+pub fn find_guest_on(host: &Host, node: &str, kind: GuestKind, id: &str) -> Result<Guest> {
     let found = guests_on(host, node, kind)
         .into_iter()
         .find(|guest| guest.id.to_string() == id);
@@ -97,10 +98,10 @@ impl Guest {
     }
 
     fn pid_file(&self, host: &Host) -> PathBuf {
-        let directory_name = if self.kind == GuestKind::Qemu {
-            "qemu-server"
-        } else {
-            "openvz"
+        let directory_name = match self.kind {
+            GuestKind::Qemu => "qemu-server",
+            GuestKind::OpenVz => "openvz",
+            GuestKind::Lxc => "lxc",
         };
         host.path(&format!("/var/run/{directory_name}/{}.pid", self.id))
     }
@@ -124,7 +125,7 @@ impl Guest {
     }
 
     /// The parsed configuration; only meaningful for a VM.
-    fn config(&self) -> VmConfig {
+    pub fn config(&self) -> VmConfig {
         VmConfig::parse(&self.config_text)
     }
 
@@ -137,11 +138,11 @@ impl Guest {
     }
 
     /// Starts the guest's process. With `is_paused` the process waits for [`Self::resume`].
-    fn launch(&self, host: &Host, is_paused: bool) -> Result<()> {
+    pub fn launch(&self, host: &Host, is_paused: bool) -> Result<()> {
         if self.pid(host).is_some() {
             match self.kind {
                 GuestKind::Qemu => bail!("VM {} already running", self.id),
-                GuestKind::OpenVz => {
+                GuestKind::OpenVz | GuestKind::Lxc => {
                     return Err(die(25, format!("CT {} already running", self.id)));
                 }
             }
@@ -201,7 +202,7 @@ impl Guest {
     }
 
     /// Resumes a process that was started paused.
-    fn resume(&self, host: &Host) -> Result<()> {
+    pub fn resume(&self, host: &Host) -> Result<()> {
         let pid = self
             .pid(host)
             .with_context(|| format!("VM {} not running", self.id))?;
@@ -226,12 +227,12 @@ impl Guest {
     }
 
     /// Locks the guest for the given reason, or with `None` removes any lock.
-    fn set_lock(&self, reason: Option<&str>) -> Result<()> {
+    pub fn set_lock(&self, reason: Option<&str>) -> Result<()> {
         self.set_value("lock", reason)
     }
 
     /// Sets or removes a key. Writing to /etc/pve needs quorum.
-    fn set_value(&self, key: &str, value: Option<&str>) -> Result<()> {
+    pub fn set_value(&self, key: &str, value: Option<&str>) -> Result<()> {
         let mut config = self.config();
         match value {
             Some(value) => config.values.insert(key.to_owned(), value.to_owned()),

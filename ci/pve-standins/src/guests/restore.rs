@@ -19,18 +19,19 @@ use crate::args::Args;
 use crate::db::vm::GuestKind;
 use crate::failure::die;
 use crate::host::Host;
+use crate::platform::Platform;
 use crate::vma::header::{GUEST_CONFIG_NAME, VmaHeader};
 use crate::vma::{self, extents};
-use crate::{clock, etc_pve, pvesm};
+use crate::{clock, etc_pve, pve9, pvesm};
 
-struct RestoreJob {
-    host: Host,
-    id: u32,
-    storage: Option<String>,
+pub struct RestoreJob {
+    pub host: Host,
+    pub id: u32,
+    pub storage: Option<String>,
     /// The guest that `-force` replaces.
-    replaced: Option<Guest>,
+    pub replaced: Option<Guest>,
     /// The command line of the real program's unpacker, for the messages.
-    unpack_command: String,
+    pub unpack_command: String,
 }
 
 /// A disk that is being restored.
@@ -88,7 +89,7 @@ pub fn run(mut args: Args) -> Result<u8> {
         replaced,
         unpack_command: unpacker,
     };
-    let mut config = restore.unpack(&path, is_compressed)?;
+    let mut config = restore.unpack(&path, if is_compressed { "zcat" } else { "cat" })?;
     if is_unique {
         renew_mac_addresses(&mut config)?;
     }
@@ -97,11 +98,10 @@ pub fn run(mut args: Args) -> Result<u8> {
 }
 
 impl RestoreJob {
-    /// Writes the disks, and returns the configuration that names them.
-    fn unpack(&self, archive: &Path, is_compressed: bool) -> Result<VmConfig> {
-        let mut reader = self
-            .host
-            .command(if is_compressed { "zcat" } else { "cat" });
+    /// Writes the disks, and returns the configuration that names them. The program `filter`
+    /// decompresses the archive.
+    pub fn unpack(&self, archive: &Path, filter: &str) -> Result<VmConfig> {
+        let mut reader = self.host.command(filter);
         let mut reader = reader
             .stdin(File::open(archive)?)
             .stdout(Stdio::piped())
@@ -268,7 +268,14 @@ impl RestoreJob {
 
     fn create_disk(&self, storage: &str, size: u64) -> Result<NewDisk> {
         let id = self.id;
-        for number in 1..100 {
+        let first_number = match Platform::current() {
+            Platform::Pve3 => 1,
+            Platform::Pve9 => {
+                pve9::storage::activate_for(&self.host, storage, "images")?;
+                0
+            }
+        };
+        for number in first_number..100 {
             let volume = format!("{storage}:{id}/vm-{id}-disk-{number}.raw");
             let path = pvesm::volume_path(&self.host, &volume)?;
             if !path.exists() {
@@ -286,7 +293,7 @@ impl RestoreJob {
 
     /// Writes the configuration, with every other image of the VMID as an unused disk. If that
     /// fails, the new disks and the temporary file stay behind.
-    fn write_config(&self, mut config: VmConfig) -> Result<()> {
+    pub fn write_config(&self, mut config: VmConfig) -> Result<()> {
         let mut unused = pvesm::volumes_of(&self.host, self.id);
         unused.retain(|volume| config.drives().all(|drive| drive.volume != volume));
         for (number, volume) in unused.into_iter().enumerate() {
@@ -304,7 +311,7 @@ impl RestoreJob {
 }
 
 /// Gives each NIC, such as `net0: virtio=52:54:00:12:34:56,bridge=vmbr0`, a random address.
-fn renew_mac_addresses(config: &mut VmConfig) -> Result<()> {
+pub fn renew_mac_addresses(config: &mut VmConfig) -> Result<()> {
     let mut renewed = Vec::new();
     for (key, value) in config.numbered_settings(&["net"]) {
         let Some(old) = value

@@ -85,7 +85,7 @@ fn boot_sequence(host: &Host) -> Vec<BootEntry> {
 }
 
 /// The number after `prefix` in a setting such as `startup: order=1,up=30`.
-fn startup_number(guest: &Guest, prefix: &str) -> Option<u64> {
+pub fn startup_number(guest: &Guest, prefix: &str) -> Option<u64> {
     guest
         .value("startup:")
         .split(',')

@@ -121,7 +121,7 @@ fn print_guest_list(host: &Host, kind: GuestKind) {
             "{:>10} {:<20} {:<10} {:<10} {:>12} {:<10}",
             "VMID", "NAME", "STATUS", "MEM(MB)", "BOOTDISK(GB)", "PID"
         ),
-        GuestKind::OpenVz => {
+        GuestKind::OpenVz | GuestKind::Lxc => {
             println!(
                 "{:>10} {:<20} {:<10} {:<10} {:<12}",
                 "VMID", "NAME", "STATUS", "MEM(MB)", "DISK(GB)"
@@ -149,7 +149,7 @@ fn print_guest_list(host: &Host, kind: GuestKind) {
                     .unwrap_or_default();
                 println!("{id:>10} {name:<20} {status:<10} {memory:<10} {size:>12.2} {pid:<10}");
             }
-            GuestKind::OpenVz => {
+            GuestKind::OpenVz | GuestKind::Lxc => {
                 println!(
                     "{id:>10} {:<20} {status:<10} {:<10} {:<12}",
                     guest.value("HOSTNAME="),

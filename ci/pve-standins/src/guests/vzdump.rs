@@ -210,7 +210,7 @@ impl BackupJob<'_> {
         let name = format!("vzdump-{kind}-{id}-{}", clock::file_timestamp());
         let result = match guest.kind {
             GuestKind::Qemu => self.back_up_vm(&guest, &name),
-            GuestKind::OpenVz => self.back_up_container(&guest, &name),
+            GuestKind::OpenVz | GuestKind::Lxc => self.back_up_container(&guest, &name),
         };
         self.log(&match &result {
             Ok(()) => format!(
@@ -328,7 +328,7 @@ impl BackupJob<'_> {
 }
 
 /// Writes the guest's configuration and its disks into a new file.
-fn write_vma(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
+pub fn write_vma(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
     let config = guest.config().without_snapshots();
     let mut text = config.to_string();
     let mut devices = Vec::new();
@@ -365,7 +365,7 @@ fn write_vma(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
     Ok(output.into_inner()?.sync_all()?)
 }
 
-fn mail_report(host: &Host, address: &str, succeeded: bool, report: &str) -> Result<()> {
+pub fn mail_report(host: &Host, address: &str, succeeded: bool, report: &str) -> Result<()> {
     let mut command = host.command("sendmail");
     let mut child = command
         .args(["-B", "8BITMIME", address])

@@ -296,7 +296,7 @@ impl Pvecm {
 }
 
 /// Replaces whatever is at `link` with a symbolic link to `target`.
-fn replace_with_symlink(target: &Path, link: &Path) -> Result<()> {
+pub fn replace_with_symlink(target: &Path, link: &Path) -> Result<()> {
     if std::fs::read_link(link).is_ok_and(|found| found == target) {
         return Ok(());
     }

@@ -9,6 +9,7 @@ mod options;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+pub use certs::replace_with_symlink;
 use options::PvecmArgs;
 
 use crate::args::Args;
@@ -78,6 +79,17 @@ pub fn run(mut args: Args) -> Result<u8> {
         "updatecerts" => pvecm.updatecerts(),
         name => pvecm.cman_tool(&[name]),
     }
+}
+
+/// Makes the cluster's keys and this node's certificate, where they are missing.
+pub fn create_certificates(force: bool) -> Result<()> {
+    let host = Host::new();
+    let pvecm = Pvecm {
+        node_name: host.name(),
+        host,
+        args: PvecmArgs::default(),
+    };
+    pvecm.create_certificates(force)
 }
 
 impl Pvecm {

@@ -14,7 +14,7 @@ use crate::failure::strerror;
 use crate::host::Host;
 
 /// The subdirectory of a storage for each content type.
-const CONTENT_DIRECTORIES: [(&str, &str); 5] = [
+pub const CONTENT_DIRECTORIES: [(&str, &str); 5] = [
     ("images", "images"),
     ("rootdir", "private"),
     ("iso", "template/iso"),
@@ -116,7 +116,7 @@ fn is_server_online(host: &Host, server: &str) -> Result<bool> {
     Ok(false)
 }
 
-fn is_mounted(host: &Host, storage: &Storage) -> bool {
+pub fn is_mounted(host: &Host, storage: &Storage) -> bool {
     let source = format!("{}:{}", storage.value("server"), storage.value("export"));
     let mounts = std::fs::read_to_string(host.path("/proc/mounts")).unwrap_or_default();
     mounts.lines().any(|line| {
@@ -130,7 +130,7 @@ fn is_mounted(host: &Host, storage: &Storage) -> bool {
     })
 }
 
-fn mount_nfs(host: &Host, storage: &Storage) -> Result<()> {
+pub fn mount_nfs(host: &Host, storage: &Storage) -> Result<()> {
     let source = format!("{}:{}", storage.value("server"), storage.value("export"));
     let mut command = host.command("/bin/mount");
     command.args(["-t", "nfs", &source, storage.value("path")]);

@@ -1,10 +1,10 @@
 //! A stand-in for `pvesm` (docs/facts.md 19): add, set, remove and status of dir and nfs storages.
 
-mod activate;
-mod config;
+pub mod activate;
+pub mod config;
 mod lock;
 mod options;
-mod schema;
+pub mod schema;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,8 @@ use crate::args::Args;
 use crate::etc_pve;
 use crate::failure::die;
 use crate::host::Host;
+use crate::platform::Platform;
+use crate::pve9;
 
 const STORAGE_CFG_PATH: &str = "/etc/pve/storage.cfg";
 
@@ -168,8 +170,11 @@ fn storage_path(host: &Host, id: &str) -> Result<PathBuf> {
     Ok(host.path(storage.value("path")))
 }
 
-/// Creates a storage's directory, even if nothing is mounted there, and returns it.
+/// Creates a storage's directory and returns it. 3.2 does so even if nothing is mounted there.
 pub fn create_storage_path(host: &Host, id: &str) -> Result<PathBuf> {
+    if Platform::current() == Platform::Pve9 {
+        return pve9::storage::activate_by_id(host, id);
+    }
     let path = storage_path(host, id)?;
     activate::create_directory(&path)?;
     Ok(path)
@@ -286,6 +291,9 @@ pub fn volume_path(host: &Host, volume: &str) -> Result<PathBuf> {
 
 /// Reads the file; a missing one counts as empty. Warnings go to standard error.
 fn read_config(host: &Host) -> StorageConfig {
+    if Platform::current() == Platform::Pve9 {
+        return StorageConfig(pve9::storage::read(host));
+    }
     let (config, warnings) = StorageConfig::parse(
         &std::fs::read_to_string(host.path(STORAGE_CFG_PATH)).unwrap_or_default(),
     );

@@ -10,6 +10,7 @@ mod lab;
 mod members;
 #[path = "../../../../firstboot/tests/support/program.rs"]
 mod program;
+mod pve9;
 mod pvecm;
 mod pvesm;
 mod support;

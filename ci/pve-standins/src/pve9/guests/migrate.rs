@@ -1,0 +1,190 @@
+//! A stand-in for `qm migrate` and `pct migrate` of Proxmox VE 9.
+//!
+//! From transcript 03: a stopped machine without disks. The rest was read in the source. No memory
+//! moves: the guest's process on the target goes on from its disks. A running guest with local disks
+//! is stopped while they are copied.
+
+use std::fs::{self, File};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::{drives, noun, require_unlocked, shut_down_or_stop};
+use crate::db::vm::GuestKind;
+use crate::guests::{Guest, config_directory};
+use crate::host::Host;
+use crate::pve9::nodes::{self, Node};
+use crate::pve9::options::Options;
+use crate::pve9::storage;
+use crate::{clock, etc_pve, pvesm};
+
+fn log(text: &str) {
+    println!("{} {text}", clock::date_and_time());
+}
+
+pub fn run(host: &Host, guest: &Guest, options: &Options) -> Result<()> {
+    let target = options.text("target");
+    if target == host.name() {
+        return Err(options.invalid("target", "target is local node."));
+    }
+    nodes::require_quorum(host)?;
+    let target = nodes::find(host, target)?;
+    require_unlocked(guest)?;
+
+    if guest.pid(host).is_some() {
+        let is_online = options.is_on("online");
+        if guest.kind == GuestKind::Qemu {
+            ensure!(is_online, "can't migrate running VM without --online");
+        } else {
+            ensure!(
+                !is_online,
+                "lxc live migration is currently not implemented"
+            );
+            ensure!(
+                options.is_on("restart"),
+                "running container can only be migrated in restart mode"
+            );
+        }
+    }
+    migrate(host, guest, &target, options.is_on("with-local-disks"))
+}
+
+/// Moves a guest, which runs on the target if it ran here.
+pub fn migrate(host: &Host, guest: &Guest, target: &Node, with_local_disks: bool) -> Result<()> {
+    let started = Instant::now();
+    let result = local_volumes(host, guest, target, with_local_disks).and_then(|volumes| {
+        ensure!(
+            target.run(host, &["true"]).is_ok(),
+            "Can't connect to destination address using public key"
+        );
+        log(&format!(
+            "starting migration of {} {} to node '{}' ({})",
+            noun(guest.kind),
+            guest.id,
+            target.name,
+            target.address.as_deref().unwrap_or_default()
+        ));
+        guest.set_lock(Some("migrate"))?;
+        transfer(host, guest, target, &volumes).inspect_err(|_| {
+            // A guest that has arrived has no file here any more, and stays locked.
+            if guest.config_path.exists() {
+                let _ = guest.set_lock(None);
+            }
+        })
+    });
+
+    let duration = clock::format_duration(started.elapsed());
+    if let Err(error) = result {
+        log(&format!(
+            "ERROR: migration aborted (duration {duration}): {error:#}"
+        ));
+        bail!("migration aborted");
+    }
+    log(&format!(
+        "migration finished successfully (duration {duration})"
+    ));
+    Ok(())
+}
+
+/// The volumes that must be copied. Fails if something keeps the guest on this node.
+fn local_volumes(
+    host: &Host,
+    guest: &Guest,
+    target: &Node,
+    with_local_disks: bool,
+) -> Result<Vec<String>> {
+    let config = guest.config();
+    let mut devices = config.numbered_settings(&["hostpci", "parallel", "serial", "usb"]);
+    if let Some((key, _)) = devices.find(|(_, value)| !["socket", "spice"].contains(value)) {
+        bail!("can't migrate VM which uses local devices: {key}");
+    }
+
+    let is_live = guest.kind == GuestKind::Qemu && guest.pid(host).is_some();
+    let mut volumes = Vec::new();
+    for drive in drives(&config).filter(|drive| drive.volume != "none") {
+        let volume = drive.volume;
+        let refusal = |why: &str| anyhow::anyhow!("can't migrate local disk '{volume}': {why}");
+        let Some((id, _)) = volume.split_once(':') else {
+            if drive.option("shared") == Some("1") {
+                continue;
+            }
+            return Err(refusal("local file/device"));
+        };
+
+        let storage = storage::find(host, id)?;
+        storage::require_enabled(&storage, &host.name())?;
+        storage::require_enabled(&storage, &target.name)?;
+        if storage.is_shared() {
+            continue;
+        }
+        if drive.is_cdrom() {
+            return Err(refusal("local cdrom image"));
+        }
+        if is_live && !with_local_disks {
+            return Err(refusal(
+                "can't live migrate attached local disks without with-local-disks option",
+            ));
+        }
+        volumes.push(volume.to_owned());
+    }
+    Ok(volumes)
+}
+
+fn transfer(host: &Host, guest: &Guest, target: &Node, volumes: &[String]) -> Result<()> {
+    let id = guest.id.to_string();
+    let program = if guest.kind == GuestKind::Qemu {
+        "qm"
+    } else {
+        "pct"
+    };
+    let was_running = guest.pid(host).is_some();
+    let is_live = was_running && guest.kind == GuestKind::Qemu && volumes.is_empty();
+    if is_live {
+        log(&format!(
+            "starting VM {id} on remote node '{}'",
+            target.name
+        ));
+        target.run(host, &["qm", "start", &id, "--migratedfrom", &host.name()])?;
+    } else {
+        shut_down_or_stop(host, guest, Duration::from_mins(3))?;
+    }
+
+    let mut config = guest.config();
+    for volume in volumes {
+        let copy = copy_volume(host, target, volume)?;
+        let mut settings = config.values.values_mut();
+        if let Some(setting) = settings.find(|setting| setting.starts_with(volume)) {
+            *setting = setting.replacen(volume, &copy, 1);
+        }
+    }
+
+    let moved = config_directory(host, &target.name, guest.kind).join(format!("{id}.conf"));
+    fs::rename(&guest.config_path, &moved)
+        .with_context(|| format!("Failed to move config to node '{}'", target.name))?;
+    guest.stop(host)?;
+    etc_pve::write(&moved, config.to_string().as_bytes())?;
+    for volume in volumes {
+        fs::remove_file(pvesm::volume_path(host, volume)?)?;
+    }
+
+    match (was_running, is_live) {
+        (false, _) => Ok(()),
+        (true, true) => target.run(host, &["qm", "resume", &id]),
+        (true, false) => target.run(host, &[program, "start", &id]),
+    }
+}
+
+/// Returns the name of the copy, which differs if the target has a volume of that name.
+fn copy_volume(host: &Host, target: &Node, volume: &str) -> Result<String> {
+    log(&format!("found local disk '{volume}' (attached)"));
+    let mut import = target.ssh(host)?;
+    import.args(["pvesm", "import", volume, "raw", "-"]);
+    import.stdin(File::open(pvesm::volume_path(host, volume)?)?);
+    let output = import.stderr(Stdio::inherit()).output()?;
+
+    let text = String::from_utf8_lossy(&output.stdout);
+    let copy = text.split('\'').nth(1).filter(|_| output.status.success());
+    let copy = copy.with_context(|| format!("storage migration for '{volume}' failed"))?;
+    Ok(copy.to_owned())
+}

@@ -1,0 +1,252 @@
+//! A stand-in for `pvesm` of Proxmox VE 9.
+//!
+//! From transcript 03: `add` with its refusals, and `status`. Read in the source: `set`, `remove`,
+//! `path`, and `import`, which here takes a bare raw image.
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::options::Options;
+use super::sections::{self, Section};
+use super::{lock, storage};
+use crate::args::Args;
+use crate::host::Host;
+use crate::pvesm::schema::{split_list, validation_error};
+use crate::pvesm::{activate, volume_path};
+
+/// The options that `set` can change.
+const CHANGEABLE: &str = "content disable? format is_mountpoint max-protected-backups mkdir? \
+    create-base-path? create-subdirs? nodes options preallocation prune-backups shared?";
+
+const CONTENT_TYPES: [&str; 8] = [
+    "backup", "images", "import", "iso", "none", "rootdir", "snippets", "vztmpl",
+];
+const RETENTIONS: [&str; 7] = [
+    "keep-all",
+    "keep-last",
+    "keep-hourly",
+    "keep-daily",
+    "keep-weekly",
+    "keep-monthly",
+    "keep-yearly",
+];
+
+pub fn run(host: &Host, mut args: Args) -> Result<u8> {
+    let command = args.take_first().unwrap_or_default();
+    let parse = |usage, known: &str| Options::parse(usage, known, &args.remaining);
+    match command.as_str() {
+        "add" => {
+            let known = format!("{CHANGEABLE} export path server");
+            add(host, parse("pvesm add <type> <storage> [OPTIONS]", &known)?)?;
+        }
+        "set" => {
+            let known = format!("{CHANGEABLE} delete server");
+            set(host, parse("pvesm set <storage> [OPTIONS]", &known)?)?;
+        }
+        "remove" => {
+            let id = parse("pvesm remove <storage>", "")?.take("storage");
+            edit(host, "delete", |storages| {
+                storage::find(host, &id)?;
+                storages.retain(|storage| storage.id != id);
+                Ok(())
+            })?;
+        }
+        "status" => print_status(host, &parse("pvesm status [OPTIONS]", "storage")?)?,
+        "path" => {
+            let options = parse("pvesm path <volume>", "")?;
+            println!("{}", volume_path(host, options.text("volume"))?.display());
+        }
+        "import" => {
+            let options = parse("pvesm import <volume> <format> <filename>", "")?;
+            import(host, options.text("volume"))?;
+        }
+        _ => bail!("ERROR: unknown command 'pvesm {command}'"),
+    }
+    Ok(0)
+}
+
+fn edit(
+    host: &Host,
+    action: &str,
+    change: impl FnOnce(&mut Vec<Section>) -> Result<()>,
+) -> Result<()> {
+    lock::with_lock(host, "file-storage_cfg", || {
+        let mut storages = storage::read(host);
+        change(&mut storages)?;
+        // The real order of the content types is random, so no program may rely on it.
+        for content in storages
+            .iter_mut()
+            .filter_map(|s| s.values.get_mut("content"))
+        {
+            let mut words = split_list(content);
+            words.sort_by(|a, b| b.cmp(a));
+            words.dedup();
+            *content = words.join(",");
+        }
+        sections::write(host, storage::STORAGE_CFG, &storages)
+    })
+    .with_context(|| format!("{action} storage failed"))
+}
+
+/// What is wrong with a value such as `keep-last=1,keep-daily=7`.
+pub fn retention_error(value: &str) -> Option<String> {
+    let is_valid = |part: &str| {
+        part.split_once('=')
+            .is_some_and(|(key, count)| RETENTIONS.contains(&key) && count.parse::<u32>().is_ok())
+    };
+    let wrong = value.split(',').find(|part| !is_valid(part))?;
+    Some(format!("invalid format - format error\n{wrong}"))
+}
+
+fn validate(options: &Options) -> Result<()> {
+    for (name, value) in &options.values {
+        let error = match name.as_str() {
+            "content" => split_list(value)
+                .into_iter()
+                .find(|word| !CONTENT_TYPES.contains(&word.as_str()))
+                .map(|word| format!("invalid format - invalid content type '{word}'")),
+            "prune-backups" => retention_error(value),
+            _ => validation_error(name, value),
+        };
+        if let Some(why) = error {
+            return Err(options.invalid(name, &why));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a storage of this type cannot have one of the options.
+fn require_properties_of(kind: &str, options: &Options) -> Result<()> {
+    let foreign: &[&str] = match kind {
+        "dir" => &["export", "options", "server"],
+        _ => &["is_mountpoint", "shared"],
+    };
+    match foreign.iter().find(|name| options.get(name).is_some()) {
+        Some(name) => bail!("unexpected property '{name}'"),
+        None => Ok(()),
+    }
+}
+
+fn add(host: &Host, mut options: Options) -> Result<()> {
+    options.require_one_of("type", &["dir", "nfs"])?;
+    validate(&options)?;
+    let kind = options.take("type");
+    let id = options.take("storage");
+    require_properties_of(&kind, &options)?;
+
+    let mut values = options.values;
+    let mut required = vec!["path"];
+    if kind == "nfs" {
+        let path = values.entry("path".to_owned());
+        path.or_insert_with(|| format!("/mnt/pve/{id}"));
+        required.extend(["export", "server"]);
+    }
+    if let Some(name) = required.iter().find(|name| !values.contains_key(**name)) {
+        bail!("missing value for required option '{name}'");
+    }
+
+    let new = Section { id, kind, values };
+    edit(host, "create", |storages| {
+        ensure!(
+            storages.iter().all(|storage| storage.id != new.id),
+            "storage ID '{}' already defined",
+            new.id
+        );
+        if activate::is_enabled(host, &new) {
+            storage::activate(host, &new)?;
+        }
+        storages.push(new);
+        Ok(())
+    })
+}
+
+fn set(host: &Host, mut options: Options) -> Result<()> {
+    validate(&options)?;
+    let id = options.take("storage");
+    let deleted = split_list(&options.take("delete"));
+
+    edit(host, "update", |storages| {
+        let storage = storages.iter_mut().find(|storage| storage.id == id);
+        let storage = storage.with_context(|| format!("storage '{id}' does not exist"))?;
+        require_properties_of(&storage.kind, &options)?;
+        ensure!(
+            options.get("server").is_none(),
+            "can't change value of fixed parameter 'server'"
+        );
+
+        for name in deleted {
+            ensure!(
+                !["export", "path", "server"].contains(&name.as_str()),
+                "unable to delete required option '{name}'"
+            );
+            storage.values.remove(&name);
+        }
+        storage.values.extend(options.values);
+        Ok(())
+    })
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a percentage, computed as Proxmox does"
+)]
+fn print_status(host: &Host, options: &Options) -> Result<()> {
+    let mut storages = match options.get("storage") {
+        Some(id) => vec![storage::find(host, id)?],
+        None => storage::read(host),
+    };
+    storages.sort_by_key(|storage| storage.id.clone());
+
+    let header = [
+        "Name",
+        "Type",
+        "Status",
+        "Total (KiB)",
+        "Used (KiB)",
+        "Available (KiB)",
+        "%",
+    ];
+    let mut rows = vec![header.map(str::to_owned)];
+    for storage in &storages {
+        let (status, space) = if activate::is_enabled(host, storage) {
+            let space = storage::activate(host, storage)
+                .and_then(|_| activate::disk_usage(host, storage))
+                .inspect_err(|error| eprintln!("{error:#}"));
+            match space {
+                Ok(Some(space)) => ("active", space),
+                _ => ("inactive", [0; 3]),
+            }
+        } else {
+            ("disabled", [0; 3])
+        };
+
+        let percent = if status == "disabled" {
+            "N/A".to_owned()
+        } else {
+            format!("{:.2}%", space[1] as f64 * 100.0 / space[0].max(1) as f64)
+        };
+        let [total, used, free] = space.map(|bytes| (bytes / 1024).to_string());
+        let (id, kind) = (storage.id.clone(), storage.kind.clone());
+        rows.push([id, kind, status.to_owned(), total, used, free, percent]);
+    }
+
+    let longest = storages.iter().map(|storage| storage.id.len()).max();
+    let width = longest.unwrap_or_default() + 1;
+    for [id, kind, status, total, used, free, percent] in rows {
+        println!(
+            "{id:<width$} {kind:>10} {status:>10} {total:>15} {used:>15} {free:>15} {percent:>8}"
+        );
+    }
+    Ok(())
+}
+
+/// Writes standard input into a new volume of the same storage and guest as `volume`.
+fn import(host: &Host, volume: &str) -> Result<()> {
+    let parts: Vec<&str> = volume.split([':', '/']).collect();
+    let [storage, guest, _] = parts[..] else {
+        bail!("unable to parse volume ID '{volume}'");
+    };
+    let (new, mut file) = storage::allocate(host, storage, guest.parse()?)?;
+    std::io::copy(&mut std::io::stdin(), &mut file)?;
+    println!("successfully imported '{new}'");
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! Running guests and their archives, which no transcript shows.
+
+use super::{assert_refused, cluster, output_of, wait_for_members};
+use crate::support::needs_fuse;
+
+#[test]
+fn a_machine_and_a_container_come_back_from_their_newest_archives() {
+    needs_fuse!();
+    let lab = cluster(1);
+    let run = |line: &str| output_of(&lab, "node1", line);
+    let images = "var/lib/vz/images";
+
+    run("qm create 101 -virtio0 local:0.001 -efidisk0 local:0.001");
+    run("pct create 102 none -rootfs local:0.001 -hostname web");
+    lab.write(
+        "node1",
+        &format!("{images}/101/vm-101-disk-1.raw"),
+        "machine",
+    );
+    lab.write(
+        "node1",
+        &format!("{images}/102/vm-102-disk-0.raw"),
+        "container",
+    );
+    let old = "mnt/mfs/a/dump/vzdump-qemu-101-2020_01_01-00_00_00.vma.gz";
+    lab.write("node1", old, "");
+    run("vzdump -all 1 -storage a_mfs -compress zstd");
+    assert!(!lab.path("node1", old).exists(), "keep-last=1");
+
+    let machine = "qmrestore $PWD/mnt/mfs/a/dump/*.vma.zst";
+    assert_refused(
+        &lab,
+        "node1",
+        &format!("{machine} 102"),
+        "unable to restore VM 102 - CT 102 already exists on node 'node1'",
+    );
+    run(&format!("{machine} 201 -storage a_mfs"));
+    run("pct restore 202 $PWD/mnt/mfs/a/dump/*.tar.zst -storage a_mfs");
+    let disk = |name: &str| lab.read("node1", &format!("mnt/mfs/a/images/{name}.raw"));
+    assert_eq!(disk("201/vm-201-disk-1"), "machine");
+    assert_eq!(disk("202/vm-202-disk-0"), "container");
+    assert!(run("qm config 201").contains("efidisk0: a_mfs:201/vm-201-disk-0.raw"));
+    assert!(run("pct start 202 && pct list").contains("202        running                 web "));
+
+    run("pvesm set local -content iso");
+    assert_refused(
+        &lab,
+        "node1",
+        &format!("{machine} 301"),
+        "Content type 'images' is not available on storage 'local'",
+    );
+    assert!(!lab.path("node1", "etc/pve/qemu-server/301.conf").exists());
+}
+
+#[test]
+fn guests_move_with_their_disks_and_need_quorum_to_start() {
+    needs_fuse!();
+    let lab = cluster(2);
+    let run = |line: &str| output_of(&lab, "node1", line);
+    let refused = |line: &str, wanted: &str| assert_refused(&lab, "node1", line, wanted);
+
+    run(
+        "qm create 101 -virtio0 a_mfs:0.001 -start 1 && qm create 102 -virtio0 local:0.001 -start 1",
+    );
+    run("pct create 103 none -rootfs a_mfs:0.001 -start 1");
+    lab.write("node1", "var/lib/vz/images/102/vm-102-disk-0.raw", "data");
+    refused("qm migrate 101 node2", "without --online");
+    refused("qm migrate 102 node2 -online", "without with-local-disks");
+    refused("pct migrate 103 node2", "only be migrated in restart mode");
+    run("qm migrate 101 node2 -online && qm migrate 102 node2 -online -with-local-disks");
+    run("pct migrate 103 node2 -restart");
+    let disk = "var/lib/vz/images/102/vm-102-disk-0.raw";
+    assert_eq!(lab.read("node2", disk), "data");
+    assert!(!lab.path("node1", disk).exists());
+
+    let resources = run("pvesh get /cluster/resources --type vm --output-format json");
+    let resources: Vec<serde_json::Value> = serde_json::from_str(&resources).unwrap();
+    assert_eq!(resources.len(), 3);
+    for guest in resources {
+        assert!(
+            guest["node"] == "node2" && guest["status"] == "running",
+            "{guest}"
+        );
+    }
+    refused(
+        "qm start 101",
+        "'nodes/node1/qemu-server/101.conf' does not exist",
+    );
+
+    run("qm create 104 -onboot 1 -startup up=0 -lock backup");
+    refused("qm start 104", "VM is locked (backup)");
+    run("pvesh create /nodes/localhost/startall");
+    assert_eq!(run("qm status 104"), "status: running\n");
+    run("pvesh create /nodes/localhost/stopall && touch alone && update-views");
+    wait_for_members(&lab, "node1", 1, false);
+    refused("qm start 104", "no quorum");
+}

@@ -1,0 +1,67 @@
+//! Storages, backup jobs and the cluster file system, where no transcript shows them.
+
+use std::fs::{Permissions, set_permissions};
+use std::os::unix::fs::PermissionsExt;
+
+use super::{assert_refused, cluster, install, output_of};
+use crate::support::{errno, needs_fuse};
+
+#[test]
+fn storages_and_jobs_can_be_changed_and_removed() {
+    needs_fuse!();
+    let lab = cluster(1);
+    let run = |line: &str| output_of(&lab, "node1", line);
+    let refused = |line: &str, wanted: &str| assert_refused(&lab, "node1", line, wanted);
+
+    run("pvesm set a_mfs -disable 1 -delete prune-backups");
+    let text = lab.read("node1", "etc/pve/storage.cfg");
+    assert!(
+        text.contains("dir: a_mfs\n\tdisable\n") && !text.contains("prune"),
+        "{text}"
+    );
+    refused("pvesm add dir a_mfs -path /x", "already defined");
+    refused("pvesm add nfs n1 -server s -export /e", "is not online");
+    refused(
+        "pvesm add nfs n1 -server s -export /e -shared 1",
+        "unexpected property",
+    );
+    refused(
+        "pvesm set a_mfs -prune-backups 1",
+        "prune-backups: invalid format",
+    );
+    run("pvesm remove a_mfs");
+    refused("pvesm remove a_mfs", "storage 'a_mfs' does not exist");
+
+    let create = "pvesh create /cluster/backup --id j --schedule 'sun 02:00' --all 1 --exclude 100";
+    run(create);
+    refused(create, "Job 'j' already exists");
+    refused(
+        "pvesh set /cluster/backup/j --vmid 100 --all 1",
+        "conflicts",
+    );
+    run("pvesh set /cluster/backup/j --delete exclude --compress zstd");
+    assert_eq!(
+        lab.read("node1", "etc/pve/jobs.cfg"),
+        "vzdump: j\n\tschedule sun 02:00\n\tall 1\n\tcompress zstd\n\tenabled 1\n\n"
+    );
+    run("pvesh delete /cluster/backup/j");
+    refused("pvesh delete /cluster/backup/j", "No such job 'j'");
+    refused("pvesh get /nothing", "No 'get' handler defined");
+}
+
+#[test]
+fn a_file_may_have_a_mebibyte_and_keeps_its_mode() {
+    needs_fuse!();
+    let lab = install(1);
+    assert_refused(&lab, "node1", "qm list", "ipcc_send_rec[3] failed");
+    super::boot(&lab, "node1");
+
+    let file = lab.path("node1", "etc/pve/big");
+    let grown = std::fs::File::create(&file).unwrap();
+    grown.set_len(1 << 20).unwrap();
+    assert_eq!(errno(grown.set_len((1 << 20) + 1)), Some(27), "EFBIG");
+
+    set_permissions(&file, Permissions::from_mode(0o640)).unwrap();
+    let other = set_permissions(&file, Permissions::from_mode(0o600));
+    assert_eq!(errno(other), Some(1), "EPERM");
+}
