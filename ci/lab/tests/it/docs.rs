@@ -27,7 +27,12 @@ fn text_files() -> Vec<(String, String)> {
 
 #[test]
 fn every_cited_fact_exists() {
-    let facts = std::fs::read_to_string(root().join("docs/facts.md")).unwrap();
+    assert_cited_sections_exist("docs/facts.md");
+    assert_cited_sections_exist("docs/facts-pve-9.md");
+}
+
+fn assert_cited_sections_exist(document: &str) {
+    let facts = std::fs::read_to_string(root().join(document)).unwrap();
     let sections: BTreeSet<&str> = facts
         .lines()
         .filter(|line| line.starts_with('#'))
@@ -36,7 +41,7 @@ fn every_cited_fact_exists() {
 
     let mut cited = 0;
     for (path, text) in text_files() {
-        for rest in text.split("docs/facts.md ").skip(1) {
+        for rest in text.split(&format!("{document} ")).skip(1) {
             let section = rest
                 .split(|c: char| !c.is_ascii_digit() && c != '.')
                 .next()
@@ -48,7 +53,7 @@ fn every_cited_fact_exists() {
             cited += 1;
             assert!(
                 sections.contains(section),
-                "{path} cites docs/facts.md {section}, which does not exist"
+                "{path} cites {document} {section}, which does not exist"
             );
         }
     }
