@@ -9,7 +9,7 @@ use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand};
 use lab::base::{self, ImageVariant};
 use lab::ci::list::CI_JOBS;
-use lab::context::{Lab, Scenario};
+use lab::context::{Lab, Scenario, ensure_image, run_directory};
 use lab::demo::DemoRequest;
 use lab::harness::install_run;
 use lab::scenarios::all;
@@ -75,6 +75,9 @@ enum Command {
         /// Names of scenarios
         #[arg(required = true)]
         names: Vec<String>,
+        /// Run scenarios in containers on Proxmox VE 9
+        #[arg(long)]
+        pve9: bool,
         /// How many times slower than a quick machine this one is; deadlines grow by this factor
         #[arg(long, default_value_t = 1.0)]
         slower: f64,
@@ -94,6 +97,9 @@ enum Command {
     Nemesis {
         #[command(flatten)]
         options: lab::nemesis::NemesisOptions,
+        /// Run on Proxmox VE 9
+        #[arg(long)]
+        pve9: bool,
         /// How many times slower than a quick machine this one is; deadlines grow by this factor
         #[arg(long, default_value_t = 1.0)]
         slower: f64,
@@ -127,6 +133,10 @@ struct ProgramArgs {
     /// feature `failpoints`
     #[arg(long, value_name = "PROGRAM")]
     unpacked: Option<PathBuf>,
+    /// A tar archive of Proxmox VE 9's real programs, which servers in containers get instead of
+    /// the stand-ins
+    #[arg(long, value_name = "ARCHIVE")]
+    proxmox: Option<PathBuf>,
 }
 
 /// Upper bound for how many times slower than a quick one a machine of CI may be.
@@ -188,6 +198,7 @@ fn run(cli: Cli) -> Result<()> {
         }
         Command::Test {
             names,
+            pve9,
             slower,
             processor,
             seconds,
@@ -199,7 +210,7 @@ fn run(cli: Cli) -> Result<()> {
                 end,
             }
             .set();
-            let scenarios = select_scenarios(&names)?;
+            let scenarios = select_scenarios(&names, pve9)?;
             run_scenarios(
                 &LabFactory {
                     processor,
@@ -215,6 +226,7 @@ fn run(cli: Cli) -> Result<()> {
         }
         Command::Nemesis {
             options,
+            pve9,
             slower,
             program_args,
         } => {
@@ -223,8 +235,16 @@ fn run(cli: Cli) -> Result<()> {
                 .unpacked
                 .as_ref()
                 .map(|program| format!(" --unpacked {}", program.display()));
-            let lab_options = format!(" --slower {slower}{}", unpacked.unwrap_or_default());
-            let lab = factory(program_args)?.lab(ImageVariant::Services)?;
+            let (image, platform_option) = if pve9 {
+                (ImageVariant::Pve9, " --pve9")
+            } else {
+                (ImageVariant::Services, "")
+            };
+            let lab_options = format!(
+                "{platform_option} --slower {slower}{}",
+                unpacked.unwrap_or_default()
+            );
+            let lab = factory(program_args)?.lab(image)?;
             lab::nemesis::run(&lab, &options, &lab_options)
         }
         Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
@@ -256,19 +276,13 @@ fn variant(services: bool) -> ImageVariant {
     }
 }
 
-fn ensure_image(options: &base::BaseOptions) -> Result<base::BaseImage> {
-    match options.variant {
-        ImageVariant::Pve9 => lab::pve9::ensure(options),
-        _ => base::ensure(options),
-    }
-}
-
 /// What each [`Lab`] is made from; an image is only built when the first scenario needs it.
 struct LabFactory {
     options: base::BaseOptions,
     programs: ProgramsUnderTest,
     processor: Option<u8>,
     unpacked: Option<PathBuf>,
+    real_programs: Option<PathBuf>,
 }
 
 impl LabFactory {
@@ -301,6 +315,7 @@ impl LabFactory {
             programs,
             processor: None,
             unpacked: program_args.unpacked,
+            real_programs: program_args.proxmox,
         })
     }
 
@@ -309,28 +324,39 @@ impl LabFactory {
     }
 
     fn lab(&self, variant: ImageVariant) -> Result<Lab> {
-        let base = ensure_image(&base::BaseOptions {
+        let base_options = base::BaseOptions {
             variant,
             ..self.options.clone()
-        })?;
-        let directory = self.directory().join(variant.run_subdirectory());
+        };
         Ok(Lab {
-            directory,
-            base,
+            directory: run_directory(&base_options),
+            base: ensure_image(&base_options)?,
+            base_options,
             programs: self.programs.clone(),
             cpu_percent: self.processor,
             unpacked: self.unpacked.clone(),
+            real_programs: self.real_programs.clone(),
         })
     }
 }
 
-fn select_scenarios(names: &[String]) -> Result<Vec<&'static Scenario>> {
+fn select_scenarios(names: &[String], pve9: bool) -> Result<Vec<Scenario>> {
+    let available: Vec<Scenario> = if pve9 {
+        lab::scenarios::on_pve9().collect()
+    } else {
+        all().copied().collect()
+    };
+
     let mut list = Vec::new();
     for name in names {
         let before = list.len();
-        list.extend(all().filter(|scenario| name == "all" || name == scenario.name));
+        list.extend(
+            available
+                .iter()
+                .filter(|scenario| name == "all" || name == scenario.name),
+        );
         if list.len() == before {
-            let known: Vec<&str> = all().map(|scenario| scenario.name).collect();
+            let known: Vec<&str> = available.iter().map(|scenario| scenario.name).collect();
             return Err(ErrorClass::Usage.error(format!(
                 "found the scenario {name}, wanted one of: all, {}",
                 known.join(", ")
@@ -340,7 +366,7 @@ fn select_scenarios(names: &[String]) -> Result<Vec<&'static Scenario>> {
     Ok(list)
 }
 
-fn run_scenarios(factory: &LabFactory, list: &[&Scenario]) -> Result<()> {
+fn run_scenarios(factory: &LabFactory, list: &[Scenario]) -> Result<()> {
     let mut failed = Vec::new();
     for scenario in list {
         // Built once, then taken from the cache.

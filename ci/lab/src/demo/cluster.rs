@@ -79,7 +79,7 @@ fn build_disks(lab: &Lab, directory: &Path) -> Result<DocumentMut> {
     site::remaster(&lab.programs, &lab.base, &site, &iso)?;
 
     eprintln!("lab: installing its packages");
-    rack::image::install(&iso, directory)?;
+    rack::image::install(lab, &iso, directory)?;
     Ok(std::fs::read_to_string(&site.file)?.parse()?)
 }
 

@@ -1,11 +1,17 @@
 //! Unpacks a remastered image without its installer.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_builder::formats::iso9660::IsoImage;
 use cias_host::runner::{Command, HostRunner, Runner};
+
+/// The base system on an image of Proxmox VE 3.2.
+const BASE_TAR: &str = "/proxmox/pve-base.tar";
+
+/// The base system on an image of Proxmox VE 9.
+const BASE_SQUASHFS: &str = "/pve-base.squashfs";
 
 /// Unpacks the base system into `root`, copies the image's packages to its `/tmp`, and returns
 /// their names.
@@ -20,18 +26,17 @@ pub(crate) fn unpack_base_system(image: &IsoImage, root: &Path) -> Result<Vec<St
         Ok(())
     };
 
-    let tar: PathBuf = root.with_extension("tar");
-    extract("/proxmox/pve-base.tar", &tar)?;
-    let call = Command::new("tar")
-        .args(["--numeric-owner", "-xpf"])
-        .arg(tar.display().to_string());
-    HostRunner::unrestricted().run(
-        &call
-            .arg("-C")
-            .arg(root.display().to_string())
-            .timeout(crate::wait::scaled(Duration::from_mins(5))),
-    )?;
-    crate::cache::remove(&tar)?;
+    let archive = root.with_extension("base");
+    let [shown_archive, shown_root] = [&archive, root].map(|path| path.display().to_string());
+    let unpack = if image.get(BASE_SQUASHFS).is_some() {
+        extract(BASE_SQUASHFS, &archive)?;
+        Command::new("unsquashfs").args(["-q", "-n", "-f", "-d", &shown_root, &shown_archive])
+    } else {
+        extract(BASE_TAR, &archive)?;
+        Command::new("tar").args(["--numeric-owner", "-xpf", &shown_archive, "-C", &shown_root])
+    };
+    HostRunner::unrestricted().run(&unpack.timeout(crate::wait::scaled(Duration::from_mins(5))))?;
+    crate::cache::remove(&archive)?;
 
     let mut names = Vec::new();
     for entry in image.children("/proxmox/packages") {

@@ -1,6 +1,7 @@
 //! Guests that write numbered blocks to all their disks, and record each in a trace on their node.
 
 use anyhow::{Result, ensure};
+use cias_platform::Platform;
 
 use super::Rack;
 
@@ -71,6 +72,16 @@ impl Rack<'_> {
         self.wait_on_each(&format!(
             "grep -E '\"(guests|local|pinned)\":\\[([0-9]+,)*{id}[],]' /run/cias/guard.json"
         ))
+    }
+
+    /// Waits until a guest on shared storage would be restarted if its node died.
+    pub(crate) fn wait_until_guest_protected(&self, id: u32) -> Result<()> {
+        match self.platform {
+            Platform::Pve3 => self.wait_until_guest_known(id),
+            Platform::Pve9 => {
+                self.wait_on_each(&format!("ha-manager status | grep 'vm:{id} .*started'"))
+            }
+        }
     }
 
     /// How many blocks a guest of [`Self::create_guest`] has written on this server since the

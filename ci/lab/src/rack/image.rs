@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cias_builder::formats::iso9660::IsoImage;
 use cias_host::runner::{Command, HostRunner, Runner};
+use cias_platform::Platform;
 
 use crate::backends::container::WATCHDOG_SCRIPT;
 use crate::base::write_file;
@@ -17,12 +18,20 @@ use crate::{cache, site, wait};
 
 const INSTALL_SCRIPT: &str = include_str!("install.sh");
 
+const PVE9_INSTALL_SCRIPT: &str = include_str!("install-pve9.sh");
+
 /// The directory with the disk `system`, a blank disk `data`, the site file and our package
 /// `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
     let directory = lab.directory.join("container");
     let mut parts = install_run::installation_inputs(lab)?;
-    parts.extend([INSTALL_SCRIPT, WATCHDOG_SCRIPT, include_str!("image.rs")].map(Vec::from));
+    parts.extend([INSTALL_SCRIPT, PVE9_INSTALL_SCRIPT, WATCHDOG_SCRIPT].map(Vec::from));
+    parts.push(include_str!("image.rs").into());
+    if let Some(archive) = &lab.real_programs {
+        parts.push(
+            std::fs::read(archive).with_context(|| format!("reading {}", archive.display()))?,
+        );
+    }
     cache::ensure(&directory, &parts, || {
         let iso = directory.join("cluster.iso");
         site::remaster(
@@ -31,7 +40,7 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
             &site::make(&lab.programs, &directory, |_| ())?,
             &iso,
         )?;
-        install(&iso, &directory)?;
+        install(lab, &iso, &directory)?;
         cache::remove(&iso)
     })?;
     Ok(directory)
@@ -39,10 +48,17 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
 
 /// Makes the disks `system` and `data` in `directory` from the remastered image `iso`, and copies
 /// our package there.
-pub(crate) fn install(iso: &Path, directory: &Path) -> Result<()> {
+pub(crate) fn install(lab: &Lab, iso: &Path, directory: &Path) -> Result<()> {
     let root = directory.join("root");
     unpack_base_system(&IsoImage::open(iso)?, &root)?;
     write_file(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG_SCRIPT)?;
+    if let Some(archive) = &lab.real_programs {
+        std::fs::copy(archive, root.join("tmp/proxmox.tar"))?;
+    }
+    let install_script = match lab.platform() {
+        Platform::Pve3 => INSTALL_SCRIPT,
+        Platform::Pve9 => PVE9_INSTALL_SCRIPT,
+    };
 
     let run = |command: Command| {
         HostRunner::unrestricted().run(&command.timeout(wait::scaled(Duration::from_mins(10))))
@@ -59,7 +75,7 @@ pub(crate) fn install(iso: &Path, directory: &Path) -> Result<()> {
         &shown(&root),
         "bash",
         "-c",
-        INSTALL_SCRIPT,
+        install_script,
     ]))?;
     std::fs::copy(root.join("root/cias.deb"), directory.join("cias.deb"))?;
 

@@ -5,6 +5,7 @@
 mod guests;
 pub mod image;
 mod network;
+mod platform;
 mod saved;
 mod server;
 
@@ -13,10 +14,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use cias_host::runner::Command;
+use cias_platform::Platform;
 use toml_edit::{DocumentMut, value};
 
 pub(crate) use self::guests::{GUEST_TRACE, GuestDisks};
 pub(crate) use self::network::Traffic;
+use self::platform::PlatformShell;
 pub(crate) use self::server::RackServer;
 use crate::context::Lab;
 use crate::harness::service_cluster::VIP;
@@ -62,6 +65,8 @@ pub(crate) struct Rack<'n> {
     pub(crate) servers: Vec<RackServer<'n>>,
     /// The segment.
     pub(crate) net: &'n LabNetwork,
+    /// What the servers run.
+    pub(crate) platform: Platform,
     /// The site file that new servers get.
     pub(crate) site: DocumentMut,
     /// An earlier release has mounted `MooseFS`, which the doctor reports while a guest uses it.
@@ -102,6 +107,7 @@ impl<'n> Rack<'n> {
         let rack = Self {
             servers: Vec::new(),
             net,
+            platform: lab.platform(),
             site,
             has_old_mounts: false,
             lab,
@@ -112,6 +118,11 @@ impl<'n> Rack<'n> {
         };
         rack.change_lab_address("add", UPSTREAM_ROUTER)?;
         Ok(rack)
+    }
+
+    /// The commands that differ between the platforms.
+    pub(crate) fn shell(&self) -> &'static PlatformShell {
+        PlatformShell::of(self.platform)
     }
 
     /// Runs `ip address add` or `ip address delete` for an address of the lab itself.
@@ -128,19 +139,31 @@ impl<'n> Rack<'n> {
 
     /// Adds a server that was installed and never started.
     pub(crate) fn add_server(&mut self) -> Result<&RackServer<'n>> {
-        let disks = self.image.clone();
+        self.add_new_server(&self.image.clone(), self.platform)
+    }
+
+    /// Adds a server that was installed for this site, but from the image of `other_lab`.
+    pub(crate) fn add_server_of(&mut self, other_lab: &Lab) -> Result<&RackServer<'n>> {
+        self.add_new_server(&image::ensure(other_lab)?, other_lab.platform())
+    }
+
+    fn add_new_server(&mut self, disks: &Path, platform: Platform) -> Result<&RackServer<'n>> {
         let site = self.site.to_string();
-        let server = self.add_server_with_disks(&disks)?;
+        let server = self.add_server_with_disks(disks, platform)?;
         server.write_file("/etc/cias/site.toml", 0o600, site)?;
         Ok(server)
     }
 
     /// Adds a server with copies of the disks in this directory. The server gets the program of
     /// `--unpacked`, and the stand-ins that lie beside that.
-    fn add_server_with_disks(&mut self, disks: &Path) -> Result<&RackServer<'n>> {
+    fn add_server_with_disks(
+        &mut self,
+        disks: &Path,
+        platform: Platform,
+    ) -> Result<&RackServer<'n>> {
         let number = self.servers.len();
         let directory = self.lab.directory.join(format!("{}/{number}", self.name));
-        let server = RackServer::new(self.net, number, directory, disks)?;
+        let server = RackServer::new(self.net, number, platform, directory, disks)?;
         if let Some(program) = &self.lab.unpacked {
             let read = |path: &Path| {
                 std::fs::read(path).with_context(|| format!("reading {}", path.display()))
@@ -209,7 +232,8 @@ impl<'n> Rack<'n> {
     pub(crate) fn wait_until_joined(&self, count: usize) -> Result<()> {
         self.wait_until_done()?;
         self.wait_on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
-        self.wait_on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ $(grep -o '<clusternode ' /etc/pve/cluster.conf | wc -l) = {count} ]"))
+        let configured = self.shell().configured_nodes();
+        self.wait_on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ {configured} = {count} ]"))
     }
 
     /// Waits like [`Self::wait_until_joined`], and then until the doctor finds nothing.

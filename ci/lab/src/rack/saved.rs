@@ -45,7 +45,7 @@ impl Rack<'_> {
         })?;
 
         for name in &NODE_NAMES[self.servers.len()..count] {
-            self.add_server_with_disks(&directory.join(name))?;
+            self.add_server_with_disks(&directory.join(name), self.platform)?;
         }
         self.servers.iter().try_for_each(RackServer::power_on)?;
         self.wait_until_joined(count)?;

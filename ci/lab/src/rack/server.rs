@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_host::runner::{Command, HostRunner, Output, Runner};
+use cias_platform::Platform;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::backends::cgroup::ControlGroup;
 use crate::backends::container::{Container, ContainerKind};
 use crate::backends::fuse::FuseConnections;
 use crate::harness::install_run;
@@ -27,6 +29,25 @@ const CONTAINER_KIND: ContainerKind = ContainerKind {
     boot_script: include_str!("boot.sh"),
     is_whole_system: true,
 };
+
+/// The same with systemd. The first argument is the server's control group.
+const SYSTEMD_CONTAINER_KIND: ContainerKind = ContainerKind {
+    boot_script: concat!(
+        "echo $$ >\"$1/cgroup.procs\" && shift || exit\n",
+        include_str!("boot.sh")
+    ),
+    ..CONTAINER_KIND
+};
+
+/// What stands between the boot script and systemd.
+const SYSTEMD_PREFIX: [&str; 6] = [
+    "unshare",
+    "--cgroup",
+    "bash",
+    "-c",
+    include_str!("boot-systemd.sh"),
+    "boot",
+];
 
 /// The prefix of every program on a server, which must not reach the host's clock, kernel or
 /// devices.
@@ -47,9 +68,12 @@ const DISK_FILES: [&str; 2] = ["system", "data"];
 pub(crate) struct RackServer<'n> {
     net: &'n LabNetwork,
     number: usize,
+    platform: Platform,
     directory: PathBuf,
     /// `None` while the server is off.
     running: RefCell<Option<Container>>,
+    /// The control group of the last boot, if init is systemd.
+    control_group: RefCell<Option<ControlGroup>>,
     is_cable_pulled: Cell<bool>,
     boots: Cell<u32>,
 }
@@ -59,6 +83,7 @@ impl<'n> RackServer<'n> {
     pub(super) fn new(
         net: &'n LabNetwork,
         number: usize,
+        platform: Platform,
         directory: PathBuf,
         disks: &Path,
     ) -> Result<Self> {
@@ -72,8 +97,10 @@ impl<'n> RackServer<'n> {
         Ok(Self {
             net,
             number,
+            platform,
             directory,
             running: RefCell::default(),
+            control_group: RefCell::default(),
             is_cable_pulled: Cell::new(false),
             boots: Cell::new(0),
         })
@@ -131,14 +158,11 @@ impl<'n> RackServer<'n> {
         // The port of the last boot may be gone already, so an error is expected.
         let _ = self.net.remove_port(&self.port());
 
-        let mut boot_command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
-        boot_command
-            .arg(&self.directory)
-            .args([&self.number.to_string(), self.net.name()])
-            .args(CONFINEMENT_PREFIX)
-            // Otherwise init mounts the kernel's own /sys over ours, to look for a policy.
-            .args(["SELINUX_INIT=YES", "/sbin/init"])
-            .stdin(Stdio::null());
+        let mut boot_command = match self.platform {
+            Platform::Pve3 => self.sysvinit_boot_command()?,
+            Platform::Pve9 => self.systemd_boot_command()?,
+        };
+        boot_command.stdin(Stdio::null());
         self.running
             .replace(Some(Container::start(&mut boot_command)?));
         self.boots.set(self.boots.get() + 1);
@@ -150,6 +174,32 @@ impl<'n> RackServer<'n> {
         } else {
             Ok(())
         }
+    }
+
+    fn sysvinit_boot_command(&self) -> Result<process::Command> {
+        let mut command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
+        command
+            .arg(&self.directory)
+            .args([&self.number.to_string(), self.net.name()])
+            .args(CONFINEMENT_PREFIX)
+            // Otherwise init mounts the kernel's own /sys over ours, to look for a policy.
+            .args(["SELINUX_INIT=YES", "/sbin/init"]);
+        Ok(command)
+    }
+
+    fn systemd_boot_command(&self) -> Result<process::Command> {
+        let control_group = ControlGroup::new()?;
+        let mut command = SYSTEMD_CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
+        command
+            .arg(control_group.directory())
+            .arg(&self.directory)
+            .args([&self.number.to_string(), self.net.name()])
+            .args(SYSTEMD_PREFIX)
+            .args(CONFINEMENT_PREFIX)
+            // Otherwise systemd takes the host's loop devices and swap for its own at a shutdown.
+            .args(["container=lab", "/sbin/init"]);
+        self.control_group.replace(Some(control_group));
+        Ok(command)
     }
 
     /// How often the server has booted. A reset is only noticed by [`Self::is_on`].
@@ -186,7 +236,8 @@ impl<'n> RackServer<'n> {
     /// The first process, once it has become init. Until then it still sees the host's files.
     fn init_process(&self) -> Option<Pid> {
         self.first_process().filter(|first| {
-            fs::read_to_string(format!("/proc/{first}/comm")).is_ok_and(|name| name == "init\n")
+            fs::read_to_string(format!("/proc/{first}/comm"))
+                .is_ok_and(|name| ["init\n", "systemd\n"].contains(&name.as_str()))
         })
     }
 

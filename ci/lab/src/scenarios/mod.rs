@@ -8,6 +8,7 @@ mod busy_disks;
 mod cluster;
 mod cold_boot;
 mod failover;
+mod formation;
 mod gateway;
 mod join;
 mod manual_setup;
@@ -32,13 +33,35 @@ use crate::context::Scenario;
 
 /// All scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    QEMU_SCENARIOS.iter().chain(operations::ALL).chain([
+    let in_containers = formation::ALL.iter().chain(operations::ALL);
+    QEMU_SCENARIOS.iter().chain(in_containers).chain([
         &readme::SCENARIO,
         &status_page::SCENARIO,
         &gateway::SCENARIO,
         &gateway::on_iso::SCENARIO,
         &NEMESIS,
     ])
+}
+
+/// The scenarios in containers that run on both platforms from one description.
+const ON_BOTH_PLATFORMS: &[&str] = &[
+    "cluster-forms",
+    "join-cut",
+    "mixed-platforms",
+    "master-dies",
+    "master-cut-off",
+];
+
+/// The scenarios of Proxmox VE 9: its own, and those of both platforms.
+pub fn on_pve9() -> impl Iterator<Item = Scenario> {
+    all()
+        .filter(|scenario| {
+            scenario.image == ImageVariant::Pve9 || ON_BOTH_PLATFORMS.contains(&scenario.name)
+        })
+        .map(|scenario| Scenario {
+            image: ImageVariant::Pve9,
+            ..*scenario
+        })
 }
 
 const NEMESIS: Scenario = Scenario {

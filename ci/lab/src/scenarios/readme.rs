@@ -102,7 +102,7 @@ pub(crate) fn form_cluster<'n>(
     name: &'n str,
     directory: &Path,
 ) -> Result<Rack<'n>> {
-    rack::image::install(&directory.join(ISO_NAME), directory)?;
+    rack::image::install(lab, &directory.join(ISO_NAME), directory)?;
     let files = LabSite::in_directory(directory);
     let mut site: DocumentMut = std::fs::read_to_string(&files.file)?.parse()?;
     site::open_to_lab(&mut site, &files.key)?;

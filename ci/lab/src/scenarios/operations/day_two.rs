@@ -201,10 +201,9 @@ pub(crate) fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
     );
     let earlier_lab = Lab {
         directory: lab.directory.join("earlier"),
-        base: lab.base.clone(),
         programs,
-        cpu_percent: None,
         unpacked: None,
+        ..lab.clone()
     };
 
     let net = LabNetwork::new()?;

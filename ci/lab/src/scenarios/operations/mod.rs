@@ -6,6 +6,7 @@ mod departures;
 mod findings;
 mod interrupted;
 mod interrupted_departures;
+mod master_loss;
 mod mounts;
 mod package_mismatch;
 mod power;
@@ -35,6 +36,18 @@ macro_rules! scenario {
 
 /// All scenarios of this module.
 pub(crate) const ALL: &[Scenario] = &[
+    scenario!(
+        "master-dies",
+        3,
+        master_loss::dies,
+        "the Master loses power: another node takes over, writers and its shared guest go on, and it returns as a node"
+    ),
+    scenario!(
+        "master-cut-off",
+        3,
+        master_loss::is_cut_off,
+        "the same with a Master that is cut off, and resets itself"
+    ),
     scenario!(
         "leave",
         3,

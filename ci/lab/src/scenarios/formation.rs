@@ -1,0 +1,163 @@
+//! Servers in containers become a cluster, on either platform.
+
+use anyhow::{Result, ensure};
+use cias_platform::Platform;
+
+use crate::base::ImageVariant;
+use crate::context::{Lab, Scenario};
+use crate::net::LabNetwork;
+use crate::rack::{NODE_NAMES, Rack};
+
+/// All scenarios of this module.
+pub(crate) const ALL: &[Scenario] = &[
+    Scenario {
+        name: "cluster-forms",
+        description: "three servers in containers elect a founder and form a cluster, whose services outlive a restart of our daemons",
+        image: ImageVariant::Services,
+        run: cluster_forms,
+    },
+    Scenario {
+        name: "join-cut",
+        description: "a server in a container loses power three times on its way into the cluster, and is a node once",
+        image: ImageVariant::Services,
+        run: join_cut,
+    },
+    Scenario {
+        name: "mixed-platforms",
+        description: "a server of the other platform waits, says why, and creates no second cluster",
+        image: ImageVariant::Services,
+        run: mixed_platforms,
+    },
+];
+
+/// Prints the process ids of the daemons that ours have started.
+const SERVICE_PROCESSES: &str =
+    "pgrep -x 'mfsmaster|mfschunkserver|mfsmetalogger|mfsmount|keepalived|corosync|pmxcfs'";
+
+/// A rack whose site pins no founder.
+fn unpinned_rack<'n>(lab: &'n Lab, net: &'n LabNetwork, name: &'n str) -> Result<Rack<'n>> {
+    let mut rack = Rack::new(lab, net, name)?;
+    if let Some(role) = rack.site["role"].as_table_like_mut() {
+        role.remove("founder");
+    }
+    Ok(rack)
+}
+
+fn cluster_forms(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = unpinned_rack(lab, &net, "cluster-forms")?;
+    for _ in 0..3 {
+        rack.add_server()?.power_on()?;
+    }
+    rack.wait_until_healthy(3)?;
+
+    let mut names = Vec::new();
+    for server in &rack.servers {
+        names.push(server.run("hostname")?);
+        server.run("hostname >/etc/pve/from-$HOSTNAME")?;
+    }
+    names.sort();
+    ensure!(names == NODE_NAMES[..3], "found the nodes {names:?}");
+    for server in &rack.servers {
+        server.run_expecting("cat /etc/pve/from-*", 0, &NODE_NAMES[..3])?;
+    }
+
+    check_commands(&rack)?;
+    if rack.platform == Platform::Pve9 {
+        check_units(&rack)?;
+    }
+    Ok(())
+}
+
+/// The commands that only read work on the Master and on another node.
+fn check_commands(rack: &Rack) -> Result<()> {
+    let master = rack.wait_for_holder_of_vip()?;
+    for index in [master, (master + 1) % 3] {
+        let node = &rack.servers[index];
+        node.run_expecting("cias plan", 0, &["nothing to do"])?;
+        node.run_expecting("cias facts", 0, &[&format!("LAB-{index}")])?;
+        node.run_expecting(
+            "cias support --out /root/bundle.tar.gz && tar -tzf /root/bundle.tar.gz",
+            0,
+            &["firstboot.log"],
+        )?;
+        node.run_expecting("pvesm status", 0, &["a_mfs"])?;
+    }
+    Ok(())
+}
+
+/// No unit has failed, and a restart of ours ends no daemon that they have started.
+fn check_units(rack: &Rack) -> Result<()> {
+    for server in &rack.servers {
+        let failed = server.run("systemctl list-units --failed --no-legend")?;
+        ensure!(failed.is_empty(), "found failed units:\n{failed}");
+
+        let before = server.run(SERVICE_PROCESSES)?;
+        server.run("systemctl restart cias-agent cias-failover cias-provision")?;
+        let after = server.run(SERVICE_PROCESSES)?;
+        ensure!(
+            before
+                .lines()
+                .all(|id| after.lines().any(|kept| kept == id)),
+            "the restart has ended daemons: found {after:?}, wanted {before:?}"
+        );
+    }
+    rack.wait_until_healthy(3)
+}
+
+fn join_cut(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, "join-cut")?;
+    rack.grow_to(1)?;
+
+    let cluster_conf = rack.shell().cluster_conf;
+    let is_configured = format!("grep {} {cluster_conf}", NODE_NAMES[1]);
+    rack.add_server()?;
+    for (index, moment) in [
+        (1, "hostname | grep ^pve-"),
+        // The founder has lost its quorum here, until the second node comes or is removed again.
+        (0, is_configured.as_str()),
+        (1, "grep '\"quorate\": 1' /etc/pve/.members"),
+    ] {
+        rack.servers[1].power_on()?;
+        rack.wait_on(
+            index,
+            &format!("for try in $(seq 100); do {moment} && exit; sleep 0.05; done; false"),
+        )?;
+        rack.servers[1].power_off()?;
+        rack.note(&format!("the power was cut after `{moment}`"));
+    }
+
+    rack.servers[1].power_on()?;
+    rack.wait_until_healthy(2)?;
+    rack.servers[1].run_expecting("hostname", 0, &[NODE_NAMES[1]])?;
+    Ok(())
+}
+
+fn mixed_platforms(lab: &Lab) -> Result<()> {
+    let (other_image, other_platform) = match lab.platform() {
+        Platform::Pve3 => (ImageVariant::Pve9, Platform::Pve9),
+        Platform::Pve9 => (ImageVariant::Services, Platform::Pve3),
+    };
+    let other_lab = lab.with_image(other_image)?;
+
+    let net = LabNetwork::new()?;
+    let mut rack = unpinned_rack(lab, &net, "mixed-platforms")?;
+    rack.grow_to(1)?;
+    rack.add_server_of(&other_lab)?.power_on()?;
+
+    let reason = format!("cias status | grep '{}'", rack.platform.name());
+    rack.wait_on(1, &reason)?;
+    rack.run_and_show(1, "cias status; true", &[other_platform.name()])?;
+
+    // Without its cluster in sight, the server must still not create one of its own.
+    rack.servers[0].power_off()?;
+    rack.servers[1].power_off()?;
+    rack.servers[1].power_on()?;
+    rack.wait_on(1, &reason)?;
+    rack.servers[0].power_on()?;
+    rack.wait_on(0, "cias status | grep '1 of 1 voter'")?;
+    rack.wait_on(1, &reason)?;
+    rack.servers[1].run("! hostname | grep '^pve-rack-a-[01]-' && ! pgrep corosync")?;
+    Ok(())
+}
