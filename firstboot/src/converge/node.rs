@@ -4,6 +4,7 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::System;
 use cias_machine::facts::{ServerFacts, minimum};
+use cias_platform::network;
 use cias_site::Site;
 use clap::ValueEnum;
 
@@ -14,7 +15,7 @@ use crate::state::{engine, journal};
 /// A stage of the first boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum BootStage {
-    /// Names, addresses, bond and bridge; in runlevel S.
+    /// Names, addresses, bond and bridge; before the network starts.
     Identity,
     /// Disks and what follows; after Proxmox VE is up.
     Provision,
@@ -56,7 +57,7 @@ pub(crate) fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan
         minimum::check_server_or_warn(&system.root, &facts.hardware, |line| log::debug!("{line}"))
     };
     let settled = identity::decide_role(site, &facts, decision.as_ref(), shortfalls)?;
-    IdentityPlan::new(site, &facts, settled, &existing)
+    IdentityPlan::new(site, &facts, settled, &existing, network::of(&system.root))
 }
 
 #[cfg(test)]

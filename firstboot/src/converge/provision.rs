@@ -3,6 +3,7 @@
 use anyhow::Result;
 use cias_host::system::System;
 use cias_machine::facts::{Hardware, minimum};
+use cias_platform::release;
 use cias_site::Site;
 
 use super::network::NetworkSettingsStep;
@@ -86,7 +87,8 @@ pub(crate) fn steps(
     steps
 }
 
-/// Warns about what the server lacks to be a Master. That stops nothing: it can still be a node.
+/// Warns about what the server lacks to be a Master, and about an unknown Proxmox VE. That stops
+/// nothing: it can still be a node.
 struct HardwareCheckStep;
 
 impl Step for HardwareCheckStep {
@@ -96,10 +98,15 @@ impl Step for HardwareCheckStep {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let shortfalls = minimum::check_server(&system.root, &Hardware::read(&system.root))?;
+        let hardware = Hardware::read(&system.root);
+        let shortfalls = minimum::check_server(&system.root, &hardware)?;
+        let unknown_release = hardware
+            .pve_version
+            .and_then(|version| release::describe_unknown(&system.root, &version));
         let warnings = shortfalls
             .into_iter()
             .map(|shortfall| format!("below the hardware minimum of a Master: {shortfall}"))
+            .chain(unknown_release)
             .collect();
         Ok(StepFinding {
             todo: Vec::new(),

@@ -21,9 +21,9 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{files, modes};
 use cias_machine::facts::disks::DiskSource;
 use cias_machine::install::survey::Survey;
-use cias_platform::packages;
 use cias_platform::pmxcfs::{MEMBERS_FILE, MOUNT_POINT};
 use cias_platform::programs::quiet_runner;
+use cias_platform::{init, packages};
 use filter::SecretFilter;
 use serde::Serialize;
 
@@ -164,6 +164,12 @@ fn fill_bundle(
         root.read_text(packages::DPKG_STATUS_FILE)
             .map(|status| sources::package_versions(&status)),
     )?;
+
+    if let Some(print_log) = init::of(root).print_log() {
+        log_progress("the system's log");
+        let log = runner.run(&print_log).map(|output| output.stdout);
+        bundle.add_text("system.log", log)?;
+    }
 
     for source in sources::files_to_bundle(root) {
         log_progress(&source.path);

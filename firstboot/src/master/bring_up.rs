@@ -12,6 +12,7 @@ use cias_host::runner::{Command, Output};
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, interfaces};
 use cias_platform::init::{self, ServiceAction};
+use cias_platform::network;
 use cias_site::Site;
 
 use super::action_outcome::ActionOutcome;
@@ -133,9 +134,7 @@ fn start_network_and_services(system: &System, site: &Site, addresses: &[Ipv4Add
             return Err(ErrorClass::Refused.error(conflict));
         }
 
-        // `vmbr0` may be down already; what counts is that it comes up by the new file.
-        system.runner.output(&Command::new("ifdown").arg("vmbr0"))?;
-        system.runner.run(&Command::new("ifup").arg("vmbr0"))?;
+        network::of(&system.root).apply_address(system, identity.address)?;
     }
 
     for name in init::installed_proxmox_services(&system.root) {

@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
+use cias_platform::init;
 use cias_site::Site;
 
 use super::maincf;
@@ -168,7 +169,8 @@ impl MailRelayStep {
         let mut warnings = Vec::new();
         if !root.is_process_running(PID_FILE, "master") {
             warnings.push(format!(
-                "postfix: found no process by {PID_FILE}, so that mails wait in its queue: `service postfix start`, and /var/log/mail.log shows why it ended"
+                "postfix: found no process by {PID_FILE}, so that mails wait in its queue: {}, and {} shows why it ended",
+ init::command_advice(root, "postfix", "start"), init::log_advice(root, "postfix")
             ));
         }
 

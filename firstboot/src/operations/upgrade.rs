@@ -10,7 +10,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_platform::cluster::durability;
 use cias_platform::pmxcfs::cias::LAST_UPGRADE;
-use cias_platform::{packages, pmxcfs};
+use cias_platform::{Platform, packages, pmxcfs};
 use sha2::{Digest, Sha256};
 
 use super::local_node::{Confirmation, LocalNode, confirm};
@@ -135,10 +135,23 @@ fn read_package(local_node: &LocalNode, path: &Path) -> Result<(String, Vec<u8>)
 
     let field = |name| control_field(local_node, &path, name);
     match field("Package") {
-        Ok(name) if name == PACKAGE_NAME => Ok((field("Version")?, std::fs::read(&path)?)),
-        Ok(name) => Err(bad(format!("the package {name:?}"))),
-        Err(_) => Err(bad("no Debian package".to_owned())),
+        Ok(name) if name == PACKAGE_NAME => {}
+        Ok(name) => return Err(bad(format!("the package {name:?}"))),
+        Err(_) => return Err(bad("no Debian package".to_owned())),
     }
+
+    // dpkg would replace the boot scripts before it notices the missing dependencies.
+    let built_for = packages::platform_of_package(&field("Depends")?);
+    let platform = Platform::of(local_node.root);
+    if built_for != platform {
+        return Err(ErrorClass::BadInput.error(format!(
+            "{}: found the package for {}, wanted the one for {}: take it from an ISO that was built from that release",
+            path.display(),
+            built_for.name(),
+            platform.name()
+        )));
+    }
+    Ok((field("Version")?, std::fs::read(&path)?))
 }
 
 /// This package's paragraph in dpkg's status file.

@@ -1,23 +1,20 @@
-//! The step *set the time servers*: gives ntpd, the time daemon of Proxmox VE 3.2, the servers of
-//! `network.ntp`. Nothing here stops the stage, because a cluster runs without time servers.
+//! The step *set the time servers*: gives the time daemon the servers of `network.ntp`.
+//! Nothing here stops the stage, because a cluster runs without time servers.
 
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_platform::clock::{self, TimeDaemon};
 use cias_platform::init::{self, ServiceAction};
 use cias_site::Site;
 
 use crate::state::runtime;
 use crate::state::step::{Step, StepFinding};
 
-const NTP_SERVICE: &str = "ntp";
-
-const NTP_CONF: &str = "/etc/ntp.conf";
-
-/// This file exists while the running ntpd may not have read the new servers. After a boot it has.
+/// This file exists while the running daemon may not have read the new servers. After a boot it has.
 const RESTART_PENDING_MARKER: &str = "/run/cias/ntp-restart-pending";
 
-/// Ends each line that this step has written.
+/// Ends each line that this step has written, if the daemon allows that.
 const OWN_LINE_SUFFIX: &str = "# network.ntp in /etc/cias/site.toml";
 
 /// Turns the line of another server into a comment.
@@ -31,7 +28,7 @@ pub(crate) struct TimeServersStep {
 }
 
 impl TimeServersStep {
-    /// `None` for a site that names no time server: ntpd is then left as it is.
+    /// `None` for a site that names no time server: the daemon is then left as it is.
     pub(crate) fn new(site: &Site) -> Option<Self> {
         let servers = site.network.ntp.clone();
         (!servers.is_empty()).then_some(Self { servers })
@@ -45,22 +42,29 @@ impl Step for TimeServersStep {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let mut finding = StepFinding::done();
-        let Some(conf) = read_conf(&system.root)? else {
+        let daemon = clock::time_daemon(&system.root);
+        let TimeDaemon {
+            service,
+            program,
+            conf: path,
+            ..
+        } = daemon;
+        let Some(conf) = read_conf(&system.root, &daemon)? else {
             finding.warnings.push(format!(
-                "network.ntp: found no ntpd with {NTP_CONF}, so the time servers are not used: install the package ntp, then start `cias run`"
+                "network.ntp: found no {program} with {path}, so the time servers are not used: install the package {service}, then start `cias run`"
             ));
             return Ok(finding);
         };
 
-        let is_outdated = with_servers(&conf, &self.servers) != conf;
+        let is_outdated = with_servers(&conf, &self.servers, &daemon) != conf;
         if is_outdated {
             let servers = self.servers.join(", ");
             finding
                 .todo
-                .push(format!("write {NTP_CONF}: the time comes from {servers}"));
+                .push(format!("write {path}: the time comes from {servers}"));
         }
         if is_outdated || system.root.exists(RESTART_PENDING_MARKER) {
-            finding.todo.push(format!("restart {NTP_SERVICE}"));
+            finding.todo.push(format!("restart {service}"));
         }
         Ok(finding)
     }
@@ -70,13 +74,15 @@ impl Step for TimeServersStep {
         files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
         files::write(&root.path(RESTART_PENDING_MARKER), "", 0o644)?;
 
-        let conf = with_servers(&root.read_text(NTP_CONF)?, &self.servers);
-        files::rewrite(&root.path(NTP_CONF), files::encode_lossless(&conf))?;
+        let daemon = clock::time_daemon(root);
+        let service = daemon.service;
+        let conf = with_servers(&root.read_text(daemon.conf)?, &self.servers, &daemon);
+        files::rewrite(&root.path(daemon.conf), files::encode_lossless(&conf))?;
 
         let mut warnings = Vec::new();
-        if let Some(stderr) = init::control(system, NTP_SERVICE, ServiceAction::Restart)? {
+        if let Some(stderr) = init::control(system, service, ServiceAction::Restart)? {
             warnings.push(format!(
-                "{NTP_SERVICE} did not restart, so it may not use network.ntp until the next boot: {stderr}"
+                "{service} did not restart, so it may not use network.ntp until the next boot: {stderr}"
             ));
         }
         files::remove(&root.path(RESTART_PENDING_MARKER))?;
@@ -84,21 +90,25 @@ impl Step for TimeServersStep {
     }
 }
 
-/// The configuration of ntpd; `None` if that is not installed.
-fn read_conf(root: &Sysroot) -> Result<Option<String>> {
-    if !init::is_installed(root, NTP_SERVICE) {
+/// The configuration of `daemon`; `None` if that is not installed.
+fn read_conf(root: &Sysroot, daemon: &TimeDaemon) -> Result<Option<String>> {
+    if !init::is_installed(root, daemon.service) {
         return Ok(None);
     }
-    files::read_editable(&root.path(NTP_CONF))
+    files::read_editable(&root.path(daemon.conf))
 }
 
 /// Returns `conf` with `servers` as its only time servers in the network. Other lines stay, and a
 /// file that already has these servers does not change.
-fn with_servers(conf: &str, servers: &[String]) -> String {
-    let own_lines: Vec<String> = servers
-        .iter()
-        .map(|server| format!("server {server} iburst {OWN_LINE_SUFFIX}"))
-        .collect();
+fn with_servers(conf: &str, servers: &[String], daemon: &TimeDaemon) -> String {
+    let own_line = |server: &String| {
+        if daemon.allows_trailing_comments {
+            format!("server {server} iburst {OWN_LINE_SUFFIX}")
+        } else {
+            format!("server {server} iburst")
+        }
+    };
+    let own_lines: Vec<String> = servers.iter().map(own_line).collect();
 
     let mut output = String::new();
     for line in conf.split_inclusive('\n') {
@@ -130,11 +140,13 @@ fn names_network_server(line: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
-    use cias_platform::programs::Fake;
+    use cias_platform::programs::{Fake, Pve9Fake};
     use cias_site::testing::{example_site, example_with};
 
     use super::*;
     use crate::state::step::tests::run_step_to_completion;
+
+    const NTP_CONF: &str = "/etc/ntp.conf";
 
     const STOCK_CONF: &str = "#server ntp.your-provider.example\n\
         server 0.debian.pool.ntp.org iburst\nserver 127.127.20.0\nrestrict 127.0.0.1";
@@ -172,6 +184,24 @@ mod tests {
         );
         assert_eq!(fake.lines(), ["invoke-rc.d ntp restart"; 2]);
         assert!(TimeServersStep::new(&example_site()).is_none());
+    }
+
+    #[test]
+    fn chrony_gets_the_servers_without_a_comment_on_their_lines() {
+        let tree = Tree::from_text(
+            "/usr/lib/systemd/system/chrony.service = x\n\
+             /etc/systemd/system/multi-user.target.wants/chrony.service = x\n\
+             /etc/chrony/chrony.conf = pool 2.debian.pool.ntp.org iburst\n",
+        );
+        cias_platform::testing::mark_as_pve9(&tree.root());
+        let fake = Pve9Fake::default();
+        run_step_to_completion(&step("'192.0.2.1'"), &fake.on(tree.root())).unwrap();
+
+        assert_eq!(
+            tree.root().read_text("/etc/chrony/chrony.conf").unwrap(),
+            "# replaced by network.ntp: pool 2.debian.pool.ntp.org iburst\nserver 192.0.2.1 iburst\n"
+        );
+        assert_eq!(fake.lines().last().unwrap(), "systemctl restart chrony");
     }
 
     #[test]

@@ -20,7 +20,7 @@ const STATE_DIR: &str = "/var/lib/cias";
 pub(crate) const JOURNAL_LOCK_FILE: &str = "/var/lib/cias/lock";
 const SCHEMA_VERSION: u32 = 1;
 
-/// The stage that gives a server its name and address, in runlevel S.
+/// The stage that gives a server its name and address, early in the boot.
 pub(crate) const IDENTITY_STAGE: &str = "identity";
 /// The stage that sets up everything that needs Proxmox VE.
 pub const PROVISION_STAGE: &str = "provision";

@@ -1,8 +1,8 @@
 //! Shows the node's state on the console: above the login prompt, and as lines during the boot.
 //!
-//! Proxmox VE's `pvebanner` writes its own text to the same file after all other boot scripts
+//! On Proxmox VE 3.2, `pvebanner` writes its own text to the same file after all other boot scripts
 //! (docs/facts.md 8). So init restores ours between the last script and the first prompt, and the
-//! agent at other times.
+//! agent at other times. On Proxmox VE 9 ours has a file of its own.
 
 use std::io::IsTerminal;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +17,7 @@ use cias_host::render::render;
 use cias_host::system::{Sysroot, System};
 use cias_host::text::{line, message};
 use cias_host::wait::within;
+use cias_platform::init;
 use cias_site::{Site, installed};
 use minijinja::context;
 
@@ -24,9 +25,6 @@ use crate::services::inventory::wan;
 use crate::state::runtime::{self, AgentStatus};
 use crate::status::votes::ElectionStatus;
 use crate::status::{NodeStatus, OverallState, page};
-
-/// The text above the login prompt (agetty).
-const ISSUE_FILE: &str = "/etc/issue";
 
 /// Locked while the file is written, because both `cias run` and the agent do that.
 const ISSUE_LOCK_FILE: &str = "/var/lib/cias/issue.lock";
@@ -101,7 +99,7 @@ pub(crate) fn refresh_in_background(root: &Sysroot) -> Option<JoinHandle<Result<
 /// Has another program written the file?
 pub(crate) fn is_overwritten(root: &Sysroot) -> bool {
     !root
-        .read_text(ISSUE_FILE)
+        .read_text(init::of(root).issue_file())
         .is_ok_and(|text| text.starts_with(BANNER_PREFIX))
 }
 
@@ -112,6 +110,7 @@ pub(crate) fn restore(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
 
+    let issue_file = init::of(root).issue_file();
     let root = root.clone();
     let work = move || {
         let _lock = files::lock_blocking(&root.path(ISSUE_LOCK_FILE))?;
@@ -119,7 +118,7 @@ pub(crate) fn restore(root: &Sysroot) -> Result<()> {
     };
     within(RESTORE_TIMEOUT, work).unwrap_or_else(|| {
         Err(ErrorClass::Failed.error(format!(
-            "{ISSUE_FILE}: found it not written after {} s, wanted the state of this node in it: `cias status` shows that",
+            "{issue_file}: found it not written after {} s, wanted the state of this node in it: `cias status` shows that",
             RESTORE_TIMEOUT.as_secs()
         )))
     })
@@ -135,11 +134,11 @@ fn write_issue_file(root: &Sysroot, status: &NodeStatus) -> Result<()> {
             .flat_map(ElectionStatus::lines),
     );
 
-    files::write_if_changed(
-        &root.path(ISSUE_FILE),
-        render_banner(status, &lines)?,
-        0o644,
-    )?;
+    let path = root.path(init::of(root).issue_file());
+    if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
+        files::create_dir(directory, 0o755)?;
+    }
+    files::write_if_changed(&path, render_banner(status, &lines)?, 0o644)?;
     Ok(())
 }
 
@@ -246,6 +245,8 @@ mod tests {
     use super::*;
     use crate::state::journal::{JournalState, NodeRole, WorkProgress};
     use crate::state::runtime::{HeardLeader, RuntimeStatus};
+
+    const ISSUE_FILE: &str = "/etc/issue";
 
     #[test]
     fn the_banner_of_a_failed_node_names_role_address_step_reason_and_way_out() {

@@ -1,21 +1,52 @@
-//! What must follow when the system clock has been set.
+//! The time daemon, and what must follow when the system clock has been set.
 
 use cias_host::runner::Command;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 
+use crate::Platform;
 use crate::init::{self, ServiceAction};
 
-/// Copies the time to the hardware clock and restarts ntp, which exits when the time has jumped.
+/// The daemon that takes the time from time servers. Both know the lines `server` and `pool`.
+pub struct TimeDaemon {
+    /// The name of its service and of its package.
+    pub service: &'static str,
+    pub program: &'static str,
+    pub conf: &'static str,
+    /// Whether a comment may follow a setting on the same line.
+    pub allows_trailing_comments: bool,
+}
+
+/// The time daemon of the machine at `root`.
+pub fn time_daemon(root: &Sysroot) -> TimeDaemon {
+    match Platform::of(root) {
+        Platform::Pve3 => TimeDaemon {
+            service: "ntp",
+            program: "ntpd",
+            conf: "/etc/ntp.conf",
+            allows_trailing_comments: true,
+        },
+        Platform::Pve9 => TimeDaemon {
+            service: "chrony",
+            program: "chronyd",
+            conf: "/etc/chrony/chrony.conf",
+            allows_trailing_comments: false,
+        },
+    }
+}
+
+/// Copies the time to the hardware clock, and restarts the time daemon. After a jump of the time,
+/// ntpd exits, and chronyd corrects what remains only slowly.
 pub fn persist_clock(system: &System) {
     let hwclock = Command::new("hwclock").args(["--systohc", "--utc"]);
     if let Err(error) = system.runner.run(&hwclock) {
         log::warn!("agent: {error:#}");
     }
 
-    if init::is_installed(&system.root, "ntp") {
-        match init::control(system, "ntp", ServiceAction::Restart) {
+    let service = time_daemon(&system.root).service;
+    if init::is_installed(&system.root, service) {
+        match init::control(system, service, ServiceAction::Restart) {
             Ok(None) => {}
-            Ok(Some(stderr)) => log::warn!("agent: ntp was not restarted: {stderr}"),
+            Ok(Some(stderr)) => log::warn!("agent: {service} was not restarted: {stderr}"),
             Err(error) => log::warn!("agent: {error:#}"),
         }
     }

@@ -6,16 +6,19 @@
     allow(clippy::disallowed_methods, reason = "tests set up their own files")
 )]
 
+pub mod adoption;
 pub mod clock;
 pub mod cluster;
 pub mod command;
 pub mod guests;
 pub mod init;
 pub mod iptables;
+pub mod network;
 pub mod packages;
 mod platform;
 pub mod pmxcfs;
 pub mod programs;
+pub mod release;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use cias_host::runner::Command;
 
+use crate::Platform;
+
 /// dpkg's status file.
 pub const DPKG_STATUS_FILE: &str = "/var/lib/dpkg/status";
 
@@ -46,6 +48,16 @@ fn field<'a>(paragraph: &'a str, key: &str) -> &'a str {
         .unwrap_or("unknown")
 }
 
+/// The platform that a package of ours was built for, by its field `Depends`.
+pub fn platform_of_package(depends: &str) -> Platform {
+    let mut names = depends.split([',', ' ']);
+    if names.any(|name| name == "systemd") {
+        Platform::Pve9
+    } else {
+        Platform::Pve3
+    }
+}
+
 /// The command that installs `deb` within ten minutes, keeping edited configuration files.
 pub fn install(deb: &Path) -> Command {
     Command::new("dpkg")
@@ -63,4 +75,25 @@ pub fn build(tree: &Path, deb: &Path) -> Command {
     Command::new("dpkg-deb")
         .args(["-Zgzip", "-b"])
         .args([tree, deb].map(|path| path.display().to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_control_file_names_its_platform() {
+        for (control, platform) in [
+            (
+                include_str!("../../../../overlay/debian/control"),
+                Platform::Pve3,
+            ),
+            (
+                include_str!("../../../../overlay/debian/pve9/control"),
+                Platform::Pve9,
+            ),
+        ] {
+            assert_eq!(platform_of_package(field(control, "Depends")), platform);
+        }
+    }
 }

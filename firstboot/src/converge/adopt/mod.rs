@@ -3,6 +3,7 @@
 //! The command checks the preconditions, asks for missing values, shows the plan and records it in
 //! the journal. `cias run` then does the work.
 
+mod other_networks;
 mod preconditions;
 mod prompts;
 pub(crate) mod rename;
@@ -18,7 +19,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{files, interfaces};
 use cias_machine::facts::ServerFacts;
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
-use cias_platform::init;
+use cias_platform::{adoption, init, network};
 use cias_site::installed::{self, SITE_FILE};
 use cias_site::{LoadedSite, Site};
 pub(super) use rename::hold_services;
@@ -190,7 +191,10 @@ fn find_site_file(request: &SetupRequest) -> Result<PathBuf> {
 fn check_preconditions(system: &System, site: &Site) -> Result<()> {
     let facts = ServerFacts::gather_with_rules(&system.root, system.runner, &site.network.ports);
     let survey = preconditions::ServerSurvey::read(&system.root, &facts)?;
-    let refusals = survey.refusals(site);
+    let at_risk = adoption::settings_at_risk(&system.root);
+    let mut refusals = survey.refusals(&system.root, site);
+    refusals.extend(at_risk.refusals);
+    refusals.extend(other_networks::refusals(&system.root, site, &survey.nics));
     if !refusals.is_empty() {
         return Err(ErrorClass::Refused.error(format!(
             "this server is not set up, and nothing was changed, for {} reason(s):\n{}",
@@ -199,7 +203,7 @@ fn check_preconditions(system: &System, site: &Site) -> Result<()> {
         )));
     }
 
-    for warning in survey.warnings() {
+    for warning in survey.warnings().into_iter().chain(at_risk.warnings) {
         log::warn!("{warning}");
     }
 
@@ -235,14 +239,7 @@ fn restart_network(system: &System, site: &Site) -> Result<()> {
         "setup: the network changes now: what came in by the old address is cut off, and all goes on"
     );
 
-    // `vmbr0` may be down already; what counts is that it comes up by the new file.
-    system.runner.output(&Command::new("ifdown").arg("vmbr0"))?;
-    for interface in ["bond0", "vmbr0"] {
-        system.runner.run(&Command::new("ifup").arg(interface))?;
-    }
-    for vlan in &site.network.guest_vlans {
-        let bridge = interfaces::guest_bridge(*vlan);
-        system.runner.run(&Command::new("ifup").arg(bridge))?;
-    }
-    Ok(())
+    let vlans = site.network.guest_vlans.iter().copied();
+    let guest_bridges: Vec<String> = vlans.map(interfaces::guest_bridge).collect();
+    network::of(&system.root).apply_interfaces(system, &guest_bridges)
 }

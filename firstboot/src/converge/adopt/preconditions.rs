@@ -6,15 +6,14 @@ use std::net::Ipv4Addr;
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_machine::facts::{Nic, ServerFacts};
+use cias_platform::cluster::stack::PMXCFS_SERVICE;
 use cias_platform::cluster::{COROSYNC_KEY, conf};
 use cias_platform::guests::list::GuestList;
-use cias_platform::pmxcfs;
+use cias_platform::release::{self, Support};
+use cias_platform::{init, pmxcfs};
 use cias_site::Site;
 
 use crate::state::journal::{self, JournalState};
-
-/// The release of Proxmox VE that this program supports.
-const SUPPORTED_PVE_RELEASE: &str = "3.2";
 
 /// Files that a cluster may have left on a node (docs/facts.md 16).
 const CLUSTER_FILES: [&str; 3] = [pmxcfs::CLUSTER_CONF, conf::LOCAL_COPY, COROSYNC_KEY];
@@ -61,12 +60,13 @@ impl ServerSurvey {
     }
 
     /// All reasons to refuse the setup, each with its remedy.
-    pub(crate) fn refusals(&self, site: &Site) -> Vec<String> {
+    pub(crate) fn refusals(&self, root: &Sysroot, site: &Site) -> Vec<String> {
         let mut refusals = Vec::new();
+        let supported = release::supported(root);
         match &self.pve_version {
-            None => refusals.push(format!("Proxmox VE: found no installed pve-manager, wanted version {SUPPORTED_PVE_RELEASE}: install Proxmox VE {SUPPORTED_PVE_RELEASE} first")),
-            Some(version) if !version.starts_with(&format!("{SUPPORTED_PVE_RELEASE}-")) && version != SUPPORTED_PVE_RELEASE => {
-                refusals.push(format!("Proxmox VE: found {version}, wanted {SUPPORTED_PVE_RELEASE}: this version of cias knows no other"));
+            None => refusals.push(format!("Proxmox VE: found no installed pve-manager, wanted version {supported}: install Proxmox VE {supported} first")),
+            Some(version) if release::support(root, version) == Support::Unsupported => {
+                refusals.push(format!("Proxmox VE: found {version}, wanted {supported}: this version of cias knows no other"));
             }
             Some(_) => {}
         }
@@ -76,9 +76,10 @@ impl ServerSurvey {
             refusals.push(format!("{path}: found it, wanted a node that is in no cluster: take it out of its cluster, or reinstall it"));
         }
 
+        let advice = |verb| init::command_advice(root, PMXCFS_SERVICE, verb);
         match &self.guests {
-            _ if !self.is_pmxcfs_mounted => refusals.push("/etc/pve is not mounted, so nobody can tell whether guests are here: `service pve-cluster start`".to_owned()),
-            None => refusals.push("/etc/pve/.vmlist can't be read, so nobody can tell whether guests are here: `service pve-cluster restart`".to_owned()),
+            _ if !self.is_pmxcfs_mounted => refusals.push(format!("/etc/pve is not mounted, so nobody can tell whether guests are here: {}", advice("start"))),
+            None => refusals.push(format!("/etc/pve/.vmlist can't be read, so nobody can tell whether guests are here: {}", advice("restart"))),
             Some(guests) if !guests.is_empty() => refusals.push(format!("guests: found {}, wanted none: back them up and remove them; their configuration would be lost", guests.join(", "))),
             Some(_) => {}
         }
@@ -167,7 +168,8 @@ mod tests {
     #[test]
     fn a_fresh_server_passes_and_each_obstacle_is_named() {
         let site = example_site();
-        assert!(good().refusals(&site).is_empty());
+        let tree = cias_host::testing::Tree::from_text("/etc/\n");
+        assert!(good().refusals(&tree.root(), &site).is_empty());
         assert_eq!(good().warnings(), ["eth1 has no link"]);
         let identity = NodeIdentity {
             address: [10, 254, 0, 1].into(),
@@ -250,7 +252,7 @@ mod tests {
             ),
         ];
         for (survey, wanted) in table {
-            let refusals = survey.refusals(&site);
+            let refusals = survey.refusals(&tree.root(), &site);
             assert!(
                 refusals.len() == 1 && refusals[0].contains(wanted),
                 "{wanted}: {refusals:?}"

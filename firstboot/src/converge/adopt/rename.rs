@@ -11,7 +11,9 @@ use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, ssh_keys};
+use cias_platform::adoption;
 use cias_platform::cluster::database::{self, DATABASE_FILE};
+use cias_platform::cluster::stack::PMXCFS_SERVICE;
 use cias_platform::init::{self, ServiceAction};
 use cias_platform::pmxcfs::{self, LOCAL_NODE_LINK, MOUNT_POINT};
 use cias_site::Site;
@@ -23,12 +25,14 @@ pub(crate) const SETUP_STAGE: &str = "setup";
 
 /// Files of the old database that are copied into the new one, if they exist; none of them names
 /// the node.
-const CARRIED_OVER_FILES: [&str; 5] = [
+const CARRIED_OVER_FILES: [&str; 7] = [
     "user.cfg",
     "domains.cfg",
     "datacenter.cfg",
     "storage.cfg",
     "vzdump.cron",
+    "jobs.cfg",
+    "status.cfg",
 ];
 const CLUSTER_AUTHORIZED_KEYS: &str = "priv/authorized_keys";
 /// Holds everything that is carried over. One file is written completely or not at all.
@@ -78,7 +82,8 @@ impl Step for SaveSettingsStep {
         }
         if !system.root.exists(LOCAL_NODE_LINK) {
             return Err(ErrorClass::TryLater.error(format!(
-                "{MOUNT_POINT} is not mounted, and users and settings are still to be kept from it: `service pve-cluster start`, then `cias run`"
+                "{MOUNT_POINT} is not mounted, and users and settings are still to be kept from it: {}, then `cias run`",
+ init::command_advice(&system.root, PMXCFS_SERVICE, "start")
             )));
         }
 
@@ -141,7 +146,7 @@ impl Step for HoldServicesStep {
             .filter(|service| init::starts_at_boot(&system.root, service));
         Ok(StepFinding {
             todo: enabled
-                .map(|service| format!("keep {service} from starting in its runlevels"))
+                .map(|service| format!("keep {service} from starting at boot"))
                 .collect(),
             warnings: Vec::new(),
         })
@@ -172,7 +177,9 @@ impl Step for StopServicesStep {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
-        for name in init::installed_proxmox_services(&system.root).rev() {
+        let others = adoption::services_to_stop_for_rename(&system.root);
+        let services = init::installed_proxmox_services(&system.root).chain(others.iter().copied());
+        for name in services.rev() {
             if let Some(stderr) = init::control(system, name, ServiceAction::Stop)? {
                 // What counts is that the file system is unmounted, and the next check finds that
                 // out.

@@ -12,9 +12,10 @@ use cias_host::system::System;
 use cias_host::{files, logging};
 use cias_machine::facts::ServerFacts;
 use cias_machine::facts::disks::{DiskSource, system_disk};
+use cias_platform::network;
 use cias_site::{Site, installed};
 
-use super::interfaces::{INTERFACES_FILE, UDEV_RULES_FILE};
+use super::interfaces::INTERFACES_FILE;
 use super::steps::{RELEASE_STEP_NAME, replace_with_backup};
 use super::{interfaces, nic_names};
 use crate::cluster::address_conflict;
@@ -222,11 +223,9 @@ pub(crate) fn switch_to_new_nics(
     let text = present.map_or(fresh.to_owned(), |present| {
         interfaces::replace_bond_nics(&present, fresh, &unused, all_new)
     });
-    replace_with_backup(
-        &system.root,
-        UDEV_RULES_FILE,
-        plan.content(UDEV_RULES_FILE).unwrap_or_default().as_bytes(),
-    )?;
+    for (path, names) in nic_names::name_files(network::of(&system.root), &facts.nics)? {
+        replace_with_backup(&system.root, &path, names.as_bytes())?;
+    }
     replace_with_backup(
         &system.root,
         INTERFACES_FILE,

@@ -4,9 +4,6 @@ use std::collections::BTreeMap;
 
 pub(crate) use cias_host::interfaces::INTERFACES_FILE;
 
-/// The udev rules that name the NICs.
-pub(crate) const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/70-persistent-net.rules";
-
 /// The keywords of the line that lists a bond's NICs.
 const BOND_MEMBER_KEYWORDS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"];
 

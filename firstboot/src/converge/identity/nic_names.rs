@@ -1,40 +1,25 @@
-//! The udev rules that give the NICs their names from the next boot on.
+//! The files that give the NICs their names from the next boot on.
 
 use anyhow::Result;
-use cias_host::render::render;
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_machine::facts::nic_rules::is_temporary_name;
 use cias_machine::facts::{Nic, NicKind, ServerFacts};
+use cias_platform::network::{self, NetworkStack, NicName};
 use cias_site::{NicRules, values};
-use minijinja::context;
-use serde::Serialize;
 
-/// One NIC's line in the rules.
-#[derive(Debug, Serialize)]
-struct UdevRule<'f> {
-    name: String,
-    driver: &'f str,
-    mac: Option<&'f str>,
-    path: Option<&'f str>,
-}
-
-/// Renders the udev rules. Unused NICs get rules too, or they could take the name of a NIC that is
-/// used.
-pub(super) fn render_udev_rules(nics: &[Nic]) -> Result<String> {
-    let rules: Vec<UdevRule> = with_final_names(nics)
-        .map(|(nic, name)| udev_rule(nics, nic, name))
+/// Path and text of the files that name the NICs. Unused NICs are named too, or they could take the
+/// name of a NIC that is used.
+pub(super) fn name_files(stack: &dyn NetworkStack, nics: &[Nic]) -> Result<Vec<(String, String)>> {
+    let names: Vec<NicName> = with_final_names(stack, nics)
+        .map(|(nic, name)| identify(nics, nic, name))
         .collect();
-    render(
-        "70-persistent-net.rules",
-        include_str!("../../../../overlay/templates/70-persistent-net.rules.j2"),
-        context! { rules },
-    )
+    stack.nic_name_files(&names)
 }
 
-/// The rule matches the NIC's MAC address, and also its slot if the address is not unique. A
+/// A NIC is recognised by its MAC address, and also by its slot if the address is not unique. A
 /// virtual function may have a new address at each boot, so only its slot counts.
-fn udev_rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> UdevRule<'f> {
+fn identify<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> NicName<'f> {
     let has_stable_mac = nic.kind != NicKind::VirtualFunction && values::mac(&nic.mac).is_ok();
     let is_shared = nics.iter().filter(|other| other.mac == nic.mac).count() > 1;
     let mac = if has_stable_mac || nic.path.is_none() {
@@ -48,7 +33,7 @@ fn udev_rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> UdevRule<'f> {
         None
     };
     let driver = nic.driver.as_deref().unwrap_or("unknown");
-    UdevRule {
+    NicName {
         name,
         driver,
         mac,
@@ -58,9 +43,13 @@ fn udev_rule<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> UdevRule<'f> {
 
 /// Each Ethernet NIC with its name, or with a free one if its name is left over from a failed
 /// rename.
-fn with_final_names(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
+fn with_final_names<'f>(
+    stack: &dyn NetworkStack,
+    nics: &'f [Nic],
+) -> impl Iterator<Item = (&'f Nic, String)> {
+    let stem = stack.nic_name_stem();
     let mut free_names = (0..)
-        .map(|n| format!("eth{n}"))
+        .map(move |n| format!("{stem}{n}"))
         .filter(|name| nics.iter().all(|nic| nic.name != *name));
     let ethernet_nics = nics
         .iter()
@@ -79,7 +68,8 @@ fn with_final_names(nics: &[Nic]) -> impl Iterator<Item = (&Nic, String)> {
 /// in this boot. Must run before the network comes up, because a NIC that is up cannot be renamed.
 pub(crate) fn repair_leftover_names(system: &System, rules: &NicRules) {
     let facts = ServerFacts::gather_with_rules(&system.root, system.runner, rules);
-    for (nic, name) in with_final_names(&facts.nics).filter(|(nic, name)| nic.name != *name) {
+    let named = with_final_names(network::of(&system.root), &facts.nics);
+    for (nic, name) in named.filter(|(nic, name)| nic.name != *name) {
         let rename = Command::new("ip").args(["link", "set", "dev", &nic.name, "name", &name]);
         match system.runner.run(&rename) {
             Ok(_) => log::info!("the NIC {} is {name} from now on", nic.name),

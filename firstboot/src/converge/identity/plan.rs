@@ -5,10 +5,11 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::render::render;
 use cias_machine::facts::{ServerFacts, nic_rules};
+use cias_platform::network::NetworkStack;
 use cias_site::{NodeIdentity, Site};
 use minijinja::context;
 
-use super::interfaces::{INTERFACES_FILE, UDEV_RULES_FILE};
+use super::interfaces::INTERFACES_FILE;
 use super::role::SettledRole;
 use super::steps::{ReleaseServicesStep, RemoveStrayFileStep, SetHostNameStep, WriteFileStep};
 use super::{merge, nic_names};
@@ -37,7 +38,7 @@ pub struct IdentityPlan {
     pub(crate) waiting_reason: Option<String>,
     /// Which NICs are used, and why not the rest.
     pub(crate) nic_summary: String,
-    files: Vec<(&'static str, Vec<u8>)>,
+    files: Vec<(String, Vec<u8>)>,
 }
 
 impl IdentityPlan {
@@ -48,6 +49,7 @@ impl IdentityPlan {
         facts: &ServerFacts,
         settled: SettledRole,
         existing: &ExistingFiles,
+        stack: &dyn NetworkStack,
     ) -> Result<Self> {
         let (role, identity, waiting_reason) = match settled {
             SettledRole::Founder(identity) => (NodeRole::Founder, Some(identity), None),
@@ -55,21 +57,22 @@ impl IdentityPlan {
             SettledRole::Waiting(waiting_reason) => (NodeRole::Waiting, None, Some(waiting_reason)),
         };
 
-        let mut files = vec![
-            (
-                UDEV_RULES_FILE,
-                nic_names::render_udev_rules(&facts.nics)?.into(),
-            ),
-            (
-                INTERFACES_FILE,
-                render_interfaces(site, facts, identity.as_ref())?.into(),
-            ),
-        ];
+        let mut files = Vec::new();
+        for (path, text) in nic_names::name_files(stack, &facts.nics)? {
+            files.push((path, text.into_bytes()));
+        }
+        let interfaces = render_interfaces(stack, site, facts, identity.as_ref())?;
+        files.push((INTERFACES_FILE.to_owned(), interfaces.into_bytes()));
         if let Some(identity) = &identity {
-            files.extend(host_name_files(site, identity, existing)?);
+            for (path, content) in host_name_files(site, identity, existing)? {
+                files.push((path.to_owned(), content));
+            }
             if let Some(text) = &existing.postfix {
                 let text = maincf::with_setting(text, "myhostname", &identity.fqdn);
-                files.push(("/etc/postfix/main.cf", files::encode_lossless(&text)));
+                files.push((
+                    "/etc/postfix/main.cf".to_owned(),
+                    files::encode_lossless(&text),
+                ));
             }
         }
 
@@ -106,6 +109,7 @@ impl IdentityPlan {
 }
 
 fn render_interfaces(
+    stack: &dyn NetworkStack,
     site: &Site,
     facts: &ServerFacts,
     identity: Option<&NodeIdentity>,
@@ -113,7 +117,7 @@ fn render_interfaces(
     let net = &site.network;
     render(
         "interfaces",
-        include_str!("../../../../overlay/templates/interfaces.j2"),
+        stack.interfaces_template(),
         context! {
             nics => facts.used_nics().collect::<Vec<_>>(),
             miimon => net.bond_miimon,
@@ -123,6 +127,7 @@ fn render_interfaces(
             guest_vlans => net.guest_vlans,
             address => identity.map(|identity| identity.address),
             netmask => net.lan.mask(),
+            prefix => net.lan.prefix,
             gateway => net.gateway,
         },
     )
@@ -166,6 +171,8 @@ fn host_name_files(
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::network;
     use cias_site::testing::example_with;
 
     use super::*;
@@ -178,19 +185,29 @@ mod tests {
     }
 
     fn decided(more: &str, macs: &[&str], decision: Option<&BootstrapDecision>) -> IdentityPlan {
+        let old_node = Tree::from_text("/etc/\n");
+        planned_on(&old_node, more, &facts(macs, Some("LAB-1")), decision)
+    }
+
+    fn planned_on(
+        node: &Tree,
+        more: &str,
+        facts: &ServerFacts,
+        decision: Option<&BootstrapDecision>,
+    ) -> IdentityPlan {
         let site = example_with(more);
-        let facts = facts(macs, Some("LAB-1"));
-        let settled = decide_role(&site, &facts, decision, Vec::new).unwrap();
+        let settled = decide_role(&site, facts, decision, Vec::new).unwrap();
         let postfix =
             "myhostname=old.example.com\nmydestination = $myhostname\nmyhostname = x\n".to_owned();
         IdentityPlan::new(
             &site,
-            &facts,
+            facts,
             settled,
             &ExistingFiles {
                 postfix: Some(postfix),
                 ..ExistingFiles::default()
             },
+            network::of(&node.root()),
         )
         .unwrap()
     }
@@ -233,6 +250,24 @@ mod tests {
     }
 
     #[test]
+    fn the_files_for_ifupdown2() {
+        let node = Tree::from_text("/etc/\n");
+        cias_platform::testing::mark_as_pve9(&node.root());
+        let mut facts = facts(&MACS, Some("LAB-1"));
+        facts.nics[0].name = "nic0".into();
+        facts.nics[1].name = "enp2s0".into();
+
+        let tagged = format!(
+            "[network]\nbond_mode = '802.3ad'\nvlan = 20\nguest_vlans = [30]\nmtu = 9000\n{PIN}"
+        );
+        assert_renders(
+            &planned_on(&node, &tagged, &facts, None),
+            "pve9-founder-tagged.txt",
+        );
+        assert_renders(&planned_on(&node, "", &facts, None), "pve9-waiting.txt");
+    }
+
+    #[test]
     fn a_nodes_files_name_the_vip_whichever_master_made_the_offer() {
         let decision = BootstrapDecision::Offered {
             address: [10, 254, 1, 7].into(),
@@ -256,7 +291,8 @@ mod tests {
             resolvers: found(),
         };
         let settled = decide_role(&site, &facts, None, Vec::new).unwrap();
-        let plan = IdentityPlan::new(&site, &facts, settled, &existing).unwrap();
+        let stack = network::of(&Tree::from_text("/etc/\n").root());
+        let plan = IdentityPlan::new(&site, &facts, settled, &existing, stack).unwrap();
         for path in ["/etc/postfix/main.cf", "/etc/hosts", "/etc/resolv.conf"] {
             let (_, content) = plan.files.iter().find(|(name, _)| *name == path).unwrap();
             assert!(

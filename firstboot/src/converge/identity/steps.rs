@@ -7,22 +7,23 @@ use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::init::{self, HELD_SERVICES_FILE, held_proxmox_services};
+use cias_platform::network::UDEV_RULES_FILE;
 
-use super::interfaces::{INTERFACES_FILE, UDEV_RULES_FILE};
+use super::interfaces::INTERFACES_FILE;
 use crate::state::step::{Step, StepFinding};
 
 /// Writes one file that everybody may read.
 pub(super) struct WriteFileStep {
     name: String,
-    path: &'static str,
+    path: String,
     content: Vec<u8>,
 }
 
 impl WriteFileStep {
-    pub(super) fn new(path: &'static str, content: Vec<u8>) -> Self {
+    pub(super) fn new(path: &str, content: Vec<u8>) -> Self {
         Self {
             name: format!("write {path}"),
-            path,
+            path: path.to_owned(),
             content,
         }
     }
@@ -54,8 +55,8 @@ impl Step for WriteFileStep {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let mode = wanted_mode(&system.root, self.path);
-        let same = files::has_content(&system.root.path(self.path), &self.content, mode);
+        let mode = wanted_mode(&system.root, &self.path);
+        let same = files::has_content(&system.root.path(&self.path), &self.content, mode);
         Ok(if same {
             StepFinding::done()
         } else {
@@ -64,11 +65,7 @@ impl Step for WriteFileStep {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let path = system.root.path(self.path);
-        if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
-            files::create_dir(directory, 0o755)?;
-        }
-        replace_with_backup(&system.root, self.path, &self.content)?;
+        replace_with_backup(&system.root, &self.path, &self.content)?;
         Ok(Vec::new())
     }
 }
@@ -79,6 +76,10 @@ const GENERATED_HEADER: &[u8] = b"# Written by cias-firstboot";
 /// `.last` if we wrote it and an administrator may have changed it, otherwise as `.before`.
 pub(super) fn replace_with_backup(root: &Sysroot, path: &str, content: &[u8]) -> Result<()> {
     let file = root.path(path);
+    if let Some(directory) = file.parent().filter(|directory| !directory.exists()) {
+        files::create_dir(directory, 0o755)?;
+    }
+
     let mode = wanted_mode(root, path);
     if FULLY_GENERATED_FILES.contains(&path) && !files::has_content(&file, content, mode) {
         let is_ours = std::fs::read(&file).is_ok_and(|old| old.starts_with(GENERATED_HEADER));
@@ -128,7 +129,7 @@ impl Step for RemoveStrayFileStep {
     }
 }
 
-/// Gives the running system its name, because hostname.sh has already run in this boot.
+/// Gives the running system its name, because init has already set the old one in this boot.
 pub(super) struct SetHostNameStep(pub(super) String);
 
 impl Step for SetHostNameStep {
@@ -160,7 +161,7 @@ impl Step for SetHostNameStep {
 /// The name of the step [`ReleaseServicesStep`].
 pub(super) const RELEASE_STEP_NAME: &str = "release the services of Proxmox VE";
 
-/// Lets the held services start when their runlevel is entered.
+/// Lets the held services start later in the boot.
 pub(super) struct ReleaseServicesStep;
 
 impl Step for ReleaseServicesStep {
@@ -170,7 +171,7 @@ impl Step for ReleaseServicesStep {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let mut todo: Vec<String> = held_proxmox_services(&system.root)
-            .map(|service| format!("let {service} start in its runlevels"))
+            .map(|service| format!("let {service} start at boot"))
             .collect();
         if system.root.exists(HELD_SERVICES_FILE) {
             todo.push(format!("remove {HELD_SERVICES_FILE}"));

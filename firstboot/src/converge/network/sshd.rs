@@ -7,6 +7,7 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::System;
 use cias_platform::init::{self, ServiceAction};
+use cias_platform::network;
 use cias_site::Site;
 
 use crate::state::runtime;
@@ -21,6 +22,10 @@ const USE_DNS_LINES: &str =
 
 /// Is the keyword missing, or has sshd not read it yet?
 pub(super) fn is_due(system: &System, _site: &Site) -> Result<bool> {
+    if !network::of(&system.root).sshd_looks_up_clients() {
+        return Ok(false);
+    }
+
     let config = files::read_editable(&system.root.path(SSHD_CONFIG))?;
     Ok(
         config.is_some_and(|text| !sets_use_dns(&text))
@@ -46,7 +51,7 @@ pub(super) fn apply(system: &System, _site: &Site) -> Result<()> {
     if root.is_process_running("/var/run/sshd.pid", "sshd") {
         let failure = init::control(system, "ssh", ServiceAction::Reload)?;
         if let Some(stderr) = failure {
-            anyhow::bail!("`invoke-rc.d ssh reload` failed: {stderr}");
+            anyhow::bail!("sshd was not reloaded: {stderr}");
         }
     }
     files::remove(&root.path(RELOAD_PENDING_MARKER))

@@ -95,6 +95,9 @@ pub trait InitSystem: Sync {
     /// The services that have failed and were not started again. Empty where init does not know.
     fn failed_services(&self, system: &System) -> Result<Vec<String>>;
 
+    /// The command that prints the end of the system's log, if that is not a plain file.
+    fn print_log(&self) -> Option<Command>;
+
     /// The file whose text is shown above the login prompt.
     fn issue_file(&self) -> &'static str;
 

@@ -138,6 +138,12 @@ impl InitSystem for Systemd {
             .collect())
     }
 
+    /// About a megabyte, which may span several boots.
+    fn print_log(&self) -> Option<Command> {
+        let options = ["--no-pager", "--output=short-iso", "--lines=8000"];
+        Some(Command::new("journalctl").args(options))
+    }
+
     /// `pvebanner` overwrites `/etc/issue`, and agetty shows this file below that.
     fn issue_file(&self) -> &'static str {
         "/etc/issue.d/cias.issue"

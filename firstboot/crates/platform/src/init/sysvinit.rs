@@ -112,12 +112,19 @@ impl InitSystem for SysVInit {
         Ok(Vec::new())
     }
 
+    fn print_log(&self) -> Option<Command> {
+        None
+    }
+
     fn issue_file(&self) -> &'static str {
         "/etc/issue"
     }
 
-    fn log_advice(&self, _service: &str) -> String {
-        "/var/log/syslog".to_owned()
+    fn log_advice(&self, service: &str) -> String {
+        match service {
+            "postfix" => "/var/log/mail.log".to_owned(),
+            _ => "/var/log/syslog".to_owned(),
+        }
     }
 
     fn command_advice(&self, service: &str, verb: &str) -> String {

@@ -5,6 +5,22 @@ use cias_host::runner::table::ProgramSpec;
 /// Sorted by name.
 pub(super) const ROWS: &[ProgramSpec] = &[
     ProgramSpec {
+        program: "hwclock",
+        package: "util-linux-extra",
+        version: "2.41",
+        options: &["--systohc", "--utc"],
+        values: &[],
+        source: "hwclock(8)",
+    },
+    ProgramSpec {
+        program: "ifreload",
+        package: "ifupdown2",
+        version: "3.9.0",
+        options: &["-a"],
+        values: &[],
+        source: "facts-pve-9.md 6.3",
+    },
+    ProgramSpec {
         program: "iptables-legacy-restore",
         package: "iptables",
         version: "1.8.11",
@@ -19,6 +35,14 @@ pub(super) const ROWS: &[ProgramSpec] = &[
         options: &["-t"],
         values: &[("-t", &["filter"])],
         source: "iptables-save(8)",
+    },
+    ProgramSpec {
+        program: "journalctl",
+        package: "systemd",
+        version: "257",
+        options: &["--no-pager", "--output", "--lines"],
+        values: &[("--output", &["short-iso"])],
+        source: "journalctl(1)",
     },
     ProgramSpec {
         program: "systemctl",

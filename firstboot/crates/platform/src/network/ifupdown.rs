@@ -1,0 +1,71 @@
+//! ifupdown 0.7 and udev 175, as Debian 7 has them.
+
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+use cias_host::interfaces::{BOND, BRIDGE};
+use cias_host::render::render;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use serde_json::json;
+
+use super::{NetworkStack, NicName};
+
+/// The udev rules that name the NICs.
+pub const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/70-persistent-net.rules";
+
+pub(super) struct Ifupdown;
+
+impl NetworkStack for Ifupdown {
+    fn interfaces_template(&self) -> &'static str {
+        include_str!("../../../../../overlay/templates/interfaces.j2")
+    }
+
+    fn included_dir(&self) -> Option<&'static str> {
+        None
+    }
+
+    fn nic_name_files(&self, names: &[NicName]) -> Result<Vec<(String, String)>> {
+        let rules = render(
+            "70-persistent-net.rules",
+            include_str!("../../../../../overlay/templates/70-persistent-net.rules.j2"),
+            json!({ "rules": names }),
+        )?;
+        Ok(vec![(UDEV_RULES_FILE.to_owned(), rules)])
+    }
+
+    fn nic_name_stem(&self) -> &'static str {
+        "eth"
+    }
+
+    fn apply_address(&self, system: &System, _address: Ipv4Addr) -> Result<()> {
+        replace_bridge(system, [BRIDGE])
+    }
+
+    fn apply_interfaces(&self, system: &System, guest_bridges: &[String]) -> Result<()> {
+        let guest_bridges = guest_bridges.iter().map(String::as_str);
+        replace_bridge(system, [BOND, BRIDGE].into_iter().chain(guest_bridges))
+    }
+
+    fn sshd_looks_up_clients(&self) -> bool {
+        true
+    }
+
+    /// cman needs multicast, which the doctor tests directly.
+    fn bond_problem(&self, _root: &Sysroot) -> Option<String> {
+        None
+    }
+}
+
+/// Takes the bridge down, and brings the `interfaces` up in their order.
+fn replace_bridge<'a>(
+    system: &System,
+    interfaces: impl IntoIterator<Item = &'a str>,
+) -> Result<()> {
+    // The bridge may be down already; what counts is that it comes up by the new file.
+    system.runner.output(&Command::new("ifdown").arg(BRIDGE))?;
+    for interface in interfaces {
+        system.runner.run(&Command::new("ifup").arg(interface))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! How a node's network is configured: the dialect of `/etc/network/interfaces`, the files that
+//! keep the NICs' names, and the commands that apply a change.
+
+mod ifupdown;
+mod ifupdown2;
+pub mod pve_firewall;
+
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+pub use ifupdown::UDEV_RULES_FILE;
+use serde::Serialize;
+
+use crate::Platform;
+
+/// The name that a NIC is to keep, and what the NIC is recognised by.
+#[derive(Debug, Serialize)]
+pub struct NicName<'a> {
+    pub name: String,
+    pub driver: &'a str,
+    pub mac: Option<&'a str>,
+    /// The PCI path, such as `0000:02:00.0`.
+    pub path: Option<&'a str>,
+}
+
+/// What differs between Debian 7's network and Debian 13's.
+pub trait NetworkStack: Sync {
+    /// The template of `/etc/network/interfaces`.
+    fn interfaces_template(&self) -> &'static str;
+
+    /// The directory of further interface files that the template includes, if it has one.
+    fn included_dir(&self) -> Option<&'static str>;
+
+    /// Path and text of the files that give the NICs their `names` from the next boot on.
+    fn nic_name_files(&self, names: &[NicName]) -> Result<Vec<(String, String)>>;
+
+    /// With a number after it, the name for a NIC that has no usable one.
+    fn nic_name_stem(&self) -> &'static str;
+
+    /// Gives the bridge the `address` that its stanza has just got.
+    fn apply_address(&self, system: &System, address: Ipv4Addr) -> Result<()>;
+
+    /// Changes from an administrator's interfaces to ours, which have the bond and `guest_bridges`.
+    fn apply_interfaces(&self, system: &System, guest_bridges: &[String]) -> Result<()>;
+
+    /// Whether sshd asks a name server about each client, unless it is told not to.
+    fn sshd_looks_up_clients(&self) -> bool;
+
+    /// What is wrong with the running bond for the cluster's traffic, and what to do about it.
+    fn bond_problem(&self, root: &Sysroot) -> Option<String>;
+}
+
+/// The network stack of the machine at `root`.
+pub fn of(root: &Sysroot) -> &'static dyn NetworkStack {
+    match Platform::of(root) {
+        Platform::Pve3 => &ifupdown::Ifupdown,
+        Platform::Pve9 => &ifupdown2::Ifupdown2,
+    }
+}
