@@ -22,7 +22,9 @@ const RECONNECT_PAUSE: Duration = Duration::from_secs(3);
 /// How often the other members' daemons and the configuration's copy are looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often corosync is asked although it has reported no change.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How long after a change corosync is asked at each poll, as the quorum may follow later.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
 
 pub struct CorosyncMembership {
     host: Host,
@@ -31,6 +33,7 @@ pub struct CorosyncMembership {
     /// The last answer of corosync.
     view: MembershipView,
     asked_at: Option<Instant>,
+    changed_at: Instant,
 }
 
 impl CorosyncMembership {
@@ -40,6 +43,7 @@ impl CorosyncMembership {
             changes: None,
             view: MembershipView::default(),
             asked_at: None,
+            changed_at: Instant::now(),
         }
     }
 
@@ -75,11 +79,19 @@ impl CorosyncMembership {
         };
 
         match changes.recv_timeout(POLL_INTERVAL) {
-            Ok(()) => changes.try_iter().for_each(drop),
+            Ok(()) => {
+                changes.try_iter().for_each(drop);
+                self.changed_at = Instant::now();
+            }
             Err(RecvTimeoutError::Disconnected) => self.changes = None,
             Err(RecvTimeoutError::Timeout) => {
                 let is_old = |time: Instant| time.elapsed() > REFRESH_INTERVAL;
-                return self.asked_at.is_none_or(is_old) || self.awaits_reload();
+                // The monitor reports only new members and lost ones, not what `pvecm expected`
+                // or a reload does to the quorum.
+                return !self.view.quorate
+                    || self.changed_at.elapsed() < SETTLING_TIME
+                    || self.asked_at.is_none_or(is_old)
+                    || self.awaits_reload();
             }
         }
         true
@@ -105,7 +117,11 @@ impl CorosyncMembership {
 impl MembershipSource for CorosyncMembership {
     fn next_view(&mut self) -> MembershipView {
         if self.wait_for_change() {
-            self.view = self.ask_corosync().unwrap_or_default();
+            let view = self.ask_corosync().unwrap_or_default();
+            if view != self.view {
+                self.changed_at = Instant::now();
+            }
+            self.view = view;
             self.asked_at = Some(Instant::now());
         }
 
