@@ -94,7 +94,12 @@ const OTHER_PACKAGES: [StockPackage; 7] = [
         name: "pve-ha-manager",
         version: "5.2.0",
         depends: "pve-container, qemu-server",
-        programs: &[],
+        programs: &[
+            "sbin/ha-manager",
+            "sbin/pve-ha-crm",
+            "sbin/pve-ha-lrm",
+            "sbin/watchdog-mux",
+        ],
         units: &[
             node_file!("pve-ha-crm.service"),
             node_file!("pve-ha-lrm.service"),

@@ -11,6 +11,7 @@
 
 pub mod corosync_conf;
 mod guests;
+pub mod ha;
 mod lock;
 pub mod membership;
 mod nodes;
@@ -39,6 +40,10 @@ pub fn run(args: Args) -> Result<u8> {
         "vma" => return crate::vma::run(args),
         "kvm" => return crate::guests::kvm::run(args),
         "pvebanner" => return write_banner(&host),
+        "pve-ha-crm" => return ha::crm::run(&host),
+        "pve-ha-lrm" => return ha::lrm::run(&host),
+        "watchdog-mux" => return ha::watchdog::run_multiplexer(&host),
+        "ha-manager" => ha::tool::run,
         "pvecm" => pvecm::run,
         "pvesm" => pvesm::run,
         "pvesh" => pvesh::run,

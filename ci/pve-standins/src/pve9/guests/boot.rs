@@ -10,13 +10,14 @@ use crate::etc_pve;
 use crate::guests::Guest;
 use crate::guests::startall::startup_number;
 use crate::host::Host;
-use crate::pve9::nodes;
+use crate::pve9::{ha, nodes};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(3);
 
-/// This node's guests, in the order in which they start.
+/// This node's guests, in the order in which they start. Those of HA are left to it.
 fn boot_sequence(host: &Host) -> Vec<Guest> {
     let mut guests = all_local(host);
+    guests.retain(|guest| !ha::is_managed(host, guest.id));
     guests.sort_by_key(|guest| {
         startup_number(guest, "order=")
             .or_else(|| startup_number(guest, ""))

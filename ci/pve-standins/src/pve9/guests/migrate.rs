@@ -23,7 +23,8 @@ fn log(text: &str) {
     println!("{} {text}", clock::date_and_time());
 }
 
-pub fn run(host: &Host, guest: &Guest, options: &Options) -> Result<()> {
+/// Returns the target, unless the command line is refused at once.
+pub fn check_request(host: &Host, guest: &Guest, options: &Options) -> Result<Node> {
     let target = options.text("target");
     if target == host.name() {
         return Err(options.invalid("target", "target is local node."));
@@ -47,7 +48,7 @@ pub fn run(host: &Host, guest: &Guest, options: &Options) -> Result<()> {
             );
         }
     }
-    migrate(host, guest, &target, options.is_on("with-local-disks"))
+    Ok(target)
 }
 
 /// Moves a guest, which runs on the target if it ran here.

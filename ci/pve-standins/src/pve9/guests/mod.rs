@@ -2,7 +2,7 @@
 //! source; no transcript has a running guest.
 
 pub mod boot;
-mod migrate;
+pub mod migrate;
 pub mod pct;
 pub mod qm;
 pub mod restore;
@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::options::Options;
-use super::{nodes, storage};
+use super::{ha, nodes, storage};
 use crate::db::vm::GuestKind;
 use crate::failure::die;
 use crate::guests::config::{Drive, VmConfig};
@@ -49,7 +49,7 @@ pub fn find(host: &Host, kind: GuestKind, id: u32) -> Result<Guest> {
 }
 
 /// The virtual machines and containers of this node, by VMID.
-fn all_local(host: &Host) -> Vec<Guest> {
+pub fn all_local(host: &Host) -> Vec<Guest> {
     let mut guests = local_guests(host, GuestKind::Qemu);
     guests.extend(local_guests(host, GuestKind::Lxc));
     guests.sort_by_key(|guest| guest.id);
@@ -170,12 +170,19 @@ pub fn shut_down_or_stop(host: &Host, guest: &Guest, limit: Duration) -> Result<
 /// The commands that `qm` and `pct` have in common.
 fn run_common(host: &Host, kind: GuestKind, command: &str, options: &Options) -> Result<()> {
     let guest = find(host, kind, vmid(options)?)?;
+    if ha::is_managed(host, guest.id) && ask_ha(host, &guest, command, options)? {
+        return Ok(());
+    }
+
     match command {
         "status" => println!("status: {}", state(host, &guest)),
         "config" => print!("{}", guest.config().without_snapshots()),
         "unlock" => guest.set_lock(None)?,
         "start" => start(host, &guest)?,
-        "migrate" => migrate::run(host, &guest, options)?,
+        "migrate" => {
+            let target = migrate::check_request(host, &guest, options)?;
+            migrate::migrate(host, &guest, &target, options.is_on("with-local-disks"))?;
+        }
         "destroy" => destroy(host, &guest)?,
         _ => {
             if kind == GuestKind::Lxc {
@@ -195,6 +202,36 @@ fn run_common(host: &Host, kind: GuestKind, command: &str, options: &Options) ->
         }
     }
     Ok(())
+}
+
+/// For a guest of HA, a command only asks the manager, and returns before anything has happened.
+/// Returns whether the command is such a one.
+fn ask_ha(host: &Host, guest: &Guest, command: &str, options: &Options) -> Result<bool> {
+    let subject = format!("{} {}", noun(guest.kind), guest.id);
+    let resource = ha::resource_id(guest.kind, guest.id);
+    match command {
+        "start" => {
+            nodes::require_quorum(host)?;
+            println!("Requesting HA start for {subject}");
+            ha::request_state(host, &resource, "started")?;
+        }
+        "stop" | "shutdown" => {
+            println!("Requesting HA stop for {subject}");
+            let default = if command == "stop" { "0" } else { "60" };
+            let limit = options.get("timeout").unwrap_or(default);
+            ha::queue_command(host, &format!("stop {resource} {limit}"))?;
+        }
+        "migrate" => {
+            let target = migrate::check_request(host, guest, options)?.name;
+            println!("Requesting HA migration for {subject} to node {target}");
+            ha::queue_command(host, &format!("migrate {resource} {target}"))?;
+        }
+        "destroy" => {
+            bail!("unable to remove {subject} - used in HA resources and purge parameter not set.")
+        }
+        _ => return Ok(false),
+    }
+    Ok(true)
 }
 
 fn destroy(host: &Host, guest: &Guest) -> Result<()> {

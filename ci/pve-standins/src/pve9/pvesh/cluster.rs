@@ -10,7 +10,7 @@ use crate::db::vm::GuestKind;
 use crate::host::Host;
 use crate::pve9::nodes::{self, Node};
 use crate::pve9::options::Options;
-use crate::pve9::{guests, read_json};
+use crate::pve9::{guests, ha, read_json};
 
 pub fn status(host: &Host) -> Vec<Value> {
     let mut entries = Vec::new();
@@ -69,6 +69,7 @@ pub fn resources(host: &Host, options: &Options) -> Result<Vec<Value>> {
             .flat_map(|node| reported_guests(host, node))
             .collect();
 
+        let services = ha::status::ManagerStatus::read(host).service_status;
         for (id, guest) in &guests {
             let report = reports.iter().find(|report| report["vmid"] == *id);
             let mut entry = report.map_or_else(|| json!({"status": "unknown"}), Value::clone);
@@ -77,6 +78,9 @@ pub fn resources(host: &Host, options: &Options) -> Result<Vec<Value>> {
             entry["type"] = kind;
             entry["vmid"] = (*id).into();
             entry["node"] = guest.node.as_str().into();
+            if let Some(service) = services.get(&ha::resource_id(guest.kind, *id)) {
+                entry["hastate"] = json!(service.state);
+            }
             entries.push(entry);
         }
     }

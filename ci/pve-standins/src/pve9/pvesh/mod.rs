@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::guests::{self, boot};
+use super::ha;
 use super::options::Options;
 use crate::args::Args;
 use crate::db::vm::GuestKind;
@@ -56,6 +57,7 @@ fn call(host: &Host, method: &str, path: &str, args: &[String]) -> Result<Option
             ["cluster", "backup"] => backup::list(host).into(),
             ["cluster", "backup", id] => backup::find(host, id)?,
             ["cluster", "status"] => cluster::status(host).into(),
+            ["cluster", "ha", "status", "current"] => ha::tool::current_status(host).into(),
             ["cluster", "resources"] => cluster::resources(host, &options)?.into(),
             ["nodes", node, "qemu"] if is_local(node) => guests::list(host, GuestKind::Qemu).into(),
             ["nodes", node, "lxc"] if is_local(node) => guests::list(host, GuestKind::Lxc).into(),

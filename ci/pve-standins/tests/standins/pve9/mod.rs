@@ -2,6 +2,7 @@
 
 mod contract;
 mod guests;
+mod ha;
 mod storages;
 #[path = "../../transcripts/pve-9/reader.rs"]
 mod transcripts;
@@ -25,7 +26,7 @@ case $* in
     'start corosync pve-cluster') pmxcfs && touch corosync-runs && { (sleep 0.3; update-views) >/dev/null 2>&1 & } ;;
     'start pve-cluster' | 'enable -q --now pve-cluster') pmxcfs ;;
     'is-active corosync') [ -e corosync-runs ] && echo active || { echo inactive; exit 3; } ;;
-    reset-failed* | reload-or-restart*) ;;
+    reset-failed* | *list-jobs | reload-or-restart*) ;;
     *) exit 99 ;;
 esac"#;
 
@@ -90,7 +91,7 @@ fn install(count: usize) -> Lab {
         ] {
             lab.install_script(name, path, text);
         }
-        for program in ["pct", "pvesh"] {
+        for program in ["ha-manager", "pct", "pvesh"] {
             symlink(STANDINS_PROGRAM, lab.path(name, "bin").join(program)).unwrap();
         }
 
@@ -129,7 +130,10 @@ fn wait_for_members(lab: &Lab, node: &str, online: usize, is_quorate: bool) {
 
 /// A cluster with the shared storage `a_mfs`, and a `local` that takes guests.
 fn cluster(count: usize) -> Lab {
-    let lab = install(count);
+    form_cluster(install(count))
+}
+
+fn form_cluster(lab: Lab) -> Lab {
     boot(&lab, "node1");
     lab.must_run("node1", "pvecm create C && pvecm updatecerts");
     for node in &lab.nodes[1..] {
@@ -137,7 +141,7 @@ fn cluster(count: usize) -> Lab {
         lab.write(node.name, "root/.ssh/known_hosts", "");
         lab.must_run(node.name, "pvecm add 10.254.0.1 --use_ssh 1");
     }
-    wait_for_members(&lab, "node1", count, true);
+    wait_for_members(&lab, "node1", lab.nodes.len(), true);
     lab.must_run(
         "node1",
         "pvesm add dir a_mfs -path /mnt/mfs/a -content images,rootdir,backup -shared 1 \

@@ -1,0 +1,168 @@
+//! A stand-in for `pve-ha-lrm`, which starts, stops and moves this node's resources as the manager
+//! asks. Read in the source. It does one thing at a time.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::status::{ManagerStatus, Mode, NodeReport, Outcome, Service, ServiceState};
+use super::watchdog::GuardedLock;
+use super::{StopRequest, agent_lock_name, resource_id, scaled};
+use crate::db::vm::GuestKind;
+use crate::etc_pve;
+use crate::guests::Guest;
+use crate::host::Host;
+use crate::pve9::guests::{self, migrate};
+use crate::pve9::{nodes, read_text};
+
+/// How long a daemon that is to stop tries to renew its lock. Its node is reset before that.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(1);
+
+struct Agent<'a> {
+    host: &'a Host,
+    lock: GuardedLock,
+    report: NodeReport,
+}
+
+pub fn run(host: &Host) -> Result<u8> {
+    let stop = StopRequest::catch()?;
+    let mut agent = Agent {
+        host,
+        lock: GuardedLock::new(agent_lock_name(&host.name())),
+        report: NodeReport::default(),
+    };
+    while !stop.is_made() {
+        if let Err(error) = agent.round(None) {
+            crate::log(&format!("{error:#}"));
+        }
+        stop.pause();
+    }
+
+    let mode = agent.prepare_stop()?;
+    let mut last_success = Instant::now();
+    loop {
+        match agent.round(Some(mode)) {
+            Ok(()) => last_success = Instant::now(),
+            Err(error) => crate::log(&format!("{error:#}")),
+        }
+        let has_resources = ManagerStatus::read(host).active_count(&host.name()) > 0;
+        if !agent.lock.is_held() || !has_resources || mode == Mode::Shutdown {
+            agent.lock.release(host)?;
+            return Ok(0);
+        }
+        ensure!(
+            last_success.elapsed() < scaled(STOP_TIMEOUT),
+            "lost agent lock and restart request for over 90 seconds - giving up!"
+        );
+        stop.pause();
+    }
+}
+
+impl Agent<'_> {
+    /// Chooses the mode in which the daemon stops. At a shutdown, stops the resources too.
+    fn prepare_stop(&self) -> Result<Mode> {
+        let jobs = self.host.command("systemctl").arg("list-jobs").output()?;
+        let jobs = String::from_utf8_lossy(&jobs.stdout);
+        if !jobs.contains("shutdown.target") {
+            return Ok(Mode::Restart);
+        }
+
+        let settings = read_text(self.host, "/etc/pve/datacenter.cfg");
+        let has_policy = |name: &str| settings.contains(&format!("shutdown_policy={name}"));
+        if has_policy("migrate") {
+            return Ok(Mode::Maintenance);
+        }
+        for guest in guests::all_local(self.host) {
+            if super::is_managed(self.host, guest.id) {
+                guests::shut_down_or_stop(self.host, &guest, SHUTDOWN_TIMEOUT)?;
+            }
+        }
+
+        let is_reboot = jobs.contains("reboot.target");
+        if has_policy("freeze") || (is_reboot && !has_policy("failover")) {
+            Ok(Mode::Restart)
+        } else {
+            Ok(Mode::Shutdown)
+        }
+    }
+
+    /// `stop_mode` is given once the daemon is to stop.
+    fn round(&mut self, stop_mode: Option<Mode>) -> Result<()> {
+        let (host, me) = (self.host, self.host.name());
+        if !etc_pve::is_quorate(host) {
+            ensure!(!self.lock.is_held(), "lost the agent lock: no quorum");
+            return Ok(());
+        }
+
+        let status = ManagerStatus::read(host);
+        let has_resources = status.active_count(&me) > 0;
+        self.report.mode = if status.wants_maintenance_of(&me) {
+            Mode::Maintenance
+        } else {
+            stop_mode.unwrap_or_default()
+        };
+
+        ensure!(!status.is_fencing(&me), "node needs to be fenced");
+        if self.report.mode == Mode::Maintenance && !has_resources {
+            self.lock.release(host)?;
+        } else if self.lock.is_held() || (has_resources && stop_mode.is_none()) {
+            self.lock.renew(host)?;
+        }
+
+        let is_working = matches!(self.report.mode, Mode::Active | Mode::Maintenance);
+        if self.lock.is_held() && is_working {
+            self.carry_out_requests(&status);
+        }
+        self.report.state = match self.report.mode {
+            Mode::Maintenance => "maintenance",
+            _ if self.lock.is_held() => "active",
+            _ => "wait_for_agent_lock",
+        }
+        .to_owned();
+        self.report.write(host)
+    }
+
+    fn carry_out_requests(&mut self, status: &ManagerStatus) {
+        let services = &status.service_status;
+        let results = &mut self.report.results;
+        results.retain(|uid, _| services.values().any(|service| service.uid == *uid));
+
+        for guest in guests::all_local(self.host) {
+            let id = resource_id(guest.kind, guest.id);
+            let Some(service) = services.get(&id).filter(|s| s.node == self.host.name()) else {
+                continue;
+            };
+            // A resource that is to run is started again whenever it is found stopped.
+            let is_repeated = service.state == ServiceState::Started;
+            let outcome = results.get(&service.uid);
+            if outcome.is_some_and(|outcome| outcome.exit_code != 0 || !is_repeated) {
+                continue;
+            }
+
+            let result = carry_out(self.host, &guest, service);
+            if let Err(error) = &result {
+                crate::log(&format!("service {id}: {error:#}"));
+            }
+            let exit_code = u8::from(result.is_err());
+            results.insert(service.uid.clone(), Outcome { sid: id, exit_code });
+        }
+    }
+}
+
+fn carry_out(host: &Host, guest: &Guest, service: &Service) -> Result<()> {
+    let stop = || guests::shut_down_or_stop(host, guest, SHUTDOWN_TIMEOUT);
+    match service.state {
+        ServiceState::Started if guest.pid(host).is_none() => guests::start(host, guest),
+        ServiceState::RequestStop => stop(),
+        ServiceState::Migrate | ServiceState::Relocate => {
+            let target = nodes::find(host, service.target.as_deref().context("no target")?)?;
+            // The target's daemon starts what cannot move while it runs.
+            if service.state == ServiceState::Relocate || guest.kind != GuestKind::Qemu {
+                stop()?;
+            }
+            migrate::migrate(host, guest, &target, true)
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,124 @@
+//! High availability, at five times its speed. No transcript shows it.
+
+use std::process::{Child, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::{assert_refused, form_cluster, install, output_of};
+use crate::lab::Lab;
+use crate::support::{STANDINS_PROGRAM, needs_fuse, wait_until};
+
+/// The reset of a test's node ends its guests, and leaves a mark.
+const FAKE_REBOOT: &str = "cd \"$PVE_STANDINS_ROOT\"; kill $(cat var/run/*/*.pid); touch was-reset";
+
+struct Daemon(Child);
+
+impl Daemon {
+    fn start(lab: &Lab, node: &str, name: &str) -> Self {
+        let mut command = lab.program(node, STANDINS_PROGRAM);
+        command
+            .arg(name)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        Self(command.spawn().unwrap())
+    }
+
+    /// Stops the daemon as systemd does.
+    fn stop(mut self) {
+        kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM).unwrap();
+        wait_until("the daemon's end", || self.0.try_wait().unwrap().is_some());
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Two nodes, of which the first manages and the second has the resource vm:101. The last daemon is
+/// the second node's pve-ha-lrm.
+fn cluster_with_resource() -> (Lab, Vec<Daemon>) {
+    let lab = install(2);
+    for node in ["node1", "node2"] {
+        lab.write(node, "etc/pve-standins-speed", "5");
+        lab.install_script(node, "usr/sbin/reboot", FAKE_REBOOT);
+        lab.must_run(node, "mkdir run");
+    }
+    let lab = form_cluster(lab);
+    let daemons = [
+        ("node1", "watchdog-mux"),
+        ("node2", "watchdog-mux"),
+        ("node1", "pve-ha-crm"),
+        ("node1", "pve-ha-lrm"),
+        ("node2", "pve-ha-lrm"),
+    ];
+    let daemons = daemons.map(|(node, name)| Daemon::start(&lab, node, name));
+
+    lab.must_run(
+        "node2",
+        "qm create 101 -virtio0 a_mfs:0.001 && ha-manager add 101 --comment a:b",
+    );
+    wait_for_service(&lab, "node2, started");
+    (lab, daemons.into())
+}
+
+fn wait_for_service(lab: &Lab, node_and_state: &str) {
+    let line = format!("service vm:101 ({node_and_state})");
+    wait_until(&line, || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        output_of(lab, "node1", "ha-manager status").contains(&line)
+    });
+}
+
+#[test]
+fn a_resource_moves_only_after_its_cut_off_node_was_reset() {
+    needs_fuse!();
+    let (lab, _daemons) = cluster_with_resource();
+    lab.must_run("node2", "touch alone && update-views");
+
+    wait_until("the move", || {
+        lab.path("node1", "etc/pve/qemu-server/101.conf").exists()
+    });
+    assert!(lab.path("node2", "was-reset").exists());
+    wait_for_service(&lab, "node1, started");
+    assert_eq!(
+        output_of(&lab, "node1", "qm status 101"),
+        "status: running\n"
+    );
+    assert!(!lab.path("node1", "was-reset").exists());
+}
+
+#[test]
+fn commands_ask_the_manager_and_a_stopped_daemon_disarms_the_watchdog() {
+    needs_fuse!();
+    let (lab, mut daemons) = cluster_with_resource();
+    let run = |line: &str| output_of(&lab, "node2", line);
+    assert_eq!(
+        lab.read("node2", "etc/pve/ha/resources.cfg"),
+        "vm: 101\n\tcomment a%3Ab\n\n"
+    );
+    assert_refused(&lab, "node2", "ha-manager add vm:101", "already defined");
+
+    run("ha-manager crm-command node-maintenance enable node2");
+    wait_for_service(&lab, "node1, started");
+    run("ha-manager crm-command node-maintenance disable node2");
+    wait_for_service(&lab, "node2, started");
+
+    assert_eq!(run("qm shutdown 101"), "Requesting HA stop for VM 101\n");
+    wait_for_service(&lab, "node2, stopped");
+    assert_eq!(run("qm start 101"), "Requesting HA start for VM 101\n");
+    wait_for_service(&lab, "node2, started");
+
+    let marker = lab.path("node2", "run/watchdog-mux.active");
+    assert!(marker.exists());
+    daemons.pop().unwrap().stop();
+    wait_for_service(&lab, "node2, freeze");
+    assert!(!marker.exists() && !lab.path("node2", "was-reset").exists());
+    assert_eq!(
+        run("ha-manager remove vm:101 && qm status 101"),
+        "status: running\n"
+    );
+}
