@@ -1,6 +1,5 @@
 //! Calls the function that implements the parsed command.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -13,7 +12,6 @@ use cias_host::system::{Sysroot, System};
 use cias_machine::facts::disks::DiskSource;
 use cias_machine::install::survey::Survey;
 use cias_machine::install::{postinstall, preinstall, unattended};
-use cias_site::region::REGION_PATH;
 
 use super::print::{print, print_coloured, print_line};
 use crate::cli::{self, Cli, Command};
@@ -104,7 +102,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             })
         }
         Command::Simulate(options) => simulate(&options),
-        Command::Install => install(),
+        Command::Install => install(&root),
         Command::Preinstall(args) => run_preinstall(args),
         Command::Postinstall(args) => run_postinstall(args),
     }
@@ -170,12 +168,12 @@ fn facts(root: &Sysroot, output: cli::OutputArgs) -> Result<()> {
     print(output.json, &survey, || survey.report.to_text())
 }
 
-fn install() -> Result<()> {
+fn install(root: &Sysroot) -> Result<()> {
     // The installation itself reports a site that cannot be read.
-    let site = preinstall::read_site_region(Path::new(REGION_PATH)).ok();
-    let announcer = site.and_then(|(_, site)| InstallAnnouncer::start(&Sysroot::default(), site));
+    let site = preinstall::read_site_region(&unattended::region_path(root)).ok();
+    let announcer = site.and_then(|(_, site)| InstallAnnouncer::start(root, site));
 
-    unattended::install(|progress| {
+    unattended::install(root, |progress| {
         if let Some(announcer) = &announcer {
             announcer.update(progress);
         }
@@ -203,7 +201,8 @@ fn run_postinstall(args: cli::PostinstallArgs) -> Result<()> {
     let runner = HostRunner::with_command_log(cias_platform::programs::selected(), |line| {
         eprintln!("{}", cias_host::text::line(line));
     });
-    postinstall::postinstall(&options, &runner)
+    postinstall::postinstall(&options, &runner)?;
+    Ok(())
 }
 
 fn enrol(root: &Sysroot, command: cli::EnrolCommand) -> Result<()> {

@@ -57,6 +57,64 @@ fn fstab(machine: &Machine) -> String {
 }
 
 #[test]
+fn ext4_is_an_option_that_changes_no_existing_disk_and_large_sectors_work() {
+    needs_root!();
+    let mut machine = node();
+    machine.add_with_sector_size("eda", GIB, 4096, |_| ());
+    boot(&machine, &site_with(""));
+    machine.unmount_all();
+
+    machine.add_with_sector_size("edb", GIB, 4096, |_| ());
+    let (todo, warnings) = boot(&machine, &site_with("[disks]\nfilesystem = \"ext4\"\n"));
+    assert_eq!(
+        todo[1],
+        "format /dev/edb, 1.0 GB as ext4 and mount it at /data/disk2"
+    );
+    assert_eq!(warnings, Vec::<String>::new());
+
+    // Each disk keeps its file system, whatever the site says later.
+    machine.unmount_all();
+    boot(&machine, &site_with(""));
+    for (name, point, kind) in [
+        ("eda", "/data/disk1", SignatureKind::Ext3),
+        ("edb", "/data/disk2", SignatureKind::Ext4),
+    ] {
+        let found = disk(&machine, name);
+        assert_eq!(found.sector_size, 4096);
+        assert_eq!(found.contents.signatures()[0].kind, kind);
+        assert_eq!(found.mounts, [point]);
+        assert!(fstab(&machine).contains(&format!(" {point} {kind} noatime,nofail 0 0\n")));
+    }
+}
+
+#[test]
+fn a_missing_disk_does_not_stop_systemd() {
+    needs_root!();
+    let mut machine = node();
+    cias_platform::testing::mark_as_pve9(&machine.system().root);
+    machine.add("eda", GIB, |_| ());
+    boot(&machine, &site_with(""));
+    let wanted = " /data/disk1 ext3 noatime,nofail,x-systemd.device-timeout=30s,x-systemd.before=";
+    assert!(fstab(&machine).contains(wanted), "{}", fstab(&machine));
+}
+
+#[test]
+fn a_site_can_leave_its_data_disks_untouched() {
+    needs_root!();
+    let mut machine = node();
+    machine.add("eda", GIB, |_| ());
+    machine.add("edb", GIB, |file| put_signature(file, "lvm"));
+    let before = machine.fingerprints();
+
+    let site = site_with("[disks]\nenable = false\nwipe = \"all\"\n");
+    let step = DataDisks::new(&site).with_extra_devices(machine.names());
+    step.apply(&machine.system()).unwrap();
+    assert_eq!(boot(&machine, &site), (Vec::new(), Vec::new()));
+    assert_eq!(machine.fingerprints(), before);
+    assert_eq!(fstab(&machine), FSTAB);
+}
+
+#[test]
 fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
     needs_root!();
     let mut machine = node();

@@ -5,6 +5,7 @@
 mod address_assignment;
 mod address_conflict;
 mod agent;
+mod auto_installer;
 mod changed_hardware;
 mod data_disks;
 mod drive_cache;

@@ -4,9 +4,11 @@
 use std::fs;
 
 use cias_host::needs_root;
+use cias_machine::install::preinstall::disk_rules::DiskRules;
 use cias_machine::install::preinstall::system_disk_filter;
 use cias_machine::install::survey::Survey;
 use cias_machine::install::survey::forecast::forecast_install;
+use cias_platform::Platform;
 
 use crate::support::installer::{
     self, GIB, PARTITION, decide, installer, named, prepare_boot_partition, put_boot_partition,
@@ -28,7 +30,8 @@ fn assert_forecast_matches(machine: &Machine, survey: &Survey, more: &str) -> St
     let reinstall = fs::read_to_string(machine.root().join("proc/cmdline"))
         .unwrap()
         .contains("cias.reinstall");
-    let foreseen = forecast_install(survey, system_disk_filter(&site, None), reinstall);
+    let rules = DiskRules::new(Platform::Pve3, false, &site.install);
+    let foreseen = forecast_install(survey, system_disk_filter(&site, None), rules, reinstall);
     match (decide(machine), foreseen.system_disk) {
         (Ok(decided), Ok(chosen)) => {
             assert_eq!(

@@ -150,6 +150,17 @@ impl Machine {
         self.attach(name, size, prepare, &["-P"]);
     }
 
+    /// As [`Self::add`], with logical sectors of `sector_size` bytes.
+    pub fn add_with_sector_size(
+        &mut self,
+        name: &str,
+        size: u64,
+        sector_size: u32,
+        prepare: impl FnOnce(&mut File),
+    ) {
+        self.attach(name, size, prepare, &["-P", "-b", &sector_size.to_string()]);
+    }
+
     pub fn add_read_only(&mut self, name: &str, size: u64) {
         self.attach(name, size, |_| (), &["-r"]);
     }

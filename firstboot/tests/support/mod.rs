@@ -1,5 +1,6 @@
 //! Shared test support: simulated nodes, disks and networks.
 
+pub mod auto_installer;
 pub mod by_hand;
 pub mod installer;
 pub mod loop_devices;

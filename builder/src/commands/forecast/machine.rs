@@ -7,9 +7,11 @@ use cias_machine::eligibility::{PINNED_PRIORITY, eligibility};
 use cias_machine::facts::disks::{Disk, DiskSignatures};
 use cias_machine::facts::{Hardware, Nic, ServerFacts, minimum};
 use cias_machine::install::preinstall;
+use cias_machine::install::preinstall::disk_rules::DiskRules;
 use cias_machine::install::preinstall::preconditions;
 use cias_machine::install::survey::forecast::ChosenDisk;
 use cias_machine::install::survey::{Survey, forecast};
+use cias_platform::Platform;
 use cias_site::{HardwareId, NodeIdentity, Site, installed};
 use serde::Serialize;
 
@@ -105,6 +107,7 @@ impl ServerForecast {
     /// Predicts what `site`, which was read from `site_file`, means for the server of `survey`.
     /// Fails if the site file contradicts itself about this server.
     pub(crate) fn new(
+        platform: Platform,
         site: &Site,
         site_file: &str,
         facts: String,
@@ -122,7 +125,8 @@ impl ServerForecast {
             .with_context(|| facts.clone())?;
 
         let filter = preinstall::system_disk_filter(site, entry);
-        let foreseen = forecast::forecast_install(survey, filter, reinstall);
+        let rules = DiskRules::new(platform, survey.installer.by_uefi, &site.install);
+        let foreseen = forecast::forecast_install(survey, filter, rules, reinstall);
         let (system, refusal) = match foreseen
             .system_disk
             .and_then(|disk| preconditions::check_has_nic(&server_facts).map(|()| disk))
@@ -131,9 +135,9 @@ impl ServerForecast {
             Err(error) => (None, Some(format!("{error:#}"))),
         };
 
-        let items = system
-            .as_ref()
-            .map_or_else(Vec::new, |system| plan_data_disks(site, survey, system));
+        let items = system.as_ref().map_or_else(Vec::new, |system| {
+            plan_data_disks(platform, site, survey, system)
+        });
         let node = if site.is_founder(&hardware_id) {
             Some(site.founder_identity(entry))
         } else {
@@ -148,7 +152,14 @@ impl ServerForecast {
                 system,
             )
         });
-        let unknown = uncertainties::list(survey, filter, system.as_ref(), &items, reinstall);
+        let unknown = uncertainties::list(
+            rules.installer,
+            survey,
+            filter,
+            system.as_ref(),
+            &items,
+            reinstall,
+        );
 
         let Hardware {
             vendor,
@@ -181,6 +192,7 @@ impl ServerForecast {
 
 /// What the first boot of the installed system does with each disk.
 fn plan_data_disks(
+    platform: Platform,
     site: &Site,
     survey: &Survey,
     system: &ChosenDisk,
@@ -206,7 +218,13 @@ fn plan_data_disks(
     });
     let disks_at_boot: Vec<Disk> = disks_at_boot.collect();
 
-    let policy = DataDiskPolicy::new(&site.disks, &site.secrets.key, Vec::new(), Vec::new());
+    let policy = DataDiskPolicy::new(
+        platform,
+        &site.disks,
+        &site.secrets.key,
+        Vec::new(),
+        Vec::new(),
+    );
     let mut items = data_disks::plan_data_disks(
         &disks_at_boot,
         &policy,

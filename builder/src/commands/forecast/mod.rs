@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::text::lines;
+use cias_platform::Platform;
 use clap::Args;
 use machine::ServerForecast;
 use serde_json::json;
@@ -70,6 +71,7 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
     for path in &args.facts {
         let forecast = facts::read(path).and_then(|survey| {
             ServerForecast::new(
+                Platform::Pve3,
                 &loaded.site,
                 &site_file,
                 facts::display_name(path),

@@ -5,13 +5,12 @@ use cias_machine::facts::disks::Disk;
 use cias_machine::facts::signatures::{Signature, SignatureKind};
 use cias_machine::install::survey::Survey;
 use cias_machine::install::survey::forecast::ChosenDisk;
+use cias_platform::installer::Installer;
 use cias_site::DiskFilter;
-
-/// The installer's kernel, without its build (docs/facts.md, sources).
-const INSTALLER_KERNEL: &str = "2.6.32";
 
 /// A sentence for each reason why the installation may differ from the forecast.
 pub(crate) fn list(
+    installer: &dyn Installer,
     survey: &Survey,
     filter: &DiskFilter,
     system: Option<&ChosenDisk>,
@@ -21,13 +20,15 @@ pub(crate) fn list(
     let mut sentences = Vec::new();
     let hardware = &survey.report.facts.hardware;
     let kernel = hardware.kernel.as_deref().unwrap_or("unknown");
-    if !kernel.starts_with(INSTALLER_KERNEL) {
+    if let Some(installer_kernel) = installer.kernel_version()
+        && !kernel.starts_with(installer_kernel)
+    {
         sentences.push(format!(
-            "the facts come from the kernel {kernel}, and the installer has {INSTALLER_KERNEL}: it may \
+            "the facts come from the kernel {kernel}, and the installer has {installer_kernel}: it may \
              name disks and ports otherwise, and have no driver for newer hardware"
         ));
     }
-    if survey.installer.by_uefi {
+    if survey.installer.by_uefi && !installer.boots_by_uefi() {
         sentences.push(
             "the machine was started by UEFI, and the ISO starts by BIOS only: its firmware has \
              to allow that (legacy, CSM)"

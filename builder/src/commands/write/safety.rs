@@ -227,6 +227,7 @@ mod tests {
             path: "/dev/sdb".into(),
             device_number: "8:16".into(),
             size: 1 << 30,
+            sector_size: 512,
             serial: None,
             scsi_serial: None,
             wwn: None,

@@ -404,8 +404,8 @@ fn a_wrong_option_is_named_and_nothing_is_written() {
             "--system-disk: found \"ssd\", wanted smallest, largest",
         ),
         (
-            "--system-disk /dev/nvme0n1",
-            "--system-disk: found \"/dev/nvme0n1\"",
+            "--system-disk /dev/mmcblk0",
+            "--system-disk: found \"/dev/mmcblk0\"",
         ),
         ("--system-disk model=", "--system-disk: found \"model=\""),
         ("--timezone Europe/Kyiv", "did you mean Europe/Kiev?"),

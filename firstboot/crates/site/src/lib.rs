@@ -257,6 +257,14 @@ pub struct InstallConfig {
     pub countdown: u16,
 }
 
+impl InstallConfig {
+    /// The size `name` of [`Self::sizes`], if the site sets it.
+    pub fn size_gib(&self, name: &str) -> Option<u32> {
+        let (_, gib) = self.sizes.iter().find(|(key, _)| key == name)?;
+        Some(*gib)
+    }
+}
+
 /// `[install.disk]`: the system disk must pass all of these filters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct DiskFilter {
@@ -277,6 +285,12 @@ pub struct DiskFilter {
 /// `[disks]`: the data disks.
 #[derive(Clone, Debug, Serialize)]
 pub struct DisksConfig {
+    /// Whether nodes format and mount data disks at all.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub enable: bool,
+    /// The file system of new data disks.
+    #[serde(skip_serializing_if = "DataFilesystem::is_default")]
+    pub filesystem: DataFilesystem,
     /// `blank`, `foreign` or `all`.
     pub wipe: String,
     /// Patterns with `*` and `?` for the models of data disks; an empty list matches all.
@@ -285,6 +299,33 @@ pub struct DisksConfig {
     pub inode_ratio: u32,
     /// Size of the journal in MiB, at most.
     pub journal_mib: u32,
+}
+
+/// The file system of a data disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DataFilesystem {
+    #[default]
+    Ext3,
+    Ext4,
+}
+
+impl DataFilesystem {
+    /// The name in the site file, in fstab and for `mount`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ext3 => "ext3",
+            Self::Ext4 => "ext4",
+        }
+    }
+
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde passes a reference"
+    )]
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// `[moosefs]`

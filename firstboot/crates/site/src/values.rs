@@ -10,7 +10,10 @@ use std::net::Ipv4Addr;
 
 use cias_host::hex;
 use cias_host::mac::Mac;
-pub use disk::{disk_path, installable_disk, installer_accepts, literal_serial, world_wide_name};
+pub use disk::{
+    auto_installer_accepts, disk_path, installable_disk, installer_accepts, literal_serial,
+    world_wide_name, wwn_digits,
+};
 pub use hash::password_hash;
 pub use network::{InterfaceAddress, Network, address, interface, network};
 pub(crate) use network::{PREFIX_LENGTHS, client_network};

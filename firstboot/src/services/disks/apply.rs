@@ -11,10 +11,12 @@ use cias_host::system::System;
 use cias_host::{files, parallel, random};
 use cias_machine::data_disks::{DATA_DIR, DATA_LABEL_PREFIX, DiskVerdict, PlannedDisk, site_uuid};
 use cias_machine::install::preinstall::clear;
+use cias_platform::Platform;
+use cias_site::DataFilesystem;
 
 use super::fstab::Fstab;
 
-/// How long one `mkfs.ext3` may take: a large, slow disk needs minutes even with few inodes.
+/// How long one mkfs may take: a large, slow disk needs minutes even with few inodes.
 const MKFS_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// How many disks are formatted at once: a whole enclosure. Each mkfs holds its bitmaps in memory.
@@ -88,7 +90,11 @@ fn format_one(
     // mkfs opens the disk by its name, which may refer to another disk by now.
     clear::ensure_cleared(system, &planned.disk)?;
 
-    let command = Command::new("mkfs.ext3")
+    let mkfs = match planned.filesystem {
+        DataFilesystem::Ext3 => Command::new("mkfs.ext3"),
+        DataFilesystem::Ext4 => Command::new("mkfs.ext4"),
+    };
+    let command = mkfs
         .args(["-F", "-q", "-m", "0"])
         .args(["-L", &format!("{DATA_LABEL_PREFIX}{name}")])
         .args(["-U", &site_uuid::new_site_uuid(key, random_part)?])
@@ -115,6 +121,7 @@ fn bytes_per_inode(size: u64, settings: &cias_site::DisksConfig) -> u64 {
 pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<BatchOutcome> {
     let original = system.root.read_text("/etc/fstab")?;
     let mut fstab = Fstab::parse(&original);
+    let options = cias_platform::data_disks::of(Platform::of(&system.root)).fstab_options();
     let mut outcome = BatchOutcome::default();
     let ours = || {
         plan.iter()
@@ -126,7 +133,7 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
             (&planned.verdict, &planned.name, planned.mount_point())
         {
             files::create_dir(&system.root.path(&mount_point), 0o755)?;
-            fstab.add(uuid, name);
+            fstab.add(uuid, name, planned.filesystem, options);
         }
     }
     if fstab.text() != original {
@@ -141,7 +148,7 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
             continue;
         };
         let command = Command::new("mount")
-            .args(["-t", "ext3", "-o", "noatime"])
+            .args(["-t", planned.filesystem.name(), "-o", "noatime"])
             .args([
                 planned.disk.path.to_string_lossy(),
                 system.root.path(&mount_point).to_string_lossy(),
@@ -177,6 +184,7 @@ mod tests {
             disk: disk("sdb", 8),
             verdict,
             name: Some("disk1".into()),
+            filesystem: DataFilesystem::Ext3,
         };
         assert!(mount_disks(&system, &[]).unwrap().failures.is_empty());
         assert_eq!(std::fs::read(&path).unwrap(), theirs);

@@ -5,13 +5,7 @@ use std::collections::BTreeMap;
 use cias_host::files;
 use cias_machine::data_disks::DATA_DIR;
 use cias_machine::facts::signatures;
-
-/// The last three fields of a data disk's line.
-///
-/// `nofail`: a boot must not stop for a disk that was removed. `mount -a` of util-linux 2.20, which
-/// wheezy's mountall.sh calls, then skips it silently. No fsck pass: a data disk with errors must
-/// not stop the boot of a remote server, and ext3 replays its journal by itself.
-const DATA_DISK_OPTIONS: &str = "noatime,nofail 0 0";
+use cias_site::DataFilesystem;
 
 pub(crate) struct Fstab {
     text: String,
@@ -54,23 +48,22 @@ impl Fstab {
         self.text.lines().filter_map(entry).collect()
     }
 
-    /// Adds a file system, unless its UUID is listed already.
-    pub(crate) fn add(&mut self, uuid: &str, name: &str) {
+    /// Adds a file system, unless its UUID is listed already. It gets no fsck pass: a data disk
+    /// with errors must not stop the boot of a remote server, and mounting replays the journal.
+    pub(crate) fn add(
+        &mut self,
+        uuid: &str,
+        name: &str,
+        filesystem: DataFilesystem,
+        options: &str,
+    ) {
         if self.data_disk_names().contains_key(uuid) {
             return;
         }
         files::ensure_final_newline(&mut self.text);
-        self.text.extend([
-            "UUID=",
-            uuid,
-            " ",
-            DATA_DIR,
-            "/",
-            name,
-            " ext3 ",
-            DATA_DISK_OPTIONS,
-            "\n",
-        ]);
+        let filesystem = filesystem.name();
+        let line = format!("UUID={uuid} {DATA_DIR}/{name} {filesystem} {options} 0 0\n");
+        self.text.push_str(&line);
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -113,9 +106,9 @@ mod tests {
     #[test]
     fn only_what_is_new_is_added_and_the_rest_stays() {
         let mut fstab = Fstab::parse(TEXT);
-        fstab.add("a", "disk7");
+        fstab.add("a", "disk7", DataFilesystem::Ext4, "noatime");
         assert_eq!(fstab.text(), TEXT);
-        fstab.add("c", "disk2");
+        fstab.add("c", "disk2", DataFilesystem::Ext3, "noatime,nofail");
         assert_eq!(
             fstab.text(),
             format!("{TEXT}\nUUID=c /data/disk2 ext3 noatime,nofail 0 0\n")

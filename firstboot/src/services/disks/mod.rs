@@ -1,5 +1,5 @@
-//! Data disks: every blank one gets an ext3 file system below `/data`; all others are left alone
-//! and reported.
+//! Data disks: every blank one gets an ext3 or ext4 file system below `/data`; all others are left
+//! alone and reported.
 //!
 //! A file system fills the whole disk, without a partition table: there is nothing to align, and a
 //! larger replacement disk needs no new table. The file system is found by its UUID and named by
@@ -23,6 +23,7 @@ use cias_machine::data_disks::{
 use cias_machine::facts::disks::{Disk, DiskSource};
 use cias_machine::install::preinstall::disk_lock::DiskLock;
 use cias_machine::install::preinstall::{disk_lock, inspect};
+use cias_platform::Platform;
 use cias_site::Site;
 use fstab::Fstab;
 
@@ -83,6 +84,11 @@ impl DataDisks {
 
     /// Inspects the disks and decides what to do with each.
     fn inspect(&self, system: &System, _lock: &DiskLock) -> Result<Vec<PlannedDisk>> {
+        // Disks that belong to Ceph or ZFS are not even opened, and cause no warning.
+        if !self.settings.enable {
+            return Ok(Vec::new());
+        }
+
         let source = DiskSource {
             extra_devices: self.extra_devices.clone(),
             ..DiskSource::of_this_server(system.runner).with_root(&system.root)
@@ -105,6 +111,7 @@ impl DataDisks {
         );
 
         let policy = DataDiskPolicy::new(
+            Platform::of(&system.root),
             &self.settings,
             &self.key,
             names.keys().cloned().collect(),
@@ -202,7 +209,8 @@ impl Step for DataDisks {
             match &planned.verdict {
                 DiskVerdict::Format => {
                     finding.todo.push(format!(
-                        "format {description} as ext3 and mount it at {mount_point}"
+                        "format {description} as {} and mount it at {mount_point}",
+                        planned.filesystem.name()
                     ));
                 }
                 DiskVerdict::Reuse { uuid, .. }

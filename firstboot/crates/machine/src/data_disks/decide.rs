@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use cias_site as site;
+use cias_platform::Platform;
+use cias_site::{self as site, DataFilesystem};
 
 use super::site_uuid::is_site_uuid;
 use crate::facts::disks::{Disk, DiskSignatures, format_gigabytes};
@@ -34,6 +35,12 @@ pub enum WipePolicy {
 /// What the site, and the node's fstab, say about data disks.
 #[derive(Clone)]
 pub struct DataDiskPolicy {
+    /// Whether the site has data disks at all.
+    pub is_enabled: bool,
+    /// The file system for new disks.
+    pub filesystem: DataFilesystem,
+    /// Whether a disk that is too large for ext3 can get ext4.
+    pub has_large_ext4: bool,
     pub wipe: WipePolicy,
     /// Patterns for the models that may be data disks; empty means all.
     pub models: Vec<String>,
@@ -49,6 +56,7 @@ pub struct DataDiskPolicy {
 impl DataDiskPolicy {
     /// The site's policy. An unknown word, which the site file's check refuses, counts as `blank`.
     pub fn new(
+        platform: Platform,
         disks: &site::DisksConfig,
         key: &str,
         known_uuids: Vec<String>,
@@ -60,11 +68,29 @@ impl DataDiskPolicy {
             _ => WipePolicy::Blank,
         };
         Self {
+            is_enabled: disks.enable,
+            filesystem: disks.filesystem,
+            has_large_ext4: cias_platform::data_disks::of(platform).has_large_ext4(),
             wipe,
             models: disks.models.clone(),
             key: key.to_owned(),
             known_uuids,
             other_fstab_devices,
+        }
+    }
+
+    /// The file system that `disk` has from us, if it is reused, or else gets.
+    pub(super) fn filesystem_of(&self, disk: &Disk, verdict: &DiskVerdict) -> DataFilesystem {
+        let is_ext4 = if matches!(verdict, DiskVerdict::Reuse { .. }) {
+            disk.signatures()
+                .any(|found| found.kind == SignatureKind::Ext4)
+        } else {
+            self.filesystem == DataFilesystem::Ext4 || disk.size > MAX_EXT3_SIZE
+        };
+        if is_ext4 {
+            DataFilesystem::Ext4
+        } else {
+            DataFilesystem::Ext3
         }
     }
 
@@ -121,6 +147,9 @@ pub fn decide_disk(
     if disk.system {
         return DiskVerdict::System;
     }
+    if !policy.is_enabled {
+        return DiskVerdict::Refuse("disks.enable is false".into());
+    }
     if let Some(reason) = unusable_reason(disk, all) {
         return DiskVerdict::Refuse(reason);
     }
@@ -166,10 +195,9 @@ pub fn decide_disk(
 fn unusable_reason(disk: &Disk, all: &[Disk]) -> Option<String> {
     let others = || all.iter().filter(|other| other.path != disk.path);
     let is_same_disk = |other: &&Disk| other.may_be_same_disk(disk);
-    let our_uuid = labelled_ext3(disk).map(|(uuid, _)| uuid);
-    let is_copy = |other: &&Disk| {
-        our_uuid.is_some() && labelled_ext3(other).map(|(uuid, _)| uuid) == our_uuid
-    };
+    let our_uuid = labelled_ext(disk).map(|(uuid, _)| uuid);
+    let is_copy =
+        |other: &&Disk| our_uuid.is_some() && labelled_ext(other).map(|(uuid, _)| uuid) == our_uuid;
 
     if disk.boot_medium {
         Some("it holds the install media, or carries an ISO image".into())
@@ -227,7 +255,7 @@ fn reuse_verdict(
     policy: &DataDiskPolicy,
     was_interrupted: bool,
 ) -> Option<DiskVerdict> {
-    let (uuid, label) = labelled_ext3(disk)?;
+    let (uuid, label) = labelled_ext(disk)?;
     let is_in_fstab = policy.known_uuids.contains(uuid);
 
     // A file system gets into fstab only after mkfs has finished. Before that it may only look
@@ -255,10 +283,11 @@ fn format_obstacle(disk: &Disk, all: &[Disk], policy: &DataDiskPolicy) -> Option
             "its model {:?} is not in disks.match",
             disk.model.as_deref().unwrap_or_default()
         ))
-    } else if disk.size > MAX_EXT3_SIZE {
+    } else if disk.size > MAX_EXT3_SIZE && !policy.has_large_ext4 {
         Some(format!(
-            "it has {}, and ext3 takes at most {}",
+            "it has {}, and {} takes at most {}",
             format_gigabytes(disk.size),
+            policy.filesystem.name(),
             format_gigabytes(MAX_EXT3_SIZE)
         ))
     } else {
@@ -296,13 +325,13 @@ fn is_mkfs_leftover(found: &Signature, policy: &DataDiskPolicy) -> bool {
             .is_some_and(|uuid| is_site_uuid(&policy.key, uuid))
 }
 
-/// UUID and label of an ext3 file system with a label like ours, if that is all that the disk
-/// carries.
-fn labelled_ext3(disk: &Disk) -> Option<(&String, &String)> {
+/// UUID and label of an ext3 or ext4 file system with a label like ours, if that is all that the
+/// disk carries.
+fn labelled_ext(disk: &Disk) -> Option<(&String, &String)> {
     match disk.contents.signatures() {
         [
             Signature {
-                kind: SignatureKind::Ext3,
+                kind: SignatureKind::Ext3 | SignatureKind::Ext4,
                 uuid: Some(uuid),
                 label: Some(label),
                 ..

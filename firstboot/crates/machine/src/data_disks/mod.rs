@@ -7,6 +7,7 @@ pub mod site_uuid;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use cias_site::DataFilesystem;
 pub use decide::{DATA_LABEL_PREFIX, DataDiskPolicy, DiskVerdict, decide_disk};
 
 use crate::facts::disks::Disk;
@@ -22,6 +23,8 @@ pub struct PlannedDisk {
     pub verdict: DiskVerdict,
     /// The name below [`DATA_DIR`]; `None` for a disk that is not used.
     pub name: Option<String>,
+    /// The file system that the disk has from us, or gets.
+    pub filesystem: DataFilesystem,
 }
 
 impl PlannedDisk {
@@ -61,9 +64,11 @@ pub fn plan_data_disks(
     let mut planned = Vec::new();
     for disk in disks {
         let was_interrupted = interrupted.iter().any(|record| record.matches(disk));
+        let verdict = decide_disk(disk, disks, policy, was_interrupted);
         planned.push(PlannedDisk {
             disk: disk.clone(),
-            verdict: decide_disk(disk, disks, policy, was_interrupted),
+            filesystem: policy.filesystem_of(disk, &verdict),
+            verdict,
             name: None,
         });
     }

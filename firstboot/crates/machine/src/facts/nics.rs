@@ -119,10 +119,16 @@ fn pci_path(root: &Sysroot, device: &str) -> Option<String> {
         .map(ToOwned::to_owned)
 }
 
-/// `eth10` comes after `eth9`.
-fn natural_order(name: &str) -> (String, u32) {
-    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
-    (stem.to_owned(), name[stem.len()..].parse().unwrap_or(0))
+/// `eth10` comes after `eth9`, and `enp10s0` after `enp9s0`.
+fn natural_order(name: &str) -> Vec<(usize, Vec<u8>)> {
+    let runs = name
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    let with_digit_count = |run: &[u8]| {
+        let digits = run.iter().filter(|byte| byte.is_ascii_digit()).count();
+        (digits, run.to_vec())
+    };
+    runs.map(with_digit_count).collect()
 }
 
 /// The permanent MAC address of each NIC in a bond, for which sysfs shows the bond's.
@@ -201,6 +207,12 @@ mod tests {
         );
         assert_eq!(nics[0].driver.as_deref(), Some("bnx2"));
         assert_eq!(nics[0].path.as_deref(), Some("0000:03:00.0"));
+    }
+
+    #[test]
+    fn every_number_in_a_name_is_sorted_by_its_value() {
+        let sorted = ["eno1", "enp9s0f1", "enp10s0f0", "nic2", "nic10"];
+        assert!(sorted.is_sorted_by_key(|name| natural_order(name)));
     }
 
     #[test]

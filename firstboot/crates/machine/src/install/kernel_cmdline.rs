@@ -1,16 +1,31 @@
-//! Passes the site's choice of file system and sizes to Proxmox's installer, which reads them only
-//! from the kernel command line (docs/facts.md 2).
+//! Changes the kernel command line as Proxmox's installer sees it.
+//!
+//! The installer of 3.2 reads the file system and the sizes only from there (docs/facts.md 2). That
+//! of 9 copies unknown arguments into the installed system (docs/facts-pve-9.md 3.5).
 
-use std::path::Path;
-
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_host::files;
-use cias_host::runner::{Command, Runner};
+use cias_host::runner::Command;
+use cias_host::system::System;
 use cias_site::InstallConfig;
 
 use super::preinstall::WORK_DIR;
 
 const PROC_CMDLINE: &str = "/proc/cmdline";
+
+/// How the arguments begin that concern only this boot: those of a network boot, and ours as they
+/// are spelled on 3.2.
+const BOOT_ARG_PREFIXES: [&str; 6] = [
+    "initrd=",
+    "rdinit=",
+    "rootfstype=",
+    "BOOTIF=",
+    "ip=",
+    "cias.",
+];
+
+/// The file name of the kernel, which iPXE for UEFI puts before the arguments.
+const KERNEL_NAME: &str = "linux26";
 
 /// Appends the site's arguments to `line`. The installer takes the first of a kind, so what a
 /// person types at the boot prompt overrides the site.
@@ -27,23 +42,53 @@ fn with_site_args(line: &str, install: &InstallConfig) -> String {
     args.join(" ") + "\n"
 }
 
-/// Bind-mounts a copy with the site's arguments over `/proc/cmdline`.
-pub(crate) fn override_cmdline(runner: &dyn Runner, install: &InstallConfig) -> Result<()> {
-    let line =
-        std::fs::read_to_string(PROC_CMDLINE).with_context(|| format!("reading {PROC_CMDLINE}"))?;
-    let extended_copy = Path::new(WORK_DIR).join("cmdline");
-    files::write(&extended_copy, with_site_args(&line, install), 0o644)?;
-    runner.run(&Command::new("mount").args([
+fn is_boot_arg(arg: &str) -> bool {
+    arg == KERNEL_NAME
+        || BOOT_ARG_PREFIXES
+            .iter()
+            .any(|prefix| arg.starts_with(prefix))
+}
+
+/// Makes `/proc/cmdline` show the site's arguments too.
+pub(crate) fn override_cmdline(system: &System, install: &InstallConfig) -> Result<()> {
+    let line = system.root.read_text(PROC_CMDLINE)?;
+    mount_over_cmdline(system, &with_site_args(&line, install))
+}
+
+/// Runs `work` while `/proc/cmdline` lacks the arguments that concern only this boot.
+pub(crate) fn with_boot_args_hidden<T>(
+    system: &System,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let line = system.root.read_text(PROC_CMDLINE)?;
+    let (hidden, kept): (Vec<&str>, Vec<&str>) =
+        line.split_whitespace().partition(|arg| is_boot_arg(arg));
+    if hidden.is_empty() {
+        return work();
+    }
+
+    mount_over_cmdline(system, &(kept.join(" ") + "\n"))?;
+    let result = work();
+    restore_cmdline(system)?;
+    result
+}
+
+fn mount_over_cmdline(system: &System, line: &str) -> Result<()> {
+    let copy = system.root.path(WORK_DIR).join("cmdline");
+    files::write(&copy, line, 0o644)?;
+    system.runner.run(&Command::new("mount").args([
         "--bind",
-        &extended_copy.to_string_lossy(),
-        PROC_CMDLINE,
+        &copy.to_string_lossy(),
+        &system.root.path(PROC_CMDLINE).to_string_lossy(),
     ]))?;
     Ok(())
 }
 
-/// Undoes [`override_cmdline`], because Proxmox's script unmounts `/proc` before it reboots.
-pub(crate) fn restore_cmdline(runner: &dyn Runner) -> Result<()> {
-    runner.run(&Command::new("umount").args(["-l", PROC_CMDLINE]))?;
+/// Shows the real command line again, because Proxmox's script unmounts `/proc` before it reboots.
+pub(crate) fn restore_cmdline(system: &System) -> Result<()> {
+    let cmdline = system.root.path(PROC_CMDLINE);
+    let unmount = Command::new("umount").args(["-l", &cmdline.to_string_lossy()]);
+    system.runner.run(&unmount)?;
     Ok(())
 }
 

@@ -1,8 +1,12 @@
 //! The installation of a server, from the install media to the first boot.
 
+mod auto_installer;
+mod esp;
+mod installed_system;
 mod kernel_cmdline;
 pub mod netboot;
 pub mod postinstall;
 pub mod preinstall;
+pub mod site_check;
 pub mod survey;
 pub mod unattended;

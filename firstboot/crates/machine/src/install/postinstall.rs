@@ -11,12 +11,13 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::Sysroot;
-use cias_platform::init;
+use cias_platform::{Platform, init, installer};
 use cias_site::gateway::{ARCHIVE_EXTENSIONS, ARCHIVE_ON_MEDIA, ARCHIVE_ON_NODE};
 use cias_site::region;
 use serde_json::json;
 
 use super::preinstall::{WORK_DIR, marker, read_site_region};
+use super::unattended::PROXMOX_INSTALLER_LOG;
 
 /// `MooseFS`'s init scripts, under their upstream and their Debian names. Debian's start their
 /// daemon at every boot with whatever configuration exists, which would run a metadata server on
@@ -38,6 +39,8 @@ pub struct PostinstallOptions {
     pub target: PathBuf,
     /// The file with the site's region.
     pub region: PathBuf,
+    /// The gateway VM's archive without its extension, if it is not next to the region.
+    pub gateway_archive: Option<PathBuf>,
     /// The log of Proxmox's installer.
     pub installer_log: PathBuf,
     /// Preinstall's log: which disks were seen, and why each was refused.
@@ -49,14 +52,29 @@ impl Default for PostinstallOptions {
         Self {
             target: "/target".into(),
             region: region::REGION_PATH.into(),
-            installer_log: "/tmp/install.log".into(),
+            gateway_archive: None,
+            installer_log: PROXMOX_INSTALLER_LOG.into(),
             preinstall_log: Path::new(WORK_DIR).join("preinstall.log"),
         }
     }
 }
 
-/// Finishes the installed system.
-pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<()> {
+/// The marker of a finished installation.
+#[derive(Debug)]
+pub struct MarkerFile {
+    name: String,
+    text: String,
+}
+
+impl MarkerFile {
+    pub(super) fn write_to(&self, directory: &Path) -> Result<()> {
+        files::write(&directory.join(&self.name), &self.text, 0o644)
+    }
+}
+
+/// Finishes the installed system, and returns the marker that it has written to `/boot`.
+pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<MarkerFile> {
+    let installer = installer::of(Platform::of(&Sysroot::new(&options.target)));
     let (payload, site) = read_site_region(&options.region)?;
     let in_target = |path: &str| options.target.join(path.trim_start_matches('/'));
 
@@ -83,10 +101,13 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
     let build = serde_json::to_string_pretty(&build).context("writing JSON")? + "\n";
     files::write(&in_target("/etc/cias/build.json"), &build, 0o600)?;
     files::create_dir(&in_target("/var/log/cias"), 0o755)?;
-    copy_log(
-        &options.installer_log,
-        &in_target("/var/log/cias/install.log"),
-    )?;
+    // The automated installer has several logs, which only `cias install` joins into one.
+    if !installer.takes_answer_file() || options.installer_log.exists() {
+        copy_log(
+            &options.installer_log,
+            &in_target("/var/log/cias/install.log"),
+        )?;
+    }
     // There is no such log if Proxmox's installer was run by hand.
     if options.preinstall_log.exists() {
         copy_log(
@@ -95,18 +116,24 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
         )?;
     }
     if site.gateway.is_some() {
-        copy_gateway_archive(&options.region, &in_target(ARCHIVE_ON_NODE))?;
+        let archive_name = Path::new(ARCHIVE_ON_MEDIA).file_name().unwrap_or_default();
+        let beside_region = options.region.with_file_name(archive_name);
+        let archive = options.gateway_archive.as_ref().unwrap_or(&beside_region);
+        copy_gateway_archive(archive, &in_target(ARCHIVE_ON_NODE))?;
     }
 
-    disable_moosefs_services(&options.target, runner)?;
+    if installer.installs_sysvinit() {
+        disable_moosefs_services(&options.target, runner)?;
+    }
 
     // The marker may appear only after everything else, ours and Proxmox's, is on the disk.
     runner.run(&Command::new("sync"))?;
-    files::write(
-        &in_target("/boot").join(format!("{}{}", marker::MARKER_PREFIX, payload.build_id)),
-        &build,
-        0o644,
-    )
+    let marker = MarkerFile {
+        name: format!("{}{}", marker::MARKER_PREFIX, payload.build_id),
+        text: build,
+    };
+    marker.write_to(&in_target("/boot"))?;
+    Ok(marker)
 }
 
 /// Keeps `MooseFS`'s services from starting at the first boot, before a step has configured them.
@@ -122,19 +149,10 @@ fn disable_moosefs_services(target: &Path, runner: &dyn Runner) -> Result<()> {
     Ok(())
 }
 
-/// Copies the gateway VM's archive, if there is one next to the site's region. Every server gets
-/// it, because any of them may become the founder.
-fn copy_gateway_archive(region: &Path, to: &Path) -> Result<()> {
-    let name = Path::new(ARCHIVE_ON_MEDIA)
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy();
-    let candidate = |extension| {
-        (
-            extension,
-            region.with_file_name(format!("{name}{extension}")),
-        )
-    };
+/// Copies the gateway VM's archive, if there is one. Both paths lack the extension. Every server
+/// gets it, because any of them may become the founder.
+fn copy_gateway_archive(archive: &Path, to: &Path) -> Result<()> {
+    let candidate = |extension: &'static str| (extension, archive.with_extension(&extension[1..]));
     let Some((extension, from)) = ARCHIVE_EXTENSIONS
         .map(candidate)
         .into_iter()
@@ -200,10 +218,10 @@ mod tests {
     fn the_gateways_archive_is_kept_with_its_extension_if_the_install_media_have_one() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
-        copy_gateway_archive(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
+        copy_gateway_archive(&at("gateway"), &at("dump/cias-gateway")).unwrap();
         assert!(!at("dump").exists());
         std::fs::write(at("gateway.vma.lzo"), "archive").unwrap();
-        copy_gateway_archive(&at("site.bin"), &at("dump/cias-gateway")).unwrap();
+        copy_gateway_archive(&at("gateway"), &at("dump/cias-gateway")).unwrap();
         assert_eq!(
             std::fs::read_to_string(at("dump/cias-gateway.vma.lzo")).unwrap(),
             "archive"
@@ -243,6 +261,7 @@ mod tests {
         let options = PostinstallOptions {
             target: target.clone(),
             region,
+            gateway_archive: None,
             installer_log: at("install.log"),
             preinstall_log: at("preinstall.log"),
         };

@@ -6,7 +6,7 @@
 )]
 
 use std::io::{BufRead, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result};
@@ -14,16 +14,17 @@ use cias_host::console::Console;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{failpoint, files, logging, text};
-use cias_platform::programs;
-use cias_site::region;
+use cias_platform::{Platform, installer, programs};
+use cias_site::region::{self, RegionPayload};
 
 use super::preinstall::disk_lock::DiskLock;
 use super::preinstall::{PreinstallOptions, WORK_DIR, media_check};
-use super::{kernel_cmdline, preinstall};
+use super::{auto_installer, kernel_cmdline, preinstall};
 use crate::facts::disks::DiskSource;
 use crate::facts::{ServerFacts, nic_rules};
 
 const PROXMOX_INSTALLER: &str = "/usr/bin/proxinstall";
+pub(super) const PROXMOX_INSTALLER_LOG: &str = "/tmp/install.log";
 
 /// The directory of our `Gtk3` Perl module, which answers the installer's pages.
 const FRONT_END_DIR: &str = "/cias/perl";
@@ -68,45 +69,63 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
     let mut console = open_console(&root);
     // A region from another path says nothing about these media.
     if options.region == Path::new(region::REGION_PATH) {
-        let show_progress = |percent| {
-            console.progress(
-                "cias: comparing the install media with what was built",
-                percent,
-            );
-        };
-        let count = media_check::verify(&root, &payload, show_progress)?;
-        log::info!("install media: {count} files are as they were built");
+        verify_media(&root, &payload, &console)?;
     }
 
     preinstall::apply(&system, &source, &facts, &mut console, &decision, options).map(Some)
 }
 
+/// Compares the install media, whose files are below `media`, with what was built.
+pub(super) fn verify_media(
+    media: &Sysroot,
+    payload: &RegionPayload,
+    console: &Console,
+) -> Result<()> {
+    let show_progress = |percent| {
+        console.progress(
+            "cias: comparing the install media with what was built",
+            percent,
+        );
+    };
+    let count = media_check::verify(media, payload, show_progress)?;
+    log::info!("install media: {count} files are as they were built");
+    Ok(())
+}
+
+fn takes_answer_file(root: &Sysroot) -> bool {
+    installer::of(Platform::of(root)).takes_answer_file()
+}
+
+/// The file with the site's region, in the installer whose root is `root`.
+pub fn region_path(root: &Sysroot) -> PathBuf {
+    if takes_answer_file(root) {
+        auto_installer::region_path(root)
+    } else {
+        region::REGION_PATH.into()
+    }
+}
+
 /// The whole installation. It returns only when all is installed, or when a person has read why it
 /// is not. `report` is told of each change.
-pub fn install(report: impl Fn(InstallProgress)) -> Result<()> {
-    let mut console = open_console(&Sysroot::default());
+pub fn install(root: &Sysroot, report: impl Fn(InstallProgress)) -> Result<()> {
+    let mut console = open_console(root);
     console.print("\ncias: unattended installation");
 
-    let options = PreinstallOptions::default();
-    let result = preinstall(&options).and_then(|disk_lock| {
-        let (_, site) = preinstall::read_site_region(&options.region)?;
-        let runner = programs::quiet_runner();
-        kernel_cmdline::override_cmdline(&runner, &site.install)?;
-        let show_line = |line: &str| {
-            console.print(&format!("{FRONT_END_PREFIX}{line}"));
-            report(InstallProgress::Installing(line));
-        };
-        let result = run_installer(&show_line, Path::new(PROXMOX_INSTALLER), &options.answers);
-        if let Err(error) = kernel_cmdline::restore_cmdline(&runner) {
-            console.print(&format!("cias: {error:#}"));
-        }
-        drop(disk_lock);
-        result
-    });
+    let (result, installer_log) = if takes_answer_file(root) {
+        let runner = programs::runner();
+        let system = System::new(root.clone(), &runner);
+        let result = auto_installer::install(&system, &mut console, &report);
+        (result, auto_installer::INSTALLER_LOG)
+    } else {
+        (
+            install_by_front_end(&console, &report),
+            PROXMOX_INSTALLER_LOG,
+        )
+    };
 
     if let Err(error) = &result {
         report(InstallProgress::Failed(error));
-        console.print(&failure_message(error));
+        console.print(&failure_message(error, installer_log));
         console.offer_shell()?;
     } else {
         report(InstallProgress::Installed);
@@ -114,21 +133,41 @@ pub fn install(report: impl Fn(InstallProgress)) -> Result<()> {
     result
 }
 
+/// Installs by `proxinstall`, whose pages our front end fills in.
+fn install_by_front_end(console: &Console, report: &dyn Fn(InstallProgress)) -> Result<()> {
+    let options = PreinstallOptions::default();
+    let _disk_lock = preinstall(&options)?;
+    let (_, site) = preinstall::read_site_region(&options.region)?;
+
+    let runner = programs::quiet_runner();
+    let system = System::new(Sysroot::default(), &runner);
+    kernel_cmdline::override_cmdline(&system, &site.install)?;
+    let show_line = |line: &str| {
+        console.print(&format!("{FRONT_END_PREFIX}{line}"));
+        report(InstallProgress::Installing(line));
+    };
+    let result = run_installer(&show_line, Path::new(PROXMOX_INSTALLER), &options.answers);
+    if let Err(error) = kernel_cmdline::restore_cmdline(&system) {
+        console.print(&format!("cias: {error:#}"));
+    }
+    result
+}
+
 /// The last message on the screen. The error itself says what to fix.
-fn failure_message(error: &anyhow::Error) -> String {
+fn failure_message(error: &anyhow::Error, installer_log: &str) -> String {
     let advice = match ErrorClass::of(error) {
         ErrorClass::Refused => "Fix what it says.",
         ErrorClass::Interrupted => "Restart the server to start again.",
         _ => "Read the logs, then restart the server to start again.",
     };
     format!(
-        "\n*** The installation stopped: {error:#}\n*** {advice}\n*** Logs: {WORK_DIR}/preinstall.log, /tmp/install.log. This server does not reboot by itself."
+        "\n*** The installation stopped: {error:#}\n*** {advice}\n*** Logs: {WORK_DIR}/preinstall.log, {installer_log}. This server does not reboot by itself."
     )
 }
 
 fn open_console(root: &Sysroot) -> Console {
     Console::open(
-        Path::new("/dev"),
+        &root.path("/dev"),
         &root.read_text("/proc/cmdline").unwrap_or_default(),
     )
 }
@@ -197,6 +236,7 @@ mod tests {
     fn a_refusal_is_followed_by_the_advice_to_fix_it() {
         let text = failure_message(
             &ErrorClass::Refused.error("/cias/x on the medium is not what was built"),
+            PROXMOX_INSTALLER_LOG,
         );
         assert!(
             text.contains("not what was built\n*** Fix what it says.\n"),

@@ -47,7 +47,7 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         program: "chattr",
         package: "e2fsprogs",
         version: "1.42.5",
-        options: &["+i"],
+        options: &["+i", "-i"],
         values: &[],
         source: "e2fsprogs' manual since 1.02, inferred",
     },
@@ -221,6 +221,14 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         source: "E2 misc/mke2fs.c, read",
     },
     ProgramSpec {
+        program: "mkfs.ext4",
+        package: "e2fsprogs",
+        version: "1.42.5",
+        options: &["-F", "-q", "-m", "-L", "-U", "-i", "-J", "-E"],
+        values: &[("-J", &["size"]), ("-E", &["nodiscard"])],
+        source: "E2 misc/mke2fs.c, read",
+    },
+    ProgramSpec {
         program: "modprobe",
         package: "kmod",
         version: "9",
@@ -233,7 +241,7 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         package: "mount",
         version: "2.20.1",
         options: &["-t", "-o", "--bind"],
-        values: &[("-t", &["ext3"]), ("-o", &["noatime"])],
+        values: &[("-t", &["ext3", "ext4", "vfat"]), ("-o", &["noatime"])],
         source: "UL mount/mount.c, read",
     },
     ProgramSpec {

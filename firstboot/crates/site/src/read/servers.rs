@@ -5,7 +5,10 @@ use std::net::Ipv4Addr;
 use super::{number_or, string_or};
 use crate::reader::TableReader;
 use crate::shown::Disclosure;
-use crate::{DiskFilter, DisksConfig, InstallConfig, MachineEntry, NasConfig, NodesConfig, values};
+use crate::{
+    DataFilesystem, DiskFilter, DisksConfig, InstallConfig, MachineEntry, NasConfig, NodesConfig,
+    values,
+};
 
 /// The largest size of a disk that a file may name, in GiB.
 const MAX_DISK_GIB: i64 = 10_000_000;
@@ -119,7 +122,14 @@ fn disk_filter(section: &TableReader) -> DiskFilter {
 }
 
 pub(super) fn disks(section: &TableReader) -> DisksConfig {
+    let enable = section.flag("enable").unwrap_or(true);
+    let filesystem = section.text("filesystem", values::one_of(&["ext3", "ext4"]));
     let disks = DisksConfig {
+        enable,
+        filesystem: match filesystem.as_deref() {
+            Some("ext4") => DataFilesystem::Ext4,
+            _ => DataFilesystem::Ext3,
+        },
         wipe: string_or(
             section.text("wipe", values::one_of(&["blank", "foreign", "all"])),
             "blank",

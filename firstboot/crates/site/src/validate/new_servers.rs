@@ -36,7 +36,7 @@ pub(crate) fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings:
     }
 
     if purpose == LoadPurpose::Installation {
-        for (path, disk) in disk_filters(site) {
+        for (path, disk) in site.disk_filters() {
             if let Some(name) = &disk.path {
                 report(
                     &format!("{path}.path"),
@@ -77,15 +77,18 @@ fn require_join_key(site: &Site, findings: &Findings) {
 }
 
 /// All filters for system disks, with the paths of their tables.
-fn disk_filters(site: &Site) -> impl Iterator<Item = (String, &DiskFilter)> {
-    let machines = site.nodes.machine.iter().enumerate();
-    let machines = machines.filter_map(|(index, machine)| {
-        Some((
-            format!("nodes.machine[{index}].install.disk"),
-            machine.disk.as_ref()?,
-        ))
-    });
-    std::iter::once(("install.disk".to_owned(), &site.install.disk)).chain(machines)
+impl Site {
+    /// Each filter for a system disk, with the path of its section.
+    pub fn disk_filters(&self) -> impl Iterator<Item = (String, &DiskFilter)> {
+        let machines = self.nodes.machine.iter().enumerate();
+        let machines = machines.filter_map(|(index, machine)| {
+            Some((
+                format!("nodes.machine[{index}].install.disk"),
+                machine.disk.as_ref()?,
+            ))
+        });
+        std::iter::once(("install.disk".to_owned(), &self.install.disk)).chain(machines)
+    }
 }
 
 #[cfg(test)]

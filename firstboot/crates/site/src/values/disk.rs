@@ -12,17 +12,21 @@ pub fn disk_path(text: &str) -> Validated<String> {
     accept_if(is_valid, text, disk_advice(name))
 }
 
-/// A disk on which Proxmox's installer can install.
+/// A disk on which the installer of at least one platform can install.
 pub fn installable_disk(text: &str) -> Validated<&str> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
-    if installer_accepts(name) {
+    if is_installable(name) {
         Ok(text)
     } else {
         Err(disk_advice(name).into())
     }
 }
 
-/// Whether Proxmox's `get_partition_dev` can name this disk's partitions (docs/facts.md 3.4).
+fn is_installable(name: &str) -> bool {
+    installer_accepts(name) || auto_installer_accepts(name)
+}
+
+/// Whether the installer of Proxmox VE 3.2 can name this disk's partitions (docs/facts.md 3.4).
 /// `/dev/i2o` is left out, because the kernel has no driver for it.
 pub fn installer_accepts(name: &str) -> bool {
     match name.split_once('/') {
@@ -38,6 +42,21 @@ pub fn installer_accepts(name: &str) -> bool {
     }
 }
 
+/// As [`installer_accepts`], for Proxmox VE 9 (docs/facts-pve-9.md 3.4).
+pub fn auto_installer_accepts(name: &str) -> bool {
+    if let Some(numbers) = name.strip_prefix("nvme") {
+        return numbers
+            .split_once('n')
+            .is_some_and(|(controller, namespace)| is_number(controller) && is_number(namespace));
+    }
+    match name.as_bytes() {
+        [b's', b'd', b'a'..=b'h', b'a'..=b'z']
+        | [b's', b'd', b'i', b'a'..=b'v']
+        | [b'x', b'v', b'd', b'a'..=b'z'] => true,
+        _ => installer_accepts(name),
+    }
+}
+
 fn is_number(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_digit())
 }
@@ -46,13 +65,11 @@ fn is_number(text: &str) -> bool {
 fn disk_advice(name: &str) -> &'static str {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
     if stem.len() < name.len()
-        && (installer_accepts(stem) || stem.strip_suffix('p').is_some_and(installer_accepts))
+        && (is_installable(stem) || stem.strip_suffix('p').is_some_and(is_installable))
     {
         "a whole disk, such as /dev/sda: this is a partition, and the installer makes its own"
-    } else if name.starts_with("nvme") {
-        "a disk that Linux 2.6.32 knows, such as /dev/sda: it has no driver for NVMe"
     } else {
-        "a whole disk as Linux 2.6.32 names it, /dev/sda to /dev/sdz, /dev/vda or /dev/cciss/c0d0: Proxmox's installer takes no other"
+        "a whole disk as the kernel names it, such as /dev/sda, /dev/vda, /dev/nvme0n1 or /dev/cciss/c0d0: Proxmox's installer takes no other"
     }
 }
 
@@ -67,10 +84,16 @@ pub fn literal_serial(text: &str) -> Validated<&str> {
     }
 }
 
+/// A WWN without its prefix: `0x` or, for `NVMe`, `eui.`, and that of a link in `/dev/disk/by-id`.
+pub fn wwn_digits(name: &str) -> &str {
+    let prefixes = ["wwn-0x", "wwn-", "0x", "nvme-eui.", "eui."];
+    let digits = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix));
+    digits.unwrap_or(name)
+}
+
 /// A WWN as udev and `/dev/disk/by-id` write it. Firmware that has none reports zeros.
 pub fn world_wide_name(text: &str) -> Validated<String> {
-    let digits = text.strip_prefix("wwn-").unwrap_or(text);
-    let digits = digits.strip_prefix("0x").unwrap_or(digits);
+    let digits = wwn_digits(text);
     let is_valid = (8..=32).contains(&digits.len())
         && digits.chars().all(|c| c.is_ascii_hexdigit())
         && digits.chars().any(|c| c != '0');
@@ -93,10 +116,12 @@ mod tests {
             ("/dev/cciss/c0d0", ""),
             ("/dev/sda1", "a whole disk"),
             ("/dev/cciss/c0d0p2", "a whole disk"),
-            ("/dev/nvme0n1", "no driver for NVMe"),
-            ("/dev/nvme0n1p1", "no driver for NVMe"),
+            ("/dev/nvme0n1", ""),
+            ("/dev/nvme0n1p1", "this is a partition"),
+            ("/dev/nvme0c0n1", "takes no other"),
             ("/dev/mmcblk0", "takes no other"),
-            ("/dev/sdaa", "takes no other"),
+            ("/dev/sdiv", ""),
+            ("/dev/sdiw", "takes no other"),
             ("/dev/disk/by-id/x", "takes no other"),
             ("sda", "takes no other"),
             ("", "takes no other"),
@@ -115,6 +140,7 @@ mod tests {
             ("0x5000c500a1b2c3d4", true),
             ("5000C500A1B2C3D4", true),
             ("wwn-0x600508b1001c00010000000000000001", true),
+            ("eui.002538b581b0c5e1", true),
             ("0x0000000000000000", false),
             ("0x5000", false),
             ("ata-WDC_WD10", false),

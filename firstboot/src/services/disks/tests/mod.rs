@@ -7,6 +7,7 @@ use cias_machine::facts::disks::{DiskSignatures, Partition};
 use cias_machine::facts::signatures::{Signature, SignatureKind};
 use cias_machine::install::preinstall::choose::{DiskInventory, choose_system_disk};
 use cias_machine::install::preinstall::content::DiskContent;
+use cias_machine::install::preinstall::disk_rules::DiskRules;
 use cias_site::DiskFilter;
 
 use super::*;
@@ -23,6 +24,9 @@ fn site_key() -> String {
 
 fn policy(wipe: WipePolicy) -> DataDiskPolicy {
     DataDiskPolicy {
+        is_enabled: true,
+        filesystem: cias_site::DataFilesystem::Ext3,
+        has_large_ext4: false,
         wipe,
         models: Vec::new(),
         key: site_key(),
@@ -58,6 +62,25 @@ fn verdict_name(verdict: &DiskVerdict) -> &'static str {
         DiskVerdict::Reuse { .. } => "use",
         DiskVerdict::Refuse(_) => "refuse",
         DiskVerdict::System => "-",
+    }
+}
+
+#[test]
+fn a_disk_too_large_for_ext3_gets_ext4_where_the_platform_can() {
+    use cias_site::DataFilesystem::{Ext3, Ext4};
+    let site = cias_site::testing::example_site();
+    let disks = [disk("sdb", 16 << 10), disk("sdc", 20 << 10)];
+    for (platform, wanted) in [
+        (Platform::Pve3, [Some(Ext3), None]),
+        (Platform::Pve9, [Some(Ext3), Some(Ext4)]),
+    ] {
+        let policy =
+            DataDiskPolicy::new(platform, &site.disks, &site_key(), Vec::new(), Vec::new());
+        let plan = plan_data_disks(&disks, &policy, &BTreeMap::new(), &[]);
+        let formats = |planned: &PlannedDisk| {
+            (planned.verdict == DiskVerdict::Format).then_some(planned.filesystem)
+        };
+        assert_eq!(plan.iter().map(formats).collect::<Vec<_>>(), wanted);
     }
 }
 
@@ -470,6 +493,8 @@ fn a_disk_in_use_is_never_formatted() {
 /// refused.
 #[test]
 fn a_disk_in_use_is_never_chosen_for_the_system() {
+    let install = cias_site::testing::example_site().install;
+    let rules = DiskRules::new(Platform::Pve3, false, &install);
     let mut chosen = 0;
     for seed in 1..=20_000_u64 {
         let mut dice = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -489,6 +514,7 @@ fn a_disk_in_use_is_never_chosen_for_the_system() {
                 inspections: &[],
                 late_disks: &[],
                 may_reinstall: false,
+                rules,
             },
             &filter,
         );

@@ -1,5 +1,6 @@
 //! Disks, what is on them and what uses them, from sysfs, `/proc` and both ends of each disk.
 
+mod nvme;
 mod scsi;
 mod stack;
 mod sysfs;
@@ -19,6 +20,9 @@ use serde::{Deserialize, Serialize};
 pub use sysfs::device_number;
 
 use super::signatures::Signature;
+
+/// The size of a logical sector on most disks, in bytes.
+pub const STANDARD_SECTOR_SIZE: u32 = 512;
 
 /// What was read from both ends of a disk or partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +61,14 @@ pub struct Partition {
     pub contents: DiskSignatures,
 }
 
+impl Partition {
+    /// The partition's place in its table, counted from 1.
+    pub(crate) fn number(&self) -> Option<u32> {
+        let stem = self.name.trim_end_matches(|c: char| c.is_ascii_digit());
+        self.name[stem.len()..].parse().ok()
+    }
+}
+
 /// Anything below `/sys/block` that has hardware behind it and is not a CD or floppy drive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(
@@ -73,6 +85,9 @@ pub struct Disk {
     pub device_number: String,
     /// Size in bytes.
     pub size: u64,
+    /// The size of a logical sector, in bytes.
+    #[serde(default = "standard_sector_size")]
+    pub sector_size: u32,
     /// The serial number of the disk or RAID volume.
     pub serial: Option<String>,
     /// The serial number reported over SCSI, if it differs from `serial`. For a SAS disk it is the
@@ -88,7 +103,7 @@ pub struct Disk {
     pub rotational: bool,
     /// The disk has removable media, or is attached by USB or `FireWire`.
     pub removable: bool,
-    /// The disk is attached by iSCSI or Fibre Channel, so other servers may use it too.
+    /// The disk is attached by iSCSI, Fibre Channel or `NVMe` over a network, so other servers may use it too.
     pub networked: bool,
     /// The kernel refuses writes to the disk or to one of its partitions.
     pub read_only: bool,
@@ -109,6 +124,10 @@ pub struct Disk {
     pub partitions: Vec<Partition>,
     /// What is on the disk as a whole, such as a partition table.
     pub contents: DiskSignatures,
+}
+
+fn standard_sector_size() -> u32 {
+    STANDARD_SECTOR_SIZE
 }
 
 impl Disk {
@@ -165,6 +184,15 @@ pub fn format_gigabytes(bytes: u64) -> String {
     format!("{}.{} GB", bytes / 1_000_000_000, bytes / 100_000_000 % 10)
 }
 
+/// An entry of [`DiskSource::late_disks`] with its kind, such as `SCSI disk 0:0:0:0`.
+pub(crate) fn describe_late_disk(name: &str) -> String {
+    if name.starts_with("nvme") {
+        format!("NVMe controller {name}")
+    } else {
+        format!("SCSI disk {name}")
+    }
+}
+
 /// The size in bytes of the system disk, or of the largest if there are several. Reads only sysfs.
 pub(crate) fn system_disk_size(root: &Sysroot) -> Result<Option<u64>> {
     let udev: UdevQuery = Box::new(|_| Ok(BTreeMap::new()));
@@ -212,10 +240,12 @@ impl<'a> DiskSource<'a> {
         sysfs::read_disks(self)
     }
 
-    /// The internal disks that SCSI has found but that have no block device yet, and may never get
-    /// one.
+    /// The internal SCSI disks and `NVMe` controllers that the kernel has found but that have no
+    /// block device yet, and may never get one.
     pub fn late_disks(&self) -> Result<Vec<String>> {
-        scsi::late_disks(self)
+        let mut late = scsi::late_disks(self)?;
+        late.extend(nvme::late_controllers(self));
+        Ok(late)
     }
 
     fn resolve(&self, path: impl AsRef<Path>) -> PathBuf {

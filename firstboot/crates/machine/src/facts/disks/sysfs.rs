@@ -9,9 +9,10 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::parallel;
+use cias_site::values::wwn_digits;
 
 use super::stack::DeviceStack;
-use super::{Disk, DiskSignatures, DiskSource, Partition};
+use super::{Disk, DiskSignatures, DiskSource, Partition, STANDARD_SECTOR_SIZE, nvme};
 use crate::facts::signatures::{self, SignatureKind};
 
 /// SCSI device type of CD and DVD drives.
@@ -61,7 +62,8 @@ fn natural_order(name: &str) -> (usize, &str) {
     (name.len(), name)
 }
 
-/// RAM disks, loops, md and dm have no `device`. CD drives and floppies are not disks either.
+/// RAM disks, loops, md and dm have no `device`. CD drives and floppies are not disks either,
+/// nor are the hidden paths to a multipath `NVMe` disk.
 fn is_disk(source: &DiskSource, name: &str) -> bool {
     let base = source.resolve("/sys/block").join(name);
     base.join("device").exists()
@@ -70,6 +72,7 @@ fn is_disk(source: &DiskSource, name: &str) -> bool {
                 .is_some_and(|rest| rest.chars().all(|c| c.is_ascii_digit()))
         })
         && !name.contains("boot")
+        && attribute(&base, "hidden").as_deref() != Some("1")
         && attribute(&base, "device/type").as_deref() != Some(SCSI_TYPE_CDROM)
         && !(name.starts_with("cciss!") && is_bare_controller(&base))
 }
@@ -99,7 +102,8 @@ pub(super) fn serial_and_wwn(
             ["ID_SERIAL_SHORT", "ID_SCSI_SERIAL", "ID_SERIAL"]
                 .into_iter()
                 .find_map(property)
-        });
+        })
+        .map(|serial| nvme::namespace_serial(base, serial));
     let wwn = ["ID_WWN_WITH_EXTENSION", "ID_WWN"]
         .into_iter()
         .filter_map(property)
@@ -148,6 +152,10 @@ fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) -> Result<Dis
         path: device_node(name),
         device_number: number,
         size,
+        sector_size: attribute(&base, "queue/logical_block_size")
+            .and_then(|bytes| bytes.parse().ok())
+            .filter(|bytes| *bytes >= STANDARD_SECTOR_SIZE)
+            .unwrap_or(STANDARD_SECTOR_SIZE),
         scsi_serial: property("ID_SCSI_SERIAL").filter(|other| Some(other) != serial.as_ref()),
         serial,
         wwn,
@@ -155,7 +163,7 @@ fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) -> Result<Dis
         model: attribute(&base, "device/model").or_else(|| property("ID_MODEL")),
         rotational: attribute(&base, "queue/rotational").as_deref() != Some("0"),
         removable: attachment.external || attribute(&base, "removable").as_deref() == Some("1"),
-        networked: attachment.networked,
+        networked: attachment.networked || nvme::is_networked(&base),
         read_only: is_read_only(&base)
             || stack
                 .partitions(name)
@@ -174,9 +182,7 @@ fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) -> Result<Dis
 
 /// Firmware and drivers report zeroes when they have no identifier.
 fn is_zero(name: &str) -> bool {
-    name.trim_start_matches("0x")
-        .chars()
-        .all(|digit| digit == '0')
+    wwn_digits(name).chars().all(|digit| digit == '0')
 }
 
 /// How a device is attached, judging by its path below `/sys/devices`.

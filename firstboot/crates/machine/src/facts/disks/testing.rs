@@ -10,6 +10,7 @@ pub fn disk(name: &str, gib: u64) -> Disk {
         path: format!("/dev/{name}").into(),
         device_number: "8:0".into(),
         size: gib << 30,
+        sector_size: 512,
         serial: None,
         scsi_serial: None,
         wwn: None,

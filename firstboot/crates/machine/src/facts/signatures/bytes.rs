@@ -1,10 +1,21 @@
 //! Reads little-endian numbers from a disk's bytes. Bytes beyond the end count as zero.
 
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 
 /// The error for a damaged file system.
 pub(super) fn corrupt(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
+}
+
+pub(super) fn read_at<D: Read + Seek>(
+    device: &mut D,
+    at: u64,
+    length: usize,
+) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; length];
+    device.seek(SeekFrom::Start(at))?;
+    device.read_exact(&mut bytes)?;
+    Ok(bytes)
 }
 
 pub(super) fn u16_at(bytes: &[u8], offset: usize) -> u16 {

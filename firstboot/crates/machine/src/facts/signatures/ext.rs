@@ -11,10 +11,12 @@
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 
-use super::bytes::{corrupt, join_u64, u16_at, u32_at};
+use super::bytes::{corrupt, join_u64, read_at, u16_at, u32_at};
 
 /// Where the superblock begins, in bytes.
 const SUPERBLOCK_OFFSET: u64 = 1024;
+
+const MAGIC: u16 = 0xef53;
 
 const ROOT_INODE: u32 = 2;
 
@@ -73,6 +75,11 @@ struct BlockRun {
     count: u64,
 }
 
+/// Whether there is an ext file system on `device`.
+pub(crate) fn has_superblock(device: &mut (impl Read + Seek)) -> io::Result<bool> {
+    Ok(u16_at(&read_at(device, SUPERBLOCK_OFFSET + 0x38, 2)?, 0) == MAGIC)
+}
+
 impl<D: Read + Seek> ExtReader<D> {
     /// Reads the superblock. Returns `None` for an external journal, which holds no files.
     pub fn open(mut device: D) -> io::Result<Option<Self>> {
@@ -82,7 +89,7 @@ impl<D: Read + Seek> ExtReader<D> {
 
         let magic = u16_at(&bytes, 0x38);
         let features = u32_at(&bytes, 0x60);
-        if magic != 0xef53 {
+        if magic != MAGIC {
             return Err(corrupt("it has no superblock"));
         }
         if features & FEATURE_JOURNAL_DEV != 0 {
@@ -170,10 +177,7 @@ impl<D: Read + Seek> ExtReader<D> {
     }
 
     fn read_at(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; length];
-        self.device.seek(SeekFrom::Start(offset))?;
-        self.device.read_exact(&mut bytes)?;
-        Ok(bytes)
+        read_at(&mut self.device, offset, length)
     }
 
     fn read_block(&mut self, number: u64) -> io::Result<Vec<u8>> {

@@ -19,8 +19,9 @@ pub(super) fn find(ends: &DiskEnds) -> Option<Signature> {
             .map(|sector| sector * 512)
     };
 
-    if let Some(offset) = before_the_end(2)
-        && ends.has_magic(offset, b"Intel Raid ISM Cfg Sig. ")
+    // Intel's is in the last sector but one, whether sectors have 512 or 4096 bytes.
+    let mut intel_offsets = [2, 16].into_iter().filter_map(before_the_end);
+    if let Some(offset) = intel_offsets.find(|at| ends.has_magic(*at, b"Intel Raid ISM Cfg Sig. "))
     {
         let family = ends.u32_at(offset + 48).unwrap_or_default();
         return Some(

@@ -18,21 +18,35 @@ pub(super) fn find_all(ends: &DiskEnds) -> Vec<Signature> {
     found
 }
 
-/// The label lies in one of the first four sectors and says where the header is.
 fn lvm(ends: &DiskEnds) -> Option<Signature> {
-    (0..4_u64).map(|sector| sector * 512).find_map(|at| {
-        if !ends.has_magic(at, b"LABELONE") || !ends.has_magic(at + 24, b"LVM2 001") {
-            return None;
-        }
-        let header = at + u64::from(ends.u32_at(at + 20)?);
-        let mut found = Signature::new(SignatureKind::LvmPv, at);
-        found.uuid = ends.bytes_at(header, 32).map(decode_label);
-        Some(match volume_group(ends, header + 40) {
-            GroupMembership::Of { name, id } => found.with_group(name, id),
-            GroupMembership::None => found,
-            GroupMembership::Unknown => found.with_group("", ""),
-        })
+    let (label, header) = lvm_label_and_header(ends)?;
+    let mut found = Signature::new(SignatureKind::LvmPv, label);
+    found.uuid = ends.bytes_at(header, 32).map(decode_label);
+    let membership = first_metadata_area(ends, header).map_or(GroupMembership::Unknown, |area| {
+        read_metadata_area(ends, area)
+    });
+    Some(match membership {
+        GroupMembership::Of { name, id } => found.with_group(name, id),
+        GroupMembership::None => found,
+        GroupMembership::Unknown => found.with_group("", ""),
     })
+}
+
+/// The label lies in one of the first four sectors and says where the header is.
+fn lvm_label_and_header(ends: &DiskEnds) -> Option<(u64, u64)> {
+    let label = (0..4_u64)
+        .map(|sector| sector * 512)
+        .find(|at| ends.has_magic(*at, b"LABELONE") && ends.has_magic(at + 24, b"LVM2 001"))?;
+    Some((label, label + u64::from(ends.u32_at(label + 20)?)))
+}
+
+/// The id of a physical volume, without dashes, and the whole metadata of its group.
+pub(super) fn lvm_id_and_metadata(ends: &DiskEnds) -> Option<(String, String)> {
+    let (_, header) = lvm_label_and_header(ends)?;
+    let id = decode_label(ends.bytes_at(header, 32)?);
+    let area = first_metadata_area(ends, header)?;
+    let length = ends.u64_at(area.checked_add(48)?)?;
+    Some((id, metadata_text(ends, area, length)?))
 }
 
 /// Whether a physical volume belongs to a group.
@@ -46,25 +60,20 @@ enum GroupMembership {
     Unknown,
 }
 
-/// Finds the group in the metadata. `areas` is the offset of two lists of areas, first for data and
-/// then for metadata, each ended by an entry of zeroes.
-fn volume_group(ends: &DiskEnds, areas: u64) -> GroupMembership {
-    let mut at = areas;
+/// The offset of the first metadata area. The header ends with two lists of areas, first for data
+/// and then for metadata, each ended by an entry of zeroes.
+fn first_metadata_area(ends: &DiskEnds, header: u64) -> Option<u64> {
     let mut lists_ended = 0;
     // The lists lie inside the header's sector, so there can't be more than 32 entries of 16 bytes.
-    for _ in 0..32 {
-        match ends.u64_at(at) {
-            Some(0) => lists_ended += 1,
-            Some(offset) if lists_ended == 1 => return read_metadata_area(ends, offset),
-            Some(_) => {}
-            None => break,
+    for entry in 0..32 {
+        match ends.u64_at(header + 40 + 16 * entry)? {
+            0 if lists_ended == 1 => break,
+            0 => lists_ended += 1,
+            offset if lists_ended == 1 => return Some(offset),
+            _ => {}
         }
-        if lists_ended == 2 {
-            break;
-        }
-        at += 16;
     }
-    GroupMembership::Unknown
+    None
 }
 
 /// The size of the header of an LVM metadata area, and the magic at its fifth byte.
@@ -87,11 +96,19 @@ fn read_metadata_area(ends: &DiskEnds, area: u64) -> GroupMembership {
     }
 }
 
-/// Reads the start of the metadata text, `NAME {\nid = "ID"\n`, from the ring buffer that follows
-/// the area's header.
+/// Reads the start of the metadata text, `NAME {\nid = "ID"\n`.
 fn group_name_and_id(ends: &DiskEnds, area: u64) -> Option<(String, String)> {
     const PREFIX_LEN: u64 = 256;
 
+    let text = metadata_text(ends, area, PREFIX_LEN)?;
+    let (name, rest) = text.split_once(" {")?;
+    let id = rest.split_once("id = \"")?.1.split_once('"')?.0;
+    Some((name.to_owned(), id.to_owned()))
+}
+
+/// Reads `length` bytes of the current metadata from the ring buffer that follows the area's
+/// header.
+fn metadata_text(ends: &DiskEnds, area: u64, length: u64) -> Option<String> {
     if !ends.has_magic(area.checked_add(4)?, LVM_AREA_MAGIC) {
         return None;
     }
@@ -101,17 +118,13 @@ fn group_name_and_id(ends: &DiskEnds, area: u64) -> Option<(String, String)> {
         return None;
     }
 
-    let before_wrap = usize::try_from(PREFIX_LEN.min(size - offset)).ok()?;
-    let after_wrap = usize::try_from(PREFIX_LEN).ok()? - before_wrap;
+    let before_wrap = usize::try_from(length.min(size - offset)).ok()?;
+    let after_wrap = usize::try_from(length).ok()? - before_wrap;
     let mut bytes = ends
         .bytes_at(area.checked_add(offset)?, before_wrap)?
         .to_vec();
     bytes.extend(ends.bytes_at(area + LVM_AREA_HEADER_SIZE, after_wrap)?);
-
-    let text = String::from_utf8_lossy(&bytes);
-    let (name, rest) = text.split_once(" {")?;
-    let id = rest.split_once("id = \"")?.1.split_once('"')?.0;
-    Some((name.to_owned(), id.to_owned()))
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn luks(ends: &DiskEnds) -> Option<Signature> {
@@ -134,8 +147,21 @@ fn zfs(ends: &DiskEnds) -> Option<Signature> {
             let reversed = [0_u8, 0, 0, 0, 0, 0xba, 0xb1, 0x0c];
             blocks
                 .any(|at| ends.has_magic(at, &magic) || ends.has_magic(at, &reversed))
-                .then(|| Signature::new(SignatureKind::Zfs, label))
+                .then(|| {
+                    Signature::new(SignatureKind::Zfs, label).with_label(pool_name(ends, label))
+                })
         })
+}
+
+/// A ZFS label lists names and values from its 16th KiB on, in XDR. The pool's name is among the
+/// first, and follows the key `name`, the type of strings and the count 1.
+fn pool_name(ends: &DiskEnds, label: u64) -> Option<&[u8]> {
+    const KEY: &[u8] = b"\0\0\0\x04name\0\0\0\x09\0\0\0\x01";
+
+    let list = ends.bytes_at(label + (16 << 10), 1024)?;
+    let at = list.windows(KEY.len()).position(|bytes| bytes == KEY)?;
+    let (length, name) = list[at + KEY.len()..].split_first_chunk()?;
+    name.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)
 }
 
 /// Metadata 1.1 is at the start, 1.2 at 4 KiB, 1.0 at least 8 KiB before the end, 0.90 in the last

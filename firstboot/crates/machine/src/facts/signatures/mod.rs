@@ -7,8 +7,10 @@
 
 mod bytes;
 pub mod ext;
+pub mod fat;
 mod filesystems;
 mod firmware;
+pub mod lvm;
 mod members;
 pub mod ntfs;
 mod tables;

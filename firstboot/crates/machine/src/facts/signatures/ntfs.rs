@@ -4,9 +4,9 @@
 //! the rest in blocks that the record lists. Anybody may have written the file system, so every
 //! number in it is checked or bounded.
 
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek};
 
-use super::bytes::{corrupt, join_u64, u16_at, u32_at};
+use super::bytes::{corrupt, join_u64, read_at, u16_at, u32_at};
 
 /// The number of the root directory's MFT record.
 const ROOT_DIRECTORY_RECORD: u64 = 5;
@@ -107,13 +107,6 @@ pub fn list_root_directory<D: Read + Seek>(device: &mut D) -> io::Result<Vec<Str
         }
     }
     Ok(found)
-}
-
-fn read_at<D: Read + Seek>(device: &mut D, at: u64, length: usize) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; length];
-    device.seek(SeekFrom::Start(at))?;
-    device.read_exact(&mut bytes)?;
-    Ok(bytes)
 }
 
 /// Checks a record and restores the last two bytes of each sector.

@@ -62,6 +62,21 @@ pub fn build_answers(
         return Err(unsupported("timezone", &general.timezone, wanted));
     }
 
+    Ok(Answers {
+        country: country.into(),
+        keymap: keymap.into(),
+        ..answers_with_codes(site, machine, hardware)
+    })
+}
+
+/// As [`build_answers`], with the codes of the country and the keyboard, which an answer file
+/// wants, instead of their names.
+pub(super) fn answers_with_codes(
+    site: &Site,
+    machine: Option<&MachineEntry>,
+    hardware: &HardwareId,
+) -> Answers {
+    let general = &site.site;
     let (fqdn, address, mask) = if site.is_founder(hardware) {
         let identity = site.founder_identity(machine);
         (identity.fqdn, identity.address, site.network.lan.mask())
@@ -75,11 +90,11 @@ pub fn build_answers(
     };
 
     let gateway = site.network.gateway;
-    Ok(Answers {
+    Answers {
         disk: String::new(),
-        country: country.into(),
+        country: general.country.clone(),
         timezone: general.timezone.clone(),
-        keymap: keymap.into(),
+        keymap: general.keyboard.clone(),
         password: String::new(),
         mail: general.mail.clone(),
         fqdn,
@@ -94,7 +109,7 @@ pub fn build_answers(
             .unwrap_or(gateway)
             .to_string(),
         late_command: LATE_COMMAND.into(),
-    })
+    }
 }
 
 /// The host name and link-local address that a server has until the first boot settles its

@@ -6,15 +6,14 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::text;
 use cias_site::DiskFilter;
-use cias_site::values::installer_accepts;
+use cias_site::values::wwn_digits;
 
 use super::content::{self, DiskContent};
+use super::disk_rules::DiskRules;
 use super::inspect::DiskInspection;
-use crate::facts::disks::{Disk, DiskSignatures, format_gigabytes};
+use crate::facts::disks::{Disk, DiskSignatures, describe_late_disk};
 use crate::facts::signatures::Signature;
 
-/// On a smaller disk Proxmox's installer gives up after partitioning (docs/facts.md: `hdgb < 4`).
-const MIN_SYSTEM_DISK_SIZE: u64 = 4 << 30;
 const GIB: u64 = 1 << 30;
 
 /// The remedy for a disk with unknown content.
@@ -36,6 +35,7 @@ pub struct DiskInventory<'a> {
     /// A person allowed installations to be overwritten, so a disk that may carry one is not in
     /// doubt.
     pub may_reinstall: bool,
+    pub rules: DiskRules,
 }
 
 /// A disk that may be the intended system disk, although it cannot be used or identified now.
@@ -82,7 +82,10 @@ impl DiskInventory<'_> {
 
         let late_disk = self.late_disks.first()?;
         Some(DoubtfulDisk {
-            description: format!("the SCSI disk {late_disk} (it has no block device)"),
+            description: format!(
+                "the {} (it has no block device)",
+                describe_late_disk(late_disk)
+            ),
             remedy: REPAIR_ADVICE.to_owned(),
         })
     }
@@ -124,8 +127,8 @@ impl DiskInventory<'_> {
 
     /// Why `disk` cannot be the system disk under `filter`.
     fn refusal(&self, disk: &Disk, filter: &DiskFilter) -> Option<String> {
-        if let Some(reason) =
-            unusable_reason(disk, self.disks).or_else(|| filter_mismatch(disk, self.disks, filter))
+        if let Some(reason) = unusable_reason(disk, self.disks, self.rules)
+            .or_else(|| filter_mismatch(disk, self.disks, filter))
         {
             return Some(reason);
         }
@@ -262,7 +265,8 @@ pub fn choose_system_disk<'a>(
     }
     for disk in inventory.late_disks {
         table.push(format!(
-            "  SCSI disk {disk}: refused, it has no block device"
+            "  {}: refused, it has no block device",
+            describe_late_disk(disk)
         ));
     }
 
@@ -278,10 +282,14 @@ pub fn choose_system_disk<'a>(
 /// Is there a fit disk that the site names by its own serial number or world wide name, and that is
 /// no member of an array or volume group? Then a late disk is neither the one that was meant nor at
 /// risk.
-pub(crate) fn has_named_standalone_disk(disks: &[Disk], filter: &DiskFilter) -> bool {
+pub(crate) fn has_named_standalone_disk(
+    disks: &[Disk],
+    filter: &DiskFilter,
+    rules: DiskRules,
+) -> bool {
     disks.iter().any(|disk| {
         is_named_by_id(disk, filter)
-            && unusable_reason(disk, disks)
+            && unusable_reason(disk, disks, rules)
                 .or_else(|| filter_mismatch(disk, disks, filter))
                 .is_none()
             && !disk.signatures().any(Signature::is_member)
@@ -309,7 +317,7 @@ fn second_path(disk: &Disk, all: &[Disk]) -> Option<String> {
 }
 
 /// Why the disk is unusable whatever the filter says.
-fn unusable_reason(disk: &Disk, all: &[Disk]) -> Option<String> {
+fn unusable_reason(disk: &Disk, all: &[Disk], rules: DiskRules) -> Option<String> {
     if disk.boot_medium {
         Some("it is the boot medium or carries an ISO image".into())
     } else if disk.removable {
@@ -322,15 +330,8 @@ fn unusable_reason(disk: &Disk, all: &[Disk]) -> Option<String> {
         Some("it is read-only".into())
     } else if let Some(reason) = read_failure(disk).or_else(|| second_path(disk, all)) {
         Some(reason)
-    } else if !installer_accepts(&disk.name) {
-        Some("Proxmox's installer knows no device of that name".into())
-    } else if disk.size < MIN_SYSTEM_DISK_SIZE {
-        Some(format!(
-            "it is smaller than {}",
-            format_gigabytes(MIN_SYSTEM_DISK_SIZE)
-        ))
     } else {
-        None
+        rules.obstacle(disk)
     }
 }
 
@@ -396,9 +397,10 @@ fn is_named_by_id(disk: &Disk, filter: &DiskFilter) -> bool {
 }
 
 fn has_wwn(disk: &Disk, wanted: &str) -> bool {
+    let digits = |name: &str| wwn_digits(&name.to_ascii_lowercase()).to_owned();
     disk.wwn
         .as_ref()
-        .is_some_and(|found| wwn_digits(found) == wwn_digits(wanted))
+        .is_some_and(|found| digits(found) == digits(wanted))
 }
 
 /// Is `wanted` the disk's serial number, or one that SCSI reports for this disk alone?
@@ -411,14 +413,6 @@ fn has_serial(disk: &Disk, all: &[Disk], wanted: &str) -> bool {
     };
     disk.serial.as_deref() == Some(wanted)
         || (reports_it(disk) && all.iter().filter(|other| reports_it(other)).count() == 1)
-}
-
-/// The digits of a world wide name, however it is written: `0x5000c5...`, `5000C5...`, or as
-/// `/dev/disk/by-id` has it.
-fn wwn_digits(name: &str) -> String {
-    let plain = name.to_ascii_lowercase();
-    let plain = plain.strip_prefix("wwn-").unwrap_or(&plain);
-    plain.strip_prefix("0x").unwrap_or(plain).to_owned()
 }
 
 /// Does `text` fit a pattern with `*` (any characters) and `?` (one)?

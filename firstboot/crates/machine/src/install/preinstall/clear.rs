@@ -62,6 +62,22 @@ pub(crate) fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Res
 /// partitions. If the disk is in use or no longer matches `disk`, it is refused before the first
 /// byte is written.
 pub fn clear_disk(system: &System, disk: &Disk) -> Result<()> {
+    clear_disk_in_order(system, disk, WipeOrder::PartitionsFirst)
+}
+
+/// What a power cut in the middle of clearing leaves behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WipeOrder {
+    /// The boot partition is usually the first, and is cleared last, so the disk is still
+    /// recognised as a system disk.
+    PartitionsFirst,
+    /// The old system stays whole until the disk is blank at one stroke. That is for systems with
+    /// markers in two partitions, one of which would outlast the system.
+    TableFirst,
+}
+
+/// As [`clear_disk`], in the given order.
+pub(super) fn clear_disk_in_order(system: &System, disk: &Disk, order: WipeOrder) -> Result<()> {
     let shown = disk.path.display();
     wait_for_udev(system)?;
     if disk.in_use() {
@@ -112,12 +128,15 @@ pub fn clear_disk(system: &System, disk: &Disk) -> Result<()> {
         &disk.contents,
     )?;
 
-    // The boot partition is usually the first, and is cleared last: after a power cut the disk is
-    // still recognised as a system disk.
+    if order == WipeOrder::TableFirst {
+        wipe_ends(&mut file, &disk.path, disk.size)?;
+    }
     for (mut file, part) in open_partitions.into_iter().rev() {
         wipe_ends(&mut file, &part.path, part.size)?;
     }
-    wipe_ends(&mut file, &disk.path, disk.size)?;
+    if order == WipeOrder::PartitionsFirst {
+        wipe_ends(&mut file, &disk.path, disk.size)?;
+    }
     drop(file);
     forget_partitions(system, disk)
 }
@@ -231,7 +250,7 @@ fn forget_partitions(system: &System, disk: &Disk) -> Result<()> {
 
 /// Waits until udev has handled what was closed or removed, since it opens devices for that.
 /// Without udev there is no wait. Fails only if this program is asked to stop.
-pub(super) fn wait_for_udev(system: &System) -> Result<()> {
+pub(crate) fn wait_for_udev(system: &System) -> Result<()> {
     let call = Command::new("udevadm")
         .args(["settle", "--timeout=10"])
         .timeout(Duration::from_secs(30));

@@ -54,7 +54,7 @@ impl DiskContent {
             } else {
                 Self::System("ESXi".to_owned())
             }
-        } else if is_unfinished_installation(disk) {
+        } else if is_unfinished_installation(disk) || is_unfinished_esp_installation(disk) {
             Self::System("an unfinished installation of Proxmox VE".to_owned())
         } else if data.is_empty() {
             Self::Nothing
@@ -164,14 +164,6 @@ fn is_esxi(disk: &Disk) -> bool {
 /// given up. A partition of 512 MiB that a person made ends one MiB later.
 fn is_unfinished_installation(disk: &Disk) -> bool {
     let extent = |part: &Partition| (part.start, part.start + part.size);
-    let holds_only = |part: &Partition, kinds: &[SignatureKind]| {
-        let is_proxmoxs =
-            |found: &Signature| found.group.as_ref().is_none_or(|group| group.name == "pve");
-        part.contents
-            .signatures()
-            .iter()
-            .all(|found| kinds.contains(&found.kind) && is_proxmoxs(found))
-    };
 
     let (start, parts) = match disk.partitions.as_slice() {
         // With a GPT the boot loader has a partition of one MiB before the others.
@@ -199,6 +191,37 @@ fn is_unfinished_installation(disk: &Disk) -> bool {
             rest.start == 512 * MIB
                 && holds_only(rest, &[SignatureKind::Unknown, SignatureKind::LvmPv])
         })
+}
+
+/// As [`is_unfinished_installation`], for the installer of Proxmox VE 9.
+///
+/// It makes an ESP as the partition 2, from 1 MiB on, and gives the rest to LVM as the partition 3.
+/// The partition 1, for GRUB, lies before both or is missing (docs/facts-pve-9.md 3.4). Other
+/// systems begin with the partition 1 at 1 MiB.
+fn is_unfinished_esp_installation(disk: &Disk) -> bool {
+    let (esp, rest) = match disk.partitions.as_slice() {
+        [loader, esp, rest] if loader.start + loader.size <= MIB => (esp, rest),
+        [esp, rest] => (esp, rest),
+        _ => return false,
+    };
+
+    is_bootable(disk)
+        && (esp.number(), rest.number()) == (Some(2), Some(3))
+        && esp.start == MIB
+        && [512 * MIB, 1024 * MIB].contains(&esp.size)
+        && rest.start == esp.start + esp.size
+        && holds_only(esp, &[SignatureKind::Unknown, SignatureKind::Vfat])
+        && holds_only(rest, &[SignatureKind::Unknown, SignatureKind::LvmPv])
+}
+
+/// Whether all on the partition is of these `kinds`, and of no volume group but Proxmox's.
+fn holds_only(part: &Partition, kinds: &[SignatureKind]) -> bool {
+    let is_proxmoxs =
+        |found: &Signature| found.group.as_ref().is_none_or(|group| group.name == "pve");
+    part.contents
+        .signatures()
+        .iter()
+        .all(|found| kinds.contains(&found.kind) && is_proxmoxs(found))
 }
 
 #[cfg(test)]
@@ -370,6 +393,31 @@ mod tests {
             let found = DiskContent::classify(&disk, &DiskInspection::default());
             let wanted = DiskContent::System("an unfinished installation of Proxmox VE".into());
             assert_eq!(found == wanted, unfinished, "{what}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn an_unfinished_installation_with_an_esp_is_known_by_the_numbers_of_its_partitions() {
+        use SignatureKind::{LvmPv, Unknown, Vfat, Zfs};
+        for (numbers, esp_mib, kinds, unfinished) in [
+            ([2, 3], 512, [Unknown, Unknown], true),
+            ([2, 3], 1024, [Vfat, LvmPv], true),
+            ([1, 2], 512, [Vfat, Unknown], false),
+            ([2, 3], 600, [Vfat, Unknown], false),
+            ([2, 3], 1024, [Vfat, Zfs], false),
+        ] {
+            let numbered = |at: usize, start, size| Partition {
+                name: format!("nvme0n1p{}", numbers[at]),
+                ..part(start, size, vec![signature(kinds[at])])
+            };
+            let disk = Disk {
+                contents: DiskSignatures::Read(vec![gpt(2, true)]),
+                partitions: vec![numbered(0, 1, esp_mib), numbered(1, 1 + esp_mib, 9000)],
+                ..disk("nvme0n1", 10)
+            };
+            let found = DiskContent::classify(&disk, &DiskInspection::default());
+            let is_system = matches!(found, DiskContent::System(_));
+            assert_eq!(is_system, unfinished, "{numbers:?} {kinds:?}: {found:?}");
         }
     }
 

@@ -17,9 +17,16 @@ use serde::{Deserialize, Serialize};
 
 use super::marker::{self, Installation, MAX_INSTALLATIONS_SHOWN};
 use super::operating_system;
+use super::preconditions::{self, PROXMOX_VOLUME_GROUP};
 use crate::facts::disks::{Disk, device_number};
-use crate::facts::signatures::ext::ExtReader;
+use crate::facts::signatures::ext::{self, ExtReader};
+use crate::facts::signatures::fat::FatReader;
+use crate::facts::signatures::lvm::LogicalVolume;
 use crate::facts::signatures::{SignatureKind, ntfs};
+use crate::install::esp;
+
+/// The logical volume that Proxmox's installer makes for the system.
+pub(crate) const ROOT_VOLUME: &str = "root";
 
 /// How long one file system may take. A dying disk answers each read after half a minute.
 const INSPECTION_TIMEOUT: Duration = Duration::from_mins(2);
@@ -67,8 +74,8 @@ impl DiskInspection {
     }
 }
 
-/// Inspects every ext and NTFS file system on the disk. Fails only if this program is asked to
-/// stop.
+/// Inspects every ext, FAT and NTFS file system on the disk, and the root volume of a volume group.
+/// Fails only if this program is asked to stop.
 pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
     let whole = disk
         .contents
@@ -87,6 +94,8 @@ pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
         let inspect = match kind {
             SignatureKind::Ext2 | SignatureKind::Ext3 | SignatureKind::Ext4 => inspect_ext,
             SignatureKind::Ntfs => |device| Ok(inspect_ntfs(device)),
+            SignatureKind::Vfat => inspect_fat,
+            SignatureKind::LvmPv => inspect_root_volume,
             _ => continue,
         };
         let path = system.root.path(&device.to_string_lossy());
@@ -97,7 +106,11 @@ pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
 
         let doubt = match outcome {
             Some(Ok(found)) => {
-                result.installations.extend(found.installations);
+                // An installation may have a marker in two file systems.
+                let mut new = found.installations;
+                new.retain(|new| new.build.is_none() || !result.installations.contains(new));
+                result.installations.extend(new);
+
                 // A root file system names its release; a boot file system is only known as
                 // "Linux".
                 if let Some(name) = found.operating_system
@@ -114,13 +127,25 @@ pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
             )),
         };
 
-        if let Some(why) = doubt {
+        let is_expected = kind == SignatureKind::LvmPv && !may_boot_from_lvm(system, disk);
+        if let Some(why) = doubt.filter(|_| !is_expected) {
             let why = format!("{} can't be looked into: {why}", device.display());
             log::info!("{why}");
             result.doubt = Some(why);
         }
     }
     Ok(result)
+}
+
+/// Whether the disk may hold a whole Proxmox VE that has its marker only in LVM. The installer
+/// writes the boot loader last, and a power cut before that leaves a damaged root volume.
+fn may_boot_from_lvm(system: &System, disk: &Disk) -> bool {
+    let has_proxmox_group =
+        preconditions::volume_groups_on(disk).any(|group| group == PROXMOX_VOLUME_GROUP);
+    has_proxmox_group
+        && esp::find_partition(disk).is_some_and(|partition| {
+            !matches!(esp::find_boot_loader(&system.root, partition), Ok(None))
+        })
 }
 
 /// Opens the device at `path`, which must have the device number `number`.
@@ -150,6 +175,36 @@ fn inspect_ext(device: File) -> io::Result<DiskInspection> {
         .and(system_search)
         .err()
         .map(|error| error.to_string());
+    Ok(inspection)
+}
+
+/// A FAT that is merely damaged raises no doubt: the system that it belongs to has a second marker.
+fn inspect_fat(device: File) -> io::Result<DiskInspection> {
+    let mut inspection = DiskInspection::default();
+    let search = FatReader::open(device).and_then(|file_system| match file_system {
+        Some(mut fat) => marker::collect_installations(&mut fat, &mut inspection.installations),
+        None => Ok(()),
+    });
+    match search {
+        Err(error) if error.raw_os_error().is_some() => Err(error),
+        _ => Ok(inspection),
+    }
+}
+
+/// Looks only for markers. Which disks count as system disks does not depend on what is in LVM.
+fn inspect_root_volume(device: File) -> io::Result<DiskInspection> {
+    let mut inspection = DiskInspection::default();
+    let Some(mut volume) = LogicalVolume::open(device, ROOT_VOLUME)? else {
+        return Ok(inspection);
+    };
+    if !ext::has_superblock(&mut volume)? {
+        return Ok(inspection);
+    }
+
+    if let Some(mut file_system) = ExtReader::open(volume)? {
+        let search = marker::collect_installations(&mut file_system, &mut inspection.installations);
+        inspection.doubt = search.err().map(|error| error.to_string());
+    }
     Ok(inspection)
 }
 

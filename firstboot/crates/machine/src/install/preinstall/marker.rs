@@ -1,14 +1,16 @@
 //! The marker file of a finished CIAS installation.
 //!
-//! The marker is the last file written to the target, so a half-installed disk has none. It lies on
-//! the boot partition, which needs no LVM. Anybody may have written that file system, so no link on
-//! it is followed and no text from it is shown unchecked.
+//! The marker is the last file written to the target, so a half-installed disk has none. It lies in
+//! `/boot`. On Proxmox VE 9 that is inside LVM, so a second one is at the top of the ESP. Anybody
+//! may have written those file systems, so no link on them is followed and no text from them is
+//! shown unchecked.
 
 use std::io::{self, Read, Seek};
 
 use serde::{Deserialize, Serialize};
 
 use crate::facts::signatures::ext::ExtReader;
+use crate::facts::signatures::fat::FatReader;
 
 /// The marker's file name, up to the build id that follows.
 pub const MARKER_PREFIX: &str = "cias-installed-";
@@ -47,9 +49,35 @@ impl std::fmt::Display for Installation {
     }
 }
 
+/// A file system that is read without mounting it.
+pub(crate) trait FileSystemReader {
+    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>>;
+    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>>;
+}
+
+impl<D: Read + Seek> FileSystemReader for ExtReader<D> {
+    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
+        Self::list_directory(self, path)
+    }
+
+    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
+        Self::read_file(self, path, max_len)
+    }
+}
+
+impl<D: Read + Seek> FileSystemReader for FatReader<D> {
+    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
+        Self::list_directory(self, path)
+    }
+
+    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
+        Self::read_file(self, path, max_len)
+    }
+}
+
 /// Appends the installations whose markers are in the root directory or in `boot` to `found`.
-pub(crate) fn collect_installations<D: Read + Seek>(
-    file_system: &mut ExtReader<D>,
+pub(crate) fn collect_installations(
+    file_system: &mut impl FileSystemReader,
     found: &mut Vec<Installation>,
 ) -> io::Result<()> {
     for directory in ["", "boot"] {

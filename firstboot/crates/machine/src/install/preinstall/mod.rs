@@ -6,6 +6,7 @@ pub mod choose;
 pub mod clear;
 pub mod content;
 pub mod disk_lock;
+pub mod disk_rules;
 pub mod inspect;
 pub mod marker;
 pub mod media_check;
@@ -25,11 +26,15 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, random};
+use cias_platform::Platform;
+use cias_platform::installer::{self, Installer};
 use cias_site::region::{self, RegionPayload};
 use cias_site::tables::{self, InstallerTables};
 use cias_site::{DiskFilter, HardwareId, MachineEntry, Site};
+use clear::WipeOrder;
 use content::DiskContent;
 use disk_lock::DiskLock;
+use disk_rules::DiskRules;
 use inspect::DiskInspection;
 
 use crate::facts::ServerFacts;
@@ -61,22 +66,41 @@ impl Default for PreinstallOptions {
     }
 }
 
-/// Our arguments on the kernel command line.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Our arguments on the kernel command line. [`Installer::kernel_arg`] spells them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KernelArgs {
-    /// `cias.reinstall`: a finished installation may be overwritten.
+    /// `auto`: one of our menu entries has booted this server.
+    pub(crate) unattended: bool,
+    /// `reinstall`: a finished installation may be overwritten.
     pub(crate) reinstall: bool,
-    /// `cias.countdown=N`: seconds, instead of the site's.
+    /// `countdown=N`: seconds, instead of the site's.
     pub(crate) countdown: Option<u16>,
+    /// `build=ID`: the build on the media whose menu has booted this server.
+    pub(crate) build: Option<String>,
 }
 
 impl KernelArgs {
+    pub(crate) fn read(root: &Sysroot) -> Result<Self> {
+        let line = root.read_text("/proc/cmdline")?;
+        Ok(Self::parse(&line, installer::of(Platform::of(root))))
+    }
+
     /// If the countdown is not a number, the site's is used: a typing error must not shorten it.
-    pub(crate) fn parse(line: &str) -> Self {
-        let mut args = line.split_whitespace();
+    fn parse(line: &str, installer: &dyn Installer) -> Self {
+        let has = |name: &str| {
+            let wanted = installer.kernel_arg(name);
+            line.split_whitespace().any(|arg| arg == wanted)
+        };
+        let values = |name: &str| {
+            let prefix = installer.kernel_arg(name) + "=";
+            let args = line.split_whitespace();
+            args.filter_map(move |arg| arg.strip_prefix(&prefix))
+        };
         Self {
-            reinstall: args.clone().any(|arg| arg == "cias.reinstall"),
-            countdown: args.find_map(|arg| arg.strip_prefix("cias.countdown=")?.parse().ok()),
+            unattended: has("auto"),
+            reinstall: has("reinstall"),
+            countdown: values("countdown").find_map(|value| value.parse().ok()),
+            build: values("build").next().map(str::to_owned),
         }
     }
 }
@@ -132,17 +156,23 @@ fn decide_locked(
     known_late: &[String],
 ) -> Result<InstallDecision> {
     let (payload, site) = read_site_region(&options.region)?;
-    let kernel_args = KernelArgs::parse(&system.root.read_text("/proc/cmdline")?);
+    let kernel_args = KernelArgs::read(&system.root)?;
     let machine = site.matching_entry(hardware)?;
-    let tables = InstallerTables {
-        country: system.root.read_text(tables::COUNTRY_TABLE_PATH)?,
-        zones: system.root.read_text(tables::ZONE_TABLE_PATH)?,
+    let rules = DiskRules::of_running_installer(&system.root, &site.install);
+    let mut answers = if rules.installer.takes_answer_file() {
+        answers::answers_with_codes(&site, machine, hardware)
+    } else {
+        let tables = InstallerTables {
+            country: system.root.read_text(tables::COUNTRY_TABLE_PATH)?,
+            zones: system.root.read_text(tables::ZONE_TABLE_PATH)?,
+        };
+        build_answers(&site, machine, hardware, &tables)?
     };
-    let mut answers = build_answers(&site, machine, hardware, &tables)?;
 
     let filter = system_disk_filter(&site, machine);
     let is_named = filter.serial.is_some() || filter.wwn.is_some();
-    let is_enough = || Ok(is_named && choose::has_named_standalone_disk(&source.disks()?, filter));
+    let is_enough =
+        || Ok(is_named && choose::has_named_standalone_disk(&source.disks()?, filter, rules));
     let late_disks = scan::wait_for_disks(system, source, known_late, is_enough)?;
     let disks = source.disks()?;
     let inspections = inspect_unused_disks(system, &disks)?;
@@ -152,6 +182,7 @@ fn decide_locked(
         inspections: &inspections,
         late_disks: &late_disks,
         may_reinstall: kernel_args.reinstall,
+        rules,
     };
     let choice = choose::choose_system_disk(&inventory, filter);
     for line in &choice.table {
@@ -224,9 +255,23 @@ fn inspect_unused_disks(system: &System, disks: &[Disk]) -> Result<Vec<(Disk, Di
         .collect()
 }
 
+/// As [`clear_after_countdown`], and writes the answers for the front end.
+pub fn apply(
+    system: &System,
+    source: &DiskSource,
+    facts: &ServerFacts,
+    console: &mut Console,
+    decision: &InstallDecision,
+    options: &PreinstallOptions,
+) -> Result<DiskLock> {
+    let lock = clear_after_countdown(system, source, facts, console, decision, options)?;
+    write_answers(&decision.answers, &options.answers)?;
+    Ok(lock)
+}
+
 /// Counts down, decides again, and clears the disk if the decision is the same. The returned lock
 /// keeps other processes off the disks while Proxmox's installer works.
-pub fn apply(
+pub fn clear_after_countdown(
     system: &System,
     source: &DiskSource,
     facts: &ServerFacts,
@@ -264,10 +309,13 @@ pub fn apply(
     recheck::ensure_unchanged(decision, &now)?;
 
     clear::deactivate(system, disk, &decision.volume_groups)?;
-    clear::clear_disk(system, &reread_deactivated_disk(source, disk)?)?;
+    let order = if installer::of(Platform::of(&system.root)).boots_by_uefi() {
+        WipeOrder::TableFirst
+    } else {
+        WipeOrder::PartitionsFirst
+    };
+    clear::clear_disk_in_order(system, &reread_deactivated_disk(source, disk)?, order)?;
     log::info!("{} is cleared", disk.describe());
-
-    write_answers(&decision.answers, &options.answers)?;
     Ok(lock)
 }
 
@@ -344,12 +392,10 @@ mod tests {
             ("xcias.reinstall cias.countdown=soon", false, None),
             ("cias.reinstall=1", false, None),
         ] {
+            let found = KernelArgs::parse(line, installer::of(Platform::Pve3));
             assert_eq!(
-                KernelArgs::parse(line),
-                KernelArgs {
-                    reinstall,
-                    countdown
-                },
+                (found.reinstall, found.countdown),
+                (reinstall, countdown),
                 "{line}"
             );
         }

@@ -3,6 +3,7 @@
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
+use cias_platform::installer::Installer;
 
 use super::choose::DiskInventory;
 use super::inspect::DiskInspection;
@@ -11,7 +12,7 @@ use crate::facts::disks::Disk;
 use crate::facts::signatures::{Signature, SignatureKind};
 
 /// The volume group that Proxmox's installer creates. There cannot be a second one of that name.
-const PROXMOX_VOLUME_GROUP: &str = "pve";
+pub(crate) const PROXMOX_VOLUME_GROUP: &str = "pve";
 
 /// Checks all preconditions for the chosen disk, in order. Returns the volume groups to stop before
 /// it is cleared; all of them lie on that disk alone.
@@ -25,7 +26,9 @@ pub(crate) fn check_all(
     mapper_uuid: impl Fn(&str) -> Option<String>,
     run_vgs: impl FnOnce() -> Result<String>,
 ) -> Result<Vec<String>> {
+    let installer = inventory.rules.installer;
     check_other_disks(disk, inventory.disks)?;
+    check_no_system_pool_elsewhere(disk, inventory.disks, installer)?;
     check_holders(disk, mapper_uuid)?;
     let groups = check_volume_groups(disk, &run_vgs()?)?;
     check_not_installed(
@@ -33,6 +36,7 @@ pub(crate) fn check_all(
         inventory.inspections,
         build_id,
         inventory.may_reinstall,
+        installer,
     )?;
     Ok(groups)
 }
@@ -88,6 +92,31 @@ pub(crate) fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
     }
 
     check_no_members_missing(disk)
+}
+
+/// Refuses if another disk has the ZFS pool of a Proxmox VE: the server's system is there, and
+/// would compete with a new one.
+fn check_no_system_pool_elsewhere(
+    disk: &Disk,
+    all: &[Disk],
+    installer: &dyn Installer,
+) -> Result<()> {
+    let Some(pool) = installer.system_pool() else {
+        return Ok(());
+    };
+    let is_of_pool = |found: &Signature| {
+        found.kind == SignatureKind::Zfs && found.label.as_deref() == Some(pool)
+    };
+    let mut others = all.iter().filter(|other| other.name != disk.name);
+    let Some(other) = others.find(|other| other.signatures().any(is_of_pool)) else {
+        return Ok(());
+    };
+
+    let there = other.path.display();
+    Err(ErrorClass::Refused.error(format!(
+        "{there} belongs to the ZFS pool {pool:?}, which holds the system of a Proxmox VE: nothing was written; take \
+         {there} out or clear it by hand, then start again"
+    )))
 }
 
 /// Refuses a disk with a part of a file system whose other disks are missing: they may lie in a
@@ -264,13 +293,14 @@ pub(crate) fn volume_groups_on(disk: &Disk) -> impl Iterator<Item = &str> {
 }
 
 /// Refuses a disk that has or may have a finished CIAS installation, and any disk if this very
-/// build is already installed on the server. `reinstall` (`cias.reinstall` on the kernel command
-/// line) overrides both.
+/// build is already installed on the server. `reinstall`, from the kernel command line, overrides
+/// both.
 pub(crate) fn check_not_installed(
     disk: &Disk,
     inspections: &[(Disk, DiskInspection)],
     build_id: &str,
     reinstall: bool,
+    installer: &dyn Installer,
 ) -> Result<()> {
     if reinstall {
         return Ok(());
@@ -296,9 +326,9 @@ pub(crate) fn check_not_installed(
     };
 
     Err(ErrorClass::Refused.error(format!(
-        "{} carries {what}: nothing was written; remove the install media to start it, or type cias-reinstall at the prompt \
-         \"boot:\" (the kernel argument cias.reinstall) to install {} all the same",
+        "{} carries {what}: nothing was written; remove the install media to start it, or {} to install {} all the same",
         carrier.path.display(),
+        installer.reinstall_advice(),
         disk.path.display()
     )))
 }

@@ -11,6 +11,7 @@ use super::Survey;
 use crate::facts::disks::Disk;
 use crate::install::preinstall::choose::{self, DiskInventory};
 use crate::install::preinstall::content::DiskContent;
+use crate::install::preinstall::disk_rules::DiskRules;
 use crate::install::preinstall::inspect::DiskInspection;
 use crate::install::preinstall::preconditions;
 
@@ -38,7 +39,12 @@ pub struct ChosenDisk {
 
 /// Decides as the installer would after a boot from the install media. `reinstall` means that a
 /// person allows a finished installation to be overwritten.
-pub fn forecast_install(survey: &Survey, filter: &DiskFilter, reinstall: bool) -> InstallForecast {
+pub fn forecast_install(
+    survey: &Survey,
+    filter: &DiskFilter,
+    rules: DiskRules,
+    reinstall: bool,
+) -> InstallForecast {
     let disks = disks_at_boot(survey);
     let mut inspections: Vec<(Disk, DiskInspection)> = Vec::new();
     for disk in disks.iter().filter(|disk| !disk.boot_medium) {
@@ -51,6 +57,7 @@ pub fn forecast_install(survey: &Survey, filter: &DiskFilter, reinstall: bool) -
         inspections: &inspections,
         late_disks: &survey.installer.late_disks,
         may_reinstall: reinstall,
+        rules,
     };
     let choice = choose::choose_system_disk(&inventory, filter);
 
@@ -150,6 +157,11 @@ mod tests {
     use crate::facts::signatures::{PartitionTable, Signature, SignatureKind};
     use crate::install::survey::InstallerFacts;
 
+    fn rules() -> DiskRules {
+        let site = cias_site::testing::example_site();
+        DiskRules::new(cias_platform::Platform::Pve3, false, &site.install)
+    }
+
     fn survey(disks: Vec<Disk>, groups: &[&str], mapped: &[(&str, &str)]) -> Survey {
         let owned = |(name, uuid): &(&str, &str)| ((*name).to_owned(), (*uuid).to_owned());
         Survey {
@@ -232,7 +244,8 @@ mod tests {
                 serial: Some("S".into()),
                 ..disk
             };
-            let forecast = forecast_install(&survey(vec![disk], groups, mapped), &named, false);
+            let forecast =
+                forecast_install(&survey(vec![disk], groups, mapped), &named, rules(), false);
             let chosen = forecast
                 .system_disk
                 .unwrap_or_else(|error| panic!("{what}: {error:#}"));
@@ -254,7 +267,7 @@ mod tests {
             (vec![silent("sda"), silent("sdb")], true),
             (vec![silent("sda"), disk("sdb", 10)], false),
         ] {
-            let forecast = forecast_install(&survey(disks, &[], &[]), &largest, false);
+            let forecast = forecast_install(&survey(disks, &[], &[]), &largest, rules(), false);
             assert_eq!(forecast.system_disk.is_ok(), is_chosen, "{forecast:?}");
         }
     }
@@ -278,9 +291,10 @@ mod tests {
             "/dev/sda is in use by md0, which lies on other",
             "which has another member on /dev/sdb",
         ] {
-            let refusal = forecast_install(&survey(disks.clone(), &[], &[]), &named, false)
-                .system_disk
-                .unwrap_err();
+            let refusal =
+                forecast_install(&survey(disks.clone(), &[], &[]), &named, rules(), false)
+                    .system_disk
+                    .unwrap_err();
             assert_eq!(ErrorClass::of(&refusal), ErrorClass::Refused);
             assert!(refusal.to_string().contains(wanted), "{refusal}");
             for disk in &mut disks {

@@ -31,7 +31,7 @@ pub struct Survey {
 pub struct InstallerFacts {
     /// Whether root gathered this. Nobody else can read disks.
     pub by_root: bool,
-    /// Whether the server booted by UEFI. The install media boot only by BIOS.
+    /// Whether the server booted by UEFI. The install media of Proxmox VE 3.2 boot only by BIOS.
     pub by_uefi: bool,
     /// What was found in the file systems of each disk, by its name. Disks without findings are
     /// left out.
@@ -55,7 +55,7 @@ impl Survey {
         let report = FactsReport::gather(&system.root, system.runner, source.disks()?)?;
         let installer = InstallerFacts {
             by_root: system.root.require_root("cias facts").is_ok(),
-            by_uefi: system.root.exists("/sys/firmware/efi"),
+            by_uefi: preinstall::disk_rules::is_booted_by_uefi(&system.root),
             inspections: inspect_disks(system, &report.disks)?,
             late_disks: source.late_disks()?,
             physical_volumes: physical_volumes(system)?,

@@ -3,4 +3,11 @@
 use cias_host::runner::table::ProgramSpec;
 
 /// Sorted by name.
-pub(super) const ROWS: &[ProgramSpec] = &[];
+pub(super) const ROWS: &[ProgramSpec] = &[ProgramSpec {
+    program: "proxmox-low-level-installer",
+    package: "proxmox-installer",
+    version: "9.2.7",
+    options: &["dump-env", "dump-udev"],
+    values: &[],
+    source: "INS proxmox-low-level-installer, read (facts-pve-9.md 3.1)",
+}];

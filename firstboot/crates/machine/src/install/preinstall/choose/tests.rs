@@ -1,5 +1,9 @@
 //! Which disk is chosen, and what is said about the others.
 
+use cias_platform::Platform;
+use cias_site::testing::example_site;
+use cias_site::values::installer_accepts;
+
 use super::*;
 use crate::facts::disks::Partition;
 use crate::facts::disks::testing::{disk, partition, signature};
@@ -18,6 +22,7 @@ fn inventory(disks: &[Disk]) -> DiskInventory<'_> {
         inspections: &[],
         late_disks: &[],
         may_reinstall: false,
+        rules: DiskRules::new(Platform::Pve3, false, &example_site().install),
     }
 }
 
@@ -158,7 +163,7 @@ fn what_must_never_be_touched_is_not_chosen_even_when_it_is_named() {
         ),
         (
             "small",
-            |d| d.size = MIN_SYSTEM_DISK_SIZE - 512,
+            |d| d.size = 4 * GIB - 512,
             "it is smaller than 4.2 GB",
         ),
         (

@@ -1,0 +1,65 @@
+//! The answer file for Proxmox's automated installer (docs/facts-pve-9.md 3.3).
+
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, Result};
+use cias_site::InstallConfig;
+use serde_json::Value;
+
+use crate::install::preinstall::Answers;
+
+/// The name of a time zone as the installer knows it.
+pub(super) fn zone_name(zone: &str) -> &str {
+    if zone == "Etc/UTC" { "UTC" } else { zone }
+}
+
+/// The text of the file. `nic` gets the address until the first boot makes the bond.
+///
+/// The installer logs its answers, so root gets the hash `*`, which postinstall replaces. The disk
+/// is named by its whole path, because the installer takes any disk whose path ends with the name.
+pub(super) fn render(
+    answers: &Answers,
+    install: &InstallConfig,
+    nic: &str,
+    pin_nic_names: bool,
+) -> Result<String> {
+    let netmask: Ipv4Addr = answers.netmask.parse().context("reading the netmask")?;
+    let cidr = format!("{}/{}", answers.address, netmask.to_bits().count_ones());
+
+    let mut lines = vec![
+        "[global]".to_owned(),
+        text_line("keyboard", &answers.keymap),
+        text_line("country", &answers.country),
+        text_line("fqdn", &answers.fqdn),
+        text_line("mailto", &answers.mail),
+        text_line("timezone", zone_name(&answers.timezone)),
+        text_line("root-password-hashed", "*"),
+        "[network]".to_owned(),
+        text_line("source", "from-answer"),
+        text_line("cidr", &cidr),
+        text_line("dns", &answers.dns),
+        text_line("gateway", &answers.gateway),
+        text_line("filter.INTERFACE", nic),
+    ];
+    if pin_nic_names {
+        lines.push("[network.interface-name-pinning]".to_owned());
+        lines.push("enabled = true".to_owned());
+    }
+
+    lines.push("[disk-setup]".to_owned());
+    lines.push(text_line("filesystem", "ext4"));
+    lines.push(format!("disk-list = [{}]", quote(&answers.disk)));
+    for (name, gib) in &install.sizes {
+        lines.push(format!("lvm.{name} = {gib}"));
+    }
+    Ok(lines.join("\n") + "\n")
+}
+
+fn text_line(key: &str, value: &str) -> String {
+    format!("{key} = {}", quote(value))
+}
+
+/// A string of JSON is also one of TOML.
+fn quote(text: &str) -> String {
+    Value::from(text).to_string()
+}

@@ -1,0 +1,66 @@
+//! Runs Proxmox's automated installer, and shows its progress.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "Proxmox's installer is watched while it runs, with failpoints of its own"
+)]
+
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_host::{failpoint, files};
+
+/// Proxmox's own program, whose place our wrapper has taken.
+const STOCK_INSTALLER: &str = "/usr/bin/proxmox-auto-installer.vendor";
+
+/// Proxmox's script gives this file to `proxmox-post-hook` afterwards, which fails unless it holds
+/// a valid answer.
+const ANSWER_FILE: &str = "/run/automatic-installer-answers";
+
+/// Runs the installer with `answer`. Success proves nothing: the installer also reports it when its
+/// low-level part has died (docs/facts-pve-9.md 3.4).
+pub(super) fn run_installer(root: &Sysroot, answer: &str, show_line: &dyn Fn(&str)) -> Result<()> {
+    files::write(&root.path(ANSWER_FILE), answer, 0o600)?;
+    let input =
+        File::open(root.path(ANSWER_FILE)).with_context(|| format!("opening {ANSWER_FILE}"))?;
+
+    failpoint::hit("command proxmox-auto-installer before");
+    let mut child = Command::new(root.path(STOCK_INSTALLER))
+        .stdin(input)
+        .stderr(Stdio::piped())
+        .spawn()
+        .with_context(|| format!("starting {STOCK_INSTALLER}"))?;
+
+    let mut last_error = None;
+    if let Some(messages) = child.stderr.take() {
+        // A read error ends the loop like the end of the output.
+        for line in BufReader::new(messages).split(b'\n').map_while(Result::ok) {
+            let line = String::from_utf8_lossy(&line);
+            log::debug!("{line}");
+            if let Some(progress) = parse_progress(&line) {
+                show_line(&progress);
+            } else if let Some(error) = line.strip_prefix("ERROR: ") {
+                show_line(error);
+                last_error = Some(error.to_owned());
+            }
+        }
+    }
+
+    let status = child.wait().context("waiting for the installer")?;
+    failpoint::hit("command proxmox-auto-installer after");
+    if status.success() {
+        return Ok(());
+    }
+    let reason = last_error.unwrap_or_else(|| "Proxmox's installer ended without a reason".into());
+    Err(ErrorClass::Failed.error(format!("{reason} ({status})")))
+}
+
+/// Turns `INFO: progress  33.2 % - extracting base system` into ` 33% extracting base system`.
+fn parse_progress(line: &str) -> Option<String> {
+    let (percent, text) = line.strip_prefix("INFO: progress ")?.split_once(" % - ")?;
+    let (whole_percent, _) = percent.trim().split_once('.')?;
+    Some(format!("{whole_percent:>3}% {text}"))
+}

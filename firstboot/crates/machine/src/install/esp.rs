@@ -1,0 +1,44 @@
+//! Finds the EFI system partition (ESP) of a disk, and the boot loader on it.
+
+use std::fs::File;
+use std::io;
+
+use cias_host::system::Sysroot;
+
+use crate::facts::disks::{Disk, Partition};
+use crate::facts::signatures::SignatureKind;
+use crate::facts::signatures::fat::FatReader;
+
+/// The boot loaders that Proxmox's installer leaves on the ESP, the best first. Only shim boots
+/// under Secure Boot.
+const BOOT_LOADERS: [&str; 3] = [
+    "EFI/proxmox/shimx64.efi",
+    "EFI/proxmox/grubx64.efi",
+    "EFI/BOOT/BOOTX64.EFI",
+];
+
+/// The first partition of `disk` with a FAT file system.
+pub(super) fn find_partition(disk: &Disk) -> Option<&Partition> {
+    disk.partitions.iter().find(|partition| {
+        let found = partition.contents.signatures();
+        found.iter().any(|found| found.kind == SignatureKind::Vfat)
+    })
+}
+
+/// The path of the boot loader on the ESP `partition`, if it has one.
+pub(super) fn find_boot_loader(
+    root: &Sysroot,
+    partition: &Partition,
+) -> io::Result<Option<&'static str>> {
+    let device = File::open(root.path(&partition.path.to_string_lossy()))?;
+    let Some(mut file_system) = FatReader::open(device)? else {
+        return Ok(None);
+    };
+    for path in BOOT_LOADERS {
+        let first_byte = file_system.read_file(path, 1)?;
+        if first_byte.is_some_and(|bytes| !bytes.is_empty()) {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,101 @@
+//! What Proxmox's installer and the firmware demand of a system disk. The installer finds out only
+//! after it has wiped the disk.
+
+use cias_host::system::Sysroot;
+use cias_platform::Platform;
+use cias_platform::installer::{self, Installer};
+use cias_site::InstallConfig;
+
+use crate::facts::disks::{Disk, STANDARD_SECTOR_SIZE, format_gigabytes};
+
+/// The demands on one server, as it was booted.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskRules {
+    pub installer: &'static dyn Installer,
+    /// Whether the installer runs under UEFI, as the installed system then will.
+    pub by_uefi: bool,
+    /// The site's `install.swapsize`.
+    pub swap_gib: Option<u32>,
+}
+
+impl DiskRules {
+    /// The rules of `platform` on a server that boots by UEFI if it can and `has_uefi` is set.
+    pub fn new(platform: Platform, has_uefi: bool, install: &InstallConfig) -> Self {
+        let installer = installer::of(platform);
+        Self {
+            installer,
+            by_uefi: has_uefi && installer.boots_by_uefi(),
+            swap_gib: install.size_gib("swapsize"),
+        }
+    }
+
+    /// The rules of the installer whose root is `root`.
+    pub(crate) fn of_running_installer(root: &Sysroot, install: &InstallConfig) -> Self {
+        Self::new(Platform::of(root), is_booted_by_uefi(root), install)
+    }
+
+    /// Why no system can be installed on `disk`, or boot from it.
+    pub(crate) fn obstacle(&self, disk: &Disk) -> Option<String> {
+        let min_size = self.installer.min_disk_size();
+        if !self.installer.accepts_disk_name(&disk.name) {
+            Some("Proxmox's installer knows no device of that name".into())
+        } else if disk.size < min_size {
+            Some(format!("it is smaller than {}", format_gigabytes(min_size)))
+        } else if disk.sector_size != STANDARD_SECTOR_SIZE && !self.by_uefi {
+            Some(format!(
+                "its sectors have {} bytes, and a BIOS boots only from those of {STANDARD_SECTOR_SIZE}",
+                disk.sector_size
+            ))
+        } else if let Some(swap_gib) = self.swap_gib
+            && self.installer.takes_answer_file()
+            && u64::from(swap_gib) << 30 > disk.size / 2
+        {
+            Some(format!(
+                "install.swapsize wants {swap_gib} GiB, which is more than half of it"
+            ))
+        } else {
+            None
+        }
+    }
+}
+
+pub(crate) fn is_booted_by_uefi(root: &Sysroot) -> bool {
+    root.exists("/sys/firmware/efi")
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_site::testing::example_with;
+
+    use super::*;
+    use crate::facts::disks::testing::disk;
+
+    #[test]
+    fn a_disk_on_which_the_installer_would_fail_after_its_wipe_is_refused() {
+        use Platform::{Pve3, Pve9};
+        let with_4k = Disk {
+            sector_size: 4096,
+            ..disk("sda", 20)
+        };
+        let install = example_with("swapsize = 5").install;
+        for (platform, has_uefi, disk, wanted) in [
+            (Pve9, false, disk("nvme0n1", 10), None),
+            (Pve9, false, disk("sdaa", 10), None),
+            (Pve3, false, disk("nvme0n1", 10), Some("no device of that")),
+            (Pve9, true, disk("mmcblk0", 64), Some("no device of that")),
+            (Pve3, false, disk("sda", 7), None),
+            (Pve9, true, disk("sda", 7), Some("smaller than 8.5 GB")),
+            (Pve9, true, disk("sda", 9), Some("swapsize wants 5 GiB")),
+            (Pve9, true, with_4k.clone(), None),
+            (Pve9, false, with_4k.clone(), Some("have 4096 bytes")),
+            (Pve3, true, with_4k, Some("have 4096 bytes")),
+        ] {
+            let found = DiskRules::new(platform, has_uefi, &install).obstacle(&disk);
+            let what = format!("{platform:?} {has_uefi} {}: {found:?}", disk.describe());
+            match wanted {
+                Some(wanted) => assert!(found.is_some_and(|why| why.contains(wanted)), "{what}"),
+                None => assert!(found.is_none(), "{what}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! What a node's kernel and init system need of a data disk.
+
+use crate::Platform;
+
+/// The support for data disks on one platform.
+pub trait DataDiskSupport: Sync {
+    /// Whether ext4 may be larger than the 16 TiB at which ext3 ends.
+    fn has_large_ext4(&self) -> bool;
+
+    /// The options of a data disk's line in fstab. With them a missing disk does not stop the boot.
+    fn fstab_options(&self) -> &'static str;
+}
+
+/// The support for data disks on `platform`.
+pub fn of(platform: Platform) -> &'static dyn DataDiskSupport {
+    match platform {
+        Platform::Pve3 => &Debian7,
+        Platform::Pve9 => &Debian13,
+    }
+}
+
+struct Debian7;
+
+impl DataDiskSupport for Debian7 {
+    fn has_large_ext4(&self) -> bool {
+        false
+    }
+
+    /// `mount -a` of util-linux 2.20, which mountall.sh calls, silently skips a missing disk that
+    /// has `nofail`.
+    fn fstab_options(&self) -> &'static str {
+        "noatime,nofail"
+    }
+}
+
+struct Debian13;
+
+impl DataDiskSupport for Debian13 {
+    fn has_large_ext4(&self) -> bool {
+        true
+    }
+
+    /// systemd orders nothing after a mount with `nofail`. Without the `before`, it would mount the
+    /// disk while our first step looks at it, and unmount it under the chunkserver at shutdown. The
+    /// timeout limits how long those two units then wait for a missing disk.
+    fn fstab_options(&self) -> &'static str {
+        "noatime,nofail,x-systemd.device-timeout=30s,x-systemd.before=cias-provision.service,\
+         x-systemd.before=cias-end-services.service"
+    }
+}

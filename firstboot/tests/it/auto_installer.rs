@@ -1,0 +1,343 @@
+//! `cias install` on Proxmox VE 9: the built program on loop devices, around a stand-in for
+//! Proxmox's automated installer.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+use cias_host::needs_root;
+
+use crate::support::auto_installer::{BootedServer, EFIVARS, ROOT_VOLUME_OFFSET, SYSTEM_DISK};
+use crate::support::installer::BUILD;
+use crate::support::loop_devices::{put, put_signature};
+
+const FAILED: i32 = 1;
+const BAD_INPUT: i32 = 3;
+const REFUSED: i32 = 5;
+
+const DONE: &str = "cias: installation done";
+const STARTING: &str = "cias: starting the installed system on /dev/nvme7n1";
+const REINSTALL: &str = "proxmox-cias-auto proxmox-cias-reinstall";
+const OTHER_BUILD: &str = "fedcba9876543210";
+
+fn marker() -> String {
+    format!("cias-installed-{BUILD}")
+}
+
+fn installed_server(sector_size: u32) -> BootedServer {
+    let server = BootedServer::new(sector_size);
+    server.boot().assert_says(0, DONE);
+    server
+}
+
+fn efi_variable(name: &str) -> String {
+    format!("{EFIVARS}/{name}-8be4df61-93ca-11d2-aa0d-00e098032b8c")
+}
+
+#[test]
+fn a_server_is_installed_on_nvme_with_large_sectors_beside_a_data_disk() {
+    needs_root!();
+    let mut server = BootedServer::new(4096);
+    server.add_disk("nvme8n1", 512, |file| put_signature(file, "xfs"));
+    server.set_site(BUILD, |site| {
+        let locale = "[site]\ncountry = \"de\"\nkeyboard = \"de\"\ntimezone = \"Etc/UTC\"\n";
+        site.replace("[site]\n", locale) + "swapsize = 2\nmaxvz = 5\n"
+    });
+    let data_disk = server.machine.fingerprint("nvme8n1");
+
+    let kernel_args = format!(
+        "linux26 initrd=cias.cpio console=ttyS0 proxmox-cias-auto proxmox-cias-build={BUILD}"
+    );
+    let boot = server.boot_with(&kernel_args, &[]);
+    boot.assert_says(0, DONE);
+    boot.assert_says(0, "cias:  50% packages");
+    assert_eq!(server.machine.fingerprint("nvme8n1"), data_disk);
+
+    let answer = server.read("given-answer.toml");
+    assert_eq!(
+        answer,
+        "[global]\nkeyboard = \"de\"\ncountry = \"de\"\nfqdn = \"cias-123456.example.com\"\n\
+         mailto = \"admin@example.com\"\ntimezone = \"UTC\"\nroot-password-hashed = \"*\"\n\
+         [network]\nsource = \"from-answer\"\ncidr = \"169.254.52.86/16\"\ndns = \"10.0.0.254\"\n\
+         gateway = \"10.0.0.254\"\nfilter.INTERFACE = \"enp1s0\"\n\
+         [network.interface-name-pinning]\nenabled = true\n\
+         [disk-setup]\nfilesystem = \"ext4\"\ndisk-list = [\"/dev/nvme7n1\"]\n\
+         lvm.swapsize = 2\nlvm.maxvz = 5\n"
+    );
+    assert_eq!(server.read("run/automatic-installer-answers"), answer);
+
+    let noted = server.read("run/proxmox-installer/run-env-info.json");
+    assert!(
+        noted.contains("\"console=ttyS0 proxmox-cias-auto"),
+        "{noted}"
+    );
+    assert!(server.read("proc/cmdline").starts_with(&kernel_args));
+
+    let on_esp = server.on_esp("mtype", &[&format!("::{}", marker())]);
+    assert!(on_esp.contains(BUILD), "{on_esp}");
+    server.with_root_mounted(|root| {
+        let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
+        assert_eq!(read(&format!("boot/{}", marker())), on_esp);
+        assert!(read("etc/shadow").starts_with("root:$6$salt$"));
+        assert!(read("etc/cias/site.toml").contains("maxvz = 5"));
+        assert!(read("var/log/cias/install.log").contains("Installation done."));
+    });
+}
+
+#[test]
+fn an_older_installer_is_not_asked_to_pin_names_and_a_bios_needs_no_efi_variables() {
+    needs_root!();
+    let server = BootedServer::new(512);
+    fs::remove_dir_all(server.path("sys/firmware")).unwrap();
+    let boot = server.boot_with("proxmox-cias-auto", &[("INTERFACE_FIELDS", "")]);
+    boot.assert_says(0, DONE);
+    assert!(!server.read("given-answer.toml").contains("pinning"));
+
+    let before = server.machine.fingerprints();
+    let boot = server.boot();
+    boot.assert_says(REFUSED, "a BIOS cannot be told which disk to boot next");
+    boot.assert_says(REFUSED, "choose \"Install again\" in the boot menu");
+    assert!(!boot.has_restarted());
+    assert_eq!(server.machine.fingerprints(), before);
+}
+
+#[test]
+fn an_installed_server_boots_its_own_system_and_never_loops() {
+    needs_root!();
+    let server = installed_server(4096);
+    let before = server.machine.fingerprints();
+    let boot = server.boot();
+    boot.assert_says(0, STARTING);
+    assert!(boot.has_restarted());
+
+    let next = fs::read(server.path(&efi_variable("BootNext"))).unwrap();
+    assert_eq!(next, [7, 0, 0, 0, 0xa5, 0xc1]);
+    let entry = fs::read(server.path(&efi_variable("BootC1A5"))).unwrap();
+    assert!(entry.ends_with(&device_path_of_shim(&server)), "{entry:x?}");
+
+    // The firmware has ignored BootNext.
+    let boot = server.boot();
+    boot.assert_says(REFUSED, "already told to boot it, and it has not run since");
+    assert!(!boot.has_restarted());
+    server.boot().assert_says(0, STARTING);
+    assert_eq!(server.machine.fingerprints(), before);
+
+    // This time the system has run. The entry that starts it is used again.
+    server.with_root_mounted(|_| ());
+    fs::rename(
+        server.path(&efi_variable("BootC1A5")),
+        server.path(&efi_variable("Boot0003")),
+    )
+    .unwrap();
+    server.boot().assert_says(0, STARTING);
+    let next = fs::read(server.path(&efi_variable("BootNext"))).unwrap();
+    assert_eq!(next, [7, 0, 0, 0, 3, 0]);
+}
+
+/// `HD(2,GPT,GUID,0x100,0x20000)/\EFI\proxmox\shimx64.efi`, with the GUID as sgdisk reads it.
+fn device_path_of_shim(server: &BootedServer) -> Vec<u8> {
+    let mut sgdisk = Command::new("sgdisk");
+    sgdisk.args(["-i2", server.machine.device(SYSTEM_DISK)]);
+    let info = String::from_utf8(sgdisk.output().unwrap().stdout).unwrap();
+    let (_, rest) = info.split_once("Partition unique GUID: ").unwrap();
+    let number = u128::from_str_radix(&rest[..36].replace('-', ""), 16).unwrap();
+    let mut guid = number.to_be_bytes();
+    for little_endian_field in [0..4, 4..6, 6..8] {
+        guid[little_endian_field].reverse();
+    }
+
+    let mut path = vec![4, 1, 42, 0, 2, 0, 0, 0];
+    path.extend(0x100_u64.to_le_bytes());
+    path.extend(0x20000_u64.to_le_bytes());
+    path.extend(guid);
+    path.extend([2, 2, 4, 4, 54, 0]);
+    let file = "\\EFI\\proxmox\\shimx64.efi\0".encode_utf16();
+    path.extend(file.flat_map(u16::to_le_bytes));
+    path.extend([0x7f, 0xff, 4, 0]);
+    path
+}
+
+#[test]
+fn either_marker_protects_a_node_also_from_another_build() {
+    needs_root!();
+    let server = installed_server(512);
+    let assert_is_started = |wanted: &str| {
+        fs::remove_dir_all(server.path(EFIVARS)).unwrap();
+        fs::create_dir(server.path(EFIVARS)).unwrap();
+        let before = server.machine.fingerprints();
+        let boot = server.boot();
+        boot.assert_says(0, wanted);
+        boot.assert_says(0, STARTING);
+        assert_eq!(server.machine.fingerprints(), before);
+    };
+
+    server.set_site(OTHER_BUILD, |site| site);
+    server.with_root_mounted(|root| fs::remove_file(root.join("boot").join(marker())).unwrap());
+    assert_is_started(&format!(
+        "the finished installation of the build {BUILD} of"
+    ));
+
+    server.on_esp("mdel", &[&format!("::{}", marker())]);
+    server.with_root_mounted(|root| fs::write(root.join("boot").join(marker()), "").unwrap());
+    assert_is_started(&format!("the finished installation of the build {BUILD}:"));
+
+    // The root volume cannot be read, so the marker may be there.
+    let volume = fs::File::options().write(true).open(server.partition(3));
+    let group_descriptors = ROOT_VOLUME_OFFSET + 4096;
+    volume
+        .unwrap()
+        .write_all_at(&[0; 4096], group_descriptors)
+        .unwrap();
+    let boot = server.boot();
+    boot.assert_says(REFUSED, "it may carry a finished installation");
+
+    server.boot_with(REINSTALL, &[]).assert_says(0, DONE);
+    let markers = server.on_esp("mdir", &["-b", "::cias*"]);
+    assert_eq!(markers, format!("::/cias-installed-{OTHER_BUILD}\n"));
+}
+
+#[test]
+fn an_installer_that_dies_and_reports_success_leaves_no_marker() {
+    needs_root!();
+    let server = BootedServer::new(512);
+    for (step, wanted) in [
+        ("start", "/dev/nvme7n1 has no volume group pve"),
+        ("partitions", "/dev/nvme7n1 has no volume group pve"),
+        ("volumes", "/dev/nvme7n1 has no boot loader"),
+        ("packages", "/dev/nvme7n1 has no boot loader"),
+    ] {
+        let boot = server.boot_with("proxmox-cias-auto", &[("DIES_AFTER", step)]);
+        boot.assert_says(FAILED, &format!("reported success, but {wanted}"));
+    }
+
+    server.write("new-system/usr/sbin/policy-rc.d", "");
+    server
+        .boot()
+        .assert_says(FAILED, "still has /usr/sbin/policy-rc.d");
+    fs::remove_file(server.path("new-system/usr/sbin/policy-rc.d")).unwrap();
+
+    let status = server.read("new-system/var/lib/dpkg/status");
+    let broken = status.replacen("ok installed", "ok half-configured", 1);
+    server.write("new-system/var/lib/dpkg/status", broken);
+    server
+        .boot()
+        .assert_says(FAILED, "the package pve-cluster is not installed");
+
+    server.write("new-system/var/lib/dpkg/status", status);
+    server.boot().assert_says(0, DONE);
+}
+
+#[test]
+fn what_would_fail_after_the_wipe_is_refused_before_any_write() {
+    needs_root!();
+    let mut server = BootedServer::new(4096);
+    let assert_stops = |server: &BootedServer, args: &str, variables: &[_], code, wanted: &str| {
+        let before = server.machine.fingerprints();
+        let boot = server.boot_with(args, variables);
+        boot.assert_says(code, wanted);
+        assert!(!boot.calls.contains("blockdev"), "{boot:#?}");
+        assert!(!server.path("given-answer.toml").exists());
+        assert_eq!(server.machine.fingerprints(), before);
+    };
+    let auto = "proxmox-cias-auto";
+
+    let stock_entry = "proxmox-start-auto-installer";
+    assert_stops(
+        &server,
+        stock_entry,
+        &[],
+        REFUSED,
+        "lacks proxmox-cias-auto",
+    );
+    let other_media = format!("{auto} proxmox-cias-build={OTHER_BUILD}");
+    assert_stops(
+        &server,
+        &other_media,
+        &[],
+        REFUSED,
+        "remove all other install media",
+    );
+    let offered = [("OFFERED_DISK", "sda")];
+    assert_stops(
+        &server,
+        auto,
+        &offered,
+        REFUSED,
+        "does not offer /dev/nvme7n1",
+    );
+
+    server.set_site(BUILD, |site| {
+        site.replace("[site]\n", "[site]\nkeyboard = \"fr\"\n")
+    });
+    assert_stops(&server, auto, &[], BAD_INPUT, "site.keyboard: found \"fr\"");
+    fs::remove_file(server.path("cdrom/cias/site.bin")).unwrap();
+    assert_stops(
+        &server,
+        auto,
+        &[],
+        REFUSED,
+        "were not built by cias-builder",
+    );
+    server.set_site(BUILD, |site| {
+        site + "[install.disk]\nserial = \"nvme7n1\"\n"
+    });
+
+    // The start of a label as OpenZFS writes it: version, name, and the first uberblock.
+    server.add_disk("nvme8n1", 512, |file| {
+        let list = b"\x01\x01\0\0\0\0\0\0\0\0\0\x01\
+            \0\0\0\x24\0\0\0\x20\0\0\0\x07version\0\0\0\0\x08\0\0\0\x01\0\0\0\0\0\0\x13\x88\
+            \0\0\0\x24\0\0\0\x20\0\0\0\x04name\0\0\0\x09\0\0\0\x01\0\0\0\x05rpool\0\0\0";
+        put(file, 16 << 10, list);
+        put(file, 128 << 10, &[0x0c, 0xb1, 0xba]);
+    });
+    assert_stops(
+        &server,
+        auto,
+        &[],
+        REFUSED,
+        "/dev/nvme8n1 belongs to the ZFS pool \"rpool\"",
+    );
+    server.add_disk("nvme9n1", 512, |file| put_signature(file, "lvm_root"));
+    assert_stops(
+        &server,
+        auto,
+        &[],
+        REFUSED,
+        "/dev/nvme9n1 carries LVM physical volume of \"pve\"",
+    );
+
+    fs::remove_dir_all(server.path("sys/firmware")).unwrap();
+    assert_stops(
+        &server,
+        auto,
+        &[],
+        REFUSED,
+        "its sectors have 4096 bytes, and a BIOS",
+    );
+}
+
+/// The next boot has no `proxmox-cias-reinstall`, as nobody is there to choose that entry.
+#[cfg(feature = "failpoints")]
+#[test]
+fn after_a_power_cut_the_server_is_installed_or_boots_a_whole_system() {
+    needs_root!();
+    let server = installed_server(512);
+    let write = |path: &str, when: &str| format!("write {} {when}", server.path(path).display());
+    let in_boot = format!("target/boot/{}", marker());
+
+    for (failpoint, wanted) in [
+        ("wipe /dev/nvme7n1 before".to_owned(), STARTING),
+        ("wipe /dev/nvme7n1 at 0".to_owned(), DONE),
+        ("wipe /dev/nvme7n1p3 after".to_owned(), DONE),
+        ("command proxmox-auto-installer after".to_owned(), DONE),
+        (write(&in_boot, "before"), DONE),
+        (write(&in_boot, "after"), STARTING),
+    ] {
+        let boot = server.boot_with(REINSTALL, &[("CIAS_FAILPOINT", &failpoint)]);
+        assert_eq!(boot.exit_code, None, "{failpoint}: {boot:#?}");
+        server.power_on_again();
+
+        server.boot().assert_says(0, wanted);
+        server.with_root_mounted(|root| assert!(root.join("etc/cias/site.toml").exists()));
+    }
+}
