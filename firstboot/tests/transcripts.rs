@@ -150,7 +150,11 @@ fn the_recorded_storages_need_no_change() {
         fs::Permissions::from_mode(0o600),
     )
     .unwrap();
-    let mut wanted = storage::wanted_storages(&cias_site::installed::load(&root).unwrap(), true);
+    let mut wanted = storage::wanted_storages(
+        &cias_platform::storage::Pve3Storages,
+        &cias_site::installed::load(&root).unwrap(),
+        true,
+    );
     wanted.retain(|storage| storage.kind == "dir");
     assert_eq!(wanted.len(), 2);
 

@@ -7,14 +7,17 @@
 )]
 
 pub mod adoption;
+pub mod backup_jobs;
 pub mod clock;
 pub mod cluster;
 pub mod command;
 pub mod data_disks;
+pub mod fencing;
 pub mod guests;
 pub mod init;
 pub mod installer;
 pub mod iptables;
+pub mod keepalived;
 pub mod network;
 pub mod packages;
 mod platform;

@@ -4,12 +4,18 @@
 use std::collections::BTreeMap;
 
 use cias_host::runner::Command;
+use cias_host::system::Sysroot;
+
+use crate::Platform;
 
 /// Where CIAS mounts `MooseFS` on every node.
 pub const MOOSEFS_MOUNT_POINT: &str = "/mnt/mfs";
 
 /// The storage type of a NAS.
 pub const NFS_TYPE: &str = "nfs";
+
+/// Properties of a storage: names and values.
+pub type Properties = Vec<(&'static str, String)>;
 
 /// One section of `storage.cfg`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,14 +83,97 @@ fn is_word(text: &str) -> bool {
     !text.is_empty() && !text.starts_with('#') && !text.contains(char::is_whitespace)
 }
 
+/// What differs between the platforms in defining storages and backup jobs.
+pub trait StorageApi: Sync {
+    /// The start of the command that defines a storage, without its properties.
+    fn add_command(&self, id: &str, kind: &str) -> Command;
+
+    /// The properties of a directory on `MooseFS` that are set again if they differ. `max_backups`
+    /// is how many archives of each guest it keeps.
+    fn enforced_properties(&self, max_backups: u8) -> Properties;
+
+    /// Its properties that are set only once, and are the administrator's from then on.
+    fn initial_properties(&self, max_backups: u8) -> Properties;
+
+    /// Whether the installer may leave the storage `local` without the content type `images`.
+    fn local_may_lack_images(&self) -> bool;
+
+    /// Whether backup jobs have ids ([`crate::backup_jobs`]). Otherwise they are lines of a
+    /// crontab.
+    fn has_job_ids(&self) -> bool;
+}
+
+/// The storages of Proxmox VE 3.2.
+pub struct Pve3Storages;
+
+impl StorageApi for Pve3Storages {
+    fn add_command(&self, id: &str, kind: &str) -> Command {
+        Command::new("pvesm").args(["add", id, "-type", kind])
+    }
+
+    fn enforced_properties(&self, max_backups: u8) -> Properties {
+        vec![("maxfiles", max_backups.to_string())]
+    }
+
+    fn initial_properties(&self, _max_backups: u8) -> Properties {
+        Vec::new()
+    }
+
+    fn local_may_lack_images(&self) -> bool {
+        false
+    }
+
+    fn has_job_ids(&self) -> bool {
+        false
+    }
+}
+
+/// The storages of Proxmox VE 9 (docs/facts-pve-9.md 6.4).
+pub struct Pve9Storages;
+
+impl StorageApi for Pve9Storages {
+    fn add_command(&self, id: &str, kind: &str) -> Command {
+        Command::new("pvesm").args(["add", kind, id])
+    }
+
+    fn enforced_properties(&self, _max_backups: u8) -> Properties {
+        // Keeps the storage offline on a node where nothing is mounted.
+        vec![("is_mountpoint", MOOSEFS_MOUNT_POINT.to_owned())]
+    }
+
+    fn initial_properties(&self, max_backups: u8) -> Properties {
+        // Resetting an administrator's retention would delete archives.
+        vec![("prune-backups", format!("keep-last={max_backups}"))]
+    }
+
+    fn local_may_lack_images(&self) -> bool {
+        true
+    }
+
+    fn has_job_ids(&self) -> bool {
+        true
+    }
+}
+
+/// The storages of the node at `root`.
+pub fn of(root: &Sysroot) -> &'static dyn StorageApi {
+    match Platform::of(root) {
+        Platform::Pve3 => &Pve3Storages,
+        Platform::Pve9 => &Pve9Storages,
+    }
+}
+
 /// The commands that define a new storage.
 ///
 /// `pvesm add` mounts a storage at once unless it is disabled, and a dead NAS would block that. So
 /// a NAS is added disabled, and enabled by a second command.
-pub fn add(id: &str, kind: &str, properties: &[(&str, String)]) -> Vec<Command> {
-    let add = Command::new("pvesm")
-        .args(["add", id, "-type", kind])
-        .args(as_options(properties));
+pub fn add(
+    api: &dyn StorageApi,
+    id: &str,
+    kind: &str,
+    properties: &[(&str, String)],
+) -> Vec<Command> {
+    let add = api.add_command(id, kind).args(as_options(properties));
     if kind != NFS_TYPE {
         return vec![add];
     }

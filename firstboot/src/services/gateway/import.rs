@@ -107,7 +107,7 @@ impl Step for ImportGateway {
         }
 
         // The step that writes the backup schedules has already run, without the VM.
-        sync_gateway_backup_job(root, &self.0.site)?;
+        sync_gateway_backup_job(system, &self.0.site)?;
         SetupRecord::update(root, |record| {
             *record = SetupRecord {
                 is_imported: true,

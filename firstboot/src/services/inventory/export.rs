@@ -71,7 +71,7 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
     let wanted = InventoryFiles::of(&system.root, site)?;
     // This must precede writing the guest list, so that the next run repeats it after a power cut.
     if wanted.is_gateway_new_or_gone(&system.root) {
-        let has_changed = sync_gateway_backup_job(&system.root, site)?;
+        let has_changed = sync_gateway_backup_job(system, site)?;
         if has_changed {
             log::debug!("export-vms: the gateway came or went, and its backup schedule with it");
         }

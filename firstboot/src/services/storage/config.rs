@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_host::runner::Command;
 use cias_platform::pmxcfs::STORAGE_CFG;
-use cias_platform::storage::{self, NFS_TYPE, Storage};
+use cias_platform::storage::{self, NFS_TYPE, Properties, Storage, StorageApi};
 use cias_site::Site;
+
+/// The directory that Proxmox VE has on every node.
+const LOCAL_STORAGE: &str = "local";
 
 /// A storage that the site wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,23 +17,27 @@ pub struct WantedStorage {
     /// `dir` or `nfs`.
     pub kind: &'static str,
     /// Properties that cannot be changed once the storage is defined.
-    pub(crate) fixed: Vec<(&'static str, String)>,
+    pub(crate) fixed: Properties,
     /// Properties that can be changed.
-    pub(crate) changeable: Vec<(&'static str, String)>,
+    pub(crate) changeable: Properties,
+    /// Properties that are set only when the storage is defined.
+    pub(crate) initial: Properties,
 }
 
 /// The storages of a site: two on `MooseFS`, if the cluster has it, and each NAS.
-pub fn wanted_storages(site: &Site, has_moosefs: bool) -> Vec<WantedStorage> {
+pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> Vec<WantedStorage> {
     let shared_directory = |id: &str, path: &str, content: &str, max_backups: u8| WantedStorage {
         id: id.to_owned(),
         kind: "dir",
         fixed: vec![("path", path.to_owned())],
-        changeable: vec![
-            ("content", content.to_owned()),
-            ("maxfiles", max_backups.to_string()),
+        changeable: [
+            vec![("content", content.to_owned())],
+            api.enforced_properties(max_backups),
             // Without this, each node would take the directory for a local one of its own.
-            ("shared", "1".to_owned()),
-        ],
+            vec![("shared", "1".to_owned())],
+        ]
+        .concat(),
+        initial: api.initial_properties(max_backups),
     };
 
     let mut wanted = Vec::new();
@@ -56,6 +63,7 @@ pub fn wanted_storages(site: &Site, has_moosefs: bool) -> Vec<WantedStorage> {
             ("export", format!("/{}", nas.name)),
         ],
         changeable: vec![("content", nas.content.join(","))],
+        initial: Vec::new(),
     }));
     wanted
 }
@@ -66,7 +74,7 @@ pub enum StorageAction {
     /// Define this storage.
     Add(WantedStorage),
     /// Set these properties of the storage with that id.
-    Set(String, Vec<(&'static str, String)>),
+    Set(String, Properties),
 }
 
 impl StorageAction {
@@ -86,11 +94,12 @@ impl StorageAction {
     }
 
     /// The calls of `pvesm` that carry this action out.
-    pub fn commands(&self) -> Vec<Command> {
+    pub fn commands(&self, api: &dyn StorageApi) -> Vec<Command> {
         match self {
             Self::Add(wanted) => {
-                let properties = [wanted.fixed.as_slice(), &wanted.changeable].concat();
-                storage::add(&wanted.id, wanted.kind, &properties)
+                let properties =
+                    [wanted.fixed.as_slice(), &wanted.changeable, &wanted.initial].concat();
+                storage::add(api, &wanted.id, wanted.kind, &properties)
             }
             Self::Set(id, values) => vec![storage::set(id, values)],
         }
@@ -138,6 +147,20 @@ pub fn plan_storage_actions(
         }
     }
     (actions, warnings)
+}
+
+/// The action that lets the storage `local` take disk images, which the gateway VM and restored
+/// guests need. A `local` that is not in the file has Proxmox VE's default, which includes them.
+pub(crate) fn allow_local_images(found: &BTreeMap<String, Storage>) -> Option<StorageAction> {
+    let content = found.get(LOCAL_STORAGE)?.properties.get("content");
+    let wanted = with_added_content("images", content?);
+    if is_same_value(content, &wanted) {
+        return None;
+    }
+    Some(StorageAction::Set(
+        LOCAL_STORAGE.to_owned(),
+        vec![("content", wanted)],
+    ))
 }
 
 /// The `wanted` content types, and those among `found` that a person has added.
@@ -205,6 +228,7 @@ fn is_same_value(found: Option<&String>, wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cias_platform::storage::Pve3Storages;
     use cias_platform::storage::parse_storage_cfg;
     use cias_site::from_text;
     use cias_site::testing::example;
@@ -224,12 +248,14 @@ mod tests {
     }
 
     fn planned_calls(found: &str) -> (Vec<String>, Vec<String>) {
-        let (actions, warnings) =
-            plan_storage_actions(&parse_storage_cfg(found), wanted_storages(&site(), true));
+        let (actions, warnings) = plan_storage_actions(
+            &parse_storage_cfg(found),
+            wanted_storages(&Pve3Storages, &site(), true),
+        );
         (
             actions
                 .iter()
-                .flat_map(StorageAction::commands)
+                .flat_map(|action| action.commands(&Pve3Storages))
                 .map(|command| command.arguments().join(" "))
                 .collect(),
             warnings,
@@ -273,7 +299,7 @@ mod tests {
         );
         assert!(warnings.is_empty());
         assert_eq!(
-            wanted_storages(&site(), false).len(),
+            wanted_storages(&Pve3Storages, &site(), false).len(),
             1,
             "without MooseFS there is no directory to name"
         );

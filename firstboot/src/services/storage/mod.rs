@@ -4,5 +4,6 @@
 //! in random order (docs/facts.md 19). Anything else that an administrator has defined stays.
 
 pub mod config;
+mod jobs;
 pub mod schedule;
 pub mod step;

@@ -15,7 +15,7 @@ use cias_site::BackupConfig;
 pub(crate) const GATEWAY_STORAGE: &str = "mfs-backup";
 
 /// The storage for the backups of all other guests.
-const GUESTS_STORAGE: &str = "a_mfs";
+pub(super) const GUESTS_STORAGE: &str = "a_mfs";
 
 /// The head of a new file, as Proxmox VE writes it.
 const FILE_HEADER: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\nPATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";

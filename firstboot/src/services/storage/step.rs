@@ -10,11 +10,12 @@ use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::list::GuestList;
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, STORAGE_CFG};
-use cias_platform::storage::{Storage, parse_storage_cfg};
+use cias_platform::storage::{self, Storage, parse_storage_cfg};
 use cias_site::Site;
 
 use super::config;
 use super::config::StorageAction;
+use super::jobs::JobPlan;
 use super::schedule::{self, GatewayPresence, ScheduleSettings};
 use crate::notify::mail;
 use crate::services::moosefs::detect;
@@ -39,58 +40,91 @@ impl DefineStorages {
 
     /// The actions to take, and the warnings.
     fn plan(&self, root: &Sysroot) -> Result<(Vec<StorageAction>, Vec<String>)> {
-        let wanted =
-            config::wanted_storages(&self.site, detect::installed_dialect(root)?.is_some());
-        Ok(config::plan_storage_actions(
-            &defined_storages(root)?,
-            wanted,
-        ))
+        let api = storage::of(root);
+        let found = defined_storages(root)?;
+        let has_moosefs = detect::installed_dialect(root)?.is_some();
+        let wanted = config::wanted_storages(api, &self.site, has_moosefs);
+
+        let (mut actions, warnings) = config::plan_storage_actions(&found, wanted);
+        if api.local_may_lack_images() {
+            actions.extend(config::allow_local_images(&found));
+        }
+        Ok((actions, warnings))
     }
 }
 
-/// The schedule file as `correct` rewrites it, or `None` if it is already correct.
-fn corrected_schedule(
-    root: &Sysroot,
-    site: &Site,
-    correct: schedule::Correction,
-) -> Result<Option<Vec<u8>>> {
-    // All our jobs write to storages on `MooseFS`.
-    if detect::installed_dialect(root)?.is_none() {
-        return Ok(None);
+/// What must change in the backup jobs.
+enum JobChanges {
+    None,
+    /// The new text of the crontab.
+    Crontab(Vec<u8>),
+    ById(JobPlan),
+}
+
+impl JobChanges {
+    /// `correct` says which lines of a crontab are corrected.
+    fn plan(root: &Sysroot, site: &Site, correct: schedule::Correction) -> Result<Self> {
+        // All our jobs write to storages on `MooseFS`.
+        if detect::installed_dialect(root)?.is_none() {
+            return Ok(Self::None);
+        }
+
+        let settings = ScheduleSettings {
+            backup: &site.backup,
+            mail: mail::recipient(site),
+            gateway: gateway_presence(root, site)?,
+        };
+        if storage::of(root).has_job_ids() {
+            return Ok(Self::ById(JobPlan::read(root, &settings)?));
+        }
+
+        let text = if root.exists(BACKUP_SCHEDULE) {
+            Some(
+                std::fs::read(root.path(BACKUP_SCHEDULE))
+                    .with_context(|| format!("reading {BACKUP_SCHEDULE}"))?,
+            )
+        } else {
+            None
+        };
+        Ok(correct(text.as_deref(), &settings).map_or(Self::None, Self::Crontab))
     }
 
-    let text = if root.exists(BACKUP_SCHEDULE) {
-        Some(
-            std::fs::read(root.path(BACKUP_SCHEDULE))
-                .with_context(|| format!("reading {BACKUP_SCHEDULE}"))?,
-        )
-    } else {
-        None
-    };
-    let gateway = match site.gateway_vm() {
+    fn todo(&self) -> Vec<String> {
+        match self {
+            Self::None => Vec::new(),
+            Self::Crontab(_) => vec![format!("write the backup schedules to {BACKUP_SCHEDULE}")],
+            Self::ById(plan) => plan.todo(),
+        }
+    }
+
+    /// Returns whether a job has changed.
+    fn apply(self, system: &System) -> Result<bool> {
+        match self {
+            Self::None => Ok(false),
+            Self::Crontab(text) => {
+                pmxcfs::write_shared(&system.root.path(BACKUP_SCHEDULE), text)?;
+                Ok(true)
+            }
+            Self::ById(plan) => plan.apply(system),
+        }
+    }
+}
+
+fn gateway_presence(root: &Sysroot, site: &Site) -> Result<GatewayPresence> {
+    Ok(match site.gateway_vm() {
         None => GatewayPresence::None,
         Some(id) if pmxcfs::is_mounted(root) && GuestList::read(root)?.ids.contains_key(&id) => {
             GatewayPresence::Present
         }
         Some(_) => GatewayPresence::Missing,
-    };
-    let settings = ScheduleSettings {
-        backup: &site.backup,
-        mail: mail::recipient(site),
-        gateway,
-    };
-    Ok(correct(text.as_deref(), &settings))
+    })
 }
 
 /// Adds the gateway VM's backup job when the VM appears, and removes it with the VM. Returns
-/// whether the file has changed. Other lines may have been edited by hand, and are left until the
-/// next boot.
-pub(crate) fn sync_gateway_backup_job(root: &Sysroot, site: &Site) -> Result<bool> {
-    let Some(text) = corrected_schedule(root, site, schedule::correct_gateway_job)? else {
-        return Ok(false);
-    };
-    pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), text)?;
-    Ok(true)
+/// whether a job has changed. Other lines of a crontab may have been edited by hand, and are left
+/// until the next boot.
+pub(crate) fn sync_gateway_backup_job(system: &System, site: &Site) -> Result<bool> {
+    JobChanges::plan(&system.root, site, schedule::correct_gateway_job)?.apply(system)
 }
 
 /// All defined storages; none before there is a cluster.
@@ -149,9 +183,7 @@ impl Step for DefineStorages {
         let root = &system.root;
         let (actions, mut warnings) = self.plan(root)?;
         let mut todo: Vec<String> = actions.iter().map(StorageAction::describe).collect();
-        if corrected_schedule(root, &self.site, schedule::corrected)?.is_some() {
-            todo.push(format!("write the backup schedules to {BACKUP_SCHEDULE}"));
-        }
+        todo.extend(JobChanges::plan(root, &self.site, schedule::corrected)?.todo());
         match dump_link_state(root)? {
             DumpLinkState::Correct => {}
             DumpLinkState::NeedsLink => todo.push(format!("link {DUMP_LINK} to {DUMP_TARGET}")),
@@ -170,7 +202,7 @@ impl Step for DefineStorages {
 
         let (actions, _warnings) = self.plan(root)?;
         for action in actions {
-            for command in action.commands() {
+            for command in action.commands(storage::of(root)) {
                 system
                     .runner
                     .run(&command.timeout(PVESM_TIMEOUT))
@@ -178,9 +210,7 @@ impl Step for DefineStorages {
             }
         }
 
-        if let Some(text) = corrected_schedule(root, &self.site, schedule::corrected)? {
-            pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), text)?;
-        }
+        JobChanges::plan(root, &self.site, schedule::corrected)?.apply(system)?;
 
         if dump_link_state(root)? == DumpLinkState::NeedsLink {
             files::create_dir(&root.path("/mnt/mfs/backup/dump"), 0o755)?;
@@ -269,6 +299,36 @@ mod tests {
     }
 
     #[test]
+    fn proxmox_ve_9_gets_its_own_commands_and_no_crontab() {
+        let tree = node();
+        let root = tree.root();
+        cias_platform::testing::mark_as_pve9(&root);
+        let defined = "dir: local\n\tpath /var/lib/vz\n\tcontent iso,import,backup,vztmpl\n\n\
+                       dir: mfs-backup\n\tpath /mnt/mfs/backup\n\tcontent backup\n\
+                       \tprune-backups keep-weekly=9\n\tshared 1\n";
+        std::fs::write(root.path(STORAGE_CFG), defined).unwrap();
+
+        let fake = cias_platform::programs::Pve9Fake::default();
+        storages().apply(&fake.on(tree.root())).unwrap();
+        let lines = fake.lines();
+        assert_eq!(
+            lines[..5],
+            [
+                "pvesm add dir a_mfs -path /mnt/mfs/a -content images,iso,vztmpl,backup \
+                 -is_mountpoint /mnt/mfs -shared 1 -prune-backups keep-last=1",
+                "pvesm set mfs-backup -is_mountpoint /mnt/mfs",
+                "pvesm add nfs nas-1 -server 10.253.1.1 -export /nas-1 -content backup,iso,vztmpl \
+                 -disable 1",
+                "pvesm set nas-1 -disable 0",
+                "pvesm set local -content images,iso,import,backup,vztmpl",
+            ]
+        );
+        assert!(lines[5].starts_with("pvesh create /cluster/backup --id cias-guests "));
+        assert!(lines[6].starts_with("pvesh create /cluster/backup --id cias-gateway "));
+        assert!(!root.exists(BACKUP_SCHEDULE));
+    }
+
+    #[test]
     fn everything_is_defined_and_a_second_check_finds_nothing_to_do() {
         let tree = node();
         let fake = pvesm(&tree);
@@ -312,7 +372,8 @@ mod tests {
         ] {
             std::fs::write(&list, text).unwrap();
             assert_eq!(
-                sync_gateway_backup_job(&root, &site).unwrap(),
+                sync_gateway_backup_job(&System::new(root.clone(), &Fake::default()), &site)
+                    .unwrap(),
                 is_due,
                 "{text}"
             );

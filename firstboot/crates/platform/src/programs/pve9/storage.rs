@@ -1,6 +1,49 @@
-//! The programs of Proxmox VE 9 for storages, backups and the Master's services.
+//! The programs that define storages and backup jobs on Proxmox VE 9.
 
 use cias_host::runner::table::ProgramSpec;
 
-/// Sorted by name.
-pub(super) const ROWS: &[ProgramSpec] = &[];
+pub(super) const ROWS: &[ProgramSpec] = &[
+    ProgramSpec {
+        program: "pvesh",
+        package: "pve-manager",
+        version: "9.2",
+        options: &[
+            "create",
+            "delete",
+            "set",
+            "--all",
+            "--compress",
+            "--delete",
+            "--exclude",
+            "--id",
+            "--mailto",
+            "--mode",
+            "--quiet",
+            "--schedule",
+            "--storage",
+            "--vmid",
+        ],
+        values: &[("--compress", &["0", "zstd"]), ("--mode", &["snapshot"])],
+        source: "MGR PVE/API2/Backup.pm, read; `create` was run (facts-pve-9.md 6.4)",
+    },
+    ProgramSpec {
+        program: "pvesm",
+        package: "libpve-storage-perl",
+        version: "9.1",
+        options: &[
+            "add",
+            "set",
+            "status",
+            "-content",
+            "-disable",
+            "-export",
+            "-is_mountpoint",
+            "-path",
+            "-prune-backups",
+            "-server",
+            "-shared",
+        ],
+        values: &[("-prune-backups", &["keep-last"])],
+        source: "run (facts-pve-9.md 6.4)",
+    },
+];

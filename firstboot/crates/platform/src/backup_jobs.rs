@@ -1,0 +1,71 @@
+//! The backup jobs in `jobs.cfg`, and the calls of `pvesh` that change them
+//! (docs/facts-pve-9.md 6.4).
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use cias_host::runner::Command;
+use cias_host::system::Sysroot;
+
+use crate::storage::parse_storage_cfg;
+
+/// The file with the cluster's scheduled jobs.
+pub const JOBS_CFG: &str = "/etc/pve/jobs.cfg";
+
+/// The options that CIAS last gave to each of its own jobs.
+pub const APPLIED_JOBS_FILE: &str = "/etc/pve/priv/cias/backup-jobs.json";
+
+const API_PATH: &str = "/cluster/backup";
+
+/// The options of one job, by name.
+pub type JobOptions = BTreeMap<String, String>;
+
+/// Backup jobs by id.
+pub type BackupJobs = BTreeMap<String, JobOptions>;
+
+/// The cluster's backup jobs. Reading the file is much faster than asking `pvesh`, which loads the
+/// whole API.
+pub fn read(root: &Sysroot) -> Result<BackupJobs> {
+    if !root.exists(JOBS_CFG) {
+        return Ok(BackupJobs::new());
+    }
+
+    // Both files have Proxmox's section format.
+    let sections = parse_storage_cfg(&root.read_text(JOBS_CFG)?);
+    Ok(sections
+        .into_iter()
+        .filter(|(_, section)| section.kind == "vzdump")
+        .map(|(id, section)| (id, section.properties))
+        .collect())
+}
+
+/// The command that adds a job.
+pub fn create(id: &str, options: &JobOptions) -> Command {
+    Command::new("pvesh")
+        .args(["create", API_PATH, "--id", id])
+        .args(as_arguments(options))
+}
+
+/// The command that changes options of a job. An empty value removes its option.
+pub fn set(id: &str, options: &JobOptions) -> Command {
+    Command::new("pvesh")
+        .args(["set", &format!("{API_PATH}/{id}")])
+        .args(as_arguments(options))
+}
+
+/// The command that removes a job.
+pub fn delete(id: &str) -> Command {
+    Command::new("pvesh").args(["delete", &format!("{API_PATH}/{id}")])
+}
+
+fn as_arguments(options: &JobOptions) -> Vec<String> {
+    let mut arguments = Vec::new();
+    for (name, value) in options {
+        if value.is_empty() {
+            arguments.extend(["--delete".to_owned(), name.clone()]);
+        } else {
+            arguments.extend([format!("--{name}"), value.clone()]);
+        }
+    }
+    arguments
+}

@@ -1,0 +1,218 @@
+//! The site's two backup jobs, on a platform that keeps jobs under an id.
+//!
+//! Administrators edit these jobs in the web interface. So an option is set only when the site
+//! file's value for it changes, which a record of the last applied options shows.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_platform::backup_jobs::{self, APPLIED_JOBS_FILE, BackupJobs, JobOptions};
+use cias_platform::pmxcfs;
+
+use super::schedule::{GATEWAY_STORAGE, GUESTS_STORAGE, GatewayPresence, ScheduleSettings};
+
+const GUESTS_JOB: &str = "cias-guests";
+const GATEWAY_JOB: &str = "cias-gateway";
+
+/// The days of cron, from 1 to 7, as a calendar event names them.
+const DAY_NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+
+/// How long one `pvesh` command may take. It loads the whole API, and waits for a cluster lock.
+const PVESH_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// A change to the backup jobs.
+#[derive(Debug, PartialEq, Eq)]
+enum JobAction {
+    Create(&'static str, JobOptions),
+    /// An empty value removes its option.
+    Set(&'static str, JobOptions),
+    Delete(&'static str),
+}
+
+impl JobAction {
+    fn describe(&self) -> String {
+        match self {
+            Self::Create(id, _) => format!("define the backup job {id}"),
+            Self::Set(id, options) => {
+                let names: Vec<&str> = options.keys().map(String::as_str).collect();
+                format!("set {} of the backup job {id}", names.join(", "))
+            }
+            Self::Delete(id) => format!("remove the backup job {id}"),
+        }
+    }
+
+    fn command(&self) -> Command {
+        match self {
+            Self::Create(id, options) => backup_jobs::create(id, options),
+            Self::Set(id, options) => backup_jobs::set(id, options),
+            Self::Delete(id) => backup_jobs::delete(id),
+        }
+    }
+}
+
+/// What must be done for the cluster to have the site's jobs.
+pub(super) struct JobPlan {
+    actions: Vec<JobAction>,
+    /// The new record of the applied options, if it differs from the stored one.
+    record: Option<BackupJobs>,
+}
+
+impl JobPlan {
+    pub(super) fn read(root: &Sysroot, settings: &ScheduleSettings) -> Result<Self> {
+        // Without a record, the jobs stay as they are.
+        let applied: BackupJobs = root.read_json(APPLIED_JOBS_FILE).unwrap_or_default();
+        let wanted = wanted_jobs(settings);
+        Ok(Self {
+            actions: plan_actions(&backup_jobs::read(root)?, &applied, &wanted),
+            record: (wanted != applied).then_some(wanted),
+        })
+    }
+
+    pub(super) fn todo(&self) -> Vec<String> {
+        if self.actions.is_empty() && self.record.is_some() {
+            return vec![format!("write {APPLIED_JOBS_FILE}")];
+        }
+        self.actions.iter().map(JobAction::describe).collect()
+    }
+
+    /// Returns whether a job has changed.
+    pub(super) fn apply(&self, system: &System) -> Result<bool> {
+        for action in &self.actions {
+            system
+                .runner
+                .run(&action.command().timeout(PVESH_TIMEOUT))
+                .with_context(|| action.describe())?;
+        }
+
+        // The record comes last, so that an interrupted change is repeated.
+        if let Some(record) = &self.record {
+            let path = system.root.path(APPLIED_JOBS_FILE);
+            pmxcfs::write_shared(&path, serde_json::to_vec(record)?)?;
+        }
+        Ok(!self.actions.is_empty())
+    }
+}
+
+/// The jobs as the site file describes them. The gateway VM's job exists only while the VM does,
+/// because a job for a missing guest fails on every node.
+fn wanted_jobs(settings: &ScheduleSettings) -> BackupJobs {
+    let gateway = GATEWAY_VM_ID.to_string();
+    let job = |time: &str, own: &[(&str, &str)]| -> JobOptions {
+        let schedule = calendar_event(time);
+        let common = [
+            ("schedule", schedule.as_str()),
+            ("mode", "snapshot"),
+            ("quiet", "1"),
+            ("mailto", settings.mail),
+        ];
+        let all = common.iter().chain(own);
+        all.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect()
+    };
+
+    let mut guests = vec![
+        ("all", "1"),
+        ("storage", GUESTS_STORAGE),
+        ("compress", "zstd"),
+    ];
+    if settings.gateway != GatewayPresence::None {
+        guests.push(("exclude", &gateway));
+    }
+    let mut jobs = BackupJobs::new();
+    jobs.insert(GUESTS_JOB.to_owned(), job(&settings.backup.guests, &guests));
+
+    if settings.gateway == GatewayPresence::Present {
+        let own = [
+            ("vmid", gateway.as_str()),
+            ("storage", GATEWAY_STORAGE),
+            ("compress", "0"),
+        ];
+        jobs.insert(GATEWAY_JOB.to_owned(), job(&settings.backup.gateway, &own));
+    }
+    jobs
+}
+
+/// Turns the site file's `MINUTE HOUR * * DAYS` into a calendar event such as `mon,thu 02:00`.
+fn calendar_event(time: &str) -> String {
+    let [minute, hour, _, _, days] = time.split(' ').collect::<Vec<_>>()[..] else {
+        return time.to_owned();
+    };
+
+    let day_name = |day: &str| DAY_NAMES.get(day.parse::<usize>().ok()?.checked_sub(1)?);
+    let names: Vec<&str> = days.split(',').filter_map(day_name).copied().collect();
+    let event = format!("{} {hour:0>2}:{minute:0>2}", names.join(","));
+    event.trim_start().to_owned()
+}
+
+fn plan_actions(found: &BackupJobs, applied: &BackupJobs, wanted: &BackupJobs) -> Vec<JobAction> {
+    let mut actions = Vec::new();
+    for id in [GUESTS_JOB, GATEWAY_JOB] {
+        match (found.get(id), wanted.get(id)) {
+            (None, Some(wanted)) => {
+                let is_replaced = found.values().any(|job| has_same_scope(job, wanted));
+                if !is_replaced {
+                    actions.push(JobAction::Create(id, wanted.clone()));
+                }
+            }
+            (Some(job), Some(wanted)) => {
+                let changes = changed_options(job, applied.get(id).unwrap_or(wanted), wanted);
+                if !changes.is_empty() {
+                    actions.push(JobAction::Set(id, changes));
+                }
+            }
+            // A job that an administrator has given other guests or another storage stays.
+            (Some(job), None) if applied.get(id).is_some_and(|old| has_same_scope(job, old)) => {
+                actions.push(JobAction::Delete(id));
+            }
+            (_, None) => {}
+        }
+    }
+    actions
+}
+
+/// Whether two jobs select their guests in the same way, and write to the same storage.
+fn has_same_scope(one: &JobOptions, other: &JobOptions) -> bool {
+    ["all", "vmid", "node", "storage"]
+        .into_iter()
+        .all(|name| one.get(name) == other.get(name))
+}
+
+/// The options of `job` that must change because the site file has changed since it was `applied`.
+fn changed_options(job: &JobOptions, applied: &JobOptions, wanted: &JobOptions) -> JobOptions {
+    let mut changes = JobOptions::new();
+    for name in applied.keys().chain(wanted.keys()) {
+        if applied.get(name) == wanted.get(name) {
+            continue;
+        }
+
+        let current = job.get(name).map_or("", String::as_str);
+        let value = if name != "exclude" {
+            wanted.get(name).cloned().unwrap_or_default()
+        } else if job.get("all").is_some_and(|all| all == "1") {
+            excluded_guests(current, applied.get(name), wanted.get(name))
+        } else {
+            // With `exclude`, a job for some guests would become one for all others.
+            continue;
+        };
+        if value != current {
+            changes.insert(name.clone(), value);
+        }
+    }
+    changes
+}
+
+/// The list `current` with our guest `old` replaced by `new`. The administrator's guests stay.
+fn excluded_guests(current: &str, old: Option<&String>, new: Option<&String>) -> String {
+    let is_ours = |id: &str| old.into_iter().chain(new).any(|ours| ours == id);
+    let others = current
+        .split(',')
+        .filter(|id| !id.is_empty() && !is_ours(id));
+    let ids: Vec<&str> = new.map(String::as_str).into_iter().chain(others).collect();
+    ids.join(",")
+}
+
+#[cfg(test)]
+mod tests;
