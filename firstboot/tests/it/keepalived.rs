@@ -15,6 +15,7 @@ use cias_firstboot::cluster::ledger_store;
 use cias_firstboot::services::keepalived::conf::{VrrpMode, render_config};
 use cias_firstboot::state::journal::{Journal, NodeRole};
 use cias_host::needs_root;
+use cias_platform::keepalived::Keepalived2;
 use cias_site::{NodeIdentity, installed};
 use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, kill};
@@ -135,6 +136,7 @@ impl VrrpNode {
             self.node.path("").display()
         );
         let text = render_config(
+            cias_platform::keepalived::of(&self.node.root()),
             &installed::load(&self.node.root()).unwrap(),
             "me",
             mode,
@@ -345,6 +347,24 @@ fn a_master_that_loses_quorum_gives_up_its_addresses_and_does_not_preempt_later(
     second.wait_for("no addresses", |second| !second.has_an_address());
     second.wait_for("no WAN routes", VrrpNode::has_no_wan_routes);
     first.wait_for("the WAN routes", VrrpNode::has_wan_routes);
+}
+
+#[test]
+fn keepalived_has_no_complaint_about_the_configuration_for_proxmox_ve_9() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let mut machine = VrrpNode::new(&mut lan, 1, NodeRole::Founder);
+    let site = installed::load(&machine.node.root()).unwrap();
+    for mode in [VrrpMode::Normal(50), VrrpMode::Manual] {
+        // Script security refuses a program below a directory that others can write to.
+        let text = render_config(&Keepalived2, &site, "me", mode, "/usr/bin/true").unwrap();
+        let conf = machine.node.put("keepalived.conf", text);
+        let printed = machine.output_of(&format!(
+            "{{ keepalived -t -f {}; echo exit $?; }}",
+            conf.display()
+        ));
+        assert_eq!(printed, "exit 0;", "{mode:?}");
+    }
 }
 
 #[test]

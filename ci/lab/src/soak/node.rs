@@ -148,6 +148,7 @@ impl<'n> SoakNode<'n> {
             keepalived::KEEPALIVED_CONF,
             0o600,
             &keepalived::render_config(
+                cias_platform::keepalived::of(&root),
                 &site,
                 &own_identity.name,
                 VrrpMode::Normal(50 - number),

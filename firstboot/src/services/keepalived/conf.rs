@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::render::render;
+use cias_platform::keepalived::KeepalivedSyntax;
 use cias_site::Site;
 use cias_site::vrid::virtual_router_id;
 use serde_json::json;
@@ -44,7 +45,13 @@ pub enum VrrpMode {
 
 /// Renders the file for the node `name`, with `program` as keepalived's script. The result contains
 /// the site's VRRP password.
-pub fn render_config(site: &Site, name: &str, mode: VrrpMode, program: &str) -> Result<String> {
+pub fn render_config(
+    syntax: &dyn KeepalivedSyntax,
+    site: &Site,
+    name: &str,
+    mode: VrrpMode,
+    program: &str,
+) -> Result<String> {
     let (priority, nopreempt) = match mode {
         VrrpMode::Normal(priority) => (priority, true),
         VrrpMode::Manual => (MANUAL_SWITCH_PRIORITY, false),
@@ -57,6 +64,7 @@ pub fn render_config(site: &Site, name: &str, mode: VrrpMode, program: &str) -> 
     let values = json!({
         "name": name,
         "program": program,
+        "script_security": syntax.has_script_security(),
         "interval": HEALTH_CHECK_SECONDS,
         "bridge": BRIDGE,
         "bond": BOND,
@@ -108,6 +116,7 @@ pub(crate) fn configured_priority(text: &str) -> u8 {
 
 #[cfg(test)]
 mod tests {
+    use cias_platform::keepalived::Keepalived1;
     use cias_site::from_text;
     use cias_site::testing::{example, example_site, example_with};
 
@@ -120,7 +129,7 @@ mod tests {
     fn rendered() -> Vec<(&'static str, String)> {
         let site = example_with;
         let of = |site: Site, mode| {
-            render_config(&site, "pve-rack-a-1-1", mode, SCRIPT_PROGRAM).unwrap()
+            render_config(&Keepalived1, &site, "pve-rack-a-1-1", mode, SCRIPT_PROGRAM).unwrap()
         };
         vec![
             ("keepalived-usual.conf", of(site(WAN), VrrpMode::Normal(49))),

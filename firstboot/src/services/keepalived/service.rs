@@ -164,10 +164,11 @@ fn control(system: &System, action: ServiceAction) -> Result<()> {
         &stderr
     };
     Err(ErrorClass::Failed.error(format!(
-        "{KEEPALIVED_SERVICE}: {found} {} s after `service {KEEPALIVED_SERVICE} {}` (which said: \
-         {stderr}), wanted {wanted}: /var/log/syslog and `{KEEPALIVED_PROGRAM} -n -l -D` show why",
+        "{KEEPALIVED_SERVICE}: {found} {} s after {} (which said: \
+         {stderr}), wanted {wanted}: {} and `{KEEPALIVED_PROGRAM} -n -l -D` show why",
         START_STOP_TIMEOUT.as_secs(),
-        action.as_str()
+        init::command_advice(&system.root, KEEPALIVED_SERVICE, action.as_str()),
+        init::log_advice(&system.root, KEEPALIVED_SERVICE)
     )))
 }
 

@@ -194,8 +194,15 @@ impl ConfigureKeepalived {
     }
 
     /// Renders this node's configuration for `mode`.
-    fn render_config(&self, mode: VrrpMode) -> Result<String> {
-        conf::render_config(&self.site, &self.identity.name, mode, SCRIPT_PROGRAM)
+    fn render_config(&self, root: &Sysroot, mode: VrrpMode) -> Result<String> {
+        let syntax = cias_platform::keepalived::of(root);
+        conf::render_config(
+            syntax,
+            &self.site,
+            &self.identity.name,
+            mode,
+            SCRIPT_PROGRAM,
+        )
     }
 
     /// The configuration that this node should have, or `None` if it takes no part in VRRP.
@@ -204,7 +211,7 @@ impl ConfigureKeepalived {
             return Ok(None);
         }
         if system.root.exists(MANUAL_SWITCH_MARKER) {
-            return Ok(Some(self.render_config(VrrpMode::Manual)?));
+            return Ok(Some(self.render_config(&system.root, VrrpMode::Manual)?));
         }
 
         let facts =
@@ -219,12 +226,14 @@ impl ConfigureKeepalived {
         if priority == 0 {
             return Ok(None);
         }
-        Ok(Some(self.render_config(VrrpMode::Normal(priority))?))
+        Ok(Some(
+            self.render_config(&system.root, VrrpMode::Normal(priority))?,
+        ))
     }
 
     /// The configuration for a manual switch, if its file is missing or outdated.
     fn outdated_manual_config(&self, root: &Sysroot) -> Result<Option<String>> {
-        let text = self.render_config(VrrpMode::Manual)?;
+        let text = self.render_config(root, VrrpMode::Manual)?;
         if files::has_content(&root.path(MANUAL_SWITCH_CONF), &text, 0o600) {
             return Ok(None);
         }

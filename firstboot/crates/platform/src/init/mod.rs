@@ -63,6 +63,12 @@ pub trait InitSystem: Sync {
 
     fn disable(&self, system: &System, service: &str) -> Result<()>;
 
+    /// See [`can_start`].
+    fn can_start(&self, root: &Sysroot, service: &str) -> bool;
+
+    /// See [`forbid`].
+    fn forbid(&self, system: &System, service: &str) -> Result<()>;
+
     /// See [`control`].
     fn control(
         &self,
@@ -100,6 +106,9 @@ pub trait InitSystem: Sync {
 
     /// The file whose text is shown above the login prompt.
     fn issue_file(&self) -> &'static str;
+
+    /// See [`program_log_advice`].
+    fn program_log_advice(&self, program: &str) -> String;
 
     /// See [`log_advice`].
     fn log_advice(&self, service: &str) -> String;
@@ -156,6 +165,21 @@ pub fn force(system: &System, service: &str, action: ServiceAction) -> Result<St
 /// command. The daemon also runs on during a shutdown, until `cias end-services` stops it.
 pub fn detached(root: &Sysroot, daemon: &str, command: Command) -> Command {
     of(root).detached(daemon, command)
+}
+
+/// Whether the init system may start `service` by itself: at boot, or for another service.
+pub fn can_start(root: &Sysroot, service: &str) -> bool {
+    of(root).can_start(root, service)
+}
+
+/// Keeps the init system from ever starting `service`, without stopping it now.
+pub fn forbid(system: &System, service: &str) -> Result<()> {
+    of(&system.root).forbid(system, service)
+}
+
+/// Where an administrator finds what a [`detached`] `program` has logged, for a message.
+pub fn program_log_advice(root: &Sysroot, program: &str) -> String {
+    of(root).program_log_advice(program)
 }
 
 /// Whether the machine is going down.

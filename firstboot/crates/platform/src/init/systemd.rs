@@ -64,6 +64,16 @@ impl InitSystem for Systemd {
         Ok(())
     }
 
+    /// A disabled unit is still started by each unit that wants it.
+    fn can_start(&self, root: &Sysroot, service: &str) -> bool {
+        self.is_installed(root, service) && !is_masked(root, service)
+    }
+
+    fn forbid(&self, system: &System, service: &str) -> Result<()> {
+        system.runner.run(&systemctl("mask", service))?;
+        Ok(())
+    }
+
     fn control(
         &self,
         system: &System,
@@ -147,6 +157,10 @@ impl InitSystem for Systemd {
     /// `pvebanner` overwrites `/etc/issue`, and agetty shows this file below that.
     fn issue_file(&self) -> &'static str {
         "/etc/issue.d/cias.issue"
+    }
+
+    fn program_log_advice(&self, program: &str) -> String {
+        format!("`journalctl -t {program}`")
     }
 
     fn log_advice(&self, service: &str) -> String {

@@ -55,6 +55,14 @@ impl InitSystem for SysVInit {
         Ok(())
     }
 
+    fn can_start(&self, root: &Sysroot, service: &str) -> bool {
+        self.is_enabled(root, service)
+    }
+
+    fn forbid(&self, system: &System, service: &str) -> Result<()> {
+        self.disable(system, service)
+    }
+
     fn disable(&self, system: &System, service: &str) -> Result<()> {
         let command = Command::new("update-rc.d").args([service, "disable"]);
         system.runner.run(&command)?;
@@ -118,6 +126,10 @@ impl InitSystem for SysVInit {
 
     fn issue_file(&self) -> &'static str {
         "/etc/issue"
+    }
+
+    fn program_log_advice(&self, program: &str) -> String {
+        self.log_advice(program)
     }
 
     fn log_advice(&self, service: &str) -> String {
