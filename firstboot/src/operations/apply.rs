@@ -26,13 +26,14 @@ const VRID_KEY: &str = "network.vrid";
 
 /// Keys that can never change once the cluster exists. With another VLAN, for example, the first
 /// node to reboot would lose all others.
-const IMMUTABLE_KEYS: [&str; 6] = [
+const IMMUTABLE_KEYS: [&str; 7] = [
     "site.cluster_name",
     "site.domain",
     "network.lan",
     "network.vip",
     "network.founder",
     "network.vlan",
+    "moosefs.enable",
 ];
 
 /// Keys that only the `identity` stage reads. Nodes that differ in them still work together.

@@ -92,7 +92,7 @@ impl ComparePackages {
                 .copied();
             actions.extend(
                 scripts
-                    .filter(|script| init::is_enabled(root, script))
+                    .filter(|script| init::can_start(root, script))
                     .map(Action::DisableInitScript),
             );
         }
@@ -111,7 +111,7 @@ impl ComparePackages {
                     None => files::remove(&path),
                 }
             }
-            Action::DisableInitScript(script) => init::disable(system, script),
+            Action::DisableInitScript(script) => init::forbid(system, script),
         }
     }
 }

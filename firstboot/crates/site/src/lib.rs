@@ -331,6 +331,9 @@ impl DataFilesystem {
 /// `[moosefs]`
 #[derive(Clone, Debug, Serialize)]
 pub struct MoosefsConfig {
+    /// Whether the site uses `MooseFS`. The Master's role moves without it, too.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub enable: bool,
     /// Copies of each chunk.
     pub goal: u8,
     /// How long deleted files are kept, in seconds.

@@ -10,6 +10,7 @@ use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_platform::init;
 use cias_site::Site;
 
 use super::{ARCHIVE_DIR, LOCAL_GATEWAY_ARCHIVE, archive_names};
@@ -65,7 +66,9 @@ fn start_background_copy(system: &System) -> Result<()> {
         .args(["--start", "--oknodo", "--background"])
         .args(["--make-pidfile", "--pidfile", &pid_file])
         .args(["--exec", PROGRAM, "--", "backup-gateway"]);
-    system.runner.run(&command)?;
+    system
+        .runner
+        .run(&init::detached(root, "backup-gateway", command))?;
 
     // start-stop-daemon returns before its child has done anything. After a timeout, the check that
     // follows this step reports the missing copy.

@@ -52,10 +52,11 @@ pub(crate) fn collect_evidence(
     }
 
     if !pmxcfs::is_mounted(root) {
-        return Err(ErrorClass::TryLater.error(
+        return Err(ErrorClass::TryLater.error(format!(
             "the cluster's file system is not mounted at /etc/pve, so that nobody knows whether \
-             there is metadata: `service pve-cluster status` shows why",
-        ));
+             there is metadata: {} shows why",
+            cias_platform::init::command_advice(root, "pve-cluster", "status")
+        )));
     }
 
     let (readable, broken): (Vec<_>, Vec<_>) = mounted_data_disks(system)?

@@ -10,6 +10,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_platform::init;
 use nix::fcntl::Flock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -34,6 +35,11 @@ const SERVICES_STOPPED_MARKER: &str = "/run/cias/services-ended";
 /// Records that all services are being stopped on purpose, so that nothing restarts them.
 pub(super) fn mark_services_stopped(root: &Sysroot) -> Result<()> {
     files::write(&root.path(SERVICES_STOPPED_MARKER), "", 0o644)
+}
+
+/// Records that the services may run again.
+pub(super) fn mark_services_resumed(root: &Sysroot) -> Result<()> {
+    files::remove(&root.path(SERVICES_STOPPED_MARKER))
 }
 
 /// Whether all services were stopped on purpose, and none has been started since.
@@ -157,10 +163,14 @@ impl MfsDaemon {
         should_run: bool,
     ) -> Result<()> {
         if should_run {
-            files::remove(&system.root.path(SERVICES_STOPPED_MARKER))?;
+            mark_services_resumed(&system.root)?;
         }
 
-        let output = system.runner.output(&self.command(arguments))?;
+        let mut command = self.command(arguments);
+        if matches!(arguments, [.., "start" | "restart"]) {
+            command = init::detached(&system.root, self.name(), command);
+        }
+        let output = system.runner.output(&command)?;
         // A failure of `test` itself is retried until the timeout.
         let is_in_wanted_state = || {
             self.is_running(system.runner)
@@ -179,13 +189,14 @@ impl MfsDaemon {
         let stderr = output.failure();
         Err(ErrorClass::Failed.error(format!(
             "{name}: `{name} {action}` did not succeed (it said: {}), wanted it to {}: \
-             /var/log/syslog shows more",
+             {} shows more",
             if stderr.is_empty() {
                 "no error"
             } else {
                 &stderr
             },
-            if should_run { "run" } else { "end" }
+            if should_run { "run" } else { "end" },
+            init::program_log_advice(&system.root, name)
         )))
     }
 
@@ -219,6 +230,39 @@ impl MfsDaemon {
         match action {
             "start" => format!("start {}", self.name()),
             _ => format!("have {} read its configuration again", self.name()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Pve9Fake;
+
+    use super::*;
+
+    #[test]
+    fn under_systemd_each_start_gets_a_unit_of_its_own() {
+        let tree = Tree::from_text("/run/cias/\n");
+        cias_platform::testing::mark_as_pve9(&tree.root());
+
+        for (arguments, is_detached) in [
+            (&["start"][..], true),
+            (&["-a", "start"], true),
+            (&["reload"], false),
+        ] {
+            let fake = Pve9Fake::default().prints("mfsmaster test", "mfsmaster pid: 7\n");
+            MfsDaemon::Master
+                .control_with_args(&fake.on(tree.root()), arguments, true)
+                .unwrap();
+
+            let line = &fake.lines()[0];
+            assert!(line.ends_with(&format!("mfsmaster {}", arguments.join(" "))));
+            assert_eq!(
+                line.contains("--unit=cias-mfsmaster-"),
+                is_detached,
+                "{line}"
+            );
         }
     }
 }

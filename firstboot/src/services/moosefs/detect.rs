@@ -5,15 +5,17 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::packages;
 use cias_platform::packages::{DpkgPackage, parse_status};
+use cias_site::{Site, installed};
 
-use super::dialect::{ALL_DIALECTS, Dialect};
+use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect};
+use super::{MFS_DATA_DIR, metadata};
 use crate::cluster::mismatch;
 
 /// The installed dialect, if any. Several at once, an incomplete one or an unknown version is an
 /// error. A node whose `MooseFS` differs from the cluster's counts as having none, so that nothing
-/// starts it.
+/// starts it. So does a node of a site without `MooseFS`.
 pub fn installed_dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>> {
-    if mismatch::excludes_storage(root) {
+    if mismatch::excludes_storage(root) || is_turned_off(root) {
         return Ok(None);
     }
     dialect_in_dpkg_status(
@@ -21,6 +23,21 @@ pub fn installed_dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>>
             .read_trimmed(packages::DPKG_STATUS_FILE)
             .unwrap_or_default(),
     )
+}
+
+/// Whether this node does without `MooseFS`, by its installed site file.
+pub(crate) fn is_turned_off(root: &Sysroot) -> bool {
+    installed::load(root).is_ok_and(|site| is_turned_off_in(root, &site))
+}
+
+/// Whether this node does without `MooseFS`. A node that has metadata ignores `moosefs.enable`: as
+/// a Master without a metadata server it would hide the cluster's files.
+pub(crate) fn is_turned_off_in(root: &Sysroot, site: &Site) -> bool {
+    if site.moosefs.enable {
+        return false;
+    }
+    let names = root.list_dir(MFS_DATA_DIR);
+    metadata::metadata_files(names.iter().map(String::as_str)).is_empty()
 }
 
 fn dialect_in_dpkg_status(status: &str) -> Result<Option<&'static dyn Dialect>> {
@@ -63,6 +80,14 @@ fn dialect_in_dpkg_status(status: &str) -> Result<Option<&'static dyn Dialect>> 
             )));
         }
     };
+
+    // Debian's packages kept their names from 3.0 to 4.
+    let is_debian_4 = DEBIAN_V4
+        .packages()
+        .iter()
+        .find_map(|package| version(package))
+        .is_some_and(|found| is_version_of(found, &DEBIAN_V4));
+    let dialect: &dyn Dialect = if is_debian_4 { &DEBIAN_V4 } else { dialect };
 
     for package in dialect.packages() {
         match version(package) {
@@ -113,6 +138,32 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_site_without_moosefs_has_no_dialect_unless_the_node_has_metadata() {
+        let tree =
+            cias_host::testing::Tree::from_text("/etc/cias/\n/var/lib/dpkg/\n/var/lib/mfs/\n");
+        let write = |path: &str, text: &str| {
+            cias_host::files::write(&tree.root().path(path), text, 0o600).unwrap();
+        };
+        let found = || installed_dialect(&tree.root()).unwrap();
+        write(
+            packages::DPKG_STATUS_FILE,
+            &dpkg_status(&DEBIAN_V4, "4.57.5-1"),
+        );
+        write("/var/lib/mfs/metadata.mfs.empty", "MFSM NEW");
+        assert!(found().unwrap().init_scripts().contains(&"moosefs-master"));
+
+        let site = format!(
+            "{}[moosefs]\nenable = false\n",
+            cias_site::testing::example()
+        );
+        write(installed::SITE_FILE, &site);
+        assert!(found().is_none());
+
+        write("/var/lib/mfs/changelog_ml.0.mfs", "");
+        assert!(found().is_some());
+    }
+
+    #[test]
     fn one_dialect_is_taken_and_nothing_is_guessed() {
         let [old, new, shipped] = ALL_DIALECTS;
         let complete_1_6 = dpkg_status(old, "1.6.27-5");
@@ -148,9 +199,14 @@ pub(crate) mod tests {
                 "Refused MooseFS: found mfs-master 1.6.25-1, wanted version 1.6.27",
             ),
             (dpkg_status(old, "1.6.270"), "Refused"),
+            (dpkg_status(new, "4.57.5-1"), "4."),
             (
-                dpkg_status(new, "4.56.6"),
-                "Refused MooseFS: found moosefs-master 4.56.6, wanted version 3.0:",
+                complete_3_0.replacen("3.0.117-1", "4.57.5-1", 1),
+                "Refused MooseFS: found moosefs-metalogger 3.0.117-1, wanted version 4:",
+            ),
+            (
+                dpkg_status(new, "5.0.1"),
+                "Refused MooseFS: found moosefs-master 5.0.1, wanted version 3.0:",
             ),
             (
                 complete_3_0.replace("Package: moosefs-client", "Package: x"),

@@ -1,5 +1,5 @@
-//! The dialects of `MooseFS`: 4, which the builder ships, and a user's own 1.6.27 or 3.0
-//! (docs/facts.md 18).
+//! The dialects of `MooseFS`: 4, as the builder ships it or Debian 13 has it, and a user's own
+//! 1.6.27 or 3.0 (docs/facts.md 18, docs/facts-pve-9.md 6.5).
 
 use std::fmt::Debug;
 
@@ -84,11 +84,19 @@ pub struct V1_6;
 #[derive(Debug)]
 pub(crate) struct V3_0;
 
-/// 4, as the package `cias-moosefs` has it. It behaves like 3.0 in most things.
+/// 4. It behaves like 3.0 in most things.
 #[derive(Debug)]
-pub struct V4;
+pub struct Version4 {
+    is_shipped: bool,
+}
 
-/// All dialects, oldest first.
+/// 4, as the package `cias-moosefs` has it.
+pub const V4: Version4 = Version4 { is_shipped: true };
+
+/// 4, as Debian 13 has it: in packages with the names of 3.0's.
+pub(crate) const DEBIAN_V4: Version4 = Version4 { is_shipped: false };
+
+/// The dialects that their packages' names tell apart, oldest first.
 pub(crate) const ALL_DIALECTS: [&dyn Dialect; 3] = [&V1_6, &V3_0, &V4];
 
 impl Dialect for V1_6 {
@@ -237,17 +245,25 @@ impl Dialect for V3_0 {
     }
 }
 
-impl Dialect for V4 {
+impl Dialect for Version4 {
     fn version(&self) -> &'static str {
         "4."
     }
 
     fn packages(&self) -> &'static [&'static str] {
-        MOOSEFS_4_PACKAGES
+        if self.is_shipped {
+            MOOSEFS_4_PACKAGES
+        } else {
+            V3_0.packages()
+        }
     }
 
     fn init_scripts(&self) -> &'static [&'static str] {
-        &[]
+        if self.is_shipped {
+            &[]
+        } else {
+            V3_0.init_scripts()
+        }
     }
 
     fn specific_settings(&self, file: ConfigFile) -> &'static [(&'static str, &'static str)] {
@@ -303,6 +319,6 @@ impl Dialect for V4 {
     }
 
     fn passes_direct_enable(&self) -> bool {
-        true
+        self.is_shipped
     }
 }

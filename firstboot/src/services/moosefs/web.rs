@@ -14,6 +14,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_platform::init;
 use nix::sys::stat::{major, minor};
 
 use super::MFS_USER;
@@ -113,6 +114,7 @@ pub(crate) fn start(
             dialect.web_root(),
             "start",
         ]);
+    let command = init::detached(&system.root, "mfscgiserv", command);
     let stderr = system.runner.output(&command)?.failure();
 
     if wait_until_listening()? {

@@ -429,6 +429,7 @@ pub(super) fn node_network(lan: Network, founder: Ipv4Addr) -> Network {
 
 fn moosefs(section: &TableReader, nodes: Network) -> MoosefsConfig {
     let moosefs = MoosefsConfig {
+        enable: section.flag("enable").unwrap_or(true),
         goal: number_or(section.number("goal", 1..=9), 2),
         trash_time: number_or(section.number("trash_time", 0..=31_536_000), 86400),
         networks: section

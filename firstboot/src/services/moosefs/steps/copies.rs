@@ -196,8 +196,9 @@ fn wait_for_own_chunkserver(
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(format!(
-        "the metadata server does not know the chunkserver of {} yet: /var/log/syslog shows why{}; it is tried again",
+        "the metadata server does not know the chunkserver of {} yet: {} shows why{}; it is tried again",
         node.identity.address,
+        cias_platform::init::program_log_advice(&system.root, "mfschunkserver"),
         metaid_hint(system)
     )))
 }

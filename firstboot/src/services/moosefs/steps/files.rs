@@ -50,7 +50,7 @@ impl Action {
     fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         match self {
-            Self::DisableInitScript(script) => init::disable(system, script),
+            Self::DisableInitScript(script) => init::forbid(system, script),
             Self::SetAside(file) => files::rename(
                 &root.path(&file.path()),
                 &root.path(&format!("{}.before", file.path())),
@@ -100,7 +100,7 @@ fn daemon_reading(file: ConfigFile) -> MfsDaemon {
 
 fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Vec<Action>> {
     let scripts = dialect.init_scripts().iter().copied();
-    let enabled = scripts.filter(|script| init::is_enabled(&system.root, script));
+    let enabled = scripts.filter(|script| init::can_start(&system.root, script));
     let mut actions: Vec<Action> = enabled.map(Action::DisableInitScript).collect();
 
     let mut disks = mounted_data_disks(system)?;

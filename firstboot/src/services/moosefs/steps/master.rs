@@ -9,6 +9,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_host::{clock, files};
+use cias_platform::init;
 
 use super::super::account::{daemon_account, is_owned_by};
 use super::super::daemon::{MfsDaemon, lock_metadata_server};
@@ -39,17 +40,18 @@ fn wait_for_vip(node: &StepContext, system: &System) -> Result<()> {
     if Wait::new(system.runner, VIP_TIMEOUT).until(|| Ok(has_vip()))? {
         return Ok(());
     }
-    require_vip(node)
+    require_vip(node, system)
 }
 
-fn require_vip(node: &StepContext) -> Result<()> {
+fn require_vip(node: &StepContext, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
     if node.probe.has_address(vip)? {
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(format!(
         "the Master's address {vip} is not on this node, so that no metadata server runs here: \
-         `cias check-master` and /var/log/syslog show why"
+         `cias check-master` and {} show why",
+        init::log_advice(&system.root, "keepalived")
     )))
 }
 
@@ -83,7 +85,7 @@ fn start_metadata_server(node: &StepContext, dialect: &dyn Dialect, system: &Sys
         ));
     }
     // The VIP may have left while we waited for the lock. Nobody would then stop the server again.
-    require_vip(node)?;
+    require_vip(node, system)?;
 
     match choose_metadata_source(&creation::collect_evidence(system, &node.identity)?)? {
         MetadataSource::CleanStop => {}
@@ -196,7 +198,7 @@ impl MooseFsStep for RunMetadataServer {
 
         // A cluster that grows from one node to two briefly loses quorum, and its Master then loses
         // the VIP.
-        require_vip(node)?;
+        require_vip(node, system)?;
         Ok(Vec::new())
     }
 }

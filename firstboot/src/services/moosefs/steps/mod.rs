@@ -38,7 +38,7 @@ pub(crate) use stopped::needed_repairs;
 
 use super::decide::Chunkserver;
 use super::dialect::Dialect;
-use super::{MASTER_HOSTNAME, detect, protocol};
+use super::{MASTER_HOSTNAME, MFS_DATA_DIR, daemon, detect, protocol};
 use crate::cluster::mismatch;
 use crate::state::role::MasterRole;
 use crate::state::step::{Step, StepFinding};
@@ -128,6 +128,14 @@ struct StepAdapter<S> {
     is_first: bool,
 }
 
+impl<S> StepAdapter<S> {
+    /// After `cias end-services`, the start of a daemon lets the node vote again. A site without
+    /// `MooseFS` starts none.
+    fn must_resume_services(&self, root: &Sysroot) -> bool {
+        self.is_first && !self.node.site.moosefs.enable && daemon::services_were_stopped(root)
+    }
+}
+
 impl<S: MooseFsStep> Step for StepAdapter<S> {
     fn name(&self) -> &str {
         self.inner.name()
@@ -135,12 +143,26 @@ impl<S: MooseFsStep> Step for StepAdapter<S> {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         if let Some(dialect) = detect::installed_dialect(&system.root)? {
-            return self.inner.check(&self.node, dialect, system);
+            let mut finding = self.inner.check(&self.node, dialect, system)?;
+            if self.is_first && !self.node.site.moosefs.enable {
+                finding.warnings.push(format!(
+                    "moosefs.enable: found false, but {MFS_DATA_DIR} has metadata, so MooseFS \
+                     keeps running: the key cannot change once the cluster exists"
+                ));
+            }
+            return Ok(finding);
         }
 
         let mut finding = StepFinding::done();
+        if self.must_resume_services(&system.root) {
+            finding
+                .todo
+                .push("take part in the Master's election again".to_owned());
+        }
+
         // A mismatch has a step of its own that explains it.
-        if self.is_first && !mismatch::excludes_storage(&system.root) {
+        let is_missing = self.node.site.moosefs.enable && !mismatch::excludes_storage(&system.root);
+        if self.is_first && is_missing {
             finding.warnings.push(
                 "MooseFS: found none of its packages, so that this node neither gives nor takes \
                  shared space: install the version that the cluster runs (the package \
@@ -154,6 +176,10 @@ impl<S: MooseFsStep> Step for StepAdapter<S> {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         match detect::installed_dialect(&system.root)? {
             Some(dialect) => self.inner.apply(&self.node, dialect, system),
+            None if self.must_resume_services(&system.root) => {
+                daemon::mark_services_resumed(&system.root)?;
+                Ok(Vec::new())
+            }
             None => Ok(Vec::new()),
         }
     }

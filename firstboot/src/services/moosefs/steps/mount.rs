@@ -8,6 +8,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_host::wait::Wait;
+use cias_platform::init;
 
 use super::super::dialect::Dialect;
 use super::super::mount_point::{self, MFS_MOUNT_POINT, MountState, mount_state};
@@ -81,6 +82,7 @@ fn mount(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<(
     soft_mount::mark_hard(&system.root)?;
     let path = system.root.path(MFS_MOUNT_POINT).display().to_string();
     let command = Command::new("mfsmount").args([&path, "-o", &options]);
+    let command = init::detached(&system.root, "mfsmount", command);
 
     // A refusal by the server is retried. A failure to run `mfsmount` is not.
     let mut last_refusal = String::new();

@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_host::wait::Wait;
+use cias_platform::init;
 
 use super::{MooseFsStep, StepContext};
 use crate::services::moosefs::daemon::{MfsDaemon, lock_metadata_server};
@@ -48,8 +49,9 @@ fn restart_to_save_changes(system: &System) -> Result<()> {
         let found = version.map_or("no file".to_owned(), |version| format!("version {version}"));
         return Err(ErrorClass::Failed.error(format!(
             "{MFS_DATA_DIR}/{}: found {found} after mfsmaster has ended, wanted the first changes \
-             in it: /var/log/syslog shows why",
-            metadata::SAVED_FILE
+             in it: {} shows why",
+            metadata::SAVED_FILE,
+            init::program_log_advice(&system.root, "mfsmaster")
         )));
     }
     MfsDaemon::Master.start(system)
