@@ -11,11 +11,12 @@ use cias_election::founder::MachineId;
 use cias_host::system::Sysroot;
 use cias_host::{files, startup};
 use cias_site::{NodeIdentity, Site, installed};
+use nix::unistd::Pid;
 
 use crate::cluster::mismatch;
 use crate::services::keepalived;
 use crate::services::moosefs::daemon::MfsDaemon;
-use crate::services::moosefs::metadata;
+use crate::services::moosefs::{detect, metadata};
 use crate::state::{journal, pause, role, runtime};
 
 /// How often a daemon checks whether it can start, or must exit.
@@ -49,14 +50,25 @@ impl VotingNode {
             !mismatch::excludes_failover(root),
             "its MooseFS or keepalived differs from the cluster's"
         );
+        let needs_moosefs = !detect::is_turned_off(root);
         let has_packages = root.exists(keepalived::service::KEEPALIVED_PROGRAM)
-            && MfsDaemon::Master.is_installed(root);
+            && (!needs_moosefs || MfsDaemon::Master.is_installed(root));
         ensure!(has_packages, "keepalived or MooseFS is not installed");
-        let has_metadata = role::is_voting(root)
-            || metadata::is_restorable(metadata::file_version(root, metadata::METALOGGER_FILE)?);
-        ensure!(has_metadata, "this node has no metadata yet");
 
         let state = journal::read(root)?.unwrap_or_default();
+        if needs_moosefs && !role::is_voting(root) {
+            let version = metadata::file_version(root, metadata::METALOGGER_FILE)?;
+            ensure!(
+                metadata::is_restorable(version),
+                "this node has no metadata yet"
+            );
+        } else if !role::is_voting(root) {
+            let is_provisioned = state
+                .stage(journal::PROVISION_STAGE)
+                .is_some_and(|stage| stage.progress.is_done());
+            ensure!(is_provisioned, "this node is not set up yet");
+        }
+
         let (id, identity) = state
             .effective_machine_id(&[])
             .zip(state.identity)
@@ -136,6 +148,19 @@ fn site_file_version(root: &Sysroot) -> Option<SiteFileVersion> {
     })
 }
 
+fn pid_file(name: &str) -> String {
+    format!("{SENDSIGS_OMIT_DIRECTORY}/cias-{name}")
+}
+
+/// The process of the daemon `name`, if it is running.
+pub(super) fn pid(root: &Sysroot, name: &str) -> Option<Pid> {
+    let pid: i32 = root.read_trimmed(&pid_file(name))?.parse().ok()?;
+    // Another process may have the number by now.
+    let arguments = root.read_trimmed(&format!("/proc/{pid}/cmdline"))?;
+    let is_daemon = arguments.split('\0').any(|argument| argument == name);
+    is_daemon.then_some(Pid::from_raw(pid))
+}
+
 /// Runs the `work` of the daemon `name` as soon as the node can vote. After an error it retries in
 /// the same process, because init suspends a process that exits too often for minutes.
 /// `cias status` shows the error.
@@ -148,7 +173,7 @@ pub fn run(root: &Sysroot, name: &str, work: impl Fn(&VotingNode) -> Result<()>)
 
     files::create_dir(&root.path(SENDSIGS_OMIT_DIRECTORY), 0o755)?;
     files::write(
-        &root.path(&format!("{SENDSIGS_OMIT_DIRECTORY}/cias-{name}")),
+        &root.path(&pid_file(name)),
         format!("{}\n", std::process::id()),
         0o644,
     )?;

@@ -192,6 +192,9 @@ fn objections_to_switch(
         return Ok(objections);
     }
 
+    if detect::is_turned_off_in(&system.root, site) {
+        return Ok(objections);
+    }
     let dialect = detect::installed_dialect(&system.root)?.context("MooseFS is not installed")?;
     let servers = moosefs::protocol::list_chunkservers(
         dialect,

@@ -15,7 +15,7 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, interfaces};
-use cias_platform::command;
+use cias_platform::{command, init};
 use cias_site::{Site, installed};
 
 use super::role;
@@ -111,7 +111,9 @@ fn demote(system: &System, vip: Ipv4Addr, has_vip: impl Fn() -> Result<bool>) ->
     }
     if has_vip()? {
         return Err(ErrorClass::Refused.error(format!(
-"this node has {vip}, so its WAN routes stay: `service keepalived stop` gives the addresses to another node first"
+            "this node has {vip}, so its WAN routes stay: {} gives the addresses to another node \
+             first",
+            init::command_advice(&system.root, "keepalived", "stop")
         )));
     }
 

@@ -16,6 +16,7 @@ mod first_boot;
 mod gateway;
 mod interrupted;
 mod keepalived;
+mod master_role;
 mod multicast;
 mod nics;
 mod notify;

@@ -193,6 +193,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
     fn fence_guests(&mut self) -> Result<()> {
         let site = self.site;
         let is_voting = self.participant.voter_set.is_some();
+        let fences_guests = self.environment.fences_guests();
 
         let skips_ownership_check =
             !site.guests.restarts_elsewhere() && is_left_out(Precaution::OwnershipCheck);
@@ -207,7 +208,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
         self.fencer.fence_guests(
             &mut self.environment,
             &self.report.hosted,
-            site.guests.restarts_elsewhere(),
+            fences_guests && site.guests.restarts_elsewhere(),
         );
         if is_voting {
             self.environment
@@ -217,7 +218,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
         }
 
         let is_staying = is_voting && !self.report.is_leaving && !self.environment.must_exit();
-        let wants_watchdog = is_staying && site.master.wants_watchdog();
+        let wants_watchdog = fences_guests && is_staying && site.master.wants_watchdog();
         self.fencer
             .update_watchdog(&mut self.environment, wants_watchdog)?;
 
@@ -389,7 +390,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
         } else if let Some(obstacle) = self.participant.obstacle() {
             Some(obstacle.explanation())
         } else if self.is_failover_manager_dead() {
-            Some("its failover manager does not run: /etc/inittab starts it")
+            Some("its failover manager does not run: init starts it")
         } else if self.environment.now() < self.keepalived_paused_until {
             Some("it has tried in vain, and lets another node try")
         } else {

@@ -15,6 +15,7 @@ use cias_election::master::wire::{
 use cias_host::runner::HostRunner;
 use cias_host::watchdog::Watchdog;
 use cias_host::{clock, files, interfaces};
+use cias_platform::fencing;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
@@ -73,6 +74,9 @@ pub(super) trait DaemonEnvironment {
 
     fn change_firewall(&mut self, change: FirewallChange) -> Result<()>;
 
+    /// May the daemon open the watchdog and freeze guests on this platform?
+    fn fences_guests(&self) -> bool;
+
     /// The process of each virtual machine that runs here.
     fn running_guests(&self) -> BTreeMap<u32, Pid>;
 
@@ -95,6 +99,7 @@ pub(super) struct RealMachine<'n> {
     channel: ElectorChannel,
     sockets: ElectorSockets,
     firewall: FirewallLease,
+    fences_guests: bool,
     watchdog: Option<Watchdog>,
     nonces: NonceSource,
 }
@@ -125,6 +130,7 @@ impl<'n> RealMachine<'n> {
             channel,
             sockets,
             firewall,
+            fences_guests: fencing::of(&node.root).fences_guests(),
             watchdog: None,
             nonces: random_nonces()?,
         })
@@ -204,6 +210,10 @@ impl DaemonEnvironment for RealMachine<'_> {
             FirewallChange::IgnoreAdverts(nodes) => self.firewall.ignore_adverts(&nodes),
             FirewallChange::RefuseChunkservers(nodes) => self.firewall.refuse_chunkservers(&nodes),
         }
+    }
+
+    fn fences_guests(&self) -> bool {
+        self.fences_guests
     }
 
     fn running_guests(&self) -> BTreeMap<u32, Pid> {

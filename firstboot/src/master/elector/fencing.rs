@@ -220,7 +220,7 @@ impl GuestFencer {
     }
 
     /// Freezes or thaws the guests, and records the result in the heartbeat. `takes_over` is false
-    /// if the site's `guests.takeover` is "leave".
+    /// if the site's `guests.takeover` is "leave", or if Proxmox VE does the fencing.
     pub(crate) fn fence_guests(
         &mut self,
         environment: &mut impl DaemonEnvironment,

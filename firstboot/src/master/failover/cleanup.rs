@@ -106,7 +106,7 @@ mod tests {
         ChunkQuarantine { term: 2, since: 0 }.begin(&root).unwrap();
         let manager = FailoverManager::new(
             VotingNode::example(root.clone()),
-            &V4,
+            Some(&V4),
             FailoverReport::default(),
         );
         let fake = Fake::default();

@@ -13,6 +13,7 @@ use cias_election::master::message::Term;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf;
 use cias_platform::cluster::members::Members;
+use cias_platform::fencing;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, config};
 use cias_site::Site;
@@ -74,7 +75,8 @@ impl GuestTakeover {
         }
 
         let mut lost_nodes = current_lost_nodes(manager, &members);
-        if site_maintenance::is_active(root) {
+        // Where ha-manager fences, lowering the quorum by ourselves could give it two quorate sides.
+        if site_maintenance::is_active(root) || !fencing::of(root).fences_guests() {
             lost_nodes.retain(|_, lost| lost.declared_dead_at.is_some());
         }
         self.forget_changed_nodes(manager, view, &lost_nodes);
@@ -539,7 +541,7 @@ mod tests {
         view::publish(&root, ELECTOR_VIEW_FILE, &view).unwrap();
         let manager = FailoverManager::new(
             VotingNode::example(tree.root()),
-            &V3_0,
+            Some(&V3_0),
             FailoverReport::default(),
         );
 

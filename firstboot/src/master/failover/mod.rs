@@ -20,7 +20,9 @@ mod old_copies;
 mod quarantine;
 mod reconnect;
 mod report;
+mod role_only;
 mod rpc_server;
+mod stalled_elector;
 mod stop_server;
 mod takeover;
 mod vip;
@@ -36,7 +38,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
-use cias_platform::command;
+use cias_platform::{command, fencing};
 pub(crate) use guest_takeover::cluster_capacity;
 use nix::sys::signal::Signal;
 
@@ -70,7 +72,8 @@ const PMXCFS_PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 /// The state that the daemon's threads share.
 struct FailoverManager {
     node: VotingNode,
-    dialect: &'static dyn Dialect,
+    /// `None` in a site without `MooseFS`.
+    dialect: Option<&'static dyn Dialect>,
     /// What the election daemon is told.
     report: Mutex<FailoverReport>,
     /// Held while the metadata files are read or replaced.
@@ -107,7 +110,11 @@ impl LastError {
 /// Runs the daemon until its program or the site file is replaced.
 pub fn run(root: &Sysroot) -> Result<()> {
     daemon::run(root, "steward", |node| {
-        let dialect = detect::installed_dialect(root)?.context("MooseFS is not installed")?;
+        let dialect = if detect::is_turned_off_in(root, &node.site) {
+            None
+        } else {
+            Some(detect::installed_dialect(root)?.context("MooseFS is not installed")?)
+        };
         let address = node.identity.address;
         let listener = TcpListener::bind((address, channel::FAILOVER_PORT))
             .with_context(|| format!("listening on {address} port {}", channel::FAILOVER_PORT))?;
@@ -129,7 +136,10 @@ pub fn run(root: &Sysroot) -> Result<()> {
         files::remove(&root.path(view::FAILOVER_ERROR_FILE))?;
 
         spawn_workers(&manager, listener);
-        manager.poll_election("metadata", |view| manager.reconcile_metadata(view));
+        manager.poll_election("metadata", |view| match dialect {
+            Some(dialect) => manager.reconcile_metadata(dialect, view),
+            None => role_only::reconcile(&manager, view),
+        });
         Ok(())
     })
 }
@@ -140,10 +150,15 @@ fn spawn_workers(manager: &Arc<FailoverManager>, listener: TcpListener) {
     manager.spawn(|manager| report::keep_fresh(manager));
     manager.spawn(|manager| report::keep_members_current(manager));
     manager.spawn(|manager| vip::run(manager));
-    manager.spawn(|manager| reconnect::run(manager));
+    if manager.dialect.is_some() {
+        manager.spawn(|manager| reconnect::run(manager));
+        manager.spawn(|manager| quarantine::run(manager));
+        manager.spawn(|manager| cleanup::run(manager));
+    }
+    if !fencing::of(&manager.node.root).fences_guests() {
+        manager.spawn(|manager| stalled_elector::run(manager));
+    }
     hosting::spawn_threads(manager);
-    manager.spawn(|manager| quarantine::run(manager));
-    manager.spawn(|manager| cleanup::run(manager));
     health::spawn_threads(manager);
     manager.spawn(|manager| {
         let mut takeover = guest_takeover::GuestTakeover::default();
@@ -156,7 +171,11 @@ fn spawn_workers(manager: &Arc<FailoverManager>, listener: TcpListener) {
 }
 
 impl FailoverManager {
-    fn new(node: VotingNode, dialect: &'static dyn Dialect, report: FailoverReport) -> Arc<Self> {
+    fn new(
+        node: VotingNode,
+        dialect: Option<&'static dyn Dialect>,
+        report: FailoverReport,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node,
             dialect,
@@ -166,6 +185,11 @@ impl FailoverManager {
             absences: Mutex::default(),
             pending_timeline: Mutex::default(),
         })
+    }
+
+    /// The dialect, for work that only a site with `MooseFS` has.
+    fn dialect(&self) -> Result<&'static dyn Dialect> {
+        self.dialect.context("this site has no MooseFS")
     }
 
     fn spawn(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
@@ -290,7 +314,11 @@ impl FailoverManager {
 
     /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the
     /// Master's history.
-    fn reconcile_metadata(self: &Arc<Self>, view: &ElectorView) -> Result<()> {
+    fn reconcile_metadata(
+        self: &Arc<Self>,
+        dialect: &dyn Dialect,
+        view: &ElectorView,
+    ) -> Result<()> {
         let root = &self.node.root;
         let server_runs = MfsDaemon::Master.pid(root).is_some();
 
@@ -320,7 +348,7 @@ impl FailoverManager {
 
         if server_runs
             && view.status.phase == ElectorPhase::LeaseExpired
-            && self.dialect.logs_synchronously()
+            && dialect.logs_synchronously()
         {
             // Behind closed ports 1.6.27 would spoil the chunks that it waits for, and its files
             // may yet be needed.
@@ -359,7 +387,7 @@ impl FailoverManager {
     fn stop_metadata_server(&self, reason: &str) -> Result<()> {
         self.with_log(|system| {
             log::debug!("metadata: the server is stopped, because {reason}");
-            stop_metadata_server(system, self.dialect)
+            stop_metadata_server(system, self.dialect()?)
         })
     }
 

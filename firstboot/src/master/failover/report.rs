@@ -83,7 +83,8 @@ fn refresh(manager: &FailoverManager, recent_versions: &mut RecentVersions) -> R
         .unwrap_or_default();
     let priority = keepalived::conf::configured_priority(&keepalived_conf);
     let has_chunks = !rival::configured_disks(root).is_empty() && !rival::is_quarantined(root);
-    let may_begin_voting = server_runs && !role::is_voting(root) && is_provisioned_founder(root)?;
+    let serves = server_runs || manager.dialect.is_none();
+    let may_begin_voting = serves && !role::is_voting(root) && is_provisioned_founder(root)?;
     let services_stopped = services_were_stopped(root);
 
     manager.update_report(|report| {

@@ -115,7 +115,7 @@ fn read_metadata(manager: &FailoverManager, system: &System) -> Result<LocalMeta
         && view.voter_set.is_some()
         && view.serving_term.or(view.takeover_term()).is_none()
     {
-        stop_metadata_server(system, manager.dialect)?;
+        stop_metadata_server(system, manager.dialect()?)?;
     }
 
     let _metadata_lock = lock(&manager.metadata_lock);

@@ -127,7 +127,13 @@ impl MasterTakeover<'_> {
         manager.report_takeover_stage(self.term, TakeoverStage::Begun)?;
         self.record_election(view);
 
-        stop_metadata_server(system, manager.dialect)?;
+        let Some(dialect) = manager.dialect else {
+            self.announce_ready()?;
+            self.add_to_timeline("this node is the Master");
+            return Ok(());
+        };
+
+        stop_metadata_server(system, dialect)?;
         // An interrupted takeover may have left its mount behind.
         self.unmount()?;
 
@@ -200,10 +206,13 @@ impl MasterTakeover<'_> {
             send_pending_timeline(manager, |pending_term| pending_term == term);
         });
 
-        manager.spawn(|manager| {
+        let Some(dialect) = manager.dialect else {
+            return;
+        };
+        manager.spawn(move |manager| {
             let is_listening = || protocol::is_port_open(web::PROBE_ADDRESS, web::WEB_VIEW_PORT);
             // An error is logged, and nothing depends on the web interface.
-            let _ = manager.with_log(|system| web::start(system, manager.dialect, is_listening));
+            let _ = manager.with_log(|system| web::start(system, dialect, is_listening));
         });
     }
 
@@ -259,21 +268,28 @@ impl MasterTakeover<'_> {
 
     /// Asks the election daemon to admit clients, and waits until it has.
     fn admit_clients(&mut self, sources: &[MetadataSource]) -> Result<()> {
-        let manager = self.manager;
-        let term = self.term;
+        let dialect = self.manager.dialect()?;
         if !is_left_out(Precaution::Gate) {
             self.wait_for_chunkservers(sources)?;
         }
-        if manager.dialect.ignores_registered_size() {
+        if dialect.ignores_registered_size() {
             // Without this, clients would get their new chunks only a minute later.
             self.wait_until(SIZE_REPORT_TIMEOUT, |_| {
-                MetadataClient::on_loopback(manager.dialect)
+                MetadataClient::on_loopback(dialect)
                     .repeat_size_report()
                     .unwrap_or(false)
             })?;
         }
 
-        manager.update_report(|report| {
+        self.announce_ready()?;
+        self.add_to_timeline("clients write again");
+        Ok(())
+    }
+
+    /// Tells the election daemon that this node can serve, and waits until it does.
+    fn announce_ready(&self) -> Result<()> {
+        let term = self.term;
+        self.manager.update_report(|report| {
             report.takeover_stage = Some((term, TakeoverStage::Ready));
             report.position = MetadataPosition {
                 history: term,
@@ -286,8 +302,6 @@ impl MasterTakeover<'_> {
             are_clients_admitted,
             "found too few nodes with the new metadata, wanted it in every majority"
         );
-
-        self.add_to_timeline("clients write again");
         Ok(())
     }
 
@@ -396,7 +410,7 @@ impl MasterTakeover<'_> {
     /// The server learns from its chunkservers which chunk ids are in use. A client that came first
     /// could be given one of them again.
     fn wait_for_chunkservers(&mut self, sources: &[MetadataSource]) -> Result<()> {
-        let dialect = self.manager.dialect;
+        let dialect = self.manager.dialect()?;
         let server_address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, protocol::MASTER_CLIENT_PORT);
 
         self.wait_for_all_nodes("a connected chunkserver", |view| {
@@ -461,7 +475,7 @@ mod tests {
             let system = System::new(tree.root(), &runner);
             let manager = FailoverManager::new(
                 VotingNode::example(tree.root()),
-                &V3_0,
+                Some(&V3_0),
                 FailoverReport::default(),
             );
             let label = HistoryLabel {

@@ -15,7 +15,7 @@ use nix::sys::mman::{MlockAllFlags, mlockall};
 use super::ElectionDaemon;
 use super::decision_log::{self, DecisionLog};
 use crate::master::daemon::VotingNode;
-use crate::master::elector::environment::RealMachine;
+use crate::master::elector::environment::{DaemonEnvironment, RealMachine};
 use crate::master::elector::view::{ELECTOR_ERROR_FILE, ElectorView};
 use crate::master::{MASTER_LOG, daemon};
 use crate::state::role::VOTES_FILE;
@@ -100,7 +100,8 @@ fn start_daemon(node: &VotingNode) -> Result<ElectionDaemon<'_, RealMachine<'_>>
     let is_armed = last
         .as_ref()
         .is_some_and(|last| last.fencing.is_watchdog_armed);
-    if root.is_real() && node.site.master.wants_watchdog() && !is_armed {
+    let wants_watchdog = machine.fences_guests() && node.site.master.wants_watchdog();
+    if root.is_real() && wants_watchdog && !is_armed {
         watchdog::load_driver(
             root,
             &cias_platform::programs::quiet_runner(),

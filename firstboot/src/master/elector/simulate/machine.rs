@@ -103,6 +103,7 @@ pub(super) enum GuestState {
 
 /// What the daemon can read from its machine. Each boot begins with a new one.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct SimulatedMachine {
     pub(crate) clock: DriftingClock,
     pub(crate) timeline: Rc<RefCell<Timeline>>,
@@ -116,6 +117,8 @@ pub(super) struct SimulatedMachine {
     pub(crate) is_ending: bool,
     /// The daemon that runs now has opened the watchdog.
     pub(crate) has_watchdog: bool,
+    /// Proxmox VE owns the watchdog, and the daemon must freeze no guest.
+    pub(crate) has_ha_manager: bool,
 }
 
 impl SimulatedMachine {
@@ -191,6 +194,10 @@ impl DaemonEnvironment for SimulatedMachine {
     fn change_firewall(&mut self, change: FirewallChange) -> Result<()> {
         self.queue_effect(DaemonEffect::Firewall(change));
         Ok(())
+    }
+
+    fn fences_guests(&self) -> bool {
+        !self.has_ha_manager
     }
 
     /// A guest's process id is its guest id.

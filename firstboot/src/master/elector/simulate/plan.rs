@@ -163,6 +163,8 @@ pub struct ElectorRunPlan {
     /// How many nodes the cluster begins with. The others may join later.
     pub(super) initial_nodes: usize,
     pub(super) has_witness: bool,
+    /// Proxmox VE owns the watchdog, so no node is reset and no guest is frozen.
+    pub(super) has_ha_manager: bool,
     /// The site's `guests.restore_minutes`.
     pub(super) restore: RestoreTime,
     pub(super) noise: BackgroundNoise,
@@ -181,6 +183,7 @@ impl ElectorRunPlan {
             nodes,
             initial_nodes: nodes,
             has_witness: false,
+            has_ha_manager: false,
             restore: RestoreTime::Auto,
             noise,
             steps,

@@ -308,3 +308,36 @@ fn drawn_schedules_keep_all_promises() {
     assert!(report.counter_example.is_none(), "{}", report.to_text());
     assert!(report.outage.is_some());
 }
+
+/// No reset ends the hang here, so the Master wakes up a minute after another node took over.
+#[test]
+fn without_a_watchdog_the_lease_alone_fences_a_master_that_hangs() {
+    for hang in [Fault::Hang, Fault::DaemonStalls, Fault::Cut] {
+        let plan = ElectorRunPlan {
+            has_ha_manager: true,
+            ..ElectorRunPlan::scripted(3, vec![fault(0, hang, 20, Some(90))])
+        };
+        let outcome = world::run(&plan, true);
+        let events = outcome.events.join("\n");
+        assert_eq!(outcome.violation, None, "{events}");
+        assert!(events.contains("serves in term 2"), "{events}");
+        assert!(!events.contains("gives guest"), "{events}");
+
+        let without_lease = ElectorRunPlan {
+            defect: Some(ElectorSeededDefect::NoLease),
+            ..plan
+        };
+        let violation = world::run(&without_lease, false).violation;
+        assert!(violation.is_some_and(|broken| broken.contains(TWO_MASTERS)));
+    }
+}
+
+#[test]
+fn drawn_schedules_keep_all_promises_without_a_watchdog() {
+    for seed in 15..19 {
+        assert_keeps_all_promises(&ElectorRunPlan {
+            has_ha_manager: true,
+            ..ElectorRunPlan::draw(seed, None, None)
+        });
+    }
+}

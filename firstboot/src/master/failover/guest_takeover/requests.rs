@@ -206,7 +206,11 @@ mod tests {
             },
         )
         .unwrap();
-        FailoverManager::new(VotingNode::example(root), &V3_0, FailoverReport::default())
+        FailoverManager::new(
+            VotingNode::example(root),
+            Some(&V3_0),
+            FailoverReport::default(),
+        )
     }
 
     #[test]

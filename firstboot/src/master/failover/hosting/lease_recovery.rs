@@ -10,6 +10,7 @@ use cias_election::master::voters::WITNESS_ID;
 use cias_host::clock;
 use cias_host::system::System;
 use cias_host::wait::Wait;
+use cias_platform::fencing;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, config, local};
 use nix::sys::signal::Signal;
@@ -120,7 +121,14 @@ impl LeaseRecovery {
                 signal_all(system, &taken, Signal::SIGKILL);
                 restart::reset_node(manager, system, view, &reply.ownership, &taken)
             }),
-            OwnershipAction::Resume { kill, disconnect } => {
+            OwnershipAction::Resume {
+                mut kill,
+                disconnect,
+            } => {
+                // Without fencing, Proxmox VE has gone on working, and such a VM may be migrating.
+                if !fencing::of(root).fences_guests() {
+                    kill.clear();
+                }
                 if !kill.is_empty() || !disconnect.is_empty() {
                     manager
                         .with_log(|system| isolate_foreign_guests(system, &kill, &disconnect))?;

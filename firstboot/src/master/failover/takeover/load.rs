@@ -64,7 +64,7 @@ impl MasterTakeover<'_> {
         self.ensure_still_elected()?;
         restore::hide_emergency_files(&system.root)?;
 
-        if manager.dialect.master_can_restore()
+        if manager.dialect()?.master_can_restore()
             && let Some(source) = freshest.first()
         {
             match self.load_without_restore(source, next_label) {
@@ -261,7 +261,7 @@ impl MasterTakeover<'_> {
         let logs = if log.is_empty() { &[][..] } else { &[LOG] };
         restore::replay(
             self.system,
-            self.manager.dialect,
+            self.manager.dialect()?,
             &work_directory,
             logs,
             wanted,

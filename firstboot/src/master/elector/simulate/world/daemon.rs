@@ -36,6 +36,7 @@ impl ClusterSimulation<'_> {
         {
             let site = self.site_of(index);
             self.servers[index].boot.respawn = None;
+            self.servers[index].boot.machine.has_ha_manager = self.plan.has_ha_manager;
             if let Err(error) = self.servers[index].start_daemon(site, now, self.plan.defect) {
                 self.restart_daemon(index, &error);
             }
@@ -89,6 +90,18 @@ impl ClusterSimulation<'_> {
                 .effects
                 .pop_front_if(|(due, _)| *due <= self.now);
             let Some((time, effect)) = next else { return };
+            if self.plan.has_ha_manager
+                && matches!(
+                    effect,
+                    DaemonEffect::Signal(..) | DaemonEffect::FeedWatchdog
+                )
+            {
+                return self.fail(format_args!(
+                    "{} touches a guest or the watchdog beside ha-manager",
+                    server_name(index)
+                ));
+            }
+
             match effect {
                 DaemonEffect::Save(votes) => self.save_votes(index, *votes),
                 DaemonEffect::Publish(view) => {

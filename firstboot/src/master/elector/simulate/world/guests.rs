@@ -162,11 +162,14 @@ impl ClusterSimulation<'_> {
             return;
         }
 
-        let lost = self.servers[index]
+        let mut lost = self.servers[index]
             .boot
             .guest_manager
             .absences
             .lost_nodes(site, view, &members);
+        if self.plan.has_ha_manager {
+            lost.retain(|_, lost| lost.declared_dead_at.is_some());
+        }
         if !self.claims_quorum(index) && absence::may_lower_quorum(&members, &lost) {
             self.record(index, format_args!("runs `pvecm expected 1`"));
             self.servers[index].boot.corosync.expects_one = true;
