@@ -1,4 +1,4 @@
-//! Remasters the stock Proxmox VE 3.2 ISO so that servers install themselves.
+//! Remasters the stock ISO of Proxmox VE 3.2 or 9 so that servers install themselves.
 //!
 //! The modules are listed from top to bottom, and each uses only those below it.
 
@@ -14,6 +14,6 @@ pub mod payload; // The packages that are added.
 
 pub mod image; // What one of our images contains.
 
-pub mod formats; // ISO 9660, deb, isolinux, MBR, cpio and VMA.
+pub mod formats; // ISO 9660, squashfs, deb, boot menus, MBR, cpio and VMA.
 
 pub mod io; // Copying, hashing, progress and output.

@@ -10,7 +10,6 @@ use cias_host::interrupt::Interrupt;
 use cias_host::modes;
 use cias_host::outcome::ErrorClass;
 use cias_site::region::{self, COPY_SIZE};
-use cias_site::tables;
 use clap::Args;
 use rustix::fs::{Advice, FlockOperation, OFlags, fadvise, flock};
 use rustix::io::Errno;
@@ -24,7 +23,7 @@ use crate::image::site_files::BootScreen;
 use crate::image::{gateway_archive, manifest, plan, site_files};
 use crate::io::{output, quote};
 use crate::source::secrets::SecretsArgs;
-use crate::source::site_fit;
+use crate::source::{family, site_fit};
 
 /// Arguments of `customize`.
 #[derive(Debug, Args)]
@@ -116,7 +115,8 @@ impl SiteChange {
                 ))
             })?;
         let manifest = Manifest::from_bytes(&manifest_bytes)?;
-        let image = open_needed_directories(iso, &manifest)?;
+        let image =
+            open_needed_directories(iso, &manifest, family::of(&cias_files).name_table_paths())?;
 
         let screen = match BootScreen::of_built_iso(&image, &manifest)? {
             Some(screen) if can_read_site(&manifest.builder, &loaded.text) => screen,
@@ -151,16 +151,14 @@ impl SiteChange {
 }
 
 /// Opens the image without reading more of its tree than is needed, so that its size does not
-/// matter.
-fn open_needed_directories(path: &Path, manifest: &Manifest) -> Result<IsoImage> {
+/// matter. `tables` are the paths of the installer's tables.
+fn open_needed_directories(path: &Path, manifest: &Manifest, tables: &[&str]) -> Result<IsoImage> {
     let of_site = manifest
         .files
         .iter()
         .filter(|file| file.sha256.is_none())
         .map(|file| file.path.as_str());
-    let wanted: Vec<&str> = of_site
-        .chain([tables::COUNTRY_TABLE_PATH, tables::ZONE_TABLE_PATH])
-        .collect();
+    let wanted: Vec<&str> = of_site.chain(tables.iter().copied()).collect();
     let is_parent_of = |directory: &str, file: &str| {
         file.strip_prefix(directory)
             .is_some_and(|rest| rest.starts_with('/'))

@@ -1,7 +1,7 @@
 //! Kernel arguments that `build --kernel-arg` gives our boot labels.
 
 /// Arguments that would keep the installation from starting or from running unattended, and why.
-const HARMFUL_ARGS: [(&str, &str); 7] = [
+const HARMFUL_ARGS: [(&str, &str); 10] = [
     ("root", "the installer would look for its own files there"),
     (
         "lvm2root",
@@ -11,6 +11,9 @@ const HARMFUL_ARGS: [(&str, &str); 7] = [
     ("init", "another program than the installer would start"),
     ("rdinit", "another program than the installer would start"),
     ("proxdebug", "the installer would wait for a person"),
+    ("proxmox-debug", "the installer would wait for a person"),
+    ("proxtui", "the installer would wait for a person"),
+    ("proxmox-tui-mode", "the installer would wait for a person"),
     ("BOOT_IMAGE", "the boot loader sets it"),
 ];
 
@@ -36,7 +39,7 @@ pub(crate) fn parse(text: &str) -> Result<String, String> {
     if text.chars().all(|c| c == '-') {
         return refuse("found dashes, behind which the kernel reads no more");
     }
-    if name.starts_with("cias.") {
+    if name.starts_with("cias.") || name.starts_with("proxmox-cias-") {
         return Err(
             "found a word of the installer's own, wanted another: the boot labels and `install` \
              in the site file set those"
@@ -80,6 +83,8 @@ mod tests {
             ("init=/bin/sh", "another program"),
             ("proxdebug", "wait for a person"),
             ("cias.reinstall", "the installer's own"),
+            ("proxtui", "wait for a person"),
+            ("proxmox-cias-reinstall", "the installer's own"),
             ("cias.countdown=0", "the installer's own"),
         ] {
             let error = parse(bad).unwrap_err();

@@ -3,6 +3,8 @@
 pub mod checksum;
 pub(crate) mod cpio;
 pub mod deb;
+pub mod grub_menu;
+pub(crate) mod initrd;
 pub mod iso9660;
 pub mod isolinux;
 pub(crate) mod kernel_args;

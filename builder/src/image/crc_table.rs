@@ -11,14 +11,19 @@ use anyhow::{Context, Result};
 
 use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
 use crate::image::manifest::StockFileRecord;
+use crate::image::plan::BASE_SQUASHFS;
 
 /// The CRC table: four bytes for each range, little endian, in the order of the ranges on the
 /// image.
 pub(crate) const CRC_TABLE_PATH: &str = "/cias/vendor-sums.bin";
 
 /// The files that the installer reads: all that it installs, and the scripts that run it.
-const INSTALLER_PATH_PREFIXES: [&str; 3] =
-    ["/proxmox/", "/sbin/unconfigured.sh", "/usr/bin/proxinstall"];
+const INSTALLER_PATH_PREFIXES: [&str; 4] = [
+    "/proxmox/",
+    BASE_SQUASHFS,
+    "/sbin/unconfigured.sh",
+    "/usr/bin/proxinstall",
+];
 
 /// The byte ranges of an image that belong to files, in ascending order and without overlaps.
 pub(crate) fn data_ranges(image: &IsoImage) -> Result<Vec<Range<usize>>> {

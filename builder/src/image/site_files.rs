@@ -10,7 +10,7 @@ use cias_site::Site;
 use cias_site::region::{self, RegionPayload};
 
 use crate::formats::iso9660::IsoImage;
-use crate::formats::isolinux;
+use crate::formats::{grub_menu, isolinux};
 use crate::image::manifest::Manifest;
 use crate::image::plan::{AddedFile, BootFiles, STOCK_SUFFIX};
 use crate::image::{manifest, plan};
@@ -19,20 +19,30 @@ use crate::io::copy;
 /// Tells the boot check the build id.
 pub(crate) const BUILD_ID_PATH: &str = "/cias/build.cfg";
 
-/// The notice above the boot prompt, before a site's name is filled in.
+/// Tells GRUB's menu the site's name.
+pub(crate) const SITE_NAME_PATH: &str = "/cias/site.cfg";
+/// The length of that file's line: enough for the longest name of a cluster.
+const SITE_NAME_FILE_BYTES: usize = 40;
+
+/// Where a booting server shows the site's name.
 #[derive(Clone, Debug)]
-pub struct BootScreen {
-    /// The notice's path on the image.
-    pub path: String,
-    /// The text of the stock boot menu, whose labels the notice lists.
-    pub menu: String,
+pub enum BootScreen {
+    /// In a notice above isolinux's prompt.
+    IsolinuxNotice {
+        /// The notice's path on the image.
+        path: String,
+        /// The text of the stock boot menu, whose labels the notice lists.
+        menu: String,
+    },
+    /// In the title of an entry of GRUB's menu.
+    GrubEntry,
 }
 
 impl BootScreen {
-    /// The boot screen that a build gives the stock `image`.
-    pub(crate) fn for_stock_iso(image: &IsoImage, boot: &BootFiles) -> Result<Self> {
+    /// The boot screen that a build gives a stock `image` that boots by isolinux.
+    pub(crate) fn for_isolinux(image: &IsoImage, boot: &BootFiles) -> Result<Self> {
         let directory = boot.menu.strip_suffix(plan::MENU_FILE).unwrap_or_default();
-        Ok(Self {
+        Ok(Self::IsolinuxNotice {
             path: format!("{directory}{}", isolinux::NOTICE_FILE),
             menu: plan::read_menu(image, &boot.menu)?,
         })
@@ -41,6 +51,14 @@ impl BootScreen {
     /// The boot screen of a built image. `None` if the version that built it had no fixed-length
     /// site files.
     pub fn of_built_iso(image: &IsoImage, manifest: &Manifest) -> Result<Option<Self>> {
+        if manifest
+            .files
+            .iter()
+            .any(|file| file.path == SITE_NAME_PATH)
+        {
+            return Ok(Some(Self::GrubEntry));
+        }
+
         let has_build_file = manifest.files.iter().any(|file| file.path == BUILD_ID_PATH);
         let notice = manifest
             .files
@@ -57,7 +75,7 @@ impl BootScreen {
             image,
             &format!("{directory}{}{STOCK_SUFFIX}", plan::MENU_FILE),
         )?;
-        Ok(Some(Self {
+        Ok(Some(Self::IsolinuxNotice {
             path: format!("{directory}{}", isolinux::NOTICE_FILE),
             menu,
         }))
@@ -92,11 +110,17 @@ impl BootScreen {
 
     fn files(&self, site: &str, build_id: &str, region: Vec<u8>) -> [AddedFile; 3] {
         let build = format!("set build={build_id}\n");
-        let notice = isolinux::boot_notice(&self.menu, site);
+        let (screen_path, screen) = match self {
+            Self::IsolinuxNotice { path, menu } => (&**path, isolinux::boot_notice(menu, site)),
+            Self::GrubEntry => {
+                let line = format!("set cias_site={}", grub_menu::quoted(site));
+                (SITE_NAME_PATH, format!("{line:SITE_NAME_FILE_BYTES$}\n"))
+            }
+        };
         [
             (region::REGION_PATH, 0o600, region),
             (BUILD_ID_PATH, 0o644, build.into_bytes()),
-            (&self.path, 0o644, notice.into_bytes()),
+            (screen_path, 0o644, screen.into_bytes()),
         ]
         .map(|(path, mode, bytes)| AddedFile {
             path: path.to_owned(),

@@ -11,6 +11,7 @@ use cias_host::runner::Runner;
 use cias_machine::install::preinstall::marker;
 use serde::Serialize;
 
+use crate::formats::grub_menu::quoted;
 use crate::formats::iso9660::IsoImage;
 use crate::formats::isolinux;
 use crate::formats::isolinux::{BootLabel, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
@@ -79,11 +80,6 @@ pub(crate) fn parse_serial_console(stock_menu: &str) -> Option<SerialConsole> {
         None => 9600,
     };
     Some(SerialConsole { unit, speed })
-}
-
-/// One argument for GRUB's script: in single quotes, so that nothing in it is expanded.
-fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// What a boot check is made from.

@@ -5,8 +5,15 @@ use cias_host::outcome::ErrorClass;
 
 use crate::formats::iso9660::IsoImage;
 use crate::formats::isolinux;
-use crate::image::plan::{BootFiles, BuildPlan, CIAS_DIR, PACKAGES_DIR};
+use crate::image::plan::{BootFiles, BuildPlan, CIAS_DIR, INITRD_ARCHIVE, PACKAGES_DIR, read_menu};
 use crate::image::site_files::BootScreen;
+use crate::remaster::grub_menu;
+
+/// Tells Proxmox's system where its answer file is. Without it, a shell opens instead of the
+/// automatic installer (docs/facts-pve-9.md 3.1).
+const ANSWER_MODE_PATH: &str = "/auto-installer-mode.toml";
+const ANSWER_MODE: &str = "mode = \"iso\"\npartition_label = \"proxmox-ais\"\n\n[http]\n";
+const ANSWER_PATH: &str = "/answer.toml";
 
 /// The program with which the stock installer starts X.
 const XINIT_PATH: &str = "/usr/bin/xinit";
@@ -56,36 +63,74 @@ pub(crate) struct IsoAdditions {
     pub(crate) kernel_args: Vec<String>,
 }
 
-/// Plans the changes that do not depend on the site. The site's files are planned as placeholders,
-/// and the caller adds the manifest.
-pub(crate) fn plan_changes(
+/// Plans the changes to an ISO whose tree is the installer's root. The site's files are planned as
+/// placeholders, and the caller adds the boot check and the manifest.
+pub(crate) fn plan_live_root_changes(
     image: &IsoImage,
     boot: &BootFiles,
     additions: IsoAdditions,
 ) -> Result<BuildPlan> {
-    if image.get(CIAS_DIR).is_some() {
-        return Err(ErrorClass::BadInput.error(format!(
-            "the image has a directory {CIAS_DIR} already, so it was made by cias-builder; use the \
-             stock ISO"
-        )));
-    }
+    require_not_built(image)?;
+    let menu = isolinux::render(&read_menu(image, &boot.menu)?, &additions.kernel_args)?;
 
-    let screen = BootScreen::for_stock_iso(image, boot)?;
-    let menu = isolinux::render(&screen.menu, &additions.kernel_args)?;
-    let mut plan = BuildPlan {
-        kernel_args: additions.kernel_args,
-        ..BuildPlan::default()
-    };
+    let mut plan = BuildPlan::default();
     plan.replace(image, XINIT_PATH, 0o755, OUR_XINIT.into())?;
     plan.replace(image, INTERFACES_PATH, 0o644, OUR_INTERFACES.into())?;
     plan.replace(image, &boot.menu, 0o644, menu.into_bytes())?;
-
-    plan.added.extend(screen.placeholder_files());
-    plan.add("/cias/cias-firstboot", 0o755, additions.node_program);
+    plan.added
+        .extend(BootScreen::for_isolinux(image, boot)?.placeholder_files());
     for (path, text) in FRONT_END_MODULES {
         plan.add(path, 0o644, text.into());
     }
+    with_additions(plan, image, additions)
+}
 
+/// Plans the changes to an ISO with Proxmox's automatic installer. `initrd_archive` is what follows
+/// Proxmox's initrd. The site's files are planned as placeholders, and the caller adds the
+/// manifest.
+pub(crate) fn plan_auto_installer_changes(
+    image: &IsoImage,
+    boot: &BootFiles,
+    initrd_archive: Vec<u8>,
+    additions: IsoAdditions,
+) -> Result<BuildPlan> {
+    require_not_built(image)?;
+    if image.get(ANSWER_MODE_PATH).is_some() {
+        return Err(ErrorClass::BadInput.error(format!(
+            "the image has {ANSWER_MODE_PATH} already, so it was prepared by \
+             proxmox-auto-install-assistant; use the stock ISO"
+        )));
+    }
+    let menu = grub_menu::render(&read_menu(image, &boot.menu)?, &additions.kernel_args)?;
+
+    let mut plan = BuildPlan::default();
+    plan.replace(image, &boot.menu, 0o644, menu.into_bytes())?;
+    plan.add(ANSWER_MODE_PATH, 0o644, ANSWER_MODE.into());
+    // An empty answer is not valid, so Proxmox's own automated entry stops before any disk.
+    plan.add(ANSWER_PATH, 0o644, Vec::new());
+    plan.add(INITRD_ARCHIVE, 0o644, initrd_archive);
+    plan.added.extend(BootScreen::GrubEntry.placeholder_files());
+    with_additions(plan, image, additions)
+}
+
+fn require_not_built(image: &IsoImage) -> Result<()> {
+    if image.get(CIAS_DIR).is_none() {
+        return Ok(());
+    }
+    Err(ErrorClass::BadInput.error(format!(
+        "the image has a directory {CIAS_DIR} already, so it was made by cias-builder; use the \
+         stock ISO"
+    )))
+}
+
+/// Completes `plan` with the node program and the packages.
+fn with_additions(
+    mut plan: BuildPlan,
+    image: &IsoImage,
+    additions: IsoAdditions,
+) -> Result<BuildPlan> {
+    plan.kernel_args = additions.kernel_args;
+    plan.add("/cias/cias-firstboot", 0o755, additions.node_program);
     for name in additions.outdated_debs {
         plan.move_aside(image, &format!("{PACKAGES_DIR}/{name}"))?;
     }

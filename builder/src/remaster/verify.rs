@@ -20,7 +20,8 @@ const ROOT_RECORD: std::ops::Range<usize> = 156..190;
 const CHUNK_BYTES: u64 = 1 << 20;
 const MAX_LOADER_BYTES: u64 = 1 << 20;
 
-/// Fails unless `built` is `stock` with exactly `plan` applied.
+/// Fails unless `built` is `stock` with exactly `plan` applied. Whether it boots depends on its
+/// boot loader, and is for the caller to check.
 pub(crate) fn verify_built_iso(
     stock: &IsoImage,
     built: &IsoImage,
@@ -50,8 +51,7 @@ pub(crate) fn verify_built_iso(
         )?;
         ensure!(equal, "{} reads back otherwise", moved.to);
     }
-    mbr::require_hybrid(stock, built)?;
-    require_bootable(stock, built, boot)
+    mbr::require_hybrid(stock, built)
 }
 
 /// Whether both readers yield the same bytes.
@@ -174,7 +174,7 @@ fn catalog_path(image: &IsoImage) -> Option<&str> {
     image.file_at_block(block).map(|entry| entry.path.as_str())
 }
 
-/// Fails unless the boot loader is the stock one, and the BIOS finds it on a CD and through the
+/// Fails unless isolinux is the stock one, and the BIOS finds it on a CD and through the
 /// MBR.
 pub(crate) fn require_bootable(stock: &IsoImage, built: &IsoImage, boot: &BootFiles) -> Result<()> {
     let missing = || format!("finding {}", boot.loader);
@@ -221,13 +221,18 @@ pub(crate) fn require_bootable(stock: &IsoImage, built: &IsoImage, boot: &BootFi
         "{path} reads back otherwise"
     );
 
+    require_same_label(stock, built)?;
+    mbr::require_boot_code_unchanged(stock, built)
+}
+
+pub(super) fn require_same_label(stock: &IsoImage, built: &IsoImage) -> Result<()> {
     ensure!(
         stock.volume().label == built.volume().label,
         "the volume label was \"{}\" and became \"{}\"",
         stock.volume().label,
         built.volume().label
     );
-    mbr::require_boot_code_unchanged(stock, built)
+    Ok(())
 }
 
 /// Fails unless the boot loader has a correct boot information table, without which it finds
@@ -295,7 +300,7 @@ fn expected_boot_info(built: &IsoImage, loader: &[u8], block: u32) -> Option<Vec
 /// Checks the boot catalog where [`crate::formats::iso9660`] does not look: the checksum of its
 /// first entry, and that all but the loader's position is as in the stock ISO. Source: El Torito
 /// 1.0, sections 2.1 and 2.2.
-fn is_catalog_intact(stock: &IsoImage, built: &IsoImage) -> Result<bool> {
+pub(super) fn is_catalog_intact(stock: &IsoImage, built: &IsoImage) -> Result<bool> {
     let raw = |image: &IsoImage| {
         let block = image
             .volume()

@@ -27,6 +27,16 @@ const FALLBACK_DATE: &str = "2014031000000000";
 /// The staged file with the MBR boot code. All other staged files have numbers as names.
 const BOOT_CODE_FILE: &str = "mbr";
 
+/// What xorriso does with the boot records of the stock image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BootRecords {
+    /// It writes them again, and a partition table that covers the whole new image.
+    Rewrite,
+    /// It leaves the boot images and the first 32 KiB as they are, as Proxmox's own tool does. It
+    /// can't write this image's partition tables again (docs/facts-pve-9.md 2.4).
+    Keep,
+}
+
 /// Dates for everything that is written, taken from the source image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeDates {
@@ -38,19 +48,28 @@ pub(crate) struct VolumeDates {
 
 impl VolumeDates {
     /// The creation date of the stock volume.
-    pub(crate) fn of(volume: &VolumeInfo) -> Self {
-        let parsed = |text: &str| {
-            parse_volume_date(text).map(|epoch| Self {
-                volume: text.to_owned(),
-                epoch,
-            })
-        };
-        parsed(&volume.created)
-            .or_else(|| parsed(FALLBACK_DATE))
+    pub(crate) fn creation_of(volume: &VolumeInfo) -> Self {
+        Self::parse(&volume.created)
+            .or_else(|| Self::parse(FALLBACK_DATE))
             .unwrap_or(Self {
                 volume: FALLBACK_DATE.to_owned(),
                 epoch: 0,
             })
+    }
+
+    /// The modification date of the stock volume. It is the UUID by which GRUB finds the install
+    /// media (docs/facts-pve-9.md 2.3), so no other date can stand in for it.
+    pub(crate) fn uuid_of(volume: &VolumeInfo) -> Result<Self> {
+        let date = &volume.modified;
+        Self::parse(date)
+            .with_context(|| format!("found {date:?} as the volume's UUID, wanted a date"))
+    }
+
+    fn parse(digits: &str) -> Option<Self> {
+        Some(Self {
+            volume: digits.to_owned(),
+            epoch: parse_volume_date(digits)?,
+        })
     }
 }
 
@@ -133,6 +152,7 @@ fn write_staged_file(path: &Path, mut content: impl Read, dates: &VolumeDates) -
 fn arguments(
     source: &IsoImage,
     dates: &VolumeDates,
+    records: BootRecords,
     image: &str,
     boot_code: Option<&str>,
 ) -> Vec<String> {
@@ -153,7 +173,11 @@ fn arguments(
     // its end only once a second.
     command(&["-stdio_sync", "off", "-pacifier", "interval=0.1"]);
     command(&["-dev", &format!("stdio:{image}")]);
-    command(&["-boot_image", "any", "replay"]);
+    let treatment = match records {
+        BootRecords::Rewrite => "replay",
+        BootRecords::Keep => "keep",
+    };
+    command(&["-boot_image", "any", treatment]);
     if let Some(boot_code) = boot_code {
         // The partition table makes firmware take the USB drive for a disk. It covers the whole
         // image.
@@ -226,6 +250,7 @@ pub(crate) fn apply_plan(
     plan: &BuildPlan,
     source: &IsoImage,
     dates: &VolumeDates,
+    records: BootRecords,
     image: &Path,
     stage: &Path,
 ) -> Result<()> {
@@ -242,6 +267,7 @@ pub(crate) fn apply_plan(
         .args(arguments(
             source,
             dates,
+            records,
             &plain_text(image)?,
             boot_code.as_deref(),
         ))

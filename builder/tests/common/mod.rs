@@ -2,6 +2,8 @@
 //!
 //! Stand-in: kernel, initrd and installer contain only what the builder checks; nothing here boots.
 
+pub mod pve9;
+
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -201,8 +203,13 @@ pub fn kernel(version: &str) -> Vec<u8> {
 pub fn initrd() -> Vec<u8> {
     let init = b"#!/bin/sh\nif [ -f /proxmox.iso ]; then mount -t iso9660 -o loop,ro /proxmox.iso /mnt; fi\n\
         for device in /sys/block/*; do cat /mnt/.pve-cd-id.txt; done\nchroot /mnt /sbin/unconfigured.sh\n";
+    gzip(&cpio_with_init(init))
+}
+
+/// A newc archive with nothing but this `/init`.
+fn cpio_with_init(init: &[u8]) -> Vec<u8> {
     let mut archive = Vec::new();
-    for (name, mode, data) in [("init", 0o100_755, &init[..]), ("TRAILER!!!", 0, b"")] {
+    for (name, mode, data) in [("init", 0o100_755, init), ("TRAILER!!!", 0, b"")] {
         let header = format!(
             "070701{:08x}{mode:08x}{:08x}{:08x}{:08x}{:08x}{:08x}{:08x}{:08x}{:08x}{:08x}{:08x}{:08x}",
             1,
@@ -225,7 +232,7 @@ pub fn initrd() -> Vec<u8> {
         archive.extend_from_slice(data);
         pad(&mut archive, 4);
     }
-    gzip(&archive)
+    archive
 }
 
 /// A package with nothing but its control file.

@@ -1,7 +1,7 @@
 //! A temporary directory with everything that a build needs.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use cias_builder::formats::iso9660::IsoImage;
@@ -40,10 +40,15 @@ pub struct TestBench {
 impl TestBench {
     /// Creates a stand-in ISO, a site file, and a node program that is only an ELF header.
     pub fn new() -> Self {
+        Self::with_iso(common::live_root)
+    }
+
+    /// Like [`Self::new`], with the `in.iso` that `make_iso` makes in the directory.
+    pub fn with_iso(make_iso: impl FnOnce(&Path) -> PathBuf) -> Self {
         let bench = Self {
             dir: tempfile::tempdir().unwrap(),
         };
-        common::live_root(bench.path());
+        make_iso(bench.path());
         let mut program = b"\x7fELF\x02\x01\x01".to_vec();
         program.resize(4096, 0);
         (program[16], program[18], program[32], program[54]) = (2, 62, 64, 56);

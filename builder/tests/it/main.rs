@@ -20,6 +20,7 @@ mod match_facts;
 mod mirror;
 mod mirror_bench;
 mod packages;
+mod pve9;
 mod pxe;
 #[path = "../../../firstboot/tests/support/released.rs"]
 mod release;

@@ -30,12 +30,12 @@ fn run(bench: &TestBench, line: &str) -> (i32, String, String) {
 }
 
 fn sentence(name: &str) -> String {
-    format!("in.iso is {name}, but cias-builder needs the ISO of Proxmox VE 3.2")
+    format!("in.iso is {name}, but cias-builder needs the ISO of Proxmox VE 3.2 or 9")
 }
 
 #[test]
 fn every_command_that_takes_an_iso_names_its_version() {
-    let info = "RELEASE='9.2'\nISORELEASE='1'\nPRODUCT='pve'\n";
+    let info = "RELEASE='8.4'\nISORELEASE='1'\nPRODUCT='pve'\n";
     let bench = bench_with(
         false,
         &[
@@ -44,7 +44,7 @@ fn every_command_that_takes_an_iso_names_its_version() {
             ("pve-base.squashfs", "x"),
         ],
     );
-    let sentence = sentence("Proxmox VE 9.2");
+    let sentence = sentence("Proxmox VE 8.4");
     let before = bench.names();
 
     for line in [
@@ -99,6 +99,7 @@ fn every_command_that_takes_an_iso_names_its_version() {
 #[test]
 fn the_version_is_found_in_each_layout() {
     let squashfs = ("pve-base.squashfs", "x");
+    let automatic = ("auto-installer-capable", "");
     let manager = ("proxmox/packages/pve-manager_5.4-3_amd64.deb", "x");
     for (live_root, files, name) in [
         (
@@ -117,6 +118,12 @@ fn the_version_is_found_in_each_layout() {
             &[squashfs, (".cd-info", "PRODUCT='pbs'\nRELEASE='3.2'\n")],
             "Proxmox Backup Server 3.2",
         ),
+        (
+            false,
+            &[squashfs, automatic, (".cd-info", "RELEASE='10.0'\n")],
+            "Proxmox VE 10.0",
+        ),
+        (false, &[squashfs, automatic], "Proxmox VE 8.2 or later"),
         (true, &[(".cd-info", "RELEASE='4.1'\n")], "Proxmox VE 4.1"),
         (
             true,

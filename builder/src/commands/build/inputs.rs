@@ -12,14 +12,13 @@ use crate::image::gateway_archive;
 use crate::image::gateway_archive::GatewayArchive;
 use crate::image::manifest::ToolVersions;
 use crate::image::plan::{AddedFile, BootFiles, ByteRange};
-use crate::io::host_tools::{self, Grub};
 use crate::io::progress::Progress;
 use crate::io::{stdout_image, workdir};
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::shipped::PackageSelection;
 use crate::payload::{local_debs, node_program};
 use crate::remaster::xorriso::VolumeDates;
-use crate::remaster::{boot_check, xorriso};
+use crate::source::family::Family;
 use crate::source::stock_iso::StockIso;
 use crate::source::{family, probes, site_fit};
 
@@ -45,6 +44,7 @@ pub(crate) struct BuildPayload {
 
 /// What the probes found out about a usable ISO.
 pub(crate) struct ProbedIso {
+    pub(crate) family: &'static dyn Family,
     pub(crate) boot_files: BootFiles,
     pub(crate) kernel_version: String,
     /// The name of the installer, if it is a known one.
@@ -73,12 +73,8 @@ pub(crate) fn open_and_check(
     // Open. An ISO that was built before passes on its packages and its gateway VM.
     let site_file = args.secrets.load_site(&args.site)?;
     let node_program = node_program::load(args.firstboot.as_deref())?;
-    host_tools::require(&[&[host_tools::XORRISO], &Grub::TOOLS[..]].concat())?;
-    let tool_versions = ToolVersions {
-        xorriso: xorriso::xorriso_version(runner)?,
-        grub: boot_check::grub_version(runner)?,
-    };
     let mut stock_iso = StockIso::open(&args.iso)?;
+    let tool_versions = family::of(&stock_iso.image).tool_versions(runner)?;
     let local_debs =
         local_debs::collect_local_debs(mem::take(&mut stock_iso.inherited_debs), &args.packages)?;
     let gateway_archive = match &args.gateway {
@@ -129,16 +125,18 @@ pub(crate) fn open_and_check(
 
 /// Runs the probes, and refuses an ISO that fails one.
 fn probe(image: &IsoImage) -> Result<ProbedIso> {
-    family::require_live_root(family::detect(image)?)?;
+    family::require_supported(image)?;
+    let family = family::of(image);
     let survey = probes::run_probes(image, None);
     survey.require_usable()?;
 
     Ok(ProbedIso {
+        family,
         notes: survey.notes(),
         boot_files: survey.boot.context("finding the boot files")?,
         kernel_version: survey.kernel.context("finding the kernel's version")?,
         installer: survey.installer,
-        dates: VolumeDates::of(image.volume()),
+        dates: family.volume_dates(image)?,
         overwritten: survey.overwritten.context("finding what is overwritten")?,
     })
 }

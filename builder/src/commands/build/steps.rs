@@ -13,7 +13,6 @@ use super::{BuildArgs, BuildReport};
 use crate::commands::build::copy_source;
 use crate::commands::build::copy_source::{CopiedIso, CopyJob};
 use crate::formats::iso9660::IsoImage;
-use crate::formats::isolinux;
 use crate::image::manifest::{Manifest, StockFileRecord};
 use crate::image::media::MediaKind;
 use crate::image::plan::{AddedFile, BuildPlan};
@@ -23,10 +22,10 @@ use crate::io::copy;
 use crate::io::progress::Progress;
 use crate::io::workdir::WorkDir;
 use crate::payload::{choose, node_package};
-use crate::remaster::boot_check::BootCheckParams;
 use crate::remaster::changes::IsoAdditions;
 use crate::remaster::skeleton::SkeletonIso;
-use crate::remaster::{boot_check, changes, skeleton, verify, xorriso};
+use crate::remaster::{skeleton, verify, xorriso};
+use crate::source::family::BootCheckJob;
 
 /// The files whose content is known only once the whole stock ISO has been read.
 const FILES_FILLED_IN_LAST: [&str; 2] = [crc_table::CRC_TABLE_PATH, manifest::MANIFEST_PATH];
@@ -154,7 +153,9 @@ impl BuildSteps<'_> {
             outdated_debs: chosen.outdated,
             kernel_args,
         };
-        let mut plan = changes::plan_changes(stock, &probed.boot_files, additions)?;
+        let mut plan = probed
+            .family
+            .plan_changes(stock, &probed.boot_files, additions)?;
         plan.added.extend(payload.gateway_vm);
         plan.add(
             manifest::STOCK_SECTORS_PATH,
@@ -170,7 +171,7 @@ impl BuildSteps<'_> {
         let draft_manifest = self.manifest(&plan, "", &[])?;
         Ok(PlannedBuild {
             image_id: manifest::image_id(&draft_manifest),
-            boot_screen: BootScreen::for_stock_iso(stock, &probed.boot_files)?,
+            boot_screen: probed.family.boot_screen(stock, &probed.boot_files)?,
             plan,
             package_count: chosen.user_package_count,
             package_notes: chosen.notes,
@@ -186,23 +187,14 @@ impl BuildSteps<'_> {
         let staging = &self.workdir.staging_dir;
         let plan = &mut planned.plan;
 
-        let subject = BootCheckParams {
+        let job = BootCheckJob {
+            runner: self.runner,
+            stock,
+            boot: &probed.boot_files,
             image_id: &planned.image_id,
-            menu: &planned.boot_screen.menu,
-            kernel_args: &plan.kernel_args,
+            scratch: staging,
         };
-        let boot_check =
-            boot_check::make_image(self.runner, stock, &probed.boot_files, &subject, staging)?;
-        plan.add(
-            &boot_check::media_marker_path(&planned.image_id),
-            0o644,
-            Vec::new(),
-        );
-        plan.add(
-            &probed.boot_files.resolve(isolinux::BOOT_CHECK_FILE),
-            0o644,
-            boot_check,
-        );
+        probed.family.add_boot_check(plan, &job)?;
 
         plan.add(
             crc_table::CRC_TABLE_PATH,
@@ -225,6 +217,7 @@ impl BuildSteps<'_> {
             plan,
             stock,
             &probed.dates,
+            probed.family.boot_records(),
             &skeleton.path,
             staging,
         )?;
@@ -265,6 +258,10 @@ impl BuildSteps<'_> {
             &mut phase,
         )
         .context(READING_BACK)?;
+        let family = self.inputs.probed.family;
+        family
+            .require_bootable(self.stock_image(), &built, boot_files)
+            .context(READING_BACK)?;
         phase.finish();
 
         let mut report = self.report(&planned, build_id, copied.sha256, built.size());
@@ -343,6 +340,8 @@ impl BuildSteps<'_> {
         bytes: u64,
     ) -> BuildReport {
         let mut warnings = [&self.inputs.warnings[..], &planned.package_notes].concat();
+        let family = self.inputs.probed.family;
+        warnings.extend(family.kernel_args_note(&planned.plan.kernel_args));
         if self.args.sha256.is_none() {
             warnings.push(format!(
                 "the image was not checked; give --sha256 {source_sha256} next time if it is right"

@@ -52,12 +52,9 @@ pub struct CheckArgs {
 
 /// Prints the plan of the site. Any finding is an error.
 pub(crate) fn run(args: &CheckArgs) -> Result<()> {
-    let (tables, selection) = if let Some(iso) = &args.iso {
+    let (image, selection) = if let Some(iso) = &args.iso {
         let (image, selection) = probes::open_usable_iso(iso, &args.packages, &args.without)?;
-        (
-            Some(site_fit::read_installer_tables(&image, iso)?),
-            selection,
-        )
+        (Some(image), selection)
     } else {
         let given = local_debs::collect_local_debs(Vec::new(), &args.packages)?;
         (
@@ -71,14 +68,16 @@ pub(crate) fn run(args: &CheckArgs) -> Result<()> {
     } else {
         args.secrets.validate_site(&args.site)?
     };
-    let validated = validated.and_then(|loaded| {
-        let findings = site_fit::find_misfits(&loaded, tables.as_ref());
-        if findings.is_empty() {
-            Ok(loaded)
-        } else {
-            Err(findings)
-        }
-    });
+    let misfits = match (&validated, image.as_ref().zip(args.iso.as_deref())) {
+        (Ok(loaded), Some((image, iso))) => site_fit::find_misfits_on(loaded, image, iso)?,
+        (Ok(loaded), None) => site_fit::find_misfits(loaded),
+        (Err(_), _) => Vec::new(),
+    };
+    let validated = if misfits.is_empty() {
+        validated
+    } else {
+        Err(misfits)
+    };
 
     match validated {
         Ok(loaded) => {

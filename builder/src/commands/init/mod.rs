@@ -96,7 +96,7 @@ fn write_files(args: &InitArgs, given: &SiteAnswers, secrets_path: Option<&Path>
 /// What `check` would find in the site file at `path`.
 fn findings_in(path: &Path) -> Result<Vec<Finding>> {
     Ok(match cias_site::validate_site(path)? {
-        Ok(loaded) => site_fit::find_misfits(&loaded, None),
+        Ok(loaded) => site_fit::find_misfits(&loaded),
         Err(findings) => findings,
     })
 }

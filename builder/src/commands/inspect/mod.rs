@@ -175,8 +175,7 @@ pub(crate) struct ProbeReport {
     pub(crate) usable: bool,
     /// All probes.
     pub(crate) probes: Vec<ProbeFinding>,
-    /// The message for an ISO of another version, on which the probes of Proxmox VE 3.2 are not
-    /// run.
+    /// The message for an ISO of another version, on which the probes are not run.
     #[serde(skip)]
     other_version: Option<String>,
 }

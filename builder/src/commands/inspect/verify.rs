@@ -20,10 +20,11 @@ use crate::image::manifest::{FileRecord, Manifest};
 use crate::image::plan::BuildPlan;
 use crate::image::site_files::BootScreen;
 use crate::image::stock_view::{SharedSource, SourceReader, StockView};
-use crate::image::{crc_table, manifest, plan, site_files};
+use crate::image::{crc_table, manifest, site_files};
 use crate::io::copy;
 use crate::io::progress::{Progress, ProgressPhase};
 use crate::remaster::verify;
+use crate::source::family;
 
 /// An error lists at most this many findings.
 const MAX_LISTED_FINDINGS: usize = 8;
@@ -261,10 +262,11 @@ impl BuiltImage {
             }
         }
 
-        let boot = plan::find_boot_files(&stock)?;
+        let family = family::of(&stock);
+        let boot = family.find_boot_files(&stock)?;
         for result in [
             verify::require_tree_unchanged(&stock, &self.image, plan, &boot),
-            verify::require_bootable(&stock, &self.image, &boot),
+            family.require_bootable(&stock, &self.image, &boot),
         ] {
             if let Err(error) = result {
                 findings.push((String::new(), format!("{error:#}")));

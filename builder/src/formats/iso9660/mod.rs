@@ -108,6 +108,11 @@ impl IsoImage {
         partitions::image_end(self.source.as_ref(), &self.volume)
     }
 
+    /// Whether a partition of the image begins at this block.
+    pub(crate) fn has_partition_at(&self, block: u32) -> bool {
+        partitions::has_partition_at(self.source.as_ref(), block)
+    }
+
     /// All entries in the order of their paths.
     pub fn entries(&self) -> impl Iterator<Item = &IsoEntry> {
         self.entries.values()

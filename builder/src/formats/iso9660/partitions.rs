@@ -32,6 +32,13 @@ pub(crate) fn image_end(source: &dyn ByteSource, volume: &VolumeInfo) -> u64 {
         .unwrap_or(min_end)
 }
 
+/// Whether a partition of the image begins at this block.
+pub(crate) fn has_partition_at(source: &dyn ByteSource, block: u32) -> bool {
+    let sector = u64::from(block) * BLOCK_BYTES / SECTOR_BYTES;
+    let partitions = read_partitions(source).unwrap_or_default();
+    partitions.iter().any(|partition| partition.start == sector)
+}
+
 /// Returns an error if `path` is a copy of a whole USB drive or disk. The error names the command
 /// that cuts the ISO image out.
 pub(crate) fn whole_drive_error(source: &dyn ByteSource, path: &Path) -> Option<anyhow::Error> {

@@ -8,6 +8,7 @@
 mod base;
 mod dpkg;
 mod kernel;
+mod squashfs;
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -20,6 +21,7 @@ use cias_host::outcome::ErrorClass;
 use flate2::read::MultiGzDecoder;
 
 use crate::formats::deb::read::read_contents;
+use crate::formats::initrd::{self, ScanDepth};
 use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
 use crate::payload::choose::MAX_STOCK_DEB_BYTES;
 
@@ -169,8 +171,21 @@ fn check_own_checksum(
         })),
         "tar" => Some(base::check(image.stored_bytes(entry), runs, interrupt)),
         "gz" => Some(read_all(MultiGzDecoder::new(image.stored_bytes(entry)))),
+        "squashfs" => Some(squashfs::check(
+            image.stored_bytes(entry),
+            entry.size(),
+            runs,
+        )),
+        "img" if is_zstd(image.stored_bytes(entry)) => {
+            Some(initrd::scan(image.stored_bytes(entry), ScanDepth::Whole).map(drop))
+        }
         _ => kernel::check(image.stored_bytes(entry), entry.size()),
     }
+}
+
+fn is_zstd(mut content: impl Read) -> bool {
+    let mut magic = [0; initrd::ZSTD_MAGIC.len()];
+    content.read_exact(&mut magic).is_ok() && magic == initrd::ZSTD_MAGIC
 }
 
 /// Reads to the end, where gzip and zisofs compare their checksums.

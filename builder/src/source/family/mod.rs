@@ -1,15 +1,97 @@
-//! Detects which of Proxmox's ISO layouts an image has (docs/facts.md 6).
+//! Detects which of Proxmox's ISO layouts an image has (docs/facts.md 6). All that the commands do
+//! differently for two layouts is behind the trait [`Family`].
 
+mod pve3;
+mod pve9;
 mod version;
 
 use std::fmt;
+use std::path::Path;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
+use cias_host::runner::Runner;
+use cias_platform::Platform;
+use cias_site::{Finding, LoadedSite};
 use serde::Serialize;
 pub(crate) use version::OtherVersionIso;
 
 use crate::formats::iso9660::IsoImage;
+use crate::image::manifest::ToolVersions;
+use crate::image::plan::{BootFiles, BuildPlan};
+use crate::image::site_files::BootScreen;
+use crate::payload::local_debs::LocalDeb;
+use crate::remaster::changes::IsoAdditions;
+use crate::remaster::xorriso::{BootRecords, VolumeDates};
+use crate::source::probes::ProbeResults;
+
+/// The releases whose ISOs can be built, for messages.
+pub(crate) const SUPPORTED_RELEASES: &str = "Proxmox VE 3.2 or 9";
+
+/// How the ISOs of one platform are checked, changed and verified.
+pub(crate) trait Family: Sync {
+    /// What a server runs that is installed from such an ISO.
+    fn platform(&self) -> Platform;
+
+    /// See [`crate::source::probes::run_probes`].
+    fn run_probes(&self, image: &IsoImage, given: Option<Vec<LocalDeb>>) -> ProbeResults;
+
+    /// A finding for each of the site's country, keyboard and time zone that the installer on
+    /// `image` does not know.
+    fn unknown_names(&self, image: &IsoImage, site_file: &LoadedSite) -> Result<Vec<Finding>>;
+
+    /// The files on the ISO that [`Self::unknown_names`] reads.
+    fn name_table_paths(&self) -> &'static [&'static str];
+
+    /// The versions of the workstation's programs that a build needs. Fails if one is missing.
+    fn tool_versions(&self, runner: &dyn Runner) -> Result<ToolVersions>;
+
+    fn find_boot_files(&self, stock: &IsoImage) -> Result<BootFiles>;
+
+    fn boot_screen(&self, stock: &IsoImage, boot: &BootFiles) -> Result<BootScreen>;
+
+    /// The date of the new volume, and of everything that a build writes.
+    fn volume_dates(&self, stock: &IsoImage) -> Result<VolumeDates>;
+
+    fn boot_records(&self) -> BootRecords;
+
+    /// Plans the changes that do not depend on the site.
+    fn plan_changes(
+        &self,
+        stock: &IsoImage,
+        boot: &BootFiles,
+        additions: IsoAdditions,
+    ) -> Result<BuildPlan>;
+
+    /// Adds the boot check to `plan`, unless it is a part of the boot menu.
+    fn add_boot_check(&self, plan: &mut BuildPlan, job: &BootCheckJob) -> Result<()>;
+
+    /// What the user should know about the effect of `--kernel-arg`.
+    fn kernel_args_note(&self, kernel_args: &[String]) -> Option<String>;
+
+    /// Fails unless `built` boots wherever `stock` does.
+    fn require_bootable(&self, stock: &IsoImage, built: &IsoImage, boot: &BootFiles) -> Result<()>;
+}
+
+/// What a boot check of its own is made from.
+pub(crate) struct BootCheckJob<'a> {
+    pub(crate) runner: &'a dyn Runner,
+    pub(crate) stock: &'a IsoImage,
+    pub(crate) boot: &'a BootFiles,
+    /// Identifies the image regardless of its site.
+    pub(crate) image_id: &'a str,
+    /// An empty directory that only this user can read.
+    pub(crate) scratch: &'a Path,
+}
+
+/// The family for a stock or a built image. Its root directory is enough to tell. An image that
+/// can't be built gets the nearest one, whose probes then say why.
+pub(crate) fn of(image: &IsoImage) -> &'static dyn Family {
+    match squashfs_family(image) {
+        Some(_) => &pve9::Pve9Family,
+        None => &pve3::Pve3Family,
+    }
+}
 
 /// The files by which the live-root layout is recognised.
 pub(crate) const LIVE_ROOT_FILES: [&str; 4] = [
@@ -90,7 +172,7 @@ pub fn detect(image: &IsoImage) -> Result<IsoFamily> {
     };
     Err(ErrorClass::BadInput.error(format!(
         "the image is none that is known: it lacks {lacking} and has {} at its root; use the \
-         Proxmox VE 3.2 ISO",
+         ISO of {SUPPORTED_RELEASES}",
         if root_names.is_empty() {
             "nothing".to_owned()
         } else {
@@ -99,13 +181,14 @@ pub fn detect(image: &IsoImage) -> Result<IsoFamily> {
     )))
 }
 
-/// Refuses a family that this version can't build.
-pub(crate) fn require_live_root(family: IsoFamily) -> Result<()> {
-    if family == IsoFamily::LiveRoot {
-        return Ok(());
+/// The layout of an image that can be built. Any other is refused.
+pub(crate) fn require_supported(image: &IsoImage) -> Result<IsoFamily> {
+    let family = detect(image)?;
+    if family == IsoFamily::LiveRoot || version::is_pve_9(image) {
+        return Ok(family);
     }
+    let name = version::product_and_release(image).unwrap_or_else(|| family.releases().into());
     Err(ErrorClass::BadInput.error(format!(
-        "the ISO is {}, but cias-builder needs the ISO of Proxmox VE 3.2",
-        family.releases()
+        "the ISO is {name}, but cias-builder needs the ISO of {SUPPORTED_RELEASES}"
     )))
 }

@@ -1,10 +1,11 @@
-//! Identifies the product and version of an ISO, and words the message if it is not Proxmox VE 3.2.
+//! Identifies the product and version of an ISO, and words the message if it is not a
+//! supported one.
 
 use std::path::Path;
 
 use cias_site::escape_invisible;
 
-use super::{IsoFamily, squashfs_family};
+use super::{IsoFamily, SUPPORTED_RELEASES, squashfs_family};
 use crate::formats::iso9660::IsoImage;
 use crate::image::manifest;
 use crate::image::plan::PACKAGES_DIR;
@@ -16,7 +17,7 @@ const RELEASE_FILES: [&str; 2] = ["/.cd-info", "/.disk/info"];
 /// The largest such file that is read, in bytes.
 const RELEASE_FILE_LIMIT: u64 = 4096;
 
-/// An ISO of Proxmox that is not Proxmox VE 3.2.
+/// An ISO of Proxmox that is neither Proxmox VE 3.2 nor 9.
 pub(crate) struct OtherVersionIso {
     /// Names the ISO's version, and the one that is needed.
     pub(crate) message: String,
@@ -26,9 +27,9 @@ pub(crate) struct OtherVersionIso {
 }
 
 impl OtherVersionIso {
-    /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2, for an ISO that `build` made, and
-    /// for a file that can't be identified, because the command itself reports what is wrong with
-    /// that.
+    /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2 and 9, for an ISO that `build` made,
+    /// and for a file that can't be identified, because the command itself reports what is wrong
+    /// with that.
     pub(crate) fn identify(path: &Path) -> Option<Self> {
         let is_needed = |directory: &str| {
             [
@@ -40,7 +41,7 @@ impl OtherVersionIso {
             .contains(&directory)
         };
         let image = IsoImage::open_partially(path, &is_needed).ok()?;
-        if image.get(manifest::MANIFEST_PATH).is_some() {
+        if image.get(manifest::MANIFEST_PATH).is_some() || is_pve_9(&image) {
             return None;
         }
 
@@ -54,15 +55,20 @@ impl OtherVersionIso {
         let shown = escape_invisible(&path.display().to_string());
         let is_buildable = is_pve_3 && passes_probes(path);
         let sentence = if is_buildable {
-            format!("{shown} is {name}, and cias-builder is made for Proxmox VE 3.2")
+            format!("{shown} is {name}, and cias-builder is made for {SUPPORTED_RELEASES}")
         } else {
-            format!("{shown} is {name}, but cias-builder needs the ISO of Proxmox VE 3.2")
+            format!("{shown} is {name}, but cias-builder needs the ISO of {SUPPORTED_RELEASES}")
         };
         Some(Self {
             message: sentence,
             is_buildable,
         })
     }
+}
+
+pub(super) fn is_pve_9(image: &IsoImage) -> bool {
+    squashfs_family(image) == Some(IsoFamily::Auto)
+        && product_and_release(image).is_some_and(|name| name.starts_with("Proxmox VE 9."))
 }
 
 fn passes_probes(path: &Path) -> bool {
@@ -72,7 +78,7 @@ fn passes_probes(path: &Path) -> bool {
 
 /// Product and release, such as `Proxmox VE 9.2`; the range of releases if only the layout is
 /// known.
-fn product_and_release(image: &IsoImage) -> Option<String> {
+pub(super) fn product_and_release(image: &IsoImage) -> Option<String> {
     let product = match release_value(image, "product").as_deref() {
         Some("pve") | None => "Proxmox VE",
         Some("pbs") => "Proxmox Backup Server",

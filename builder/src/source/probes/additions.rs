@@ -52,7 +52,12 @@ pub(crate) fn probe_additions(
         ensure!(is_file, "found no {path}, which the stock installer reads");
     }
 
-    changes::plan_changes(image, boot, IsoAdditions::default())?;
+    changes::plan_live_root_changes(image, boot, IsoAdditions::default())?;
+    probe_overwritten(image)
+}
+
+/// The ranges of the image that a build overwrites, if no file lies in them.
+pub(crate) fn probe_overwritten(image: &IsoImage) -> Result<(Vec<ByteRange>, ProbeFinding)> {
     let ranges = plan::overwritten_ranges(image)?;
     Ok((
         ranges,

@@ -73,13 +73,13 @@ impl InstallerTables {
 }
 
 /// The names that a site may use.
-pub(super) struct KnownNames<'t> {
+pub struct KnownNames<'t> {
     /// Whose tables these are, for messages.
-    pub(crate) source: &'static str,
-    pub(crate) countries: BTreeSet<&'t str>,
-    pub(crate) keyboards: BTreeSet<&'t str>,
-    /// Without [`UTC`].
-    pub(crate) zones: BTreeSet<&'t str>,
+    pub source: &'static str,
+    pub countries: BTreeSet<&'t str>,
+    pub keyboards: BTreeSet<&'t str>,
+    /// Without `Etc/UTC`.
+    pub zones: BTreeSet<&'t str>,
 }
 
 impl LoadedSite {
@@ -94,7 +94,7 @@ impl LoadedSite {
     }
 
     /// Returns a finding for each name that is not `known`, in the order of the file.
-    pub(super) fn check_known_names(&self, known: &KnownNames) -> Vec<Finding> {
+    pub fn check_known_names(&self, known: &KnownNames) -> Vec<Finding> {
         let general = &self.site.site;
         let mut findings = Vec::new();
         let mut check = |key: &str, found: &str, names: &BTreeSet<&str>, examples: &str| {

@@ -1,0 +1,139 @@
+//! Probes the installer's root: the programs that `cias install` runs among, and the names that
+//! they accept (docs/facts-pve-9.md 3.1 and 3.3).
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use cias_host::outcome::ErrorClass;
+use cias_site::tables::KnownNames;
+use serde::Deserialize;
+
+use crate::formats::grub_menu::AUTOMATED_ARG;
+use crate::formats::iso9660::IsoImage;
+use crate::formats::squashfs::{NodeKind, Squashfs};
+use crate::image::plan::INSTALLER_SQUASHFS;
+use crate::source::probes::{ProbeFinding, ProbeLevel};
+
+/// Process 1 of the installer's root. `/sbin` may be a link in the base system below it.
+const STARTER_PATHS: [&str; 2] = ["/usr/sbin/unconfigured.sh", "/sbin/unconfigured.sh"];
+const LOCALE_INFO: &str = "/var/lib/proxmox-installer/locale-info.json";
+const MAX_TEXT_BYTES: u64 = 1 << 20;
+
+/// What the starter runs in /usr/bin for an automatic installation, in this order.
+const CALLS: [&str; 5] = [
+    "proxmox-low-level-installer dump-env",
+    "proxmox-low-level-installer dump-udev",
+    "proxmox-fetch-answer",
+    "proxmox-auto-installer",
+    "proxmox-post-hook",
+];
+/// The argument and the files by which a build and `cias install` steer the starter.
+const STARTER_WORDS: [&str; 3] = [
+    AUTOMATED_ARG,
+    "/cdrom/auto-installer-mode.toml",
+    "/run/automatic-installer-answers",
+];
+/// The only command of the low-level installer that writes to disks.
+const WRITING_COMMAND: &str = "start-session";
+
+pub(super) fn probe_programs(image: &IsoImage) -> Result<ProbeFinding> {
+    let root = Squashfs::on_iso(image, INSTALLER_SQUASHFS)?;
+    for call in CALLS {
+        let program = call.split(' ').next().unwrap_or(call);
+        ensure!(
+            root.kind(&format!("/usr/bin/{program}"))? == Some(NodeKind::File),
+            "found no /usr/bin/{program} in {INSTALLER_SQUASHFS}"
+        );
+    }
+
+    let starter = match root.read(STARTER_PATHS[0], MAX_TEXT_BYTES)? {
+        None => root.read(STARTER_PATHS[1], MAX_TEXT_BYTES)?,
+        found => found,
+    };
+    let starter = starter
+        .with_context(|| format!("found no {} in {INSTALLER_SQUASHFS}", STARTER_PATHS[1]))?;
+    check_starter(&String::from_utf8_lossy(&starter))?;
+
+    let text = format!("unconfigured.sh runs {}", CALLS.join(", "));
+    Ok(ProbeFinding::new(0, "installer", ProbeLevel::Ok, text))
+}
+
+/// Fails unless the script reaches the disks only through the program that our wrapper replaces.
+fn check_starter(script: &str) -> Result<()> {
+    let is_code = |line: &&str| !line.starts_with('#') && !line.starts_with("echo ");
+    let code: Vec<&str> = script.lines().map(str::trim).filter(is_code).collect();
+    let has = |word: &str| code.iter().any(|line| line.contains(word));
+
+    let mut found = Vec::new();
+    for line in &code {
+        let is_called = |call: &&str| line.contains(&format!("/usr/bin/{call}"));
+        found.extend(CALLS.into_iter().filter(is_called));
+    }
+    ensure!(
+        found == CALLS,
+        "unconfigured.sh runs [{}], wanted [{}]",
+        found.join(", "),
+        CALLS.join(", ")
+    );
+
+    for word in STARTER_WORDS {
+        ensure!(has(word), "unconfigured.sh does not use {word}");
+    }
+    ensure!(
+        !has(WRITING_COMMAND),
+        "unconfigured.sh itself runs {WRITING_COMMAND}, which erases a disk"
+    );
+    Ok(())
+}
+
+/// A JSON object of which only the keys matter.
+type Names = BTreeMap<String, serde_json::Value>;
+
+/// The countries, keyboards and time zones that the installer accepts.
+#[derive(Deserialize)]
+pub(crate) struct LocaleNames {
+    #[serde(rename = "country")]
+    countries: Names,
+    #[serde(rename = "kmap")]
+    keyboards: Names,
+    #[serde(rename = "cczones")]
+    zones_by_country: BTreeMap<String, Names>,
+}
+
+impl LocaleNames {
+    pub(crate) fn read(image: &IsoImage) -> Result<Self> {
+        let refuse = |found: String| {
+            ErrorClass::BadInput.error(format!(
+                "{LOCALE_INFO} in {INSTALLER_SQUASHFS}: found {found}, wanted the installer's \
+                 countries, keyboards and time zones"
+            ))
+        };
+        let json = Squashfs::on_iso(image, INSTALLER_SQUASHFS)?
+            .read(LOCALE_INFO, MAX_TEXT_BYTES)?
+            .ok_or_else(|| refuse("no such file".to_owned()))?;
+        serde_json::from_slice(&json).map_err(|error| refuse(format!("other JSON ({error})")))
+    }
+
+    pub(crate) fn known_names(&self) -> KnownNames<'_> {
+        let zones = self.zones_by_country.values().flat_map(BTreeMap::keys);
+        KnownNames {
+            source: "the image",
+            countries: self.countries.keys().map(String::as_str).collect(),
+            keyboards: self.keyboards.keys().map(String::as_str).collect(),
+            zones: zones.map(String::as_str).collect(),
+        }
+    }
+}
+
+pub(super) fn probe_names(image: &IsoImage) -> Result<ProbeFinding> {
+    let names = LocaleNames::read(image)?;
+    let known = names.known_names();
+    let text = format!(
+        "{} countries, {} keyboards, {} time zones",
+        known.countries.len(),
+        known.keyboards.len(),
+        known.zones.len()
+    );
+    let name = "countries and time zones";
+    Ok(ProbeFinding::new(23, name, ProbeLevel::Ok, text))
+}

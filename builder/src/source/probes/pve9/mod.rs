@@ -1,0 +1,105 @@
+//! The list of probes for an ISO of Proxmox VE 9. A number means the same as on Proxmox VE 3.
+
+mod boot;
+mod installer;
+
+use anyhow::{Result, ensure};
+pub(crate) use boot::checked_init;
+pub(crate) use installer::LocaleNames;
+
+use super::{
+    ProbeFinding, ProbeLevel, ProbeResults, additions, layout, probe_family, split_result,
+};
+use crate::formats::iso9660::{EntryKind, IsoImage};
+use crate::formats::squashfs::{NodeKind, Squashfs};
+use crate::image::plan::{BASE_SQUASHFS, ByteRange, INSTALLER_SQUASHFS};
+use crate::payload::local_debs::LocalDeb;
+use crate::remaster::changes::{self, IsoAdditions};
+use crate::remaster::grub_boot;
+use crate::remaster::xorriso::VolumeDates;
+
+/// What Proxmox's initrd and installer need on the ISO, besides the two squashfs files and the
+/// packages (docs/facts-pve-9.md 2.1).
+const REQUIRED_FILES: [&str; 2] = ["/.pve-cd-id.txt", "/proxmox/pve-base.cnt"];
+const MOUNT_POINTS: [&str; 4] = ["/.base", "/.installer", "/.installer-mp", "/.workdir"];
+const DPKG_STATUS: &str = "/var/lib/dpkg/status";
+
+pub(crate) fn run_probes(image: &IsoImage, given: Option<Vec<LocalDeb>>) -> ProbeResults {
+    let mut findings = Vec::new();
+    let mut add = |probe: u8, name: &'static str, result: Result<ProbeFinding>| {
+        findings.push(ProbeFinding::or_fatal(probe, name, result));
+    };
+
+    add(0, "installer", installer::probe_programs(image));
+    add(1, "layout", probe_family(image));
+    add(2, "compression", probe_squashfs_files(image));
+    add(3, "boot loader", boot::probe_boot_loader(image));
+    add(4, "boot from USB", boot::probe_usb_boot(image));
+    let (kernel, finding) = split_result(boot::probe_kernel(image));
+    add(7, "kernel and package", finding);
+
+    // Unpacking the initrd takes about as long as copying the image.
+    if let Some(given) = given {
+        add(5, "initrd format", boot::probe_initrd(image));
+        add(8, "packages", additions::probe_packages(image, given));
+    }
+
+    add(17, "identity of the install media", probe_identity(image));
+    let (overwritten, finding) = split_result(probe_additions(image));
+    add(18, "additions", finding);
+    add(22, "boot check", Ok(boot::probe_boot_check(image)));
+    add(
+        23,
+        "countries and time zones",
+        installer::probe_names(image),
+    );
+
+    ProbeResults {
+        findings,
+        boot: grub_boot::find_boot_files(image).ok(),
+        kernel,
+        installer: None,
+        overwritten,
+    }
+}
+
+fn probe_squashfs_files(image: &IsoImage) -> Result<ProbeFinding> {
+    let base = Squashfs::on_iso(image, BASE_SQUASHFS)?;
+    let installer = Squashfs::on_iso(image, INSTALLER_SQUASHFS)?;
+    ensure!(
+        base.kind(DPKG_STATUS)? == Some(NodeKind::File),
+        "found no {DPKG_STATUS} in {BASE_SQUASHFS}"
+    );
+
+    let text = format!(
+        "{BASE_SQUASHFS} is {}, with dpkg's status; {INSTALLER_SQUASHFS} is {}",
+        base.compressor(),
+        installer.compressor()
+    );
+    Ok(ProbeFinding::new(2, "compression", ProbeLevel::Ok, text))
+}
+
+fn probe_identity(image: &IsoImage) -> Result<ProbeFinding> {
+    for path in REQUIRED_FILES {
+        let is_there = image.resolve(path).is_some_and(|entry| entry.size() > 0);
+        ensure!(is_there, "{path} is not on the image, or it is empty");
+    }
+    for path in MOUNT_POINTS {
+        let kind = image.resolve(path).map(|entry| &entry.kind);
+        ensure!(
+            kind == Some(&EntryKind::Directory),
+            "found no directory {path}, on which the initrd mounts the installer"
+        );
+    }
+
+    let uuid = VolumeDates::uuid_of(image.volume())?.volume;
+    let mut finding = layout::probe_identity(image);
+    finding.found = format!("UUID {uuid}, {}", finding.found);
+    Ok(finding)
+}
+
+fn probe_additions(image: &IsoImage) -> Result<(Vec<ByteRange>, ProbeFinding)> {
+    let boot = grub_boot::find_boot_files(image)?;
+    changes::plan_auto_installer_changes(image, &boot, Vec::new(), IsoAdditions::default())?;
+    additions::probe_overwritten(image)
+}

@@ -1,0 +1,170 @@
+//! An ISO that differs from what a build relies on is refused, with what was found.
+
+use std::fs;
+
+use cias_builder::formats::iso9660::IsoImage;
+
+use super::{bench, bench_with, run};
+use crate::bench::{TestBench, assert_refused};
+use crate::common::put;
+use crate::common::pve9::{self, Pve9Tree};
+
+/// `build` and `inspect` must both refuse the ISO, and say `wanted`.
+fn assert_unusable(bench: &TestBench, wanted: &str) {
+    let before = bench.names();
+    assert_refused(bench, &bench.build("out.iso", &[]), 3, wanted, &before);
+
+    let output = run(bench, "inspect --without keepalived in.iso");
+    let report = String::from_utf8_lossy(&output.stdout);
+    let is_named = |line: &str| line.starts_with("FATAL") && line.contains(wanted);
+    assert!(report.lines().any(is_named), "{wanted} is not in {report}");
+    assert_eq!(output.status.code(), Some(3));
+}
+
+#[test]
+fn an_init_into_which_our_line_does_not_fit() {
+    let changed = |old: &str, new: &str| pve9::initrd(&pve9::INIT.replace(old, new));
+    for (initrd, wanted) in [
+        (
+            changed("/mnt/.installer-mp", "/newroot"),
+            "found [`if ! exec switch_root -c /dev/console /newroot ",
+        ),
+        (
+            pve9::initrd(&pve9::INIT.repeat(2)),
+            "wanted one line in /init",
+        ),
+        (
+            changed("; then\n    if !", " &&\n    if !"),
+            "continues the line",
+        ),
+        (
+            changed("debugsh_err_reboot", "die"),
+            "no function debugsh_err_reboot",
+        ),
+        (pve9::initrd("\x7fELF"), "/init is no script"),
+        (b"\xFD7zXZ\0".to_vec(), "found the bytes [fd, 37,"),
+    ] {
+        let bench = bench_with(|tree| put(&tree.iso, "boot/initrd.img", 0o644, &initrd));
+        assert_unusable(&bench, wanted);
+    }
+}
+
+#[test]
+fn an_installer_that_runs_its_programs_in_another_way() {
+    for (old, new, wanted) in [
+        (
+            "    /usr/bin/proxmox-auto",
+            "    # /usr/bin/proxmox-auto",
+            "proxmox-fetch-answer, proxmox-post-hook], wanted [",
+        ),
+        (
+            "#!/bin/bash\n",
+            "#!/bin/bash\n/usr/bin/proxmox-auto-installer\n",
+            "runs [proxmox-auto-installer, proxmox-low",
+        ),
+        (
+            "fi\n",
+            "fi\nproxmox-low-level-installer start-session\n",
+            "erases a disk",
+        ),
+        (
+            "/run/automatic-",
+            "/run/",
+            "does not use /run/automatic-installer-answers",
+        ),
+    ] {
+        let script = pve9::UNCONFIGURED.replace(old, new);
+        let path = "usr/sbin/unconfigured.sh";
+        let bench = bench_with(|tree| put(&tree.installer, path, 0o755, script.as_bytes()));
+        assert_unusable(&bench, wanted);
+    }
+}
+
+#[test]
+fn a_missing_or_an_unexpected_file() {
+    type Change = fn(&Pve9Tree);
+    let changes: [(Change, &str); 6] = [
+        (
+            |tree| fs::remove_file(tree.installer.join("usr/bin/proxmox-post-hook")).unwrap(),
+            "found no /usr/bin/proxmox-post-hook",
+        ),
+        (
+            |tree| fs::remove_dir_all(tree.installer.join("var")).unwrap(),
+            "locale-info.json in /pve-installer.squashfs: found no such file",
+        ),
+        (
+            |tree| fs::remove_file(tree.base.join("var/lib/dpkg/status")).unwrap(),
+            "found no /var/lib/dpkg/status",
+        ),
+        (
+            |tree| fs::remove_dir(tree.iso.join(".workdir")).unwrap(),
+            "found no directory /.workdir",
+        ),
+        (
+            |tree| {
+                put(
+                    &tree.iso,
+                    "boot/grub/grub.cfg",
+                    0o644,
+                    b"linux /boot/linux26\n",
+                );
+            },
+            "found no `linux` line with proxmox-start-auto-installer",
+        ),
+        (
+            |tree| {
+                put(
+                    &tree.iso,
+                    "auto-installer-mode.toml",
+                    0o644,
+                    b"mode = 'http'",
+                );
+            },
+            "prepared by proxmox-auto-install-assistant",
+        ),
+    ];
+    for (change, wanted) in changes {
+        assert_unusable(&bench_with(change), wanted);
+    }
+}
+
+#[test]
+fn boot_records_that_are_missing() {
+    let bench = bench();
+    let path = bench.path().join("in.iso");
+    let stock = bench.bytes("in.iso");
+    let catalog = IsoImage::open(&path)
+        .unwrap()
+        .volume()
+        .boot
+        .clone()
+        .unwrap();
+    let catalog = catalog.block as usize * 2048;
+
+    for (zeroed, wanted) in [
+        (0..446, "found no MBR of GRUB's"),
+        (512..1024, "found no partition for /efi.img"),
+        (catalog + 64..catalog + 128, "no file of the image for UEFI"),
+        (16 * 2048 + 830..16 * 2048 + 846, "as the volume's UUID"),
+    ] {
+        let mut bytes = stock.clone();
+        bytes[zeroed].fill(0);
+        fs::write(&path, bytes).unwrap();
+        assert_unusable(&bench, wanted);
+    }
+}
+
+#[test]
+fn a_hole_in_a_squashfs() {
+    let mut noise = vec![0; 100 << 10];
+    getrandom::fill(&mut noise).unwrap();
+    let bench = bench_with(|tree| put(&tree.installer, "noise", 0o644, &noise.repeat(3)));
+
+    let path = bench.path().join("in.iso");
+    let image = IsoImage::open(&path).unwrap();
+    let start = image.get("/pve-installer.squashfs").unwrap().extents[0].block as usize * 2048;
+    let mut bytes = bench.bytes("in.iso");
+    bytes[start + (20 << 10)..start + (60 << 10)].fill(0);
+    fs::write(&path, bytes).unwrap();
+    assert_unusable(&bench, "/pve-installer.squashfs on the image is damaged");
+}
