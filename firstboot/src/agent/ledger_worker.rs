@@ -19,10 +19,11 @@ use cias_host::outcome::ErrorClass;
 use cias_host::ssh_keys::PublicKeyLine;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{conf_recovery, liveness};
+use cias_platform::cluster::{self, conf_recovery, liveness};
 use cias_platform::pmxcfs;
 use cias_site::{HardwareId, NodeIdentity, Site};
 
+use super::other_platform;
 use crate::cluster::enrol::returning;
 use crate::cluster::{enrol, ledger_store, lone_quorum, nodes};
 use crate::state::role::MasterRole;
@@ -216,8 +217,20 @@ impl LedgerWorker {
         replies
     }
 
+    /// Denies a new server whose version of Proxmox VE cannot join this Master. A node that has its
+    /// identity keeps it during an upgrade.
+    fn check_version(&self, pending: &PendingRequest) -> Result<(), Denial> {
+        let request = &pending.request;
+        let is_accepted = cluster::of(&self.root).accepts_version(&self.release, &request.release);
+        if is_accepted || request.held_address.is_some() {
+            return Ok(());
+        }
+        let reason = other_platform::version_refusal(&request.release, &self.release);
+        Err(Denial::temporary(reason))
+    }
+
     /// Determines this node's membership. On the Master this also does its periodic duties: it
-    /// enters itself into the ledger, repairs a torn cluster.conf and keeps the enrolment service
+    /// enters itself into the ledger, repairs a torn configuration and keeps the enrolment service
     /// running.
     fn check_membership(&self) -> Result<Membership> {
         let state = journal::read(&self.root)?.unwrap_or_default();
@@ -362,10 +375,13 @@ impl LedgerWorker {
         obstacle: Option<String>,
     ) -> Vec<WorkerReply> {
         if let Some(obstacle) = obstacle {
-            return refuse_all(
-                requests,
-                &format!("the Master gives out no address now: {obstacle}"),
-            );
+            let reason = format!("the Master gives out no address now: {obstacle}");
+            // A server of another platform must learn of that even from a Master without quorum.
+            let deny = |pending| {
+                let denial = self.check_version(pending).err();
+                refuse(pending, denial.unwrap_or(Denial::temporary(reason.clone())))
+            };
+            return requests.iter().map(deny).collect();
         }
 
         let decided = ledger_store::update(&self.root, |ledger| {
@@ -421,12 +437,7 @@ impl LedgerWorker {
             return self.confirm_identity(ledger, pending.from, address);
         }
 
-        if request.release != self.release {
-            return Err(Denial::temporary(format!(
-                "this server has Proxmox VE {:?}, wanted {:?} as the Master has: install it from the same image",
-                request.release, self.release
-            )));
-        }
+        self.check_version(pending)?;
         match ledger.assign(pending.from, &request.hardware, &self.site) {
             Ok((identity, _)) => Ok(identity),
             Err(error) => Err(Denial::temporary(format!("{error:#}"))),

@@ -10,13 +10,14 @@
 //! to its log file, by [`logging::record_error`].
 
 mod backoff;
-mod cman_restart;
-mod cman_watcher;
+mod corosync_restart;
+mod corosync_watcher;
 mod job;
 mod ledger_worker;
 mod main_loop;
 mod notifier;
 mod old_media;
+mod other_platform;
 mod periodic;
 mod reporter;
 mod restart_trigger;
@@ -85,7 +86,7 @@ pub fn run(options: &AgentOptions) -> Result<()> {
     }
 
     periodic::start(root);
-    cman_watcher::start(root);
+    corosync_watcher::start(root);
     let _vip_monitor = vip_monitor::start(root, options.time_scale);
     let Err(error) = build_agent(options).and_then(|mut agent| agent.run(&interrupt)) else {
         return Ok(());
@@ -137,7 +138,11 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
     let id = state
         .effective_machine_id(&hardware_id.macs)
         .context("found no NIC to use")?;
-    let candidacy = eligibility::eligibility(&site, &hardware_id, &shortcomings)?;
+    let mut candidacy = eligibility::eligibility(&site, &hardware_id, &shortcomings)?;
+    if let Some(obstacle) = other_platform::recorded_obstacle(root) {
+        candidacy.may_create_cluster = false;
+        candidacy.obstacles.push(obstacle);
+    }
     let mut saved = agent::load_or_reset(root, &hardware_id, |message| reporter.announce(message))?;
     let role = state.identity.as_ref().and(state.role);
     if state.has_founder_identity() {

@@ -2,12 +2,16 @@
 
 use cias_host::outcome::ErrorClass;
 use cias_host::testing::cluster;
-use cias_platform::cluster::conf::{self, LOCAL_COPY};
+use cias_platform::cluster::conf;
 use cias_platform::cluster::conf_recovery::{EDIT_TIMEOUT, restore_conf_with_quorum};
-use cias_platform::pmxcfs::{CLUSTER_CONF, CLUSTER_CONF_OLD, CLUSTER_CONF_TMP};
 
 use super::create::CreateClusterStep;
 use super::testing::TestNode;
+
+const CLUSTER_CONF: &str = "/etc/pve/cluster.conf";
+const CLUSTER_CONF_OLD: &str = "/etc/pve/cluster.conf.old";
+const CLUSTER_CONF_TMP: &str = "/etc/pve/cluster.conf.tmp";
+const LOCAL_COPY: &str = "/etc/cluster/cluster.conf";
 
 /// A member whose cluster is being edited from one list of nodes to another, interrupted between
 /// the two renames.

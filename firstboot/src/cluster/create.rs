@@ -7,7 +7,7 @@ use anyhow::Result;
 use cias_host::hosts;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
-use cias_platform::cluster::{database, pvecm, stack, start_cman};
+use cias_platform::cluster::{self, daemon, database, pvecm, stack};
 use cias_site::{NodeIdentity, Site};
 
 use super::membership::{self, ClusterObservation, MembershipState};
@@ -47,9 +47,10 @@ impl CreateClusterStep {
     /// Completes a `pvecm create` that was interrupted.
     fn resume_creation(&self, system: &System) -> Result<()> {
         root_keys::back_up(&system.root)?;
+        cluster::of(&system.root).repair_creation(&system.root)?;
         // A file system that was mounted before there was a cluster does not know of it.
         stack::restart_pmxcfs(system)?;
-        let failure = start_cman(system)?;
+        let failure = daemon::start(system)?;
         self.wait_for_cluster(system, &failure)
     }
 
@@ -69,10 +70,11 @@ impl CreateClusterStep {
             failure
         };
         Err(ErrorClass::TryLater.error(format!(
-            "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `cman_tool status` and \
-             /var/log/cluster/corosync.log show more",
+            "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `pvecm status` and \
+             {} show more",
             self.cluster_name,
-            membership_steps::CLUSTER_VISIBLE_TIMEOUT.as_secs()
+            membership_steps::CLUSTER_VISIBLE_TIMEOUT.as_secs(),
+            cluster::of(&system.root).log_advice()
         )))
     }
 }
@@ -88,9 +90,9 @@ impl Step for CreateClusterStep {
             membership::classify(&ClusterObservation::read(&system.root), &self.cluster_name);
         match state {
             MembershipState::Complete => Ok(StepFinding::done()),
-            MembershipState::Foreign(_) | MembershipState::Removed(_) => {
-                Err(membership_steps::refusal(&state, &self.cluster_name))
-            }
+            MembershipState::Foreign(_) | MembershipState::Removed(_) => Err(
+                membership_steps::refusal(&system.root, &state, &self.cluster_name),
+            ),
             _ => Ok(StepFinding::todo(format!(
                 "create the cluster {} with this node",
                 self.cluster_name
@@ -116,6 +118,7 @@ impl Step for CreateClusterStep {
 mod tests {
     use cias_host::testing::assert_fails;
     use cias_host::testing::cluster::CLUSTER_NAME;
+    use cias_platform::Platform;
 
     use super::super::testing::TestNode;
     use super::*;
@@ -126,13 +129,28 @@ mod tests {
 
     #[test]
     fn a_cluster_is_created_once_wherever_the_power_fails() {
-        TestNode::assert_survives_power_cuts(step, TestNode::commands);
+        TestNode::assert_survives_power_cuts(Platform::Pve3, step, TestNode::commands);
         let node = TestNode::new();
         node.run(step(&node).as_ref(), &node.commands()).unwrap();
         node.assert_member("created");
         let again = node.commands();
         node.run(step(&node).as_ref(), &again).unwrap();
         assert_eq!(again.lines(), [""; 0]);
+    }
+
+    #[test]
+    fn a_cluster_of_proxmox_ve_9_is_created_wherever_the_power_fails() {
+        TestNode::assert_survives_power_cuts(Platform::Pve9, step, TestNode::pve9_commands);
+
+        let node = TestNode::on(Platform::Pve9);
+        let commands = node.pve9_commands();
+        node.run(step(&node).as_ref(), &commands).unwrap();
+        assert_eq!(
+            commands.lines(),
+            ["pvecm create DLLL-CIAS", "pvecm updatecerts"]
+        );
+        assert!(node.root().exists("/etc/pve/nodes/me/ssh_known_hosts"));
+        assert!(!node.root().exists("/etc/ssh/ssh_known_hosts"));
     }
 
     #[test]
@@ -202,7 +220,7 @@ mod tests {
     fn an_old_authkey_is_set_aside_and_a_wrong_hosts_entry_refused() {
         let node = TestNode::new();
         std::fs::write(
-            node.root().path(cias_platform::cluster::COROSYNC_KEY),
+            node.root().path("/var/lib/pve-cluster/corosync.authkey"),
             "old",
         )
         .unwrap();

@@ -1,12 +1,13 @@
 //! The repair of what an interrupted `pvecm` has left out, on a simulated node.
 
 use cias_host::outcome::ErrorClass;
-use cias_platform::cluster::credentials::{KNOWN_HOSTS_LINK, find_missing};
+use cias_platform::cluster::credentials::find_missing;
 use cias_platform::pmxcfs::{BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, KNOWN_HOSTS};
 
 use super::create::CreateClusterStep;
 use super::testing::TestNode;
 
+const KNOWN_HOSTS_LINK: &str = "/etc/ssh/ssh_known_hosts";
 const KEY: &str = "/etc/pve/nodes/me/pve-ssl.key";
 const PEM: &str = "/etc/pve/nodes/me/pve-ssl.pem";
 

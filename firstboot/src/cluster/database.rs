@@ -7,7 +7,7 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::database::{MembershipFiles, set_aside};
-use cias_platform::cluster::stack;
+use cias_platform::cluster::{ha_fencing, stack};
 use nix::fcntl::Flock;
 
 use crate::state::journal;
@@ -36,11 +36,13 @@ pub(crate) fn lock_journal(system: &System) -> Result<Flock<File>> {
     files::lock_blocking(&path)
 }
 
-/// Restarts pmxcfs and cman with the present database.
+/// Restarts pmxcfs and corosync with the present database.
 pub(crate) fn restart_stack(system: &System) -> Result<()> {
     let _journal_lock = lock_journal(system)?;
-    stack::stop(system)?;
-    stack::start(system)
+    ha_fencing::while_disarmed(system, || {
+        stack::stop(system)?;
+        stack::start(system)
+    })
 }
 
 /// Restarts pmxcfs with an empty database: alone, or with a `membership`, in which case it gets the
@@ -52,14 +54,16 @@ pub(crate) fn replace_database(
 ) -> Result<String> {
     let root = &system.root;
     let _journal_lock = lock_journal(system)?;
-    stack::stop(system)?;
+    ha_fencing::while_disarmed(system, || {
+        stack::stop(system)?;
 
-    let backup_dir = create_backup_dir(root, occasion)?;
-    set_aside(root, &backup_dir)?;
-    if let Some(membership) = membership {
-        membership.install(root)?;
-    }
+        let backup_dir = create_backup_dir(root, occasion)?;
+        set_aside(root, &backup_dir)?;
+        if let Some(membership) = membership {
+            membership.install(root)?;
+        }
 
-    stack::start(system)?;
-    Ok(backup_dir)
+        stack::start(system)?;
+        Ok(backup_dir)
+    })
 }

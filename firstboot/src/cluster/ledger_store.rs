@@ -18,9 +18,10 @@ use crate::state::runtime;
 /// system this is [`ErrorClass::TryLater`]: a ledger that cannot be seen is not an empty one.
 pub fn read(root: &Sysroot) -> Result<Ledger> {
     if !pmxcfs::is_mounted(root) {
-        return Err(ErrorClass::TryLater.error(
-            "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: `service pve-cluster status` shows why",
-        ));
+        return Err(ErrorClass::TryLater.error(format!(
+            "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: {} shows why",
+            pmxcfs::status_advice(root)
+        )));
     }
 
     let mut ledger = Ledger::default();

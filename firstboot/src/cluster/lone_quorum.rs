@@ -4,34 +4,30 @@
 //! as many votes as it does. When it is gone, the Master has no quorum, and nobody can join
 //! (docs/facts.md 16). `pvecm expected 1` helps, but is safe only if no other node can have a vote.
 //! So all sources that list members must agree.
+//!
+//! A power cut on such a Master during the first join has the same effect: the configuration lists
+//! a second node that never arrived.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use cias_election::founder::MachineId;
-use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_election::founder::ledger::{Ledger, LedgerEntry, LedgerState};
+use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Runner;
 use cias_host::system::System;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{conf, liveness, pvecm};
+use cias_platform::cluster::{conf, liveness, votes};
 use cias_site::NodeIdentity;
 
+use super::enrol::serve::JOIN_LOCK_FILE;
 use super::ledger_store;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-const PVECM_TIMEOUT: Duration = Duration::from_mins(1);
-
 /// How long quorum may take to return after `pvecm expected 1`.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Makes one vote enough for quorum, until cman restarts or another node joins.
-pub(crate) fn expect_one_vote(runner: &dyn Runner) -> Result<()> {
-    runner.run(&pvecm::expect_one_vote().timeout(PVECM_TIMEOUT))?;
-    Ok(())
-}
 
 /// Remembers when `pvecm expected` was last tried since the quorum was lost.
 #[derive(Debug, Default)]
@@ -58,15 +54,21 @@ impl LoneQuorumRestorer {
 
         let ledger = ledger_store::read(root)?;
         let configured = [
-            conf::configured_nodes(root),
-            conf::nodes_in_local_copy(root),
-        ];
+            conf::read_shared(root).node_names(),
+            conf::read_local(root).node_names(),
+        ]
+        .map(|nodes| without_first_newcomer(nodes, &ledger));
         if !is_only_member(members, &configured, ledger.entry_of(me), identity) {
             return Ok(());
         }
         if last_try.is_some_and(|last_try| last_try.elapsed() < RETRY_INTERVAL) {
             return Ok(());
         }
+
+        // A session that is under way rolls its join back itself.
+        let Ok(_join_lock) = files::try_lock(&root.path(JOIN_LOCK_FILE), String::new) else {
+            return Ok(());
+        };
 
         let level = if last_try.is_none() {
             log::Level::Info
@@ -76,9 +78,9 @@ impl LoneQuorumRestorer {
         *last_try = Some(Instant::now());
         log::log!(
             level,
-            "this Master is the only node of its cluster and has no quorum, as after a removed node that booted once more: one vote is enough again"
+            "this Master is the only node of its cluster and has no quorum, as after a removed node that booted once more or a join that was cut off: one vote is enough again"
         );
-        expect_one_vote(system.runner)?;
+        votes::accept_present(system)?;
 
         let has_quorum = liveness::wait_until(system.runner, QUORUM_TIMEOUT, || {
             liveness::is_writable(root)
@@ -93,8 +95,25 @@ impl LoneQuorumRestorer {
     }
 }
 
-/// Is the founder with this `identity` the only member, according to both copies of `cluster.conf`,
-/// to who is online, and to its entry in the ledger?
+/// Leaves out the second of two `nodes` if its join was never confirmed. With one vote of two, that
+/// node cannot have a quorum of its own.
+fn without_first_newcomer(mut nodes: Vec<String>, ledger: &Ledger) -> Vec<String> {
+    let is_newcomer = |name: &String| {
+        let states: Vec<LedgerState> = ledger
+            .entries()
+            .filter(|entry| entry.identity.name == *name)
+            .map(|entry| entry.state)
+            .collect();
+        states == [LedgerState::Offered]
+    };
+    if nodes.len() == 2 {
+        nodes.retain(|name| !is_newcomer(name));
+    }
+    nodes
+}
+
+/// Is the founder with this `identity` the only member, according to both copies of the
+/// configuration, to who is online, and to its entry in the ledger?
 fn is_only_member(
     members: &Members,
     configured: &[Vec<String>],
@@ -134,6 +153,9 @@ mod tests {
         other: u8,
         state: LedgerState,
         machine: MachineId,
+        /// What the ledger says of the node `n`.
+        other_state: Option<LedgerState>,
+        is_joining: bool,
     }
 
     const ALONE: Case = Case {
@@ -143,6 +165,8 @@ mod tests {
         other: 0,
         state: LedgerState::Member,
         machine: ME,
+        other_state: None,
+        is_joining: false,
     };
 
     fn run(case: &Case) -> (Vec<String>, Result<()>) {
@@ -155,8 +179,8 @@ mod tests {
         );
         let root = tree.root();
         for (path, nodes) in [
-            (cias_platform::pmxcfs::CLUSTER_CONF, case.shared),
-            (cias_platform::cluster::conf::LOCAL_COPY, case.copied),
+            ("/etc/pve/cluster.conf", case.shared),
+            ("/etc/cluster/cluster.conf", case.copied),
         ] {
             std::fs::write(root.path(path), conf(&nodes.split(' ').collect::<Vec<_>>())).unwrap();
         }
@@ -172,6 +196,17 @@ mod tests {
             serial: None,
         };
         ledger_store::update(&root, |ledger| ledger.insert(entry)).unwrap();
+        if let Some(state) = case.other_state {
+            let other = NodeIdentity {
+                address: [10, 254, 1, 1].into(),
+                name: "n".into(),
+                fqdn: "n".into(),
+            };
+            crate::cluster::testing::add_to_ledger(&tree, other, 9, state);
+        }
+        let _join_lock = case
+            .is_joining
+            .then(|| files::try_lock(&root.path(JOIN_LOCK_FILE), String::new).unwrap());
         let fake = Fake::default();
         let system = fake.on(root.clone());
         let members = Members::read(&root).unwrap().unwrap();
@@ -182,6 +217,29 @@ mod tests {
             .restore_if_alone(&system, CLUSTER_NAME, &members, ME, &identity)
             .unwrap();
         (fake.lines(), done)
+    }
+
+    #[test]
+    fn a_first_join_that_was_cut_off_does_not_cost_the_quorum_for_good() {
+        for (nodes, other_state, is_joining, is_lowered) in [
+            ("m n", LedgerState::Offered, false, true),
+            ("m n", LedgerState::Offered, true, false),
+            ("m n", LedgerState::Member, false, false),
+            ("m n o", LedgerState::Offered, false, false),
+        ] {
+            let (lines, _) = run(&Case {
+                shared: nodes,
+                copied: nodes,
+                other_state: Some(other_state),
+                is_joining,
+                ..ALONE
+            });
+            assert_eq!(
+                lines.len(),
+                usize::from(is_lowered),
+                "{nodes} {other_state:?} {is_joining}"
+            );
+        }
     }
 
     #[test]

@@ -6,10 +6,8 @@
 //! seen with this node in it.
 
 use cias_host::system::Sysroot;
-use cias_platform::cluster::conf::LOCAL_COPY;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, conf_recovery, credentials, liveness};
-use cias_platform::pmxcfs::CLUSTER_CONF;
 
 use super::{last_cluster, root_keys};
 
@@ -18,7 +16,7 @@ use super::{last_cluster, root_keys};
 pub(crate) enum PmxcfsState {
     #[default]
     Unmounted,
-    /// Mounted, but an interrupted edit has left it without `cluster.conf`.
+    /// Mounted, but an interrupted edit has left it without the cluster's configuration.
     ConfMissing,
     Mounted,
 }
@@ -42,21 +40,15 @@ impl ClusterObservation {
     pub(crate) fn read(root: &Sysroot) -> Self {
         // If `.members` cannot be read, the file system is just being mounted or unmounted.
         let members = Members::read(root).ok().flatten();
-        let mut cluster = None;
         let mut is_quorate = false;
-        if let Some(members) = &members
+        let cluster = if let Some(members) = &members
             && let Some(reported) = &members.cluster
         {
-            cluster = Some(reported.name.clone());
             is_quorate = members.is_quorate_in(&reported.name) && liveness::is_writable(root);
-        } else if let Some(path) = [CLUSTER_CONF, LOCAL_COPY]
-            .into_iter()
-            .find(|path| root.exists(path))
-        {
-            cluster = Some(conf::parse_cluster_name(
-                &root.read_trimmed(path).unwrap_or_default(),
-            ));
-        }
+            Some(reported.name.clone())
+        } else {
+            conf::configured_name(root)
+        };
 
         Self {
             pmxcfs: match members {
@@ -83,7 +75,7 @@ pub(crate) enum MembershipState {
     Unfinished,
     /// The cluster file system is not mounted, so nothing is known.
     Unmounted,
-    /// An interrupted edit has left the node without `cluster.conf`.
+    /// An interrupted edit has left the node without the cluster's configuration.
     ConfMissing,
     /// In another cluster.
     Foreign(String),
@@ -223,13 +215,14 @@ mod tests {
     #[test]
     fn the_name_of_a_cluster_without_quorum_is_in_its_configuration() {
         let conf = "<?xml version=\"1.0\"?>\n<cluster config_version=\"2\" name=\"DLLL-CIAS\">\n  <clusternodes>";
+        let stack = cias_platform::cluster::of_platform(cias_platform::Platform::Pve3);
         for (text, wanted) in [
             (conf, "DLLL-CIAS"),
             ("<cluster name='A'/>", "A"),
             ("<clus", ""),
             ("", ""),
         ] {
-            assert_eq!(conf::parse_cluster_name(text), wanted, "{text}");
+            assert_eq!(stack.parse_conf(text).name, wanted, "{text}");
         }
         let tree = Tree::from_text(
             "/etc/pve/local -> nodes/a\n/etc/pve/.members = {\"nodename\": \"a\"}\n/etc/cluster/cluster.conf = <cluster name=\"A\">\n",

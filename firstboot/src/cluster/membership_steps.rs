@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{
-    cman, conf_recovery, credentials, durability, liveness, stack, start_cman,
+    self, conf_recovery, credentials, daemon, durability, liveness, stack,
 };
 
 use super::membership::{self, ClusterObservation, MembershipState};
@@ -25,7 +25,7 @@ pub(crate) const NO_QUORUM_REMEDY: &str =
     "power on more of its nodes, and `pvecm status` here counts them";
 
 /// The state of this node's membership in the cluster `name`, after the repairs that are needed to
-/// know it: pmxcfs is started, and a missing `cluster.conf` is restored. Fails if an administrator
+/// know it: pmxcfs is started, and a missing configuration is restored. Fails if an administrator
 /// must decide.
 pub(crate) fn repair_and_read_state(system: &System, name: &str) -> Result<MembershipState> {
     let root = &system.root;
@@ -49,17 +49,20 @@ pub(crate) fn repair_and_read_state(system: &System, name: &str) -> Result<Membe
     }
 
     match &state {
-        MembershipState::Foreign(_) | MembershipState::Removed(_) => Err(refusal(&state, name)),
+        MembershipState::Foreign(_) | MembershipState::Removed(_) => {
+            Err(refusal(root, &state, name))
+        }
         _ => Ok(state),
     }
 }
 
 /// The error for a node that is in another cluster, or was removed from this one.
-pub(crate) fn refusal(state: &MembershipState, name: &str) -> anyhow::Error {
+pub(crate) fn refusal(root: &Sysroot, state: &MembershipState, name: &str) -> anyhow::Error {
     ErrorClass::Refused.error(match state {
         MembershipState::Foreign(other) => format!(
-            "/etc/pve/cluster.conf: found the cluster {other:?}, wanted {name:?} (site.cluster_name) or none: a node is in one cluster; correct the \
-             site file, or reinstall this node"
+            "{}: found the cluster {other:?}, wanted {name:?} (site.cluster_name) or none: a node is in one cluster; correct the \
+             site file, or reinstall this node",
+            cluster::of(root).shared_conf()
         ),
         _ => format!(
             "{}: this node was a member of a cluster and is in none now, wanted {name:?}: if it was taken out of it for good and is to come \
@@ -88,20 +91,21 @@ pub(crate) fn wait_for_members(
     })
 }
 
-/// For a member without quorum: starts cman if it does not run, and waits. A member never leaves
-/// its cluster by itself.
+/// For a member without quorum: starts corosync if it does not run, and waits. A member never
+/// leaves its cluster by itself.
 pub(crate) fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
-    if cman::has_exited(&system.root) {
+    if daemon::has_exited(&system.root) {
         // Only the doctor can tell whether the nodes still have one history, so the restart is
         // left to the callers that consult it.
-        return Err(ErrorClass::TryLater.error(
-            "cman has ended: the agent starts it again if that is safe, and `cias doctor` shows what stands in the way",
-        ));
+        return Err(ErrorClass::TryLater.error(format!(
+            "{} has ended: the agent starts it again if that is safe, and `cias doctor` shows what stands in the way",
+            cluster::of(&system.root).daemon()
+        )));
     }
 
     // If cman runs already, this starts what it left out while there was no quorum (docs/facts.md
     // 16).
-    start_cman(system)?;
+    daemon::start(system)?;
     if wait_for_members(system, name, &[], QUORUM_TIMEOUT)? {
         return Ok(());
     }

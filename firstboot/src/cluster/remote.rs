@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use cias_host::outcome::{ErrorClass, RemoteError, RemoteResult};
 use cias_host::runner::Command;
 use cias_host::system::System;
+use cias_platform::cluster;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,8 +31,11 @@ pub(crate) fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command
         "ServerAliveInterval=20",
         &bind_address,
     ];
+    let proxmox_options = cluster::of(&system.root).ssh_options(&system.root, &peer.name);
     if peer.keys.is_some() {
         options.extend([&known_hosts, "GlobalKnownHostsFile=/dev/null"]);
+    } else {
+        options.extend(proxmox_options.iter().map(String::as_str));
     }
 
     Ok(Command::new("ssh")

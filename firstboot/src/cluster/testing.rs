@@ -1,5 +1,5 @@
-//! A stand-in for tests: a node whose `pvecm`, cman and cluster file system are a few files in a
-//! directory.
+//! A stand-in for tests: a node whose `pvecm`, cman or corosync, and cluster file system are a few
+//! files in a directory.
 
 use std::fs;
 use std::sync::Arc;
@@ -7,10 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_host::runner::fake::{FakeRunner, ProgramTable};
 use cias_host::system::Sysroot;
 use cias_host::testing::cluster::{CLUSTER_NAME, conf, members};
 use cias_host::testing::{Tree, cluster};
-use cias_platform::programs::Fake;
+use cias_platform::Platform;
+use cias_platform::cluster::ClusterStack;
+use cias_platform::cluster::testing::corosync_conf;
+use cias_platform::programs::{Fake, Pve9Fake};
 use cias_site::testing::example_site;
 use cias_site::{NodeIdentity, Site};
 
@@ -18,6 +22,9 @@ use super::ledger_store;
 use crate::state::journal::{Journal, NodeRole};
 use crate::state::step::Step;
 use crate::state::step::tests::run_step_to_completion;
+
+/// Exists while cman or corosync runs.
+const DAEMON_RUNS: &str = "/run/cman";
 
 pub(super) const ADMIN_KEY: &str = "ssh-rsa ADMIN admin";
 
@@ -42,6 +49,22 @@ impl SimulatedCluster {
         self.ends_early.store(true, Ordering::SeqCst);
     }
 
+    fn stack(&self) -> &'static dyn ClusterStack {
+        cias_platform::cluster::of(&self.root)
+    }
+
+    fn is_pve9(&self) -> bool {
+        Platform::of(&self.root) == Platform::Pve9
+    }
+
+    fn conf(&self, nodes: &[&str]) -> String {
+        if self.is_pve9() {
+            corosync_conf(nodes)
+        } else {
+            conf(nodes)
+        }
+    }
+
     fn write(&self, path: &str, text: &str) {
         cluster::put(&self.root.path(path), text);
     }
@@ -60,8 +83,8 @@ impl SimulatedCluster {
         if !self.has("/etc/pve/local") {
             return self.remove("/etc/pve/.members");
         }
-        let quorate = u8::from(self.has("/run/cman") && self.has_others.load(Ordering::SeqCst));
-        let shown = if self.has("/etc/pve/cluster.conf") {
+        let quorate = u8::from(self.has(DAEMON_RUNS) && self.has_others.load(Ordering::SeqCst));
+        let shown = if self.has(self.stack().shared_conf()) {
             members("me", quorate, &[("me", quorate), ("m", quorate)])
         } else {
             r#"{"nodename": "me"}"#.to_owned()
@@ -73,17 +96,20 @@ impl SimulatedCluster {
         if !self.has("/var/lib/pve-cluster/config.db") {
             self.remove("/etc/pve");
             self.write("/var/lib/pve-cluster/config.db", "");
-            if let Some(conf) = self.root.read_trimmed("/etc/cluster/cluster.conf") {
-                self.write("/etc/pve/cluster.conf", &conf);
+            if let Some(conf) = self.root.read_trimmed(self.stack().local_conf()) {
+                self.write(self.stack().shared_conf(), &conf);
             }
             self.write("/etc/pve/priv/authorized_keys", "ssh-rsa OWN me\n");
         }
         if !self.has("/etc/pve/local") {
             std::os::unix::fs::symlink("nodes/me", self.root.path("/etc/pve/local")).unwrap();
         }
-        if !self.has("/etc/pve/cluster.conf") {
-            // As its start script does where that needs no quorum.
-            self.update_certificates();
+        if !self.has(self.stack().shared_conf()) {
+            // As its start script does where that needs no quorum. On Proxmox VE 9, a node whose
+            // pveproxy has not started yet has none of these files.
+            if !self.is_pve9() {
+                self.update_certificates();
+            }
         }
         self.update_members_file();
     }
@@ -99,7 +125,10 @@ impl SimulatedCluster {
                 self.write(&path, text);
             }
         }
-        self.write("/etc/pve/priv/known_hosts", "|1|salt|hash ssh-rsa HOST\n");
+        self.write(
+            &self.stack().known_hosts_file("me"),
+            "|1|salt|hash ssh-rsa HOST\n",
+        );
     }
 
     /// The last steps of `pvecm create` and `pvecm add`.
@@ -108,7 +137,9 @@ impl SimulatedCluster {
             return;
         }
         self.update_certificates();
-        let link = "/etc/ssh/ssh_known_hosts";
+        let Some(link) = self.stack().known_hosts_link() else {
+            return;
+        };
         self.remove(link);
         std::os::unix::fs::symlink("/etc/pve/priv/known_hosts", self.root.path(link)).unwrap();
     }
@@ -118,15 +149,15 @@ impl SimulatedCluster {
         self.update_members_file();
     }
 
-    pub(super) fn start_cman(&self) {
-        if self.has("/etc/cluster/cluster.conf") {
-            self.write("/run/cman", "");
+    pub(super) fn start_daemon(&self) {
+        if self.has(self.stack().local_conf()) {
+            self.write(DAEMON_RUNS, "");
         }
         self.update_members_file();
     }
 
-    fn stop_cman(&self) {
-        self.remove("/run/cman");
+    fn stop_daemon(&self) {
+        self.remove(DAEMON_RUNS);
         self.update_members_file();
     }
 
@@ -139,25 +170,29 @@ impl SimulatedCluster {
             std::os::unix::fs::symlink(self.root.path("/etc/pve/priv/authorized_keys"), own)
                 .unwrap();
         }
-        self.write("/var/lib/pve-cluster/corosync.authkey", "k");
-        self.write("/etc/cluster/cluster.conf", &conf(nodes));
+        self.write(self.stack().key_file(), "k");
+        self.write(self.stack().local_conf(), &self.conf(nodes));
     }
 
     fn create(&self) {
-        if self.has("/etc/pve/cluster.conf") || self.has("/var/lib/pve-cluster/corosync.authkey") {
+        if self.has(self.stack().shared_conf()) || self.has(self.stack().key_file()) {
             return;
         }
         self.configure(&["me"]);
-        self.write("/etc/pve/cluster.conf", &conf(&["me"]));
+        self.write(self.stack().shared_conf(), &self.conf(&["me"]));
         self.finish_pvecm();
-        self.start_cman();
+        if self.is_pve9() {
+            // Only `pvecm add` and `pvecm updatecerts` write this file.
+            self.remove(&self.stack().known_hosts_file("me"));
+        }
+        self.start_daemon();
     }
 
     fn add(&self) {
         if [
-            "/etc/pve/cluster.conf",
-            "/var/lib/pve-cluster/corosync.authkey",
-            "/run/cman",
+            self.stack().shared_conf(),
+            self.stack().key_file(),
+            DAEMON_RUNS,
         ]
         .iter()
         .any(|path| self.has(path))
@@ -168,7 +203,7 @@ impl SimulatedCluster {
         self.stop_filesystem();
         self.remove("/var/lib/pve-cluster/config.db");
         self.start_filesystem();
-        self.start_cman();
+        self.start_daemon();
         if self.has_others.load(Ordering::SeqCst) {
             self.finish_pvecm();
         }
@@ -176,10 +211,10 @@ impl SimulatedCluster {
 
     /// Simulates a reboot after a power cut.
     pub(super) fn boot(&self) {
-        self.stop_cman();
+        self.stop_daemon();
         self.stop_filesystem();
         self.start_filesystem();
-        self.start_cman();
+        self.start_daemon();
     }
 }
 
@@ -192,6 +227,10 @@ pub(super) struct TestNode {
 
 impl TestNode {
     pub(super) fn new() -> Self {
+        Self::on(Platform::Pve3)
+    }
+
+    pub(super) fn on(platform: Platform) -> Self {
         let tree = Tree::from_text(&format!(
             "/etc/hosts = 127.0.0.1 localhost\\n10.254.1.1 me.example.com me pvelocalhost\n\
              /root/.ssh/authorized_keys = {ADMIN_KEY}\n\
@@ -200,6 +239,9 @@ impl TestNode {
              /sys/class/net/eth0/device -> ../../../devices/pci0000:00/0000:00:03.0/virtio0\n\
              /sys/class/net/eth0/type = 1\n/sys/class/net/eth0/address = 52:54:00:00:00:01\n"
         ));
+        if platform == Platform::Pve9 {
+            cias_platform::testing::mark_as_pve9(&tree.root());
+        }
         let world = SimulatedCluster {
             root: tree.root(),
             has_others: Arc::new(AtomicBool::new(true)),
@@ -225,47 +267,68 @@ impl TestNode {
 
     /// The node's commands, which change its [`SimulatedCluster`].
     pub(super) fn commands(&self) -> Fake {
-        let does = |world: &SimulatedCluster, action: fn(&SimulatedCluster)| {
-            let world = world.clone();
-            move || action(&world)
-        };
-        let key = self.root().path("/root/.ssh/.id_rsa.cias-new");
-        Fake::default()
-            .fails("ethtool", 71, "no")
-            .does(
-                "pvecm create",
-                does(&self.cluster, SimulatedCluster::create),
-            )
-            .does(
-                "pvecm add 10.254.0.1",
-                does(&self.cluster, SimulatedCluster::add),
-            )
-            .does(
-                "pvecm updatecerts",
-                does(&self.cluster, SimulatedCluster::update_certificates),
-            )
+        self.common_commands(Fake::default(), "pvecm add 10.254.0.1")
             .does(
                 "service pve-cluster start",
-                does(&self.cluster, SimulatedCluster::start_filesystem),
+                self.effect(SimulatedCluster::start_filesystem),
             )
             .does(
                 "service pve-cluster stop",
-                does(&self.cluster, SimulatedCluster::stop_filesystem),
+                self.effect(SimulatedCluster::stop_filesystem),
             )
             .does(
                 "service pve-cluster restart",
-                does(&self.cluster, |world| {
+                self.effect(|world| {
                     world.stop_filesystem();
                     world.start_filesystem();
                 }),
             )
             .does(
                 "service cman start",
-                does(&self.cluster, SimulatedCluster::start_cman),
+                self.effect(SimulatedCluster::start_daemon),
             )
             .does(
                 "service cman stop remove",
-                does(&self.cluster, SimulatedCluster::stop_cman),
+                self.effect(SimulatedCluster::stop_daemon),
+            )
+    }
+
+    /// As [`TestNode::commands`] on Proxmox VE 9, where the unit of pmxcfs wants that of corosync.
+    pub(super) fn pve9_commands(&self) -> Pve9Fake {
+        let start = |world: &SimulatedCluster| {
+            world.start_filesystem();
+            world.start_daemon();
+        };
+        self.common_commands(Pve9Fake::default(), "pvecm add 10.254.0.1 --use_ssh 1")
+            .does("systemctl start pve-cluster", self.effect(start))
+            .does("systemctl restart pve-cluster", self.effect(start))
+            .does(
+                "systemctl stop pve-cluster",
+                self.effect(SimulatedCluster::stop_filesystem),
+            )
+            .does(
+                "systemctl start corosync",
+                self.effect(SimulatedCluster::start_daemon),
+            )
+            .does(
+                "systemctl stop corosync",
+                self.effect(SimulatedCluster::stop_daemon),
+            )
+    }
+
+    fn effect(&self, action: fn(&SimulatedCluster)) -> impl Fn() + Send + Sync + 'static {
+        let world = self.cluster.clone();
+        move || action(&world)
+    }
+
+    fn common_commands<T: ProgramTable>(&self, fake: FakeRunner<T>, join: &str) -> FakeRunner<T> {
+        let key = self.root().path("/root/.ssh/.id_rsa.cias-new");
+        fake.fails("ethtool", 71, "no")
+            .does("pvecm create", self.effect(SimulatedCluster::create))
+            .does(join, self.effect(SimulatedCluster::add))
+            .does(
+                "pvecm updatecerts",
+                self.effect(SimulatedCluster::update_certificates),
             )
             .does("ssh-keygen -q", move || {
                 fs::write(&key, "private").unwrap();
@@ -278,7 +341,11 @@ impl TestNode {
     }
 
     /// Runs a step once with those commands, as the engine does.
-    pub(super) fn run(&self, step: &dyn Step, commands: &Fake) -> anyhow::Result<()> {
+    pub(super) fn run(
+        &self,
+        step: &dyn Step,
+        commands: &FakeRunner<impl ProgramTable>,
+    ) -> anyhow::Result<()> {
         run_step_to_completion(step, &commands.on(self.root()))?;
         Ok(())
     }
@@ -309,18 +376,19 @@ impl TestNode {
 
     /// Cuts the power before and after each command of `step` in turn. The next boot must make the
     /// node a member.
-    pub(super) fn assert_survives_power_cuts(
+    pub(super) fn assert_survives_power_cuts<T: ProgramTable>(
+        platform: Platform,
         step: impl Fn(&Self) -> Box<dyn Step>,
-        commands: impl Fn(&Self) -> Fake,
+        commands: impl Fn(&Self) -> FakeRunner<T>,
     ) {
-        let whole = Self::new();
+        let whole = Self::on(platform);
         let undisturbed = commands(&whole);
         whole.run(step(&whole).as_ref(), &undisturbed).unwrap();
         whole.assert_member("undisturbed");
         let count = undisturbed.lines().len();
         assert!(count >= 1);
         for at in 0..2 * count {
-            let node = Self::new();
+            let node = Self::on(platform);
             let cut = node.run(step(&node).as_ref(), &commands(&node).cut_at(at));
             let context = format!("cut at {at} of {:?}", undisturbed.lines());
             assert!(cut.is_err(), "{context}");

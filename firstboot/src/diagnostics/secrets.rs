@@ -4,7 +4,7 @@ use std::io::Read;
 
 use anyhow::Result;
 use cias_host::system::Sysroot;
-use cias_platform::cluster::COROSYNC_KEY;
+use cias_platform::cluster;
 use cias_platform::pmxcfs;
 use cias_site::Site;
 use cias_site::decode::decode;
@@ -17,8 +17,7 @@ use crate::services::moosefs::auth;
 const SITE_FILES_DIRECTORY: &str = "/etc/cias";
 
 /// Files that are secrets as a whole.
-const SECRET_FILES: [&str; 9] = [
-    COROSYNC_KEY,
+const SECRET_FILES: [&str; 8] = [
     "/etc/cluster/corosync.authkey",
     "/etc/corosync/authkey",
     pmxcfs::TICKET_KEY,
@@ -45,6 +44,7 @@ pub(crate) fn build_filter(root: &Sysroot, site: Option<&Site>) -> Result<Secret
         secrets.extend(secrets_in_text(&decode(&bytes).text));
     }
     secrets.extend(SECRET_FILES.iter().map(|file| read_head(root, file)));
+    secrets.push(read_head(root, cluster::of(root).key_file()));
     SecretFilter::new(secrets.iter().map(Vec::as_slice))
 }
 

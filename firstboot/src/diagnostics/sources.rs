@@ -1,7 +1,7 @@
 //! The files of a node that go into a bundle.
 
 use cias_host::system::Sysroot;
-use cias_platform::cluster::COROSYNC_LOG;
+use cias_platform::cluster;
 use cias_platform::packages::{DpkgPackage, parse_status};
 use cias_platform::pmxcfs;
 
@@ -17,7 +17,7 @@ pub(crate) struct SourceFile {
 }
 
 /// Files to take, whether they exist or not.
-const BUNDLED_FILES: [&str; 11] = [
+const BUNDLED_FILES: [&str; 10] = [
     journal::JOURNAL_FILE,
     runtime::AGENT_STATUS_FILE,
     role::ELECTOR_VIEW_FILE,
@@ -28,11 +28,10 @@ const BUNDLED_FILES: [&str; 11] = [
     "/proc/mounts",
     pmxcfs::MEMBERS_FILE,
     pmxcfs::GUEST_LIST_FILE,
-    pmxcfs::CLUSTER_CONF,
 ];
 
-/// Logs of the system, of which only the end is taken.
-const SYSTEM_LOGS: [&str; 2] = ["/var/log/syslog", COROSYNC_LOG];
+/// Of this log and of the cluster stack's, only the end is taken.
+const SYSTEM_LOG: &str = "/var/log/syslog";
 const SYSTEM_LOG_TAIL_BYTES: u64 = 1 << 20;
 
 /// Packages whose versions are listed, by the beginnings of their names.
@@ -58,8 +57,11 @@ pub(crate) fn files_to_bundle(root: &Sysroot) -> Vec<SourceFile> {
         .iter()
         .map(|path| whole((*path).to_owned()))
         .collect();
-    all.extend(SYSTEM_LOGS.iter().map(|path| SourceFile {
-        path: (*path).to_owned(),
+    let stack = cluster::of(root);
+    all.push(whole(stack.shared_conf().to_owned()));
+    let logs = std::iter::once(SYSTEM_LOG).chain(stack.log_file());
+    all.extend(logs.map(|path| SourceFile {
+        path: path.to_owned(),
         tail: Some(SYSTEM_LOG_TAIL_BYTES),
     }));
 

@@ -9,7 +9,7 @@ use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{conf, conf_recovery, durability, pvecm};
+use cias_platform::cluster::{self, conf, conf_recovery, durability, pvecm};
 use cias_platform::guests::GuestKind;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
@@ -257,13 +257,12 @@ fn clean_up_after(
     );
 
     files::remove(&root.path(&peers::maintenance_marker(name)))?;
-    for file in [
-        pmxcfs::STORAGE_CFG,
-        pmxcfs::BACKUP_SCHEDULE,
-        pmxcfs::CLUSTER_CONF,
-    ] {
+    for file in cluster::of(root).files_naming_nodes() {
         let text = root.read_trimmed(file).unwrap_or_default();
-        if text.split([' ', ',', '\n', '"']).any(|word| word == name) {
+        if text
+            .split([' ', ',', '\n', '"', '\t', ':'])
+            .any(|word| word == name)
+        {
             follow_ups.push(format!("{file} still names {name}"));
         }
     }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_platform::cluster::{durability, members, stack};
-use cias_platform::init::{self, ServiceAction};
+use cias_platform::init;
 
 use super::evacuate::Evacuation;
 use super::forget::remove_keys;
@@ -120,10 +120,7 @@ fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<Opera
     keepalived::service::stop_keepalived(system)?;
     files::remove(&root.path(backup::step::GATEWAY_BACKUP_CRON.path))?;
 
-    // A script's error text does not matter here: the service may not be running or installed.
-    init::force(system, "rgmanager", ServiceAction::Stop)?;
-    init::force(system, "clvm", ServiceAction::Stop)?;
-    cias_platform::cluster::stop_cman_and_withdraw_vote(system)?;
+    stack::withdraw_with_dependents(system)?;
 
     let others: Vec<ClusterPeer> = peers::all(root)
         .into_iter()

@@ -12,7 +12,8 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::support::network::{TestNetwork, until};
 
-const CLUSTER: &str = "DLLL-CIAS";
+/// The group of the cluster `DLLL-CIAS`.
+const GROUP: Ipv4Addr = Ipv4Addr::new(239, 192, 141, 238);
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 254, 1, 1);
 const MASTER: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 
@@ -55,14 +56,14 @@ fn spawn_responder(lan: &mut TestNetwork, key: &str) -> (Sender<()>, JoinHandle<
     let (ready, is_ready) = channel();
     let key = key.to_owned();
     let thread = spawn_on_lan(lan, MASTER, move || {
-        let responder = ProbeResponder::start(&key, CLUSTER, MASTER).unwrap();
+        let responder = ProbeResponder::start(&key, GROUP, MASTER).unwrap();
         ready.send(()).unwrap();
         let _ = ended.recv();
         drop(responder);
 
         // A child that another test has just forked holds the socket until its `exec`.
         until("the group to be free again", || {
-            ProbeResponder::start(&key, CLUSTER, MASTER).is_ok()
+            ProbeResponder::start(&key, GROUP, MASTER).is_ok()
         });
     });
     is_ready.recv().unwrap();
@@ -81,7 +82,7 @@ fn run_probe(
     let node = spawn_on_lan(&mut lan, NODE, move || {
         wait.recv().unwrap();
         let begin = Instant::now();
-        (probe(&key, CLUSTER, NODE).unwrap(), begin.elapsed())
+        (probe(&key, GROUP, NODE).unwrap(), begin.elapsed())
     });
     changes(&mut lan);
     go.send(()).unwrap();

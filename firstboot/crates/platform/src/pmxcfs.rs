@@ -30,15 +30,6 @@ pub const MEMBERS_FILE: &str = "/etc/pve/.members";
 /// pmxcfs's report of which node owns which guest.
 pub const GUEST_LIST_FILE: &str = "/etc/pve/.vmlist";
 
-/// The cluster's name and its list of nodes.
-pub const CLUSTER_CONF: &str = "/etc/pve/cluster.conf";
-
-/// Where `pvecm addnode` and `pvecm delnode` put the previous [`CLUSTER_CONF`].
-pub const CLUSTER_CONF_OLD: &str = "/etc/pve/cluster.conf.old";
-
-/// Where `pvecm addnode` and `pvecm delnode` prepare the next [`CLUSTER_CONF`].
-pub const CLUSTER_CONF_TMP: &str = "/etc/pve/cluster.conf.tmp";
-
 pub const STORAGE_CFG: &str = "/etc/pve/storage.cfg";
 
 /// The crontab of all backup jobs.
@@ -58,6 +49,9 @@ pub const ROOT_CA_KEY: &str = "/etc/pve/priv/pve-root-ca.key";
 /// Signs the login tickets of the web interface.
 pub const TICKET_KEY: &str = "/etc/pve/priv/authkey.key";
 pub const TICKET_PUBLIC_KEY: &str = "/etc/pve/authkey.pub";
+
+/// Proxmox VE 9 changes the ticket key daily, and still accepts tickets of this previous one.
+pub const PREVIOUS_TICKET_PUBLIC_KEY: &str = "/etc/pve/authkey.pub.old";
 
 /// Signs the web interface's tokens against cross-site requests.
 pub const CSRF_KEY: &str = "/etc/pve/pve-www.key";
@@ -149,9 +143,15 @@ pub fn require_mounted(root: &Sysroot) -> Result<()> {
     if is_mounted(root) {
         return Ok(());
     }
-    Err(ErrorClass::TryLater.error(
-        "/etc/pve: found it not mounted, wanted the cluster's file system: `service pve-cluster status` shows why",
-    ))
+    Err(ErrorClass::TryLater.error(format!(
+        "/etc/pve: found it not mounted, wanted the cluster's file system: {} shows why",
+        status_advice(root)
+    )))
+}
+
+/// For messages: the command that shows why pmxcfs does not run.
+pub fn status_advice(root: &Sysroot) -> String {
+    crate::init::command_advice(root, crate::cluster::stack::PMXCFS_SERVICE, "status")
 }
 
 /// Whether pmxcfs says that it takes writes, which it keeps saying after cman has ended. Every file

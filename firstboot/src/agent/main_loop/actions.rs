@@ -14,6 +14,7 @@ use super::Agent;
 use crate::agent::backoff::{Backoff, MAX_RETRY_DELAY};
 use crate::agent::job::{Job, JobKind};
 use crate::agent::notifier::AgentNotice;
+use crate::agent::other_platform;
 use crate::agent::supervisor::waits_only_for_guests;
 use crate::cluster::enrol::returning::REJOIN_INVITATION;
 use crate::master::ActionOutcome;
@@ -33,6 +34,20 @@ fn invites_to_rejoin(refusal: &str) -> bool {
 }
 
 impl Agent<'_> {
+    /// Keeps this server from ever creating a cluster beside that of a Master of another platform.
+    fn give_up_founding(&mut self, master_version: &str) {
+        self.election.forbid_cluster_creation();
+        let obstacle = other_platform::obstacle(master_version);
+        if !self.obstacles.contains(&obstacle) {
+            self.obstacles.push(obstacle);
+        }
+
+        // The next refusal tries again.
+        if let Err(error) = other_platform::record(self.root, master_version) {
+            cias_host::logging::record_error(&format!("{error:#}"));
+        }
+    }
+
     pub(super) fn apply_events(&mut self, events: Vec<DiscoveryEvent>) -> Result<()> {
         for event in events {
             match event {
@@ -116,6 +131,9 @@ impl Agent<'_> {
                     self.reporter
                         .announce(&format!("a Master refused this server: {refused}"));
                     self.status.refused = Some(cias_site::escape_invisible(&refused));
+                    if let Some(master_version) = other_platform::master_version_in(&reason) {
+                        self.give_up_founding(master_version);
+                    }
                 }
                 DiscoveryEvent::Confirmed => self.status.refused = None,
                 DiscoveryEvent::MasterMoved(master) => {

@@ -17,6 +17,7 @@ use cias_host::render::render;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_platform::init;
 use cias_site::Site;
 use serde_json::json;
 
@@ -92,9 +93,11 @@ pub fn ensure_running_with_command(
         "-f",
         &config,
     ];
+    // Joins that are under way must outlive a restart of the agent.
+    let start = Command::new("start-stop-daemon").args(start);
     system
         .runner
-        .run(&Command::new("start-stop-daemon").args(start))?;
+        .run(&init::detached(root, "enrolment sshd", start))?;
 
     // sshd goes to the background before it listens, so its exit code says nothing.
     let is_listening = Wait::new(system.runner, START_TIMEOUT).until(|| Ok(is_running(root)))?;

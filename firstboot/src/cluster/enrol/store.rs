@@ -20,9 +20,10 @@ struct WindowFile {
 /// Reads everything; [`ErrorClass::TryLater`] without the cluster's file system.
 pub(crate) fn read(root: &Sysroot) -> Result<EnrolmentState> {
     if !pmxcfs::is_mounted(root) {
-        return Err(ErrorClass::TryLater.error(
-            "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: `service pve-cluster status` shows why",
-        ));
+        return Err(ErrorClass::TryLater.error(format!(
+            "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: {} shows why",
+            pmxcfs::status_advice(root)
+        )));
     }
 
     let until = if root.exists(ENROL_WINDOW) {
@@ -87,9 +88,10 @@ pub(crate) fn save_admitted_key(root: &Sysroot, machine: MachineId, key: &str) -
 
 fn write_durably(root: &Sysroot, file: &str, value: &impl Serialize) -> Result<()> {
     if !pmxcfs::is_mounted(root) {
-        return Err(ErrorClass::TryLater.error(
-            "the cluster's file system is not mounted at /etc/pve, so nothing can be kept: `service pve-cluster status` shows why",
-        ));
+        return Err(ErrorClass::TryLater.error(format!(
+            "the cluster's file system is not mounted at /etc/pve, so nothing can be kept: {} shows why",
+            pmxcfs::status_advice(root)
+        )));
     }
 
     let text = serde_json::to_string(value).context("writing JSON")? + "\n";

@@ -14,7 +14,7 @@ use cias_host::runner::CancelToken;
 use cias_host::system::System;
 use cias_host::{files, hosts};
 use cias_machine::facts::ServerFacts;
-use cias_platform::cluster::{cman, database, pvecm, start_cman};
+use cias_platform::cluster::{self, daemon, database, pvecm};
 use cias_site::{NodeIdentity, Site};
 
 use self::session::JoinSession;
@@ -31,7 +31,7 @@ use crate::state::step::{Step, StepFinding};
 pub(crate) const PVECM_ADD_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Checks whether multicast passes; tests replace it.
-type MulticastProbe = fn(&str, &str, Ipv4Addr) -> Result<ProbeOutcome>;
+type MulticastProbe = fn(&str, Ipv4Addr, Ipv4Addr) -> Result<ProbeOutcome>;
 
 /// Prepares the node for the cluster's storages, once its packages were compared with the Master's.
 type PrepareStorage = fn(&System) -> Result<()>;
@@ -141,7 +141,10 @@ impl JoinClusterStep {
         mismatch::record(&system.root, difference.as_ref())?;
         (self.prepare_storage)(system)?;
 
-        self.require_multicast(welcome)?;
+        let stack = cluster::of(&system.root);
+        if let Some(group) = stack.multicast_group(self.cluster_name()) {
+            self.require_multicast(welcome, group)?;
+        }
         if rollback::is_needed(&system.root) {
             rollback::roll_back(system)?;
         }
@@ -150,7 +153,7 @@ impl JoinClusterStep {
 
         // Without the Master, `pvecm add` would hang while it copies files, and a Master that is
         // back has already rolled this join back.
-        let add = pvecm::join(welcome.address)
+        let add = pvecm::join(&system.root, welcome.address)
             .timeout(PVECM_ADD_TIMEOUT)
             .cancelled_by(session_ended, "the session with the Master ended");
         let failure = pvecm::attempt(system.runner, &add)?;
@@ -173,8 +176,10 @@ impl JoinClusterStep {
             &failure
         };
         let mut reason = format!(
-            "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {output}; /var/log/cluster/corosync.log shows more",
-            welcome.address, welcome.master,
+            "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {output}; {} shows more",
+            welcome.address,
+            welcome.master,
+            stack.log_advice(),
         );
         if rollback::is_needed(&system.root) {
             match rollback::roll_back(system) {
@@ -189,12 +194,8 @@ impl JoinClusterStep {
     }
 
     /// Without multicast the join would wait for ever, and after it each node would be alone.
-    fn require_multicast(&self, welcome: &JoinWelcome) -> Result<()> {
-        let outcome = (self.probe)(
-            &self.site.secrets.key,
-            self.cluster_name(),
-            self.identity.address,
-        )?;
+    fn require_multicast(&self, welcome: &JoinWelcome, group: Ipv4Addr) -> Result<()> {
+        let outcome = (self.probe)(&self.site.secrets.key, group, self.identity.address)?;
         log::debug!(
             "multicast probe: {} asked, {} answered",
             outcome.asked,
@@ -204,20 +205,19 @@ impl JoinClusterStep {
             return Ok(());
         }
         Err(ErrorClass::TryLater.error(format!(
-            "multicast does not pass between this node and {}: {} of {} packets to {} were answered; the cluster needs it: give the switch an \
+            "multicast does not pass between this node and {}: {} of {} packets to {group} were answered; the cluster needs it: give the switch an \
              IGMP querier, or switch IGMP snooping off for its VLAN; on a host, /sys/class/net/vmbr0/bridge/multicast_snooping must be 0 where no \
              querier is",
             welcome.master,
             outcome.answered,
-            outcome.asked,
-            cman::multicast_group(self.cluster_name())
+            outcome.asked
         )))
     }
 
     /// Continues a join that was interrupted. First waits for quorum, since the other nodes may
     /// just be starting, and then joins again.
     fn resume_join(&self, system: &System) -> Result<()> {
-        start_cman(system)?;
+        daemon::start(system)?;
         if membership_steps::wait_for_members(
             system,
             self.cluster_name(),
@@ -240,9 +240,9 @@ impl Step for JoinClusterStep {
             membership::classify(&ClusterObservation::read(&system.root), self.cluster_name());
         match state {
             MembershipState::Complete => Ok(StepFinding::done()),
-            MembershipState::Foreign(_) | MembershipState::Removed(_) => {
-                Err(membership_steps::refusal(&state, self.cluster_name()))
-            }
+            MembershipState::Foreign(_) | MembershipState::Removed(_) => Err(
+                membership_steps::refusal(&system.root, &state, self.cluster_name()),
+            ),
             _ => Ok(StepFinding::todo(format!(
                 "join the cluster {}",
                 self.cluster_name()

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::{database, durability, members, stack, stop_cman_and_withdraw_vote};
+use cias_platform::cluster::{self, database, durability, ha_fencing, members, stack};
 
 use crate::cluster::root_keys;
 
@@ -22,13 +22,13 @@ pub(crate) fn roll_back(system: &System) -> Result<()> {
     let root = &system.root;
     log::info!("the join is rolled back: this node stands alone again");
 
-    // The other nodes lower their quorum. The script complains if cman does not run, which does not
-    // matter.
-    stop_cman_and_withdraw_vote(system)?;
-    stack::stop_pmxcfs(system)?;
-    database::discard(root, OLD_DATABASE_PREFIX)?;
-
-    stack::start_pmxcfs(system)?;
+    ha_fencing::while_disarmed(system, || {
+        // This complains if the daemon does not run, which does not matter.
+        cluster::of(root).withdraw(system)?;
+        stack::stop_pmxcfs(system)?;
+        database::discard(root, OLD_DATABASE_PREFIX)?;
+        stack::start_pmxcfs(system)
+    })?;
     root_keys::restore(root)?;
     stack::restart_services(system, &stack::DATABASE_READERS)?;
 

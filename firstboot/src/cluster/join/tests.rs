@@ -2,9 +2,12 @@ use std::io::BufReader;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
+use cias_host::runner::Output;
+use cias_host::runner::fake::{FakeRunner, ProgramTable};
 use cias_host::testing::assert_fails;
+use cias_platform::Platform;
 use cias_platform::cluster::credentials;
-use cias_platform::programs::Fake;
+use cias_platform::programs::{Fake, Pve9Fake};
 
 use super::super::testing::TestNode;
 use super::*;
@@ -38,7 +41,10 @@ fn step(node: &TestNode) -> Box<dyn Step> {
 /// What the Master received from the node.
 type ReceivedMessages = Arc<Mutex<Vec<NodeMessage>>>;
 
-fn with_master(commands: Fake, answers: Vec<MasterMessage>) -> (Fake, ReceivedMessages) {
+fn with_master<T: ProgramTable>(
+    commands: FakeRunner<T>,
+    answers: Vec<MasterMessage>,
+) -> (FakeRunner<T>, ReceivedMessages) {
     let received = ReceivedMessages::default();
     let record = received.clone();
     let commands =
@@ -98,7 +104,7 @@ fn assert_joins(node: &TestNode, when: &str) {
 
 #[test]
 fn a_node_joins_wherever_the_power_fails() {
-    TestNode::assert_survives_power_cuts(step, with_welcoming_master);
+    TestNode::assert_survives_power_cuts(Platform::Pve3, step, with_welcoming_master);
 }
 
 #[test]
@@ -434,4 +440,69 @@ fn a_node_that_cannot_learn_the_masters_packages_waits_and_one_that_matches_drop
     cias_host::testing::cluster::put(&node.root().path(mismatch::MISMATCH_FILE), "{}");
     assert_joins(&node, "the next time");
     assert!(!mismatch::excludes_failover(&node.root()));
+}
+
+/// A step that would fail if it probed multicast.
+fn step_without_multicast(node: &TestNode) -> Box<dyn Step> {
+    Box::new(JoinClusterStep {
+        probe: MULTICAST_BLOCKED,
+        ..JoinClusterStep::new(&node.site, &node.identity, |_| Ok(()))
+    })
+}
+
+fn pve9_with_welcoming_master(node: &TestNode) -> Pve9Fake {
+    with_master(node.pve9_commands(), vec![welcome("DLLL-CIAS")]).0
+}
+
+#[test]
+fn proxmox_ve_9_joins_without_prompt_or_multicast_wherever_the_power_fails() {
+    TestNode::assert_survives_power_cuts(
+        Platform::Pve9,
+        step_without_multicast,
+        pve9_with_welcoming_master,
+    );
+}
+
+#[test]
+fn a_failure_of_pvecm_with_exit_code_0_is_noticed_and_quoted() {
+    let node = TestNode::on(Platform::Pve9);
+    cias_host::testing::cluster::put(&node.root().path(trust::ROOT_PRIVATE_KEY), "private");
+    let refusing = Pve9Fake::default().answers("pvecm add", |_| Output {
+        code: 0,
+        stdout: "detected the following error(s):\n* this host already contains virtual guests\n"
+            .into(),
+        stderr: "Check if node may join a cluster failed!\n".into(),
+    });
+    let (commands, received) = with_master(refusing, vec![welcome("DLLL-CIAS")]);
+
+    assert_fails(
+        node.run(step_without_multicast(&node).as_ref(), &commands),
+        ErrorClass::TryLater,
+        "it said: this host already contains virtual guests; Check if node may join a cluster \
+         failed!; `journalctl -u corosync`",
+    );
+    let told = received.lock().unwrap();
+    assert!(matches!(told[1], NodeMessage::Failed(_)), "{told:?}");
+}
+
+#[test]
+fn a_join_of_proxmox_ve_9_without_quorum_is_rolled_back_and_works_the_next_time() {
+    let node = TestNode::on(Platform::Pve9);
+    let root = node.root();
+    let join = || {
+        node.run(
+            step_without_multicast(&node).as_ref(),
+            &pve9_with_welcoming_master(&node),
+        )
+    };
+
+    node.cluster.set_others_reachable(false);
+    assert_fails(join(), ErrorClass::TryLater, "was rolled back");
+    assert_eq!(root.list_dir("/etc/corosync"), [""; 0]);
+    assert!(!root.exists("/etc/pve/corosync.conf"));
+    assert!(root.exists("/var/lib/pve-cluster/cias-before-config.db"));
+
+    node.cluster.set_others_reachable(true);
+    join().unwrap();
+    node.assert_member("the second try");
 }

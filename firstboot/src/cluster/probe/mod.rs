@@ -15,7 +15,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use cias_platform::cluster::cman::multicast_group;
 
 use self::frame::{Nonce, ProbeFrame};
 
@@ -57,8 +56,8 @@ struct MulticastSockets {
 
 impl MulticastSockets {
     /// On the interface that has the address `own`.
-    fn open(cluster: &str, own: Ipv4Addr, read_timeout: Duration) -> Result<Self> {
-        let group = SocketAddrV4::new(multicast_group(cluster), MULTICAST_PROBE_PORT);
+    fn open(group: Ipv4Addr, own: Ipv4Addr, read_timeout: Duration) -> Result<Self> {
+        let group = SocketAddrV4::new(group, MULTICAST_PROBE_PORT);
         let context = || format!("opening the multicast group {group} on the interface with {own}");
 
         // Bound to the group, the socket receives nothing else.
@@ -110,18 +109,18 @@ impl MulticastSockets {
 
 /// Probes from the interface with the address `own` whether multicast passes for `cluster`. `key`
 /// is the site's.
-pub fn probe(key: &str, cluster: &str, own: Ipv4Addr) -> Result<ProbeOutcome> {
-    probe_within(key, cluster, own, PROBE_TIMEOUT)
+pub fn probe(key: &str, group: Ipv4Addr, own: Ipv4Addr) -> Result<ProbeOutcome> {
+    probe_within(key, group, own, PROBE_TIMEOUT)
 }
 
 /// Like [`probe`], for at most `timeout`.
 pub(crate) fn probe_within(
     key: &str,
-    cluster: &str,
+    group: Ipv4Addr,
     own: Ipv4Addr,
     timeout: Duration,
 ) -> Result<ProbeOutcome> {
-    let sockets = MulticastSockets::open(cluster, own, REQUEST_INTERVAL / 4)?;
+    let sockets = MulticastSockets::open(group, own, REQUEST_INTERVAL / 4)?;
     let started = Instant::now();
     let mut asked = BTreeSet::<Nonce>::new();
     let mut answered = BTreeSet::new();
@@ -159,8 +158,8 @@ pub struct ProbeResponder {
 impl ProbeResponder {
     /// Answers for the cluster `cluster` on the interface with the address `own`; `key` is the
     /// site's.
-    pub fn start(key: &str, cluster: &str, own: Ipv4Addr) -> Result<Self> {
-        let sockets = MulticastSockets::open(cluster, own, STOP_POLL_INTERVAL)?;
+    pub fn start(key: &str, group: Ipv4Addr, own: Ipv4Addr) -> Result<Self> {
+        let sockets = MulticastSockets::open(group, own, STOP_POLL_INTERVAL)?;
         let stop = Arc::new(AtomicBool::new(false));
         let should_stop = stop.clone();
         let key = key.to_owned();

@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_machine::facts::{Nic, ServerFacts};
+use cias_platform::cluster;
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
-use cias_platform::cluster::{COROSYNC_KEY, conf};
 use cias_platform::guests::list::GuestList;
 use cias_platform::release::{self, Support};
 use cias_platform::{init, pmxcfs};
@@ -16,7 +16,10 @@ use cias_site::Site;
 use crate::state::journal::{self, JournalState};
 
 /// Files that a cluster may have left on a node (docs/facts.md 16).
-const CLUSTER_FILES: [&str; 3] = [pmxcfs::CLUSTER_CONF, conf::LOCAL_COPY, COROSYNC_KEY];
+fn cluster_files(root: &Sysroot) -> [&'static str; 3] {
+    let stack = cluster::of(root);
+    [stack.shared_conf(), stack.local_conf(), stack.key_file()]
+}
 
 /// What the preconditions are checked against.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +45,7 @@ impl ServerSurvey {
         Ok(Self {
             pve_version: facts.hardware.pve_version.clone(),
             is_pmxcfs_mounted: root.exists(pmxcfs::LOCAL_NODE_LINK),
-            cluster_files: CLUSTER_FILES
+            cluster_files: cluster_files(root)
                 .into_iter()
                 .filter(|path| root.exists(path))
                 .collect(),
@@ -203,7 +206,7 @@ mod tests {
             ),
             (
                 ServerSurvey {
-                    cluster_files: vec![CLUSTER_FILES[2]],
+                    cluster_files: vec!["/var/lib/pve-cluster/corosync.authkey"],
                     ..good()
                 },
                 "corosync.authkey: found it",

@@ -2,6 +2,8 @@
 
 mod frozen;
 
+use cias_platform::cluster::ClusterStack;
+
 use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
 use super::guests::RunningGuests;
@@ -27,7 +29,7 @@ pub(crate) struct ExaminedNode {
 type ReportingNode<'a> = (&'a ExaminedNode, &'a NodeReport);
 
 /// All findings of the doctor on the node `me`.
-pub(crate) fn findings(me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
+pub(crate) fn findings(stack: &dyn ClusterStack, me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
     let answered: Vec<ReportingNode> = nodes
         .iter()
         .filter_map(|node| Some((node, node.report.as_ref().ok()?)))
@@ -42,7 +44,7 @@ pub(crate) fn findings(me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
     if let Some(finding) = unfinished_rebuild(&answered).or_else(|| split_brain(me, &answered)) {
         all.push(finding);
     } else {
-        let of_databases: Vec<Finding> = database_findings(me, &answered, &off)
+        let of_databases: Vec<Finding> = database_findings(stack, me, &answered, &off)
             .into_iter()
             .map(|finding| withhold_unsafe_remedy(finding, &all))
             .collect();
@@ -166,7 +168,12 @@ fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Finding> {
     Some(Finding::new(FindingKind::TwoHistories, me, message).with_remedy("cias rebuild"))
 }
 
-fn database_findings(me: &str, answered: &[ReportingNode], off: &[&ClusterPeer]) -> Vec<Finding> {
+fn database_findings(
+    stack: &dyn ClusterStack,
+    me: &str,
+    answered: &[ReportingNode],
+    off: &[&ClusterPeer],
+) -> Vec<Finding> {
     let first_credible = |state| {
         answered.iter().find(|node| {
             node.1.pmxcfs == state && frozen::contradicted_by(node, answered).is_none()
@@ -179,12 +186,12 @@ fn database_findings(me: &str, answered: &[ReportingNode], off: &[&ClusterPeer])
     let findings: Vec<Finding> = answered
         .iter()
         .filter_map(|node| {
-            frozen::frozen_pmxcfs_finding(node, answered, quorate)
-                .or_else(|| database_finding(node, quorate, donor))
+            frozen::frozen_pmxcfs_finding(stack, node, answered, quorate)
+                .or_else(|| database_finding(stack, node, quorate, donor))
         })
         .collect();
     if quorate.is_none() && findings.is_empty() {
-        return missing_quorum_findings(me, answered, off);
+        return missing_quorum_findings(stack, me, answered, off);
     }
     findings
 }
@@ -192,11 +199,13 @@ fn database_findings(me: &str, answered: &[ReportingNode], off: &[&ClusterPeer])
 /// What is wrong with one node's database. `donor` is the best node to fetch a database from, which
 /// is `quorate` if any node has quorum.
 fn database_finding(
+    stack: &dyn ClusterStack,
     (node, report): &ReportingNode,
     quorate: Option<&ReportingNode>,
     donor: Option<&ReportingNode>,
 ) -> Option<Finding> {
     let finding = |kind, message: &str| Finding::new(kind, &node.peer.name, message);
+    let daemon = stack.daemon();
     let name_of = |(source, _): &ReportingNode| source.peer.name.clone();
 
     Some(match (report.pmxcfs, quorate) {
@@ -221,26 +230,33 @@ fn database_finding(
             }
         }
         (PmxcfsState::Alone, _) => {
-            let message = "it writes to its /etc/pve outside of the cluster, as after `pmxcfs -l` or without cluster.conf";
+            let message = "it writes to its /etc/pve outside of the cluster, as after `pmxcfs -l` or without the cluster's configuration";
             finding(FindingKind::ClusterConf, message).with_remedy("cias rebuild")
         }
         (_, Some(source)) if source.1.corosync_key_checksum != report.corosync_key_checksum => {
-            let message = "its corosync.authkey is not the cluster's, so that the others do not understand it";
-            finding(FindingKind::ClusterKey, message).with_fix(Fix::FetchFrom(name_of(source)))
+            let message = format!(
+                "its {} is not the cluster's, so that the others do not understand it",
+                stack.key_file()
+            );
+            finding(FindingKind::ClusterKey, &message).with_fix(Fix::FetchFrom(name_of(source)))
         }
         (_, Some(source)) => {
-            let message = "its /etc/pve is read-only and falls behind: cman does not run there, or does not reach the others";
-            finding(FindingKind::PmxcfsBehind, message).with_fix(Fix::FetchFrom(name_of(source)))
+            let message = format!(
+                "its /etc/pve is read-only and falls behind: {daemon} does not run there, or does not reach the others"
+            );
+            finding(FindingKind::PmxcfsBehind, &message).with_fix(Fix::FetchFrom(name_of(source)))
         }
         (PmxcfsState::Unconnected, None) => {
-            let message = "no quorum: cman does not run there, so that its vote is missing";
-            finding(FindingKind::NoQuorum, message).with_fix(Fix::Restart)
+            let message =
+                format!("no quorum: {daemon} does not run there, so that its vote is missing");
+            finding(FindingKind::NoQuorum, &message).with_fix(Fix::Restart)
         }
     })
 }
 
 /// Why there is no quorum, although no node that has answered has a fault.
 fn missing_quorum_findings(
+    stack: &dyn ClusterStack,
     me: &str,
     answered: &[ReportingNode],
     off: &[&ClusterPeer],
@@ -253,8 +269,11 @@ fn missing_quorum_findings(
         )
     };
     if off.is_empty() {
-        let why = "all nodes live, and their cman do not find each other; if multicast passes, create the cluster again";
-        return vec![finding(why).with_remedy("cias rebuild")];
+        let why = format!(
+            "all nodes live, and their {} do not find each other; if the network passes their packets, create the cluster again",
+            stack.daemon()
+        );
+        return vec![finding(&why).with_remedy("cias rebuild")];
     }
 
     let nodes_vote = answered
@@ -267,7 +286,7 @@ fn missing_quorum_findings(
         let remedy = if nodes_vote {
             format!("cias dead {name}")
         } else {
-            "pvecm expected 1".to_owned()
+            format!("pvecm expected {}", answered.len())
         };
         findings.push(finding(&why).with_remedy(remedy));
     }
@@ -353,7 +372,7 @@ mod tests {
                 ]
                 .into_iter()
                 .find_map(|(word, reason)| has(word).then_some(reason)),
-                has_cman_ended: has("no-cman"),
+                has_corosync_ended: has("no-cman"),
                 online: online.chars().map(String::from).collect(),
                 corosync_key_checksum: has("other-key").to_string(),
                 is_master: has("master"),
@@ -395,7 +414,8 @@ mod tests {
             .zip(nodes.split(", "))
             .map(node_from_keywords)
             .collect();
-        findings("a", &examined)
+        let stack = cias_platform::cluster::of_platform(cias_platform::Platform::Pve3);
+        findings(stack, "a", &examined)
     }
 
     /// The node, kind and remedy of each finding.

@@ -6,11 +6,10 @@ use anyhow::Result;
 use cias_election::founder::ledger::LedgerState;
 use cias_host::runner::Command;
 use cias_host::system::System;
-use cias_platform::cluster::conf::LOCAL_COPY;
-use cias_platform::cluster::{conf, credentials};
+use cias_platform::cluster::{self, conf, credentials, ha_fencing};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{BACKUP_PROGRAM, config};
-use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, CLUSTER_CONF};
+use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK};
 
 use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
@@ -19,8 +18,9 @@ use crate::cluster::enrol::keys;
 use crate::cluster::ledger_store;
 use crate::cluster::peers::NodeSshKeys;
 
-pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 6] = [
-    ("cluster.conf", check_cluster_conf),
+pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 7] = [
+    ("the cluster's configuration", check_cluster_conf),
+    ("the HA manager", check_ha_is_armed),
     ("keys and certificates", check_credentials),
     ("the backups' schedule", check_backup_schedule),
     ("the guests' locks", check_stale_locks),
@@ -36,18 +36,22 @@ pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 6] = [
 
 fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
+    let stack = cluster::of(root);
+    let shared_conf = stack.shared_conf();
+    let local_conf = stack.local_conf();
     let mut findings = Vec::new();
-    if !root.exists(CLUSTER_CONF) {
+    if !root.exists(shared_conf) {
         findings.push(
             node.finding(
                 FindingKind::ClusterConf,
-                format!("{CLUSTER_CONF} is missing: after a boot each node would stand alone"),
+                format!("{shared_conf} is missing: after a boot each node would stand alone"),
             )
             .with_fix(Fix::ClusterConf),
         );
-    } else if root.read_trimmed(CLUSTER_CONF) != root.read_trimmed(LOCAL_COPY) {
+    } else if root.read_trimmed(shared_conf) != root.read_trimmed(local_conf) {
         let message = format!(
-            "{LOCAL_COPY} is missing or differs from {CLUSTER_CONF}: after a boot cman would not find the cluster"
+            "{local_conf} is missing or differs from {shared_conf}: after a boot {} would not find the cluster",
+            stack.daemon()
         );
         findings.push(
             node.finding(FindingKind::ClusterConf, message)
@@ -57,15 +61,15 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
 
     let ledger = ledger_store::read(root)?;
     let names = conf::configured_nodes(root);
-    // Every node would find the same, so only the Master compares the ledger with cluster.conf.
-    if !node.is_master || !root.exists(CLUSTER_CONF) {
+    // Every node would find the same, so only the Master compares the ledger with the list.
+    if !node.is_master || !root.exists(shared_conf) {
         return Ok(findings);
     }
     for entry in ledger.entries() {
         let name = &entry.identity.name;
         let message = match (entry.state, names.contains(name)) {
             (LedgerState::Offered, true) => {
-                "has a vote in cluster.conf, and its join is not complete: it goes on by itself once it is on; if it is gone, remove it"
+                "has a vote in the cluster, and its join is not complete: it goes on by itself once it is on; if it is gone, remove it"
             }
             (LedgerState::Member, false) | (LedgerState::Retired, true) => "is half removed",
             _ => continue,
@@ -76,6 +80,21 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
         );
     }
     Ok(findings)
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
+fn check_ha_is_armed(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let Some(command) = ha_fencing::disarmed_by(&system.root) else {
+        return Ok(Vec::new());
+    };
+    let message = format!(
+        "`{command}` has disarmed its HA manager, which restarts no guests: let that command finish, or run it again; \
+         use the remedy only if you have given it up"
+    );
+    Ok(vec![
+        node.finding(FindingKind::NoMaster, message)
+            .with_remedy(ha_fencing::arm_advice()),
+    ])
 }
 
 /// Whether this cluster's CA has not signed the certificate. The consoles of guests then fail.

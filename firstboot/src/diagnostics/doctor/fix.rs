@@ -5,11 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::System;
-use cias_platform::cluster::conf::LOCAL_COPY;
-use cias_platform::cluster::{cman, conf_recovery, credentials, pvecm, stack};
+use cias_platform::cluster::{self, conf_recovery, credentials, daemon, pvecm, stack};
 use cias_platform::guests::commands;
 use cias_platform::pmxcfs;
-use cias_platform::pmxcfs::{BACKUP_SCHEDULE, CLUSTER_CONF};
+use cias_platform::pmxcfs::BACKUP_SCHEDULE;
 use cias_site::Site;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
@@ -24,7 +23,8 @@ use crate::state::journal;
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Fix {
     Restart,
-    StartCman,
+    #[serde(rename = "start-cman")]
+    StartCorosync,
     RestartOrFetchFrom(String),
     FetchFrom(String),
     ClusterConf,
@@ -38,11 +38,11 @@ pub(super) enum Fix {
 impl Fix {
     pub(crate) fn describe(&self) -> String {
         match self {
-            Self::Restart => "restart pmxcfs and cman".to_owned(),
-            Self::StartCman => "start cman".to_owned(),
+            Self::Restart => "restart the cluster stack".to_owned(),
+            Self::StartCorosync => "start the cluster stack".to_owned(),
             Self::RestartOrFetchFrom(node) => {
                 format!(
-                    "restart pmxcfs and cman; if that fails, {}",
+                    "restart the cluster stack; if that fails, {}",
                     Self::FetchFrom(node.clone()).describe()
                 )
             }
@@ -52,7 +52,9 @@ impl Fix {
                     database::SAVED_DIR
                 )
             }
-            Self::ClusterConf => "put cluster.conf back from its other copy".to_owned(),
+            Self::ClusterConf => {
+                "put the cluster's configuration back from its other copy".to_owned()
+            }
             Self::Credentials => "make and publish what is missing".to_owned(),
             Self::Cron => "make comments of the wrong lines, and end the last one".to_owned(),
             Self::Unlock(id) => format!("unlock guest {id}"),
@@ -65,12 +67,14 @@ impl Fix {
 
     pub(crate) fn apply(&self, system: &System, site: &Site) -> Result<()> {
         let root = &system.root;
+        let shared_conf = cluster::of(root).shared_conf();
+        let local_conf = cluster::of(root).local_conf();
         match self {
             Self::Restart => database::restart_stack(system)
                 .context("if its database is damaged: `cias rebuild`"),
-            Self::StartCman => {
+            Self::StartCorosync => {
                 let _lock = database::lock_journal(system)?;
-                cman::start_and_wait(system)
+                daemon::start_and_wait(system)
             }
             Self::RestartOrFetchFrom(node) => database::restart_stack(system).or_else(|error| {
                 log::info!("the restart failed, so the database of {node} is fetched: {error:#}");
@@ -80,14 +84,14 @@ impl Fix {
             Self::ClusterConf if conf_recovery::is_conf_missing(root) => {
                 conf_recovery::restore_conf_with_quorum(system)
             }
-            Self::ClusterConf if root.exists(CLUSTER_CONF) => files::write(
-                &root.path(LOCAL_COPY),
-                files::encode_lossless(&root.read_text(CLUSTER_CONF)?),
+            Self::ClusterConf if root.exists(shared_conf) => files::write(
+                &root.path(local_conf),
+                files::encode_lossless(&root.read_text(shared_conf)?),
                 0o640,
             ),
             Self::ClusterConf => pmxcfs::write_shared(
-                &root.path(CLUSTER_CONF),
-                files::encode_lossless(&root.read_text(LOCAL_COPY)?),
+                &root.path(shared_conf),
+                files::encode_lossless(&root.read_text(local_conf)?),
             ),
             Self::Credentials => {
                 let certificate = pmxcfs::node_tls_certificate(&journal::read_identity(root)?.name);

@@ -179,8 +179,9 @@ fn examine_at_pace(
     let started_at_ms = readings::monotonic_ms();
 
     let mut responder = None;
-    if tests_multicast {
-        match ProbeResponder::start(&site.secrets.key, &site.site.cluster_name, me.address) {
+    let stack = cias_platform::cluster::of(root);
+    if tests_multicast && let Some(group) = stack.multicast_group(&site.site.cluster_name) {
+        match ProbeResponder::start(&site.secrets.key, group, me.address) {
             Ok(started) => responder = Some(started),
             Err(error) => log::debug!("multicast is not tested: {error:#}"),
         }
@@ -195,7 +196,7 @@ fn examine_at_pace(
     });
 
     let mut findings = guests::running_twice(&nodes, |kind, id| guests::owner(root, kind, id));
-    findings.extend(compare::findings(&me.name, &nodes));
+    findings.extend(compare::findings(stack, &me.name, &nodes));
     findings.extend(
         failover::members_without_vote(root)
             .into_iter()

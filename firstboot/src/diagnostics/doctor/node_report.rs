@@ -10,7 +10,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{hosts, interfaces, logging, mounts, parallel};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{COROSYNC_KEY, cman, liveness};
+use cias_platform::cluster::{self, daemon, liveness};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::LEDGER_DIR;
 use cias_platform::programs::quiet_runner;
@@ -69,7 +69,7 @@ pub(crate) enum PmxcfsState {
     Empty,
     /// pmxcfs has the cluster's files, and accepts writes outside of any cluster.
     Alone,
-    /// pmxcfs accepts no writes, because it does not reach cman or the other nodes' pmxcfs.
+    /// pmxcfs accepts no writes, because it does not reach corosync or the other nodes' pmxcfs.
     Unconnected,
     /// pmxcfs is read-only for lack of votes.
     Outvoted,
@@ -87,9 +87,9 @@ pub(crate) struct NodeReport {
     /// that.
     #[serde(default)]
     pub(crate) false_quorum: Option<NotLive>,
-    /// cman has ended while pmxcfs kept running.
-    #[serde(default)]
-    pub(crate) has_cman_ended: bool,
+    /// corosync has ended while pmxcfs kept running.
+    #[serde(default, rename = "has_cman_ended")]
+    pub(crate) has_corosync_ended: bool,
     /// The nodes that pmxcfs has contact with, or had when it froze.
     pub(crate) online: Vec<String>,
     #[serde(rename = "key")]
@@ -212,9 +212,9 @@ impl NodeReport {
             } else {
                 None
             };
-        let has_cman_ended = members.is_some() && cman::has_exited(root);
+        let has_corosync_ended = members.is_some() && daemon::has_exited(root);
         let (pmxcfs, false_quorum) = match &members {
-            Some(members) => pmxcfs_state(system, members, has_cman_ended, pace),
+            Some(members) => pmxcfs_state(system, members, has_corosync_ended, pace),
             None => (PmxcfsState::Down, None),
         };
         if pmxcfs == PmxcfsState::Quorate {
@@ -225,7 +225,8 @@ impl NodeReport {
             .into_iter()
             .flat_map(|check| check.finish(&node, deadline))
             .collect();
-        let corosync_key = std::fs::read(root.path(COROSYNC_KEY)).unwrap_or_default();
+        let corosync_key =
+            std::fs::read(root.path(cluster::of(root).key_file())).unwrap_or_default();
         let hears_master = if is_voting(root) {
             Some(ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some()))
         } else {
@@ -241,7 +242,7 @@ impl NodeReport {
             guests: Some(guests),
             pmxcfs,
             false_quorum,
-            has_cman_ended,
+            has_corosync_ended,
             is_master,
         })
     }
@@ -251,7 +252,7 @@ impl NodeReport {
 fn pmxcfs_state(
     system: &System,
     members: &Members,
-    has_cman_ended: bool,
+    has_corosync_ended: bool,
     pace: Pace,
 ) -> (PmxcfsState, Option<NotLive>) {
     if !system.root.exists(LEDGER_DIR) {
@@ -267,7 +268,7 @@ fn pmxcfs_state(
 
     match liveness::prove_without_hanging(system, pace.response_timeout()) {
         Ok(()) => (PmxcfsState::Quorate, None),
-        Err(NotLive::ReadOnly) if has_cman_ended => (PmxcfsState::Unconnected, None),
+        Err(NotLive::ReadOnly) if has_corosync_ended => (PmxcfsState::Unconnected, None),
         Err(NotLive::ReadOnly) => (PmxcfsState::Outvoted, None),
         Err(reason) => (PmxcfsState::Unconnected, Some(reason)),
     }
@@ -323,11 +324,14 @@ fn check_host_name(system: &System, node: &CheckContext) -> Result<Vec<Finding>>
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 fn check_multicast(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
-    let cluster = &node.site.site.cluster_name;
+    let Some(group) = cluster::of(&system.root).multicast_group(&node.site.site.cluster_name)
+    else {
+        return Ok(Vec::new());
+    };
     // The probe's port is taken while this node enrols another one, or runs a doctor itself.
     let Ok(outcome) = probe::probe_within(
         &node.site.secrets.key,
-        cluster,
+        group,
         node.identity.address,
         node.pace.response_timeout(),
     ) else {
@@ -338,8 +342,7 @@ fn check_multicast(system: &System, node: &CheckContext) -> Result<Vec<Finding>>
     }
 
     let message = format!(
-        "multicast to {} does not pass between it and the node that asks, without which it drops out of the cluster: give the switch an IGMP querier, or switch its IGMP snooping off",
-        cman::multicast_group(cluster)
+        "multicast to {group} does not pass between it and the node that asks, without which it drops out of the cluster: give the switch an IGMP querier, or switch its IGMP snooping off"
     );
     let mut finding = node.finding(FindingKind::Multicast, message);
     // A bridge that snoops also forgets the group if the network has no IGMP querier.

@@ -11,8 +11,8 @@ use anyhow::{Context, Result, ensure};
 use cias_election::master::fencing_policy::automatic_restore_delay;
 use cias_election::master::message::Term;
 use cias_host::system::Sysroot;
-use cias_platform::cluster::conf;
 use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{conf, votes};
 use cias_platform::fencing;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, config};
@@ -92,7 +92,7 @@ impl GuestTakeover {
                     "guests: the quorum is lowered, because the lost nodes cannot have one: {:?}",
                     lost_nodes.keys()
                 );
-                lone_quorum::expect_one_vote(system.runner)
+                votes::accept_present(system)
             });
         }
         manager.quorate_members()?;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use cias_host::{files, parallel};
-use cias_platform::cluster::{durability, pvecm};
+use cias_platform::cluster::{durability, pvecm, votes};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +17,8 @@ use self::merge::MergedFiles;
 use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, NodeHoldings};
+use crate::cluster::database;
 use crate::cluster::peers::{self, ClusterPeer};
-use crate::cluster::{database, lone_quorum};
 use crate::master::elector::view::ElectorView;
 use crate::notify::event;
 
@@ -225,7 +225,7 @@ fn comma_separated_names(peers: &[ClusterPeer]) -> String {
 /// joining, leaves a vote that is missing.
 fn regain_quorum(local_node: &LocalNode) -> Result<()> {
     if local_node.proven_quorum().is_none() {
-        lone_quorum::expect_one_vote(local_node.system.runner)?;
+        votes::accept_present(local_node.system)?;
     }
     local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
     Ok(())

@@ -9,7 +9,7 @@ use cias_host::{files, mounts};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
-use cias_platform::cluster::{COROSYNC_KEY, durability, liveness, pvecm, stack};
+use cias_platform::cluster::{self, durability, liveness, pvecm, stack};
 use cias_platform::pmxcfs;
 
 use crate::cluster::database;
@@ -142,7 +142,9 @@ pub(crate) fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> 
 
     if has_joined().is_none() {
         let needs_empty_database = is_cluster_configured(local_node.root)
-            || local_node.root.exists(COROSYNC_KEY)
+            || local_node
+                .root
+                .exists(cluster::of(local_node.root).key_file())
             || !local_node.root.exists(pmxcfs::LOCAL_NODE_LINK);
         if needs_empty_database {
             dissolve(local_node, &founder.name)?;
@@ -167,7 +169,7 @@ pub(crate) fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> 
 
         let output = pvecm::attempt(
             local_node.system.runner,
-            &pvecm::join(founder.address).timeout(PVECM_ADD_TIMEOUT),
+            &pvecm::join(local_node.root, founder.address).timeout(PVECM_ADD_TIMEOUT),
         )?;
         local_node.wait_for(
             &format!("the join ({output})"),

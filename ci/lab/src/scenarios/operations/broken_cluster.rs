@@ -1,7 +1,7 @@
 //! Clusters whose `/etc/pve` is broken, or that have lost nodes at a bad moment.
 
 use anyhow::{Result, ensure};
-use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
+use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
 
 use super::findings::{apply_remedy, wait_for_finding};
 use super::{assert_runs_on, start_guest};
@@ -135,7 +135,7 @@ const KILL_COROSYNC: &str = "kill -KILL $(cat /run/corosync.pid)";
 
 /// When cman ends, pmxcfs keeps its last state. Nothing may act on that state.
 pub(crate) fn cman_dead(rack: &mut Rack) -> Result<()> {
-    rack.wait_on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
+    rack.wait_on_each(&format!("touch {KEEP_STOPPED_MARKER}"))?;
     frozen_master_spares_a_guest_that_it_does_not_know(rack)?;
     fix_spares_the_only_live_database(rack)?;
     rebuild_ignores_a_frozen_database(rack)
@@ -173,9 +173,7 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
         "grep 'takes no writes' /run/cias/steward.json || ! pgrep -r T -f ^guest-120/kvm",
     )?;
 
-    rack.servers[0].run(&format!(
-        "{IS_PMXCFS_FROZEN} && rm {KEEP_CMAN_STOPPED_MARKER}"
-    ))?;
+    rack.servers[0].run(&format!("{IS_PMXCFS_FROZEN} && rm {KEEP_STOPPED_MARKER}"))?;
     rack.wait_for_mail(&["cman had ended, and was started again"])?;
     assert_runs_on(rack, 120, 1)?;
     ensure!(guest_pid()? == before, "guest 120 did not run on");

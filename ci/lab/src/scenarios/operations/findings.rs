@@ -1,7 +1,7 @@
 //! Each finding of the doctor, and its remedy.
 
 use anyhow::{Context, Result, ensure};
-use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
+use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
 use serde::Deserialize;
 
 use super::start_guest;
@@ -204,7 +204,7 @@ pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
     rack.wait_for_mail(&["NO BACKUP RUNS", "cias doctor --fix"])?;
 
     // The agent must not restart a stopped cman before the doctor has found it.
-    rack.wait_on_each(&format!("touch {KEEP_CMAN_STOPPED_MARKER}"))?;
+    rack.wait_on_each(&format!("touch {KEEP_STOPPED_MARKER}"))?;
     for (kind, index, fault) in FAULTS {
         rack.servers[*index].run(fault)?;
         apply_remedy(rack, 0, kind, "").context(*fault)?;

@@ -1,70 +1,97 @@
-//! `/etc/pve/cluster.conf`: the cluster's name, its nodes, and the guests that rgmanager starts.
+//! The cluster's configuration, in either stack's format: its name, its nodes and their votes.
 
 use std::collections::BTreeSet;
 
 use cias_host::system::Sysroot;
 
-use crate::pmxcfs::CLUSTER_CONF;
+/// What to do about a QDevice after a node has joined or left.
+pub const QDEVICE_REMEDY: &str = "run `pvecm qdevice remove`, and `pvecm qdevice setup ADDRESS` \
+                                  again if the number of nodes is even";
 
-/// This node's copy outside pmxcfs, which is what cman reads.
-pub const LOCAL_COPY: &str = "/etc/cluster/cluster.conf";
+/// What CIAS reads from the configuration. All is empty without a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterConf {
+    pub name: String,
+    /// All nodes, online or not.
+    pub nodes: Vec<ConfiguredNode>,
+    /// The votes of a QDevice, a voter outside the cluster.
+    pub qdevice_votes: u32,
+    /// The guests that rgmanager starts.
+    pub rgmanager_guests: BTreeSet<u32>,
+    /// For messages: an example of what an administrator has added, and `pvecm create` would not
+    /// write.
+    pub custom_setting: Option<&'static str>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfiguredNode {
+    pub name: String,
+    pub votes: u32,
+}
+
+impl ClusterConf {
+    pub fn node_names(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.name.clone()).collect()
+    }
+
+    /// The votes that the cluster expects, with those of a QDevice.
+    pub fn total_votes(&self) -> u32 {
+        self.votes_of(|_| true) + self.qdevice_votes
+    }
+
+    /// Whether the nodes for which `is_among` holds could have quorum by themselves, if a QDevice
+    /// took their side.
+    pub fn could_have_quorum(&self, is_among: impl Fn(&str) -> bool) -> bool {
+        let votes = self.votes_of(is_among);
+        votes > 0 && self.is_majority(votes + self.qdevice_votes)
+    }
+
+    /// Whether those nodes have quorum even if a QDevice does not answer.
+    pub fn is_sure_of_quorum(&self, is_among: impl Fn(&str) -> bool) -> bool {
+        self.is_majority(self.votes_of(is_among))
+    }
+
+    fn votes_of(&self, is_among: impl Fn(&str) -> bool) -> u32 {
+        let among = self.nodes.iter().filter(|node| is_among(&node.name));
+        among.map(|node| node.votes).sum()
+    }
+
+    fn is_majority(&self, votes: u32) -> bool {
+        votes > self.total_votes() / 2
+    }
+}
+
+/// The configuration on pmxcfs.
+pub fn read_shared(root: &Sysroot) -> ClusterConf {
+    read(root, super::of(root).shared_conf())
+}
+
+/// This node's copy outside pmxcfs.
+pub fn read_local(root: &Sysroot) -> ClusterConf {
+    read(root, super::of(root).local_conf())
+}
+
+pub(super) fn read(root: &Sysroot, path: &str) -> ClusterConf {
+    super::of(root).parse_conf(&root.read_trimmed(path).unwrap_or_default())
+}
+
+/// The name of the cluster that this node is configured for, which is empty if the file is damaged.
+pub fn configured_name(root: &Sysroot) -> Option<String> {
+    let stack = super::of(root);
+    let path = [stack.shared_conf(), stack.local_conf()]
+        .into_iter()
+        .find(|path| root.exists(path))?;
+    Some(read(root, path).name)
+}
 
 /// The names of all nodes of the cluster, online or not; none without a cluster.
 pub fn configured_nodes(root: &Sysroot) -> Vec<String> {
-    parse_node_names(&root.read_trimmed(CLUSTER_CONF).unwrap_or_default())
-}
-
-/// As [`configured_nodes`], but from [`LOCAL_COPY`].
-pub fn nodes_in_local_copy(root: &Sysroot) -> Vec<String> {
-    parse_node_names(&root.read_trimmed(LOCAL_COPY).unwrap_or_default())
+    read_shared(root).node_names()
 }
 
 /// The guests that rgmanager starts.
 pub fn rgmanager_guests(root: &Sysroot) -> BTreeSet<u32> {
-    let text = root.read_trimmed(CLUSTER_CONF).unwrap_or_default();
-    elements(&text, "pvevm")
-        .filter_map(|element| attribute_value(element, "vmid")?.parse().ok())
-        .collect()
-}
-
-/// The name of the cluster; empty if there is none.
-pub fn parse_cluster_name(text: &str) -> String {
-    elements(text, "cluster")
-        .find_map(|element| attribute_value(element, "name"))
-        .unwrap_or_default()
-        .to_owned()
-}
-
-/// The `name` of each `clusternode` element.
-pub(crate) fn parse_node_names(text: &str) -> Vec<String> {
-    elements(text, "clusternode")
-        .filter_map(|element| attribute_value(element, "name"))
-        .map(ToOwned::to_owned)
-        .collect()
-}
-
-/// The XML elements with this name. A truncated file yields those before the cut.
-fn elements<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
-    text.split('<').filter_map(move |rest| {
-        let element = rest.strip_prefix(name)?.split('>').next()?;
-        element.starts_with(char::is_whitespace).then_some(element)
-    })
-}
-
-/// The value of an attribute, in quotes of either kind.
-fn attribute_value<'a>(element: &'a str, key: &str) -> Option<&'a str> {
-    element.match_indices(key).find_map(|(start, _)| {
-        let rest = element[start + key.len()..].strip_prefix('=')?;
-        let quote = rest
-            .chars()
-            .next()
-            .filter(|quote| ['"', '\''].contains(quote))?;
-        let is_whole_key = element[..start].ends_with(char::is_whitespace);
-        if !is_whole_key {
-            return None;
-        }
-        rest[1..].split(quote).next()
-    })
+    read_shared(root).rgmanager_guests
 }
 
 #[cfg(test)]
@@ -72,20 +99,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_names_of_nodes_count() {
-        let text = r#"<?xml version="1.0"?>
-<cluster name="DLLL-CIAS" config_version="3">
-  <cman keyfile="/var/lib/pve-cluster/corosync.authkey"/>
-  <clusternodes>
-  <clusternode name="pve1" votes="1" nodeid="1"/>
-  <clusternode votes="1" nodeid="2" name="pve2"><fence><method name="other"/></fence></clusternode></clusternodes>
-</cluster>
-"#;
-        assert_eq!(parse_node_names(text), ["pve1", "pve2"]);
-        assert_eq!(parse_cluster_name(text), "DLLL-CIAS");
-        assert_eq!(
-            (parse_node_names(""), parse_cluster_name("")),
-            (vec![], String::new())
-        );
+    fn a_qdevice_counts_in_the_total_and_for_the_side_that_it_may_take() {
+        // Nodes, votes of the QDevice, the side; then the total, could have quorum, is sure of it.
+        for (nodes, qdevice_votes, side, wanted) in [
+            ("ab", 0, "a", (2, false, false)),
+            ("ab", 1, "a", (3, true, false)),
+            ("ab", 1, "ab", (3, true, true)),
+            ("a", 1, "", (2, false, false)),
+            ("abc", 0, "ab", (3, true, true)),
+            ("abcd", 0, "ab", (4, false, false)),
+            ("abcd", 1, "ab", (5, true, false)),
+            ("abcd", 1, "a", (5, false, false)),
+            ("abc", 2, "a", (5, true, false)),
+        ] {
+            let node = |name: char| ConfiguredNode {
+                name: name.into(),
+                votes: 1,
+            };
+            let conf = ClusterConf {
+                nodes: nodes.chars().map(node).collect(),
+                qdevice_votes,
+                ..ClusterConf::default()
+            };
+            let is_among = |name: &str| side.contains(name);
+
+            let found = (
+                conf.total_votes(),
+                conf.could_have_quorum(is_among),
+                conf.is_sure_of_quorum(is_among),
+            );
+            assert_eq!(found, wanted, "{nodes} {qdevice_votes} {side}");
+        }
     }
 }

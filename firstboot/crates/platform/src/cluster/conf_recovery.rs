@@ -1,9 +1,9 @@
-//! Recovers from an interrupted edit of `/etc/pve/cluster.conf`.
+//! Recovers from an interrupted edit of the cluster's configuration.
 //!
-//! `pvecm` adds and removes nodes with `ccs_tool`, which renames the old file away and then the new
-//! one into its place. If that is interrupted in between, there is no such file. A node that boots
-//! then has a cluster file system of its own, writable without quorum, and no cluster
-//! (docs/facts.md 16).
+//! On Proxmox VE 3.2, `pvecm` adds and removes nodes with `ccs_tool`, which renames the old file
+//! away and then the new one into its place. If that is interrupted in between, there is no such
+//! file. A node that boots then has a cluster file system of its own, writable without quorum, and
+//! no cluster (docs/facts.md 16).
 
 use std::time::Duration;
 
@@ -13,19 +13,24 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 
-use super::conf::{self, LOCAL_COPY};
 use super::members::Members;
-use super::stack;
-use crate::pmxcfs::{self, CLUSTER_CONF, CLUSTER_CONF_OLD, CLUSTER_CONF_TMP};
+use super::{conf, stack};
+use crate::{init, pmxcfs};
 
 /// How long to wait for an edit that is still under way, which takes much less.
 pub const EDIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Is `cluster.conf` missing, while the leftovers of an edit exist?
+/// Is the shared configuration missing, while the leftovers of an edit exist?
 pub fn is_conf_missing(root: &Sysroot) -> bool {
     pmxcfs::is_mounted(root)
-        && !root.exists(CLUSTER_CONF)
-        && (root.exists(CLUSTER_CONF_OLD) || root.exists(CLUSTER_CONF_TMP))
+        && !root.exists(super::of(root).shared_conf())
+        && !edit_leftovers(root).is_empty()
+}
+
+fn edit_leftovers(root: &Sysroot) -> Vec<&'static str> {
+    let mut leftovers = super::of(root).interrupted_edit_files().to_vec();
+    leftovers.retain(|path| root.exists(path));
+    leftovers
 }
 
 /// In a cluster with quorum: restores the file from this node's copy, before a node boots without
@@ -37,11 +42,26 @@ pub fn restore_conf_with_quorum(system: &System) -> Result<()> {
         return Ok(());
     }
 
-    let text = root.read_text(LOCAL_COPY)?;
-    require_this_node(root, &text)?;
-    pmxcfs::write_shared(&root.path(CLUSTER_CONF), files::encode_lossless(&text))?;
+    let shared = super::of(root).shared_conf();
+    let local = super::of(root).local_conf();
+    let text = root.read_text(local)?;
+
+    // A copy without this node would take it out of the cluster.
+    let name = Members::read(root)?.unwrap_or_default().own_name;
+    if !super::of(root)
+        .parse_conf(&text)
+        .node_names()
+        .contains(&name)
+    {
+        return Err(ErrorClass::Refused.error(format!(
+            "{local}: found no node {name}, wanted the cluster's list of nodes, from which {shared} could be put back: `pvecm nodes` shows who is in the \
+             cluster, and a person rewrites the file"
+        )));
+    }
+
+    pmxcfs::write_shared(&root.path(shared), files::encode_lossless(&text))?;
     log::warn!(
-        "{CLUSTER_CONF} was missing, because a `pvecm addnode` or `pvecm delnode` was cut off, and is there again as it was before: repeat that \
+        "{shared} was missing, because a `pvecm addnode` or `pvecm delnode` was cut off, and is there again as it was before: repeat that \
          command; a node that joins does so itself"
     );
     Ok(())
@@ -52,41 +72,31 @@ pub fn restore_conf_with_quorum(system: &System) -> Result<()> {
 /// they meet.
 pub fn restore_conf_on_lone_node(system: &System) -> Result<()> {
     let root = &system.root;
+    let shared = super::of(root).shared_conf();
+    let local = super::of(root).local_conf();
+    let leftovers = edit_leftovers(root);
     let name = Members::read(root)?.unwrap_or_default().own_name;
-    let lists_only_this_node = |path: &&str| {
-        conf::parse_node_names(&root.read_trimmed(path).unwrap_or_default()) == [name.as_str()]
-    };
-    let Some(source) = [LOCAL_COPY, CLUSTER_CONF_OLD, CLUSTER_CONF_TMP]
-        .into_iter()
-        .find(lists_only_this_node)
-    else {
+
+    let source = std::iter::once(&local)
+        .chain(&leftovers)
+        .find(|path| conf::read(root, path).node_names() == [name.as_str()]);
+    let Some(source) = source else {
         return Err(ErrorClass::Refused.error(format!(
-            "{CLUSTER_CONF}: found none beside {}, wanted the cluster's list of nodes: `pvecm addnode` or `pvecm delnode` was cut off, and this node stands \
+            "{shared}: found none beside {}, wanted the cluster's list of nodes: `pvecm addnode` or `pvecm delnode` was cut off, and this node stands \
              alone with files that may be older than the others'; if `pvecm status` on another node shows quorum, stop pve-cluster here, remove \
-             /var/lib/pve-cluster/config.db*, and start it again, which takes over the others' files; if none does, run `cp {LOCAL_COPY} {CLUSTER_CONF}` and \
-             `service pve-cluster restart` on the Master, then on each other node",
-            if root.exists(CLUSTER_CONF_OLD) { CLUSTER_CONF_OLD } else { CLUSTER_CONF_TMP }
+             /var/lib/pve-cluster/config.db*, and start it again, which takes over the others' files; if none does, run `cp {local} {shared}` and \
+             {} on the Master, then on each other node",
+            leftovers.first().unwrap_or(&local),
+            init::command_advice(root, stack::PMXCFS_SERVICE, "restart")
         )));
     };
 
     log::info!(
-        "{CLUSTER_CONF} is missing, because an edit of it was cut off, and is put back from {source}"
+        "{shared} is missing, because an edit of it was cut off, and is put back from {source}"
     );
     pmxcfs::write_shared(
-        &root.path(CLUSTER_CONF),
+        &root.path(shared),
         files::encode_lossless(&root.read_text(source)?),
     )?;
     stack::restart_pmxcfs(system)
-}
-
-/// A copy without this node would take it out of the cluster.
-fn require_this_node(root: &Sysroot, text: &str) -> Result<()> {
-    let name = Members::read(root)?.unwrap_or_default().own_name;
-    if conf::parse_node_names(text).contains(&name) {
-        return Ok(());
-    }
-    Err(ErrorClass::Refused.error(format!(
-        "{LOCAL_COPY}: found no node {name}, wanted the cluster's list of nodes, from which {CLUSTER_CONF} could be put back: `pvecm nodes` shows who is in the \
-         cluster, and a person rewrites the file"
-    )))
 }

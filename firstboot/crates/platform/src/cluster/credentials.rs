@@ -1,10 +1,11 @@
 //! What `pvecm` creates for a node once its cluster has quorum: the certificate of its web
-//! interface, its host key in the list that all nodes share, and the link through which ssh reads
-//! that list.
+//! interface, its host key where the other nodes look for it, and on Proxmox VE 3.2 the link
+//! through which ssh reads those keys.
 //!
 //! A `pvecm add` that was interrupted before this leaves a member whose web interface does not work
 //! and that no other node can reach by ssh. Proxmox's own scripts do not repair all of that
-//! (docs/facts.md 16). No exit code shows it, so the files are checked.
+//! (docs/facts.md 16). On Proxmox VE 9, even `pvecm create` leaves the host key out
+//! (docs/facts-pve-9.md 6.2). No exit code shows it, so the files are checked.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -18,9 +19,6 @@ use cias_host::system::{Sysroot, System};
 use super::members::Members;
 use super::{pvecm, stack};
 use crate::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, KNOWN_HOSTS};
-
-/// Where ssh looks for the host keys that all nodes know: a link to [`KNOWN_HOSTS`].
-pub const KNOWN_HOSTS_LINK: &str = "/etc/ssh/ssh_known_hosts";
 
 /// How long `pvecm updatecerts` may take.
 const UPDATECERTS_TIMEOUT: Duration = Duration::from_mins(3);
@@ -43,7 +41,8 @@ pub fn find_missing(root: &Sysroot) -> Result<Vec<String>> {
         }
     }
 
-    let known = read_or_empty(root, KNOWN_HOSTS)?;
+    let known_hosts = super::of(root).known_hosts_file(&name);
+    let known = read_or_empty(root, &known_hosts)?;
     let is_known = |own: &String| {
         known
             .lines()
@@ -51,13 +50,14 @@ pub fn find_missing(root: &Sysroot) -> Result<Vec<String>> {
             .any(|key| key.material == own)
     };
     if !own_host_keys(root).iter().any(is_known) {
-        missing.push(KNOWN_HOSTS.to_owned());
+        missing.push(known_hosts);
     }
 
-    if !std::fs::read_link(root.path(KNOWN_HOSTS_LINK))
-        .is_ok_and(|target| target.ends_with("priv/known_hosts"))
+    if let Some(link) = super::of(root).known_hosts_link()
+        && !std::fs::read_link(root.path(link))
+            .is_ok_and(|target| target.ends_with("priv/known_hosts"))
     {
-        missing.push(KNOWN_HOSTS_LINK.to_owned());
+        missing.push(link.to_owned());
     }
     Ok(missing)
 }
@@ -103,9 +103,10 @@ pub fn create_missing(system: &System) -> Result<()> {
         &pvecm::update_certificates().timeout(UPDATECERTS_TIMEOUT),
     )?;
 
+    let link = super::of(root).known_hosts_link();
     let still_missing: Vec<String> = find_missing(root)?
         .into_iter()
-        .filter(|path| path != KNOWN_HOSTS_LINK)
+        .filter(|path| Some(path.as_str()) != link)
         .collect();
     if !still_missing.is_empty() {
         let output = if failure.is_empty() {
@@ -123,18 +124,20 @@ pub fn create_missing(system: &System) -> Result<()> {
     if !broken.is_empty() {
         stack::restart_services(system, &CERTIFICATE_READERS)?;
     }
-    if missing_files.iter().any(|path| path == KNOWN_HOSTS_LINK) {
-        link_known_hosts(root)?;
+    if let Some(link) = link
+        && missing_files.iter().any(|path| path == link)
+    {
+        link_known_hosts(root, link)?;
     }
     Ok(())
 }
 
 /// Points ssh at the host keys that all nodes share. A file in the link's place is kept as
 /// `.before`.
-fn link_known_hosts(root: &Sysroot) -> Result<()> {
-    let path = root.path(KNOWN_HOSTS_LINK);
-    if root.exists(KNOWN_HOSTS_LINK) {
-        files::rename(&path, &root.path(&format!("{KNOWN_HOSTS_LINK}.before")))?;
+fn link_known_hosts(root: &Sysroot, link: &str) -> Result<()> {
+    let path = root.path(link);
+    if root.exists(link) {
+        files::rename(&path, &root.path(&format!("{link}.before")))?;
     }
     files::symlink(&path, KNOWN_HOSTS)
 }

@@ -10,9 +10,8 @@ use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
-use super::conf::LOCAL_COPY;
-use super::{COROSYNC_KEY, cman, liveness};
-use crate::pmxcfs::{self, CLUSTER_CONF, MOUNT_POINT};
+use super::{daemon, liveness};
+use crate::pmxcfs::{self, MOUNT_POINT};
 
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
 pub const DATABASE_FILE: &str = "/var/lib/pve-cluster/config.db";
@@ -21,13 +20,12 @@ const DATABASE_SHM: &str = "/var/lib/pve-cluster/config.db-shm";
 
 /// The write-ahead log comes first: one that is left beside a new database would be replayed into
 /// it.
-const DATABASE_AND_MEMBERSHIP_FILES: [&str; 5] = [
-    DATABASE_WAL,
-    DATABASE_SHM,
-    DATABASE_FILE,
-    LOCAL_COPY,
-    COROSYNC_KEY,
-];
+const DATABASE_FILES: [&str; 3] = [DATABASE_WAL, DATABASE_SHM, DATABASE_FILE];
+
+/// The files beside the database that a node needs to return to its cluster.
+pub(super) fn membership_paths(root: &Sysroot) -> [&'static str; 2] {
+    [super::of(root).local_conf(), super::of(root).key_file()]
+}
 
 /// What a member needs to fetch the database from the other nodes.
 #[derive(Clone, Serialize, Deserialize)]
@@ -40,28 +38,30 @@ impl MembershipFiles {
     /// Reads this node's files for another node, which is about to give up its database for ours.
     /// So a node with a frozen pmxcfs refuses.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        if cman::has_exited(root) {
-            return Err(ErrorClass::TryLater.error(
-                "its cman has ended, so it cannot pass its database on: `service cman start` there",
-            ));
+        let stack = super::of(root);
+        if daemon::has_exited(root) {
+            return Err(ErrorClass::TryLater.error(format!(
+                "its {} has ended, so it cannot pass its database on: `{}` there",
+                stack.daemon(),
+                stack.start_advice()
+            )));
         }
         liveness::refuse_false_quorum(root)?;
 
         Ok(Self {
-            conf: root.read_text(CLUSTER_CONF)?,
-            key: std::fs::read(root.path(COROSYNC_KEY))?,
+            conf: root.read_text(stack.shared_conf())?,
+            key: std::fs::read(root.path(stack.key_file()))?,
         })
     }
 
     /// Writes the files, so that this node starts as a member and gets the others' database.
     pub fn install(&self, root: &Sysroot) -> Result<()> {
-        files::write(&root.path(COROSYNC_KEY), &self.key, 0o400)?;
-        files::create_dir(&root.path("/etc/cluster"), 0o755)?;
-        files::write(
-            &root.path(LOCAL_COPY),
-            files::encode_lossless(&self.conf),
-            0o640,
-        )
+        let [conf, key] = membership_paths(root).map(|path| root.path(path));
+        if let Some(directory) = conf.parent() {
+            files::create_dir(directory, 0o755)?;
+        }
+        files::write(&key, &self.key, 0o400)?;
+        files::write(&conf, files::encode_lossless(&self.conf), 0o640)
     }
 }
 
@@ -69,7 +69,7 @@ impl MembershipFiles {
 pub fn set_aside(root: &Sysroot, directory: &str) -> Result<()> {
     // All are copied before the first is removed, so that one directory has a database with its
     // log.
-    for path in DATABASE_AND_MEMBERSHIP_FILES {
+    for path in DATABASE_FILES.into_iter().chain(membership_paths(root)) {
         let name = path.rsplit('/').next().unwrap_or(path);
         files::copy(&root.path(path), &root.path(&format!("{directory}/{name}")))?;
     }
@@ -82,10 +82,10 @@ pub fn set_aside(root: &Sysroot, directory: &str) -> Result<()> {
         )?;
     }
 
-    for path in DATABASE_AND_MEMBERSHIP_FILES {
+    for path in DATABASE_FILES {
         files::remove(&root.path(path))?;
     }
-    Ok(())
+    remove_membership(root)
 }
 
 /// Puts `prefix` before the names of the database's files, and then removes the membership files.
@@ -101,19 +101,34 @@ pub fn discard(root: &Sysroot, prefix: &str) -> Result<()> {
         )?;
     }
 
-    files::remove(&root.path(LOCAL_COPY))?;
-    files::remove(&root.path(COROSYNC_KEY))
+    remove_membership(root)
+}
+
+fn remove_membership(root: &Sysroot) -> Result<()> {
+    if let Some(directory) = super::of(root).state_dir() {
+        for name in root.list_dir(directory) {
+            let path = root.path(&format!("{directory}/{name}"));
+            if path.is_file() {
+                files::remove(&path)?;
+            }
+        }
+    }
+
+    for path in membership_paths(root) {
+        files::remove(&root.path(path))?;
+    }
+    Ok(())
 }
 
 /// Renames a corosync key that is left over from an earlier cluster or an interrupted `pvecm`,
 /// because `pvecm` refuses to run while there is one.
 pub fn set_aside_stale_key(root: &Sysroot) -> Result<()> {
-    let key = root.path(COROSYNC_KEY);
-    if !key.exists() {
+    let key = super::of(root).key_file();
+    if !root.exists(key) {
         return Ok(());
     }
-    log::debug!("{COROSYNC_KEY} is left over and renamed to {COROSYNC_KEY}.before");
-    files::rename(&key, &root.path(&format!("{COROSYNC_KEY}.before")))
+    log::debug!("{key} is left over and renamed to {key}.before");
+    files::rename(&root.path(key), &root.path(&format!("{key}.before")))
 }
 
 /// The command that builds a new `database` from the files in `directory` (docs/facts.md 10).

@@ -12,13 +12,7 @@ use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_host::{failpoint, files};
 
-use super::COROSYNC_KEY;
-use super::conf::LOCAL_COPY;
-use super::database::{DATABASE_FILE, DATABASE_WAL};
-
-/// Files beside the database that a node needs to return to its cluster; `pvecm` copies them
-/// without a sync.
-const MEMBERSHIP_FILES: [&str; 2] = [LOCAL_COPY, COROSYNC_KEY];
+use super::database::{DATABASE_FILE, DATABASE_WAL, membership_paths};
 
 /// Syncs all that was written below `/etc/pve` so far to this node's disk.
 pub fn sync_pmxcfs(root: &Sysroot) -> Result<()> {
@@ -39,9 +33,10 @@ pub fn sync_pmxcfs(root: &Sysroot) -> Result<()> {
     Ok(())
 }
 
-/// Like [`sync_pmxcfs`], and also syncs everything else that makes this node a member.
+/// Like [`sync_pmxcfs`], and also syncs everything else that makes this node a member, which
+/// `pvecm` copies without a sync.
 pub fn sync_membership(root: &Sysroot) -> Result<()> {
-    for path in MEMBERSHIP_FILES {
+    for path in membership_paths(root) {
         sync_file(root, path).with_context(|| format!("syncing {path}"))?;
         files::sync_parent_dir(&root.path(path))?;
     }

@@ -1,8 +1,8 @@
 //! `/etc/pve/.members`: the only reliable sign that a cluster is really there, which the exit codes
 //! of `pvecm` are not (docs/facts.md 15).
 //!
-//! The file keeps its last content when cman ends, so only a liveness probe proves that it is
-//! current.
+//! On Proxmox VE 3.2 the file keeps its last content when cman ends, so only a liveness probe
+//! proves that it is current.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -11,8 +11,7 @@ use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use serde::Deserialize;
 
-use super::conf::LOCAL_COPY;
-use crate::pmxcfs::{CLUSTER_CONF, MEMBERS_FILE, is_mounted};
+use crate::pmxcfs::{MEMBERS_FILE, is_mounted};
 
 /// pmxcfs's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -62,8 +61,8 @@ impl Members {
             && self.is_online(&self.own_name)
     }
 
-    /// Whether this node is part of the cluster `name`, and that cluster has no quorum. Without
-    /// cman a node is part of none.
+    /// Whether this node is part of the cluster `name`, and that cluster has no quorum. Until
+    /// corosync has started, a node is part of none.
     pub fn lacks_quorum_in(&self, name: &str) -> bool {
         self.cluster
             .as_ref()
@@ -86,7 +85,8 @@ impl Members {
 
 /// Whether this node is configured for a cluster, even if that is not reachable now.
 pub fn is_cluster_configured(root: &Sysroot) -> bool {
-    root.exists(CLUSTER_CONF) || root.exists(LOCAL_COPY)
+    let stack = super::of(root);
+    root.exists(stack.shared_conf()) || root.exists(stack.local_conf())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The calls of `pvecm`, which changes the cluster's membership (docs/facts.md 16).
+//! The calls of `pvecm`, which changes the cluster's membership (docs/facts.md 16,
+//! docs/facts-pve-9.md 6.2).
 //!
 //! Each function only builds a command with the default time limit. Since the exit code of `pvecm`
 //! proves nothing, callers usually [`attempt`] it and then check `.members`.
@@ -7,7 +8,8 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::{Command, Runner};
+use cias_host::runner::{Command, Output, Runner};
+use cias_host::system::Sysroot;
 
 /// Creates a cluster with this node as its only member.
 pub fn create(cluster_name: &str) -> Command {
@@ -15,17 +17,18 @@ pub fn create(cluster_name: &str) -> Command {
 }
 
 /// Joins this node to the cluster of the node at `member`.
-pub fn join(member: Ipv4Addr) -> Command {
-    pvecm().args(["add", &member.to_string()])
+pub fn join(root: &Sysroot, member: Ipv4Addr) -> Command {
+    let options = super::of(root).join_options().iter().copied();
+    pvecm().args(["add", &member.to_string()]).args(options)
 }
 
 pub fn remove_node(node: &str) -> Command {
     pvecm().args(["delnode", node])
 }
 
-/// Lowers the quorum so that this node has it alone.
-pub fn expect_one_vote() -> Command {
-    pvecm().args(["expected", "1"])
+/// Sets the number of votes from which the quorum is computed.
+pub(super) fn expect_votes(votes: u32) -> Command {
+    pvecm().args(["expected", &votes.to_string()])
 }
 
 /// Creates the certificates, ssh keys and links that this node lacks.
@@ -33,14 +36,32 @@ pub fn update_certificates() -> Command {
     pvecm().arg("updatecerts")
 }
 
-/// Runs `command` and returns its error text, which is empty after a success. Fails only if this
-/// program is asked to stop.
+/// Runs `command` and returns its error text, which is empty if it has no complaint. Fails only if
+/// this program is asked to stop.
 pub fn attempt(runner: &dyn Runner, command: &Command) -> Result<String> {
     match runner.output(command) {
-        Ok(output) => Ok(output.failure()),
+        Ok(output) => Ok(complaint(&output)),
         Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
         Err(error) => Ok(format!("{error:#}")),
     }
+}
+
+/// `pvecm add` of Proxmox VE 9 exits with 0 after a failure, and lists the reasons for a refusal on
+/// standard output.
+fn complaint(output: &Output) -> String {
+    let summary = match output.code {
+        0 => output.stderr_summary(),
+        _ => output.failure(),
+    };
+    let mut parts: Vec<&str> = output
+        .stdout
+        .lines()
+        .filter_map(|line| line.strip_prefix("* "))
+        .collect();
+    if !summary.is_empty() {
+        parts.push(&summary);
+    }
+    parts.join("; ")
 }
 
 /// `pvecm` needs root's ssh keys, and unmounts `/etc/pve`, so it must not start in there.

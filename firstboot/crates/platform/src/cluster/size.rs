@@ -2,11 +2,17 @@
 
 use super::members::Members;
 
-/// Clusters of this generation were tested with up to so many nodes (docs/facts.md 16).
-const TESTED_NODE_COUNT: usize = 32;
+/// From so many nodes on, each join causes a warning (docs/facts.md 16).
+const LARGE_NODE_COUNT: usize = 32;
 
-/// `fenced` and `dlm_controld` have arrays for so many nodes, and write past their end with more.
-const MAX_NODES: usize = 128;
+/// What a cluster stack can bear.
+#[derive(Clone, Copy, Debug)]
+pub struct SizeLimits {
+    /// Why a large cluster is a risk.
+    pub(super) warning: &'static str,
+    /// The most nodes, and what happens with more.
+    pub(super) maximum: Option<(usize, &'static str)>,
+}
 
 /// Whether the cluster can take one more node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,19 +25,21 @@ pub enum ClusterCapacity {
 }
 
 /// Can the cluster take the node `name` beside its members, be they online or not?
-pub fn capacity_for(members: &Members, name: &str) -> ClusterCapacity {
+pub fn capacity_for(limits: SizeLimits, members: &Members, name: &str) -> ClusterCapacity {
     let others = members.nodes.keys().filter(|other| *other != name).count();
     let count = others + 1;
-    if count > MAX_NODES {
+    if let Some((maximum, effect)) = limits.maximum
+        && count > maximum
+    {
         return ClusterCapacity::Full(format!(
-            "the cluster has {others} nodes, and its daemons fenced and dlm_controld break with more than {MAX_NODES}: remove nodes that are gone for \
+            "the cluster has {others} nodes, and {effect} with more than {maximum}: remove nodes that are gone for \
              good (`pvecm nodes` lists them, `pvecm delnode NAME` removes one), or make a second site"
         ));
     }
-    if count >= TESTED_NODE_COUNT {
+    if count >= LARGE_NODE_COUNT {
         return ClusterCapacity::NearLimit(format!(
-            "the cluster has {count} nodes with {name}: clusters of this version of Proxmox VE were tested with up to {TESTED_NODE_COUNT}, and no more than \
-             {MAX_NODES} are let in; a second site is safer than a larger one"
+            "the cluster has {count} nodes with {name}: {}; a second site is safer than a larger one",
+            limits.warning
         ));
     }
     ClusterCapacity::Available
@@ -41,6 +49,11 @@ pub fn capacity_for(members: &Members, name: &str) -> ClusterCapacity {
 mod tests {
     use super::super::members::MemberNode;
     use super::*;
+    use crate::Platform;
+
+    fn limits(platform: Platform) -> SizeLimits {
+        crate::cluster::of_platform(platform).size_limits()
+    }
 
     #[test]
     fn members_are_counted_whether_they_are_online_and_one_that_comes_back_once() {
@@ -64,7 +77,7 @@ mod tests {
             (128, "new", "has 128 nodes, and"),
             (130, "n130", "has 129 nodes, and"),
         ] {
-            let (kind, found) = match capacity_for(&members(count), name) {
+            let (kind, found) = match capacity_for(limits(Platform::Pve3), &members(count), name) {
                 ClusterCapacity::Available => ("enough", "enough".to_owned()),
                 ClusterCapacity::NearLimit(text) => ("little", text),
                 ClusterCapacity::Full(text) => ("none", text),
@@ -72,5 +85,8 @@ mod tests {
             assert!(found.contains(wanted), "{count} {name}: {kind} {found}");
             assert_eq!(kind == "none", wanted.ends_with(", and"), "{count} {name}");
         }
+
+        let without_maximum = capacity_for(limits(Platform::Pve9), &members(128), "new");
+        assert!(matches!(without_maximum, ClusterCapacity::NearLimit(_)));
     }
 }

@@ -1,5 +1,5 @@
-//! Starts and stops the cluster stack as a whole: pmxcfs, cman, and the services that depend on
-//! them.
+//! Starts and stops the cluster stack as a whole: pmxcfs, the daemon, and the services that
+//! depend on them.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use cias_host::wait::Wait;
 use cias_host::{logging, mounts};
 
 use super::members::Members;
-use super::{processes, start_cman, stop_cman};
+use super::processes;
 use crate::init::{self, ServiceAction};
 use crate::pmxcfs::MOUNT_POINT;
 
@@ -35,7 +35,7 @@ pub fn restart_pmxcfs(system: &System) -> Result<()> {
     wait_for_mount(system)
 }
 
-/// Runs the stop script of pmxcfs. Returns the script's error text, as [`init::force`] does.
+/// Stops the service of pmxcfs. Returns the error text, as [`init::force`] does.
 pub fn stop_pmxcfs(system: &System) -> Result<String> {
     init::force(system, PMXCFS_SERVICE, ServiceAction::Stop)
 }
@@ -45,9 +45,11 @@ fn wait_for_mount(system: &System) -> Result<()> {
     let is_mounted = Wait::new(system.runner, MOUNT_TIMEOUT)
         .until(|| Ok(matches!(Members::read(&system.root), Ok(Some(_)))))?;
     if !is_mounted {
-        return Err(ErrorClass::TryLater.error(
-"the cluster's file system is not mounted at /etc/pve: `service pve-cluster status` and /var/log/syslog show why",
-));
+        return Err(ErrorClass::TryLater.error(format!(
+            "the cluster's file system is not mounted at /etc/pve: {} and {} show why",
+            init::command_advice(&system.root, PMXCFS_SERVICE, "status"),
+            init::log_advice(&system.root, PMXCFS_SERVICE)
+        )));
     }
     Ok(())
 }
@@ -67,40 +69,44 @@ pub fn restart_services(system: &System, services: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Fails if cman cannot be stopped here without harm to guests.
+/// Fails if the stack cannot be stopped here without harm to guests.
 pub fn require_stoppable(root: &Sysroot) -> Result<()> {
-    if !processes::is_running(root, "rgmanager") {
-        return Ok(());
-    }
-    Err(ErrorClass::Refused.error(
-"rgmanager runs, which would have this node fenced when cman ends: `service rgmanager stop` moves or ends its guests first",
-))
+    super::of(root).require_stoppable(root)
 }
 
-/// Stops pmxcfs and cman, even if they hang. Guests keep running.
+/// Stops pmxcfs and the daemon, even if they hang. Guests keep running. The caller has disarmed the
+/// HA manager, with [`super::ha_fencing`].
 pub fn stop(system: &System) -> Result<()> {
     require_stoppable(&system.root)?;
-
-    processes::terminate(system, &["pmxcfs"])?;
-    if mounts::all(&system.root)
-        .iter()
-        .any(|mount| mount.point == MOUNT_POINT)
-    {
-        system.runner.run(&Command::new("umount").args([
-            "--no-canonicalize",
-            "-l",
-            MOUNT_POINT,
-        ]))?;
-    }
-
-    // cman does not stop while clvm uses it.
-    control_clvm(system, ServiceAction::Stop)?;
-    stop_cman(system)?;
-    // The script does nothing without cluster.conf, and gives up where a daemon hangs.
-    processes::terminate(system, &["corosync", "fenced", "dlm_controld"])
+    super::of(&system.root).stop_all(system)
 }
 
-/// Starts pmxcfs, and cman on a member.
+/// Ends every pmxcfs, even one that hangs, and unmounts what it leaves behind.
+pub(super) fn kill_pmxcfs(system: &System) -> Result<()> {
+    processes::terminate(system, &["pmxcfs"])?;
+
+    let is_mounted = mounts::all(&system.root)
+        .iter()
+        .any(|mount| mount.point == MOUNT_POINT);
+    if is_mounted {
+        let unmount = Command::new("umount").args(["--no-canonicalize", "-l", MOUNT_POINT]);
+        system.runner.run(&unmount)?;
+    }
+    Ok(())
+}
+
+/// Stops the daemon, and the services that need it, on a node that leaves its cluster for good.
+/// Their error texts do not matter: they may not be running or installed.
+pub fn withdraw_with_dependents(system: &System) -> Result<()> {
+    let stack = super::of(&system.root);
+    for service in stack.dependent_services() {
+        init::force(system, service, ServiceAction::Stop)?;
+    }
+    stack.withdraw(system)?;
+    Ok(())
+}
+
+/// Starts pmxcfs, and the daemon on a member.
 pub fn start(system: &System) -> Result<()> {
     let failure = init::force(system, PMXCFS_SERVICE, ServiceAction::Start)?;
     ensure!(
@@ -109,14 +115,6 @@ pub fn start(system: &System) -> Result<()> {
     );
     wait_for_mount(system)?;
 
-    start_cman(system)?;
-    control_clvm(system, ServiceAction::Start)?;
+    super::of(&system.root).start_after_pmxcfs(system)?;
     restart_services(system, &DATABASE_READERS)
-}
-
-fn control_clvm(system: &System, action: ServiceAction) -> Result<()> {
-    if init::is_installed(&system.root, "clvm") {
-        init::force(system, "clvm", action)?;
-    }
-    Ok(())
 }

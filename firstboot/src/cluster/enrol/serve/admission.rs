@@ -2,6 +2,7 @@
 //! I/O.
 
 use cias_election::founder::ledger::{Ledger, LedgerEntry};
+use cias_platform::cluster::ClusterStack;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::size::{ClusterCapacity, capacity_for};
 use cias_site::{Site, describe_value};
@@ -14,6 +15,7 @@ use crate::cluster::enrol::site_tag;
 /// What the Master knows.
 pub(crate) struct AdmissionContext<'a> {
     pub(crate) site: &'a Site,
+    pub(crate) stack: &'static dyn ClusterStack,
     /// The Master's own version of Proxmox VE.
     pub(crate) pve_version: Option<&'a str>,
     /// `None` if the cluster file system is not mounted.
@@ -98,8 +100,9 @@ pub(crate) fn decide_admission(
         }
     }
 
-    if let Some(ClusterCapacity::Full(reason)) =
-        context.members.map(|members| capacity_for(members, name))
+    if let Some(ClusterCapacity::Full(reason)) = context
+        .members
+        .map(|members| capacity_for(context.stack.size_limits(), members, name))
     {
         return Err(AdmissionRefusal::temporary("full", reason));
     }
@@ -149,7 +152,8 @@ fn check_compatibility(
         ));
     }
 
-    if context.pve_version != Some(&*request.pve_version) {
+    let accepts = |own| context.stack.accepts_version(own, &request.pve_version);
+    if !context.pve_version.is_some_and(accepts) {
         return Err(AdmissionRefusal::temporary(
             "release",
             format!(

@@ -7,12 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 use cias_host::wait::Wait;
 use cias_host::{files, logging};
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::size::{ClusterCapacity, capacity_for};
-use cias_platform::cluster::{conf, durability, liveness, pvecm};
-use cias_platform::{pmxcfs, programs};
+use cias_platform::cluster::{self, conf, durability, liveness, pvecm, votes};
+use cias_platform::{init, pmxcfs, programs};
 
 use super::connection::{NodeConnection, Received};
 use super::refuse::describe_server;
@@ -20,14 +21,14 @@ use super::{JOIN_TIMEOUT, MasterSession};
 use crate::cluster::enrol::keys::{self, PublicKey};
 use crate::cluster::enrol::protocol::{JoinRequest, JoinWelcome, MasterMessage, NodeMessage};
 use crate::cluster::enrol::{returning, store};
+use crate::cluster::ledger_store;
 use crate::cluster::probe::ProbeResponder;
-use crate::cluster::{ledger_store, lone_quorum};
 use crate::notify::Event;
 
 /// How long the cluster may take to show a node that says it has joined.
 const MEMBER_VISIBLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How long the cluster may still show a dead node: cman waits some 10 s for the token first.
+/// How long the cluster may still show a dead node: corosync waits up to 10 s for the token first.
 const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -68,12 +69,10 @@ impl MasterSession<'_> {
         };
 
         // Answers the node's multicast probe until the session ends.
-        let responder = ProbeResponder::start(
-            &self.site.secrets.key,
-            &self.site.site.cluster_name,
-            welcome.address,
-        );
-        if let Err(error) = &responder {
+        let responder = cluster::of(&self.system.root)
+            .multicast_group(&self.site.site.cluster_name)
+            .map(|group| ProbeResponder::start(&self.site.secrets.key, group, welcome.address));
+        if let Some(Err(error)) = &responder {
             logging::record_warning(&format!("multicast cannot be answered: {error:#}"));
         }
 
@@ -131,7 +130,7 @@ impl MasterSession<'_> {
 
         // If `.members` cannot be read, the mail only lacks the warning.
         let members = Members::read(&self.system.root).ok().flatten();
-        let warning = members.and_then(|members| size_warning(&members, name));
+        let warning = members.and_then(|members| join_warning(&self.system.root, &members, name));
         if let Some(warning) = &warning {
             logging::record_warning(warning);
         }
@@ -146,9 +145,17 @@ impl MasterSession<'_> {
         let root = &self.system.root;
         let members =
             Members::read(root)?.context("the cluster's file system is not mounted at /etc/pve")?;
-        let address = members.nodes.get(&members.own_name).and_then(|node| node.ip).with_context(|| {
-            format!("{} does not tell this Master's own address: `service pve-cluster restart` makes it check again", pmxcfs::MEMBERS_FILE)
-        })?;
+        let address = members
+            .nodes
+            .get(&members.own_name)
+            .and_then(|node| node.ip)
+            .with_context(|| {
+                let restart = init::command_advice(root, cluster::stack::PMXCFS_SERVICE, "restart");
+                format!(
+                    "{} does not tell this Master's own address: {restart} makes it check again",
+                    pmxcfs::MEMBERS_FILE
+                )
+            })?;
 
         let host_keys: Vec<String> = root
             .list_dir("/etc/ssh")
@@ -165,7 +172,7 @@ impl MasterSession<'_> {
 
         self.authorize_key(entry, key)?;
         let cluster = self.site.site.cluster_name.clone();
-        let warning = size_warning(&members, &entry.identity.name);
+        let warning = join_warning(root, &members, &entry.identity.name);
         Ok(JoinWelcome {
             master: members.own_name,
             address,
@@ -365,15 +372,21 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
             return Ok(());
         }
         log::debug!("enrol: without {name} this Master is the only node: one vote is enough again");
-        lone_quorum::expect_one_vote(self.system.runner)?;
+        votes::accept_present(self.system)?;
         self.wait_until(DEAD_NODE_TIMEOUT, || liveness::is_writable(root));
         Ok(())
     }
 }
 
-/// The warning about the size of a cluster that the node `name` is or will be in, if one is due.
-fn size_warning(members: &Members, name: &str) -> Option<String> {
-    match capacity_for(members, name) {
+/// The warning about a cluster that the node `name` is or will be in, if one is due.
+fn join_warning(root: &Sysroot, members: &Members, name: &str) -> Option<String> {
+    if conf::read_shared(root).qdevice_votes > 0 {
+        return Some(format!(
+            "{name} does not use the cluster's QDevice: {}",
+            conf::QDEVICE_REMEDY
+        ));
+    }
+    match capacity_for(cluster::of(root).size_limits(), members, name) {
         ClusterCapacity::NearLimit(sentence) => Some(sentence),
         _ => None,
     }

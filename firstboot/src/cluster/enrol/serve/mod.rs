@@ -37,7 +37,7 @@ use crate::cluster::ledger_store;
 const ENROL_LOG_FILE: &str = "/var/log/cias/enrol.log";
 
 /// The session that holds the lock on this file lets its node join.
-const JOIN_LOCK_FILE: &str = "/run/cias/join.lock";
+pub(crate) const JOIN_LOCK_FILE: &str = "/run/cias/join.lock";
 
 /// How long a node may take to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -175,6 +175,7 @@ Err(ErrorClass::Usage.error("a connection was refused: it did not ask to join"))
 
         let context = AdmissionContext {
             site: self.site,
+            stack: cias_platform::cluster::of(root),
             pve_version: pve_version.as_deref(),
             members: members.as_ref(),
             ledger: &ledger,

@@ -1,6 +1,7 @@
-//! Findings about a pmxcfs that shows an old state, because its cman has ended or it cannot
-//! synchronise. Does no I/O.
+//! Findings about a pmxcfs that shows an old state, because its corosync has ended or it
+//! cannot synchronise. Does no I/O.
 
+use cias_platform::cluster::ClusterStack;
 use cias_platform::cluster::liveness::NotLive;
 
 use super::ReportingNode;
@@ -10,24 +11,26 @@ use crate::diagnostics::doctor::node_report::PmxcfsState;
 
 /// The finding about `node`, if its pmxcfs is frozen. `quorate` is a node whose quorum is credible.
 pub(super) fn frozen_pmxcfs_finding(
+    stack: &dyn ClusterStack,
     node: &ReportingNode,
     all: &[ReportingNode],
     quorate: Option<&ReportingNode>,
 ) -> Option<Finding> {
     let (examined, report) = node;
     let name = &examined.peer.name;
+    let daemon = stack.daemon();
     let finding = |kind, message: &str| Finding::new(kind, name, message);
 
     if let Some(observer) = contradicted_by(node, all) {
         let message = format!(
-            "its /etc/pve shows quorum, but {observer} sees it offline: its cman may have ended, and then its files are old"
+            "its /etc/pve shows quorum, but {observer} sees it offline: its {daemon} may have ended, and then its files are old"
         );
         return Some(
-            finding(FindingKind::PmxcfsBehind, &message).with_remedy("service cman start"),
+            finding(FindingKind::PmxcfsBehind, &message).with_remedy(stack.start_advice()),
         );
     }
 
-    // With another corosync key, cman would start in vain. That has a finding of its own.
+    // With another corosync key, corosync would start in vain. That has a finding of its own.
     if report.pmxcfs != PmxcfsState::Unconnected
         || quorate
             .is_some_and(|(_, other)| other.corosync_key_checksum != report.corosync_key_checksum)
@@ -35,18 +38,20 @@ pub(super) fn frozen_pmxcfs_finding(
         return None;
     }
 
-    if report.has_cman_ended {
+    if report.has_corosync_ended {
         let ended = match quorate {
             Some(_) => finding(
                 FindingKind::PmxcfsBehind,
-                "cman has ended there, so that its /etc/pve takes no writes and falls behind",
+                &format!(
+                    "{daemon} has ended there, so that its /etc/pve takes no writes and falls behind"
+                ),
             ),
             None => finding(
                 FindingKind::NoQuorum,
-                "no quorum: cman has ended there, so that its vote is missing",
+                &format!("no quorum: {daemon} has ended there, so that its vote is missing"),
             ),
         };
-        return Some(ended.with_fix(Fix::StartCman));
+        return Some(ended.with_fix(Fix::StartCorosync));
     }
 
     // All writes hang for some seconds after a node has died, and a restart would make that worse.
@@ -89,8 +94,8 @@ pub(super) fn contradicted_by<'a>(
 }
 
 impl Finding {
-    /// Why cman must not be restarted automatically on the node `me`, given all `findings` there.
-    pub(crate) fn obstacle_to_cman_start(findings: &[Self], me: &str) -> Option<String> {
+    /// Why corosync must not be restarted automatically on the node `me`, given all `findings` there.
+    pub(crate) fn obstacle_to_corosync_start(findings: &[Self], me: &str) -> Option<String> {
         let needs_rebuild = |finding: &Self| finding.remedy.as_deref() == Some("cias rebuild");
         // A live node that cannot be asked may have a history of its own. A node that is off is
         // reported on `me`.
@@ -109,7 +114,7 @@ impl Finding {
             .collect();
         if own
             .iter()
-            .any(|finding| finding.fix == Some(Fix::StartCman))
+            .any(|finding| finding.fix == Some(Fix::StartCorosync))
         {
             return None;
         }
@@ -131,16 +136,19 @@ mod tests {
     #[test]
     fn a_dead_cman_is_started_and_no_database_is_replaced_by_a_frozen_one() {
         for (nodes, wanted) in [
-            ("DEAD", "a NoQuorum StartCman"),
+            ("DEAD", "a NoQuorum StartCorosync"),
             (
                 "DEAD, quorate sees=bc, quorate sees=bc",
-                "a PmxcfsBehind StartCman",
+                "a PmxcfsBehind StartCorosync",
             ),
             (
                 "DEAD, DEAD, outvoted sees=c",
-                "a NoQuorum StartCman | b NoQuorum StartCman",
+                "a NoQuorum StartCorosync | b NoQuorum StartCorosync",
             ),
-            ("DEAD, down", "b PmxcfsDown Restart | a NoQuorum StartCman"),
+            (
+                "DEAD, down",
+                "b PmxcfsDown Restart | a NoQuorum StartCorosync",
+            ),
             (
                 "DEAD other-key, quorate sees=bc, quorate sees=bc",
                 "a ClusterKey FetchFrom(b)",
@@ -148,7 +156,7 @@ mod tests {
             // b was off when a froze.
             (
                 "DEAD sees=ac, quorate sees=bc, quorate sees=bc",
-                "a PmxcfsBehind StartCman",
+                "a PmxcfsBehind StartCorosync",
             ),
             // a had gone on alone.
             (
@@ -212,8 +220,10 @@ mod tests {
                 Some("corosync.authkey"),
             ),
         ] {
-            let obstacle =
-                Finding::obstacle_to_cman_start(&findings_for(&nodes.replace("DEAD", DEAD)), "a");
+            let obstacle = Finding::obstacle_to_corosync_start(
+                &findings_for(&nodes.replace("DEAD", DEAD)),
+                "a",
+            );
             assert_eq!(
                 obstacle.is_some(),
                 wanted.is_some(),

@@ -7,8 +7,8 @@ use cias_election::founder::MachineId;
 use cias_election::master::guest_lease::GUEST_LEASE;
 use cias_host::clock;
 use cias_host::wait::Wait;
-use cias_platform::cluster::cman;
 use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{self, daemon};
 use cias_platform::programs::quiet_runner;
 
 use crate::master::elector::view::ElectorView;
@@ -110,8 +110,9 @@ fn ensure_unreachable(manager: &FailoverManager, name: &str) -> Result<(ElectorV
         .context("the Master changes just now")?;
 
     ensure!(
-        view.is_reachable(name) || !cman::has_exited(root),
-        "cman has ended on the Master, so it cannot tell who is online: `cias doctor`"
+        view.is_reachable(name) || !daemon::has_exited(root),
+        "{} has ended on the Master, so it cannot tell who is online: `cias doctor`",
+        cluster::of(root).daemon()
     );
     absence::ensure_no_sign_of_life(&view, &members, name)?;
     Ok((view, members))

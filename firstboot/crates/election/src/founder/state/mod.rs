@@ -207,6 +207,12 @@ impl FounderElection {
         self.me.progress = progress;
     }
 
+    /// Reports that this server must not create a cluster, because it knows of one that it cannot
+    /// join.
+    pub fn forbid_cluster_creation(&mut self) {
+        self.me.may_create_cluster = false;
+    }
+
     /// Reports whether an abandoned setup as the founder is still running. Until it has ended and
     /// its progress is known, this server neither claims the founder's role nor requests an
     /// identity.

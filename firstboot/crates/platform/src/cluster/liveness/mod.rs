@@ -2,7 +2,8 @@
 //!
 //! When cman ends, pmxcfs keeps its last state for good. `.members` still shows quorum, the link
 //! `/etc/pve/local` is still writable, and reads return old data (docs/facts.md 15). Only a change
-//! that makes the round trip through corosync shows the difference.
+//! that makes the round trip through corosync shows the difference. On Proxmox VE 9, pmxcfs admits
+//! the loss of corosync, but still shows quorum while corosync hangs or it cannot synchronise.
 
 mod prober;
 #[cfg(any(test, feature = "testing"))]
@@ -26,8 +27,8 @@ use self::prober::{LivenessProber, ProbeTiming};
 use super::members;
 use crate::pmxcfs;
 
-/// How long a write may hang in a healthy cluster: all writes wait until cman has noticed that a
-/// node is gone, which takes up to 22 s.
+/// How long a write may hang in a healthy cluster: all writes wait until corosync has noticed that a
+/// node is gone, which takes up to 22 s under cman.
 pub const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The directory that a probe tries to remove. The kernel locks its parent while a probe hangs, so

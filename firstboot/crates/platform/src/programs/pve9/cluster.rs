@@ -3,4 +3,28 @@
 use cias_host::runner::table::ProgramSpec;
 
 /// Sorted by name.
-pub(super) const ROWS: &[ProgramSpec] = &[];
+pub(super) const ROWS: &[ProgramSpec] = &[
+    ProgramSpec {
+        program: "corosync-quorumtool",
+        package: "corosync",
+        version: "3.1.9",
+        options: &["-s"],
+        values: &[],
+        source: "run (facts-pve-9.md 6.2)",
+    },
+    ProgramSpec {
+        program: "pvecm",
+        package: "pve-cluster",
+        version: "9.1.6",
+        options: &[
+            "create",
+            "add",
+            "updatecerts",
+            "delnode",
+            "expected",
+            "--use_ssh",
+        ],
+        values: &[("--use_ssh", &["1"])],
+        source: "CL src/PVE/CLI/pvecm.pm, read and run (facts-pve-9.md 6.2)",
+    },
+];

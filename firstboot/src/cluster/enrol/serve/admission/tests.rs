@@ -2,7 +2,9 @@
 
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::LedgerState;
+use cias_platform::Platform;
 use cias_platform::cluster::members::MemberNode;
+use cias_platform::cluster::of_platform;
 use cias_site::HardwareId;
 use cias_site::testing::example_site;
 
@@ -172,6 +174,7 @@ fn each_refusal_has_its_keyword_and_only_permanent_ones_are_final() {
         } = &case;
         let context = AdmissionContext {
             site,
+            stack: of_platform(Platform::Pve3),
             pve_version: *release,
             members: members.as_ref(),
             ledger,
@@ -210,6 +213,7 @@ fn only_an_otherwise_valid_request_is_stored_for_approval() {
     let admissions = EnrolmentState::default();
     let context = AdmissionContext {
         site: &site,
+        stack: of_platform(Platform::Pve3),
         pve_version: Some("3.2-4"),
         members: Some(&members),
         ledger: &ledger,
@@ -234,4 +238,28 @@ fn only_an_otherwise_valid_request_is_stored_for_approval() {
             .unwrap_err()
             .needs_approval
     );
+}
+
+#[test]
+fn a_master_of_proxmox_ve_9_admits_any_version_of_its_series_and_no_other() {
+    let (site, ledger) = site_and_ledger();
+    let members = members("DLLL-CIAS", 1, 0);
+    let context = AdmissionContext {
+        site: &site,
+        stack: of_platform(Platform::Pve9),
+        pve_version: Some("9.2.11"),
+        members: Some(&members),
+        ledger: &ledger,
+        enrolment: &EnrolmentState::default(),
+        requested_at: 0,
+    };
+
+    for (version, refusal) in [("9.0.3", None), ("3.2-4", Some("release"))] {
+        let request = JoinRequest {
+            pve_version: version.into(),
+            ..valid_request(&site)
+        };
+        let found = decide_admission(&request, &context).err();
+        assert_eq!(found.map(|refusal| refusal.kind), refusal, "{version}");
+    }
 }

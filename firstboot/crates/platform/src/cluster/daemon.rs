@@ -1,6 +1,5 @@
-//! cman: its multicast group, and its restart after it has exited while pmxcfs kept running.
+//! The daemon of the cluster stack, cman or corosync, after it has exited while pmxcfs kept running.
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -9,52 +8,49 @@ use cias_host::system::{Sysroot, System};
 
 use super::liveness::{self, NotLive};
 use super::members::Members;
-use super::{COROSYNC_LOG, is_cman_installed, processes, start_cman};
+use super::processes;
+use crate::init;
 
-/// While this file exists, only an administrator starts cman. A reboot removes it.
-pub const KEEP_CMAN_STOPPED_MARKER: &str = "/run/cias/keep-cman-stopped";
+/// While this file exists, only an administrator starts the daemon. A reboot removes it.
+pub const KEEP_STOPPED_MARKER: &str = "/run/cias/keep-cman-stopped";
 
-/// How long pmxcfs may take to connect to a new cman. It tries every few seconds.
+/// How long pmxcfs may take to connect to a new daemon. It tries every few seconds.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Has cman exited since pmxcfs was started? Before cman's first start, `.members` shows no
+/// Has the daemon exited since pmxcfs was started? Before its first start, `.members` shows no
 /// cluster.
 pub fn has_exited(root: &Sysroot) -> bool {
-    is_cman_installed(root)
+    init::is_installed(root, super::of(root).daemon())
         && matches!(Members::read(root), Ok(Some(members)) if members.cluster.is_some())
         && !processes::is_running(root, "corosync")
 }
 
-/// Starts cman, and waits until pmxcfs has noticed. Quorum may need more nodes than this one.
+/// Starts the daemon. Returns the error text, which is empty after a success.
+pub fn start(system: &System) -> Result<String> {
+    super::of(&system.root).start_daemon(system)
+}
+
+/// Starts the daemon, and waits until pmxcfs has noticed. Quorum may need more nodes than this one.
 pub fn start_and_wait(system: &System) -> Result<()> {
     let root = &system.root;
-    let failure = start_cman(system)?;
+    let stack = super::of(root);
+    let daemon = stack.daemon();
+    let failure = start(system)?;
     ensure!(
         !has_exited(root),
-        "cman does not start ({failure}): {COROSYNC_LOG} shows why"
+        "{daemon} does not start ({failure}): {} shows why",
+        stack.log_advice()
     );
 
     let has_reconnected = liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
         matches!(liveness::poll(root), Ok(()) | Err(NotLive::ReadOnly))
     })?;
     if !has_reconnected {
-        return Err(ErrorClass::TryLater
-            .error("cman runs again, but /etc/pve takes no writes yet: `cias doctor` shows why"));
+        return Err(ErrorClass::TryLater.error(format!(
+            "{daemon} runs again, but /etc/pve takes no writes yet: `cias doctor` shows why"
+        )));
     }
     Ok(())
-}
-
-/// The group that cman uses for the cluster `name`, if its configuration names none:
-/// `generate_cluster_id` and the default address in cman/daemon/cman-preconfig.c (docs/facts.md
-/// 16).
-pub fn multicast_group(name: &str) -> Ipv4Addr {
-    let id = name.bytes().fold(0_u16, |id, byte| {
-        id.wrapping_shl(1).wrapping_add(u16::from(byte))
-    });
-    let [high, _] = id.to_be_bytes();
-    // cman's code has 255 here, not 256.
-    let low = u8::try_from(id % 0xFF).unwrap_or_default();
-    Ipv4Addr::new(239, 192, high, low)
 }
 
 #[cfg(test)]
@@ -106,14 +102,6 @@ mod tests {
             start_and_wait(&works.on(tree.root())),
             ErrorClass::TryLater,
             "takes no writes yet",
-        );
-    }
-
-    #[test]
-    fn the_multicast_group_follows_from_the_clusters_name() {
-        assert_eq!(
-            multicast_group("DLLL-CIAS"),
-            Ipv4Addr::new(239, 192, 141, 238)
         );
     }
 }

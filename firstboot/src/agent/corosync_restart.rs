@@ -1,8 +1,9 @@
-//! Decides whether a cman that has ended may be restarted automatically.
+//! Decides whether a corosync that has ended may be restarted automatically. On Proxmox VE 3.2 that
+//! means cman, which runs it.
 //!
-//! When cman returns, pmxcfs compares its database with the cluster's and drops all changes of one
-//! side. So nothing restarts cman by itself before the doctor has seen that the nodes have one
-//! history.
+//! When corosync returns, pmxcfs compares its database with the cluster's and drops all changes of
+//! one side. So nothing restarts corosync by itself before the doctor has seen that the nodes have
+//! one history.
 
 use std::fs::File;
 
@@ -10,19 +11,20 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::cman;
-use cias_platform::cluster::cman::KEEP_CMAN_STOPPED_MARKER;
+use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
+use cias_platform::cluster::{self, daemon};
 use cias_site::Site;
 use nix::fcntl::Flock;
 
+use crate::cluster::enrol::serve::JOIN_LOCK_FILE;
 use crate::diagnostics::doctor::{self, Finding};
 use crate::state::{agent, journal, pause};
 
-/// The locks of all work that may stop cman on purpose, or that changes who is a member.
+/// The locks of all work that may stop corosync on purpose, or that changes who is a member.
 const CONFLICTING_LOCKS: [(&str, &str); 3] = [
     (journal::JOURNAL_LOCK_FILE, "`cias run` or a repair"),
     ("/run/cias/operation.lock", "an operation"),
-    ("/run/cias/join.lock", "the join of another node"),
+    (JOIN_LOCK_FILE, "the join of another node"),
 ];
 
 /// Fails with the reason if the restart must be left to the administrator. Asks all nodes.
@@ -31,15 +33,16 @@ fn check_restart(system: &System, site: &Site) -> Result<()> {
 
     let root = &system.root;
     let findings = doctor::examine(root, site)?;
-    match Finding::obstacle_to_cman_start(&findings, &journal::read_identity(root)?.name) {
+    match Finding::obstacle_to_corosync_start(&findings, &journal::read_identity(root)?.name) {
         None => Ok(()),
-        Some(obstacle) => Err(left_stopped(&format!(
-            "{obstacle}; `cias doctor` shows all findings"
-        ))),
+        Some(obstacle) => Err(left_stopped(
+            root,
+            &format!("{obstacle}; `cias doctor` shows all findings"),
+        )),
     }
 }
 
-/// Starts a cman that has ended, unless that is unsafe or other work is under way.
+/// Starts a corosync that has ended, unless that is unsafe or other work is under way.
 pub(crate) fn restart(system: &System, site: &Site) -> Result<()> {
     // Check before locking: asking the nodes takes seconds, in which a command that the
     // administrator types should not find the locks taken.
@@ -47,20 +50,20 @@ pub(crate) fn restart(system: &System, site: &Site) -> Result<()> {
 
     let _locks = lock_out_other_work(&system.root)?;
     check_not_stopped_on_purpose(system, site)?;
-    cman::start_and_wait(system)
+    daemon::start_and_wait(system)
 }
 
 fn check_not_stopped_on_purpose(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     pause::ensure_not_paused(root)?;
-    if root.exists(KEEP_CMAN_STOPPED_MARKER) {
-        return Err(left_stopped(&format!("{KEEP_CMAN_STOPPED_MARKER} exists")));
+    if root.exists(KEEP_STOPPED_MARKER) {
+        return Err(left_stopped(root, &format!("{KEEP_STOPPED_MARKER} exists")));
     }
     if crate::services::moosefs::daemon::services_were_stopped(root) {
-        return Err(left_stopped("this node is shutting down"));
+        return Err(left_stopped(root, "this node is shutting down"));
     }
     match agent::read_stop_reason(system, &site.network.ports)? {
-        Some(stopped) => Err(left_stopped(&stopped.reason)),
+        Some(stopped) => Err(left_stopped(root, &stopped.reason)),
         None => Ok(()),
     }
 }
@@ -68,15 +71,16 @@ fn check_not_stopped_on_purpose(system: &System, site: &Site) -> Result<()> {
 fn lock_out_other_work(root: &Sysroot) -> Result<Vec<Flock<File>>> {
     let lock = |(path, work): (&str, &str)| {
         files::try_lock(&root.path(path), || {
-            left_stopped(&format!("{work} is under way")).to_string()
+            left_stopped(root, &format!("{work} is under way")).to_string()
         })
     };
     CONFLICTING_LOCKS.into_iter().map(lock).collect()
 }
 
-fn left_stopped(reason: &str) -> anyhow::Error {
+fn left_stopped(root: &Sysroot, reason: &str) -> anyhow::Error {
     ErrorClass::TryLater.error(format!(
-        "cman has ended, and is not started again: {reason}"
+        "{} has ended, and is not started again: {reason}",
+        cluster::of(root).daemon()
     ))
 }
 
@@ -96,7 +100,7 @@ mod tests {
             (pause::LEFT_MARKER, "has left"),
             (pause::REBUILDING_MARKER, "being rebuilt"),
             (pause::REJOIN_MARKER, "was removed"),
-            (KEEP_CMAN_STOPPED_MARKER, KEEP_CMAN_STOPPED_MARKER),
+            (KEEP_STOPPED_MARKER, KEEP_STOPPED_MARKER),
             ("/run/cias/services-ended", "shutting down"),
         ] {
             let tree = quorate_member();

@@ -1,0 +1,187 @@
+//! The cluster stack of Proxmox VE 3.2: cman, which runs corosync 1 (docs/facts.md 15 and 16).
+
+mod conf;
+
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+
+use super::conf::ClusterConf;
+use super::size::SizeLimits;
+use super::{ClusterStack, processes, stack};
+use crate::init::{self, ServiceAction};
+use crate::pmxcfs;
+
+const SERVICE: &str = "cman";
+const SHARED_CONF: &str = "/etc/pve/cluster.conf";
+const LOG_FILE: &str = "/var/log/cluster/corosync.log";
+
+pub(super) struct Cman;
+
+impl ClusterStack for Cman {
+    fn shared_conf(&self) -> &'static str {
+        SHARED_CONF
+    }
+
+    fn local_conf(&self) -> &'static str {
+        "/etc/cluster/cluster.conf"
+    }
+
+    fn parse_conf(&self, text: &str) -> ClusterConf {
+        conf::parse(text)
+    }
+
+    fn interrupted_edit_files(&self) -> &'static [&'static str] {
+        &["/etc/pve/cluster.conf.old", "/etc/pve/cluster.conf.tmp"]
+    }
+
+    fn key_file(&self) -> &'static str {
+        "/var/lib/pve-cluster/corosync.authkey"
+    }
+
+    fn state_dir(&self) -> Option<&'static str> {
+        None
+    }
+
+    fn files_naming_nodes(&self) -> &'static [&'static str] {
+        &[pmxcfs::STORAGE_CFG, pmxcfs::BACKUP_SCHEDULE, SHARED_CONF]
+    }
+
+    fn daemon(&self) -> &'static str {
+        SERVICE
+    }
+
+    fn log_file(&self) -> Option<&'static str> {
+        Some(LOG_FILE)
+    }
+
+    fn log_advice(&self) -> &'static str {
+        LOG_FILE
+    }
+
+    fn start_advice(&self) -> &'static str {
+        "service cman start"
+    }
+
+    fn start_daemon(&self, system: &System) -> Result<String> {
+        init::force(system, SERVICE, ServiceAction::Start)
+    }
+
+    fn withdraw(&self, system: &System) -> Result<String> {
+        init::run_script(system, &[SERVICE, "stop", "remove"])
+    }
+
+    fn withdrawal_lowers_quorum(&self) -> bool {
+        true
+    }
+
+    /// sysvinit does not know why a daemon has ended.
+    fn was_stopped_cleanly(&self, _: &System) -> Result<bool> {
+        Ok(false)
+    }
+
+    fn dependent_services(&self) -> &'static [&'static str] {
+        &["rgmanager", "clvm"]
+    }
+
+    fn require_stoppable(&self, root: &Sysroot) -> Result<()> {
+        if !processes::is_running(root, "rgmanager") {
+            return Ok(());
+        }
+        Err(ErrorClass::Refused.error(
+            "rgmanager runs, which would have this node fenced when cman ends: \
+             `service rgmanager stop` moves or ends its guests first",
+        ))
+    }
+
+    fn stop_all(&self, system: &System) -> Result<()> {
+        stack::kill_pmxcfs(system)?;
+
+        // cman does not stop while clvm uses it.
+        control_clvm(system, ServiceAction::Stop)?;
+        init::force(system, SERVICE, ServiceAction::Stop)?;
+        // The script does nothing without cluster.conf, and gives up where a daemon hangs.
+        processes::terminate(system, &["corosync", "fenced", "dlm_controld"])
+    }
+
+    fn start_after_pmxcfs(&self, system: &System) -> Result<()> {
+        self.start_daemon(system)?;
+        control_clvm(system, ServiceAction::Start)
+    }
+
+    fn has_ha_manager(&self, _: &Sysroot) -> bool {
+        false
+    }
+
+    /// The default of a configuration that names no group: `generate_cluster_id` and the default
+    /// address in cman/daemon/cman-preconfig.c.
+    fn multicast_group(&self, name: &str) -> Option<Ipv4Addr> {
+        let id = name.bytes().fold(0_u16, |id, byte| {
+            id.wrapping_shl(1).wrapping_add(u16::from(byte))
+        });
+        let [high, _] = id.to_be_bytes();
+        // cman's code has 255 here, not 256.
+        let low = u8::try_from(id % 0xFF).unwrap_or_default();
+        Some(Ipv4Addr::new(239, 192, high, low))
+    }
+
+    fn accepts_version(&self, own: &str, other: &str) -> bool {
+        own == other
+    }
+
+    fn join_options(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    fn repair_creation(&self, _: &Sysroot) -> Result<()> {
+        Ok(())
+    }
+
+    /// cman takes 1 however many nodes are online, and raises the number by itself.
+    fn lowest_expected_votes(&self, _: &System) -> Result<u32> {
+        Ok(1)
+    }
+
+    fn size_limits(&self) -> SizeLimits {
+        SizeLimits {
+            warning: "clusters of this version of Proxmox VE were tested with up to 32, and no \
+                      more than 128 are let in",
+            // These have arrays for so many nodes, and write past their end with more.
+            maximum: Some((128, "its daemons fenced and dlm_controld break")),
+        }
+    }
+
+    fn known_hosts_file(&self, _: &str) -> String {
+        pmxcfs::KNOWN_HOSTS.to_owned()
+    }
+
+    fn known_hosts_link(&self) -> Option<&'static str> {
+        Some("/etc/ssh/ssh_known_hosts")
+    }
+
+    fn ssh_options(&self, _: &Sysroot, _: &str) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+fn control_clvm(system: &System, action: ServiceAction) -> Result<()> {
+    if init::is_installed(&system.root, "clvm") {
+        init::force(system, "clvm", action)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_multicast_group_follows_from_the_clusters_name() {
+        assert_eq!(
+            Cman.multicast_group("DLLL-CIAS"),
+            Some(Ipv4Addr::new(239, 192, 141, 238))
+        );
+    }
+}

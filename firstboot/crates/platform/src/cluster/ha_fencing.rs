@@ -1,0 +1,257 @@
+//! Disarms the HA manager of Proxmox VE 9, so that stopping corosync gets no node fenced.
+//!
+//! While the HA manager looks after guests, its daemons feed a watchdog, which resets the node 60 s
+//! after they have lost quorum. A daemon that is stopped releases the watchdog, and its guests keep
+//! running. `ha-manager crm-command disarm-ha` is not used: 9.0 and 9.1 lack it, it needs quorum,
+//! and its state is in the database that our commands replace.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+use serde::{Deserialize, Serialize};
+
+use crate::init::{self, ServiceAction};
+
+/// While this file exists, systemd starts neither daemon, not even at a boot. It holds the command
+/// that has disarmed the node.
+pub(crate) const DISARMED_MARKER: &str = "/var/lib/cias/ha-disarmed";
+
+/// watchdog-mux keeps this directory for as long as any daemon has armed the watchdog.
+const WATCHDOG_ARMED_MARKER: &str = "/run/watchdog-mux.active";
+
+/// How long watchdog-mux may take to notice that its last client has gone.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A daemon of the HA manager.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum HaDaemon {
+    /// The local resource manager, which runs the guests of its node.
+    Lrm,
+    /// The cluster resource manager. One of them decides for the whole cluster.
+    Crm,
+}
+
+impl HaDaemon {
+    /// An LRM ends only after a CRM has frozen its guests, so all LRMs go before the first CRM.
+    pub const STOP_ORDER: [Self; 2] = [Self::Lrm, Self::Crm];
+
+    pub(super) const fn service(self) -> &'static str {
+        match self {
+            Self::Lrm => "pve-ha-lrm",
+            Self::Crm => "pve-ha-crm",
+        }
+    }
+}
+
+/// Whether this node has an HA manager. All else here does nothing without one.
+pub fn is_installed(root: &Sysroot) -> bool {
+    super::of(root).has_ha_manager(root)
+}
+
+/// The command that has disarmed this node, and has not armed it again.
+pub fn disarmed_by(root: &Sysroot) -> Option<String> {
+    root.read_trimmed(DISARMED_MARKER)
+}
+
+/// For messages: the command line that does what [`arm`] does.
+pub fn arm_advice() -> String {
+    format!("rm {DISARMED_MARKER}; systemctl start pve-ha-crm pve-ha-lrm")
+}
+
+/// Stops one daemon on behalf of `command`, and keeps it stopped until [`arm`]. After the last one
+/// of [`HaDaemon::STOP_ORDER`], this fails unless the watchdog is released.
+pub fn disarm(system: &System, daemon: HaDaemon, command: &str) -> Result<()> {
+    if !is_installed(&system.root) {
+        return Ok(());
+    }
+    files::write_if_changed(
+        &system.root.path(DISARMED_MARKER),
+        format!("{command}\n"),
+        0o644,
+    )?;
+    stop(system, daemon)
+}
+
+/// Undoes [`disarm`]. Does nothing on a node that is not disarmed.
+pub fn arm(system: &System) -> Result<()> {
+    if !system.root.exists(DISARMED_MARKER) {
+        return Ok(());
+    }
+    files::remove(&system.root.path(DISARMED_MARKER))?;
+    start(system)
+}
+
+/// Runs `work`, which stops corosync or pmxcfs on this node alone, without an armed watchdog.
+pub fn while_disarmed<T>(system: &System, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    // Idle daemons are left alone: they may hang in the very pmxcfs that is to be repaired.
+    if !system.root.exists(WATCHDOG_ARMED_MARKER) || !is_installed(&system.root) {
+        return work();
+    }
+
+    let stopped = HaDaemon::STOP_ORDER
+        .into_iter()
+        .try_for_each(|daemon| stop(system, daemon));
+    let done = stopped.and_then(|()| work());
+    let started = start(system);
+
+    let value = done?;
+    started?;
+    Ok(value)
+}
+
+fn stop(system: &System, daemon: HaDaemon) -> Result<()> {
+    let root = &system.root;
+    let service = daemon.service();
+    let refusal = |found: String| {
+        ErrorClass::Refused.error(format!(
+            "the HA manager would have this node fenced when corosync stops, because {found}: \
+             `ha-manager status` and {} show why",
+            init::log_advice(root, service)
+        ))
+    };
+
+    let failure = match init::force(system, service, ServiceAction::Stop) {
+        Ok(failure) => failure,
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
+        Err(error) => format!("{error:#}"),
+    };
+    if !failure.is_empty() {
+        return Err(refusal(format!("{service} does not stop ({failure})")));
+    }
+
+    if daemon == HaDaemon::Crm {
+        let is_released = Wait::new(system.runner, RELEASE_TIMEOUT)
+            .until(|| Ok(!root.exists(WATCHDOG_ARMED_MARKER)))?;
+        if !is_released {
+            return Err(refusal(format!(
+                "its watchdog is still armed ({WATCHDOG_ARMED_MARKER} exists)"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Starts the daemons as a boot would, so one that an administrator has disabled stays stopped.
+fn start(system: &System) -> Result<()> {
+    let mut failures = Vec::new();
+    for daemon in HaDaemon::STOP_ORDER.into_iter().rev() {
+        let service = daemon.service();
+        if let Some(failure) = init::control(system, service, ServiceAction::Start)? {
+            failures.push(format!("{service}: {failure}"));
+        }
+    }
+
+    ensure!(
+        failures.is_empty(),
+        "the HA manager does not start again ({}), and restarts no guests until \
+         `systemctl start pve-ha-crm pve-ha-lrm` works",
+        failures.join("; ")
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::{Tree, assert_fails};
+
+    use super::*;
+    use crate::cluster::testing::add_enabled_unit;
+    use crate::programs::{Fake, Pve9Fake};
+    use crate::testing::mark_as_pve9;
+
+    const ALL_CALLS: [&str; 4] = [
+        "systemctl stop pve-ha-lrm",
+        "systemctl stop pve-ha-crm",
+        "systemctl start pve-ha-crm",
+        "systemctl start pve-ha-lrm",
+    ];
+
+    fn armed_node() -> Tree {
+        let tree = Tree::from_text("/var/lib/cias/\n/run/watchdog-mux.active/\n");
+        mark_as_pve9(&tree.root());
+        for daemon in HaDaemon::STOP_ORDER {
+            add_enabled_unit(&tree.root(), daemon.service());
+        }
+        tree
+    }
+
+    fn releasing_daemons(tree: &Tree) -> Pve9Fake {
+        let marker = tree.root().path(WATCHDOG_ARMED_MARKER);
+        Pve9Fake::default().does("systemctl stop pve-ha-crm", move || {
+            std::fs::remove_dir(&marker).unwrap();
+        })
+    }
+
+    fn starts_and_stops(fake: &Pve9Fake) -> Vec<String> {
+        let mut lines = fake.lines();
+        lines.retain(|line| !line.contains("reset-failed"));
+        lines
+    }
+
+    #[test]
+    fn a_node_stays_disarmed_until_it_is_armed_once() {
+        let tree = armed_node();
+        let fake = releasing_daemons(&tree);
+        let system = fake.on(tree.root());
+
+        for daemon in HaDaemon::STOP_ORDER {
+            disarm(&system, daemon, "cias rebuild").unwrap();
+        }
+        assert_eq!(disarmed_by(&tree.root()).unwrap(), "cias rebuild");
+
+        arm(&system).unwrap();
+        arm(&system).unwrap();
+        assert_eq!(disarmed_by(&tree.root()), None);
+        assert_eq!(starts_and_stops(&fake), ALL_CALLS);
+    }
+
+    #[test]
+    fn work_begins_once_the_watchdog_is_released_and_is_followed_by_arming_even_if_it_fails() {
+        let tree = armed_node();
+        let fake = releasing_daemons(&tree);
+
+        let done: Result<()> = while_disarmed(&fake.on(tree.root()), || {
+            assert!(!tree.root().exists(WATCHDOG_ARMED_MARKER));
+            anyhow::bail!("pmxcfs does not start")
+        });
+
+        assert_fails(done, ErrorClass::Failed, "pmxcfs does not start");
+        assert_eq!(starts_and_stops(&fake), ALL_CALLS);
+    }
+
+    #[test]
+    fn work_is_refused_while_the_watchdog_stays_armed() {
+        for (fake, reason) in [
+            (Pve9Fake::default(), "still armed"),
+            (
+                Pve9Fake::default().fails("systemctl stop pve-ha-lrm", 1, "Job canceled"),
+                "pve-ha-lrm does not stop (Job canceled)",
+            ),
+        ] {
+            let tree = armed_node();
+            let done: Result<()> = while_disarmed(&fake.on(tree.root()), || panic!("it has begun"));
+
+            assert_fails(done, ErrorClass::Refused, reason);
+            assert!(starts_and_stops(&fake).ends_with(&[ALL_CALLS[3].to_owned()]));
+        }
+    }
+
+    #[test]
+    fn an_idle_ha_manager_and_a_node_without_one_are_left_alone() {
+        let idle = armed_node();
+        std::fs::remove_dir(idle.root().path(WATCHDOG_ARMED_MARKER)).unwrap();
+        let fake = Pve9Fake::default();
+        while_disarmed(&fake.on(idle.root()), || Ok(())).unwrap();
+        assert_eq!(fake.lines(), [""; 0]);
+
+        let pve3 = Tree::from_text("/var/lib/cias/\n");
+        let fake = Fake::default();
+        disarm(&fake.on(pve3.root()), HaDaemon::Lrm, "cias leave").unwrap();
+        assert_eq!((fake.lines().len(), disarmed_by(&pve3.root())), (0, None));
+    }
+}
