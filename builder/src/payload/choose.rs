@@ -1,24 +1,24 @@
-//! Chooses the packages that go onto the image, and refuses those that the stock installer with its
-//! dpkg 1.16 could not install.
-
-use std::collections::BTreeSet;
+//! Chooses the packages that go onto the image, and refuses those that the stock installer
+//! could not install.
 
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 
+use super::file_conflicts::check_file_conflicts;
 use super::local_debs::{LocalDeb, check_size};
+use super::rules::PackageRules;
 use super::versions::{PackageCandidate, PackageOrigin, keep_newest};
 use crate::formats::deb::control::ControlParagraph;
-use crate::formats::deb::read::{DpkgIncompatibility, read_contents};
+use crate::formats::deb::read::{DpkgIncompatibility, read_contents, suits_current_dpkg};
 use crate::formats::deb::repack_for_old_dpkg;
 use crate::formats::iso9660::{IsoEntry, IsoImage};
 use crate::image::plan::PACKAGES_DIR;
 use crate::io::progress::mebibytes;
 use crate::io::quote;
 use crate::payload::closure;
-use crate::payload::closure::{DebWithFiles, UnpackedDeb};
-use crate::payload::installed::{BASE_SYSTEM_TAR, StockPackages};
+use crate::payload::closure::UnpackedDeb;
+use crate::payload::installed::StockPackages;
 
 /// The largest stock package that is read, in bytes.
 pub(crate) const MAX_STOCK_DEB_BYTES: u64 = 1 << 30;
@@ -50,11 +50,15 @@ pub(crate) fn choose_packages(
     ours: Vec<(String, Vec<u8>)>,
     interrupt: &Interrupt,
 ) -> Result<ChosenPackages> {
-    let StockPackages { base, image: stock } = StockPackages::read(image)?;
+    let StockPackages {
+        base,
+        image: stock,
+        rules,
+    } = StockPackages::read(image)?;
     let knows_all_triggers = closure::has_dpkg_version(&base, AWAIT_TRIGGERS_SINCE);
 
     let (mut candidates, repacked_files) =
-        make_readable_for_old_dpkg(given, knows_all_triggers, interrupt)?;
+        make_readable_for_dpkg(given, rules, knows_all_triggers, interrupt)?;
     for (file, deb) in ours {
         let contents = read_contents(&file, &deb)?;
         candidates.push(PackageCandidate::new(
@@ -79,30 +83,40 @@ pub(crate) fn choose_packages(
     let (stock, added): (Vec<_>, Vec<_>) = winners.into_iter().partition(is_stock);
     let (outdated, skipped): (Vec<_>, Vec<_>) = losers.into_iter().partition(is_stock);
 
-    closure::check_relations(
-        &base,
-        &packages_of(&stock),
-        &packages_of(&outdated),
-        &packages_of(&added),
-    )?;
+    check_relations(rules, &base, &stock, &outdated, &added)?;
     let count = added
         .iter()
         .filter(|candidate| candidate.origin == PackageOrigin::User)
         .count();
-    if count > 0 {
+    // Our own packages keep their files apart from Proxmox's by design. Debian's need not.
+    if count > 0 || rules.debian_suite.is_some() {
         check_file_conflicts(image, &base, &stock, &added, interrupt)?;
     }
 
     let outdated = file_names(outdated);
-    let mut notes = Vec::new();
-    for (reason, files) in [
+    let conditional_files: Vec<String> = added
+        .iter()
+        .map(|candidate| candidate.package.file.clone())
+        .filter(|file| rules.is_conditional(file))
+        .collect();
+    let (repacked_reason, outdated_reason) = if rules.has_old_dpkg {
         (
             "repacked, because the installer's dpkg 1.16 could not read them",
-            &repacked_files,
-        ),
-        (
             "left out of the image, because --packages has newer versions",
-            &outdated,
+        )
+    } else {
+        (
+            "repacked, because dpkg could not read them",
+            "left out of the image, because newer versions are added",
+        )
+    };
+    let mut notes = Vec::new();
+    for (reason, files) in [
+        (repacked_reason, &repacked_files),
+        (outdated_reason, &outdated),
+        (
+            "installed only on some servers, because the installer treats files of such names so",
+            &conditional_files,
         ),
         (
             "not added, because the same or a newer version is there",
@@ -114,17 +128,23 @@ pub(crate) fn choose_packages(
         }
     }
 
-    let debs: Vec<_> = added
+    let mut debs: Vec<_> = added
         .into_iter()
         .filter_map(|candidate| Some((candidate.package.file, candidate.content?.0)))
         .collect();
+    if rules.debian_suite.is_some() {
+        // Debian's packages give the same ISO whether they were fetched, given or inherited.
+        debs.sort_by(|(a, _), (b, _)| a.cmp(b));
+    }
     let added_bytes: u64 = debs.iter().map(|(_, deb)| deb.len() as u64).sum();
     let stock_bytes: u64 = stock
         .iter()
         .filter_map(|candidate| image.get(&format!("{PACKAGES_DIR}/{}", candidate.package.file)))
         .map(IsoEntry::size)
         .sum();
-    notes.extend(memory_note(stock_bytes + added_bytes));
+    if rules.keeps_packages_in_memory {
+        notes.extend(memory_note(stock_bytes + added_bytes));
+    }
 
     Ok(ChosenPackages {
         debs,
@@ -134,11 +154,32 @@ pub(crate) fn choose_packages(
     })
 }
 
-fn packages_of(candidates: &[PackageCandidate]) -> Vec<UnpackedDeb> {
-    candidates
-        .iter()
-        .map(|candidate| candidate.package.clone())
-        .collect()
+/// Checks the relations on a server that gets every package, and on one that gets none of those
+/// that the installer may leave out.
+fn check_relations(
+    rules: &PackageRules,
+    base: &[ControlParagraph],
+    stock: &[PackageCandidate],
+    outdated: &[PackageCandidate],
+    added: &[PackageCandidate],
+) -> Result<()> {
+    let check = |is_installed: &dyn Fn(&str) -> bool| {
+        let [stock, outdated, added] = [stock, outdated, added].map(|candidates| {
+            let packages = candidates.iter().map(|candidate| &candidate.package);
+            let installed = packages.filter(|package| is_installed(&package.file));
+            installed.cloned().collect::<Vec<UnpackedDeb>>()
+        });
+        closure::check_relations(base, &stock, &outdated, &added)
+    };
+    check(&|_| true)?;
+
+    let mut all = stock.iter().chain(added);
+    if all.any(|candidate| rules.is_conditional(&candidate.package.file)) {
+        check(&|file| !rules.is_conditional(file)).context(
+            "the installer leaves out boot loaders and microcode that a server does not need",
+        )?;
+    }
+    Ok(())
 }
 
 fn file_names(candidates: Vec<PackageCandidate>) -> Vec<String> {
@@ -173,11 +214,12 @@ fn abbreviated_list(files: &[String]) -> String {
     }
 }
 
-/// The packages in `debs` in a form that dpkg 1.16 reads, and the files that had to be repacked for
+/// The packages in `debs` in a form that the image's dpkg reads, and the files that had to be repacked for
 /// that. `knows_all_triggers` says whether the image's dpkg is new enough for all trigger
 /// directives.
-fn make_readable_for_old_dpkg(
+fn make_readable_for_dpkg(
     debs: Vec<LocalDeb>,
+    rules: &PackageRules,
     knows_all_triggers: bool,
     interrupt: &Interrupt,
 ) -> Result<(Vec<PackageCandidate>, Vec<String>)> {
@@ -200,7 +242,15 @@ fn make_readable_for_old_dpkg(
                  and run `dpkg-deb --root-owner-group -Zgzip -b DIR {path}`"
             )));
         }
-        if contents.incompatibility != DpkgIncompatibility::None {
+        let is_readable = match contents.incompatibility {
+            DpkgIncompatibility::None => true,
+            DpkgIncompatibility::Members => {
+                !rules.has_old_dpkg && suits_current_dpkg(&shown, &deb)?
+            }
+            // No dpkg reads PAX headers.
+            DpkgIncompatibility::Headers => false,
+        };
+        if !is_readable {
             deb = repack_for_old_dpkg(&path, &deb, contents.incompatibility)?;
             check_size(&shown, deb.len() as u64)?;
             repacked_files.push(file.clone());
@@ -213,58 +263,6 @@ fn make_readable_for_old_dpkg(
         ));
     }
     Ok((candidates, repacked_files))
-}
-
-/// Refuses packages that contain a file of another package.
-fn check_file_conflicts(
-    image: &IsoImage,
-    base: &[ControlParagraph],
-    stock: &[PackageCandidate],
-    added: &[PackageCandidate],
-    interrupt: &Interrupt,
-) -> Result<()> {
-    let added_contents = added
-        .iter()
-        .filter_map(|candidate| Some((candidate, &candidate.content.as_ref()?.1)));
-    let wanted: BTreeSet<&str> = added_contents
-        .clone()
-        .flat_map(|(_, whole)| &whole.files)
-        .map(|file| file.path.as_str())
-        .collect();
-
-    let tar = image
-        .get(BASE_SYSTEM_TAR)
-        .with_context(|| format!("finding {BASE_SYSTEM_TAR}"))?;
-    let files = match tar.zisofs {
-        None => closure::base_files_seeking(image.stored_bytes(tar), &wanted)?,
-        Some(_) => closure::base_files(image.reader(tar)?, &wanted)?,
-    };
-
-    let stock = stock
-        .iter()
-        .map(|candidate| {
-            interrupt.check()?;
-            let path = format!("{PACKAGES_DIR}/{}", candidate.package.file);
-            let entry = image
-                .get(&path)
-                .with_context(|| format!("finding {path}"))?;
-            Ok((
-                candidate,
-                read_contents(&path, &image.read(entry, MAX_STOCK_DEB_BYTES)?)?,
-            ))
-        })
-        .collect::<Result<Vec<_>>>()?;
-
-    let packages = stock
-        .iter()
-        .map(|(candidate, whole)| (*candidate, whole))
-        .chain(added_contents);
-    let packages = packages.map(|(candidate, whole)| DebWithFiles {
-        file: &candidate.package.file,
-        contents: whole,
-        is_added: candidate.origin != PackageOrigin::Stock,
-    });
-    closure::check_files(base, &files, packages.collect())
 }
 
 #[cfg(test)]

@@ -7,15 +7,68 @@ use cias_machine::packages::SETUP_SCRIPT_NAME;
 use cias_platform::init;
 use flate2::{Compression, GzBuilder};
 
+use super::rules::PackageRules;
 use crate::formats::deb::{DebPackage, FileContent};
+use crate::formats::iso9660::IsoImage;
 
 pub(crate) const PACKAGE_NAME: &str = "cias-firstboot";
 
-const MAINTAINER_SCRIPTS: [(&str, &str); 3] = [
-    ("postinst", include_str!("../../../overlay/debian/postinst")),
-    ("postrm", include_str!("../../../overlay/debian/postrm")),
-    ("prerm", include_str!("../../../overlay/debian/prerm")),
-];
+/// The init system that the package starts its services with.
+#[derive(Clone, Copy, Debug)]
+pub enum InitFlavour {
+    SysVinit,
+    Systemd,
+}
+
+impl InitFlavour {
+    fn control(self) -> &'static str {
+        match self {
+            Self::SysVinit => include_str!("../../../overlay/debian/control"),
+            Self::Systemd => include_str!("../../../overlay/debian/pve9/control"),
+        }
+    }
+
+    fn maintainer_scripts(self) -> [(&'static str, &'static str); 3] {
+        match self {
+            Self::SysVinit => [
+                ("postinst", include_str!("../../../overlay/debian/postinst")),
+                ("postrm", include_str!("../../../overlay/debian/postrm")),
+                ("prerm", include_str!("../../../overlay/debian/prerm")),
+            ],
+            Self::Systemd => [
+                (
+                    "postinst",
+                    include_str!("../../../overlay/debian/pve9/postinst"),
+                ),
+                (
+                    "postrm",
+                    include_str!("../../../overlay/debian/pve9/postrm"),
+                ),
+                ("prerm", include_str!("../../../overlay/debian/pve9/prerm")),
+            ],
+        }
+    }
+
+    fn add_services(self, package: &mut DebPackage) {
+        match self {
+            Self::SysVinit => {
+                for (name, text) in INIT_SCRIPTS {
+                    let path = init::script_path(name);
+                    package.add(&path, 0o755, FileContent::Bytes(text.into()));
+                    package.conffiles.push(path);
+                }
+            }
+            Self::Systemd => {
+                for (path, text) in init::units::files() {
+                    package.add(&path, 0o644, FileContent::Bytes(text.into()));
+                }
+                for (path, target) in init::units::links() {
+                    package.add(&path, 0o777, FileContent::Link(target));
+                }
+            }
+        }
+    }
+}
 
 const INIT_SCRIPTS: [(&str, &str); 2] = [
     (
@@ -57,9 +110,29 @@ fn compress_document(text: &str) -> Result<FileContent> {
     ))
 }
 
-/// The package around the static program `binary`, dated `epoch`.
+/// The package for Proxmox VE 3.2 around the static program `binary`, dated `epoch`.
 pub fn assemble(binary: Vec<u8>, version: &str, epoch: u64) -> Result<DebPackage> {
-    let control = include_str!("../../../overlay/debian/control").replace("{{ version }}", version);
+    assemble_with(InitFlavour::SysVinit, binary, version, epoch)
+}
+
+/// The package for the nodes that are installed from `image`.
+pub(crate) fn assemble_for(
+    image: &IsoImage,
+    binary: Vec<u8>,
+    version: &str,
+    epoch: u64,
+) -> Result<DebPackage> {
+    assemble_with(PackageRules::of(image).init, binary, version, epoch)
+}
+
+/// The package for nodes with the init system `flavour`.
+pub fn assemble_with(
+    flavour: InitFlavour,
+    binary: Vec<u8>,
+    version: &str,
+    epoch: u64,
+) -> Result<DebPackage> {
+    let control = flavour.control().replace("{{ version }}", version);
     let fields = control_fields(&control);
     let fields: Vec<(&str, &str)> = fields
         .iter()
@@ -84,13 +157,7 @@ pub fn assemble(binary: Vec<u8>, version: &str, epoch: u64) -> Result<DebPackage
         );
     }
 
-    for (name, text) in INIT_SCRIPTS {
-        package.add(
-            &init::script_path(name),
-            0o755,
-            FileContent::Bytes(text.into()),
-        );
-    }
+    flavour.add_services(&mut package);
     package.add(
         "/etc/logrotate.d/cias-firstboot",
         0o644,
@@ -102,14 +169,10 @@ pub fn assemble(binary: Vec<u8>, version: &str, epoch: u64) -> Result<DebPackage
 
     add_documents(&mut package)?;
 
-    package.conffiles = INIT_SCRIPTS
-        .iter()
-        .map(|(name, _)| init::script_path(name))
-        .collect();
     package
         .conffiles
         .push("/etc/logrotate.d/cias-firstboot".into());
-    for (name, text) in MAINTAINER_SCRIPTS {
+    for (name, text) in flavour.maintainer_scripts() {
         package.add_script(name, text);
     }
     Ok(package)
@@ -147,6 +210,15 @@ fn add_documents(package: &mut DebPackage) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_package_for_systemd_has_units_and_no_init_scripts() {
+        let package = assemble_with(InitFlavour::Systemd, Vec::new(), "0.1.0", 0).unwrap();
+        let has = |end: &str| package.files.keys().any(|path| path.ends_with(end));
+        assert!(has("/system/cias-agent.service") && has(".wants/cias-agent.service"));
+        assert!(!has("/cias-identity"));
+        assert_eq!(package.conffiles, ["/etc/logrotate.d/cias-firstboot"]);
+    }
 
     #[test]
     fn the_package_has_the_program_and_its_init_scripts() {

@@ -9,7 +9,7 @@ pub struct ProfilePackage {
 }
 
 /// Names of all profiles.
-pub(crate) const PROFILE_NAMES: [&str; 2] = ["pve-3.2", "lab"];
+pub(crate) const PROFILE_NAMES: [&str; 3] = ["pve-3.2", "pve-9", "lab"];
 
 const fn pinned(name: &'static str, version: &'static str) -> ProfilePackage {
     ProfilePackage {
@@ -38,6 +38,18 @@ const PVE_3_2_PACKAGES: [ProfilePackage; 8] = [
     pinned("mfs-common", "1.6.27"),
 ];
 
+/// Debian 13: what `build` fetches by itself.
+const PVE_9_PACKAGES: [ProfilePackage; 8] = [
+    any_version("iptables"),
+    any_version("keepalived"),
+    any_version("moosefs-master"),
+    any_version("moosefs-metalogger"),
+    any_version("moosefs-chunkserver"),
+    any_version("moosefs-client"),
+    any_version("moosefs-cgi"),
+    any_version("moosefs-cgiserv"),
+];
+
 /// Debian 12.
 const LAB_PACKAGES: [ProfilePackage; 8] = [
     any_version("keepalived"),
@@ -54,6 +66,7 @@ const LAB_PACKAGES: [ProfilePackage; 8] = [
 pub fn packages(name: &str) -> &'static [ProfilePackage] {
     match name {
         "pve-3.2" => &PVE_3_2_PACKAGES,
+        "pve-9" => &PVE_9_PACKAGES,
         "lab" => &LAB_PACKAGES,
         _ => &[],
     }

@@ -73,7 +73,7 @@ fn read_request(root: &TableReader<'_, '_>, directory: &Path) -> PackageRequest 
         None => root.report_missing("schema", "schema = 1 in the first line"),
     }
 
-    // Proxmox VE 3.2 has one architecture. The key exists for users who look for it, and allows no
+    // Proxmox VE has one architecture. The key exists for users who look for it, and allows no
     // other value.
     root.text_list("architectures", Disclosure::Value, one_of(&["amd64"]));
     if root
@@ -83,7 +83,7 @@ fn read_request(root: &TableReader<'_, '_>, directory: &Path) -> PackageRequest 
         root.report(
             "architectures",
             "another list",
-            r#"["amd64"], the only one that Proxmox VE 3.2 has"#,
+            r#"["amd64"], the only one that Proxmox VE has"#,
         );
     }
 

@@ -87,7 +87,8 @@ pub(crate) fn open_and_check(
     let probed = probe(image)?;
     site_fit::require_site_fits_iso(&site_file, &args.site, &args.secrets, image, &args.iso)?;
     gateway_archive::require_gateway_for_site(&site_file.site, gateway_archive.as_ref())?;
-    let selection = PackageSelection::for_image(image, &local_debs, &args.without)?;
+    let selection = PackageSelection::for_image(image, &local_debs, &args.without)?
+        .for_site(&site_file.site)?;
     selection.require_fits_site(&site_file.site)?;
 
     let mut warnings = [&site_file.warnings[..], &probed.notes].concat();

@@ -16,11 +16,11 @@ use clap::Args;
 use serde::Serialize;
 use steps::BuildSteps;
 
+use super::packages;
 use crate::formats::{checksum, kernel_args};
 use crate::image::media::MediaKind;
 use crate::io::progress::Progress;
 use crate::io::{output, runner, stdout_image, workdir};
-use crate::payload::shipped;
 use crate::payload::shipped::{MirrorArgs, OmittedProgram};
 use crate::source::secrets::SecretsArgs;
 
@@ -143,9 +143,15 @@ fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<
     let (inputs, payload) = interrupt
         .exit_on_signal_during(|| inputs::open_and_check(args, &runner, progress, interrupt))?;
 
-    // After all checks, because the first build may compile these packages, which takes minutes.
-    let shipped_debs =
-        shipped::obtain_packages(&inputs.selection.shipped, &args.mirror, interrupt)?;
+    // After all checks, because the first build may fetch these packages, or compile them for
+    // minutes.
+    let shipped_debs = packages::obtain_selected(
+        &inputs.stock_iso.image,
+        &inputs.selection,
+        &payload.local_debs,
+        &args.mirror,
+        interrupt,
+    )?;
 
     workdir::with_workdir(&args.out, interrupt, |workdir| {
         let build = BuildSteps {

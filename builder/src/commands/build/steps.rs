@@ -134,7 +134,8 @@ impl BuildSteps<'_> {
         let stock = self.stock_image();
         let probed = &self.inputs.probed;
 
-        let node_package = node_package::assemble(
+        let node_package = node_package::assemble_for(
+            stock,
             payload.node_program.clone(),
             env!("CARGO_PKG_VERSION"),
             probed.dates.epoch,

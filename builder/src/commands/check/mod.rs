@@ -81,6 +81,7 @@ pub(crate) fn run(args: &CheckArgs) -> Result<()> {
 
     match validated {
         Ok(loaded) => {
+            let selection = selection.for_site(&loaded.site)?;
             selection.require_fits_site(&loaded.site)?;
             print_plan(&loaded, &selection, args)
         }

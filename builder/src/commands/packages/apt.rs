@@ -40,6 +40,8 @@ Acquire::Retries "2";
 pub(crate) struct PrivateApt<'a> {
     runner: &'a dyn Runner,
     root: PathBuf,
+    /// Environment variables that name a proxy, with their values.
+    proxies: Vec<(&'static str, String)>,
 }
 
 impl<'a> PrivateApt<'a> {
@@ -58,6 +60,7 @@ impl<'a> PrivateApt<'a> {
         let apt = Self {
             runner,
             root: root.to_owned(),
+            proxies: Vec::new(),
         };
         for directory in [
             "lists/partial",
@@ -78,6 +81,29 @@ impl<'a> PrivateApt<'a> {
         let script = apt.root.join("gpgv");
         files::write(&script, include_str!("gpgv.sh"), 0o755)?;
         Ok(apt)
+    }
+
+    /// Takes over the proxies of this host's apt, without which its mirror may be out of reach. They
+    /// may hold a password, so they go into the environment and into no file.
+    pub(crate) fn with_proxies_of_host(mut self) -> Self {
+        for (setting, variable) in [
+            ("Acquire::http::Proxy", "http_proxy"),
+            ("Acquire::https::Proxy", "https_proxy"),
+        ] {
+            let call = Command::new("apt-config").args(["dump", "--format", "%f %v%n", setting]);
+            let Ok(output) = self.runner.run(&call) else {
+                continue;
+            };
+            let mut settings = output
+                .stdout
+                .lines()
+                .filter_map(|line| line.split_once(' '));
+            let proxy = settings
+                .find(|(name, value)| name.eq_ignore_ascii_case(setting) && value.contains("://"));
+            self.proxies
+                .extend(proxy.map(|(_, value)| (variable, value.to_owned())));
+        }
+        self
     }
 
     /// Makes apt regard the packages of dpkg's `status` as installed.
@@ -206,9 +232,13 @@ impl<'a> PrivateApt<'a> {
     }
 
     fn command(&self, program: &str, configuration: &str) -> Command {
-        Command::new(program)
+        let mut command = Command::new(program)
             .timeout(APT_TIMEOUT)
-            .env("APT_CONFIG", self.root.join(configuration))
+            .env("APT_CONFIG", self.root.join(configuration));
+        for (variable, proxy) in &self.proxies {
+            command = command.env(*variable, proxy);
+        }
+        command
     }
 
     fn write_file(&self, name: &str, text: &str) -> Result<()> {

@@ -27,6 +27,7 @@ Exit codes: 0 written; 5 the file exists and --force was not given.
 
 Examples:
   cias-builder packages init
+  cias-builder packages init --profile pve-9 --out pve-9.toml
   cias-builder packages init --profile lab --out lab.toml")]
     Init(PackagesInitArgs),
     /// Work out which packages the requested ones need on an ISO
@@ -56,7 +57,7 @@ Examples:
   cias-builder packages fetch packages.toml
   cias-builder packages fetch --out debs --cache /var/cache/cias packages.toml")]
     Fetch(FetchArgs),
-    /// Write the packages of MooseFS, keepalived and iptables that `build` adds
+    /// Write the packages of MooseFS, keepalived and iptables that `build` adds to Proxmox VE 3.2
     ///
     /// `build` does not need this command. Use it for a server on which Proxmox VE was installed by
     /// hand, or to compile the packages ahead of time. The .deb and the .tar.gz of cias-builder

@@ -2,7 +2,6 @@
 //! `build` takes.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -12,10 +11,11 @@ use cias_host::outcome::ErrorClass;
 use serde::Serialize;
 
 use super::apt::PrivateApt;
+use super::cache::{PackageCache, copy_to};
 use super::resolve;
 use crate::io::cache::{temp_dir_for_apt, user_cache};
-use crate::io::progress::{Progress, ProgressPhase};
-use crate::io::{copy, quote, runner};
+use crate::io::progress::Progress;
+use crate::io::{quote, runner};
 use crate::payload::local_debs;
 use crate::payload::lock::{LockedPackage, RESOLVE_COMMAND};
 
@@ -100,22 +100,27 @@ fn fetch_locked(
             cache.display()
         )
     };
-    let _lock = files::try_lock(&cache.join("lock"), busy)?;
+    let cache = PackageCache {
+        directory: &cache,
+        relock_advice: &format!("run `{RESOLVE_COMMAND}` again"),
+        interrupt,
+    };
+    let _lock = files::try_lock(&cache.mutex_path(), busy)?;
 
     let runner = runner::interruptible(interrupt);
-    let mut fetcher = Fetcher {
-        cache: &cache,
-        out: &out,
-        interrupt,
-        downloaded: 0,
-    };
+    let mut downloaded = 0;
     let bytes = lock.packages.iter().map(|package| package.size).sum();
     let mut phase = progress.start_phase("fetch", bytes);
-    let directory = temp_dir_for_apt(&cache)?;
+    let directory = temp_dir_for_apt(cache.directory)?;
     let apt = PrivateApt::new(&runner, directory.path())?;
     for package in &lock.packages {
         interrupt.check()?;
-        fetcher.fetch(&apt, package, &directory.path().join("part"))?;
+        let target = out.join(&package.file);
+        if !cache.is_intact_copy(&target, package)? {
+            let was_downloaded = cache.ensure(&apt, package, &directory.path().join("part"))?;
+            downloaded += usize::from(was_downloaded);
+            copy_to(&cache.path_of(package), &target)?;
+        }
         phase.add(package.size);
     }
     phase.finish();
@@ -127,7 +132,7 @@ fn fetch_locked(
     Ok(FetchReport {
         out,
         packages: lock.packages.len(),
-        downloaded: fetcher.downloaded,
+        downloaded,
         bytes,
     })
 }
@@ -170,87 +175,6 @@ fn unlisted_packages(out: &Path, packages: &[LockedPackage]) -> Result<Vec<Strin
     }
     found.sort();
     Ok(found)
-}
-
-struct Fetcher<'a> {
-    cache: &'a Path,
-    out: &'a Path,
-    interrupt: &'a Interrupt,
-    downloaded: usize,
-}
-
-impl Fetcher<'_> {
-    /// Puts `package` into the output directory, unless it is there. A download goes to `part`
-    /// first.
-    fn fetch(&mut self, apt: &PrivateApt, package: &LockedPackage, part: &Path) -> Result<()> {
-        let cached = self.cache.join(format!("{}.deb", package.sha256));
-        let target = self.out.join(&package.file);
-        if self.is_intact_copy(&target, package)? {
-            return Ok(());
-        }
-        if !self.is_intact_copy(&cached, package)? {
-            self.download(apt, package, part)?;
-            copy_to(part, &cached)?;
-            files::remove(part)?;
-            self.downloaded += 1;
-        }
-        copy_to(&cached, &target)
-    }
-
-    fn download(&self, apt: &PrivateApt, package: &LockedPackage, part: &Path) -> Result<()> {
-        let LockedPackage {
-            name,
-            version,
-            uri,
-            size,
-            sha256,
-            source,
-            ..
-        } = package;
-        let output = apt.download(uri, part)?;
-        if output.code != 0 {
-            return Err(ErrorClass::Failed.error(format!(
-                "{name} {version}: found no {uri} ({}), wanted it as the lock says: try again \
-                 when {source} answers, or run `{RESOLVE_COMMAND}` again if it has another version now",
-                output.stderr_summary()
-            )));
-        }
-
-        let (found, bytes) = self.hash_file(part)?;
-        if (found.as_str(), bytes) == (sha256.as_str(), *size) {
-            return Ok(());
-        }
-
-        Err(ErrorClass::BadInput.error(format!(
-            "{name} {version}: found {bytes} bytes with the SHA-256 {found} at {uri}, wanted \
-             {size} bytes with {sha256} as the lock says: the file was changed, find out why \
-             before you run `{RESOLVE_COMMAND}` again"
-        )))
-    }
-
-    /// Whether the file at `path` has the size and the SHA-256 of `package`.
-    fn is_intact_copy(&self, path: &Path, package: &LockedPackage) -> Result<bool> {
-        match path.metadata() {
-            Ok(found) if found.is_file() && found.len() == package.size => {
-                Ok(self.hash_file(path)?.0 == package.sha256)
-            }
-            _ => Ok(false),
-        }
-    }
-
-    fn hash_file(&self, path: &Path) -> Result<(String, u64)> {
-        let mut file = File::open(path).with_context(|| format!("reading {}", path.display()))?;
-        copy::hash_reader(&mut file, self.interrupt, &mut ProgressPhase::silent())
-            .with_context(|| format!("reading {}", path.display()))
-    }
-}
-
-fn copy_to(from: &Path, to: &Path) -> Result<()> {
-    files::write_with(to, 0o644, |file| {
-        let mut source = File::open(from).with_context(|| format!("reading {}", from.display()))?;
-        std::io::copy(&mut source, file).context("copying it")?;
-        Ok(())
-    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,10 @@
-//! The package lists of the sources, as apt fetched and verified them.
+//! The package lists of the sources, as apt fetched and verified them. Debian's list has over 50 MB,
+//! so only the position of each entry is kept in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -20,39 +24,78 @@ pub(crate) struct ListedPackage {
 /// The lists of all sources.
 #[derive(Debug, Default)]
 pub(crate) struct PackageIndex {
-    lists: Vec<(usize, String)>,
+    /// Each list, with the number of its source.
+    lists: Vec<(usize, File)>,
+    /// In the order of the lists.
+    entries: Vec<EntryPosition>,
+}
+
+/// Where the entry of a package is.
+#[derive(Debug)]
+struct EntryPosition {
+    name: String,
+    list: usize,
+    offset: u64,
+    bytes: usize,
 }
 
 impl PackageIndex {
     /// Adds the lists in `files`, which belong to the source with the number `source`.
     pub(crate) fn add(&mut self, source: usize, files: &[PathBuf]) -> Result<()> {
-        for file in files {
-            let bytes =
-                std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
-            self.lists
-                .push((source, String::from_utf8_lossy(&bytes).into_owned()));
+        for path in files {
+            let reading = || format!("reading {}", path.display());
+            let file = File::open(path).with_context(reading)?;
+            self.scan(&file).with_context(reading)?;
+            self.lists.push((source, file));
         }
         Ok(())
     }
 
-    /// The names of all packages.
-    pub(crate) fn names(&self) -> BTreeSet<&str> {
-        let lines = self.lists.iter().flat_map(|(_, text)| text.lines());
-        lines
-            .filter_map(|line| line.strip_prefix("Package:"))
-            .map(str::trim)
-            .collect()
+    /// Records the entries of the next list.
+    fn scan(&mut self, file: &File) -> std::io::Result<()> {
+        let mut reader = BufReader::new(file);
+        let mut line = Vec::new();
+        let mut name = None;
+        let mut offset = 0;
+        let mut bytes = 0;
+        loop {
+            line.clear();
+            let length = reader.read_until(b'\n', &mut line)?;
+            bytes += length;
+            if let Some(value) = line.strip_prefix(b"Package:") {
+                name = Some(String::from_utf8_lossy(value).trim().to_owned());
+            }
+
+            if line.trim_ascii().is_empty() {
+                self.entries.extend(name.take().map(|name| EntryPosition {
+                    name,
+                    list: self.lists.len(),
+                    offset,
+                    bytes,
+                }));
+                offset += bytes as u64;
+                bytes = 0;
+            }
+            if length == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.entries.iter().any(|entry| entry.name == name)
     }
 
     /// The available versions of the package `name`, the newest first.
-    pub(crate) fn versions(&self, name: &str) -> Vec<String> {
-        let listed = self.matching(|found| found == name);
-        let mut versions: Vec<Version> = listed
+    pub(crate) fn versions(&self, name: &str) -> Result<Vec<String>> {
+        let mut versions: Vec<Version> = self
+            .named(name)?
+            .iter()
             .filter_map(|listed| listed.paragraph.field("Version").parse().ok())
             .collect();
         versions.sort();
         versions.dedup();
-        versions.iter().rev().map(ToString::to_string).collect()
+        Ok(versions.iter().rev().map(ToString::to_string).collect())
     }
 
     /// The packages with these names and versions. If several sources have one, the first source
@@ -60,37 +103,32 @@ impl PackageIndex {
     pub(crate) fn find(
         &self,
         wanted: &[(String, String)],
-    ) -> BTreeMap<(String, String), ListedPackage> {
-        let names: BTreeSet<&str> = wanted.iter().map(|(name, _)| name.as_str()).collect();
+    ) -> Result<BTreeMap<(String, String), ListedPackage>> {
         let mut found = BTreeMap::new();
-        for listed in self.matching(|name| names.contains(name)) {
-            let field = |name: &str| listed.paragraph.field(name).to_owned();
-            let key = (field("Package"), field("Version"));
-            if wanted.contains(&key) {
-                found.entry(key).or_insert(listed);
-            }
+        for key @ (name, version) in wanted {
+            let mut candidates = self.named(name)?.into_iter();
+            let listed = candidates.find(|listed| listed.paragraph.field("Version") == version);
+            found.extend(listed.map(|listed| (key.clone(), listed)));
         }
-        found
+        Ok(found)
     }
 
-    /// The packages whose names are wanted. Only these are parsed, because the lists are long.
-    fn matching(&self, wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = ListedPackage> {
-        let texts = self
-            .lists
-            .iter()
-            .flat_map(|(source, text)| text.split("\n\n").map(|text| (*source, text)));
-        let texts = texts.filter(move |(_, text)| {
-            let name = text
-                .trim_start()
-                .strip_prefix("Package:")
-                .and_then(|rest| rest.lines().next());
-            name.is_some_and(|name| wanted(name.trim()))
-        });
-        texts.flat_map(|(source, text)| {
-            parse(text)
-                .into_iter()
-                .map(move |paragraph| ListedPackage { source, paragraph })
-        })
+    /// All entries of the package `name`.
+    fn named(&self, name: &str) -> Result<Vec<ListedPackage>> {
+        let mut found = Vec::new();
+        for entry in self.entries.iter().filter(|entry| entry.name == name) {
+            let (source, file) = &self.lists[entry.list];
+            let mut text = vec![0; entry.bytes];
+            file.read_exact_at(&mut text, entry.offset)
+                .with_context(|| format!("reading the entry of {name} in apt's list"))?;
+            for paragraph in parse(&String::from_utf8_lossy(&text)) {
+                found.push(ListedPackage {
+                    source: *source,
+                    paragraph,
+                });
+            }
+        }
+        Ok(found)
     }
 }
 
@@ -101,13 +139,18 @@ mod tests {
     #[test]
     fn the_version_that_is_wanted_is_found_in_the_first_source_that_has_it() {
         let list = "Package: a\nVersion: 1\nSize: 1\n\nPackage: ab\nVersion: 1\n\nPackage: a\nVersion: 2\nSize: 2\n";
-        let index = PackageIndex {
-            lists: vec![(0, list.into()), (1, list.replace("Size: 2", "Size: 3"))],
-        };
-        assert_eq!(index.names().len(), 2);
-        assert_eq!(index.versions("a"), ["2", "1"]);
+        let directory = tempfile::tempdir().unwrap();
+        let mut index = PackageIndex::default();
+        for (source, text) in [(0, list.into()), (1, list.replace("Size: 2", "Size: 3"))] {
+            let path = directory.path().join(source.to_string());
+            std::fs::write(&path, text).unwrap();
+            index.add(source, &[path]).unwrap();
+        }
+
+        assert!(index.has("a") && index.has("ab") && !index.has("b"));
+        assert_eq!(index.versions("a").unwrap(), ["2", "1"]);
         let key = ("a".to_owned(), "2".to_owned());
-        let found = index.find(std::slice::from_ref(&key));
+        let found = index.find(std::slice::from_ref(&key)).unwrap();
         assert_eq!(
             (
                 found.len(),

@@ -23,6 +23,7 @@ pub fn run(args: &PackagesInitArgs) -> Result<()> {
 fn render(profile: &str) -> String {
     let sources = match profile {
         "lab" => include_str!("../../../../overlay/templates/packages-lab.toml"),
+        "pve-9" => include_str!("../../../../overlay/templates/packages-pve-9.toml"),
         _ => include_str!("../../../../overlay/templates/packages-pve-3.2.toml"),
     };
     include_str!("../../../../overlay/templates/packages.toml")

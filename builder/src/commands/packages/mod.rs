@@ -1,7 +1,10 @@
-//! `cias-builder packages`: finds and downloads the extra packages that `build --packages` adds.
+//! `cias-builder packages`: finds and downloads the extra packages that `build --packages` adds,
+//! and those of Debian that `build` adds by itself.
 
 pub mod apt;
 pub mod args;
+mod cache;
+mod debian;
 pub mod fetch;
 pub mod index;
 pub mod init;
@@ -12,8 +15,35 @@ use anyhow::Result;
 use args::{PackagesArgs, PackagesCommand};
 use cias_host::interrupt::Interrupt;
 
+use crate::formats::iso9660::IsoImage;
 use crate::io::output;
 use crate::io::progress::Progress;
+use crate::payload::local_debs::LocalDeb;
+use crate::payload::shipped::{MirrorArgs, PackageSelection, obtain_packages};
+
+/// The file name and the bytes of each package that `selection` adds to `image`, which also gets the
+/// user's packages `given`.
+pub(crate) fn obtain_selected(
+    image: &IsoImage,
+    selection: &PackageSelection,
+    given: &[LocalDeb],
+    mirror: &MirrorArgs,
+    interrupt: &Interrupt,
+) -> Result<Vec<(String, Vec<u8>)>> {
+    match selection.debian_suite {
+        Some(suite) if !selection.from_debian.is_empty() => {
+            let request = debian::DebianRequest {
+                image,
+                given,
+                suite,
+                packages: &selection.from_debian,
+                mirror: mirror.mirror.as_deref(),
+            };
+            debian::obtain(&request, interrupt)
+        }
+        _ => obtain_packages(&selection.shipped, mirror, interrupt),
+    }
+}
 
 /// Runs a command of `cias-builder packages`.
 pub fn run(args: PackagesArgs) -> Result<()> {
@@ -21,7 +51,7 @@ pub fn run(args: PackagesArgs) -> Result<()> {
         PackagesCommand::Init(args) => init::run(&args),
         PackagesCommand::Resolve(args) => {
             let report = resolve::resolve(&args.file, &args.iso, &Interrupt::install()?)?;
-            for note in report.notes() {
+            for note in report.resolution.notes() {
                 output::note(&note);
             }
             if args.json {

@@ -26,6 +26,14 @@ use crate::source::stock_iso::StockIso;
 pub struct ResolveReport {
     /// The file that was written.
     pub lock: String,
+    #[serde(flatten)]
+    pub resolution: Resolution,
+}
+
+/// What a request comes to on an image.
+#[derive(Debug, Serialize)]
+pub struct Resolution {
+    /// The packages to add, sorted by name.
     pub packages: Vec<LockedPackage>,
     /// Wanted packages that the image has.
     pub present: Vec<String>,
@@ -57,21 +65,43 @@ fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Resul
     let apt_root = temp_dir_for_apt(&std::env::temp_dir())?;
     let apt = PrivateApt::new(&runner, apt_root.path())?;
     host_tools::GPGV.locate()?;
-    apt.set_installed(&system.dpkg_status())?;
-    let index = fetch_index(&apt, &request, interrupt)?;
-
     let shown = escape_invisible(&packages.display().to_string());
+    let resolution = resolve_request(&apt, &request, &system, &shown, interrupt)?;
+
+    let path = lock::lock_path(packages);
+    let lock = PackageLock {
+        request: request.id()?,
+        packages: resolution.packages.clone(),
+    };
+    lock.write(&path)?;
+    Ok(ResolveReport {
+        lock: path.display().to_string(),
+        resolution,
+    })
+}
+
+/// Finds all packages that `request` needs on top of `system`. Messages call the request `shown`.
+pub(crate) fn resolve_request(
+    apt: &PrivateApt,
+    request: &PackageRequest,
+    system: &StockPackages,
+    shown: &str,
+    interrupt: &Interrupt,
+) -> Result<Resolution> {
+    apt.set_installed(&system.dpkg_status())?;
+    let index = fetch_index(apt, request, interrupt)?;
+
     let resolver = Resolver {
-        request: &request,
-        system: &system,
+        request,
+        system,
         index: &index,
-        file_name: &shown,
+        file_name: shown,
     };
     let (wanted, present) = resolver.split_requested()?;
     let changes = if wanted.is_empty() {
         Vec::new()
     } else {
-        resolver.simulate_install(&apt, wanted)?
+        resolver.simulate_install(apt, wanted)?
     };
     let (mut locked, added) = resolver.lock_packages(&changes)?;
     let replaced = resolver.replaced_packages(&changes)?;
@@ -81,21 +111,15 @@ fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Resul
             .iter()
             .any(|(name, ..)| name == package.control.field("Package"))
     };
-    let (outdated, image): (Vec<_>, Vec<_>) = system.image.iter().cloned().partition(is_replaced);
+    let (outdated, image): (Vec<_>, Vec<_>) =
+        system.unconditional().cloned().partition(is_replaced);
     closure::check_relations(&system.base, &image, &outdated, &added)
         .with_context(|| format!("checking what {shown} asks for"))?;
 
     interrupt.check()?;
     locked.sort();
-    let path = lock::lock_path(packages);
-    let lock = PackageLock {
-        request: request.id()?,
+    Ok(Resolution {
         packages: locked,
-    };
-    lock.write(&path)?;
-    Ok(ResolveReport {
-        lock: path.display().to_string(),
-        packages: lock.packages,
         present,
         replaced,
     })
@@ -219,7 +243,6 @@ impl Resolver<'_> {
     /// The packages that apt has to install, and those that the image has already.
     fn split_requested(&self) -> Result<(Vec<String>, Vec<String>)> {
         let installed = self.system.installed();
-        let names = self.index.names();
         let mut wanted = Vec::new();
         let mut present = Vec::new();
         let mut unknown = Vec::new();
@@ -234,8 +257,8 @@ impl Resolver<'_> {
                     self.pin_version(&package, &[version.to_owned()])?;
                     present.push(package);
                 }
-                None if names.contains(name) => {
-                    wanted.push(self.pin_version(&package, &self.index.versions(name))?);
+                None if self.index.has(name) => {
+                    wanted.push(self.pin_version(&package, &self.index.versions(name)?)?);
                 }
                 None => unknown.push(package),
             }
@@ -332,7 +355,7 @@ impl Resolver<'_> {
             .iter()
             .map(|change| (change.name.clone(), change.version.clone()))
             .collect();
-        let listed_packages = self.index.find(&keys);
+        let listed_packages = self.index.find(&keys)?;
 
         let mut locked = Vec::new();
         let mut controls = Vec::new();
@@ -434,7 +457,8 @@ fn parse_install_line(line: &str) -> Result<PlannedInstall> {
 
 impl ResolveReport {
     pub(crate) fn to_text(&self) -> String {
-        let lines = self.packages.iter().map(|package| {
+        let packages = &self.resolution.packages;
+        let lines = packages.iter().map(|package| {
             let LockedPackage {
                 name,
                 version,
@@ -445,15 +469,17 @@ impl ResolveReport {
             } = package;
             format!("{name} {version} {architecture}, {size} bytes from {source}\n")
         });
-        let bytes: u64 = self.packages.iter().map(|package| package.size).sum();
+        let bytes: u64 = packages.iter().map(|package| package.size).sum();
         let total = format!(
             "{}: {} packages, {bytes} bytes\n",
             self.lock,
-            self.packages.len()
+            packages.len()
         );
         lines.chain([total]).collect()
     }
+}
 
+impl Resolution {
     /// What the user should know.
     pub fn notes(&self) -> Vec<String> {
         let present = self

@@ -61,7 +61,7 @@ pub(crate) fn list(mut tar: impl Read) -> Result<TarListing> {
 }
 
 /// `./usr/bin/a`, `usr/bin/a` and `/usr/bin/a` are one file for dpkg.
-fn absolute_path(path: &str) -> String {
+pub(super) fn absolute_path(path: &str) -> String {
     let mut rest = path;
     while let Some(shorter) = rest.strip_prefix('/').or_else(|| rest.strip_prefix("./")) {
         rest = shorter;

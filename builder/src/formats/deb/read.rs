@@ -1,6 +1,6 @@
 //! Reads the control data and the list of files of a .deb, which may be hostile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
 use anyhow::{Context, Result};
@@ -49,20 +49,64 @@ const KNOWN_TRIGGER_DIRECTIVES: [&str; 4] = [
     "activate-noawait",
 ];
 
+const CONTROL_FILE_NAMES: [&str; 5] = ["control", "preinst", "triggers", "conffiles", "md5sums"];
+
 /// The files of a control archive that are needed; a missing one is empty.
 struct ControlFiles {
     control: ControlParagraph,
     preinst: String,
     triggers: String,
+    conffiles: String,
+    md5sums: Option<String>,
 }
 
 /// The control paragraph of the package in `deb`; `name` is for errors.
 pub fn read_control(name: &str, deb: &[u8]) -> Result<ControlParagraph> {
-    find_control(name, deb, false)
+    Ok(find_control(name, deb, false)?.control)
 }
 
 /// The control paragraph of a package that may be large, of which only the start is read.
-pub fn read_control_from_start(name: &str, mut deb: impl Read) -> Result<ControlParagraph> {
+pub fn read_control_from_start(name: &str, deb: impl Read) -> Result<ControlParagraph> {
+    Ok(find_control_from_start(name, deb)?.control)
+}
+
+/// A package that may be large, with the files that its control archive lists: all but symbolic
+/// links. Only its start is read. `None` if it has no such list.
+pub(crate) fn read_listed_contents(name: &str, deb: impl Read) -> Result<Option<DebContents>> {
+    let found = find_control_from_start(name, deb)?;
+    let Some(md5sums) = &found.md5sums else {
+        return Ok(None);
+    };
+
+    let summed = md5sums.lines().filter_map(|line| line.split_once("  "));
+    let summed = summed.map(|(_, path)| path);
+    // A line that begins with a flag names a file of an older version (deb-conffiles(5)).
+    let conffiles = found.conffiles.lines().filter(|line| line.starts_with('/'));
+    let paths: BTreeSet<String> = summed
+        .chain(conffiles)
+        .map(data_tar::absolute_path)
+        .collect();
+    let files = paths.into_iter().map(|path| PackagedFile {
+        path,
+        is_link: false,
+    });
+    Ok(Some(DebContents {
+        control: found.control,
+        preinst: found.preinst,
+        files: files.collect(),
+        incompatibility: DpkgIncompatibility::None,
+        unknown_trigger: None,
+    }))
+}
+
+/// Whether the members of the package are those that the dpkg of Debian 13 knows, in its order
+/// (deb(5)).
+pub(crate) fn suits_current_dpkg(name: &str, deb: &[u8]) -> Result<bool> {
+    let parts = DebMembers::split(name, deb)?;
+    Ok(parts.is_in_order && ["tar", "gz", "xz", "zst"].contains(&extension(parts.control.0)))
+}
+
+fn find_control_from_start(name: &str, mut deb: impl Read) -> Result<ControlFiles> {
     let mut prefix = Vec::new();
     let mut result = find_control(name, &prefix, true);
     for bytes in PREFIX_SIZES {
@@ -86,6 +130,7 @@ pub fn read_contents(name: &str, deb: &[u8]) -> Result<DebContents> {
         control,
         preinst,
         triggers,
+        ..
     } = unpack_control_files(name, parts.control)?;
     let (member, content) = parts.data;
     let contents = compression::decompress(member, content)
@@ -121,6 +166,8 @@ pub fn read_contents(name: &str, deb: &[u8]) -> Result<DebContents> {
 pub(super) struct DebMembers<'a> {
     pub(crate) control: (&'a str, &'a [u8]),
     pub(crate) data: (&'a str, &'a [u8]),
+    /// Whether the control archive comes first, and the data archive right after it.
+    is_in_order: bool,
     /// Whether the members are those that dpkg 1.16 knows, in its order (its `dpkg-deb/extract.c`).
     pub(crate) suits_old_dpkg: bool,
 }
@@ -152,12 +199,14 @@ impl<'a> DebMembers<'a> {
         };
         let control = find("control.tar")?;
         let data = find("data.tar")?;
-        let is_old = (control, data) == (1, 2)
+        let is_in_order = (control, data) == (1, 2);
+        let is_old = is_in_order
             && members[control].0 == "control.tar.gz"
             && compression::DPKG_1_16_EXTENSIONS.contains(&extension(members[data].0));
         Ok(Self {
             control: members[control],
             data: members[data],
+            is_in_order,
             suits_old_dpkg: is_old,
         })
     }
@@ -170,14 +219,14 @@ pub(super) fn damaged_deb_error(name: &str, what: &str) -> anyhow::Error {
     ))
 }
 
-fn find_control(name: &str, deb: &[u8], is_prefix: bool) -> Result<ControlParagraph> {
+fn find_control(name: &str, deb: &[u8], is_prefix: bool) -> Result<ControlFiles> {
     let members =
         ar::read(deb, is_prefix).map_err(|error| damaged_deb_error(name, &error.to_string()))?;
     let control = members
         .into_iter()
         .find(|(member, _)| member.starts_with("control.tar"));
     let control = control.ok_or_else(|| damaged_deb_error(name, "found no control archive"))?;
-    Ok(unpack_control_files(name, control)?.control)
+    unpack_control_files(name, control)
 }
 
 fn unpack_control_files(name: &str, (member, content): (&str, &[u8])) -> Result<ControlFiles> {
@@ -198,7 +247,7 @@ fn read_control_files(mut archive: impl Read) -> Result<ControlFiles> {
             .file_name()
             .and_then(|name| name.to_str())
             .unwrap_or_default();
-        if path.components().count() > 2 || !["control", "preinst", "triggers"].contains(&name) {
+        if path.components().count() > 2 || !CONTROL_FILE_NAMES.contains(&name) {
             continue;
         }
         let mut bytes = Vec::new();
@@ -224,6 +273,8 @@ fn read_control_files(mut archive: impl Read) -> Result<ControlFiles> {
         control,
         preinst,
         triggers,
+        conffiles: text("conffiles").unwrap_or_default(),
+        md5sums: text("md5sums"),
     })
 }
 

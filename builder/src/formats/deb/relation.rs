@@ -53,7 +53,12 @@ fn parse_relation(text: &str) -> Option<Relation> {
     let (name, rest) = text
         .split_once('(')
         .map_or((text, None), |(name, rest)| (name.trim(), Some(rest)));
-    let name = name.split(':').next()?.to_owned();
+    // A package of another architecture keeps its qualifier, so that no installed one matches it.
+    let name = match name.split_once(':') {
+        Some((package, "any" | "native" | "amd64")) => package,
+        _ => name,
+    };
+    let name = name.to_owned();
     let version = match rest {
         Some(rest) => {
             let rest = rest.trim_end_matches(')').trim();

@@ -1,4 +1,4 @@
-//! Reads dpkg's records in the base system's tar, which may be packed with gzip.
+//! Reads dpkg's records in the base system. Its tar may be packed with gzip.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Cursor, Read, Seek};
@@ -18,7 +18,8 @@ const READING_CONTEXT: &str = "reading the base system";
 
 /// Called for each tar entry with its absolute path, whether it is a directory, and its content.
 /// The visitor may end the walk.
-type EntryVisitor<'a> = dyn FnMut(&str, bool, &mut dyn Read) -> Result<ControlFlow<()>> + 'a;
+pub(crate) type EntryVisitor<'a> =
+    dyn FnMut(&str, bool, &mut dyn Read) -> Result<ControlFlow<()>> + 'a;
 
 /// The owners of those files of the base system that were asked for.
 #[derive(Debug, Default)]
@@ -66,14 +67,17 @@ fn collect_status(
         Ok(ControlFlow::Break(()))
     })?;
 
-    let installed = |package: &ControlParagraph| package.field("Status").ends_with(" installed");
-    Ok(parse(&status.ok_or_else(no_status_error)?)
-        .into_iter()
-        .filter(installed)
-        .collect())
+    Ok(installed_in_status(&status.ok_or_else(no_status_error)?))
 }
 
-fn collect_owners(
+/// The installed packages in the text of dpkg's status file.
+pub(crate) fn installed_in_status(status: &str) -> Vec<ControlParagraph> {
+    let installed = |package: &ControlParagraph| package.field("Status").ends_with(" installed");
+    parse(status).into_iter().filter(installed).collect()
+}
+
+/// The owners of the `wanted` paths in the base system through whose files `walk` leads.
+pub(crate) fn collect_owners(
     wanted: &BTreeSet<&str>,
     walk: impl FnOnce(&mut EntryVisitor<'_>) -> Result<()>,
 ) -> Result<BaseFileOwners> {

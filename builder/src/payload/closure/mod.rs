@@ -9,7 +9,10 @@ mod providers;
 use std::collections::HashSet;
 
 use anyhow::Result;
-pub(crate) use base::{base_files, base_files_seeking, base_status, base_status_seeking};
+pub(crate) use base::{
+    BaseFileOwners, EntryVisitor, base_files, base_files_seeking, base_status, base_status_seeking,
+    collect_owners, installed_in_status,
+};
 use cias_host::outcome::ErrorClass;
 pub(crate) use overlap::{DebWithFiles, check_files};
 pub(crate) use providers::{ProviderIndex, has_dpkg_version};
@@ -201,6 +204,8 @@ mod tests {
                 "demo needs missing-a; demo needs missing-b or missing-c",
             ),
             ("Conflicts: exim4", "demo does not go with exim4"),
+            ("Conflicts: libc6:i386", ""),
+            ("Depends: libc6:i386", "demo needs libc6:i386"),
             ("Provides: mail-transport-agent\nConflicts: other-agent", ""),
             ("Breaks: libc6 (<< 2.13)", ""),
             ("Depends: demo (= 1.0)", ""),

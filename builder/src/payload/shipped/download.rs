@@ -30,7 +30,12 @@ pub(crate) fn fetch_source_archive(
 
     let mirror = match &mirror.mirror {
         Some(url) => url.clone(),
-        None => mirror_of_host(runner)?,
+        None => find_mirror_of_host(runner).ok_or_else(|| {
+            ErrorClass::Usage.error(
+                "found no Debian mirror in this host's apt configuration, wanted one for the \
+                 sources of MooseFS and keepalived: name one with --mirror URL",
+            )
+        })?,
     };
     let url = format!("{}/{}", mirror.trim_end_matches('/'), archive.pool_path);
     let bytes = download(runner, &url, directory)?;
@@ -83,7 +88,7 @@ fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>>
 }
 
 /// The Debian mirror in the host's apt configuration.
-fn mirror_of_host(runner: &dyn Runner) -> Result<String> {
+pub(crate) fn find_mirror_of_host(runner: &dyn Runner) -> Option<String> {
     let repositories = |options: &[&str]| {
         let call = Command::new("apt-get").args(["indextargets", "--format", "$(REPO_URI)"]);
         match runner.run(&call.args(options.iter().copied())) {
@@ -103,10 +108,5 @@ fn mirror_of_host(runner: &dyn Runner) -> Result<String> {
         .next()
         .or_else(|| all.lines().find(|url| url.ends_with("/debian/")));
 
-    mirror.map(str::to_owned).ok_or_else(|| {
-        ErrorClass::Usage.error(
-            "found no Debian mirror in this host's apt configuration, wanted one for the sources \
-             of MooseFS and keepalived: name one with --mirror URL",
-        )
-    })
+    mirror.map(str::to_owned)
 }

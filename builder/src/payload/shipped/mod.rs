@@ -1,5 +1,5 @@
 //! The packages that `build` adds by default: `MooseFS`, keepalived and iptables, as static
-//! programs that run on Proxmox VE 3.2.
+//! programs that run on Proxmox VE 3.2. For Proxmox VE 9 the selection names Debian's own.
 //!
 //! `builder/storage` holds what they are made from, besides Debian's source archives.
 
@@ -12,17 +12,19 @@ mod store;
 
 pub use catalog::ShippedPackage;
 use clap::Args;
+pub(crate) use download::find_mirror_of_host;
 pub use selection::{OmittedProgram, PackageSelection};
 pub use store::obtain_packages;
 
-/// Where source archives come from.
+/// Where Debian's packages and source archives come from.
 #[derive(Clone, Debug, Default, Args)]
 pub struct MirrorArgs {
-    /// The Debian mirror for the sources of MooseFS and keepalived [default: the one in this host's
-    /// apt configuration]
+    /// The Debian mirror for MooseFS and keepalived [default: the one in this host's apt
+    /// configuration]
     ///
-    /// The mirror is used only if these packages have to be compiled: once, after `cargo install`.
-    /// URL is the directory that holds `pool`.
+    /// For Proxmox VE 9, the first build fetches Debian's packages from it, and the ISO's mirror is
+    /// the second default. For Proxmox VE 3.2, it is used only if these packages have to be
+    /// compiled: once, after `cargo install`. URL is the directory that holds `pool`.
     #[arg(long, value_name = "URL")]
     pub mirror: Option<String>,
 }

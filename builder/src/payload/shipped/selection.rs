@@ -1,4 +1,5 @@
-//! Decides which shipped packages go onto an ISO, and says what the ISO's nodes will lack.
+//! Decides which shipped packages, or which of Debian's, go onto an ISO, and says what the ISO's
+//! nodes will lack.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +12,9 @@ use clap::ValueEnum;
 use super::ShippedPackage;
 use crate::formats::deb::read;
 use crate::formats::iso9660::IsoImage;
-use crate::payload::installed::StockPackages;
+use crate::payload::installed::{StockPackages, installed_names};
 use crate::payload::local_debs::LocalDeb;
+use crate::payload::rules::PackageRules;
 
 /// A value of `--without`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -28,6 +30,10 @@ pub enum OmittedProgram {
 pub struct PackageSelection {
     /// The shipped packages that are added.
     pub(crate) shipped: Vec<ShippedPackage>,
+    /// The suite of Debian whose packages take the place of the shipped ones.
+    pub(crate) debian_suite: Option<&'static str>,
+    /// The packages that are fetched from that suite, without their dependencies.
+    pub(crate) from_debian: Vec<&'static str>,
     /// The names of all packages that a node will have.
     installed: BTreeSet<String>,
 }
@@ -39,11 +45,15 @@ impl PackageSelection {
         given: &[LocalDeb],
         without: &[OmittedProgram],
     ) -> Result<Self> {
-        let system = StockPackages::read(image)?;
-        let mut names: BTreeSet<String> =
-            system.installed().into_keys().map(str::to_owned).collect();
+        let debian_suite = PackageRules::of(image).debian_suite;
+        let mut names = if debian_suite.is_some() {
+            installed_names(image)?
+        } else {
+            let system = StockPackages::read(image)?;
+            system.installed().into_keys().map(str::to_owned).collect()
+        };
         names.extend(package_names(given)?);
-        Self::new(names, without)
+        Self::new(names, without, debian_suite)
     }
 
     /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as Debian 7
@@ -51,14 +61,20 @@ impl PackageSelection {
     pub(crate) fn for_any_image(given: &[LocalDeb], without: &[OmittedProgram]) -> Result<Self> {
         let mut names = package_names(given)?;
         names.extend(["python", "iptables"].map(str::to_owned));
-        Self::new(names, without)
+        Self::new(names, without, None)
     }
 
     /// `present` names the packages that are installed anyway.
-    fn new(present: BTreeSet<String>, without: &[OmittedProgram]) -> Result<Self> {
+    fn new(
+        present: BTreeSet<String>,
+        without: &[OmittedProgram],
+        debian_suite: Option<&'static str>,
+    ) -> Result<Self> {
         require_complete_moosefs(&present)?;
         let mut selection = Self {
             shipped: Vec::new(),
+            debian_suite,
+            from_debian: Vec::new(),
             installed: present,
         };
 
@@ -73,24 +89,57 @@ impl PackageSelection {
         {
             selection.add(ShippedPackage::MooseFs);
         }
-        if selection.has_moosefs() && !selection.has("iptables") && !selection.has("cias-iptables")
-        {
+        // With Debian's packages the Master also fails over without MooseFS, and is fenced then too.
+        let fences =
+            selection.has_moosefs() || (debian_suite.is_some() && selection.has_keepalived());
+        if fences && !selection.has("iptables") && !selection.has("cias-iptables") {
             selection.add(ShippedPackage::Iptables);
         }
         Ok(selection)
     }
 
+    /// This selection without MooseFS, if the site turns it off.
+    pub(crate) fn for_site(self, site: &Site) -> Result<Self> {
+        if site.moosefs.enable {
+            return Ok(self);
+        }
+
+        let mut without = vec![OmittedProgram::Moosefs];
+        if !self.has_keepalived() {
+            without.push(OmittedProgram::Keepalived);
+        }
+        let added = self.shipped_names();
+        let mut present = self.installed;
+        present.retain(|name| !added.contains(&name.as_str()));
+        Self::new(present, &without, self.debian_suite)
+    }
+
     fn add(&mut self, package: ShippedPackage) {
-        self.shipped.push(package);
-        self.installed.insert(package.name().to_owned());
+        if self.debian_suite.is_none() {
+            self.shipped.push(package);
+            self.installed.insert(package.name().to_owned());
+            return;
+        }
+
+        let names: &[&str] = match package {
+            ShippedPackage::Keepalived => &["keepalived"],
+            ShippedPackage::Iptables => &["iptables"],
+            // Debian has kept these names for MooseFS 4.
+            ShippedPackage::MooseFs => MOOSEFS_3_0_PACKAGES,
+        };
+        self.from_debian.extend(names);
+        self.installed
+            .extend(names.iter().map(|&name| name.to_owned()));
     }
 
     fn has(&self, package: &str) -> bool {
         self.installed.contains(package)
     }
 
+    /// The names of the packages that `build` adds by itself.
     pub(crate) fn shipped_names(&self) -> Vec<&'static str> {
-        self.shipped.iter().map(|package| package.name()).collect()
+        let shipped = self.shipped.iter().map(|package| package.name());
+        shipped.chain(self.from_debian.iter().copied()).collect()
     }
 
     /// Will the nodes have keepalived, ours or the user's?
@@ -105,12 +154,18 @@ impl PackageSelection {
 
     /// One sentence for each thing that the cluster will not do.
     pub(crate) fn limitations(&self) -> Vec<String> {
-        let has_python = self.installed.iter().any(|name| name.starts_with("python"));
+        let is_debians = self.debian_suite.is_some();
+        // Debian's web view depends on Python.
+        let has_python = is_debians || self.installed.iter().any(|name| name.starts_with("python"));
         let sentence = match (self.has_keepalived(), self.has_moosefs()) {
             (true, true) if has_python => return Vec::new(),
             (true, true) => {
                 "the ISO has no Python, so MooseFS will have no web view on port 9425; add it \
                  with --packages"
+            }
+            (true, false) if is_debians => {
+                "without MooseFS the cluster will have no shared storage and no backups on it, \
+                 unless you add Ceph, NFS or the like"
             }
             (true, false) => {
                 "without MooseFS the cluster will have no shared storage, no backups on it, and \
@@ -210,7 +265,26 @@ mod tests {
         PackageSelection::new(
             present.split_whitespace().map(str::to_owned).collect(),
             without,
+            None,
         )
+    }
+
+    #[test]
+    fn with_a_suite_debians_packages_take_the_place_of_the_shipped_ones() {
+        let all = [&["keepalived"], MOOSEFS_3_0_PACKAGES, &["iptables"]].concat();
+        for (present, without, wanted) in [
+            (&[][..], &[][..], &all[..]),
+            (&["iptables", "keepalived"], &[], MOOSEFS_3_0_PACKAGES),
+            (&[], &[OmittedProgram::Moosefs], &["keepalived", "iptables"]),
+            (&[], &[OmittedProgram::Keepalived], &[]),
+            (&all, &[], &[]),
+        ] {
+            let names = present.iter().map(|&name| name.to_owned()).collect();
+            let selection = PackageSelection::new(names, without, Some("trixie")).unwrap();
+            assert_eq!(selection.shipped_names(), wanted, "{present:?} {without:?}");
+            assert!(selection.shipped.is_empty());
+            assert_eq!(selection.limitations().is_empty(), without.is_empty());
+        }
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(crate) fn probe_packages(image: &IsoImage, given: Vec<LocalDeb>) -> Result<P
         .count();
     ensure!(count > 0, "found no package in {PACKAGES_DIR}");
 
-    let node_package = node_package::assemble(Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
+    let node_package = node_package::assemble_for(image, Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
     let chosen = choose::choose_packages(
         image,
         given,

@@ -260,7 +260,7 @@ pub(crate) fn site_packages(
         write_file(part, "packages.toml", 0o644, &request)?;
         let file = part.join("packages.toml");
         let interrupt = Interrupt::default();
-        let present = resolve::resolve(&file, iso, &interrupt)?.present;
+        let present = resolve::resolve(&file, iso, &interrupt)?.resolution.present;
         // The scenarios are to show that the stock loop installs added packages.
         anyhow::ensure!(
             present.is_empty(),

@@ -1,0 +1,264 @@
+//! Gets the packages that `build` takes from Debian: resolves them against the ISO once, locks the
+//! result in the cache, and from then on needs no network.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::interrupt::Interrupt;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Runner;
+
+use super::apt::PrivateApt;
+use super::cache::PackageCache;
+use super::resolve::resolve_request;
+use crate::formats::iso9660::IsoImage;
+use crate::image::plan::PACKAGES_DIR;
+use crate::io::cache::{temp_dir_for_apt, user_cache};
+use crate::io::copy::hash_bytes;
+use crate::io::{output, quote, runner};
+use crate::payload::base_system::BaseSystem;
+use crate::payload::installed::StockPackages;
+use crate::payload::local_debs::LocalDeb;
+use crate::payload::lock::PackageLock;
+use crate::payload::request::{AptSource, PackageRequest, parse_uri};
+use crate::payload::shipped::find_mirror_of_host;
+
+/// Debian's archive keys, on the ISO and on a host with the package debian-archive-keyring.
+const KEYRING_PATHS: [&str; 2] = [
+    "/usr/share/keyrings/debian-archive-keyring.pgp",
+    "/usr/share/keyrings/debian-archive-keyring.gpg",
+];
+
+/// What a build wants from Debian.
+pub(crate) struct DebianRequest<'a> {
+    pub(crate) image: &'a IsoImage,
+    /// The user's packages, which count as installed.
+    pub(crate) given: &'a [LocalDeb],
+    pub(crate) suite: &'a str,
+    pub(crate) packages: &'a [&'a str],
+    /// The value of `--mirror`.
+    pub(crate) mirror: Option<&'a str>,
+}
+
+/// The file name and the bytes of each wanted package, and of each that they need on the ISO.
+pub(crate) fn obtain(
+    request: &DebianRequest,
+    interrupt: &Interrupt,
+) -> Result<Vec<(String, Vec<u8>)>> {
+    let directory = cache_directory()?;
+    let lock_path = directory.join(format!("locks/{}.lock", request.cache_key()?));
+    let cache = PackageCache {
+        directory: &directory,
+        relock_advice: &format!("remove {} and build again", quote::path(&lock_path)),
+        interrupt,
+    };
+
+    if let Some(lock) = request.existing_lock(&lock_path, &cache)?
+        && let Some(debs) = read_cached(&cache, &lock)
+    {
+        log::debug!("Debian's packages are those of {}", lock_path.display());
+        return Ok(debs);
+    }
+
+    let lock = fill_cache(request, &lock_path, &cache);
+    // After Ctrl-C, report the interruption: it caused the error.
+    interrupt.check()?;
+    let lock = lock.with_context(|| {
+        format!(
+            "fetching {} of Debian {} (--mirror URL names another mirror)",
+            request.packages.join(", "),
+            request.suite
+        )
+    })?;
+    read_cached(&cache, &lock)
+        .with_context(|| format!("reading the packages in {}", directory.display()))
+}
+
+fn cache_directory() -> Result<PathBuf> {
+    let cache = user_cache(|name| std::env::var_os(name)).ok_or_else(|| {
+        ErrorClass::Usage.error(
+            "found neither XDG_CACHE_HOME nor HOME, wanted a directory in which Debian's packages \
+             are kept: set one of them",
+        )
+    })?;
+    Ok(cache.join("packages"))
+}
+
+/// The packages of `lock`; `None` unless the cache has each of them intact.
+fn read_cached(cache: &PackageCache, lock: &PackageLock) -> Option<Vec<(String, Vec<u8>)>> {
+    let mut debs = Vec::new();
+    for package in &lock.packages {
+        let bytes = std::fs::read(cache.path_of(package)).ok()?;
+        if hash_bytes(&bytes) != package.sha256 {
+            return None;
+        }
+        debs.push((package.file.clone(), bytes));
+    }
+    Some(debs)
+}
+
+/// Resolves unless there is a lock, and downloads what the cache lacks. A new lock is written last,
+/// so that a failed first attempt does not tie later builds to its mirror.
+fn fill_cache(
+    request: &DebianRequest,
+    lock_path: &Path,
+    cache: &PackageCache,
+) -> Result<PackageLock> {
+    let locks = cache.directory.join("locks");
+    std::fs::create_dir_all(&locks).with_context(|| format!("making {}", locks.display()))?;
+    // Another build may be fetching the same packages. Its lock is there once it has finished.
+    let _mutex = cache
+        .interrupt
+        .exit_on_signal_during(|| files::lock_blocking(&cache.mutex_path()))?;
+
+    let runner = runner::interruptible(cache.interrupt);
+    // apt's unprivileged user may be unable to enter the cache.
+    let work = temp_dir_for_apt(&std::env::temp_dir())?;
+    let apt = PrivateApt::new(&runner, work.path())?.with_proxies_of_host();
+
+    let lock = match request.existing_lock(lock_path, cache)? {
+        Some(lock) => lock,
+        None => request.resolve(&runner, &apt, work.path(), cache.interrupt)?,
+    };
+    let part = work.path().join("part");
+    for package in &lock.packages {
+        cache.interrupt.check()?;
+        cache.ensure(&apt, package, &part)?;
+    }
+
+    lock.write(lock_path)?;
+    log::info!(
+        "fetched {} packages of Debian; later builds take the same, as {} lists them",
+        lock.packages.len(),
+        lock_path.display()
+    );
+    Ok(lock)
+}
+
+impl DebianRequest<'_> {
+    /// Identifies what is wanted and what is there already. The mirror does not count, so that a
+    /// build without a network need not know it.
+    fn cache_key(&self) -> Result<String> {
+        let mut lines = vec![format!("{} {}", self.suite, self.packages.join(" "))];
+        for package in BaseSystem::open(self.image)?.packages()? {
+            let (name, version) = (package.field("Package"), package.field("Version"));
+            lines.push(format!("{name} {version}"));
+        }
+        for entry in self.image.children(PACKAGES_DIR) {
+            lines.push(format!("{} {}", entry.name(), entry.size()));
+        }
+        for deb in self.given {
+            lines.push(format!("{} {}", deb.file_name, deb.bytes.len()));
+        }
+        Ok(hash_bytes(lines.join("\n").as_bytes())[..16].to_owned())
+    }
+
+    /// The lock of an earlier build, unless `--mirror` now names another mirror than it had.
+    fn existing_lock(&self, path: &Path, cache: &PackageCache) -> Result<Option<PackageLock>> {
+        if !path.exists() {
+            return Ok(None);
+        }
+        let lock = PackageLock::load(path).map_err(|error| {
+            log::debug!("{error:#}");
+            ErrorClass::BadInput.error(format!(
+                "the lock of Debian's packages is damaged: {}",
+                cache.relock_advice
+            ))
+        })?;
+
+        let is_current = match self.mirror_of_option()? {
+            Some(mirror) => lock.request == self.for_apt(mirror, Vec::new()).id()?,
+            None => true,
+        };
+        Ok(is_current.then_some(lock))
+    }
+
+    fn resolve(
+        &self,
+        runner: &dyn Runner,
+        apt: &PrivateApt,
+        work: &Path,
+        interrupt: &Interrupt,
+    ) -> Result<PackageLock> {
+        let base = BaseSystem::open(self.image)?;
+        let keyring = work.join("debian-keyring");
+        files::write(&keyring, debian_keyring(&base)?, 0o644)?;
+        let request = self.for_apt(self.choose_mirror(runner, &base)?, vec![keyring]);
+
+        let mut system = StockPackages::read(self.image)?;
+        system.add_user_packages(self.given)?;
+        let resolution = resolve_request(apt, &request, &system, "the ISO", interrupt)?;
+        for note in resolution.notes() {
+            output::note(&note);
+        }
+        Ok(PackageLock {
+            request: request.id()?,
+            packages: resolution.packages,
+        })
+    }
+
+    fn for_apt(&self, mirror: String, keys: Vec<PathBuf>) -> PackageRequest {
+        PackageRequest {
+            profile: None,
+            packages: self.packages.iter().map(|&name| name.to_owned()).collect(),
+            sources: vec![AptSource {
+                name: "debian".to_owned(),
+                uri: mirror,
+                suite: self.suite.to_owned(),
+                components: vec!["main".to_owned()],
+                keys,
+                allow_expired: false,
+                allow_sha1: false,
+            }],
+        }
+    }
+
+    fn mirror_of_option(&self) -> Result<Option<String>> {
+        let parsed = self.mirror.map(parse_uri).transpose();
+        parsed.map_err(|wanted| ErrorClass::Usage.error(format!("--mirror: wanted {wanted}")))
+    }
+
+    /// The host's mirror goes before the ISO's, because this host is known to reach it.
+    fn choose_mirror(&self, runner: &dyn Runner, base: &BaseSystem) -> Result<String> {
+        if let Some(mirror) = self.mirror_of_option()? {
+            return Ok(mirror);
+        }
+
+        let configured = [find_mirror_of_host(runner), base.debian_mirror(self.suite)?];
+        let mut usable = configured.into_iter().flatten().filter_map(|uri| {
+            // apt also knows `file:/path`, and methods that have no address to put into a lock.
+            let uri = match uri.strip_prefix("file:") {
+                Some(path) => format!("file:///{}", path.trim_start_matches('/')),
+                None => uri,
+            };
+            parse_uri(&uri).ok()
+        });
+        usable.next().ok_or_else(|| {
+            ErrorClass::Usage.error(
+                "found no Debian mirror in the apt configuration of this host or of the ISO, \
+                 wanted one: name it with --mirror URL",
+            )
+        })
+    }
+}
+
+/// The keys that the installed nodes will trust. This host's serve if the ISO has none.
+fn debian_keyring(base: &BaseSystem) -> Result<Vec<u8>> {
+    for path in KEYRING_PATHS {
+        if let Some(keys) = base.read_file(path)? {
+            return Ok(keys);
+        }
+    }
+
+    let of_host = KEYRING_PATHS
+        .iter()
+        .find_map(|path| std::fs::read(path).ok());
+    of_host.ok_or_else(|| {
+        ErrorClass::BadInput.error(format!(
+            "found {} neither on the ISO nor on this host, wanted Debian's keys: install the \
+             package debian-archive-keyring",
+            KEYRING_PATHS[1]
+        ))
+    })
+}
