@@ -185,6 +185,7 @@ impl Fleet {
             clock: None,
             slow_motion: template.slow_motion,
             uses_kvm: false,
+            modern_board: None,
         };
         self.servers.push(FleetServer {
             machine,

@@ -121,6 +121,7 @@ fn server_hardware(serial: &str, disks: Vec<VirtualDisk>) -> ServerHardware {
         clock: None,
         slow_motion: None,
         uses_kvm: false,
+        modern_board: None,
     }
 }
 

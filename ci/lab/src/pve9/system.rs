@@ -62,7 +62,8 @@ const REMOVED_PATHS: &str = "\
 const MASKED_UNITS: &str = "\
     apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer \
     ldconfig.service systemd-hwdb-update.service systemd-journal-catalog-update.service systemd-firstboot.service \
-    systemd-pstore.service lvm2-monitor.service grub-common.service sshd-keygen.service getty-static.service";
+    systemd-pstore.service lvm2-monitor.service grub-common.service sshd-keygen.service getty-static.service \
+    systemd-binfmt.service proc-sys-fs-binfmt_misc.automount";
 
 /// The options of mksquashfs. File data is stored, because an emulated server reads faster than it
 /// decompresses.

@@ -19,6 +19,8 @@ mod operations;
 mod package;
 mod power_cuts;
 mod probes;
+mod pve9_install;
+mod pve9_media;
 mod pxe;
 pub(crate) mod readme;
 mod saved_state;
@@ -40,6 +42,9 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         &gateway::SCENARIO,
         &gateway::on_iso::SCENARIO,
         &NEMESIS,
+        &pve9_install::SECURE_BOOT,
+        &pve9_install::BIOS,
+        &pve9_media::SCENARIO,
     ])
 }
 

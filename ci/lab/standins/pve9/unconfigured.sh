@@ -24,7 +24,7 @@ mount -t devpts devpts /dev/pts
 modprobe -q dm_mod
 /usr/lib/systemd/systemd-udevd --daemon
 # All devices would take an emulated server half a minute.
-udevadm trigger --action=add --settle --subsystem-match={pci,virtio,block,net}
+udevadm trigger --action=add --subsystem-match={pci,virtio,block,net}
 udevadm settle
 echo proxmox >/proc/sys/kernel/hostname
 for nic in /sys/class/net/e*; do ip link set "${nic##*/}" up; done

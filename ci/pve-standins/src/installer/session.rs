@@ -112,7 +112,7 @@ impl Session<'_> {
         self.run("mount -n -o noatime,nobarrier /dev/pve/root /target")?;
         let count: u64 = read_json(self.host, "/cdrom/proxmox/pve-base.cnt")?;
         ensure!(count > 0, "unable to read base file count");
-        self.run("unsquashfs -f -q -n -mem 64M -d /target /cdrom/pve-base.squashfs")?;
+        self.run("unsquashfs -f -q -n -da 32 -fr 32 -d /target /cdrom/pve-base.squashfs")?;
 
         self.run("mount -n -t tmpfs tmpfs /target/tmp")?;
         self.run("mkdir -p /target/tmp/pkg /target/boot/efi /target/var/lib/vz")?;

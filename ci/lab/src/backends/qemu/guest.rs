@@ -381,7 +381,8 @@ impl<'n> QemuGuest<'n> {
         }
     }
 
-    fn console_tail(&self) -> String {
+    /// The last lines of the console, for an error.
+    pub(crate) fn console_tail(&self) -> String {
         let console = self.console();
         let lines: Vec<&str> = console
             .lines()

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::backends::qemu::modern_board::ModernBoard;
 use crate::backends::qemu::slow_motion::SlowMotion;
 
 /// File extension of overlay images.
@@ -83,6 +84,8 @@ pub(crate) struct ServerHardware {
     /// Whether the server runs on the host's processor. Scenarios never do, so that they behave
     /// alike everywhere.
     pub(crate) uses_kvm: bool,
+    /// `None` is a server of 2014, with BIOS and virtio disks.
+    pub(crate) modern_board: Option<ModernBoard>,
 }
 
 /// Whether the host can run servers with KVM. The device may exist without the processor's support,
@@ -104,8 +107,6 @@ impl ServerHardware {
     /// QEMU's options, except for sockets, files and NICs, which differ from run to run.
     pub(crate) fn qemu_args(&self) -> Vec<String> {
         let mut args: Vec<String> = [
-            "-M",
-            "pc",
             "-cpu",
             "qemu64",
             "-accel",
@@ -121,6 +122,10 @@ impl ServerHardware {
         ]
         .map(str::to_owned)
         .into();
+        match &self.modern_board {
+            Some(board) => args.extend(board.qemu_args()),
+            None => args.extend(["-M", "pc"].map(str::to_owned)),
+        }
 
         let mut add = |name: &str, value: String| args.extend([name.to_owned(), value]);
         add("-m", self.memory_mib.to_string());
@@ -140,10 +145,13 @@ impl ServerHardware {
                 "-drive",
                 format!("if=none,id=d{index},{}", disk.drive_option()),
             );
-            add(
-                "-device",
-                format!("virtio-blk-pci,drive=d{index},serial={}{boot}", disk.serial),
-            );
+            let devices = match &self.modern_board {
+                Some(board) => board.disk_devices(index, &disk.serial, boot),
+                None => vec![format!("virtio-blk-pci,drive=d{index},serial={}{boot}", disk.serial)],
+            };
+            for device in devices {
+                add("-device", device);
+            }
         }
         args
     }

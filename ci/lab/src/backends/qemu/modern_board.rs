@@ -1,0 +1,81 @@
+//! A server of today: PCI Express, NVMe disks, and a choice of firmware.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+const OVMF_DIRECTORY: &str = "/usr/share/OVMF";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Firmware {
+    Bios,
+    Uefi,
+    /// UEFI that starts only what Microsoft's keys vouch for.
+    SecureBoot,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ModernBoard {
+    firmware: Firmware,
+    /// The file with UEFI's variables, which outlive a restart.
+    variables: PathBuf,
+    /// The logical sector size of all disks, in bytes.
+    sector_size: u32,
+}
+
+impl ModernBoard {
+    /// A board as it leaves the factory. It keeps its variables in `directory`.
+    pub(crate) fn new(firmware: Firmware, sector_size: u32, directory: &Path) -> Result<Self> {
+        let variables = directory.join("uefi-variables.fd");
+        let template = match firmware {
+            Firmware::Bios => None,
+            Firmware::Uefi => Some("OVMF_VARS_4M.fd"),
+            Firmware::SecureBoot => Some("OVMF_VARS_4M.ms.fd"),
+        };
+        if let Some(name) = template {
+            std::fs::copy(Path::new(OVMF_DIRECTORY).join(name), &variables)
+                .with_context(|| format!("copying {OVMF_DIRECTORY}/{name}: ci/setup installs it"))?;
+        }
+        Ok(Self {
+            firmware,
+            variables,
+            sector_size,
+        })
+    }
+
+    /// QEMU's options for the chipset and the firmware.
+    pub(super) fn qemu_args(&self) -> Vec<String> {
+        let (machine, code) = match self.firmware {
+            Firmware::Bios => ("-M q35", None),
+            Firmware::Uefi => ("-M q35,smm=off", Some("OVMF_CODE_4M.fd")),
+            Firmware::SecureBoot => (
+                "-M q35,smm=on -global driver=cfi.pflash01,property=secure,value=on",
+                Some("OVMF_CODE_4M.secboot.fd"),
+            ),
+        };
+        let mut args: Vec<String> = machine.split(' ').map(str::to_owned).collect();
+        if let Some(code) = code {
+            args.extend([
+                "-drive".to_owned(),
+                format!("if=pflash,format=raw,readonly=on,file={OVMF_DIRECTORY}/{code}"),
+                "-drive".to_owned(),
+                format!("if=pflash,format=raw,file={}", self.variables.display()),
+            ]);
+        }
+        args
+    }
+
+    /// The values of `-device` for the drive `d<index>`: one namespace behind two controllers, so
+    /// that Linux uses native multipath. `boot` is the option for the boot order, or empty.
+    pub(super) fn disk_devices(&self, index: usize, serial: &str, boot: &str) -> Vec<String> {
+        let size = self.sector_size;
+        vec![
+            format!("nvme-subsys,id=subsystem{index},nqn={serial}"),
+            format!("nvme,id=path{index}a,subsys=subsystem{index},serial={serial}"),
+            format!("nvme,id=path{index}b,subsys=subsystem{index},serial={serial}"),
+            format!(
+                "nvme-ns,bus=path{index}a,drive=d{index},logical_block_size={size},physical_block_size={size}{boot}"
+            ),
+        ]
+    }
+}
