@@ -13,8 +13,6 @@ mod locales;
 pub(crate) mod packages;
 mod system;
 
-use std::path::{Path, PathBuf};
-
 use anyhow::Result;
 
 use crate::base::{BaseImage, BaseOptions, BuildWorkspace, ImageVariant};
@@ -29,9 +27,4 @@ pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {
         site_packages: None,
         variant: ImageVariant::Pve9,
     })
-}
-
-/// The directory of which the image's /pve-base.squashfs is made. Callers must not change it.
-pub fn base_root(work: &Path) -> Result<PathBuf> {
-    Ok(system::ensure(&BuildWorkspace::below(work)?)?.root())
 }

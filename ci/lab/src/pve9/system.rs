@@ -38,32 +38,22 @@ const BASE_FILES: &[(&str, u32, &str)] = &[
         0o644,
         include_str!("../../standins/pve9/lab-ssh-keys.service"),
     ),
-    // Proxmox's corosync starts only in a cluster (docs/facts-pve-9.md 6.1).
-    (
-        "/usr/lib/systemd/system/corosync.service.d/proxmox.conf",
-        0o644,
-        "[Unit]\nConditionPathExists=/etc/corosync/corosync.conf\n",
-    ),
-    // A bridge has the MAC address of its port (docs/facts-pve-9.md 6.3).
-    (
-        "/usr/lib/systemd/network/99-default.link.d/proxmox-mac-address-policy.conf",
-        0o644,
-        "[Link]\nMACAddressPolicy=none\n",
-    ),
 ];
 
-/// What is removed from Debian: traces of mmdebstrap and of this machine, and GRUB's scripts for
-/// other systems.
+/// What is removed from Debian: traces of mmdebstrap and of this machine, and the scripts of GRUB
+/// and generators of systemd that have nothing to do in the lab.
 const REMOVED_PATHS: &str = "\
     etc/apt/sources.list etc/apt/sources.list.d/* etc/apt/apt.conf.d/99mmdebstrap etc/dpkg/dpkg.cfg.d/99mmdebstrap \
-    etc/mailname etc/ssh/ssh_host_* etc/corosync/corosync.conf var/lib/dbus/machine-id etc/grub.d/{05,2,3,4}*";
+    etc/mailname etc/ssh/ssh_host_* etc/corosync/corosync.conf var/lib/dbus/machine-id etc/grub.d/{05,2,3,4}* \
+    usr/lib/systemd/system-generators/systemd-{debug,gpt-auto,hibernate-resume,rc-local,run,ssh,system-update,tpm2}-generator";
 
 /// Units that would only take an emulated server's time.
 const MASKED_UNITS: &str = "\
     apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer \
     ldconfig.service systemd-hwdb-update.service systemd-journal-catalog-update.service systemd-firstboot.service \
     systemd-pstore.service lvm2-monitor.service grub-common.service sshd-keygen.service getty-static.service \
-    systemd-binfmt.service proc-sys-fs-binfmt_misc.automount";
+    systemd-binfmt.service proc-sys-fs-binfmt_misc.automount dev-hugepages.mount dev-mqueue.mount sys-kernel-config.mount \
+    sys-kernel-debug.mount sys-kernel-tracing.mount modprobe@.service systemd-random-seed.service";
 
 /// The options of mksquashfs. File data is stored, because an emulated server reads faster than it
 /// decompresses.

@@ -53,7 +53,10 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
     let node = run.node();
     check_node(node)?;
     node.assert_output_contains("cat /sys/kernel/security/lockdown", "[integrity]")?;
-    node.assert_output("cat /sys/block/nvme?n1/queue/logical_block_size | sort -u", "4096")?;
+    node.assert_output(
+        "cat /sys/block/nvme?n1/queue/logical_block_size | sort -u",
+        "4096",
+    )?;
     let system = identify_system(node)?;
     asserts::password_login(&mut guest)?;
     node.run("sync")?;
@@ -67,7 +70,10 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
     let guest = boot_through_installer(&run)?;
     phases.note("started again, from a disk that GRUB does not see");
     let node = run.node();
-    ensure!(identify_system(node)? == system, "the server was installed again");
+    ensure!(
+        identify_system(node)? == system,
+        "the server was installed again"
+    );
     check_node(node)?;
     drop(guest);
 
@@ -80,13 +86,18 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
 
 fn under_bios(lab: &Lab) -> Result<()> {
     let run = prepare(lab, BIOS.name, Firmware::Bios, 512)?;
-    let system_disk = std::fs::File::options().write(true).open(run.disk_image(SYSTEM_DISK_SERIAL)?);
-    system_disk.and_then(|disk| disk.set_len(24 << 30)).context("enlarging the system disk")?;
+    let system_disk = std::fs::File::options()
+        .write(true)
+        .open(run.disk_image(SYSTEM_DISK_SERIAL)?);
+    system_disk
+        .and_then(|disk| disk.set_len(24 << 30))
+        .context("enlarging the system disk")?;
     install(&run)?;
 
     let _guest = boot_through_boot_check(&run)?;
     check_node(run.node())?;
-    run.node().assert_output_contains("lvs --noheadings -o segtype pve/data", "thin-pool")
+    run.node()
+        .assert_output_contains("lvs --noheadings -o segtype pve/data", "thin-pool")
 }
 
 /// A server with a blank data disk, the system disk, and a disk with somebody's data.
@@ -112,17 +123,25 @@ fn start_default_entry(run: &InstallRun) -> Result<QemuGuest<'_>> {
 
 /// Waits for `text` from the installer, and fails as soon as that has given up.
 pub(super) fn wait_for_installer(guest: &mut QemuGuest, text: &str) -> Result<()> {
-    guest.wait_until(&format!("{text:?} on the console"), INSTALL_TIMEOUT, |guest| {
-        let console = guest.console();
-        if console.contains(text) {
-            return Ok(Some(()));
-        }
-        let has_stopped = ["The installation stopped", "Installation aborted"]
-            .iter()
-            .any(|line| console.contains(line));
-        ensure!(!has_stopped, "the installer has stopped:\n{}", guest.console_tail());
-        Ok(None)
-    })
+    guest.wait_until(
+        &format!("{text:?} on the console"),
+        INSTALL_TIMEOUT,
+        |guest| {
+            let console = guest.console();
+            if console.contains(text) {
+                return Ok(Some(()));
+            }
+            let has_stopped = ["The installation stopped", "Installation aborted"]
+                .iter()
+                .any(|line| console.contains(line));
+            ensure!(
+                !has_stopped,
+                "the installer has stopped:\n{}",
+                guest.console_tail()
+            );
+            Ok(None)
+        },
+    )
 }
 
 fn install(run: &InstallRun) -> Result<()> {
@@ -130,14 +149,22 @@ fn install(run: &InstallRun) -> Result<()> {
     wait_for_installer(&mut guest, "cias: installation done")?;
     guest.wait_for_exit(BOOT_TIMEOUT)?;
     // A failure after ours, such as one of Proxmox's last hook, would have opened a shell instead.
-    ensure!(guest.console().contains("Installation done, rebooting"), "{}", guest.console_tail());
+    ensure!(
+        guest.console().contains("Installation done, rebooting"),
+        "{}",
+        guest.console_tail()
+    );
     Ok(())
 }
 
 /// GRUB finds the installed system, and starts it.
 fn boot_through_boot_check(run: &InstallRun) -> Result<QemuGuest<'_>> {
     let mut guest = start_default_entry(run)?;
-    ensure!(guest.console().contains(SYSTEM_FOUND), "{}", guest.console_tail());
+    ensure!(
+        guest.console().contains(SYSTEM_FOUND),
+        "{}",
+        guest.console_tail()
+    );
     wait_until_done(run, &mut guest)?;
     Ok(guest)
 }
@@ -145,7 +172,11 @@ fn boot_through_boot_check(run: &InstallRun) -> Result<QemuGuest<'_>> {
 /// GRUB starts the installer, which finds the installed system and has the firmware start it.
 fn boot_through_installer(run: &InstallRun) -> Result<QemuGuest<'_>> {
     let mut guest = start_default_entry(run)?;
-    ensure!(guest.console().contains(NO_SYSTEM_FOUND), "{}", guest.console_tail());
+    ensure!(
+        guest.console().contains(NO_SYSTEM_FOUND),
+        "{}",
+        guest.console_tail()
+    );
     wait_for_installer(&mut guest, "cias: starting the installed system")?;
     guest.wait_for_exit(BOOT_TIMEOUT)?;
     drop(guest);
@@ -159,7 +190,11 @@ fn boot_through_installer(run: &InstallRun) -> Result<QemuGuest<'_>> {
 fn wait_until_done(run: &InstallRun, guest: &mut QemuGuest) -> Result<()> {
     guest.wait_until("login prompt", BOOT_TIMEOUT, |guest| {
         let console = guest.console();
-        ensure!(!console.contains(INSTALLER_STARTED), "the installer started:\n{}", guest.console_tail());
+        ensure!(
+            !console.contains(INSTALLER_STARTED),
+            "the installer started:\n{}",
+            guest.console_tail()
+        );
         Ok(console.contains("login: ").then_some(()))
     })?;
     asserts::wait_until_done(run, guest)
@@ -175,7 +210,10 @@ fn check_node(node: SshNode) -> Result<()> {
     node.assert_output("systemctl --failed --no-legend", "")?;
 
     node.assert_output("cat /sys/class/net/bond0/bonding/mode", "active-backup 1")?;
-    node.assert_output("xargs -n 1 </sys/class/net/bond0/bonding/slaves | sort", "nic0\nnic1")?;
+    node.assert_output(
+        "xargs -n 1 </sys/class/net/bond0/bonding/slaves | sort",
+        "nic0\nnic1",
+    )?;
     node.assert_output("ls /sys/class/net/vmbr0/brif", "bond0")?;
     node.assert_output_contains("ip -4 -o addr show vmbr0", "10.254.0.1/8")?;
 

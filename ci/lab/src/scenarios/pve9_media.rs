@@ -41,7 +41,9 @@ fn media(lab: &Lab) -> Result<()> {
         site["install"]["countdown"] = value(COUNTDOWN_SECS);
     })?;
     run.machine.has_video = false;
-    run.machine.disks.retain(|disk| disk.serial == SYSTEM_DISK_SERIAL);
+    run.machine
+        .disks
+        .retain(|disk| disk.serial == SYSTEM_DISK_SERIAL);
     run.write_to_disk(SYSTEM_DISK_SERIAL, 1 << 20, b"somebody's data")?;
     let before = asserts::fingerprint(run.disk_image(SYSTEM_DISK_SERIAL)?)?;
 
@@ -81,7 +83,11 @@ fn media(lab: &Lab) -> Result<()> {
 fn boot_and_type<'r>(run: &'r InstallRun, media: BootMedia, keys: &str) -> Result<QemuGuest<'r>> {
     let mut guest = run.boot_media(media)?;
     guest.wait_for(MENU_SHOWN, BOOT_TIMEOUT)?;
-    ensure!(guest.console().contains(NO_SYSTEM_FOUND), "{}", guest.console_tail());
+    ensure!(
+        guest.console().contains(NO_SYSTEM_FOUND),
+        "{}",
+        guest.console_tail()
+    );
     guest.send(keys)?;
     Ok(guest)
 }

@@ -147,7 +147,10 @@ impl ServerHardware {
             );
             let devices = match &self.modern_board {
                 Some(board) => board.disk_devices(index, &disk.serial, boot),
-                None => vec![format!("virtio-blk-pci,drive=d{index},serial={}{boot}", disk.serial)],
+                None => vec![format!(
+                    "virtio-blk-pci,drive=d{index},serial={}{boot}",
+                    disk.serial
+                )],
             };
             for device in devices {
                 add("-device", device);

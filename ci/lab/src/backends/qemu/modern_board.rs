@@ -33,8 +33,9 @@ impl ModernBoard {
             Firmware::SecureBoot => Some("OVMF_VARS_4M.ms.fd"),
         };
         if let Some(name) = template {
-            std::fs::copy(Path::new(OVMF_DIRECTORY).join(name), &variables)
-                .with_context(|| format!("copying {OVMF_DIRECTORY}/{name}: ci/setup installs it"))?;
+            std::fs::copy(Path::new(OVMF_DIRECTORY).join(name), &variables).with_context(|| {
+                format!("copying {OVMF_DIRECTORY}/{name}: ci/setup installs it")
+            })?;
         }
         Ok(Self {
             firmware,
