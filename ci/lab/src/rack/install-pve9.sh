@@ -16,7 +16,6 @@ rm /usr/sbin/policy-rc.d /proxmox_install_mode /tmp/*.deb
 if [ -e /tmp/proxmox.tar ]; then
     tar -C / -x --keep-directory-symlink --no-overwrite-dir -f /tmp/proxmox.tar
     rm /tmp/proxmox.tar
-    systemd-sysusers
 fi
 
 printf '%s\n' myhostname=base 'inet_interfaces = loopback-only' 'compatibility_level = 3.6' >/etc/postfix/main.cf
