@@ -33,6 +33,6 @@ for program in /usr/bin/udevadm /usr/sbin/modprobe /usr/sbin/hwclock /usr/bin/sy
 done
 systemctl mask --quiet console-getty.service getty.target systemd-remount-fs.service systemd-binfmt.service \
     systemd-sysctl.service systemd-modules-load.service blk-availability.service lvm2-monitor.service \
-    sys-kernel-{config,debug,tracing}.mount proc-sys-fs-binfmt_misc.automount dev-hugepages.mount
+    sys-kernel-{config,debug,tracing}.mount proc-sys-fs-binfmt_misc.automount dev-hugepages.mount nfs-client.target
 # The host may have no bonding driver, so bond0 is a plain interface.
 sed -i '/,bond$/d' /etc/network/ifupdown2/addons.conf
