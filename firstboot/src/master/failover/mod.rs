@@ -10,6 +10,7 @@
 //! steps that move the metadata log at the debug level, which goes only to the file.
 
 mod cleanup;
+mod fenced_gateway;
 mod final_copy;
 mod follow;
 mod guest_takeover;
@@ -157,6 +158,7 @@ fn spawn_workers(manager: &Arc<FailoverManager>, listener: TcpListener) {
     }
     if !fencing::of(&manager.node.root).fences_guests() {
         manager.spawn(|manager| stalled_elector::run(manager));
+        manager.spawn(fenced_gateway::run);
     }
     hosting::spawn_threads(manager);
     health::spawn_threads(manager);

@@ -1,0 +1,67 @@
+//! Reads from ha-manager's files whether it has fenced a node (docs/facts-pve-9.md 7).
+//!
+//! ha-manager keeps no record of a fencing, and its node states prove nothing: a node without
+//! resources becomes `unknown`, too, and is never reset. But it takes a started resource from an
+//! offline node only after that node's watchdog has fired.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cias_host::system::Sysroot;
+use serde::Deserialize;
+
+const MANAGER_STATUS_FILE: &str = "/etc/pve/ha/manager_status";
+
+/// What ha-manager has decided about its resources.
+#[derive(Default, Deserialize)]
+pub struct HaStatus {
+    /// By an id such as `vm:101`.
+    #[serde(default, rename = "service_status")]
+    resources: BTreeMap<String, Resource>,
+}
+
+#[derive(Deserialize)]
+struct Resource {
+    node: String,
+    state: String,
+}
+
+/// What a node's local resource manager last wrote while it had quorum.
+#[derive(Deserialize)]
+struct NodeStatus {
+    state: String,
+    mode: String,
+}
+
+impl HaStatus {
+    /// A missing or unknown file has no resources, and so proves nothing.
+    pub fn read(root: &Sysroot) -> Self {
+        root.read_json(MANAGER_STATUS_FILE).unwrap_or_default()
+    }
+
+    /// The resources for whose sake the watchdog resets `node` once it has lost quorum.
+    pub fn protected_resources(&self, root: &Sysroot, node: &str) -> BTreeSet<String> {
+        let is_armed = root
+            .read_json::<NodeStatus>(&format!("/etc/pve/nodes/{node}/lrm_status"))
+            .is_some_and(|status| status.state == "active" && status.mode == "active");
+        if !is_armed {
+            return BTreeSet::new();
+        }
+
+        let on_node = self.resources.iter().filter(|(_, resource)| {
+            resource.node == node && ["started", "fence"].contains(&resource.state.as_str())
+        });
+        on_node.map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Whether one of the `protected` resources of `node` has been recovered, or is waiting for a
+    /// new node.
+    pub fn has_recovered_any(&self, node: &str, protected: &BTreeSet<String>) -> bool {
+        let mut resources = protected.iter().filter_map(|id| self.resources.get(id));
+        resources.any(|resource| resource.node != node || resource.state == "recovery")
+    }
+
+    /// Whether the VM `id` is a resource of ha-manager.
+    pub fn manages_vm(&self, id: u32) -> bool {
+        self.resources.contains_key(&format!("vm:{id}"))
+    }
+}
