@@ -160,7 +160,8 @@ impl SitePlan {
         // This fails only with a broken site key, which a valid site does not have.
         let vrid =
             virtual_router_id(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
-        let vip = match (selection.has_keepalived(), selection.has_moosefs()) {
+        let has_what_votes_need = selection.has_moosefs() || !site.moosefs.enable;
+        let vip = match (selection.has_keepalived(), has_what_votes_need) {
             (true, true) => format!("(moves with the role){vrid}"),
             (true, false) => format!("(stays with the founder){vrid}"),
             (false, _) => "(not set up without keepalived)".to_owned(),
@@ -242,7 +243,7 @@ impl SitePlan {
 
     /// The line on the backups of guests, which go to `MooseFS`.
     fn guests_line(&self, site: &Site, selection: &PackageSelection) -> String {
-        if !(selection.has_moosefs() && selection.has_keepalived()) {
+        if !(site.moosefs.enable && selection.has_moosefs() && selection.has_keepalived()) {
             return "guests    no backups on shared storage\n".to_owned();
         }
 

@@ -17,6 +17,7 @@ use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::packages;
+use cias_site::installed;
 
 use self::compare::MOOSEFS_PACKAGES;
 pub use self::compare::{NodeSoftware, PackageMismatch};
@@ -119,7 +120,12 @@ pub(crate) fn compare_with_master(
     } else {
         String::new()
     };
-    let node = NodeSoftware::new(&own_status, root.exists(KEEPALIVED_PROGRAM));
+    let mut node = NodeSoftware::new(&own_status, root.exists(KEEPALIVED_PROGRAM));
+
+    // A site without `MooseFS` never starts it, whether or not a node has the packages.
+    if installed::load(root).is_ok_and(|site| !site.moosefs.enable) {
+        node.moosefs.clone_from(&cluster.moosefs);
+    }
     Ok(PackageMismatch::between(node, cluster, name))
 }
 
@@ -201,6 +207,21 @@ mod tests {
                 keepalived: true
             }
         );
+    }
+
+    #[test]
+    fn moosefs_packages_do_not_count_in_a_site_without_moosefs() {
+        let answer = "Package: moosefs-master\nStatus: install ok installed\nVersion: 4.57.5-1\n\n\
+                      keepalived: no\n";
+        for (more, differs) in [("", true), ("[moosefs]\nenable = false\n", false)] {
+            let tree = Tree::from_text("/etc/cias/\n");
+            let site = cias_site::testing::example() + more;
+            files::write(&tree.root().path(installed::SITE_FILE), site, 0o600).unwrap();
+
+            let fake = cias_platform::programs::Fake::default().prints("ssh", answer);
+            let found = compare_with_master(&fake.on(tree.root()), "a", Ipv4Addr::LOCALHOST);
+            assert_eq!(found.unwrap().is_some(), differs, "{more}");
+        }
     }
 
     #[test]

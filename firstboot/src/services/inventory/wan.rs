@@ -36,7 +36,7 @@ const WAN_SERVICES: [WanService; 5] = [
         key: "PAGE_WAN_MOOSEFS",
         description: "web view of MooseFS",
         url: |site| {
-            if !site.moosefs.wan_web_view {
+            if !site.moosefs.enable || !site.moosefs.wan_web_view {
                 return None;
             }
             let wan = site.network.wan_address?;

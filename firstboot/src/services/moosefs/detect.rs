@@ -151,6 +151,10 @@ pub(crate) mod tests {
         );
         write("/var/lib/mfs/metadata.mfs.empty", "MFSM NEW");
         assert!(found().unwrap().init_scripts().contains(&"moosefs-master"));
+        assert_eq!(
+            super::super::web::url(&tree.root(), [10, 254, 0, 254].into()),
+            "http://10.254.0.254:9425/mfs.cgi?masterhost=cias-pve-master"
+        );
 
         let site = format!(
             "{}[moosefs]\nenable = false\n",

@@ -74,6 +74,11 @@ pub trait Dialect: Debug + Sync {
     fn passes_direct_enable(&self) -> bool {
         false
     }
+
+    /// Whether the web view looks for the metadata server under our name for it by default.
+    fn knows_master_hostname(&self) -> bool {
+        false
+    }
 }
 
 /// 1.6.27.
@@ -319,6 +324,10 @@ impl Dialect for Version4 {
     }
 
     fn passes_direct_enable(&self) -> bool {
+        self.is_shipped
+    }
+
+    fn knows_master_hostname(&self) -> bool {
         self.is_shipped
     }
 }

@@ -17,8 +17,8 @@ use cias_host::wait::Wait;
 use cias_platform::init;
 use nix::sys::stat::{major, minor};
 
-use super::MFS_USER;
 use super::dialect::Dialect;
+use super::{MASTER_HOSTNAME, MFS_USER, detect};
 
 const WEB_VIEW_PROGRAM: &str = "/usr/sbin/mfscgiserv";
 
@@ -38,6 +38,18 @@ pub(super) const LOCK_FILE: &str = "/var/lib/mfs/.mfscgiserv.lock";
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The web view on the Master at `address`. Unless it is the shipped one, it must be told the name
+/// of the metadata server.
+pub(crate) fn url(root: &Sysroot, address: Ipv4Addr) -> String {
+    let url = format!("http://{address}:{WEB_VIEW_PORT}/");
+    match detect::installed_dialect(root) {
+        Ok(Some(dialect)) if !dialect.knows_master_hostname() => {
+            format!("{url}mfs.cgi?masterhost={MASTER_HOSTNAME}")
+        }
+        _ => url,
+    }
+}
 
 /// The process that holds the lock, if any does.
 fn lock_holder(root: &Sysroot) -> Option<u32> {

@@ -14,7 +14,7 @@ use cias_status_page::snapshot::Link;
 
 use crate::cluster::peers::{self, PEERS_FILE};
 use crate::services::inventory::{LOCAL_INVENTORY_DIR, network, wan};
-use crate::services::moosefs::web::WEB_VIEW_PORT;
+use crate::services::moosefs::web;
 use crate::state::events::EVENT_SPOOL_DIR;
 use crate::state::pause::LEFT_MARKER;
 
@@ -88,10 +88,10 @@ fn links(root: &Sysroot, site: &Site) -> Vec<Link> {
         url,
     };
     let vip = site.network.vip;
-    let mut links = vec![
-        link("Proxmox VE", web_console_url(vip)),
-        link("MooseFS", format!("http://{vip}:{WEB_VIEW_PORT}/")),
-    ];
+    let mut links = vec![link("Proxmox VE", web_console_url(vip))];
+    if site.moosefs.enable {
+        links.push(link("MooseFS", web::url(root, vip)));
+    }
 
     links.extend(gateway_url(root, site).map(|url| link("Gateway", url)));
 

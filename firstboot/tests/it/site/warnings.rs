@@ -28,7 +28,7 @@ fn more_servers_than_a_cluster_takes_give_a_warning() {
 }
 
 #[test]
-fn a_host_that_the_gateway_would_not_resolve_gives_a_warning() {
+fn a_gateway_that_would_not_resolve_a_host_or_has_no_backup_gives_a_warning() {
     let hash = format!(
         "gateway_password_hash = \"$6$salt${}\"\n[install]",
         "a".repeat(86)
@@ -56,6 +56,11 @@ fn a_host_that_the_gateway_would_not_resolve_gives_a_warning() {
         ("zentyal3", "[notify]\nmail = 'admin@anexample.com'\n", None),
         ("zentyal3", "[network]\ndns = ['192.0.2.53']\n", None),
         ("appliance", inner_relay, None),
+        (
+            "appliance",
+            "[moosefs]\nenable = false\n",
+            Some("moosefs.enable: without MooseFS nothing backs up the gateway VM"),
+        ),
     ] {
         let found = warnings(&format!("{head}{more}{gateway}\nkind = '{kind}'\n"));
         assert_eq!(

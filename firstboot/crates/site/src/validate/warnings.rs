@@ -10,6 +10,17 @@ impl SiteValidator<'_> {
         self.warn_about_empty_enrol_list();
         self.warn_about_too_many_servers();
         self.warn_about_hosts_in_zentyals_zone();
+        self.warn_about_gateway_without_moosefs();
+    }
+
+    /// The gateway VM's backups go to `MooseFS`.
+    fn warn_about_gateway_without_moosefs(&self) {
+        if !self.site.moosefs.enable && self.site.gateway.is_some() {
+            self.findings.warn(
+                "moosefs.enable",
+                "without MooseFS nothing backs up the gateway VM, so it cannot be restored when its node dies: add a backup job for VM 100 to a NAS",
+            );
+        }
     }
 
     /// The nodes find each other by multicast, which is known to work only with active-backup
