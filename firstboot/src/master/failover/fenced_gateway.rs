@@ -126,7 +126,9 @@ fn restore(manager: &Arc<FailoverManager>, view: &ElectorView, id: u32, node: &s
 
     let _ownership_lock = lock(&manager.ownership_lock);
     let members = manager.proven_members()?;
-    let is_moving = moves::open(root).iter().any(|open| open.id == id && open.to != node);
+    let is_moving = moves::open(root)
+        .iter()
+        .any(|open| open.id == id && open.to != node);
     ensure!(!is_moving, "the gateway VM is being moved already");
     ensure!(!members.is_online(node), "{node} is back");
     record_taking(manager, node)?;
