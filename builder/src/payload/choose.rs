@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 
-use super::file_conflicts::check_file_conflicts;
+use super::file_conflicts::{check_file_conflicts, read_listed_contents_if_allowed};
 use super::local_debs::{LocalDeb, check_size};
 use super::rules::PackageRules;
 use super::versions::{PackageCandidate, PackageOrigin, keep_newest};
@@ -60,7 +60,10 @@ pub(crate) fn choose_packages(
     let (mut candidates, repacked_files) =
         make_readable_for_dpkg(given, rules, knows_all_triggers, interrupt)?;
     for (file, deb) in ours {
-        let contents = read_contents(&file, &deb)?;
+        let contents = match read_listed_contents_if_allowed(rules, &file, &deb[..])? {
+            Some(contents) => contents,
+            None => read_contents(&file, &deb)?,
+        };
         candidates.push(PackageCandidate::new(
             PackageOrigin::Builder,
             file,

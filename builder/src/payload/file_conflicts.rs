@@ -2,6 +2,7 @@
 //! that no two packages have the same file.
 
 use std::collections::BTreeSet;
+use std::io::Read;
 
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
@@ -59,15 +60,25 @@ pub(crate) fn check_file_conflicts(
     closure::check_files(base, &owners, packages.collect())
 }
 
-/// The files of a stock package. An installer that reads its packages from the install media has
-/// gigabytes of them, which would take minutes to unpack, so their own lists of files are used.
+/// The files of a trusted package by its own list, if the rules allow that and it has one.
+pub(crate) fn read_listed_contents_if_allowed(
+    rules: &PackageRules,
+    name: &str,
+    deb: impl Read,
+) -> Result<Option<DebContents>> {
+    if rules.uses_file_lists {
+        read_listed_contents(name, deb)
+    } else {
+        Ok(None)
+    }
+}
+
 fn read_stock_contents(image: &IsoImage, rules: &PackageRules, file: &str) -> Result<DebContents> {
     let path = format!("{PACKAGES_DIR}/{file}");
     let entry = image
         .get(&path)
         .with_context(|| format!("finding {path}"))?;
-    if !rules.keeps_packages_in_memory
-        && let Some(contents) = read_listed_contents(&path, image.reader(entry)?)?
+    if let Some(contents) = read_listed_contents_if_allowed(rules, &path, image.reader(entry)?)?
     {
         return Ok(contents);
     }

@@ -9,6 +9,7 @@ use crate::image::plan::BASE_SQUASHFS;
 pub(crate) const BASE_SYSTEM_TAR: &str = "/proxmox/pve-base.tar";
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "a table of independent facts")]
 pub(crate) struct PackageRules {
     /// The suite of Debian that keepalived and MooseFS are fetched from. `None` if they come with
     /// this program.
@@ -17,6 +18,9 @@ pub(crate) struct PackageRules {
     pub(crate) has_old_dpkg: bool,
     /// Whether the installer copies all packages into memory.
     pub(crate) keeps_packages_in_memory: bool,
+    /// Whether the files of Proxmox's and Debian's packages are taken from their own lists, which
+    /// lack symbolic links. Unpacking gigabytes of packages would take minutes.
+    pub(crate) uses_file_lists: bool,
     /// Whether /bin, /sbin and /lib are links into /usr.
     pub(crate) has_merged_usr: bool,
     /// Files that the installer leaves out on some servers.
@@ -36,6 +40,7 @@ pub(crate) const LIVE_ROOT_RULES: PackageRules = PackageRules {
     debian_suite: None,
     has_old_dpkg: true,
     keeps_packages_in_memory: true,
+    uses_file_lists: false,
     has_merged_usr: false,
     conditional_files: &[],
     init: InitFlavour::SysVinit,
@@ -46,6 +51,7 @@ pub(crate) const SQUASHFS_RULES: PackageRules = PackageRules {
     debian_suite: Some("trixie"),
     has_old_dpkg: false,
     keeps_packages_in_memory: false,
+    uses_file_lists: true,
     has_merged_usr: true,
     conditional_files: &[
         NamePattern::Contains("grub-pc_"),

@@ -8,7 +8,7 @@ use std::process::Command;
 use cias_builder::formats::deb::DebPackage;
 use cias_builder::io::copy::hash_bytes;
 
-/// The name of the mirror's suite.
+/// The name of a mirror's suite, unless a test changes it.
 pub const SUITE: &str = "test";
 
 /// When the expired key and its signatures were made. The key was valid for a year.
@@ -99,6 +99,7 @@ impl Drop for Signer {
 
 pub struct Mirror {
     pub root: PathBuf,
+    pub suite: &'static str,
     list: String,
 }
 
@@ -108,6 +109,7 @@ impl Mirror {
         fs::create_dir_all(root.join("pool")).unwrap();
         Self {
             root: root.to_owned(),
+            suite: SUITE,
             list: String::new(),
         }
     }
@@ -143,7 +145,7 @@ impl Mirror {
 
     /// The suite's directory below `dists`.
     pub fn dist(&self) -> PathBuf {
-        self.root.join("dists").join(SUITE)
+        self.root.join("dists").join(self.suite)
     }
 
     /// Writes the lists, unsigned; `more` are further lines of the Release file.
@@ -153,8 +155,9 @@ impl Mirror {
         fs::write(lists.join("Packages"), &self.list).unwrap();
         let checksum = hash_bytes(self.list.as_bytes());
         let size = self.list.len();
+        let suite = self.suite;
         let text = format!(
-            "Suite: {SUITE}\nCodename: {SUITE}\nArchitectures: amd64\nComponents: main\nDate: Mon, 10 Mar 2014 12:00:00 UTC\n\
+            "Suite: {suite}\nCodename: {suite}\nArchitectures: amd64\nComponents: main\nDate: Mon, 10 Mar 2014 12:00:00 UTC\n\
              {more}SHA256:\n {checksum} {size} main/binary-amd64/Packages\n"
         );
         fs::write(self.dist().join("Release"), text).unwrap();

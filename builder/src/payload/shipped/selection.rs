@@ -34,6 +34,8 @@ pub struct PackageSelection {
     pub(crate) debian_suite: Option<&'static str>,
     /// The packages that are fetched from that suite, without their dependencies.
     pub(crate) from_debian: Vec<&'static str>,
+    /// Whether the site does without MooseFS. Only then does the Master fail over without it.
+    is_moosefs_turned_off: bool,
     /// The names of all packages that a node will have.
     installed: BTreeSet<String>,
 }
@@ -75,6 +77,7 @@ impl PackageSelection {
             shipped: Vec::new(),
             debian_suite,
             from_debian: Vec::new(),
+            is_moosefs_turned_off: false,
             installed: present,
         };
 
@@ -111,7 +114,10 @@ impl PackageSelection {
         let added = self.shipped_names();
         let mut present = self.installed;
         present.retain(|name| !added.contains(&name.as_str()));
-        Self::new(present, &without, self.debian_suite)
+        Ok(Self {
+            is_moosefs_turned_off: true,
+            ..Self::new(present, &without, self.debian_suite)?
+        })
     }
 
     fn add(&mut self, package: ShippedPackage) {
@@ -158,14 +164,15 @@ impl PackageSelection {
         // Debian's web view depends on Python.
         let has_python = is_debians || self.installed.iter().any(|name| name.starts_with("python"));
         let sentence = match (self.has_keepalived(), self.has_moosefs()) {
+            (true, _) if self.is_moosefs_turned_off => return Vec::new(),
             (true, true) if has_python => return Vec::new(),
             (true, true) => {
                 "the ISO has no Python, so MooseFS will have no web view on port 9425; add it \
                  with --packages"
             }
             (true, false) if is_debians => {
-                "without MooseFS the cluster will have no shared storage and no backups on it, \
-                 unless you add Ceph, NFS or the like"
+                "without MooseFS the cluster will have no shared storage of its own, and no \
+                 failover of the Master unless the site sets moosefs.enable = false"
             }
             (true, false) => {
                 "without MooseFS the cluster will have no shared storage, no backups on it, and \

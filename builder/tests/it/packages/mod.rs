@@ -2,6 +2,7 @@
 
 mod building;
 mod fetching;
+mod pve9;
 mod resolving;
 mod saved;
 mod trust;

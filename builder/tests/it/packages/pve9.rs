@@ -1,0 +1,260 @@
+//! The packages of a Proxmox VE 9 ISO: what `build` fetches by itself, and the rules of that
+//! installer.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use cias_builder::formats::deb::{DebPackage, FileContent};
+use cias_builder::formats::iso9660::IsoImage;
+use cias_machine::packages::MOOSEFS_3_0_PACKAGES;
+
+use crate::bench::{ARGS_WITH_STORAGE, TestBench, read};
+use crate::common::{put, pve9};
+use crate::mirror::{Mirror, Signer};
+use crate::mirror_bench::{assert_refused, assert_success, text};
+
+/// A stand-in ISO whose apt configuration names a mirror in the same directory, and has its key.
+struct Fixture {
+    bench: TestBench,
+    mirror: Mirror,
+    signer: Signer,
+}
+
+/// A package with more control `fields` and with small `files`.
+fn deb(name: &str, fields: &[(&str, &str)], files: &[&str]) -> Vec<u8> {
+    let always = [("Package", name), ("Version", "1"), ("Architecture", "amd64")];
+    let mut package = DebPackage::new(0, &[&always[..], fields].concat());
+    for path in files {
+        package.add(path, 0o644, FileContent::Bytes(b"x".to_vec()));
+    }
+    package.to_bytes().unwrap()
+}
+
+fn write_iso(directory: &Path, signer: &Signer) -> std::path::PathBuf {
+    let tree = pve9::tree(directory);
+    let sources = format!(
+        "Types: deb\nURIs: file:{}/mirror\nSuites: trixie\nComponents: main\n",
+        directory.display()
+    );
+    for (path, bytes) in [
+        ("etc/apt/sources.list.d/debian.sources", sources.as_bytes()),
+        ("usr/share/keyrings/debian-archive-keyring.gpg", &signer.public(false)),
+        ("var/lib/dpkg/info/libc6:amd64.list", b"/.\n/sbin/ldconfig\n"),
+    ] {
+        put(&tree.base, path, 0o644, bytes);
+    }
+
+    // As on Proxmox's ISO, there are two boot loaders that exclude each other.
+    let python = [("Multi-Arch", "allowed"), ("Provides", "python3-api (= 13)")];
+    for (name, fields, files) in [
+        ("grub-pc", &[("Conflicts", "grub-efi-amd64")][..], &[][..]),
+        ("grub-efi-amd64", &[("Conflicts", "grub-pc")], &[]),
+        ("boot-tool", &[("Depends", "grub-pc | grub-efi-amd64")], &[]),
+        ("python3", &python, &["/usr/bin/python3"]),
+    ] {
+        let path = format!("proxmox/packages/{name}_1_amd64.deb");
+        put(&tree.iso, &path, 0o644, &deb(name, fields, files));
+    }
+    tree.master()
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let signer = Signer::new();
+        let bench = TestBench::with_iso(|directory| write_iso(directory, &signer));
+        // apt gives up root's rights while it reads a mirror.
+        fs::set_permissions(bench.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        // This host's apt knows no mirror.
+        let no_sources = "Dir::Etc::sourcelist \"none\";\nDir::Etc::sourceparts \"none\";\n";
+        fs::write(bench.path().join("host.conf"), no_sources).unwrap();
+
+        let mut mirror = Mirror::new(&bench.path().join("mirror"));
+        mirror.suite = "trixie";
+        mirror
+            .add("keepalived", "1:2.3.3-1", &[("Depends", "libnl, libc6 (>= 2.38)")])
+            .add("libnl", "3.7", &[("Multi-Arch", "same")])
+            .add("libc6", "2.41-99", &[]);
+        for name in MOOSEFS_3_0_PACKAGES {
+            mirror.add(name, "4.57.5-1", &[("Depends", "python3:any, python3-api (>= 9)")]);
+        }
+        let fixture = Self { bench, mirror, signer };
+        fixture.publish();
+        fixture
+    }
+
+    fn publish(&self) {
+        self.mirror.release("");
+        self.mirror.sign(&self.signer, "SHA256");
+    }
+
+    fn run(&self, args: &[&str]) -> Output {
+        Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+            .args(args)
+            .current_dir(self.bench.path())
+            .env("XDG_CACHE_HOME", self.bench.path().join("cache"))
+            .env("APT_CONFIG", self.bench.path().join("host.conf"))
+            .output()
+            .unwrap()
+    }
+
+    fn build(&self, out: &str, more: &[&str]) -> Output {
+        self.run(&[&ARGS_WITH_STORAGE[..], &["--out", out, "--force"], more].concat())
+    }
+
+    fn open(&self, iso: &str) -> IsoImage {
+        IsoImage::open(&self.bench.path().join(iso)).unwrap()
+    }
+
+    /// The files of the packages that `iso` has and the stock ISO lacks, without our own.
+    fn added(&self, iso: &str) -> Vec<String> {
+        let (stock, built) = (self.open("in.iso"), self.open(iso));
+        built
+            .children("/proxmox/packages")
+            .filter(|entry| stock.get(&entry.path).is_none() && !entry.name().starts_with("cias-"))
+            .map(|entry| entry.name().to_owned())
+            .collect()
+    }
+
+    /// Builds with one package of the user's, and with none of Debian's.
+    fn build_with(&self, file: &str, deb: &[u8]) -> Output {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(file), deb).unwrap();
+        let directory = directory.path().to_str().unwrap();
+        self.build("own.iso", &["--without=keepalived", "--packages", directory])
+    }
+}
+
+#[test]
+fn build_fetches_what_the_iso_lacks_once_and_then_gives_the_same_iso_offline() {
+    let mut fixture = Fixture::new();
+    assert_success(&fixture.build("first.iso", &[]));
+    let added = fixture.added("first.iso");
+    assert_eq!(added[..2], ["keepalived_2.3.3-1_amd64.deb", "libnl_3.7_amd64.deb"]);
+    assert_eq!(added.len(), 2 + MOOSEFS_3_0_PACKAGES.len(), "{added:?}");
+    let first = fixture.bench.bytes("first.iso");
+
+    // A damaged file in the cache is fetched again, in the locked version.
+    fixture.mirror.add("keepalived", "1:2.4.0-1", &[]);
+    fixture.publish();
+    for entry in fs::read_dir(fixture.bench.path().join("cache/cias-builder/packages")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "deb") {
+            fs::write(path, "damaged").unwrap();
+        }
+    }
+    assert_success(&fixture.build("repaired.iso", &[]));
+    assert!(fixture.bench.bytes("repaired.iso") == first);
+
+    fs::remove_dir_all(&fixture.mirror.root).unwrap();
+    assert_success(&fixture.build("offline.iso", &[]));
+    assert!(fixture.bench.bytes("offline.iso") == first);
+
+    // A built ISO passes its packages on, so it needs not even the cache.
+    fs::remove_dir_all(fixture.bench.path().join("cache")).unwrap();
+    fs::write(fixture.bench.path().join("in.iso"), &first).unwrap();
+    assert_success(&fixture.build("again.iso", &[]));
+    assert!(fixture.bench.bytes("again.iso") == first);
+}
+
+#[test]
+fn resolve_and_fetch_with_the_profile_give_the_iso_that_build_alone_gives() {
+    let fixture = Fixture::new();
+    assert_success(&fixture.build("alone.iso", &[]));
+
+    assert_success(&fixture.run(&["packages", "init", "--profile", "pve-9"]));
+    fs::write(fixture.bench.path().join("key.asc"), fixture.signer.public(true)).unwrap();
+    let uri = format!("uri = \"file://{}\"", fixture.mirror.root.display());
+    let request = text(&fixture.bench.bytes("packages.toml"))
+        .replace("uri = \"\"", &uri)
+        .replace("/usr/share/keyrings/debian-archive-keyring.gpg", "key.asc");
+    fs::write(fixture.bench.path().join("packages.toml"), request).unwrap();
+    assert_success(&fixture.run(&["packages", "resolve", "--iso", "in.iso", "packages.toml"]));
+    assert_success(&fixture.run(&["packages", "fetch", "packages.toml"]));
+
+    assert_success(&fixture.build("locked.iso", &["--packages", "packages"]));
+    assert!(fixture.bench.bytes("locked.iso") == fixture.bench.bytes("alone.iso"));
+}
+
+#[test]
+fn a_site_without_moosefs_does_not_fetch_it() {
+    let fixture = Fixture::new();
+    let site = text(&fixture.bench.bytes("site.toml"));
+    let site = site.replace("\n[moosefs]\n", "\n[moosefs]\nenable = false\n");
+    fs::write(fixture.bench.path().join("site.toml"), site).unwrap();
+
+    assert_success(&fixture.build("out.iso", &[]));
+    assert_eq!(fixture.added("out.iso"), ["keepalived_2.3.3-1_amd64.deb", "libnl_3.7_amd64.deb"]);
+
+    let plan = assert_success(&fixture.run(&["check", "site.toml", "--iso", "in.iso", "--json"]));
+    let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
+    assert_eq!(plan["shipped"], serde_json::json!(["keepalived"]));
+    assert_eq!(plan["limitations"], serde_json::json!([]));
+}
+
+#[test]
+fn another_mirror_is_asked_again_and_must_be_signed_by_the_keys_on_the_iso() {
+    let fixture = Fixture::new();
+    assert_success(&fixture.build("out.iso", &["--without=moosefs"]));
+
+    let mut other = Mirror::new(&fixture.bench.path().join("other/debian"));
+    other.suite = "trixie";
+    other.add("keepalived", "1:2.4.0-1", &[]).release("");
+    let uri = format!("file://{}", other.root.display());
+    let args = ["--without=moosefs", "--mirror", &uri];
+    other.sign(&Signer::new(), "SHA256");
+    let wanted = ["fetching keepalived of Debian trixie", "an archive that apt refuses"];
+    assert_refused(&fixture.build("forged.iso", &args), 3, &wanted);
+    assert!(!fixture.bench.path().join("forged.iso").exists());
+
+    other.sign(&fixture.signer, "SHA256");
+    assert_success(&fixture.build("out.iso", &args));
+    assert_eq!(fixture.added("out.iso"), ["keepalived_2.4.0-1_amd64.deb"]);
+
+    // Without the option, this host's mirror goes before the ISO's.
+    fs::remove_dir_all(fixture.bench.path().join("cache")).unwrap();
+    let list = fixture.bench.path().join("host.list");
+    fs::write(&list, format!("deb {uri} bookworm main\n")).unwrap();
+    let config = format!("Dir::Etc::sourcelist \"{}\";\nDir::Etc::sourceparts \"none\";\n", list.display());
+    fs::write(fixture.bench.path().join("host.conf"), config).unwrap();
+    assert_success(&fixture.build("out.iso", &["--without=moosefs"]));
+    assert_eq!(fixture.added("out.iso"), ["keepalived_2.4.0-1_amd64.deb"]);
+}
+
+#[test]
+fn own_packages_are_checked_by_the_rules_of_that_installer() {
+    let fixture = Fixture::new();
+    for (fields, files, wanted) in [
+        (&[][..], &["/bin/python3"][..], "mine and python3 both bring /usr/bin/python3"),
+        (&[], &["/usr/sbin/ldconfig"], "libc6 and mine both bring /usr/sbin/ldconfig"),
+        (&[("Depends", "grub-pc")], &[], "the installer leaves out boot loaders"),
+        (&[("Depends", "python3-api (>= 14)")], &[], "mine needs python3-api (>= 14)"),
+    ] {
+        let output = fixture.build_with("mine.deb", &deb("mine", fields, files));
+        assert_refused(&output, 3, &[wanted]);
+    }
+
+    let output = fixture.build_with("proxmox-grub-theme.deb", &deb("theme", &[], &[]));
+    assert_success(&output);
+    assert!(text(&output.stderr).contains("installed only on some servers"), "{output:?}");
+}
+
+#[test]
+fn packages_of_today_are_not_repacked() {
+    let fixture = Fixture::new();
+    let root = fixture.bench.path().join("modern");
+    let control = "Package: modern\nVersion: 1\nArchitecture: all\nMaintainer: a <a@example.com>\nDescription: x\n";
+    put(&root, "DEBIAN/control", 0o644, control.as_bytes());
+    put(&root, "DEBIAN/triggers", 0o644, b"activate-await ldconfig\n");
+
+    for method in ["-Zxz", "-Zzstd"] {
+        let mut dpkg_deb = Command::new("dpkg-deb");
+        dpkg_deb.args([method, "-b"]).arg(&root);
+        assert_success(&dpkg_deb.output().unwrap());
+        let deb = fixture.bench.bytes("modern.deb");
+
+        assert_success(&fixture.build_with("modern.deb", &deb));
+        assert_eq!(read(&fixture.open("own.iso"), "/proxmox/packages/modern.deb"), deb);
+    }
+}
