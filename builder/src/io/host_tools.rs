@@ -43,6 +43,18 @@ const GRUB_BIOS_FILES: HostTool = HostTool {
     suse: Some("grub2-i386-pc"),
 };
 
+/// One of GRUB's files for UEFI. The others are in the same directory.
+pub const GRUB_UEFI_FILES: HostTool = HostTool {
+    candidates: &[
+        "/usr/lib/grub/x86_64-efi/moddep.lst",
+        "/usr/share/grub2/x86_64-efi/moddep.lst",
+        "/usr/lib/grub2/x86_64-efi/moddep.lst",
+    ],
+    debian: "grub-efi-amd64-bin",
+    fedora: Some("grub2-efi-x64-modules"),
+    suse: Some("grub2-x86_64-efi"),
+};
+
 pub const DNSMASQ: HostTool = HostTool {
     candidates: &["dnsmasq"],
     debian: "dnsmasq-base",
@@ -58,6 +70,17 @@ pub const IPXE: HostTool = HostTool {
     debian: "ipxe",
     fedora: Some("ipxe-bootimgs-x86"),
     suse: Some("ipxe-bootimgs"),
+};
+
+/// iPXE for UEFI. The builds that use only the firmware's driver come first: they know every NIC.
+pub const UEFI_IPXE: HostTool = HostTool {
+    candidates: &[
+        "/usr/lib/ipxe/snponly.efi",
+        "/usr/share/ipxe/ipxe-snponly-x86_64.efi",
+        "/usr/lib/ipxe/ipxe.efi",
+        "/usr/share/ipxe/ipxe-x86_64.efi",
+    ],
+    ..IPXE
 };
 
 /// pxelinux with HTTP. It came with syslinux 5, and SUSE has syslinux 4.
@@ -234,7 +257,7 @@ pub fn require(tools: &[HostTool]) -> Result<()> {
     Err(missing_tools_error(&missing))
 }
 
-/// The workstation's GRUB for BIOS boot.
+/// The workstation's GRUB for one kind of firmware.
 #[derive(Debug)]
 pub struct Grub {
     mkimage: PathBuf,
@@ -245,10 +268,19 @@ impl Grub {
     /// What [`Self::locate`] needs, for [`require`].
     pub const TOOLS: [HostTool; 2] = [GRUB_MKIMAGE, GRUB_BIOS_FILES];
 
+    /// GRUB for a BIOS.
     pub fn locate() -> Result<Self> {
-        require(&Self::TOOLS)?;
+        Self::with_files(GRUB_BIOS_FILES)
+    }
 
-        let mut directory = GRUB_BIOS_FILES.locate()?;
+    pub(crate) fn locate_for_uefi() -> Result<Self> {
+        Self::with_files(GRUB_UEFI_FILES)
+    }
+
+    fn with_files(files: HostTool) -> Result<Self> {
+        require(&[GRUB_MKIMAGE, files])?;
+
+        let mut directory = files.locate()?;
         directory.pop();
         Ok(Self {
             mkimage: GRUB_MKIMAGE.locate()?,

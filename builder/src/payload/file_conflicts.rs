@@ -78,8 +78,7 @@ fn read_stock_contents(image: &IsoImage, rules: &PackageRules, file: &str) -> Re
     let entry = image
         .get(&path)
         .with_context(|| format!("finding {path}"))?;
-    if let Some(contents) = read_listed_contents_if_allowed(rules, &path, image.reader(entry)?)?
-    {
+    if let Some(contents) = read_listed_contents_if_allowed(rules, &path, image.reader(entry)?)? {
         return Ok(contents);
     }
     read_contents(&path, &image.read(entry, MAX_STOCK_DEB_BYTES)?)

@@ -9,7 +9,10 @@ use crate::image::plan::BASE_SQUASHFS;
 pub(crate) const BASE_SYSTEM_TAR: &str = "/proxmox/pve-base.tar";
 
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "a table of independent facts")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "a table of independent facts"
+)]
 pub(crate) struct PackageRules {
     /// The suite of Debian that keepalived and MooseFS are fetched from. `None` if they come with
     /// this program.

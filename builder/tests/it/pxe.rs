@@ -2,6 +2,7 @@
 
 mod firmware;
 mod network;
+mod pve9;
 mod replace;
 mod request_log;
 mod serve;

@@ -39,7 +39,8 @@ pub enum PxeCommand {
     /// Works alongside the network's own DHCP server. A server on the list installs itself once.
     /// After that it boots its own system, even if the network stays first in its boot order.
     /// Prints a line for each DHCP, TFTP and HTTP request, with the reason if it is not answered.
-    /// Needs root, dnsmasq, iPXE and GRUB for BIOS.
+    /// Needs root, dnsmasq, iPXE and GRUB for BIOS. Proxmox VE 9 also boots under UEFI, without
+    /// Secure Boot, and needs GRUB for UEFI too.
     #[command(after_long_help = "\
 Exit codes: 0 ended by Ctrl-C; 1 not root, or a port is taken; 3 the directory is
 missing or incomplete, or the interface, its address or the range cannot be used;
@@ -93,13 +94,13 @@ pub struct ServeArgs {
     /// Don't use the iPXE in the firmware of the server with this MAC address; may be given several
     /// times
     ///
-    /// Use this if that iPXE hangs or lacks HTTP. The server then gets another iPXE.
+    /// Use this if that iPXE hangs or lacks HTTP. The server then gets another iPXE. Only for a BIOS.
     #[arg(long, value_name = "MAC", value_parser = parse_mac)]
     pub(crate) without_ipxe: Vec<Mac>,
     /// Load the image with pxelinux on the server with this MAC address; may be given several times
     ///
     /// Use this for a NIC that iPXE has no driver for. pxelinux uses the firmware's driver, which
-    /// can be slow.
+    /// can be slow. Only for a BIOS.
     #[arg(long, value_name = "MAC", value_parser = parse_mac)]
     pub(crate) pxelinux: Vec<Mac>,
     /// Print events as lines of JSON

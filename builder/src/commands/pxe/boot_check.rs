@@ -2,6 +2,9 @@
 //! disk if any build is installed there, and otherwise loads iPXE or pxelinux. So a server whose
 //! first boot device is the network installs only once, even if the list of servers is lost or the
 //! ISO is replaced.
+//!
+//! Under UEFI the order is the other way round: the firmware loads iPXE, and iPXE runs the boot
+//! check.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -10,7 +13,7 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::mac::Mac;
 use cias_host::render::render;
-use cias_host::runner::Runner;
+use cias_host::runner::{Command, Runner};
 use cias_machine::install::preinstall::marker;
 use serde::Serialize;
 
@@ -19,7 +22,13 @@ use crate::io::host_tools::Grub;
 use crate::remaster::boot_check::{GRUB_MODULES, SerialConsole, memdisk_with_config};
 
 /// The GRUB modules that are needed besides those of the boot check on an ISO.
-const NETWORK_MODULES: [&str; 4] = ["pxe", "tftp", "pxechain", "smbios"];
+const NETWORK_MODULES: [&str; 5] = ["pxe", "tftp", "pxechain", "smbios", "fat"];
+/// The GRUB modules of the boot check under UEFI. It has none for the network, so that it leaves
+/// iPXE's NIC alone.
+const UEFI_MODULES: [&str; 11] = [
+    "memdisk", "tar", "normal", "regexp", "test", "echo", "part_gpt", "fat", "chain", "boot",
+    "minicmd",
+];
 
 /// The variables of the template of GRUB's configuration.
 #[derive(Serialize)]
@@ -68,22 +77,41 @@ pub(crate) fn make_image(
     params: &NetbootCheckParams,
     directory: &Path,
 ) -> Result<Vec<u8>> {
+    let call = Grub::locate()?.mkimage("i386-pc-pxe");
+    let call = call.args(GRUB_MODULES).args(NETWORK_MODULES);
+    run_mkimage(runner, call, &render_config(params)?, directory)
+}
+
+/// Makes the boot check for UEFI, with temporary files below `directory`.
+pub(crate) fn make_uefi_image(runner: &dyn Runner, directory: &Path) -> Result<Vec<u8>> {
+    let config = render(
+        "pxe-check-uefi.cfg",
+        include_str!("../../../../overlay/templates/pxe-check-uefi.cfg.j2"),
+        serde_json::json!({"marker": marker::MARKER_PREFIX}),
+    )?;
+    let call = Grub::locate_for_uefi()?.mkimage("x86_64-efi");
+    run_mkimage(runner, call.args(UEFI_MODULES), &config, directory)
+}
+
+/// Runs a `call` of grub-mkimage so that the image has `config` built in, and returns the image.
+fn run_mkimage(
+    runner: &dyn Runner,
+    call: Command,
+    config: &str,
+    directory: &Path,
+) -> Result<Vec<u8>> {
     let scratch = tempfile::tempdir_in(directory)
         .with_context(|| format!("making a temporary directory in {}", directory.display()))?;
     let memdisk = scratch.path().join("memdisk.tar");
     let image = scratch.path().join("image");
-    let archive =
-        memdisk_with_config(&render_config(params)?).context("packing GRUB's configuration")?;
+    let archive = memdisk_with_config(config).context("packing GRUB's configuration")?;
     files::write(&memdisk, archive, 0o600)?;
 
-    let call = Grub::locate()?
-        .mkimage("i386-pc-pxe")
+    let call = call
         .args(["-p", "(memdisk)/boot/grub", "-m"])
         .arg(memdisk.to_string_lossy())
         .arg("-o")
-        .arg(image.to_string_lossy())
-        .args(GRUB_MODULES)
-        .args(NETWORK_MODULES);
+        .arg(image.to_string_lossy());
     runner.run(&call).context("making the boot check")?;
     std::fs::read(&image).context("reading the boot check")
 }

@@ -16,14 +16,14 @@ use cias_site::region;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tempfile::TempDir;
 
-use super::directory::{DESCRIPTION_FILE, DIRECTORY_FORMAT, NetbootDir};
+use super::directory::{DESCRIPTION_FILE, NetbootDir};
 use super::memory;
 use super::menu::{self, BootEntry, LOADER_MENUS};
 use super::older_directory::OlderDirectory;
+use super::unattended_boot::UnattendedBoot;
+use crate::formats::cpio;
 use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
-use crate::formats::{cpio, isolinux};
-use crate::image::plan::PACKAGES_DIR;
-use crate::image::{manifest, plan};
+use crate::image::manifest;
 use crate::io::progress::Progress;
 use crate::io::workdir::{refuse_special_file, require_parent_directory};
 use crate::payload::node_program;
@@ -140,7 +140,13 @@ fn write_small_files(directory: &NetbootDir, content: &IsoParts, image: &IsoImag
             .with_context(|| format!("finding {path} on the image"))?;
         let mut from = image.reader(entry)?;
         files::write_with(&directory.served_path(name), 0o644, |to| {
-            io::copy(&mut from, to).with_context(|| format!("copying {path}"))?;
+            let bytes = io::copy(&mut from, to).with_context(|| format!("copying {path}"))?;
+            // Under UEFI the kernel joins the initrds without a gap, and finds an archive only at a
+            // multiple of four bytes.
+            if directory.firmwares.has_uefi() && name != menu::KERNEL_FILE {
+                to.write_all(cpio::padding(bytes))
+                    .with_context(|| format!("copying {path}"))?;
+            }
             Ok(())
         })?;
     }
@@ -212,25 +218,14 @@ impl IsoParts {
             return Err(refuse("it has no manifest"));
         }
 
-        let boot = plan::find_boot_files(image)?;
-        let text = plan::read_menu(image, &boot.menu)?;
-        let menu = isolinux::parse(&text);
-        let serial = isolinux::global_setting(&text, "serial").map(str::to_owned);
-        let packages = image
-            .children(PACKAGES_DIR)
-            .map(crate::formats::iso9660::IsoEntry::size)
-            .sum();
-        let memory = memory::needed_mib(image.size(), packages);
-        let start = BootEntry::new(&menu, serial.as_deref(), memory)?;
+        let boot = UnattendedBoot::of(image)?;
+        let memory = boot.memory_mib;
+        let start = BootEntry::new(&boot);
 
-        let label = menu::direct_label(&menu)?;
-        let kernel = label
-            .kernel
-            .as_deref()
-            .map(|name| (boot.resolve(name), menu::KERNEL_FILE.to_owned()));
-        let initrds = label.initrds().into_iter().enumerate();
-        let initrds = initrds.map(|(index, name)| (boot.resolve(name), menu::initrd_file(index)));
-        let files: Vec<(String, String)> = kernel.into_iter().chain(initrds).collect();
+        let mut files = vec![(boot.kernel, menu::KERNEL_FILE.to_owned())];
+        for (index, path) in boot.initrds.into_iter().enumerate() {
+            files.push((path, menu::initrd_file(index)));
+        }
         let length = |(path, _): &(String, String)| {
             image
                 .resolve(path)
@@ -254,12 +249,13 @@ impl IsoParts {
             required_memory_mib: memory,
         };
         let directory = NetbootDir {
-            format: DIRECTORY_FORMAT,
+            format: boot.firmwares.directory_format(),
             build_id: payload.build_id,
             memory_mib: memory,
             loaded_bytes,
             initrds: start.initrds,
-            serial,
+            serial: boot.serial,
+            firmwares: boot.firmwares,
             path: PathBuf::new(),
         };
         Ok(Self {

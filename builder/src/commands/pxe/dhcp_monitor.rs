@@ -21,12 +21,19 @@ const SUSPICIOUS_DISCOVER_COUNT: u8 = 4;
 const MAX_TRACKED_CLIENTS: usize = 4096;
 
 /// Starts a thread that reports requests until the program ends. `leases_addresses` says whether
-/// dnsmasq is the network's DHCP server, or only a proxy.
-pub(crate) fn start(interface: &str, leases_addresses: bool, events: EventReporter) -> Result<()> {
+/// dnsmasq is the network's DHCP server, or only a proxy, and `answers_uefi` whether it answers UEFI
+/// firmware.
+pub(crate) fn start(
+    interface: &str,
+    leases_addresses: bool,
+    answers_uefi: bool,
+    events: EventReporter,
+) -> Result<()> {
     let socket = open_socket(interface)
         .with_context(|| format!("listening for DHCP requests on {interface}"))?;
     let mut log = RequestLog {
         leases_addresses,
+        answers_uefi,
         unanswered_discovers: BTreeMap::new(),
     };
 
@@ -64,6 +71,7 @@ fn open_socket(interface: &str) -> nix::Result<UdpSocket> {
 
 struct RequestLog {
     leases_addresses: bool,
+    answers_uefi: bool,
     /// How many discovers each client has sent since it last accepted an offer.
     unanswered_discovers: BTreeMap<Mac, u8>,
 }
@@ -71,7 +79,14 @@ struct RequestLog {
 impl RequestLog {
     fn describe(&mut self, request: &DhcpRequest) -> (BootEvent, String) {
         let sender = match request.sender {
-            DhcpSender::UefiFirmware => {
+            DhcpSender::UefiFirmware if self.answers_uefi => "its UEFI firmware",
+            DhcpSender::UefiIpxe if self.answers_uefi => "iPXE",
+            DhcpSender::OtherUefiFirmware if self.answers_uefi => {
+                let detail = "is refused: it boots by HTTP or with a 32-bit UEFI; choose PXE over \
+                              IPv4 in its firmware";
+                return (BootEvent::Refused, detail.to_owned());
+            }
+            DhcpSender::UefiFirmware | DhcpSender::UefiIpxe | DhcpSender::OtherUefiFirmware => {
                 let detail = "is refused: it boots in UEFI mode, which Proxmox VE 3.2 does not \
                               support; set its firmware to BIOS mode, also called legacy or CSM";
                 return (BootEvent::Refused, detail.to_owned());

@@ -31,7 +31,11 @@ pub(crate) enum DhcpMessageType {
 pub(crate) enum DhcpSender {
     BiosFirmware,
     Ipxe,
+    /// A 64-bit PC that boots by PXE.
     UefiFirmware,
+    UefiIpxe,
+    /// A 32-bit PC, or one that boots by HTTP.
+    OtherUefiFirmware,
     /// The firmware of something other than a PC, with IANA's number of its architecture.
     OtherFirmware(u16),
     /// Anything that is not booting from the network.
@@ -82,8 +86,9 @@ fn identify_sender(options: &[u8]) -> DhcpSender {
     match architecture.map_or(0, |bytes| u16::from_be_bytes(*bytes)) {
         0 if find_option(options, OPTION_IPXE).is_some() => DhcpSender::Ipxe,
         0 => DhcpSender::BiosFirmware,
-        // 32-bit and 64-bit PCs, by PXE and by HTTP.
-        6 | 7 | 9 | 15 | 16 => DhcpSender::UefiFirmware,
+        7 | 9 if find_option(options, OPTION_IPXE).is_some() => DhcpSender::UefiIpxe,
+        7 | 9 => DhcpSender::UefiFirmware,
+        6 | 15 | 16 => DhcpSender::OtherUefiFirmware,
         other => DhcpSender::OtherFirmware(other),
     }
 }

@@ -15,8 +15,6 @@ use super::menu::{self, LOADER_MENUS};
 use super::ownership;
 use super::server_list::ServerList;
 
-/// Raised when a reader of an older version could misread the directory.
-pub(crate) const DIRECTORY_FORMAT: u32 = 1;
 /// The file that describes the directory.
 pub(crate) const DESCRIPTION_FILE: &str = "pxe.json";
 /// The kernel, the initrds and the image.
@@ -27,6 +25,29 @@ const MENUS_DIR: &str = "menus";
 pub(crate) const TFTP_DIR: &str = "tftp";
 /// The site's data and the list of servers, which are never served as files.
 pub(crate) const PRIVATE_DIR: &str = "private";
+
+/// The kinds of firmware that the directory's installer boots on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Firmwares {
+    #[default]
+    Bios,
+    BiosAndUefi,
+}
+
+impl Firmwares {
+    pub(crate) fn has_uefi(self) -> bool {
+        self == Self::BiosAndUefi
+    }
+
+    /// The format of such a directory. It is raised when an older version could misread it.
+    pub(crate) fn directory_format(self) -> u32 {
+        match self {
+            Self::Bios => 1,
+            Self::BiosAndUefi => 2,
+        }
+    }
+}
 
 /// A directory that `pxe` has made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,6 +63,8 @@ pub(crate) struct NetbootDir {
     pub(crate) initrds: usize,
     /// The value of `serial` in the stock menu.
     pub(crate) serial: Option<String>,
+    #[serde(default)]
+    pub(crate) firmwares: Firmwares,
     #[serde(skip)]
     pub(crate) path: PathBuf,
 }
@@ -69,7 +92,9 @@ impl NetbootDir {
             .canonicalize()
             .with_context(|| format!("opening {shown}"))?;
         match serde_json::from_slice::<Self>(&text) {
-            Ok(described) if described.format == DIRECTORY_FORMAT => Ok(Self { path, ..described }),
+            Ok(described) if described.format == described.firmwares.directory_format() => {
+                Ok(Self { path, ..described })
+            }
             _ => Err(ErrorClass::BadInput.error(format!(
                 "{shown} is of another version of cias-builder; make it again"
             ))),

@@ -16,11 +16,14 @@ use cias_host::outcome::ErrorClass;
 use super::dnsmasq_log::{self, ClientLine};
 use super::interface::AddressPlan;
 use super::ownership;
-use super::tftp_root::BOOT_CHECK_FILE;
+use super::tftp_root::{BOOT_CHECK_FILE, UEFI_IPXE_FILE};
 use crate::io::host_tools;
 
 /// The last line that dnsmasq logs at its start. By then it has all its sockets.
 const READY_MESSAGE: &str = "]: TFTP root is ";
+
+/// PXE's numbers for a 64-bit PC with UEFI. Firmware uses either (RFC 4578 and its errata).
+const UEFI_ARCHITECTURES: [u8; 2] = [7, 9];
 
 pub(crate) struct DnsmasqConfig<'a> {
     /// The only interface on which dnsmasq answers.
@@ -28,6 +31,8 @@ pub(crate) struct DnsmasqConfig<'a> {
     pub(crate) addresses: AddressPlan,
     /// The URL of iPXE's menu.
     pub(crate) menu_url: &'a str,
+    /// The URL of iPXE's first script under UEFI, if such servers are answered.
+    pub(crate) uefi_script_url: Option<&'a str>,
     /// Servers whose built-in iPXE is to be treated as plain PXE.
     pub(crate) without_ipxe: &'a [Mac],
     pub(crate) tftp_root: &'a Path,
@@ -71,6 +76,13 @@ impl DnsmasqConfig<'_> {
             ("tag:ipxe,tag:!plain", self.menu_url),
         ] {
             writeln!(text, "pxe-service={tags},X86PC,CIAS,{boot_file}")?;
+        }
+
+        if let Some(url) = self.uefi_script_url {
+            for number in UEFI_ARCHITECTURES {
+                writeln!(text, "pxe-service=tag:!ipxe,{number},CIAS,{UEFI_IPXE_FILE}")?;
+                writeln!(text, "pxe-service=tag:ipxe,{number},CIAS,{url}")?;
+            }
         }
         Ok(text)
     }

@@ -116,6 +116,9 @@ impl BootHandler {
                     text.replace(SERVER_PLACEHOLDER, &self.server),
                 ))
             }
+            (menu::UEFI_START_SCRIPT, _) if self.directory.firmwares.has_uefi() => {
+                Ok(Response::text(self.uefi_start_script(client?)))
+            }
             (menu::IMAGE_FILE, _) => self.image(client?),
             (menu::SITE_FILE, _) => self.site_data(client?, request.method() == Method::GET),
             (menu::REFUSAL_TEXT_FILE, _) => Ok(Response::text(self.refusal_text(client?))),
@@ -218,6 +221,23 @@ impl BootHandler {
             "looks for an installed system on its disks",
         );
         menu::memory_query_script(name, Some(&self.boot_check_url()))
+    }
+
+    /// The script for iPXE's first request under UEFI. That boot check has no network, and can't
+    /// ask whether the server is to reinstall, so such a server skips it.
+    fn uefi_start_script(&self, client: &BootClient) -> String {
+        if self.reinstalls(client) {
+            return menu::uefi_start_script(&self.server, None);
+        }
+
+        let detail = "looks for an installed system on its disks, and starts it if there is one";
+        self.report(client, BootEvent::BootCheck, detail);
+        let url = format!(
+            "tftp://{}/{}",
+            self.address,
+            tftp_root::UEFI_BOOT_CHECK_FILE
+        );
+        menu::uefi_start_script(&self.server, Some(&url))
     }
 
     fn boot_check_url(&self) -> String {

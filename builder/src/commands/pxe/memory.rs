@@ -7,10 +7,14 @@ const MIB: u64 = 1 << 20;
 const KERNEL_BYTES: u64 = 160 * MIB;
 /// The installer's programs at work.
 const INSTALLER_BYTES: u64 = 448 * MIB;
+/// The programs of an installer in a squashfs, and what they write into its root.
+const SQUASHFS_INSTALLER_BYTES: u64 = 1024 * MIB;
+/// An estimate of how much an initrd full of drivers grows when it is unpacked.
+const INITRD_EXPANSION: u64 = 6;
 /// The requirement is rounded up to a multiple of this.
 const ROUNDING_BYTES: u64 = 256 * MIB;
-/// Linux 2.6.32 accepts initrds only below 2 GiB (`ramdisk_max`), and the kernel itself is there,
-/// too.
+/// Linux accepts initrds from a BIOS's loader only below 2 GiB (`ramdisk_max`), and the kernel
+/// itself is there, too.
 pub(crate) const MAX_LOADED_BYTES: u64 = (2 << 30) - 128 * MIB;
 /// No server has less. A smaller range describes a part of the first MiB.
 const MIN_PLAUSIBLE_KIB: u64 = 64 << 10;
@@ -23,6 +27,16 @@ pub(crate) fn needed_mib(image: u64, packages: u64) -> u64 {
     let starting = 2 * image + KERNEL_BYTES;
     // The installer copies all packages into a tmpfs, which holds at most half of the memory.
     let installing = (image + packages + INSTALLER_BYTES).max(2 * packages);
+    starting.max(installing).next_multiple_of(ROUNDING_BYTES) / MIB
+}
+
+/// The memory in MiB for a kernel that unpacks an image of `image` bytes, and packed initrds of
+/// `initrds` bytes, into a tmpfs.
+pub(crate) fn needed_mib_in_tmpfs(image: u64, initrds: u64) -> u64 {
+    // The tmpfs holds at most half of the memory that is free beside what was loaded.
+    let unpacked = image + INITRD_EXPANSION * initrds;
+    let starting = image + initrds + 2 * unpacked + KERNEL_BYTES;
+    let installing = image + SQUASHFS_INSTALLER_BYTES;
     starting.max(installing).next_multiple_of(ROUNDING_BYTES) / MIB
 }
 
@@ -57,6 +71,13 @@ mod tests {
         assert_eq!(needed_mib(500 * MIB, 100 * MIB), 1280);
         assert_eq!(needed_mib(100 * MIB, 50 * MIB), 768);
         assert_eq!(needed_mib(100 * MIB, 1000 * MIB), 2048);
+    }
+
+    #[test]
+    fn an_image_in_a_tmpfs_counts_three_times() {
+        // For such an image 4 GB were too little, and 8 GB enough (docs/facts-pve-9.md 5).
+        assert_eq!(needed_mib_in_tmpfs(1330 * MIB, 55 * MIB), 5120);
+        assert_eq!(needed_mib_in_tmpfs(100 * MIB, 10 * MIB), 1280);
     }
 
     #[test]

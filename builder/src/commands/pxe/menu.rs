@@ -4,10 +4,12 @@ use std::fmt::Write;
 
 use anyhow::{Context, Result};
 use cias_host::render::render;
-use cias_machine::install::netboot;
 use serde::Serialize;
 
-use crate::formats::isolinux::{BootLabel, BootMenu, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
+use super::directory::Firmwares;
+use super::unattended_boot::UnattendedBoot;
+use crate::formats::grub_menu;
+use crate::formats::isolinux::{self, BootLabel, BootMenu, DIRECT_LABEL};
 
 /// The placeholder in the menus for the address of the web server.
 pub(crate) const SERVER_PLACEHOLDER: &str = "@SERVER@";
@@ -53,7 +55,7 @@ pub(crate) const LOADER_MENUS: [(BootLoader, &str); 3] = [
 
 /// What the menus boot.
 pub(crate) struct BootEntry {
-    /// How many initrds the stock label has.
+    /// How many initrds come before the image.
     pub(crate) initrds: usize,
     /// The kernel arguments.
     pub(crate) kernel_args: String,
@@ -61,27 +63,36 @@ pub(crate) struct BootEntry {
     pub(crate) memory_mib: u64,
     /// The value of `serial` in the stock menu, which only pxelinux understands.
     pub(crate) serial: Option<String>,
+    pub(crate) firmwares: Firmwares,
 }
 
 impl BootEntry {
-    /// Derives the entry from the label that installs unattended.
-    pub(crate) fn new(menu: &BootMenu, serial: Option<&str>, memory: u64) -> Result<Self> {
-        let label = direct_label(menu)?;
-        let words = label.append.iter().flat_map(|text| text.split_whitespace());
-        let words = words
-            .filter(|word| !word.starts_with("initrd="))
-            .map(str::to_owned);
-        // Kernels newer than the stock one would limit the initramfs to half of the memory.
-        let more = [
-            "rootfstype=ramfs".to_owned(),
-            format!("rdinit={}", netboot::NETBOOT_PROGRAM),
-        ];
-        Ok(Self {
-            initrds: label.initrds().len(),
-            kernel_args: words.chain(more).collect::<Vec<_>>().join(" "),
-            memory_mib: memory,
-            serial: serial.map(str::to_owned),
-        })
+    pub(crate) fn new(boot: &UnattendedBoot) -> Self {
+        Self {
+            initrds: boot.initrds.len(),
+            kernel_args: boot.kernel_args.join(" "),
+            memory_mib: boot.memory_mib,
+            serial: boot.serial.clone(),
+            firmwares: boot.firmwares,
+        }
+    }
+
+    /// iPXE's lines that load the kernel.
+    fn ipxe_kernel_lines(&self) -> String {
+        let url = format!("http://{SERVER_PLACEHOLDER}/{KERNEL_FILE}");
+        let words = &self.kernel_args;
+        if !self.firmwares.has_uefi() {
+            return format!("kernel {url} {words} || goto no\n");
+        }
+
+        // Under UEFI an iPXE before 2021 passes on only the initrds that the kernel's line names;
+        // `cias install` keeps these words from the installed system. iPXE also puts the kernel's
+        // name first on that line, and Proxmox's installer drops what begins with `proxmox-`.
+        format!(
+            "iseq ${{platform}} efi && set initrds initrd={} ||\n\
+             kernel --name proxmox-kernel {url} {words} ${{initrds}} || goto no\n",
+            self.initrd_files().join(" initrd=")
+        )
     }
 
     /// Everything that is loaded after the kernel, in order. The site's data come last, because
@@ -119,9 +130,7 @@ impl BootEntry {
                 )
             }
             BootLoader::Ipxe => {
-                let mut text = format!(
-                    "#!ipxe\necho {banner}\nkernel http://{SERVER_PLACEHOLDER}/{KERNEL_FILE} {words} || goto no\n"
-                );
+                let mut text = format!("#!ipxe\necho {banner}\n{}", self.ipxe_kernel_lines());
                 for name in self.initrd_files() {
                     // Writing into a String cannot fail.
                     let _ = writeln!(text, "initrd http://{SERVER_PLACEHOLDER}/{name} || goto no");
@@ -135,8 +144,10 @@ impl BootEntry {
                     .map(|name| format!("(http,{SERVER_PLACEHOLDER})/{name}"))
                     .collect();
                 let words: Vec<String> = words.split(' ').map(|word| format!("'{word}'")).collect();
+                // GRUB for UEFI lacks the 16-bit commands, which the older kernel needs.
+                let bits = if self.firmwares.has_uefi() { "" } else { "16" };
                 format!(
-                    "echo '{banner}'\nlinux16 (http,{SERVER_PLACEHOLDER})/{KERNEL_FILE} {}\ninitrd16 {}\nboot\n",
+                    "echo '{banner}'\nlinux{bits} (http,{SERVER_PLACEHOLDER})/{KERNEL_FILE} {}\ninitrd{bits} {}\nboot\n",
                     words.join(" "),
                     files.join(" ")
                 )
@@ -155,14 +166,34 @@ pub(crate) fn direct_label(menu: &BootMenu) -> Result<&BootLabel> {
 
 /// Changes a menu so that it may overwrite a finished installation.
 pub(crate) fn with_reinstall(menu: &str) -> String {
-    // GRUB's menu has each argument in quotes.
-    let quoted = menu.replace(
-        &format!("'{UNATTENDED_ARG}'"),
-        &format!("'{UNATTENDED_ARG}' '{REINSTALL_ARG}'"),
-    );
-    quoted.replace(
-        &format!(" {UNATTENDED_ARG} "),
-        &format!(" {UNATTENDED_ARG} {REINSTALL_ARG} "),
+    let mut menu = menu.to_owned();
+    for (unattended, reinstall) in [
+        (isolinux::UNATTENDED_ARG, isolinux::REINSTALL_ARG),
+        (grub_menu::UNATTENDED_ARG, grub_menu::REINSTALL_ARG),
+    ] {
+        // GRUB's menu has each argument in quotes.
+        for (before, after) in [("'", "'"), (" ", " "), (" ", "\n")] {
+            let between = if before == "'" { "' '" } else { " " };
+            menu = menu.replace(
+                &format!("{before}{unattended}{after}"),
+                &format!("{before}{unattended}{between}{reinstall}{after}"),
+            );
+        }
+    }
+    menu
+}
+
+/// The name under which iPXE requests its first script under UEFI.
+pub(crate) const UEFI_START_SCRIPT: &str = "uefi.ipxe";
+
+/// Runs the boot check at `boot_check_url`, which returns only if it has found no installed system,
+/// and requests the menu. It ends with a failure, because after a success some firmware opens its
+/// own menu instead of trying the next boot device.
+pub(crate) fn uefi_start_script(server: &str, boot_check_url: Option<&str>) -> String {
+    let boot_check =
+        boot_check_url.map_or(String::new(), |url| format!("chain --autofree {url} ||\n"));
+    format!(
+        "#!ipxe\n{boot_check}chain --autofree http://{server}/{MENU_AFTER_BOOT_CHECK} ||\nexit 1\n"
     )
 }
 
@@ -223,12 +254,39 @@ pub(crate) fn refusal_menu(loader: BootLoader, why: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::formats::isolinux;
+    use crate::commands::pxe::unattended_boot::netboot_args_of_label;
 
     fn start() -> BootEntry {
         let vendor = "label linux\nkernel linux26\nappend initrd=a.img,b.img rw quiet\n";
         let menu = isolinux::parse(&isolinux::render(vendor, &[]).unwrap());
-        BootEntry::new(&menu, Some("0 115200"), 1280).unwrap()
+        BootEntry {
+            initrds: 2,
+            kernel_args: netboot_args_of_label(direct_label(&menu).unwrap()).join(" "),
+            memory_mib: 1280,
+            serial: Some("0 115200".into()),
+            firmwares: Firmwares::Bios,
+        }
+    }
+
+    #[test]
+    fn a_menu_for_uefi_can_be_told_to_install_again_too() {
+        let entry = BootEntry {
+            kernel_args: "quiet proxmox-cias-auto".into(),
+            firmwares: Firmwares::BiosAndUefi,
+            ..start()
+        };
+        for (loader, _) in LOADER_MENUS {
+            let text = with_reinstall(&entry.install_menu(loader)).replace('\'', "");
+            let words: Vec<&str> = text
+                .split_whitespace()
+                .filter(|word| word.contains("cias"))
+                .collect();
+            assert_eq!(
+                words,
+                ["proxmox-cias-auto", "proxmox-cias-reinstall"],
+                "{text}"
+            );
+        }
     }
 
     #[test]

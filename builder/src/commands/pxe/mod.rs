@@ -20,6 +20,7 @@ mod ownership;
 mod serve;
 mod server_list;
 mod tftp_root;
+mod unattended_boot;
 
 use std::path::Path;
 
@@ -55,6 +56,9 @@ fn create_directory(args: &PxeArgs, iso: &Path, out: &Path) -> Result<()> {
     };
     let directory = create::create(&request, Progress::new(), &Interrupt::install()?)?;
 
+    if directory.firmwares.has_uefi() {
+        output::note("turn Secure Boot off for a network boot: the firmware would refuse iPXE");
+    }
     if args.json {
         return output::print_json(&directory);
     }

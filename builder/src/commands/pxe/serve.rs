@@ -21,7 +21,7 @@ use super::handler::BootHandler;
 use super::interface::Interface;
 use super::neighbours::Neighbours;
 use super::tftp_root::{self, INSTALLED_SIGNAL_FILE, LoaderSettings};
-use super::{dhcp_monitor, server_list};
+use super::{dhcp_monitor, menu, server_list};
 use crate::io::host_tools::{self, Grub};
 use crate::io::{quote, runner};
 
@@ -39,7 +39,7 @@ enum ServeEvent {
 pub(crate) fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
     let directory = NetbootDir::open(&args.directory)?;
     let addresses = Interface::read(&args.interface)?.plan_addresses(args.address, args.dhcp)?;
-    require_tools_and_root(args)?;
+    require_tools_and_root(args, &directory)?;
     directory.require_complete()?;
     // dnsmasq would not notice that another one answers already.
     let _serve_lock = directory::take_serve_lock(&directory.path, || {
@@ -61,10 +61,13 @@ pub(crate) fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
     // Sending fails only after the end, when nobody waits for events any more.
     let (event_sender, events) = mpsc::channel();
     let dnsmasq_sender = event_sender.clone();
+    let has_uefi = directory.firmwares.has_uefi();
+    let uefi_script_url = format!("http://{}/{}", handler.server, menu::UEFI_START_SCRIPT);
     let config = DnsmasqConfig {
         interface: &args.interface,
         addresses,
         menu_url: &format!("http://{}/boot.ipxe", handler.server),
+        uefi_script_url: has_uefi.then_some(&uefi_script_url),
         // A server that is to use pxelinux has to get the boot check first, which starts pxelinux.
         without_ipxe: &[&args.without_ipxe[..], &args.pxelinux].concat(),
         tftp_root: &directory.tftp_root(),
@@ -77,7 +80,12 @@ pub(crate) fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
             let _ = dnsmasq_sender.send(ServeEvent::Dnsmasq(event));
         },
     )?;
-    dhcp_monitor::start(&args.interface, args.dhcp.is_some(), handler.events.clone())?;
+    dhcp_monitor::start(
+        &args.interface,
+        args.dhcp.is_some(),
+        has_uefi,
+        handler.events.clone(),
+    )?;
     interrupt.cancel_token().on_cancel(move || {
         let _ = event_sender.send(ServeEvent::Interrupted);
     });
@@ -91,9 +99,12 @@ pub(crate) fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
     handle_events(&handler, &events, watch)
 }
 
-fn require_tools_and_root(args: &ServeArgs) -> Result<()> {
+fn require_tools_and_root(args: &ServeArgs, directory: &NetbootDir) -> Result<()> {
     let mut tools = vec![host_tools::DNSMASQ, host_tools::SETPRIV, host_tools::IPXE];
     tools.extend(Grub::TOOLS);
+    if directory.firmwares.has_uefi() {
+        tools.extend([host_tools::UEFI_IPXE, host_tools::GRUB_UEFI_FILES]);
+    }
     if !args.pxelinux.is_empty() {
         tools.extend([host_tools::PXELINUX, host_tools::PXELINUX_MODULE]);
     }

@@ -17,6 +17,10 @@ use crate::remaster::boot_check::parse_serial_console;
 
 /// The first boot loader: the boot check, which finds out whether the server is installed already.
 pub(crate) const BOOT_CHECK_FILE: &str = "cias.0";
+/// The first boot loader under UEFI: iPXE with the firmware's driver for the NIC that booted.
+pub(crate) const UEFI_IPXE_FILE: &str = "ipxe.efi";
+/// The boot check that iPXE runs under UEFI.
+pub(crate) const UEFI_BOOT_CHECK_FILE: &str = "cias.efi";
 /// The boot check fetches this file when it boots the installed system.
 pub(crate) const INSTALLED_SIGNAL_FILE: &str = "installed";
 /// iPXE with its own drivers. With the firmware's driver, which pxelinux uses, an image may take an
@@ -81,6 +85,13 @@ pub(crate) fn fill(
         &boot_check::make_image(runner, &params, &root)?,
     )?;
     write_installed_signal(directory)?;
+    if directory.firmwares.has_uefi() {
+        write(
+            UEFI_BOOT_CHECK_FILE,
+            &boot_check::make_uefi_image(runner, &root)?,
+        )?;
+        copy_if_installed(&host_tools::UEFI_IPXE, &root.join(UEFI_IPXE_FILE))?;
+    }
 
     copy_if_installed(&host_tools::IPXE, &root.join(IPXE_FILE))?;
     write(

@@ -24,7 +24,11 @@ struct Fixture {
 
 /// A package with more control `fields` and with small `files`.
 fn deb(name: &str, fields: &[(&str, &str)], files: &[&str]) -> Vec<u8> {
-    let always = [("Package", name), ("Version", "1"), ("Architecture", "amd64")];
+    let always = [
+        ("Package", name),
+        ("Version", "1"),
+        ("Architecture", "amd64"),
+    ];
     let mut package = DebPackage::new(0, &[&always[..], fields].concat());
     for path in files {
         package.add(path, 0o644, FileContent::Bytes(b"x".to_vec()));
@@ -40,14 +44,23 @@ fn write_iso(directory: &Path, signer: &Signer) -> std::path::PathBuf {
     );
     for (path, bytes) in [
         ("etc/apt/sources.list.d/debian.sources", sources.as_bytes()),
-        ("usr/share/keyrings/debian-archive-keyring.gpg", &signer.public(false)),
-        ("var/lib/dpkg/info/libc6:amd64.list", b"/.\n/sbin/ldconfig\n"),
+        (
+            "usr/share/keyrings/debian-archive-keyring.gpg",
+            &signer.public(false),
+        ),
+        (
+            "var/lib/dpkg/info/libc6:amd64.list",
+            b"/.\n/sbin/ldconfig\n",
+        ),
     ] {
         put(&tree.base, path, 0o644, bytes);
     }
 
     // As on Proxmox's ISO, there are two boot loaders that exclude each other.
-    let python = [("Multi-Arch", "allowed"), ("Provides", "python3-api (= 13)")];
+    let python = [
+        ("Multi-Arch", "allowed"),
+        ("Provides", "python3-api (= 13)"),
+    ];
     for (name, fields, files) in [
         ("grub-pc", &[("Conflicts", "grub-efi-amd64")][..], &[][..]),
         ("grub-efi-amd64", &[("Conflicts", "grub-pc")], &[]),
@@ -73,13 +86,25 @@ impl Fixture {
         let mut mirror = Mirror::new(&bench.path().join("mirror"));
         mirror.suite = "trixie";
         mirror
-            .add("keepalived", "1:2.3.3-1", &[("Depends", "libnl, libc6 (>= 2.38)")])
+            .add(
+                "keepalived",
+                "1:2.3.3-1",
+                &[("Depends", "libnl, libc6 (>= 2.38)")],
+            )
             .add("libnl", "3.7", &[("Multi-Arch", "same")])
             .add("libc6", "2.41-99", &[]);
         for name in MOOSEFS_3_0_PACKAGES {
-            mirror.add(name, "4.57.5-1", &[("Depends", "python3:any, python3-api (>= 9)")]);
+            mirror.add(
+                name,
+                "4.57.5-1",
+                &[("Depends", "python3:any, python3-api (>= 9)")],
+            );
         }
-        let fixture = Self { bench, mirror, signer };
+        let fixture = Self {
+            bench,
+            mirror,
+            signer,
+        };
         fixture.publish();
         fixture
     }
@@ -122,7 +147,10 @@ impl Fixture {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(file), deb).unwrap();
         let directory = directory.path().to_str().unwrap();
-        self.build("own.iso", &["--without=keepalived", "--packages", directory])
+        self.build(
+            "own.iso",
+            &["--without=keepalived", "--packages", directory],
+        )
     }
 }
 
@@ -131,7 +159,10 @@ fn build_fetches_what_the_iso_lacks_once_and_then_gives_the_same_iso_offline() {
     let mut fixture = Fixture::new();
     assert_success(&fixture.build("first.iso", &[]));
     let added = fixture.added("first.iso");
-    assert_eq!(added[..2], ["keepalived_2.3.3-1_amd64.deb", "libnl_3.7_amd64.deb"]);
+    assert_eq!(
+        added[..2],
+        ["keepalived_2.3.3-1_amd64.deb", "libnl_3.7_amd64.deb"]
+    );
     assert_eq!(added.len(), 2 + MOOSEFS_3_0_PACKAGES.len(), "{added:?}");
     let first = fixture.bench.bytes("first.iso");
 
@@ -164,7 +195,11 @@ fn resolve_and_fetch_with_the_profile_give_the_iso_that_build_alone_gives() {
     assert_success(&fixture.build("alone.iso", &[]));
 
     assert_success(&fixture.run(&["packages", "init", "--profile", "pve-9"]));
-    fs::write(fixture.bench.path().join("key.asc"), fixture.signer.public(true)).unwrap();
+    fs::write(
+        fixture.bench.path().join("key.asc"),
+        fixture.signer.public(true),
+    )
+    .unwrap();
     let uri = format!("uri = \"file://{}\"", fixture.mirror.root.display());
     let request = text(&fixture.bench.bytes("packages.toml"))
         .replace("uri = \"\"", &uri)
@@ -185,7 +220,10 @@ fn a_site_without_moosefs_does_not_fetch_it() {
     fs::write(fixture.bench.path().join("site.toml"), site).unwrap();
 
     assert_success(&fixture.build("out.iso", &[]));
-    assert_eq!(fixture.added("out.iso"), ["keepalived_2.3.3-1_amd64.deb", "libnl_3.7_amd64.deb"]);
+    assert_eq!(
+        fixture.added("out.iso"),
+        ["keepalived_2.3.3-1_amd64.deb", "libnl_3.7_amd64.deb"]
+    );
 
     let plan = assert_success(&fixture.run(&["check", "site.toml", "--iso", "in.iso", "--json"]));
     let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
@@ -204,7 +242,10 @@ fn another_mirror_is_asked_again_and_must_be_signed_by_the_keys_on_the_iso() {
     let uri = format!("file://{}", other.root.display());
     let args = ["--without=moosefs", "--mirror", &uri];
     other.sign(&Signer::new(), "SHA256");
-    let wanted = ["fetching keepalived of Debian trixie", "an archive that apt refuses"];
+    let wanted = [
+        "fetching keepalived of Debian trixie",
+        "an archive that apt refuses",
+    ];
     assert_refused(&fixture.build("forged.iso", &args), 3, &wanted);
     assert!(!fixture.bench.path().join("forged.iso").exists());
 
@@ -216,7 +257,10 @@ fn another_mirror_is_asked_again_and_must_be_signed_by_the_keys_on_the_iso() {
     fs::remove_dir_all(fixture.bench.path().join("cache")).unwrap();
     let list = fixture.bench.path().join("host.list");
     fs::write(&list, format!("deb {uri} bookworm main\n")).unwrap();
-    let config = format!("Dir::Etc::sourcelist \"{}\";\nDir::Etc::sourceparts \"none\";\n", list.display());
+    let config = format!(
+        "Dir::Etc::sourcelist \"{}\";\nDir::Etc::sourceparts \"none\";\n",
+        list.display()
+    );
     fs::write(fixture.bench.path().join("host.conf"), config).unwrap();
     assert_success(&fixture.build("out.iso", &["--without=moosefs"]));
     assert_eq!(fixture.added("out.iso"), ["keepalived_2.4.0-1_amd64.deb"]);
@@ -226,10 +270,26 @@ fn another_mirror_is_asked_again_and_must_be_signed_by_the_keys_on_the_iso() {
 fn own_packages_are_checked_by_the_rules_of_that_installer() {
     let fixture = Fixture::new();
     for (fields, files, wanted) in [
-        (&[][..], &["/bin/python3"][..], "mine and python3 both bring /usr/bin/python3"),
-        (&[], &["/usr/sbin/ldconfig"], "libc6 and mine both bring /usr/sbin/ldconfig"),
-        (&[("Depends", "grub-pc")], &[], "the installer leaves out boot loaders"),
-        (&[("Depends", "python3-api (>= 14)")], &[], "mine needs python3-api (>= 14)"),
+        (
+            &[][..],
+            &["/bin/python3"][..],
+            "mine and python3 both bring /usr/bin/python3",
+        ),
+        (
+            &[],
+            &["/usr/sbin/ldconfig"],
+            "libc6 and mine both bring /usr/sbin/ldconfig",
+        ),
+        (
+            &[("Depends", "grub-pc")],
+            &[],
+            "the installer leaves out boot loaders",
+        ),
+        (
+            &[("Depends", "python3-api (>= 14)")],
+            &[],
+            "mine needs python3-api (>= 14)",
+        ),
     ] {
         let output = fixture.build_with("mine.deb", &deb("mine", fields, files));
         assert_refused(&output, 3, &[wanted]);
@@ -237,7 +297,10 @@ fn own_packages_are_checked_by_the_rules_of_that_installer() {
 
     let output = fixture.build_with("proxmox-grub-theme.deb", &deb("theme", &[], &[]));
     assert_success(&output);
-    assert!(text(&output.stderr).contains("installed only on some servers"), "{output:?}");
+    assert!(
+        text(&output.stderr).contains("installed only on some servers"),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -246,7 +309,12 @@ fn packages_of_today_are_not_repacked() {
     let root = fixture.bench.path().join("modern");
     let control = "Package: modern\nVersion: 1\nArchitecture: all\nMaintainer: a <a@example.com>\nDescription: x\n";
     put(&root, "DEBIAN/control", 0o644, control.as_bytes());
-    put(&root, "DEBIAN/triggers", 0o644, b"activate-await ldconfig\n");
+    put(
+        &root,
+        "DEBIAN/triggers",
+        0o644,
+        b"activate-await ldconfig\n",
+    );
 
     for method in ["-Zxz", "-Zzstd"] {
         let mut dpkg_deb = Command::new("dpkg-deb");
@@ -255,6 +323,9 @@ fn packages_of_today_are_not_repacked() {
         let deb = fixture.bench.bytes("modern.deb");
 
         assert_success(&fixture.build_with("modern.deb", &deb));
-        assert_eq!(read(&fixture.open("own.iso"), "/proxmox/packages/modern.deb"), deb);
+        assert_eq!(
+            read(&fixture.open("own.iso"), "/proxmox/packages/modern.deb"),
+            deb
+        );
     }
 }

@@ -19,6 +19,8 @@ use crate::bench::TestBench;
 
 pub const CLIENT_MAC: &str = "52:54:00:ca:00:0a";
 pub const SERVER_ADDRESS: &str = "10.9.0.1";
+const DHCP_DISCOVER: u8 = 1;
+const DHCP_REQUEST: u8 = 3;
 /// Only a test that fails waits this long.
 const PATIENCE: Duration = Duration::from_mins(3);
 
@@ -175,6 +177,25 @@ pub struct DhcpSocket(UdpSocket);
 impl DhcpSocket {
     /// Asks for an address: as firmware with an `architecture` of PXE, else as an operating system.
     pub fn send_discover(&self, mac: &str, architecture: Option<u8>) {
+        let packet = Self::message(DHCP_DISCOVER, mac, architecture);
+        self.0.send_to(&packet, (Ipv4Addr::BROADCAST, 67)).unwrap();
+    }
+
+    /// Asks PXE's boot server port for the boot file, as UEFI firmware does, and returns its name.
+    /// `options` are further DHCP options.
+    pub fn request_boot_file(&self, architecture: u8, options: &[u8]) -> String {
+        let mut packet = Self::message(DHCP_REQUEST, CLIENT_MAC, Some(architecture));
+        let end = packet.len() - 1;
+        packet.splice(end..end, options.iter().copied());
+        self.0.send_to(&packet, (SERVER_ADDRESS, 4011)).unwrap();
+
+        let file = &self.next_answer()[108..236];
+        String::from_utf8_lossy(file)
+            .trim_end_matches('\0')
+            .to_owned()
+    }
+
+    fn message(message_type: u8, mac: &str, architecture: Option<u8>) -> Vec<u8> {
         let mac: Mac = mac.parse().unwrap();
         // A request from an Ethernet NIC, whose answer is to be broadcast.
         let mut packet = vec![1, 1, 6, 0, 0, 0, 0, 1, 0, 0, 0x80, 0];
@@ -183,20 +204,24 @@ impl DhcpSocket {
         packet.resize(236, 0);
 
         // The magic cookie, the message type, and for firmware its vendor class and architecture.
-        packet.extend([99, 130, 83, 99, 53, 1, 1]);
+        packet.extend([99, 130, 83, 99, 53, 1, message_type]);
         if let Some(architecture) = architecture {
             packet.extend(b"\x3c\x09PXEClient");
             packet.extend([93, 2, 0, architecture]);
         }
         packet.push(255);
+        packet
+    }
 
-        self.0.send_to(&packet, (Ipv4Addr::BROADCAST, 67)).unwrap();
+    fn next_answer(&self) -> [u8; 1500] {
+        let mut packet = [0; 1500];
+        self.0.recv(&mut packet).unwrap();
+        packet
     }
 
     /// Waits for the next answer, and returns the address that it offers.
     pub fn offered_address(&self) -> Ipv4Addr {
-        let mut packet = [0; 1500];
-        self.0.recv(&mut packet).unwrap();
+        let packet = self.next_answer();
         Ipv4Addr::new(packet[16], packet[17], packet[18], packet[19])
     }
 }

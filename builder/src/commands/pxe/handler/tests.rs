@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use super::*;
+use crate::commands::pxe::directory::Firmwares;
 use crate::commands::pxe::server_list::ServerRecord;
 
 const MAC: &str = "52:54:00:ca:00:0a";
@@ -47,6 +48,7 @@ impl Fixture {
             loaded_bytes: 1,
             initrds: 1,
             serial: None,
+            firmwares: Firmwares::Bios,
             path,
         };
         netboot_dir
@@ -85,6 +87,25 @@ impl Fixture {
     fn get_as_listed(&self, path: &str) -> String {
         self.get(path, "127.0.0.1").unwrap()
     }
+}
+
+#[test]
+fn under_uefi_the_disks_are_checked_unless_the_server_is_to_reinstall() {
+    let mut site = Fixture::new();
+    assert!(site.get("uefi.ipxe", "127.0.0.1").is_none());
+
+    site.handler.directory.firmwares = Firmwares::BiosAndUefi;
+    let check = "chain --autofree tftp://10.0.0.1/cias.efi ||\n";
+    let rest = "chain --autofree http://10.0.0.1:81/looked.ipxe ||\nexit 1\n";
+    assert_eq!(
+        site.get_as_listed("uefi.ipxe"),
+        format!("#!ipxe\n{check}{rest}")
+    );
+
+    let list = site.handler.directory.server_list();
+    list.update(|servers| servers.get_mut(MAC).unwrap().allow(true, 1))
+        .unwrap();
+    assert_eq!(site.get_as_listed("uefi.ipxe"), format!("#!ipxe\n{rest}"));
 }
 
 #[test]
