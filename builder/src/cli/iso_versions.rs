@@ -42,6 +42,7 @@ fn reports_as_json(command: &Command) -> bool {
 /// The ISOs that `command` reads.
 fn input_isos(command: &Command) -> Vec<&Path> {
     match command {
+        Command::Init(args) => args.iso.as_deref().into_iter().collect(),
         Command::Check(args) => args.iso.as_deref().into_iter().collect(),
         Command::Build(args) => vec![&args.iso],
         Command::Inspect(args) => match args.mode() {

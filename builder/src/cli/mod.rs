@@ -26,7 +26,7 @@ use crate::commands::{
     pxe, reset, write,
 };
 
-/// Remasters the Proxmox VE 3.2 ISO so that servers install themselves
+/// Remasters the ISO of Proxmox VE 3.2 or 9 so that servers install themselves
 ///
 /// Write a site file with `init`, fix what `check` reports, and `build` the ISO. Results go to
 /// standard output, progress and errors to standard error; every error is one line.
@@ -100,10 +100,11 @@ Examples:
     /// Write an ISO that installs unattended
     ///
     /// Checks the site file and the stock ISO, copies the ISO, adds to the copy, reads the result
-    /// back and compares. MooseFS and keepalived are added by default; after `cargo install` the
-    /// first build compiles them, which takes minutes. The stock ISO is never written to; after an
+    /// back and compares. MooseFS and keepalived are added by default. For Proxmox VE 9 the first
+    /// build fetches Debian's; for 3.2, after `cargo install`, it compiles them, which takes
+    /// minutes. The stock ISO is never written to; after an
     /// error nothing is left behind. The result carries the site's secrets: its mode is 0600. The
-    /// same inputs give the same bytes. Needs xorriso, and GRUB for BIOS boot.
+    /// same inputs give the same bytes. Needs xorriso, and for 3.2 GRUB for BIOS boot.
     #[command(after_long_help = "\
 Exit codes: 0 written; 3 the site file, the ISO or a package is not usable, or
 OUT's directory is missing; 4 xorriso, GRUB or a tool for compiling is missing;

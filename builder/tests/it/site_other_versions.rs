@@ -48,6 +48,7 @@ fn every_command_that_takes_an_iso_names_its_version() {
     let before = bench.names();
 
     for line in [
+        "init --iso in.iso --out other.toml",
         "check --iso in.iso site.toml",
         "build --iso in.iso --site site.toml --out out.iso",
         "inspect in.iso",

@@ -361,3 +361,27 @@ fn a_blank_disk_gets_no_warning_of_lost_data_and_equals_the_iso_afterwards() {
         );
     }
 }
+
+#[test]
+fn an_iso_of_proxmox_ve_9_is_written_and_the_disk_serves_as_the_iso() {
+    needs_root!();
+    let bench = TestBench::with_iso(crate::common::pve9::iso);
+    bench.built();
+    // So large that what follows the image does not count as its padding.
+    let image = bench.path().join("disk");
+    File::create(&image).unwrap().set_len(128 << 20).unwrap();
+    let disk = Loop::of(image, &[]);
+    let device = &*disk.device;
+
+    for args in [
+        &["write", "out.iso", device, "--fixed-disk", device, "--yes"][..],
+        &["diff", "--exit-code", "out.iso", device],
+        &["inspect", "--verify", device],
+        &["customize", device, "--site", "site.toml"],
+        &["reset", device, "--out", "stock.iso"],
+    ] {
+        let (code, out, errors) = decode(&bench.run(args));
+        assert_eq!(code, Some(0), "{args:?}: {out}{errors}");
+    }
+    assert!(bench.bytes("stock.iso") == bench.bytes("in.iso"));
+}

@@ -66,8 +66,8 @@ pub struct BuildArgs {
     pub gateway: Option<PathBuf>,
     /// Give the installer's kernel one more argument; may be given several times
     ///
-    /// Such as console=ttyS1 or nomodeset. The stock boot labels stay as they are, and so does
-    /// the installed system, whose arguments are in its /etc/default/grub. An ISO that `build`
+    /// Such as console=ttyS1 or nomodeset. The stock boot entries stay as they are. The installed
+    /// system inherits the argument on Proxmox VE 9, and not on 3.2. An ISO that `build`
     /// made keeps its arguments, unless others are given.
     #[arg(long = "kernel-arg", value_name = "ARG", value_parser = kernel_args::parse)]
     pub kernel_args: Vec<String>,

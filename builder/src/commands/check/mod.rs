@@ -12,9 +12,11 @@ use clap::Args;
 use plan::SitePlan;
 use serde_json::json;
 
-use crate::io::{output, quote};
+use crate::io::output;
 use crate::payload::local_debs;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
+use crate::source::family::Family;
+use crate::source::site_fit::SiteTarget;
 use crate::source::secrets::{SecretsArgs, findings_error};
 use crate::source::{probes, site_fit};
 
@@ -32,9 +34,9 @@ pub struct CheckArgs {
     /// The secrets are not read, so this works where they are unavailable, as in a pull request.
     #[arg(long, conflicts_with = "secrets")]
     pub no_secrets: bool,
-    /// Compare country, keyboard and time zone with this ISO's tables
+    /// Check the site for this ISO: its release, countries, keyboards and time zones
     ///
-    /// Without it they are compared with those of Proxmox VE 3.2 that this program has.
+    /// Without it the site is checked for Proxmox VE 3.2, whose tables this program has.
     #[arg(long, value_name = "IN")]
     pub iso: Option<PathBuf>,
     /// Suppose that `build` adds the packages of this directory; may be given several times
@@ -52,13 +54,13 @@ pub struct CheckArgs {
 
 /// Prints the plan of the site. Any finding is an error.
 pub(crate) fn run(args: &CheckArgs) -> Result<()> {
-    let (image, selection) = if let Some(iso) = &args.iso {
+    let (target, selection) = if let Some(iso) = &args.iso {
         let (image, selection) = probes::open_usable_iso(iso, &args.packages, &args.without)?;
-        (Some(image), selection)
+        (SiteTarget::of(&image, iso)?, selection)
     } else {
         let given = local_debs::collect_local_debs(Vec::new(), &args.packages)?;
         (
-            None,
+            SiteTarget::without_iso(),
             PackageSelection::for_any_image(&given, &args.without)?,
         )
     };
@@ -68,22 +70,20 @@ pub(crate) fn run(args: &CheckArgs) -> Result<()> {
     } else {
         args.secrets.validate_site(&args.site)?
     };
-    let misfits = match (&validated, image.as_ref().zip(args.iso.as_deref())) {
-        (Ok(loaded), Some((image, iso))) => site_fit::find_misfits_on(loaded, image, iso)?,
-        (Ok(loaded), None) => site_fit::find_misfits(loaded),
-        (Err(_), _) => Vec::new(),
-    };
-    let validated = if misfits.is_empty() {
-        validated
-    } else {
-        Err(misfits)
-    };
+    let validated = validated.and_then(|loaded| {
+        let findings = target.find_misfits(&loaded);
+        if findings.is_empty() {
+            Ok(loaded)
+        } else {
+            Err(findings)
+        }
+    });
 
     match validated {
         Ok(loaded) => {
             let selection = selection.for_site(&loaded.site)?;
             selection.require_fits_site(&loaded.site)?;
-            print_plan(&loaded, &selection, args)
+            print_plan(&loaded, target.family, &selection, args)
         }
         Err(findings) if args.json => {
             output::print_json(&json!({"findings": findings}))?;
@@ -103,10 +103,7 @@ pub(crate) fn run(args: &CheckArgs) -> Result<()> {
 
 /// The options that lead to the same findings, each with a space before it.
 fn options_to_repeat(args: &CheckArgs) -> String {
-    let iso = match &args.iso {
-        Some(iso) => format!(" --iso {}", quote::path(iso)),
-        None => String::new(),
-    };
+    let iso = site_fit::iso_option(args.iso.as_deref());
     if args.no_secrets {
         iso + " --no-secrets"
     } else {
@@ -115,15 +112,16 @@ fn options_to_repeat(args: &CheckArgs) -> String {
 }
 
 /// Prints the plan of a valid site, its warnings, and what the cluster will not do.
-fn print_plan(loaded: &LoadedSite, selection: &PackageSelection, args: &CheckArgs) -> Result<()> {
+fn print_plan(loaded: &LoadedSite, family: &dyn Family, selection: &PackageSelection, args: &CheckArgs) -> Result<()> {
     let plan = SitePlan::new(&loaded.site);
-    let warnings = [loaded.warnings.clone(), warnings::about_servers(loaded)].concat();
+    let warnings = [loaded.warnings.clone(), warnings::about_servers(loaded, family)].concat();
     let limitations = selection.limitations();
     let shipped = selection.shipped_names();
 
     if args.json {
         return output::print_json(&json!({
             "site": loaded.site,
+            "platform": family.platform().name(),
             "plan": plan,
             "warnings": warnings,
             "shipped": shipped,
@@ -136,7 +134,7 @@ fn print_plan(loaded: &LoadedSite, selection: &PackageSelection, args: &CheckArg
         log::warn!("{warning}");
     }
 
-    let mut text = plan.to_text(&loaded.site, selection);
+    let mut text = plan.to_text(&loaded.site, family, selection);
     if !shipped.is_empty() {
         text += &["packages  `build` adds ", &shipped.join(", "), "\n"].concat();
     }

@@ -8,11 +8,12 @@ use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_machine::facts::minimum::DEFAULT_PRIORITY;
 use cias_site::vrid::virtual_router_id;
 use cias_site::{
-    DiskFilter, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site, gateway,
+    DiskFilter, DisksConfig, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site, gateway,
 };
 use serde::Serialize;
 
 use crate::payload::shipped::PackageSelection;
+use crate::source::family::Family;
 
 /// The minimum hardware of a Master. With less, the priority "auto" is 0.
 const MASTER_MINIMUM_HARDWARE: &str = "8 GB of memory, an 80 GB system disk, and VT or AMD-V";
@@ -146,8 +147,8 @@ impl SitePlan {
         }
     }
 
-    /// The plan as text, for an ISO with the programs of `selection`.
-    pub(crate) fn to_text(&self, site: &Site, selection: &PackageSelection) -> String {
+    /// The plan as text, for an ISO of `family` with the programs of `selection`.
+    pub(crate) fn to_text(&self, site: &Site, family: &dyn Family, selection: &PackageSelection) -> String {
         let founder = &self.founder;
         let pool = &self.pool;
         let net = &site.network;
@@ -160,8 +161,9 @@ impl SitePlan {
         // This fails only with a broken site key, which a valid site does not have.
         let vrid =
             virtual_router_id(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
-        let has_what_votes_need = selection.has_moosefs() || !site.moosefs.enable;
-        let vip = match (selection.has_keepalived(), has_what_votes_need) {
+        // A Master's successor needs MooseFS's metadata, unless the site has turned MooseFS off.
+        let can_fail_over = selection.has_moosefs() || !site.moosefs.enable;
+        let vip = match (selection.has_keepalived(), can_fail_over) {
             (true, true) => format!("(moves with the role){vrid}"),
             (true, false) => format!("(stays with the founder){vrid}"),
             (false, _) => "(not set up without keepalived)".to_owned(),
@@ -206,27 +208,25 @@ impl SitePlan {
             wan_line.unwrap_or_default(),
         );
 
-        let data = match site.disks.wipe.as_str() {
-            "blank" => "blank ones only",
-            "foreign" => "also those with foreign data",
-            _ => "all that are not in use",
-        };
         let mail = site.notify.mail.as_ref().unwrap_or(&site.site.mail);
         // Writing to a string cannot fail.
         let _ = write!(
             text,
             "system    {} on the disk: {}\n\
-             data      {}; may be formatted: {data}\n\
+             data      {}\n\
              joining   {} on port {}\n\
              mail      {mail}\n",
-            site.install.filesystem,
+            family.system_filesystem(site),
             describe_disk_filter(&site.install.disk),
-            describe_data_disks(&site.disks.models),
+            describe_data_disks(&site.disks),
             site.enrol.mode,
             site.enrol.port,
         );
 
         text += &self.guests_line(site, selection);
+        if let Some(takeover) = family.describe_guest_takeover(site) {
+            let _ = writeln!(text, "HA        {takeover}");
+        }
         text.extend(site.gateway.as_ref().map(gateway_line));
         for nas in &self.nas {
             let name = &nas.name;
@@ -387,10 +387,20 @@ fn describe_disk_filter(filter: &DiskFilter) -> String {
     }
 }
 
-fn describe_data_disks(models: &[String]) -> String {
-    if models.is_empty() {
+fn describe_data_disks(disks: &DisksConfig) -> String {
+    if !disks.enable {
+        return "no other disk is touched".into();
+    }
+
+    let chosen = if disks.models.is_empty() {
         "every other disk".into()
     } else {
-        format!("other disks of {}", models.join(", "))
-    }
+        format!("other disks of {}", disks.models.join(", "))
+    };
+    let formatted = match disks.wipe.as_str() {
+        "blank" => "blank ones only",
+        "foreign" => "also those with foreign data",
+        _ => "all that are not in use",
+    };
+    format!("{chosen}; may be formatted: {formatted}")
 }

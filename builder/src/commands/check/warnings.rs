@@ -5,8 +5,10 @@ use std::net::Ipv4Addr;
 
 use cias_site::{DiskFilter, LoadedSite, Site, values};
 
+use crate::source::family::Family;
+
 /// The warnings, each with its line and column in the site file.
-pub(crate) fn about_servers(loaded: &LoadedSite) -> Vec<String> {
+pub(crate) fn about_servers(loaded: &LoadedSite, family: &dyn Family) -> Vec<String> {
     let machines = &loaded.site.nodes.machine;
     let mut warnings = Vec::new();
     let mut warn = |path: &str, key: &str, sentence: &str| {
@@ -31,6 +33,10 @@ pub(crate) fn about_servers(loaded: &LoadedSite) -> Vec<String> {
                 no_rule,
             );
         }
+    }
+
+    for (key, sentence) in family.risky_keys(&loaded.site) {
+        warn(key, key, &sentence);
     }
 
     if gateway_url_needs_gateway(&loaded.site) {

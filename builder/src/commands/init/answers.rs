@@ -7,7 +7,8 @@ use std::path::Path;
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
-use cias_site::{known_keyboard, known_timezone, values};
+use cias_site::tables::KnownNames;
+use cias_site::values;
 
 use super::args::InitArgs;
 use super::disk::{self, SystemDiskRule};
@@ -76,9 +77,10 @@ pub(crate) struct PasswordHashes {
 pub(crate) fn collect_answers(
     args: &InitArgs,
     hashes: PasswordHashes,
+    names: &KnownNames,
     interrupt: &Interrupt,
 ) -> Result<SiteAnswers> {
-    validate_options(args)?;
+    validate_options(args, names)?;
     let founder = match &args.founder {
         Some(text) => Some(parse_option("--founder", text, PinnedFounder::parse)?),
         None => None,
@@ -114,9 +116,9 @@ pub(crate) fn collect_answers(
         SystemDiskRule::parse,
     )?;
     let timezone =
-        questions.answer(&TIMEZONE_QUESTION, args.timezone.as_deref(), known_timezone)?;
+        questions.answer(&TIMEZONE_QUESTION, args.timezone.as_deref(), |text| names.timezone(text))?;
     let keyboard =
-        questions.answer(&KEYBOARD_QUESTION, args.keyboard.as_deref(), known_keyboard)?;
+        questions.answer(&KEYBOARD_QUESTION, args.keyboard.as_deref(), |text| names.keyboard(text))?;
     let eula = if args.accept_eula || !questions.is_interactive() {
         args.accept_eula
     } else {
@@ -141,13 +143,13 @@ pub(crate) fn collect_answers(
 }
 
 /// Refuses a wrong option before the person has answered any question.
-fn validate_options(args: &InitArgs) -> Result<()> {
+fn validate_options(args: &InitArgs, names: &KnownNames) -> Result<()> {
     MAIL_QUESTION.validate(args.mail.as_deref(), values::mail)?;
     DOMAIN_QUESTION.validate(args.domain.as_deref(), values::domain)?;
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
     SYSTEM_DISK_QUESTION.validate(args.system_disk.as_deref(), SystemDiskRule::parse)?;
-    TIMEZONE_QUESTION.validate(args.timezone.as_deref(), known_timezone)?;
-    KEYBOARD_QUESTION.validate(args.keyboard.as_deref(), known_keyboard)?;
+    TIMEZONE_QUESTION.validate(args.timezone.as_deref(), |text| names.timezone(text))?;
+    KEYBOARD_QUESTION.validate(args.keyboard.as_deref(), |text| names.keyboard(text))?;
     args.gateway_vm.validate()
 }
 

@@ -16,6 +16,12 @@ pub struct InitArgs {
     /// Put all secrets into a second file of this name, in the directory of the site file
     #[arg(long, value_name = "NAME")]
     pub secrets: Option<String>,
+    /// Make the site for this ISO: its release, time zones and keyboards
+    ///
+    /// Without it only what Proxmox VE 3.2 knows is accepted: no NVMe disk, no time zone that
+    /// was named after 2014.
+    #[arg(long, value_name = "IN")]
+    pub iso: Option<PathBuf>,
     /// Root's password as a $6$ or $5$ hash; `openssl passwd -6` makes one
     #[arg(long, value_name = "HASH")]
     pub(crate) password_hash: Option<String>,
@@ -92,6 +98,7 @@ mod tests {
         let args = InitArgs {
             out: "site.toml".into(),
             secrets: None,
+            iso: None,
             password_hash: hash,
             password_hash_file: None,
             mail: None,

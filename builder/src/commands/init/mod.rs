@@ -24,9 +24,10 @@ mod terminal;
 use answers::SiteAnswers;
 pub use args::InitArgs;
 
+use crate::formats::iso9660::IsoImage;
 use crate::io::{output, quote, workdir};
 use crate::source::secrets::findings_error;
-use crate::source::site_fit;
+use crate::source::site_fit::{SiteTarget, iso_option};
 
 /// Writes the site file and, if requested, the secrets file. A file that cannot be built is kept,
 /// so that no answer is lost, but the command fails.
@@ -44,18 +45,23 @@ pub fn run(args: &InitArgs) -> Result<()> {
         require_writable(file, args.force)?;
     }
 
+    let target = match &args.iso {
+        Some(iso) => SiteTarget::of(&IsoImage::open(iso)?, iso)?,
+        None => SiteTarget::without_iso(),
+    };
+
     // Until the handler is installed, Ctrl-C ends the program at once: reading may wait for a pipe,
     // and nothing was written yet.
     let hashes = answers::password_hashes(args)?;
     // From here on Ctrl-C is only noted, so that it can't end the program between the writing of
     // the two files.
     let interrupt = Interrupt::install()?;
-    let given = answers::collect_answers(args, hashes, &interrupt)?;
+    let given = answers::collect_answers(args, hashes, &target.names, &interrupt)?;
     interrupt.check()?;
 
     write_files(args, &given, secrets_path.as_deref())?;
 
-    let findings = findings_in(&args.out)?;
+    let findings = findings_in(&args.out, &target)?;
     if args.json {
         output::print_json(&json!({
             "site": args.out.display().to_string(),
@@ -64,12 +70,13 @@ pub fn run(args: &InitArgs) -> Result<()> {
         }))?;
     }
     if !findings.is_empty() {
-        return Err(unfinished_site_error(&args.out, &given, &findings));
+        return Err(unfinished_site_error(args, &given, &findings));
     }
 
     log::info!(
-        "next: {} check {}",
+        "next: {} check{} {}",
         quote::own_command(),
+        iso_option(args.iso.as_deref()),
         quote::path(&args.out)
     );
     Ok(())
@@ -94,15 +101,15 @@ fn write_files(args: &InitArgs, given: &SiteAnswers, secrets_path: Option<&Path>
 }
 
 /// What `check` would find in the site file at `path`.
-fn findings_in(path: &Path) -> Result<Vec<Finding>> {
+fn findings_in(path: &Path, target: &SiteTarget) -> Result<Vec<Finding>> {
     Ok(match cias_site::validate_site(path)? {
-        Ok(loaded) => site_fit::find_misfits(&loaded),
+        Ok(loaded) => target.find_misfits(&loaded),
         Err(findings) => findings,
     })
 }
 
 /// The error for a new site file with `findings`. It names the options that a script left out.
-fn unfinished_site_error(path: &Path, given: &SiteAnswers, findings: &[Finding]) -> anyhow::Error {
+fn unfinished_site_error(args: &InitArgs, given: &SiteAnswers, findings: &[Finding]) -> anyhow::Error {
     let mut missing = Vec::new();
     if given.root_hash.is_empty() {
         missing.push("--password-hash-file");
@@ -119,7 +126,8 @@ fn unfinished_site_error(path: &Path, given: &SiteAnswers, findings: &[Finding])
     } else {
         format!("without the values of {}", missing.join(", "))
     };
-    findings_error(path, "", findings).context(format!(
+    let options = iso_option(args.iso.as_deref());
+    findings_error(&args.out, &options, findings).context(format!(
         "the site was written, but cannot be built {without}"
     ))
 }

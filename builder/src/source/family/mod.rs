@@ -12,7 +12,8 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
 use cias_platform::Platform;
-use cias_site::{Finding, LoadedSite};
+use cias_site::tables::KnownNames;
+use cias_site::{Finding, LoadedSite, Site};
 use serde::Serialize;
 pub(crate) use version::OtherVersionIso;
 
@@ -36,12 +37,23 @@ pub(crate) trait Family: Sync {
     /// See [`crate::source::probes::run_probes`].
     fn run_probes(&self, image: &IsoImage, given: Option<Vec<LocalDeb>>) -> ProbeResults;
 
-    /// A finding for each of the site's country, keyboard and time zone that the installer on
-    /// `image` does not know.
-    fn unknown_names(&self, image: &IsoImage, site_file: &LoadedSite) -> Result<Vec<Finding>>;
+    /// The countries, keyboards and time zones that the installer on `image` knows.
+    fn known_names(&self, image: &IsoImage) -> Result<KnownNames>;
 
-    /// The files on the ISO that [`Self::unknown_names`] reads.
+    /// The files on the ISO that [`Self::known_names`] reads.
     fn name_table_paths(&self) -> &'static [&'static str];
+
+    /// A finding for each key with which the site asks for something that a node would not do.
+    fn ineffective_keys(&self, site_file: &LoadedSite) -> Vec<Finding>;
+
+    /// Keys that work, but badly: each with a sentence that says why.
+    fn risky_keys(&self, site: &Site) -> Vec<(&'static str, String)>;
+
+    /// The file system of the system disk.
+    fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str;
+
+    /// What the plan says of a dead node's guests, if Proxmox VE and not CIAS deals with them.
+    fn describe_guest_takeover(&self, site: &Site) -> Option<&'static str>;
 
     /// The versions of the workstation's programs that a build needs. Fails if one is missing.
     fn tool_versions(&self, runner: &dyn Runner) -> Result<ToolVersions>;
@@ -82,6 +94,11 @@ pub(crate) struct BootCheckJob<'a> {
     pub(crate) image_id: &'a str,
     /// An empty directory that only this user can read.
     pub(crate) scratch: &'a Path,
+}
+
+/// The family that a command assumes if it is given no ISO.
+pub(crate) fn without_iso() -> &'static dyn Family {
+    &pve3::Pve3Family
 }
 
 /// The family for a stock or a built image. Its root directory is enough to tell. An image that

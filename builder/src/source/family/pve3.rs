@@ -4,8 +4,8 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
 use cias_platform::Platform;
-use cias_site::tables::{COUNTRY_TABLE_PATH, InstallerTables, ZONE_TABLE_PATH};
-use cias_site::{Finding, LoadedSite};
+use cias_site::tables::{COUNTRY_TABLE_PATH, InstallerTables, KnownNames, ZONE_TABLE_PATH};
+use cias_site::{Finding, LoadedSite, Site};
 
 use super::{BootCheckJob, Family};
 use crate::formats::iso9660::IsoImage;
@@ -34,15 +34,32 @@ impl Family for Pve3Family {
         probes::pve3::run_probes(image, given)
     }
 
-    fn unknown_names(&self, image: &IsoImage, site_file: &LoadedSite) -> Result<Vec<Finding>> {
-        Ok(site_file.check_tables(&InstallerTables {
+    fn known_names(&self, image: &IsoImage) -> Result<KnownNames> {
+        let tables = InstallerTables {
             country: read_table(image, COUNTRY_TABLE_PATH)?,
             zones: read_table(image, ZONE_TABLE_PATH)?,
-        }))
+        };
+        Ok(tables.known_names())
     }
 
     fn name_table_paths(&self) -> &'static [&'static str] {
         &[COUNTRY_TABLE_PATH, ZONE_TABLE_PATH]
+    }
+
+    fn ineffective_keys(&self, _: &LoadedSite) -> Vec<Finding> {
+        Vec::new()
+    }
+
+    fn risky_keys(&self, _: &Site) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
+
+    fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str {
+        &site.install.filesystem
+    }
+
+    fn describe_guest_takeover(&self, _: &Site) -> Option<&'static str> {
+        None
     }
 
     fn tool_versions(&self, runner: &dyn Runner) -> Result<ToolVersions> {

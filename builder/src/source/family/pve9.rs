@@ -4,7 +4,8 @@
 use anyhow::Result;
 use cias_host::runner::Runner;
 use cias_platform::Platform;
-use cias_site::{Finding, LoadedSite};
+use cias_site::tables::KnownNames;
+use cias_site::{Finding, LoadedSite, RestoreTime, Site};
 
 use super::{BootCheckJob, Family};
 use crate::formats::iso9660::IsoImage;
@@ -16,8 +17,11 @@ use crate::payload::local_debs::LocalDeb;
 use crate::remaster::changes::{self, IsoAdditions};
 use crate::remaster::xorriso::{self, BootRecords, VolumeDates};
 use crate::remaster::{grub_boot, initrd_archive};
-use crate::source::probes::pve9::{LocaleNames, checked_init};
+use crate::source::probes::pve9::{checked_init, read_known_names};
 use crate::source::probes::{self, ProbeResults};
+
+/// The modes of a bond that Proxmox advises against for corosync (docs/facts-pve-9.md 6.2).
+const RISKY_BOND_MODES: [&str; 4] = ["balance-rr", "balance-xor", "balance-tlb", "balance-alb"];
 
 pub(super) struct Pve9Family;
 
@@ -30,12 +34,68 @@ impl Family for Pve9Family {
         probes::pve9::run_probes(image, given)
     }
 
-    fn unknown_names(&self, image: &IsoImage, site_file: &LoadedSite) -> Result<Vec<Finding>> {
-        Ok(site_file.check_known_names(&LocaleNames::read(image)?.known_names()))
+    fn known_names(&self, image: &IsoImage) -> Result<KnownNames> {
+        read_known_names(image)
     }
 
     fn name_table_paths(&self) -> &'static [&'static str] {
         &[INSTALLER_SQUASHFS]
+    }
+
+    /// ha-manager fences nodes and restarts guests, by rules of its own (docs/facts-pve-9.md 7). A
+    /// key with its default value is no finding, so that one site file can serve both platforms.
+    fn ineffective_keys(&self, site_file: &LoadedSite) -> Vec<Finding> {
+        let Site { master, guests, .. } = &site_file.site;
+        let mut findings = Vec::new();
+        let mut report = |key: &str, found: String, reason: &str| {
+            let wanted = format!("no such key on Proxmox VE 9, where {reason}");
+            findings.push(site_file.finding(key, found, wanted));
+        };
+
+        if !master.wants_watchdog() {
+            let reason = "the watchdog is Proxmox's; guests.takeover = \"leave\" keeps guests \
+                          from moving";
+            report("master.watchdog", format!("{:?}", master.watchdog), reason);
+        }
+        if guests.wants_hardware_watchdog() {
+            let reason = "WATCHDOG_MODULE in /etc/default/pve-ha-manager chooses the watchdog";
+            report("guests.watchdog", format!("{:?}", guests.watchdog), reason);
+        }
+        if let Some(seconds) = guests.own_takeover_seconds() {
+            let reason = "ha-manager restarts guests after about two minutes";
+            report("guests.takeover_seconds", seconds.to_string(), reason);
+        }
+        if let RestoreTime::Minutes(minutes) = guests.restore_minutes {
+            let reason = "only `cias dead` and `cias remove` restore guests from backups";
+            report("guests.restore_minutes", minutes.to_string(), reason);
+        }
+        findings
+    }
+
+    fn risky_keys(&self, site: &Site) -> Vec<(&'static str, String)> {
+        let mode = &site.network.bond_mode;
+        if !RISKY_BOND_MODES.contains(&mode.as_str()) {
+            return Vec::new();
+        }
+        let sentence = format!(
+            "Proxmox advises against {mode} for corosync: one bad link can then make HA restart \
+             nodes; use active-backup or 802.3ad"
+        );
+        vec![("network.bond_mode", sentence)]
+    }
+
+    /// The answer file knows no ext3.
+    fn system_filesystem<'a>(&self, _: &'a Site) -> &'a str {
+        "ext4"
+    }
+
+    fn describe_guest_takeover(&self, site: &Site) -> Option<&'static str> {
+        Some(if site.guests.restarts_elsewhere() {
+            "with three votes, ha-manager restarts the guests of a dead node that start at boot \
+             and are on shared storage"
+        } else {
+            "no guest is added to Proxmox's HA"
+        })
     }
 
     fn tool_versions(&self, runner: &dyn Runner) -> Result<ToolVersions> {

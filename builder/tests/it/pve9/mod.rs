@@ -1,7 +1,9 @@
 //! The commands on an ISO of Proxmox VE 9.
 
 mod image;
+mod menu;
 mod refusals;
+mod site;
 
 use std::process::{Command, Output};
 

@@ -1,11 +1,7 @@
 //! The countries, keyboards and time zones of Proxmox VE 3.2, for checking a site without an image.
 //! If an image is given, its own tables are used instead.
 
-use std::collections::BTreeSet;
-
-use super::LoadedSite;
-use super::findings::Finding;
-use super::tables::{KnownNames, UTC, closest_name};
+use super::tables::KnownNames;
 
 /// The codes in `iso3166.tab` of the tz database 2014a (public domain), from which Proxmox's table
 /// is made (docs/facts.md 3.3).
@@ -95,50 +91,16 @@ const TIME_ZONES: &str = "\
     Pacific/Pago_Pago Pacific/Palau Pacific/Pitcairn Pacific/Pohnpei Pacific/Port_Moresby Pacific/Rarotonga \
     Pacific/Saipan Pacific/Tahiti Pacific/Tarawa Pacific/Tongatapu Pacific/Wake Pacific/Wallis";
 
-/// Validates a time zone against those of Proxmox VE 3.2. `UTC` is short for `Etc/UTC`.
-pub fn known_timezone(text: &str) -> Result<String, String> {
-    if text == UTC || text.eq_ignore_ascii_case("UTC") {
-        return Ok(UTC.to_owned());
-    }
-    one_of(
-        text,
-        TIME_ZONES,
-        "a time zone that Proxmox VE 3.2 knows, such as America/New_York or UTC",
-    )
-}
-
-/// Validates a keyboard layout against those of Proxmox VE 3.2.
-pub fn known_keyboard(text: &str) -> Result<String, String> {
-    one_of(
-        text,
-        KEYBOARD_IDS,
-        &format!("one of: {}", KEYBOARD_IDS.replace(' ', ", ")),
-    )
-}
-
-/// Accepts a word of `list`. The error is `wanted`, with a suggestion if there is a close match.
-fn one_of(text: &str, list: &str, wanted: &str) -> Result<String, String> {
-    let names: BTreeSet<&str> = list.split_whitespace().collect();
-    if names.contains(text) {
-        return Ok(text.to_owned());
-    }
-
-    match closest_name(text, &names) {
-        Some(name) => Err(format!("{wanted}; did you mean {name}?")),
-        None => Err(wanted.to_owned()),
-    }
-}
-
-impl LoadedSite {
-    /// Returns a finding for each country, keyboard or time zone that the 3.2 installer lacks.
-    pub fn check_builtin_tables(&self) -> Vec<Finding> {
-        let [countries, keyboards, zones] =
-            [COUNTRY_CODES, KEYBOARD_IDS, TIME_ZONES].map(|list| list.split_whitespace().collect());
-        self.check_known_names(&KnownNames {
+impl KnownNames {
+    /// The names that the installer of Proxmox VE 3.2 knows.
+    pub fn builtin() -> Self {
+        let [countries, keyboards, zones] = [COUNTRY_CODES, KEYBOARD_IDS, TIME_ZONES]
+            .map(|list| list.split_whitespace().map(str::to_owned).collect());
+        Self {
             source: "Proxmox VE 3.2",
             countries,
             keyboards,
             zones,
-        })
+        }
     }
 }

@@ -62,6 +62,11 @@ impl GuestsConfig {
         Duration::from_secs(self.takeover_seconds.into())
     }
 
+    /// The value of `takeover_seconds`, unless it is the default.
+    pub fn own_takeover_seconds(&self) -> Option<u16> {
+        Some(self.takeover_seconds).filter(|seconds| *seconds != DEFAULT_TAKEOVER_SECONDS)
+    }
+
     /// Whether to use the server's hardware watchdog instead of the kernel's softdog.
     pub fn wants_hardware_watchdog(&self) -> bool {
         self.watchdog == "hardware"

@@ -35,7 +35,6 @@ pub mod vrid;
 use std::net::Ipv4Addr;
 
 pub use address::{HardwareId, NodeIdentity, is_placeholder, web_console_url};
-pub use builtin::{known_keyboard, known_timezone};
 pub use defaults::defaults;
 pub use findings::Finding;
 pub use given_secrets::GivenSecrets;

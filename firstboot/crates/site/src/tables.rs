@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::LoadedSite;
-use super::findings::Finding;
+use super::findings::{Finding, display_path};
+use super::shown::escape_invisible;
 
 /// Where the table of countries and keyboards lies on the ISO.
 pub const COUNTRY_TABLE_PATH: &str = "/proxmox/country.dat";
@@ -48,6 +49,16 @@ impl InstallerTables {
         name == UTC || self.zones().any(|zone| zone == name)
     }
 
+    /// The names in these tables.
+    pub fn known_names(&self) -> KnownNames {
+        KnownNames {
+            source: "the image",
+            countries: self.countries().map(|(code, _)| code.to_owned()).collect(),
+            keyboards: self.keyboards().map(|(id, _)| id.to_owned()).collect(),
+            zones: self.zones().map(str::to_owned).collect(),
+        }
+    }
+
     fn countries(&self) -> impl Iterator<Item = (&str, &str)> {
         self.country
             .lines()
@@ -73,52 +84,93 @@ impl InstallerTables {
 }
 
 /// The names that a site may use.
-pub struct KnownNames<'t> {
+#[derive(Debug)]
+pub struct KnownNames {
     /// Whose tables these are, for messages.
     pub source: &'static str,
-    pub countries: BTreeSet<&'t str>,
-    pub keyboards: BTreeSet<&'t str>,
+    pub countries: BTreeSet<String>,
+    pub keyboards: BTreeSet<String>,
     /// Without `Etc/UTC`.
-    pub zones: BTreeSet<&'t str>,
+    pub zones: BTreeSet<String>,
+}
+
+impl KnownNames {
+    /// Validates a time zone. `UTC` is short for `Etc/UTC`.
+    pub fn timezone(&self, text: &str) -> Result<String, String> {
+        if text == UTC || text.eq_ignore_ascii_case("UTC") {
+            return Ok(UTC.to_owned());
+        }
+        let source = self.source;
+        let wanted = format!("a time zone that {source} knows, such as America/New_York or UTC");
+        one_of(text, &self.zones, wanted)
+    }
+
+    /// Validates a keyboard layout.
+    pub fn keyboard(&self, text: &str) -> Result<String, String> {
+        let wanted = format!("one of: {}", joined(&self.keyboards));
+        one_of(text, &self.keyboards, wanted)
+    }
+}
+
+/// Accepts one of `names`. The error is `wanted`, with a suggestion if there is a close match.
+fn one_of(text: &str, names: &BTreeSet<String>, wanted: String) -> Result<String, String> {
+    if names.contains(text) {
+        return Ok(text.to_owned());
+    }
+
+    let wanted = match closest_name(text, names) {
+        Some(name) => format!("{wanted}; did you mean {name}?"),
+        None => wanted,
+    };
+    // The names may come from an untrusted image.
+    Err(escape_invisible(&wanted))
+}
+
+fn joined(names: &BTreeSet<String>) -> String {
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    names.join(", ")
 }
 
 impl LoadedSite {
     /// Returns a finding for each name that an installer with these tables would refuse.
     pub fn check_tables(&self, tables: &InstallerTables) -> Vec<Finding> {
-        self.check_known_names(&KnownNames {
-            source: "the image",
-            countries: tables.countries().map(|(code, _)| code).collect(),
-            keyboards: tables.keyboards().map(|(id, _)| id).collect(),
-            zones: tables.zones().collect(),
-        })
+        self.check_known_names(&tables.known_names())
+    }
+
+    /// A finding about the key at `path`, such as `nodes.machine[0].mac`.
+    pub fn finding(&self, path: &str, found: String, wanted: String) -> Finding {
+        let (line, column) = self.locations.of(path);
+        let finding = Finding {
+            file: self.file.clone(),
+            line,
+            column,
+            key: display_path(path),
+            found,
+            wanted,
+            nearest: None,
+        };
+        finding.escaped()
     }
 
     /// Returns a finding for each name that is not `known`, in the order of the file.
     pub fn check_known_names(&self, known: &KnownNames) -> Vec<Finding> {
         let general = &self.site.site;
         let mut findings = Vec::new();
-        let mut check = |key: &str, found: &str, names: &BTreeSet<&str>, examples: &str| {
+        let mut check = |key: &str, found: &str, names: &BTreeSet<String>, examples: &str| {
             if names.contains(found) {
                 return;
             }
 
-            let (line, column) = self.locations.of(key);
-            let listed = || names.iter().copied().collect::<Vec<_>>().join(", ");
+            let source = known.source;
             let wanted = match names.len() {
-                0..=MAX_LISTED_NAMES => format!("one that {} knows: {}", known.source, listed()),
-                _ => format!("one that {} knows, such as {examples}", known.source),
+                0..=MAX_LISTED_NAMES => format!("one that {source} knows: {}", joined(names)),
+                _ => format!("one that {source} knows, such as {examples}"),
             };
-            let finding = Finding {
-                file: self.file.clone(),
-                line,
-                column,
-                key: key.to_owned(),
-                found: format!("{found:?}"),
-                wanted,
-                nearest: closest_name(found, names),
-            };
-            // The known names may come from an untrusted image.
-            findings.push(finding.escaped());
+            findings.push(Finding {
+                // The known names may come from an untrusted image.
+                nearest: closest_name(found, names).map(|name| escape_invisible(&name)),
+                ..self.finding(key, format!("{found:?}"), wanted)
+            });
         };
 
         check(
@@ -148,7 +200,7 @@ impl LoadedSite {
 
 /// The name that was probably meant: one with the same last part, as Europe/Berlin for Asia/Berlin
 /// and en-us for us, or else the most similar one.
-pub(super) fn closest_name(found: &str, names: &BTreeSet<&str>) -> Option<String> {
+fn closest_name(found: &str, names: &BTreeSet<String>) -> Option<String> {
     let last_part = |name: &str| {
         name.rsplit(['/', '-'])
             .next()
@@ -168,5 +220,5 @@ pub(super) fn closest_name(found: &str, names: &BTreeSet<&str>) -> Option<String
     same_last_part
         .next()
         .or_else(similar)
-        .map(|name| (*name).to_owned())
+        .cloned()
 }

@@ -89,9 +89,9 @@ fn check_starter(script: &str) -> Result<()> {
 /// A JSON object of which only the keys matter.
 type Names = BTreeMap<String, serde_json::Value>;
 
-/// The countries, keyboards and time zones that the installer accepts.
+/// The tables of [`LOCALE_INFO`] that the installer compares an answer with.
 #[derive(Deserialize)]
-pub(crate) struct LocaleNames {
+struct LocaleInfo {
     #[serde(rename = "country")]
     countries: Names,
     #[serde(rename = "kmap")]
@@ -100,34 +100,31 @@ pub(crate) struct LocaleNames {
     zones_by_country: BTreeMap<String, Names>,
 }
 
-impl LocaleNames {
-    pub(crate) fn read(image: &IsoImage) -> Result<Self> {
-        let refuse = |found: String| {
-            ErrorClass::BadInput.error(format!(
-                "{LOCALE_INFO} in {INSTALLER_SQUASHFS}: found {found}, wanted the installer's \
-                 countries, keyboards and time zones"
-            ))
-        };
-        let json = Squashfs::on_iso(image, INSTALLER_SQUASHFS)?
-            .read(LOCALE_INFO, MAX_TEXT_BYTES)?
-            .ok_or_else(|| refuse("no such file".to_owned()))?;
-        serde_json::from_slice(&json).map_err(|error| refuse(format!("other JSON ({error})")))
-    }
+/// The countries, keyboards and time zones that the installer accepts.
+pub(crate) fn read_known_names(image: &IsoImage) -> Result<KnownNames> {
+    let refuse = |found: String| {
+        ErrorClass::BadInput.error(format!(
+            "{LOCALE_INFO} in {INSTALLER_SQUASHFS}: found {found}, wanted the installer's \
+             countries, keyboards and time zones"
+        ))
+    };
+    let json = Squashfs::on_iso(image, INSTALLER_SQUASHFS)?
+        .read(LOCALE_INFO, MAX_TEXT_BYTES)?
+        .ok_or_else(|| refuse("no such file".to_owned()))?;
+    let info: LocaleInfo =
+        serde_json::from_slice(&json).map_err(|error| refuse(format!("other JSON ({error})")))?;
 
-    pub(crate) fn known_names(&self) -> KnownNames<'_> {
-        let zones = self.zones_by_country.values().flat_map(BTreeMap::keys);
-        KnownNames {
-            source: "the image",
-            countries: self.countries.keys().map(String::as_str).collect(),
-            keyboards: self.keyboards.keys().map(String::as_str).collect(),
-            zones: zones.map(String::as_str).collect(),
-        }
-    }
+    let zones_by_country = info.zones_by_country.into_values();
+    Ok(KnownNames {
+        source: "the image",
+        countries: info.countries.into_keys().collect(),
+        keyboards: info.keyboards.into_keys().collect(),
+        zones: zones_by_country.flat_map(BTreeMap::into_keys).collect(),
+    })
 }
 
 pub(super) fn probe_names(image: &IsoImage) -> Result<ProbeFinding> {
-    let names = LocaleNames::read(image)?;
-    let known = names.known_names();
+    let known = read_known_names(image)?;
     let text = format!(
         "{} countries, {} keyboards, {} time zones",
         known.countries.len(),

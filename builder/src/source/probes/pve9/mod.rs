@@ -5,7 +5,7 @@ mod installer;
 
 use anyhow::{Result, ensure};
 pub(crate) use boot::checked_init;
-pub(crate) use installer::LocaleNames;
+pub(crate) use installer::read_known_names;
 
 use super::{
     ProbeFinding, ProbeLevel, ProbeResults, additions, layout, probe_family, split_result,

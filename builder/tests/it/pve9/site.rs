@@ -1,0 +1,130 @@
+//! A site file for an ISO of Proxmox VE 9: `init`, the findings, and the plan.
+
+use super::{bench, run, stdout_of};
+use crate::bench::{HASH, TestBench, assert_refused};
+use crate::common;
+
+/// Writes `changed.toml`: the site file with each of the `lines` in its section.
+fn write_changed_site(bench: &TestBench, lines: &[(&str, &str)]) {
+    let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
+    for (section, line) in lines {
+        let header = format!("\n[{section}]\n");
+        assert!(site.contains(&header), "{section}");
+        site = site.replace(&header, &format!("{header}{line}\n"));
+    }
+    common::put(bench.path(), "changed.toml", 0o600, site.as_bytes());
+}
+
+#[test]
+fn keys_that_a_node_would_not_follow_are_findings_of_each_command() {
+    let bench = bench();
+    bench.built();
+    write_changed_site(
+        &bench,
+        &[
+            ("site", "timezone = \"Europe/Kiev\""),
+            ("master", "watchdog = \"off\""),
+            ("guests", "takeover_seconds = 60\nrestore_minutes = 5\nwatchdog = \"hardware\""),
+            ("install", "hdsize = 9\nswapsize = 5"),
+        ],
+    );
+
+    let output = run(&bench, "check --json --iso in.iso changed.toml");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let findings = report["findings"].as_array().unwrap();
+    let keys: Vec<_> = findings.iter().map(|finding| &finding["key"]).collect();
+    let wanted = [
+        "site.timezone",
+        "master.watchdog",
+        "guests.takeover_seconds",
+        "guests.restore_minutes",
+        "guests.watchdog",
+        "install.swapsize",
+    ];
+    assert_eq!(keys, wanted);
+    assert_eq!(findings[0]["nearest"], "Europe/Kyiv");
+
+    let before = bench.names();
+    for line in [
+        "customize out.iso --site changed.toml",
+        "build --iso in.iso --site changed.toml --firstboot cias-firstboot --out new.iso",
+    ] {
+        let wanted = "guests.takeover_seconds: found 60, wanted no such key on Proxmox VE 9";
+        assert_refused(&bench, &run(&bench, line), 3, wanted, &before);
+    }
+
+    // The same site suits Proxmox VE 3.2.
+    stdout_of(run(&bench, "check changed.toml"));
+}
+
+#[test]
+fn init_takes_the_names_and_the_disks_of_the_iso() {
+    let bench = bench();
+    let init = |options: &str| {
+        let required = format!("--mail a@example.com --accept-eula --password-hash {HASH}");
+        run(&bench, &format!("init --force {required} {options}"))
+    };
+
+    let output = init("--iso in.iso --timezone Europe/Kyiv --system-disk /dev/nvme0n1");
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && log.contains("check --iso in.iso site.toml"), "{log}");
+    stdout_of(run(&bench, "check --iso in.iso site.toml"));
+
+    let before = bench.names();
+    for (output, wanted) in [
+        (init("--iso in.iso --timezone Europe/Kiev"), "did you mean Europe/Kyiv?"),
+        (init("--iso in.iso --keyboard fr"), "one of: de, en-us"),
+        (run(&bench, "check site.toml"), "Proxmox VE 3.2 can be installed"),
+    ] {
+        assert_refused(&bench, &output, 3, wanted, &before);
+    }
+}
+
+#[test]
+fn a_build_for_proxmox_ve_3_2_refuses_an_nvme_disk() {
+    let bench = TestBench::new();
+    write_changed_site(&bench, &[("install.disk", "path = \"/dev/nvme0n1\"")]);
+    let line = "build --iso in.iso --site changed.toml --firstboot cias-firstboot --out new.iso";
+    let before = bench.names();
+    assert_refused(&bench, &run(&bench, line), 3, "install.disk.path: found", &before);
+}
+
+#[test]
+fn the_plan_is_that_of_the_platform() {
+    let bench = bench();
+    let plan = stdout_of(run(&bench, "check --iso in.iso site.toml"));
+    for wanted in [
+        "\nsystem    ext4 on the disk: ",
+        "\nHA        with three votes, ha-manager restarts ",
+        "\npackages  `build` adds keepalived, moosefs-master, ",
+    ] {
+        assert!(plan.contains(wanted), "{wanted} is not in {plan}");
+    }
+    let plan = stdout_of(run(&bench, "check site.toml"));
+    assert!(plan.contains("\nsystem    ext3") && !plan.contains("\nHA "), "{plan}");
+    let json = stdout_of(run(&bench, "check --json --iso in.iso site.toml"));
+    assert!(json.contains("\"platform\": \"Proxmox VE 9\""), "{json}");
+
+    write_changed_site(
+        &bench,
+        &[
+            ("network", "bond_mode = \"balance-alb\""),
+            ("guests", "takeover = \"leave\""),
+            ("disks", "enable = false"),
+            ("moosefs", "enable = false"),
+        ],
+    );
+    let output = run(&bench, "check --iso in.iso changed.toml");
+    let warnings = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(warnings.contains("advises against balance-alb"), "{warnings}");
+    let plan = stdout_of(output);
+    for wanted in [
+        "(moves with the role)",
+        "\ndata      no other disk is touched\n",
+        "\nguests    no backups on shared storage\n",
+        "\nHA        no guest is added",
+        "\npackages  `build` adds keepalived\n",
+    ] {
+        assert!(plan.contains(wanted), "{wanted} is not in {plan}");
+    }
+}
