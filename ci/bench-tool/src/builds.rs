@@ -18,6 +18,8 @@ const PART: &str = "build";
 /// Goal: the ratio of a build's time to that of its bottleneck. A build copies and hashes in
 /// parallel, so the bottleneck is the slower of the two; after a reflink it is the hash.
 const BOTTLENECK_RATIO_GOAL: f64 = 1.15;
+/// The same goal for Proxmox VE 9, where a build also unpacks the initrd.
+const PVE9_RATIO_GOAL: f64 = 1.3;
 /// Goal: the peak memory of a build, in bytes.
 const MEMORY_GOAL: f64 = 64.0 * 1024.0 * 1024.0;
 /// The size of a test file system: three images and some free space.
@@ -162,6 +164,17 @@ fn median_line(what: String, runs: &[measure::ProcessUsage]) -> Result<Measureme
     Ok(Measurement::new(PART, what, median_time, Unit::Seconds).with_note(note))
 }
 
+/// The name and the time of the slower of copy and hash.
+fn bottleneck(copy: &Measurement, hash: &Measurement) -> (&'static str, f64) {
+    let copy_time = copy.figure.unwrap_or_default();
+    let hash_time = hash.figure.unwrap_or_default();
+    if copy_time >= hash_time {
+        ("plain copy", copy_time)
+    } else {
+        ("SHA-256", hash_time)
+    }
+}
+
 /// Compares builds and the rewrite with their bottleneck, the slower of copy and hash.
 fn compare_with_bottleneck(
     bench: &BuildBench,
@@ -184,13 +197,7 @@ fn compare_with_bottleneck(
     };
     let copy = median_line(format!("{prefix}plain copy"), &copy)?;
     let hash = median_line(format!("{prefix}SHA-256"), &hash)?;
-    let copy_time = copy.figure.unwrap_or_default();
-    let hash_time = hash.figure.unwrap_or_default();
-    let (baseline, baseline_time) = if copy_time >= hash_time {
-        ("plain copy", copy_time)
-    } else {
-        ("SHA-256", hash_time)
-    };
+    let (baseline, baseline_time) = bottleneck(&copy, &hash);
 
     let goal = Goal::Ratio(BOTTLENECK_RATIO_GOAL);
     let unknown = median_line(format!("{prefix}build"), &unknown)?;
@@ -250,6 +257,40 @@ pub fn measure_in_work_directory(
             .with_note(format!("{length} bytes instead of {}", image.bytes)),
     );
     Ok(lines)
+}
+
+/// Measures the time and the memory of builds from an image of Proxmox VE 9.
+pub fn measure_pve9(
+    programs: &ProgramsUnderTest,
+    image: &StandinImage,
+    work: &Path,
+    rounds: usize,
+) -> Result<Vec<Measurement>> {
+    let bench = BuildBench::new(programs, image, work);
+    let on = CpuFeatures::All;
+    let kinds = [
+        BuildWorkload::Copy,
+        BuildWorkload::Hash(on),
+        BuildWorkload::Build { known: false, on },
+    ];
+    let [copy, hash, builds] = bench.measure_rounds(kinds, rounds)?;
+    files::remove(&bench.out)?;
+
+    let copy = median_line("plain copy".to_owned(), &copy)?;
+    let hash = median_line("SHA-256".to_owned(), &hash)?;
+    let (baseline, baseline_time) = bottleneck(&copy, &hash);
+    let build = median_line("build".to_owned(), &builds)?
+        .relative_to(baseline, baseline_time)
+        .with_goal(Goal::Ratio(PVE9_RATIO_GOAL));
+
+    let peak = builds.iter().map(|run| run.peak).max().unwrap_or_default();
+    let what = "peak memory of a build (largest process)";
+    let memory = Measurement::new(PART, what, bytes_as_f64(peak), Unit::Bytes)
+        .with_goal(Goal::Below(MEMORY_GOAL))
+        .with_note(format!("the stock ISO has {} bytes", image.bytes));
+
+    let lines = [copy, hash, build, memory];
+    Ok(lines.map(|line| Measurement { part: "pve9", ..line }).into())
 }
 
 /// A file system to build on, created on a loop device.

@@ -10,4 +10,7 @@
 pub mod common;
 
 /// The generator's source, which determines the content of an image.
-pub const GENERATOR_SOURCE: &str = include_str!("../../../builder/tests/common/mod.rs");
+pub const GENERATOR_SOURCE: &str = concat!(
+    include_str!("../../../builder/tests/common/mod.rs"),
+    include_str!("../../../builder/tests/common/pve9.rs"),
+);

@@ -14,6 +14,7 @@ mod quick;
 mod report;
 mod scale;
 mod standin;
+mod standin_pve9;
 mod status_page;
 mod storage;
 mod throttle;
@@ -93,6 +94,8 @@ enum HiddenCommand {
 enum BenchPart {
     /// Build, copy and rewrite
     Build,
+    /// Build from an ISO of Proxmox VE 9
+    Pve9,
     /// Build on file systems with reflinks
     Reflink,
     /// Check, inspect and the node's memory
@@ -195,6 +198,10 @@ fn measure_own_programs(
                 builds::measure_on_file_system(file_system, &programs, &image, work, cli.rounds)?;
             add(lines);
         }
+    }
+    if cli.wants(BenchPart::Pve9) {
+        let image = standin_pve9::cached_image(work)?;
+        add(builds::measure_pve9(&programs, &image, work, cli.rounds)?);
     }
     if cli.wants(BenchPart::Reflink) {
         let image = standin::cached_image(work)?;

@@ -16,8 +16,9 @@ use crate::measurement::Measurement;
 const METHOD: &str = include_str!("method.md");
 
 /// The tables of docs/benchmarks.md: the part that each shows, and its heading.
-const SECTIONS: [(&str, &str); 10] = [
+const SECTIONS: [(&str, &str); 11] = [
     ("build", "Building an ISO"),
+    ("pve9", "Building an ISO of Proxmox VE 9"),
     ("size", "Size of the ISO"),
     ("quick", "Checking and inspecting"),
     ("memory", "Peak memory"),

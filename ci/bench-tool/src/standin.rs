@@ -25,10 +25,25 @@ pub struct StandinImage {
     pub sha256: String,
 }
 
-/// Returns the image, which is created once and cached below `work`.
+/// Returns the image of Proxmox VE 3.2, which is created once and cached below `work`.
 pub fn cached_image(work: &Path) -> Result<StandinImage> {
+    cached(work, CONTENT_VERSION, |directory| {
+        let tree = directory.join("tree");
+        image_generator::common::live_root_tree(&tree);
+        fill_tree(&tree)?;
+        Ok(image_generator::common::master(directory, &tree))
+    })
+}
+
+/// Returns the image with this `content_version`. If it is not cached below `work`, `make` makes it
+/// in an empty directory.
+pub fn cached(
+    work: &Path,
+    content_version: &str,
+    make: impl FnOnce(&Path) -> Result<PathBuf>,
+) -> Result<StandinImage> {
     let key =
-        hash_bytes(format!("{CONTENT_VERSION}\n{}", image_generator::GENERATOR_SOURCE).as_bytes());
+        hash_bytes(format!("{content_version}\n{}", image_generator::GENERATOR_SOURCE).as_bytes());
     let iso = work.join(format!("vendor-{}.iso", &key[..16]));
     if !iso.exists() {
         eprintln!(
@@ -37,10 +52,7 @@ pub fn cached_image(work: &Path) -> Result<StandinImage> {
         );
         let directory =
             tempfile::tempdir_in(work).context("making a directory for the image's tree")?;
-        let tree = directory.path().join("tree");
-        image_generator::common::live_root_tree(&tree);
-        fill_tree(&tree)?;
-        let made = image_generator::common::master(directory.path(), &tree);
+        let made = make(directory.path())?;
         fs::File::open(&made)
             .and_then(|file| file.sync_all())
             .context("syncing the image")?;
@@ -54,30 +66,28 @@ pub fn cached_image(work: &Path) -> Result<StandinImage> {
     Ok(StandinImage { iso, bytes, sha256 })
 }
 
-/// Fills the tree up to the size of Proxmox's ISO.
-fn fill_tree(tree: &Path) -> Result<()> {
-    let mut noise = PseudoRandom(0x0C1A_5000);
+/// Adds `count` packages to the `tree` of an ISO, each with `size` bytes of noise.
+pub fn add_packages(tree: &Path, count: u32, size: usize, noise: &mut PseudoRandom) -> Result<()> {
     let packages = tree.join("proxmox/packages");
-    for number in 0..250 {
+    for number in 0..count {
         let name = format!("filler-{number}");
         let mut deb = image_generator::common::deb(&name, "1.0");
         // dpkg skips members whose names begin with "_"; see deb(5).
-        let bytes = noise.bytes(1_000_000);
-        deb.extend(
-            format!(
-                "{:<16}{:<12}{:<6}{:<6}{:<8}{:<10}`\n",
-                "_noise",
-                0,
-                0,
-                0,
-                100_644,
-                bytes.len()
-            )
-            .bytes(),
+        let header = format!(
+            "{:<16}{:<12}{:<6}{:<6}{:<8}{size:<10}`\n",
+            "_noise", 0, 0, 0, 100_644
         );
-        deb.extend(bytes);
+        deb.extend(header.bytes());
+        deb.extend(noise.bytes(size));
         write_file(&packages.join(format!("{name}_1.0_amd64.deb")), &deb)?;
     }
+    Ok(())
+}
+
+/// Fills the tree up to the size of Proxmox's ISO.
+fn fill_tree(tree: &Path) -> Result<()> {
+    let mut noise = PseudoRandom(0x0C1A_5000);
+    add_packages(tree, 250, 1_000_000, &mut noise)?;
 
     for number in 0..6000 {
         write_file(
@@ -114,7 +124,7 @@ fn inflate_base_system(path: &Path, noise: &mut PseudoRandom) -> Result<()> {
     archive.finish().with_context(writing)
 }
 
-fn write_file(path: &Path, bytes: &[u8]) -> Result<()> {
+pub fn write_file(path: &Path, bytes: &[u8]) -> Result<()> {
     if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
         files::create_dir(directory, 0o755)?;
     }
@@ -122,10 +132,10 @@ fn write_file(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 /// Bytes that look random and are always the same: splitmix64 (Steele, Lea and Flood, 2014).
-struct PseudoRandom(u64);
+pub struct PseudoRandom(pub u64);
 
 impl PseudoRandom {
-    fn bytes(&mut self, count: usize) -> Vec<u8> {
+    pub fn bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(count + 8);
         while bytes.len() < count {
             self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
