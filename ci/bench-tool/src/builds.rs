@@ -290,7 +290,12 @@ pub fn measure_pve9(
         .with_note(format!("the stock ISO has {} bytes", image.bytes));
 
     let lines = [copy, hash, build, memory];
-    Ok(lines.map(|line| Measurement { part: "pve9", ..line }).into())
+    Ok(lines
+        .map(|line| Measurement {
+            part: "pve9",
+            ..line
+        })
+        .into())
 }
 
 /// A file system to build on, created on a loop device.

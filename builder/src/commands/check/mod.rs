@@ -16,8 +16,8 @@ use crate::io::output;
 use crate::payload::local_debs;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
 use crate::source::family::Family;
-use crate::source::site_fit::SiteTarget;
 use crate::source::secrets::{SecretsArgs, findings_error};
+use crate::source::site_fit::SiteTarget;
 use crate::source::{probes, site_fit};
 
 /// Arguments of `check`.
@@ -112,9 +112,18 @@ fn options_to_repeat(args: &CheckArgs) -> String {
 }
 
 /// Prints the plan of a valid site, its warnings, and what the cluster will not do.
-fn print_plan(loaded: &LoadedSite, family: &dyn Family, selection: &PackageSelection, args: &CheckArgs) -> Result<()> {
+fn print_plan(
+    loaded: &LoadedSite,
+    family: &dyn Family,
+    selection: &PackageSelection,
+    args: &CheckArgs,
+) -> Result<()> {
     let plan = SitePlan::new(&loaded.site);
-    let warnings = [loaded.warnings.clone(), warnings::about_servers(loaded, family)].concat();
+    let warnings = [
+        loaded.warnings.clone(),
+        warnings::about_servers(loaded, family),
+    ]
+    .concat();
     let limitations = selection.limitations();
     let shipped = selection.shipped_names();
 

@@ -8,7 +8,8 @@ use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_machine::facts::minimum::DEFAULT_PRIORITY;
 use cias_site::vrid::virtual_router_id;
 use cias_site::{
-    DiskFilter, DisksConfig, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site, gateway,
+    DiskFilter, DisksConfig, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site,
+    gateway,
 };
 use serde::Serialize;
 
@@ -148,7 +149,12 @@ impl SitePlan {
     }
 
     /// The plan as text, for an ISO of `family` with the programs of `selection`.
-    pub(crate) fn to_text(&self, site: &Site, family: &dyn Family, selection: &PackageSelection) -> String {
+    pub(crate) fn to_text(
+        &self,
+        site: &Site,
+        family: &dyn Family,
+        selection: &PackageSelection,
+    ) -> String {
         let founder = &self.founder;
         let pool = &self.pool;
         let net = &site.network;

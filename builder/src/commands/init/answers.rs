@@ -115,10 +115,12 @@ pub(crate) fn collect_answers(
         args.system_disk.as_deref(),
         SystemDiskRule::parse,
     )?;
-    let timezone =
-        questions.answer(&TIMEZONE_QUESTION, args.timezone.as_deref(), |text| names.timezone(text))?;
-    let keyboard =
-        questions.answer(&KEYBOARD_QUESTION, args.keyboard.as_deref(), |text| names.keyboard(text))?;
+    let timezone = questions.answer(&TIMEZONE_QUESTION, args.timezone.as_deref(), |text| {
+        names.timezone(text)
+    })?;
+    let keyboard = questions.answer(&KEYBOARD_QUESTION, args.keyboard.as_deref(), |text| {
+        names.keyboard(text)
+    })?;
     let eula = if args.accept_eula || !questions.is_interactive() {
         args.accept_eula
     } else {

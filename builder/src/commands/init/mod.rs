@@ -109,7 +109,11 @@ fn findings_in(path: &Path, target: &SiteTarget) -> Result<Vec<Finding>> {
 }
 
 /// The error for a new site file with `findings`. It names the options that a script left out.
-fn unfinished_site_error(args: &InitArgs, given: &SiteAnswers, findings: &[Finding]) -> anyhow::Error {
+fn unfinished_site_error(
+    args: &InitArgs,
+    given: &SiteAnswers,
+    findings: &[Finding],
+) -> anyhow::Error {
     let mut missing = Vec::new();
     if given.root_hash.is_empty() {
         missing.push("--password-hash-file");

@@ -41,7 +41,9 @@ impl Server {
             menu = menu.replace(&format!(" {command} "), &format!(" fake_{command} "));
         }
         // A floppy stands for the logical volume.
-        let menu = menu.replace("then boot;", "then reboot;").replace("(lvm/pve-root)", "(fd0)");
+        let menu = menu
+            .replace("then boot;", "then reboot;")
+            .replace("(lvm/pve-root)", "(fd0)");
 
         let build = text("/cias/build.cfg").replace("set build=", "");
         let install_line = format!(
@@ -62,7 +64,10 @@ impl Server {
 
     /// Makes a FAT file system of 1 MiB with these files.
     fn make_file_system(&self, name: &str, files: &[&str]) {
-        shell(&self.bench, &format!("rm -rf files {name}; mformat -C -T 2048 -i {name} ::"));
+        shell(
+            &self.bench,
+            &format!("rm -rf files {name}; mformat -C -T 2048 -i {name} ::"),
+        );
         for file in files {
             common::put(&self.bench.path().join("files"), file, 0o644, b"x");
         }
@@ -85,15 +90,23 @@ impl Server {
     /// What GRUB starts by itself, or after a person has chosen the entry with the index `choice`.
     fn boot(&self, settings: &str, choice: Option<u32>) -> Vec<String> {
         let choice = choice.map_or(String::new(), |index| format!("set default={index}\n"));
-        let config = format!("{STAND_INS}{settings}\n{}{choice}set timeout=0\n", self.menu);
+        let config = format!(
+            "{STAND_INS}{settings}\n{}{choice}set timeout=0\n",
+            self.menu
+        );
         let devices = "(hd0) out.iso\n(hd1) data.img\n(hd2) system.img\n(fd0) root.img\n";
         common::put(self.bench.path(), "grub.cfg", 0o644, config.as_bytes());
         common::put(self.bench.path(), "device.map", 0o644, devices.as_bytes());
 
         let emulator = "timeout 60 grub-emu -m device.map -r host -d \"$PWD\" </dev/null";
         let screen = shell(&self.bench, emulator);
-        let calls = screen.split('<').skip(1).filter_map(|rest| rest.split_once('>'));
-        calls.map(|(call, _)| call.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+        let calls = screen
+            .split('<')
+            .skip(1)
+            .filter_map(|rest| rest.split_once('>'));
+        calls
+            .map(|(call, _)| call.split_whitespace().collect::<Vec<_>>().join(" "))
+            .collect()
     }
 }
 
@@ -140,7 +153,10 @@ fn with_a_marker_the_default_starts_that_disk_and_never_reinstalls() {
     // The power failed between the two markers.
     server.make_disk("system.img", &[SHIM]);
     server.make_file_system("root.img", &[&format!("boot/{MARKER}")]);
-    assert_eq!(server.boot(UEFI, None), ["configfile (fd0)/boot/grub/grub.cfg"]);
+    assert_eq!(
+        server.boot(UEFI, None),
+        ["configfile (fd0)/boot/grub/grub.cfg"]
+    );
 }
 
 #[test]
@@ -149,14 +165,26 @@ fn the_user_s_kernel_arguments_stay_text_and_the_build_says_that_they_are_inheri
     let output = bench.build("out.iso", &["--kernel-arg", "x=$y;'z"]);
     let notes = String::from_utf8_lossy(&output.stderr).into_owned();
     stdout_of(output);
-    assert!(notes.contains("installed system the arguments of --kernel-arg: x="), "{notes}");
+    assert!(
+        notes.contains("installed system the arguments of --kernel-arg: x="),
+        "{notes}"
+    );
 
-    shell(&bench, "xorriso -osirrox on -indev out.iso -extract /boot/grub/grub.cfg menu");
+    shell(
+        &bench,
+        "xorriso -osirrox on -indev out.iso -extract /boot/grub/grub.cfg menu",
+    );
     shell(&bench, "grub-script-check menu");
     let menu = String::from_utf8(bench.bytes("menu")).unwrap();
-    assert!(menu.contains(r" 'x=$y;'\''z' 'proxmox-cias-auto' "), "{menu}");
+    assert!(
+        menu.contains(r" 'x=$y;'\''z' 'proxmox-cias-auto' "),
+        "{menu}"
+    );
 
     let output = bench.build("long.iso", &["--kernel-arg", &"x".repeat(2000)]);
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(3) && error.contains("at most 1900"), "{error}");
+    assert!(
+        output.status.code() == Some(3) && error.contains("at most 1900"),
+        "{error}"
+    );
 }

@@ -24,7 +24,10 @@ fn keys_that_a_node_would_not_follow_are_findings_of_each_command() {
         &[
             ("site", "timezone = \"Europe/Kiev\""),
             ("master", "watchdog = \"off\""),
-            ("guests", "takeover_seconds = 60\nrestore_minutes = 5\nwatchdog = \"hardware\""),
+            (
+                "guests",
+                "takeover_seconds = 60\nrestore_minutes = 5\nwatchdog = \"hardware\"",
+            ),
             ("install", "hdsize = 9\nswapsize = 5"),
         ],
     );
@@ -67,14 +70,23 @@ fn init_takes_the_names_and_the_disks_of_the_iso() {
 
     let output = init("--iso in.iso --timezone Europe/Kyiv --system-disk /dev/nvme0n1");
     let log = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && log.contains("check --iso in.iso site.toml"), "{log}");
+    assert!(
+        output.status.success() && log.contains("check --iso in.iso site.toml"),
+        "{log}"
+    );
     stdout_of(run(&bench, "check --iso in.iso site.toml"));
 
     let before = bench.names();
     for (output, wanted) in [
-        (init("--iso in.iso --timezone Europe/Kiev"), "did you mean Europe/Kyiv?"),
+        (
+            init("--iso in.iso --timezone Europe/Kiev"),
+            "did you mean Europe/Kyiv?",
+        ),
         (init("--iso in.iso --keyboard fr"), "one of: de, en-us"),
-        (run(&bench, "check site.toml"), "Proxmox VE 3.2 can be installed"),
+        (
+            run(&bench, "check site.toml"),
+            "Proxmox VE 3.2 can be installed",
+        ),
     ] {
         assert_refused(&bench, &output, 3, wanted, &before);
     }
@@ -86,7 +98,13 @@ fn a_build_for_proxmox_ve_3_2_refuses_an_nvme_disk() {
     write_changed_site(&bench, &[("install.disk", "path = \"/dev/nvme0n1\"")]);
     let line = "build --iso in.iso --site changed.toml --firstboot cias-firstboot --out new.iso";
     let before = bench.names();
-    assert_refused(&bench, &run(&bench, line), 3, "install.disk.path: found", &before);
+    assert_refused(
+        &bench,
+        &run(&bench, line),
+        3,
+        "install.disk.path: found",
+        &before,
+    );
 }
 
 #[test]
@@ -101,7 +119,10 @@ fn the_plan_is_that_of_the_platform() {
         assert!(plan.contains(wanted), "{wanted} is not in {plan}");
     }
     let plan = stdout_of(run(&bench, "check site.toml"));
-    assert!(plan.contains("\nsystem    ext3") && !plan.contains("\nHA "), "{plan}");
+    assert!(
+        plan.contains("\nsystem    ext3") && !plan.contains("\nHA "),
+        "{plan}"
+    );
     let json = stdout_of(run(&bench, "check --json --iso in.iso site.toml"));
     assert!(json.contains("\"platform\": \"Proxmox VE 9\""), "{json}");
 
@@ -116,7 +137,10 @@ fn the_plan_is_that_of_the_platform() {
     );
     let output = run(&bench, "check --iso in.iso changed.toml");
     let warnings = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(warnings.contains("advises against balance-alb"), "{warnings}");
+    assert!(
+        warnings.contains("advises against balance-alb"),
+        "{warnings}"
+    );
     let plan = stdout_of(output);
     for wanted in [
         "(moves with the role)",

@@ -217,8 +217,5 @@ fn closest_name(found: &str, names: &BTreeSet<String>) -> Option<String> {
             .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
         best.filter(|name| similarity(name) >= SUGGESTION_THRESHOLD)
     };
-    same_last_part
-        .next()
-        .or_else(similar)
-        .cloned()
+    same_last_part.next().or_else(similar).cloned()
 }
