@@ -377,9 +377,13 @@ impl LedgerWorker {
         if let Some(obstacle) = obstacle {
             let reason = format!("the Master gives out no address now: {obstacle}");
             // A server of another platform must learn of that even from a Master without quorum.
-            let deny = |pending| {
-                let denial = self.check_version(pending).err();
-                refuse(pending, denial.unwrap_or(Denial::temporary(reason.clone())))
+            let deny = |pending: &PendingRequest| {
+                let is_other_platform =
+                    !cluster::is_same_series(&self.release, &pending.request.release);
+                match self.check_version(pending) {
+                    Err(denial) if is_other_platform => refuse(pending, denial),
+                    _ => refuse(pending, Denial::temporary(reason.clone())),
+                }
             };
             return requests.iter().map(deny).collect();
         }

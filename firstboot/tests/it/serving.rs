@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::network::{self, TestNetwork, until, wait};
+use crate::support::node::Node;
 use crate::support::server::Server;
 
 /// Another node that is offline, so that quorum can be lost.
@@ -26,6 +27,42 @@ fn a_founder_assigns_addresses_only_with_quorum_and_a_removed_node_stays_stopped
     let mut node = node_that_is_refused_without_quorum(&mut lan, &founder);
     assert_joins_when_quorum_returns(&founder, &node);
     assert_stays_stopped_after_removal(&founder, &mut node);
+}
+
+#[test]
+fn a_server_of_another_platform_waits_and_creates_no_cluster_when_the_site_is_off() {
+    needs_root!();
+    let with_version = |node: &Node, version: &str| {
+        let package = "Package: pve-manager\nStatus: install ok installed";
+        node.put(
+            "var/lib/dpkg/status",
+            format!("{package}\nVersion: {version}\n"),
+        );
+    };
+    let mut lan = TestNetwork::new();
+    let mut founder = Server::prepared(&mut lan, 1, "", |node| with_version(node, "3.2-4"));
+    founder.wait_until_settled();
+    founder.wait_for_phase("serving");
+    founder.node.set_cluster(0, OFFLINE_PEER);
+
+    let mut server = Server::prepared(&mut lan, 2, "", |node| {
+        with_version(node, "9.2.3");
+        cias_platform::testing::mark_as_pve9(&node.root());
+    });
+    server.wait_for("the refusal", |published| {
+        let reason = published["refused"].as_str().unwrap_or_default();
+        reason.contains(r#"has Proxmox VE "9.2.3", wanted "3.2-4""#)
+    });
+
+    founder.kill(Signal::SIGKILL);
+    server.kill(Signal::SIGTERM);
+    server.start();
+    let published = server.wait_for("the end of its listening", |published| {
+        published
+            .to_string()
+            .contains("a cluster with Proxmox VE 3.2-4")
+    });
+    assert_eq!(published["phase"], "candidate");
 }
 
 #[test]

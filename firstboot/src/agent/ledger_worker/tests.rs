@@ -275,3 +275,22 @@ fn each_refusal_says_why_and_only_a_retired_address_is_final() {
     let (reason, is_final) = ask(identity_request(OTHER, "3.1", None));
     assert!(reason.contains("no quorum") && !is_final, "{reason}");
 }
+
+#[test]
+fn a_master_of_proxmox_ve_9_serves_its_series_and_tells_a_server_of_3_2_even_without_quorum() {
+    let (_tree, mut worker) = worker_on_node("founder");
+    cias_platform::testing::mark_as_pve9(&worker.root);
+    worker.release = "9.2.11".into();
+    let server = MachineId([2; 16]);
+
+    let replies = worker.answer_identity_requests(&[identity_request(server, "9.0.3", None)], None);
+    assert!(matches!(replies[0], WorkerReply::Offer(_)), "{replies:?}");
+
+    for obstacle in [None, Some("no quorum".to_owned())] {
+        let request = identity_request(server, "3.2-4", None);
+        let (reason, is_final) =
+            first_refusal(&worker.answer_identity_requests(&[request], obstacle));
+        assert_eq!(other_platform::master_version_in(&reason), Some("9.2.11"));
+        assert!(!is_final);
+    }
+}

@@ -34,6 +34,20 @@ fn invites_to_rejoin(refusal: &str) -> bool {
 }
 
 impl Agent<'_> {
+    fn handle_refusal(&mut self, reason: &str, delay: Duration) {
+        let refused = format!(
+            "{reason}; tried again in {} s",
+            (delay * self.time_scale).as_secs()
+        );
+        self.reporter
+            .announce(&format!("a Master refused this server: {refused}"));
+        self.status.refused = Some(cias_site::escape_invisible(&refused));
+
+        if let Some(master_version) = other_platform::master_version_in(reason) {
+            self.give_up_founding(master_version);
+        }
+    }
+
     /// Keeps this server from ever creating a cluster beside that of a Master of another platform.
     fn give_up_founding(&mut self, master_version: &str) {
         self.election.forbid_cluster_creation();
@@ -123,18 +137,7 @@ impl Agent<'_> {
                     ));
                     self.save_and_act()?;
                 }
-                DiscoveryEvent::Refused(reason, delay) => {
-                    let refused = format!(
-                        "{reason}; tried again in {} s",
-                        (delay * self.time_scale).as_secs()
-                    );
-                    self.reporter
-                        .announce(&format!("a Master refused this server: {refused}"));
-                    self.status.refused = Some(cias_site::escape_invisible(&refused));
-                    if let Some(master_version) = other_platform::master_version_in(&reason) {
-                        self.give_up_founding(master_version);
-                    }
-                }
+                DiscoveryEvent::Refused(reason, delay) => self.handle_refusal(&reason, delay),
                 DiscoveryEvent::Confirmed => self.status.refused = None,
                 DiscoveryEvent::MasterMoved(master) => {
                     self.reporter

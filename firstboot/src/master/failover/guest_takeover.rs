@@ -23,7 +23,7 @@ pub(super) use requests::{
 
 use self::mail::GuestMailQueue;
 use super::{FailoverManager, lock};
-use crate::cluster::{lone_quorum, peers};
+use crate::cluster::peers;
 use crate::master::elector::view::{ElectorView, FencingCertainty};
 use crate::master::guests::absence::{AbsenceTracker, LocalGuestState, LostNode};
 use crate::master::guests::moves::{self, GuestMove, MoveMethod};

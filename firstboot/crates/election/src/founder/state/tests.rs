@@ -526,6 +526,22 @@ fn servers_notice_when_none_of_them_may_create_a_cluster() {
 }
 
 #[test]
+fn a_server_that_was_forbidden_to_create_a_cluster_stays_a_candidate_when_the_master_is_gone() {
+    let mut network = TestNetwork::new();
+    network.power_on(50, |_| ());
+    network.serve(0);
+    network.power_on(90, |_| ());
+    network.run(30 * SECOND);
+
+    network.servers[1].forbid_cluster_creation();
+    network.servers.remove(0);
+    network.run(1200 * SECOND);
+
+    assert_eq!(network.phases(), [DiscoveryPhase::Candidate]);
+    assert!(network.servers[0].has_no_possible_founder(network.now));
+}
+
+#[test]
 fn a_member_keeps_others_from_creating_a_cluster() {
     let mut network = TestNetwork::new();
     network.power_on(1, |_| ());
