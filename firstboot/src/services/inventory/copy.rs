@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cias_host::runner::Command;
 use cias_host::system::System;
+use cias_platform::cluster::members;
 
 use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR};
 
@@ -52,12 +53,16 @@ fn rsync(system: &System, direction: CopyDirection, is_dry_run: bool) -> Result<
         ),
     };
 
+    let (CopyDirection::To(address) | CopyDirection::From(address)) = direction;
+    let mut ssh = vec![SSH_COMMAND.to_owned()];
+    ssh.extend(members::ssh_arguments(&system.root, address));
+
     let mut command = Command::new("rsync").args(["-a", "--checksum", "--itemize-changes"]);
     if is_dry_run {
         command = command.arg("--dry-run");
     }
     let command = command
-        .args(["-e", SSH_COMMAND])
+        .args(["-e", &ssh.join(" ")])
         .args(
             INVENTORY_FILES
                 .iter()

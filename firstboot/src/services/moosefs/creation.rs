@@ -6,6 +6,7 @@
 //! record without a matching marker means that there is metadata somewhere.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -14,7 +15,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
 use cias_platform::cluster::durability;
-use cias_platform::cluster::members::Members;
+use cias_platform::cluster::members::{self, Members};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 use cias_site::NodeIdentity;
@@ -104,7 +105,7 @@ fn add_other_nodes(
             continue;
         }
         let has_metadata = match node.ip {
-            Some(address) => peer_has_metadata(system, &address.to_string())?,
+            Some(address) => peer_has_metadata(system, address)?,
             None => None,
         };
         match has_metadata {
@@ -147,9 +148,10 @@ fn has_chunks(root: &Sysroot, mount_point: &str) -> Result<bool> {
 }
 
 /// Whether the node at `address` has metadata, or `None` if it gives no clear answer.
-fn peer_has_metadata(system: &System, address: &str) -> Result<Option<bool>> {
+fn peer_has_metadata(system: &System, address: Ipv4Addr) -> Result<Option<bool>> {
     let command = Command::new("ssh")
         .args(["-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10"])
+        .args(members::ssh_arguments(&system.root, address))
         .args([&format!("root@{address}"), "LC_ALL=C", "ls", MFS_DATA_DIR])
         .env("HOME", "/root")
         .timeout(PEER_QUERY_TIMEOUT);

@@ -83,6 +83,22 @@ impl Members {
     }
 }
 
+/// The arguments with which ssh finds the host key of the member at `address`.
+pub fn ssh_arguments(root: &Sysroot, address: Ipv4Addr) -> Vec<String> {
+    let members = Members::read(root).ok().flatten().unwrap_or_default();
+    let member = members
+        .nodes
+        .iter()
+        .find(|(_, node)| node.ip == Some(address));
+    let options = member.map_or(Vec::new(), |(name, _)| {
+        super::of(root).ssh_options(root, name)
+    });
+    options
+        .into_iter()
+        .flat_map(|option| ["-o".to_owned(), option])
+        .collect()
+}
+
 /// Whether this node is configured for a cluster, even if that is not reachable now.
 pub fn is_cluster_configured(root: &Sysroot) -> bool {
     let stack = super::of(root);
@@ -125,6 +141,23 @@ mod tests {
     fn a_node_that_stands_alone_is_in_no_cluster() {
         let members = read(r#"{ "nodename": "pve1", "version": 1 }"#);
         assert!(members.cluster.is_none() && !members.is_quorate_in(""));
+    }
+
+    #[test]
+    fn ssh_needs_the_nodes_own_file_and_name_only_on_proxmox_ve_9() {
+        let tree = Tree::from_text("");
+        let root = tree.root();
+        cias_host::testing::cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 1)]);
+        let arguments = || ssh_arguments(&root, [10, 254, 1, 1].into()).join(" ");
+        assert_eq!(arguments(), "");
+
+        crate::testing::mark_as_pve9(&root);
+        let file = root.path("/etc/pve/nodes/b/ssh_known_hosts");
+        let wanted = format!(
+            "-o HostKeyAlias=b -o UserKnownHostsFile={} ",
+            file.display()
+        );
+        assert!(arguments().starts_with(&wanted), "{}", arguments());
     }
 
     #[test]
