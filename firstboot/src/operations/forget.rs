@@ -8,14 +8,16 @@ use anyhow::{Result, ensure};
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
+use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{self, conf, conf_recovery, durability, pvecm};
+use cias_platform::cluster::{self, conf, conf_recovery, durability, pvecm, votes};
 use cias_platform::guests::GuestKind;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
+use super::disarm;
 use super::local_node::{LocalNode, SETTLE_TIMEOUT};
 use super::report::OperationReport;
 use super::request::{self, RemovalNotice};
@@ -24,6 +26,9 @@ use crate::cluster::ledger_store;
 use crate::cluster::peers::{self, NodeSshKeys};
 use crate::notify::{self, event};
 use crate::services::moosefs::chunks::MetadataClient;
+
+/// How long corosync may take to count the votes after a node has stopped it cleanly.
+const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stays in `/etc/pve` from the first step of a removal to the last, so that any Master can finish
 /// it.
@@ -84,12 +89,44 @@ pub(super) fn forget_departed_node(
 
     let _removal_lock = lock_removals(local_node)?;
     wait_until_offline(local_node, &notice.name)?;
+    replace_departed_vote(local_node, &notice.name)?;
     forget_node(
         local_node,
         &ledger_entry(local_node, &notice.name)?,
         notice,
         true,
     )
+}
+
+/// Lowers the quorum if the cluster has none without the node that has `departed`, where that node
+/// could not do so itself.
+fn replace_departed_vote(local_node: &LocalNode, departed: &str) -> Result<()> {
+    let root = local_node.root;
+    if cluster::of(root).withdrawal_lowers_quorum() {
+        return Ok(());
+    }
+
+    // pmxcfs shows a node as offline a moment before corosync has counted the votes again.
+    let members = Members::read(root)?.unwrap_or_default();
+    let conf = conf::read_shared(root);
+    if conf.is_sure_of_quorum(|name| members.is_online(name)) {
+        return Ok(());
+    }
+    let has_lost_quorum = Wait::new(local_node.system.runner, RECOUNT_TIMEOUT).until(|| {
+        let members = Members::read(root)?.unwrap_or_default();
+        Ok(members.lacks_quorum_in(&local_node.site.site.cluster_name))
+    })?;
+    if !has_lost_quorum {
+        return Ok(());
+    }
+
+    if conf.could_have_quorum(|name| name != departed && !members.is_online(name)) {
+        return Err(ErrorClass::TryLater.error(format!(
+            "the cluster has no quorum without {departed}, and the nodes that are offline could \
+             have a quorum of their own: power them on"
+        )));
+    }
+    votes::accept_present(local_node.system)
 }
 
 /// Finishes removals that were interrupted. If a dead node was not retired yet, its removal is
@@ -159,6 +196,8 @@ pub(super) fn forget_node(
     }
 
     let mut done = record.notice.report.clone();
+    done.follow_ups
+        .extend(arm_after_departure(local_node, name));
     done.steps.push(format!(
         "{name} is no member any more, and {address} is retired"
     ));
@@ -190,6 +229,17 @@ pub(super) fn forget_node(
     durability::sync_pmxcfs(root)?;
     local_node.refresh_peers()?;
     Ok(done)
+}
+
+/// Arms the HA manager on the nodes that `departed` has disarmed, even if it died before it had left.
+fn arm_after_departure(local_node: &LocalNode, departed: &str) -> Vec<String> {
+    let mut nodes = peers::all(local_node.root);
+    nodes.retain(|peer| peer.name != departed && local_node.is_reachable(&peer.name));
+    disarm::arm_nodes(
+        local_node,
+        &nodes,
+        &disarm::operation_name("leave", departed),
+    )
 }
 
 fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut OperationReport) {
@@ -267,7 +317,24 @@ fn clean_up_after(
         }
     }
 
-    let server = MetadataClient::at_vip(root, &local_node.site)?;
+    if conf::read_shared(root).qdevice_votes > 0 {
+        follow_ups.push(format!(
+            "the QDevice was set up for another number of nodes: {}",
+            conf::QDEVICE_REMEDY
+        ));
+    }
+
+    if local_node.site.moosefs.enable {
+        follow_ups.extend(forget_chunkserver(local_node, entry)?);
+    }
+    Ok(follow_ups)
+}
+
+/// Has `MooseFS` forget the node's chunkserver, and returns what the administrator has to see to.
+fn forget_chunkserver(local_node: &LocalNode, entry: &LedgerEntry) -> Result<Vec<String>> {
+    let name = &entry.identity.name;
+    let mut follow_ups = Vec::new();
+    let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
     let address = entry.identity.address;
     let forgotten = local_node.wait_for("MooseFS", Duration::from_secs(30), || {
         server.remove_chunkserver(address).ok()?;

@@ -3,7 +3,8 @@
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_platform::cluster::{durability, members, stack};
+use cias_platform::cluster::members::{self, Members};
+use cias_platform::cluster::{conf, durability, ha_fencing, stack};
 use cias_platform::init;
 
 use super::evacuate::Evacuation;
@@ -12,7 +13,7 @@ use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, RemovalNotice};
 use super::watch::power;
-use super::{drain, maintenance};
+use super::{disarm, drain, maintenance};
 use crate::cluster::enrol::keys::CLUSTER_AUTHORIZED_KEYS;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{database, root_keys};
@@ -116,6 +117,8 @@ fn hand_everything_over(
 fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<OperationReport> {
     let root = local_node.root;
     let system = local_node.system;
+    disarm_nodes_that_lose_quorum(local_node)?;
+
     init::disable(system, keepalived::service::KEEPALIVED_SERVICE)?;
     keepalived::service::stop_keepalived(system)?;
     files::remove(&root.path(backup::step::GATEWAY_BACKUP_CRON.path))?;
@@ -141,7 +144,25 @@ fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<Opera
     durability::sync_pmxcfs(root)?;
     root_keys::remove_backup(root)?;
     peers::save(root, &[])?;
+    ha_fencing::arm(system)?;
     Ok(done)
+}
+
+/// Disarms the HA manager on this node, and on the others if they have no quorum without this one.
+/// The Master arms those again once it has forgotten this node.
+fn disarm_nodes_that_lose_quorum(local_node: &LocalNode) -> Result<()> {
+    let root = local_node.root;
+    let me = &local_node.identity.name;
+    let members = Members::read(root).ok().flatten().unwrap_or_default();
+
+    // After an earlier run, this node may have no vote any more, and the others may refuse its key.
+    let is_voting = members.is_quorate_in(&local_node.site.site.cluster_name);
+    let stays = |name: &str| name != me && members.is_online(name);
+    let do_others_lose_quorum = is_voting && !conf::read_shared(root).is_sure_of_quorum(stays);
+
+    let mut nodes = peers::all(root);
+    nodes.retain(|peer| peer.name == *me || (do_others_lose_quorum && stays(&peer.name)));
+    disarm::disarm_nodes(local_node, &nodes, &disarm::operation_name("leave", me))
 }
 
 /// Has the Master forget this node, by way of the first of the `others` that answers.

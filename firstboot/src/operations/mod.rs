@@ -4,6 +4,7 @@
 mod adopt;
 pub mod apply;
 pub(crate) mod chunkserver_auth;
+mod disarm;
 mod drain;
 mod evacuate;
 mod forget;

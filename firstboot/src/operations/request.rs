@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cias_platform::cluster::ha_fencing::HaDaemon;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::guests::GuestKind;
 use serde::de::DeserializeOwned;
@@ -69,6 +70,12 @@ requests! {
     /// Take a node that has left out of all lists. Any node forwards this to the Master.
     "forget" => ForgetNode(notice: RemovalNotice) -> OperationReport;
 
+    // The HA manager
+    /// Stop one of its daemons, and keep it stopped.
+    "disarm-ha" => DisarmHa(disarmament: HaDisarmament) -> ();
+    /// Start it again if the operation of this name has disarmed it.
+    "arm-ha" => ArmHa(operation: String) -> ();
+
     // `cias maintenance --site`
     "is-in-site-maintenance" => IsInSiteMaintenance -> bool;
     "site-maintenance" => SetSiteMaintenance(is_on: bool) -> ();
@@ -115,9 +122,11 @@ impl AnyRequest {
             | Self::PowerOff
             | Self::GetVersions => Duration::from_mins(1),
             Self::IsInSiteMaintenance | Self::SetSiteMaintenance(_) => Duration::from_mins(2),
-            Self::StopGuests | Self::CompareSiteFile(_) | Self::CanAuthenticate => {
-                Duration::from_mins(5)
-            }
+            Self::StopGuests
+            | Self::CompareSiteFile(_)
+            | Self::CanAuthenticate
+            | Self::DisarmHa(_)
+            | Self::ArmHa(_) => Duration::from_mins(5),
             // The rest may copy disks.
             _ => Duration::from_hours(24 * 30),
         }
@@ -194,6 +203,14 @@ pub(super) struct RemovalNotice {
     /// What has been done so far.
     #[serde(rename = "done")]
     pub(crate) report: OperationReport,
+}
+
+/// One step in disarming a node's HA manager.
+#[derive(Serialize, Deserialize)]
+pub(super) struct HaDisarmament {
+    pub(crate) daemon: HaDaemon,
+    /// The operation on whose behalf it is done.
+    pub(crate) operation: String,
 }
 
 /// What one node can contribute to a rebuild.

@@ -8,8 +8,8 @@ use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 use cias_host::{files, outcome, parallel};
 use cias_platform::cluster::durability;
-use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::FORMER_KEYS;
+use cias_platform::{fencing, pmxcfs};
 use cias_site::gateway::GatewayKind;
 use cias_site::installed;
 use cias_site::keys::REMOVED_JOIN_KEY;
@@ -171,9 +171,14 @@ fn distribute_secrets(
     let replies = parallel::parallel_map(members, members.len(), |peer| {
         local_node.request(peer, request::InstallSecrets(secrets.clone()))
     });
-    outcome::join_errors(replies).context(
-"not all nodes have the new keys, and their guests may be frozen: run `cias rotate` here again",
-)?;
+    let effect = if fencing::of(root).fences_guests() {
+        "their guests may be frozen"
+    } else {
+        "there may be no Master"
+    };
+    outcome::join_errors(replies).with_context(|| {
+        format!("not all nodes have the new keys, and {effect}: run `cias rotate` here again")
+    })?;
 
     for peer in members.iter().rev() {
         log::info!("{} sets its services up again", peer.name);

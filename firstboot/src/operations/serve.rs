@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::cluster::ha_fencing;
 use cias_platform::command;
 use cias_site::installed;
 use serde_json::Value;
@@ -13,8 +14,8 @@ use super::local_node::{Confirmation, LocalNode, OPERATIONS_LOG};
 use super::request::{self, AnyRequest, Request};
 use super::watch::{mounts, power};
 use super::{
-    adopt, apply, chunkserver_auth, evacuate, forget, leave, rebuild, remove, revert, rotate,
-    site_maintenance, ticket_key, upgrade,
+    adopt, apply, chunkserver_auth, disarm, evacuate, forget, leave, rebuild, remove, revert,
+    rotate, site_maintenance, ticket_key, upgrade,
 };
 use crate::cluster::remote;
 use crate::master::guests;
@@ -91,6 +92,14 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         }
         AnyRequest::ForgetNode(notice) => {
             reply::<request::ForgetNode>(forget::forget_departed_node(local_node, notice))
+        }
+        AnyRequest::DisarmHa(step) => reply::<request::DisarmHa>(ha_fencing::disarm(
+            local_node.system,
+            step.daemon,
+            &step.operation,
+        )),
+        AnyRequest::ArmHa(operation) => {
+            reply::<request::ArmHa>(disarm::arm_this_node(local_node, &operation))
         }
         AnyRequest::IsInSiteMaintenance => reply::<request::IsInSiteMaintenance>(Ok(
             guests::site_maintenance::is_active(local_node.root),

@@ -72,6 +72,7 @@ fn replace_keys(system: &System) -> Result<()> {
     ] {
         pmxcfs::write_shared(&root.path(to), std::fs::read(from)?)?;
     }
+    files::remove(&root.path(pmxcfs::PREVIOUS_TICKET_PUBLIC_KEY))?;
     durability::sync_pmxcfs(root)?;
     files::remove_dir_all(&root.path(SCRATCH_DIRECTORY))
 }
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn a_ticket_that_the_old_key_has_signed_is_refused() {
         let tree = Tree::from_text(
-            "/etc/pve/local -> nodes/a\n/etc/pve/pve-www.key = old\n/etc/pve/ticket = PVE:root@pam\n",
+            "/etc/pve/local -> nodes/a\n/etc/pve/pve-www.key = old\n/etc/pve/authkey.pub.old = old\n/etc/pve/ticket = PVE:root@pam\n",
         );
         let host = cias_platform::programs::quiet_runner();
         let system = System::new(tree.root(), &host);
@@ -131,6 +132,7 @@ mod tests {
                 .unwrap()
                 .contains("PRIVATE KEY")
         );
+        assert!(!tree.root().exists("/etc/pve/authkey.pub.old"));
         assert!(!tree.root().exists(SCRATCH_DIRECTORY));
     }
 

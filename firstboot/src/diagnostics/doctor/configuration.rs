@@ -84,11 +84,11 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 fn check_ha_is_armed(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
-    let Some(command) = ha_fencing::disarmed_by(&system.root) else {
+    let Some(operation) = ha_fencing::disarmed_by(&system.root) else {
         return Ok(Vec::new());
     };
     let message = format!(
-        "`{command}` has disarmed its HA manager, which restarts no guests: let that command finish, or run it again; \
+        "{operation} has disarmed its HA manager, which restarts no guests: let that command finish, or run it again; \
          use the remedy only if you have given it up"
     );
     Ok(vec![

@@ -1,17 +1,19 @@
 //! Merges the nodes' copies of `/etc/pve` into one. Does no I/O.
 //!
 //! The freshest copy is a source, and so is every copy that is still writable. A copy that merely
-//! lags is not, because it would bring back what was deleted since. A copy that froze when its cman
-//! died is a source only if no node has continued its history.
+//! lags is not, because it would bring back what was deleted since. A copy that froze when its
+//! corosync died is a source only if no node has continued its history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cias_platform::cluster::snapshot::SnapshotFile;
+use cias_platform::cluster::{ClusterStack, ha_fencing};
+use cias_platform::pmxcfs;
 
 use crate::operations::request::NodeHoldings;
 
-/// These belong to the old cluster alone, and are not carried over.
-const OLD_CLUSTER_PATHS: [&str; 3] = ["cluster.conf", "priv/lock/", "priv/cias/moves/"];
+/// These belong to the old cluster alone, as its configuration does, and are not carried over.
+const OLD_CLUSTER_PATHS: [&str; 2] = ["priv/lock/", "priv/cias/moves/"];
 
 impl NodeHoldings {
     /// Whether this copy is frozen, and shared its history with one of `nodes` until then.
@@ -63,7 +65,10 @@ struct FileVersion<'a> {
 }
 
 /// Merges the holdings of all nodes. The error says why the administrator must decide.
-pub(crate) fn merge(all: &BTreeMap<String, NodeHoldings>) -> Result<MergedFiles, String> {
+pub(crate) fn merge(
+    stack: &dyn ClusterStack,
+    all: &BTreeMap<String, NodeHoldings>,
+) -> Result<MergedFiles, String> {
     // Oldest first. A copy without a ledger is an empty database, and has no history.
     let mut by_age: Vec<_> = all
         .iter()
@@ -107,15 +112,35 @@ pub(crate) fn merge(all: &BTreeMap<String, NodeHoldings>) -> Result<MergedFiles,
     }
 
     for (label, versions) in versions {
-        merged.take_newest(&label, &versions, all)?;
+        merged.take_newest(stack, &label, &versions, all)?;
     }
     Ok(merged)
 }
 
 impl MergedFiles {
+    /// Warns of an administrator's settings in a file that is not carried over.
+    fn warn_of_lost_settings(&mut self, stack: &dyn ClusterStack, path: &str, text: &str) {
+        if pmxcfs::path(path) == stack.shared_conf()
+            && let Some(example) = stack.parse_conf(text).custom_setting
+        {
+            self.warnings.push(format!(
+                "{path} is regenerated: enter your own settings again, such as {example}"
+            ));
+        }
+        if ha_fencing::DECISION_FILES.contains(&path)
+            && ha_fencing::has_administrators_request(text)
+        {
+            self.warnings.push(
+                "the HA manager starts armed, with no node in maintenance: repeat your `ha-manager crm-command`"
+                    .to_owned(),
+            );
+        }
+    }
+
     /// Adds the newest of the `versions` of one file, which warnings call `label`.
     fn take_newest(
         &mut self,
+        stack: &dyn ClusterStack,
         label: &str,
         versions: &[FileVersion],
         all: &BTreeMap<String, NodeHoldings>,
@@ -126,21 +151,8 @@ impl MergedFiles {
             return Ok(());
         };
 
-        let custom_settings = ["<rm", "<fence", "<totem", "transport="];
-        if label == "cluster.conf"
-            && custom_settings
-                .iter()
-                .any(|setting| file.text.contains(setting))
-        {
-            self.warnings.push(
-                "cluster.conf is regenerated: enter your own settings again, such as fencing"
-                    .to_owned(),
-            );
-        }
-        if OLD_CLUSTER_PATHS
-            .iter()
-            .any(|prefix| path.starts_with(prefix))
-        {
+        if belongs_to_old_cluster(stack, path) {
+            self.warn_of_lost_settings(stack, path, &file.text);
             return Ok(());
         }
 
@@ -165,6 +177,14 @@ impl MergedFiles {
         self.files.insert(new_path, file.text.clone());
         Ok(())
     }
+}
+
+fn belongs_to_old_cluster(stack: &dyn ClusterStack, path: &str) -> bool {
+    pmxcfs::path(path).starts_with(stack.shared_conf())
+        || ha_fencing::DECISION_FILES.contains(&path)
+        || OLD_CLUSTER_PATHS
+            .iter()
+            .any(|prefix| path.starts_with(prefix))
 }
 
 /// The node on which a guest runs, else the one that has its local disks, else its `last_owner`.
@@ -201,7 +221,10 @@ fn choose_owner<'a>(
 
 #[cfg(test)]
 mod tests {
+    use cias_platform::Platform;
+    use cias_platform::cluster::of_platform;
     use cias_platform::cluster::snapshot::PmxcfsSnapshot;
+    use cias_platform::cluster::testing::corosync_conf;
 
     use super::*;
 
@@ -229,6 +252,42 @@ mod tests {
             local_guests: guests("disk"),
             ..NodeHoldings::default()
         }
+    }
+
+    #[test]
+    fn neither_corosync_conf_nor_the_ha_managers_decisions_reach_the_new_cluster() {
+        let with_qdevice = corosync_conf(&["a", "b"]) + "quorum {\n device {\n }\n}\n";
+        let mut node = holdings("writable at=1");
+        for (path, text) in [
+            ("corosync.conf", with_qdevice.as_str()),
+            ("corosync.conf.new", ""),
+            ("ha/crm_commands", "migrate vm:101 b"),
+            (
+                "ha/manager_status",
+                r#"{"node_request":{"b":{"maintenance":1}}}"#,
+            ),
+            ("ha/resources.cfg", "vm: 101"),
+        ] {
+            let file = SnapshotFile {
+                modified: 1,
+                text: text.to_owned(),
+            };
+            node.files.0.insert(path.to_owned(), file);
+        }
+
+        let merged = merge(
+            of_platform(Platform::Pve9),
+            &[("a".to_owned(), node)].into(),
+        )
+        .unwrap();
+
+        let paths: Vec<&String> = merged.files.keys().collect();
+        assert_eq!(paths, ["ha/resources.cfg", "priv/cias/ledger/0"]);
+        let [conf, ha] = &merged.warnings[..] else {
+            panic!("{:?}", merged.warnings);
+        };
+        assert!(conf.starts_with("corosync.conf is regenerated") && conf.ends_with("the QDevice"));
+        assert!(ha.contains("maintenance"), "{ha}");
     }
 
     #[test]
@@ -322,8 +381,10 @@ mod tests {
                     text.rsplit('/').next()?
                 ))
             };
-            let merged =
-                merge(&[("a".to_owned(), holdings(a)), ("b".to_owned(), holdings(b))].into());
+            let merged = merge(
+                of_platform(Platform::Pve3),
+                &[("a".to_owned(), holdings(a)), ("b".to_owned(), holdings(b))].into(),
+            );
             assert_eq!(
                 merged.map_or_else(
                     |why| why,

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use cias_host::{files, parallel};
-use cias_platform::cluster::{durability, pvecm, votes};
+use cias_platform::cluster::{self, durability, ha_fencing, pvecm, votes};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use self::merge::MergedFiles;
+use super::disarm;
 use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, NodeHoldings};
@@ -137,17 +138,26 @@ pub fn run(
         .members
         .retain(|peer| !journal.lost_nodes.contains(&peer.name));
 
-    let merged = if journal.creation_warnings.is_none() {
+    let mut is_untouched = false;
+    let mut merged = None;
+    if journal.creation_warnings.is_none() {
         let holdings = gather_holdings(local_node, &journal)?;
-        Some(merge::merge(&holdings).map_err(refused)?)
-    } else {
-        None
-    };
-    let plan = journal.plan(me, merged);
+        is_untouched = holdings.values().all(|node| node.rebuilder.is_none());
+        merged = Some(merge::merge(cluster::of(root), &holdings).map_err(refused)?);
+    }
+
+    let mut plan = journal.plan(me, merged);
+    if ha_fencing::is_installed(root) {
+        let step = "the HA manager is disarmed on all nodes until the last one has joined";
+        plan.steps.insert(0, step.to_owned());
+    }
     if !confirm(confirmation, &plan, &local_node.site.site.cluster_name)? {
         return Ok(plan);
     }
 
+    if journal.creation_warnings.is_none() {
+        disarm_members(local_node, &journal.members, is_untouched)?;
+    }
     journal.write(local_node)?;
     let done = execute(local_node, &mut journal)
         .context("the rebuild is not complete, and `cias rebuild` here goes on")?;
@@ -164,6 +174,23 @@ pub fn run(
     );
     files::remove(&root.path(REBUILD_JOURNAL))?;
     Ok(done)
+}
+
+/// Disarms all nodes, or none if the old cluster `is_untouched`. Once a node has left that cluster,
+/// an HA manager in it would start that node's guests a second time, so the others stay disarmed.
+fn disarm_members(
+    local_node: &LocalNode,
+    members: &[ClusterPeer],
+    is_untouched: bool,
+) -> Result<()> {
+    let operation = disarm::operation_name("rebuild", &local_node.identity.name);
+    let disarmed = disarm::disarm_nodes(local_node, members, &operation);
+    if disarmed.is_err() && is_untouched {
+        for failure in disarm::arm_nodes(local_node, members, &operation) {
+            log::warn!("{failure}");
+        }
+    }
+    disarmed
 }
 
 fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<OperationReport> {
@@ -307,7 +334,7 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
         files,
         mut warnings,
         ..
-    } = merge::merge(&all).map_err(refused)?;
+    } = merge::merge(cluster::of(root), &all).map_err(refused)?;
 
     log::info!("this node creates the cluster");
     // The files come first, so that nobody ever sees a cluster without its ledger and its guests.

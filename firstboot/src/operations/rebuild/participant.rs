@@ -9,7 +9,7 @@ use cias_host::{files, mounts};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
-use cias_platform::cluster::{self, durability, liveness, pvecm, stack};
+use cias_platform::cluster::{self, durability, ha_fencing, liveness, pvecm, stack};
 use cias_platform::pmxcfs;
 
 use crate::cluster::database;
@@ -188,10 +188,12 @@ pub(crate) fn resume(local_node: &LocalNode) -> Result<OperationReport> {
         local_node.refresh_peers().ok()
     })?;
     stack::restart_services(local_node.system, &stack::DATABASE_READERS)?;
+    // All nodes have joined by now, so the HA manager takes none of them for dead.
+    ha_fencing::arm(local_node.system)?;
 
     // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it
     // may fail for a guest that is still to be restored, and runs again below.
-    if !is_moosefs_mounted(local_node.root) {
+    if local_node.site.moosefs.enable && !is_moosefs_mounted(local_node.root) {
         bring_up::provision(local_node.system);
     }
 

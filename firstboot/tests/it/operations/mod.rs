@@ -4,6 +4,7 @@
 //! Stand-in: plain files replace the running cluster and the election daemon's view.
 
 mod commands;
+mod pve9;
 mod watchers;
 
 use std::collections::BTreeMap;

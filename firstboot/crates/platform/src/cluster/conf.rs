@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cias_host::system::Sysroot;
 
-/// What to do about a QDevice after a node has joined or left.
+/// What to do about a `QDevice` after a node has joined or left.
 pub const QDEVICE_REMEDY: &str = "run `pvecm qdevice remove`, and `pvecm qdevice setup ADDRESS` \
                                   again if the number of nodes is even";
 
@@ -14,7 +14,7 @@ pub struct ClusterConf {
     pub name: String,
     /// All nodes, online or not.
     pub nodes: Vec<ConfiguredNode>,
-    /// The votes of a QDevice, a voter outside the cluster.
+    /// The votes of a `QDevice`, a voter outside the cluster.
     pub qdevice_votes: u32,
     /// The guests that rgmanager starts.
     pub rgmanager_guests: BTreeSet<u32>,
@@ -34,19 +34,19 @@ impl ClusterConf {
         self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    /// The votes that the cluster expects, with those of a QDevice.
+    /// The votes that the cluster expects, with those of a `QDevice`.
     pub fn total_votes(&self) -> u32 {
         self.votes_of(|_| true) + self.qdevice_votes
     }
 
-    /// Whether the nodes for which `is_among` holds could have quorum by themselves, if a QDevice
+    /// Whether the nodes for which `is_among` holds could have quorum by themselves, if a `QDevice`
     /// took their side.
     pub fn could_have_quorum(&self, is_among: impl Fn(&str) -> bool) -> bool {
         let votes = self.votes_of(is_among);
         votes > 0 && self.is_majority(votes + self.qdevice_votes)
     }
 
-    /// Whether those nodes have quorum even if a QDevice does not answer.
+    /// Whether those nodes have quorum even if a `QDevice` does not answer.
     pub fn is_sure_of_quorum(&self, is_among: impl Fn(&str) -> bool) -> bool {
         self.is_majority(self.votes_of(is_among))
     }

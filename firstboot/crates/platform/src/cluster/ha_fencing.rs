@@ -13,10 +13,11 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::init::{self, ServiceAction};
 
-/// While this file exists, systemd starts neither daemon, not even at a boot. It holds the command
+/// While this file exists, systemd starts neither daemon, not even at a boot. It names the operation
 /// that has disarmed the node.
 pub(crate) const DISARMED_MARKER: &str = "/var/lib/cias/ha-disarmed";
 
@@ -25,6 +26,19 @@ const WATCHDOG_ARMED_MARKER: &str = "/run/watchdog-mux.active";
 
 /// How long watchdog-mux may take to notice that its last client has gone.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The manager's decisions, relative to `/etc/pve`. They must not reach a new cluster, in which it
+/// would go on to fence a node, or to move a guest, for a reason that is gone.
+pub const DECISION_FILES: [&str; 2] = ["ha/manager_status", "ha/crm_commands"];
+
+/// Whether the text of one of the [`DECISION_FILES`] says that an administrator has disarmed the
+/// manager, or has put a node into maintenance.
+pub fn has_administrators_request(text: &str) -> bool {
+    let status: Value = serde_json::from_str(text).unwrap_or_default();
+    let mut node_requests = status["node_request"].as_object().into_iter().flatten();
+    status.get("disarm").is_some()
+        || node_requests.any(|(_, request)| request.get("maintenance").is_some())
+}
 
 /// A daemon of the HA manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +67,7 @@ pub fn is_installed(root: &Sysroot) -> bool {
     super::of(root).has_ha_manager(root)
 }
 
-/// The command that has disarmed this node, and has not armed it again.
+/// The operation that has disarmed this node, and has not armed it again.
 pub fn disarmed_by(root: &Sysroot) -> Option<String> {
     root.read_trimmed(DISARMED_MARKER)
 }
@@ -63,15 +77,15 @@ pub fn arm_advice() -> String {
     format!("rm {DISARMED_MARKER}; systemctl start pve-ha-crm pve-ha-lrm")
 }
 
-/// Stops one daemon on behalf of `command`, and keeps it stopped until [`arm`]. After the last one
+/// Stops one daemon on behalf of `operation`, and keeps it stopped until [`arm`]. After the last one
 /// of [`HaDaemon::STOP_ORDER`], this fails unless the watchdog is released.
-pub fn disarm(system: &System, daemon: HaDaemon, command: &str) -> Result<()> {
+pub fn disarm(system: &System, daemon: HaDaemon, operation: &str) -> Result<()> {
     if !is_installed(&system.root) {
         return Ok(());
     }
     files::write_if_changed(
         &system.root.path(DISARMED_MARKER),
-        format!("{command}\n"),
+        format!("{operation}\n"),
         0o644,
     )?;
     stop(system, daemon)

@@ -19,7 +19,7 @@ use crate::pmxcfs;
 
 const SERVICE: &str = "corosync";
 
-/// Casts the vote of a QDevice. systemd stops it with corosync, but does not start it again.
+/// Casts the vote of a `QDevice`. systemd stops it with corosync, but does not start it again.
 const QDEVICE_SERVICE: &str = "corosync-qdevice";
 
 const KEY_FILE: &str = "/etc/corosync/authkey";
@@ -159,7 +159,7 @@ impl ClusterStack for Corosync {
         files::write(&root.path(KEY_FILE), random::bytes::<KEY_BYTES>()?, 0o400)
     }
 
-    /// corosync refuses a number below the votes that it has, which include those of a QDevice.
+    /// corosync refuses a number below the votes that it has, which include those of a `QDevice`.
     fn lowest_expected_votes(&self, system: &System) -> Result<u32> {
         // The exit code is 2 without quorum.
         let status = Command::new("corosync-quorumtool").arg("-s");
