@@ -9,12 +9,14 @@ use cias_host::runner::{CancelToken, Command, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
+use cias_platform::fencing;
 use cias_platform::programs::quiet_runner;
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
+use crate::master::guests::ha_resources;
 use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::{duties, expiry};
@@ -25,6 +27,9 @@ use crate::state::{journal, pause};
 use crate::status::{NodeStatus, OverallState};
 
 const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+
+/// How often this node's guests are compared with the resources of ha-manager.
+const HA_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// How often `/etc/pve` is copied.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_mins(1);
@@ -56,6 +61,10 @@ pub(crate) fn start(root: &Sysroot) {
     spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
 
+    if !fencing::of(root).fences_guests() {
+        spawn_periodic(root, HA_CHECK_INTERVAL, update_ha_resources);
+    }
+
     // The watchers ignore `--root` and act on the real machine, so they do not run in tests.
     if root.is_real() {
         for watcher in Watcher::ALL {
@@ -64,6 +73,18 @@ pub(crate) fn start(root: &Sysroot) {
             });
         }
     }
+}
+
+fn update_ha_resources(root: &Sysroot) -> Result<()> {
+    if !liveness::is_writable(root) {
+        return Ok(());
+    }
+    let runner = quiet_runner();
+    ha_resources::update(
+        &System::new(root.clone(), &runner),
+        &cias_site::installed::load(root)?,
+        &journal::read_identity(root)?.name,
+    )
 }
 
 fn run_subcommand(args: &[&str]) -> Result<()> {

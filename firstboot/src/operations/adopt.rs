@@ -1,11 +1,13 @@
 //! Before a dead node is removed, hands its remaining guests to live nodes. Failover has left these
 //! behind: stopped guests, and those for which no node had enough memory.
 
-use anyhow::Result;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
 use cias_host::files;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::volume::Volume;
-use cias_platform::guests::{GuestKind, config};
+use cias_platform::guests::{GuestKind, config, ha};
 use cias_platform::pmxcfs;
 
 use super::local_node::LocalNode;
@@ -18,6 +20,9 @@ use crate::master::guests::archive::{self, ArchiveChooser, BackupArchive, Restor
 use crate::master::guests::placement::ClusterCapacity;
 use crate::master::guests::restore::GuestRestore;
 use crate::master::guests::{move_steps, moves};
+
+/// ha-manager needs about two minutes to fence a node, and two more if its own master was there.
+const HA_RECOVERY_TIMEOUT: Duration = Duration::from_mins(6);
 
 /// The newest archive that belongs to `guest`; the error says why there is none.
 pub(super) fn newest_archive_of(
@@ -36,6 +41,7 @@ pub(super) fn newest_archive_of(
 /// On the Master: finds a node for each guest of the dead node `from`.
 pub(super) fn reassign_all_guests(local_node: &LocalNode, from: &str) -> Result<OperationReport> {
     let root = local_node.root;
+    wait_for_ha_manager(local_node, from)?;
     let mut capacity = failover::cluster_capacity(
         root,
         &local_node.wait_for_master()?,
@@ -60,6 +66,27 @@ pub(super) fn reassign_all_guests(local_node: &LocalNode, from: &str) -> Result<
         }
     }
     Ok(done)
+}
+
+/// Waits until ha-manager has fenced the dead node `from`, and has taken its own guests away. Two
+/// managers must never move the same guest.
+fn wait_for_ha_manager(local_node: &LocalNode, from: &str) -> Result<()> {
+    let root = local_node.root;
+    let has_guests_there = || {
+        ha::ha_manager_guests(root)
+            .into_iter()
+            .any(|id| config::find_guest(root, id).is_some_and(|(owner, _)| owner == from))
+    };
+    if !has_guests_there() {
+        return Ok(());
+    }
+
+    log::info!("ha-manager moves the guests of {from}, which takes about two minutes");
+    local_node
+        .wait_for("ha-manager", HA_RECOVERY_TIMEOUT, || (!has_guests_there()).then_some(()))
+        .with_context(|| {
+            format!("{from} still has guests of HA: see `ha-manager status`, or take them out with `ha-manager remove`")
+        })
 }
 
 /// Gives the configuration that was set aside back to the dead node, unless another node has the

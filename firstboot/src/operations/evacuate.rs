@@ -11,7 +11,7 @@ use cias_machine::facts::disks::format_gigabytes;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, durability};
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::{GuestKind, commands, config, local};
+use cias_platform::guests::{GuestKind, commands, config, ha, local};
 
 use super::local_node::{LocalNode, refused};
 use super::migration::MigrationCheck;
@@ -27,6 +27,9 @@ use crate::master::{failover, switch};
 /// Records the running migration. After a crash, nothing else would restart a guest that was shut
 /// down for it.
 const MIGRATION_IN_PROGRESS: &str = "/var/lib/cias/trip.json";
+
+/// ha-manager reads its requests every ten seconds.
+const HA_REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 const GIGABIT_BYTES_PER_SECOND: u64 = 100_000_000;
 
@@ -381,6 +384,9 @@ pub(crate) fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) 
     }
 
     log::info!("guest {id} goes to {to}");
+    if ha::ha_manager_guests(root).contains(id) {
+        return migrate_by_ha_manager(local_node, planned);
+    }
     if is_running {
         files::write(
             &root.path(MIGRATION_IN_PROGRESS),
@@ -408,6 +414,30 @@ pub(crate) fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) 
     durability::sync_pmxcfs(root)
 }
 
+/// Asks ha-manager for a migration, and waits for its end. ha-manager itself stops and starts the
+/// guest where that is needed, also after a failure.
+fn migrate_by_ha_manager(local_node: &LocalNode, planned: &PlannedMigration) -> Result<()> {
+    let root = local_node.root;
+    let PlannedMigration { id, kind, to } = planned;
+    let has_arrived = || root.exists(&kind.config_file(to, *id));
+    let is_moving = || ha::is_being_moved(root, *kind, *id);
+
+    let request = ha::migrate(*kind, *id, to);
+    local_node.system.runner.run(&request)?;
+    local_node.wait_for("ha-manager", HA_REQUEST_TIMEOUT, || {
+        (has_arrived() || is_moving()).then_some(())
+    })?;
+    local_node.wait_for("the migration", DISK_COPY_TIMEOUT, || {
+        (!is_moving()).then_some(())
+    })?;
+
+    ensure!(
+        has_arrived(),
+        "guest {id} has not gone to {to}: the tasks in the web interface and `ha-manager status` show why"
+    );
+    durability::sync_pmxcfs(root)
+}
+
 /// Restores or starts a guest on this node.
 pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<()> {
     let system = local_node.system;
@@ -429,7 +459,7 @@ pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> R
     }
     let context = || format!("starting guest {id}");
     match kind {
-        GuestKind::Vm => move_steps::start(system, me, *id).with_context(context)?,
+        GuestKind::Vm | GuestKind::Lxc => move_steps::start(system, me, *id).with_context(context)?,
         GuestKind::Container => {
             system
                 .runner

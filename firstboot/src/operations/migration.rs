@@ -14,7 +14,7 @@ use cias_host::mounts;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeLocation, VolumeRole};
-use cias_platform::guests::{GuestKind, config};
+use cias_platform::guests::{GuestKind, config, host};
 use cias_platform::storage::Storage;
 
 use crate::diagnostics::doctor::shared_mounts;
@@ -68,7 +68,7 @@ impl MigrationCheck {
             },
         };
         match guest.kind {
-            GuestKind::Vm => inspection.check_vm(guest),
+            GuestKind::Vm | GuestKind::Lxc => inspection.check_vm(guest),
             GuestKind::Container => inspection.check_container(guest),
         }
         Ok(inspection.result)
@@ -107,6 +107,13 @@ impl GuestInspection<'_> {
             ));
         }
 
+        if !guest.unknown_keys.is_empty() {
+            self.add_obstacle(format!(
+                "its configuration has {}, which CIAS does not know: migrate it by hand",
+                guest.unknown_keys.join(", ")
+            ));
+        }
+
         // The volumes that are copied, by name, with their files.
         let mut copied = self.local_images();
         let current = guest
@@ -137,15 +144,28 @@ impl GuestInspection<'_> {
             ));
         }
 
-        let disks = copied
+        let disks: u64 = copied
             .values()
             .map(|file| total_size(&self.system.root.path(file)))
             .sum();
         self.result.bytes = if self.result.is_live {
             guest.memory_mib << 20
         } else {
-            disks
+            disks + Self::block_volume_bytes(guest)
         };
+    }
+
+    /// The size of the local disks that are no files, as the configuration states it.
+    fn block_volume_bytes(guest: &GuestConfig) -> u64 {
+        guest
+            .volumes_with_role(VolumeRole::Disk)
+            .filter(|disk| disk.is_local() && disk.path.is_none())
+            .filter_map(Volume::stated_bytes)
+            .sum()
+    }
+
+    fn is_copied(&self, storage: &Storage) -> bool {
+        host::of(&self.system.root).copies_storage_type(&storage.kind)
     }
 
     /// Checks a volume that the configuration names, and returns its file if that is copied.
@@ -155,7 +175,7 @@ impl GuestInspection<'_> {
         // Proxmox VE finds unused disks by listing the local storages, not by the configuration.
         if volume.role == VolumeRole::Unused {
             let storage = self.storages.get(volume.storage.as_ref()?)?;
-            if is_local && storage.kind != "dir" {
+            if is_local && !self.is_copied(storage) {
                 self.add_obstacle(unsupported_storage(name, &storage.kind));
             }
             return None;
@@ -193,9 +213,12 @@ impl GuestInspection<'_> {
         // linked clone.
         let parts: Vec<&str> = name.split([':', '/']).collect();
         match parts[..] {
-            _ if storage.kind != "dir" => {
+            _ if !self.is_copied(&storage) => {
                 self.add_obstacle(unsupported_storage(name, &storage.kind));
             }
+            // A volume of LVM or ZFS is `STORAGE:NAME`, and gets a free name on the target.
+            [_, _] if storage.kind != "dir" => {}
+            [_, _, _] if storage.directory().is_none() => self.add_obstacle(linked_clone(name)),
             [_, owner, _] if owner == self.id.to_string() => return volume.path.clone(),
             [_, _, _, _, _] => self.add_obstacle(linked_clone(name)),
             _ => self.add_obstacle(format!(

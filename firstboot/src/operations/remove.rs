@@ -117,7 +117,7 @@ pub(super) fn remove_dead_node(local_node: &LocalNode, name: &str) -> Result<Ope
     require_still_dead(local_node, name, is_retired)?;
 
     let mut guests_before = config::vms_of_node(root, name)?;
-    guests_before.extend(config::guests_of_node(root, name, GuestKind::Container)?);
+    guests_before.extend(config::containers_of_node(root, name)?);
     if !is_retired && conf::configured_nodes(root).iter().any(|node| node == name) {
         fail_guests_over(local_node, name)?;
     }

@@ -4,7 +4,7 @@
 use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_platform::cluster::conf;
+use cias_platform::guests::ha;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{commands, config};
 
@@ -118,9 +118,9 @@ fn present_owner(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<Option<S
             present.lock
         )));
     }
-    if conf::rgmanager_guests(root).contains(&id) {
+    if ha::managed_guests(root).contains(&id) {
         return Err(refused(format!(
-            "rgmanager decides where guest {id} runs: take it out of HA first"
+            "Proxmox VE's HA decides where guest {id} runs: take it out of HA first"
         )));
     }
     Ok(Some(owner))

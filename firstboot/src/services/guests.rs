@@ -18,7 +18,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
-use cias_platform::guests::{commands, local};
+use cias_platform::guests::{commands, host, local};
 use cias_platform::{init, pmxcfs};
 use cias_site::Site;
 use local::LocalGuest;
@@ -154,7 +154,7 @@ impl GuestStarter {
 
 /// Whether Proxmox VE starts guests on this node, and our steps have not finished since the boot.
 fn is_autostart_pending(root: &Sysroot) -> bool {
-    init::is_installed(root, local::GUESTS_SERVICE)
+    init::is_installed(root, host::of(root).guests_service())
         && !root.exists(autostart_state::GUESTS_STARTED_MARKER)
 }
 
@@ -173,10 +173,9 @@ fn start_one(system: &System, guest: &LocalGuest) -> Result<Option<String>> {
 /// start nor be backed up again. Holds vzdump's own lock meanwhile, so that no backup can be
 /// running. Returns a message for each guest that stays locked.
 fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<Vec<String>> {
-    let locked: Vec<u32> = guests
+    let locked: Vec<&LocalGuest> = guests
         .iter()
         .filter(|guest| guest.is_locked_by_backup)
-        .map(|guest| guest.id)
         .collect();
     if locked.is_empty() {
         return Ok(Vec::new());
@@ -186,9 +185,9 @@ fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<
         "another backup is at work on this node".to_owned()
     });
     let mut failures = Vec::new();
-    for id in locked {
+    for &LocalGuest { id, kind, .. } in locked {
         let unlocked = match &vzdump_lock {
-            Ok(_) => system.runner.run(&commands::unlock_vm(id)),
+            Ok(_) => system.runner.run(&commands::unlock(kind, id)),
             Err(error) => Err(anyhow::anyhow!("{error:#}")),
         };
         match unlocked {
@@ -282,8 +281,8 @@ impl StartRemainingGuests {
             return Err(ErrorClass::TryLater.error(format!("{reason}: tried again by the agent")));
         }
 
-        let remedy = "put right what the reasons name, and start them by hand: `qm start ID`, \
-                      `pvectl start ID`";
+        let remedy = "put right what the reasons name, and start them in the web interface \
+                      or with `qm start ID`";
         let local_node = notify::local_node(&system.root);
         let event = Event {
             next_try: Some("at the next boot".to_owned()),

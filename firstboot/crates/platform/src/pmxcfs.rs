@@ -79,6 +79,7 @@ pub mod cias {
     pub const MOVES_DIR: &str = "/etc/pve/priv/cias/moves";
     pub const TAKEN_DIR: &str = "/etc/pve/priv/cias/taken";
     pub const NO_TAKEOVER_DIR: &str = "/etc/pve/priv/cias/no-takeover";
+    pub const HA_RESOURCES_DIR: &str = "/etc/pve/priv/cias/ha-resources";
     pub const SET_ASIDE_DIR: &str = "/etc/pve/priv/cias/set-aside";
 
     pub const GATEWAY_VERSIONS_DIR: &str = "/etc/pve/priv/cias/gateway";

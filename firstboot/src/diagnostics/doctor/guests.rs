@@ -27,6 +27,8 @@ const PMXCFS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(400);
 pub(crate) struct RunningGuests {
     pub(crate) vms: BTreeSet<u32>,
     pub(crate) containers: BTreeSet<u32>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    lxc: BTreeSet<u32>,
 }
 
 impl RunningGuests {
@@ -39,6 +41,7 @@ impl RunningGuests {
         Self {
             vms: without_migrating(root, vms),
             containers: local::guests_with_processes(root, GuestKind::Container),
+            lxc: local::guests_with_processes(root, GuestKind::Lxc),
         }
     }
 
@@ -47,7 +50,7 @@ impl RunningGuests {
         let vms = &heartbeat.guests - &heartbeat.frozen_guests();
         Self {
             vms: without_migrating(root, vms),
-            containers: BTreeSet::new(),
+            ..Self::default()
         }
     }
 }
@@ -91,10 +94,10 @@ pub(crate) fn running_twice(
     for kind in GuestKind::ALL {
         let mut hosts: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
         for ExaminedNode { peer, guests, .. } in examined {
-            let ids = if kind == GuestKind::Vm {
-                &guests.vms
-            } else {
-                &guests.containers
+            let ids = match kind {
+                GuestKind::Vm => &guests.vms,
+                GuestKind::Container => &guests.containers,
+                GuestKind::Lxc => &guests.lxc,
             };
             for id in ids {
                 hosts.entry(*id).or_default().push(&peer.name);
@@ -120,6 +123,7 @@ pub(crate) fn running_twice(
             let remedy = match kind {
                 GuestKind::Vm => format!("kill -KILL $(cat {VM_PID_DIR}/{id}.pid)"),
                 GuestKind::Container => format!("vzctl stop {id} --fast"),
+                GuestKind::Lxc => format!("lxc-stop -n {id} --kill"),
             };
             for node in nodes.iter().filter(|node| **node != owner) {
                 findings.push(
@@ -194,6 +198,7 @@ mod tests {
             guests: RunningGuests {
                 vms: vms.iter().copied().collect(),
                 containers: containers.iter().copied().collect(),
+..RunningGuests::default()
             },
         }
     }

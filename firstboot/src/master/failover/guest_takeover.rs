@@ -14,6 +14,7 @@ use cias_host::system::Sysroot;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, votes};
 use cias_platform::fencing;
+use cias_platform::guests::ha;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, config};
 use cias_site::Site;
@@ -250,7 +251,7 @@ impl GuestTakeover {
             return Ok(());
         }
 
-        if host != view.status.name && !conf::rgmanager_guests(root).contains(&id) {
+        if host != view.status.name && !ha::managed_guests(root).contains(&id) {
             GuestMove::new(id, host, &view.status.name, MoveMethod::Migrate).write(root)?;
             manager.log_line(&format!(
                 "guests: the gateway VM {id} is fetched from {host}, as it follows the Master"
@@ -268,11 +269,11 @@ fn stranded_guests(
     name: &str,
     open_moves: &[GuestMove],
 ) -> Result<Vec<StrandedGuest>> {
-    let rgmanager_guests = conf::rgmanager_guests(root);
+    let managed_by_ha = ha::managed_guests(root);
     let mut guests = Vec::new();
 
     for kind in GuestKind::ALL {
-        for id in config::guests_of_node(root, name, kind)?.difference(&rgmanager_guests) {
+        for id in config::guests_of_node(root, name, kind)?.difference(&managed_by_ha) {
             let config = GuestConfig::read(root, &kind.config_file(name, *id))?;
             let open_move = open_moves
                 .iter()

@@ -8,7 +8,7 @@ use cias_host::mounts;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
-use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::volume::NAS_MOUNT_DIR;
 use cias_platform::guests::{GuestKind, config, vma};
 
@@ -29,6 +29,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// Where vzdump puts a container's configuration in its archive.
 const CONTAINER_CONFIG: &str = "./etc/vzdump/vps.conf";
+
+/// The same for an LXC container.
+const LXC_CONFIG: &str = "./etc/vzdump/pct.conf";
 
 /// Who wants a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,6 +214,8 @@ impl ArchiveChooser<'_> {
     ) -> Result<BackupArchive> {
         let root = &self.system.root;
         let GuestConfig { kind, id, .. } = self.guest;
+        require_restorable(self.guest)?;
+
         let mut rejected = Vec::new();
         let mut accept = |path: &str| match check(path) {
             Ok(mut archive) => {
@@ -266,11 +271,15 @@ impl ArchiveChooser<'_> {
     /// `tar` reads the whole archive, which also verifies it.
     fn read_and_match(&self, path: &str) -> Result<BackupArchive> {
         let GuestConfig { kind, id, .. } = self.guest;
+        let extract = |member| {
+            Command::new("tar")
+                .args(["-x", "-O", "-f", path, member])
+                .timeout(self.read_timeout(path))
+        };
         let read = match kind {
             GuestKind::Vm => vma::print_config(path).timeout(HEADER_TIMEOUT),
-            GuestKind::Container => Command::new("tar")
-                .args(["-x", "-O", "-f", path, CONTAINER_CONFIG])
-                .timeout(self.read_timeout(path)),
+            GuestKind::Container => extract(CONTAINER_CONFIG),
+            GuestKind::Lxc => extract(LXC_CONFIG),
         };
         let text = self
             .system
@@ -293,6 +302,22 @@ impl ArchiveChooser<'_> {
             notes,
         })
     }
+}
+
+/// Refuses a guest whose restore could replace newer data by older.
+fn require_restorable(guest: &GuestConfig) -> Result<()> {
+    if !guest.unknown_keys.is_empty() {
+        return Err(ErrorClass::Refused.error(format!(
+            "its configuration has {}, which CIAS does not know: move or restore it by hand",
+            guest.unknown_keys.join(", ")
+        )));
+    }
+    if guest.kind == GuestKind::Lxc && guest.disk_sharing == DiskSharing::Mixed {
+        return Err(ErrorClass::Refused.error(
+            "it has both local and shared volumes, and `pct restore` would replace them all: restore it by hand",
+        ));
+    }
+    Ok(())
 }
 
 /// Decides whether an archive belongs to `guest`. Proxmox VE keeps the archives of a destroyed

@@ -16,6 +16,7 @@
 pub(crate) mod absence;
 pub(crate) mod acpi;
 pub mod archive;
+pub(crate) mod ha_resources;
 pub(crate) mod migration_target;
 pub(crate) mod move_steps;
 pub(crate) mod moves;

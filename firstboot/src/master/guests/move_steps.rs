@@ -10,7 +10,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::durability;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::{Volume, VolumeRole};
-use cias_platform::guests::{GuestKind, commands, config, local};
+use cias_platform::guests::{GuestKind, commands, config, host, local};
 
 use super::archive::{self, RestoreTrigger, with_retries};
 use super::moves::{self, GuestMove, MoveMethod};
@@ -257,15 +257,16 @@ fn hand_over(system: &System, guest_move: &GuestMove) -> Result<()> {
 pub(crate) fn is_running(system: &System, kind: GuestKind, id: u32) -> Result<bool> {
     Ok(match kind {
         GuestKind::Vm => processes::running(&system.root).contains_key(&id),
-        GuestKind::Container => local::running_guests(system, kind)?.contains(&id),
+        GuestKind::Container | GuestKind::Lxc => local::running_guests(system, kind)?.contains(&id),
     })
 }
 
 /// Starts a guest of this node, unless it is running.
 pub(crate) fn start(system: &System, own_name: &str, id: u32) -> Result<()> {
     let root = &system.root;
-    let kind = if root.exists(&GuestKind::Container.config_file(own_name, id)) {
-        GuestKind::Container
+    let container_kind = host::of(root).container_kind();
+    let kind = if root.exists(&container_kind.config_file(own_name, id)) {
+        container_kind
     } else {
         GuestKind::Vm
     };
@@ -278,7 +279,7 @@ pub(crate) fn start(system: &System, own_name: &str, id: u32) -> Result<()> {
     if matches!(guest.lock.as_str(), "backup" | "migrate") {
         system
             .runner
-            .run(&commands::unlock_vm(id).timeout(COMMAND_TIMEOUT))?;
+            .run(&commands::unlock(kind, id).timeout(COMMAND_TIMEOUT))?;
     }
 
     // Without this sync, a power cut of the site could give the guest back to its old node.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use cias_host::system::Sysroot;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
-use cias_platform::guests::{GuestKind, config};
+use cias_platform::guests::{config, host};
 
 use super::moves::MoveMethod;
 
@@ -30,9 +30,10 @@ pub(crate) struct ClusterCapacity {
 /// The memory of a node's containers in MiB. Heartbeats do not say which containers run, so those
 /// that start at boot are counted.
 pub(crate) fn container_memory(root: &Sysroot, node: &str) -> u64 {
-    let ids = config::guests_of_node(root, node, GuestKind::Container).unwrap_or_default();
+    let ids = config::containers_of_node(root, node).unwrap_or_default();
+    let kind = host::of(root).container_kind();
     let containers = ids.iter().filter_map(|id| {
-        GuestConfig::read(root, &GuestKind::Container.config_file(node, *id)).ok()
+        GuestConfig::read(root, &kind.config_file(node, *id)).ok()
     });
     containers
         .filter(|container| container.starts_at_boot)
@@ -49,6 +50,9 @@ impl ClusterCapacity {
         guest: &GuestConfig,
         newest_archive: impl FnOnce() -> Option<String>,
     ) -> Result<(String, MoveMethod), &'static str> {
+        if !guest.unknown_keys.is_empty() {
+            return Err("its configuration has a key that CIAS does not know");
+        }
         if guest.is_bound_to_node {
             return Err("it uses a card or a disk of that machine");
         }

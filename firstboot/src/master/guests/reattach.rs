@@ -185,6 +185,24 @@ pub(crate) fn merge_container(current: &str, restored: &str) -> String {
     lines.join("\n") + "\n"
 }
 
+/// An LXC container's `current` configuration with the volumes of the `restored` one. Its snapshots
+/// were on the lost volumes, and are left out.
+pub(crate) fn merge_lxc(current: &str, restored: &str) -> String {
+    let has_key = |line: &str, names: &[&str]| {
+        parse_setting_line(line)
+            .is_some_and(|(key, _)| names.contains(&key.trim_end_matches(char::is_numeric)))
+    };
+    // The owners of the restored files depend on `unprivileged`.
+    let is_from_archive = |line: &&str| has_key(line, &["rootfs", "mp", "unprivileged"]);
+    let is_obsolete = |line: &&str| line.is_empty() || has_key(line, &["unused", "parent", "lock"]);
+
+    let mut lines: Vec<&str> = current_lines(current)
+        .filter(|line| !is_from_archive(line) && !is_obsolete(line))
+        .collect();
+    lines.extend(current_lines(restored).filter(is_from_archive));
+    lines.join("\n") + "\n"
+}
+
 /// The `text` of a VM's configuration with these CD drives empty. Its snapshots are unchanged.
 pub(crate) fn eject(text: &str, drives: &[&Volume]) -> String {
     let current_count = current_lines(text).count();
@@ -200,4 +218,20 @@ pub(crate) fn eject(text: &str, drives: &[&Volume]) -> String {
         }
     }
     lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_lxc_container_keeps_its_settings_and_loses_its_snapshots() {
+        let current = "hostname: web\nmemory: 2048\nlock: backup\nparent: before\nrootfs: local-lvm:vm-110-disk-7\n\
+                       unused0: local-lvm:vm-110-disk-1\n\n[before]\nrootfs: local-lvm:vm-110-disk-7\n";
+        let restored = "hostname: web\nmemory: 512\nrootfs: local-lvm:vm-110-disk-0\nunprivileged: 1\n";
+        assert_eq!(
+            merge_lxc(current, restored),
+            "hostname: web\nmemory: 2048\nrootfs: local-lvm:vm-110-disk-0\nunprivileged: 1\n"
+        );
+    }
 }

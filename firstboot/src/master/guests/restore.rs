@@ -77,6 +77,7 @@ impl GuestRestore<'_> {
         match guest.kind {
             GuestKind::Vm => self.unpack_vm(guest.id, archive),
             GuestKind::Container => self.unpack_container(guest, archive),
+            GuestKind::Lxc => self.unpack_lxc(guest, archive),
         }
     }
 
@@ -158,6 +159,15 @@ impl GuestRestore<'_> {
         Ok(())
     }
 
+    /// `pct restore` creates new volumes, so it overwrites nothing.
+    fn unpack_lxc(&self, guest: &GuestConfig, archive: &str) -> Result<()> {
+        let root_volume = guest.volumes.iter().find(|volume| volume.key == "rootfs");
+        let storage = root_volume.and_then(|volume| volume.storage.as_deref());
+        let command = commands::restore_lxc(archive, guest.id, storage.unwrap_or("local"));
+        self.system.runner.run(&command.timeout(DISK_COPY_TIMEOUT))?;
+        Ok(())
+    }
+
     /// Replaces the archive's settings by the current ones. `archived` is known only right after
     /// the disks were written.
     fn apply_settings(
@@ -168,8 +178,13 @@ impl GuestRestore<'_> {
     ) -> Result<Vec<String>> {
         let root = &self.system.root;
         let file = guest.kind.config_file(self.node_name, guest.id);
-        if guest.kind == GuestKind::Container {
-            let merged = reattach::merge_container(text, &root.read_text(&file)?);
+        if guest.kind.is_container() {
+            let restored = root.read_text(&file)?;
+            let merged = if guest.kind == GuestKind::Lxc {
+                reattach::merge_lxc(text, &restored)
+            } else {
+                reattach::merge_container(text, &restored)
+            };
             write_shared(&root.path(&file), files::encode_lossless(&merged))?;
             return Ok(Vec::new());
         }

@@ -10,7 +10,7 @@ use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::volume::LOCAL_STORAGE_PATH;
-use cias_platform::guests::{GuestKind, commands};
+use cias_platform::guests::{GuestKind, commands, local};
 use nix::sys::signal::Signal;
 
 use super::acpi::{self, wait_for_exit};
@@ -46,6 +46,7 @@ pub(crate) fn shut_down(system: &System, guest: &GuestConfig) -> Result<()> {
         // uses that disk.
         GuestKind::Vm => kill_vm(system, guest.id),
         GuestKind::Container => stop_container(system, guest.id),
+        GuestKind::Lxc => stop_lxc(system, guest.id),
     }
 }
 
@@ -99,6 +100,14 @@ fn stop_container(system: &System, id: u32) -> Result<()> {
         system
             .runner
             .run(&commands::stop_container(id).timeout(SHUTDOWN_TIMEOUT * 2))?;
+    }
+    Ok(())
+}
+
+fn stop_lxc(system: &System, id: u32) -> Result<()> {
+    if local::guests_with_processes(&system.root, GuestKind::Lxc).contains(&id) {
+        let stop = commands::stop_lxc(id).timeout(SHUTDOWN_TIMEOUT * 2);
+        system.runner.run(&stop)?;
     }
     Ok(())
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use cias_election::master::fencing_policy::FencingClass;
-use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_site::Site;
 
@@ -92,7 +91,7 @@ pub(crate) fn decide(
     guest: &TakeoverCandidate,
 ) -> TakeoverDecision {
     let config = guest.config;
-    let is_container = config.kind == GuestKind::Container;
+    let is_container = config.kind.is_container();
     let announced = lost
         .running_guests
         .as_ref()
@@ -147,6 +146,8 @@ mod tests {
     use cias_host::testing::Tree;
     use cias_platform::guests::config;
     use cias_site::testing::{example_site, example_with};
+
+    use cias_platform::guests::GuestKind;
 
     use super::*;
 

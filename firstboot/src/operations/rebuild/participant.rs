@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_host::{files, mounts};
+use cias_platform::guests::{GuestKind, local};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
@@ -114,6 +115,7 @@ fn running_guests(root: &Sysroot) -> BTreeSet<u32> {
         .filter_map(|line| line.split_whitespace().next()?.parse().ok());
     containers
         .filter(|id| *id != 0)
+        .chain(local::guests_with_processes(root, GuestKind::Lxc))
         .chain(processes::running(root).into_keys())
         .collect()
 }

@@ -281,7 +281,7 @@ fn objection_to_removal(
             "its guests may still run, as nothing is known to have stopped them",
         ),
         (
-            !config::guests_of_node(root, name, GuestKind::Container)?.is_empty(),
+            !config::containers_of_node(root, name)?.is_empty(),
             "it has containers, which may still run",
         ),
         (

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::runner::{Command, Runner};
 use cias_host::{outcome, parallel};
+use cias_platform::guests::ha;
 use cias_platform::guests::{GuestKind, commands, local};
 use serde::{Deserialize, Serialize};
 
@@ -217,6 +218,10 @@ pub(crate) fn stop_guests(local_node: &LocalNode) -> Result<()> {
             .unwrap_or_else(|_| local::guests_with_processes(local_node.root, kind));
         guests.extend(running.into_iter().map(|id| (kind, id)));
     }
+
+    // A shutdown would tell ha-manager to keep a guest off for good. It stops its own at power-off.
+    let managed = ha::ha_manager_guests(local_node.root);
+    guests.retain(|(_, id)| !managed.contains(id));
 
     outcome::join_errors(parallel::parallel_map(&guests, 64, |&(kind, id)| {
         let Err(error) = system.runner.run(&commands::shut_down_or_kill(kind, id)) else {

@@ -192,7 +192,7 @@ fn independent_guests(root: &Sysroot) -> usize {
 
     let mut vms = local::guests_with_processes(root, GuestKind::Vm);
     vms.retain(|id| !frozen.contains(id) || heartbeat.fencing_class(*id) == FencingClass::Local);
-    vms.len() + local::guests_with_processes(root, GuestKind::Container).len()
+    vms.len() + local::containers_with_processes(root).len()
 }
 
 fn mac_in_arp_table(root: &Sysroot, address: Ipv4Addr) -> Option<String> {

@@ -23,11 +23,15 @@ pub fn finished_archives(names: &[String], kind: GuestKind, id: u32) -> Vec<&str
     let (prefix, extensions) = match kind {
         GuestKind::Vm => (
             format!("vzdump-qemu-{id}-"),
-            &["vma", "vma.gz", "vma.lzo"][..],
+            &["vma", "vma.gz", "vma.lzo", "vma.zst"][..],
         ),
         GuestKind::Container => (
             format!("vzdump-openvz-{id}-"),
             &["tar", "tar.gz", "tar.lzo", "tgz"][..],
+        ),
+        GuestKind::Lxc => (
+            format!("vzdump-lxc-{id}-"),
+            &["tar", "tar.gz", "tar.lzo", "tar.zst", "tgz"][..],
         ),
     };
 
@@ -90,6 +94,20 @@ mod tests {
     fn newest_of(names: &str) -> Option<String> {
         let names: Vec<String> = names.split(' ').map(str::to_owned).collect();
         newest_gateway_archive(&names).map(str::to_owned)
+    }
+
+    #[test]
+    fn archives_of_proxmox_ve_9_are_found() {
+        let names = [
+            "vzdump-qemu-110-2026_01_01-02_00_00.vma.gz",
+            "vzdump-qemu-110-2026_01_02-02_00_00.vma.zst",
+            "vzdump-qemu-110-2026_01_03-02_00_00.vma.dat",
+            "vzdump-lxc-110-2026_01_04-02_00_00.tar.zst",
+            "vzdump-lxc-110-2026_01_04-02_00_00.tar.zst.notes",
+        ]
+        .map(str::to_owned);
+        assert_eq!(finished_archives(&names, GuestKind::Vm, 110), [&names[1], &names[0]]);
+        assert_eq!(finished_archives(&names, GuestKind::Lxc, 110), [&names[3]]);
     }
 
     #[test]

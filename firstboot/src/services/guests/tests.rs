@@ -239,7 +239,7 @@ fn without_moosefs_they_are_started_too_and_without_proxmox_ve_nobody_waits() {
     assert_eq!(alone.run_to_completion(), ["qm start 100", "qm start 101"]);
 
     let other = node(GUESTS);
-    let script = init::script_path(local::GUESTS_SERVICE);
+    let script = init::script_path("pve-manager");
     fs::remove_file(other.tree.root().path(&script)).unwrap();
     assert_eq!(other.run_to_completion(), [""; 0]);
     assert!(

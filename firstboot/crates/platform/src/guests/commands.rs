@@ -1,5 +1,5 @@
-//! The calls of `qm`, `pvectl`, `vzctl`, `vzdump`, `qmrestore` and `vzrestore` (docs/facts.md 8,
-//! 19).
+//! The calls of `qm`, `pct`, `pvectl`, `vzdump` and the programs that restore guests
+//! (docs/facts.md 8 and 19, docs/facts-pve-9.md 6.4).
 //!
 //! Each function only builds a command. It has the default time limit unless the function says
 //! otherwise, because only the caller knows how long it can wait.
@@ -35,6 +35,11 @@ pub fn stop_container(id: u32) -> Command {
     Command::new("vzctl").args(["stop", &id.to_string()])
 }
 
+/// The same for an LXC container, which is killed if it does not stop within a minute.
+pub fn stop_lxc(id: u32) -> Command {
+    Command::new("lxc-stop").args(["-n", &id.to_string()])
+}
+
 /// Migrates a stopped guest to the node `target`.
 pub fn migrate(kind: GuestKind, id: u32, target: &str) -> Command {
     on_guest(kind, "migrate", id).arg(target)
@@ -45,9 +50,9 @@ pub fn migrate_live(kind: GuestKind, id: u32, target: &str) -> Command {
     migrate(kind, id, target).args(["-online", "1"])
 }
 
-/// Removes the lock from a VM's configuration.
-pub fn unlock_vm(id: u32) -> Command {
-    on_guest(GuestKind::Vm, "unlock", id)
+/// Removes the lock from a guest's configuration. `OpenVZ` has no locks.
+pub fn unlock(kind: GuestKind, id: u32) -> Command {
+    on_guest(kind, "unlock", id)
 }
 
 /// Makes a VM start whenever its node boots.
@@ -93,6 +98,11 @@ pub fn restore_container(archive: &str, id: u32, storage: &str) -> Command {
     as_task(Command::new("vzrestore")).args([archive, &id.to_string(), "-storage", storage])
 }
 
+/// Creates the LXC container `id` from `archive`, with all its volumes on `storage`.
+pub fn restore_lxc(archive: &str, id: u32, storage: &str) -> Command {
+    on_guest(GuestKind::Lxc, "restore", id).args([archive, "-storage", storage])
+}
+
 fn on_guest(kind: GuestKind, action: &str, id: u32) -> Command {
     guest_tool(kind).args([action, &id.to_string()])
 }
@@ -101,6 +111,7 @@ fn guest_tool(kind: GuestKind) -> Command {
     as_task(match kind {
         GuestKind::Vm => Command::new("qm"),
         GuestKind::Container => Command::new("pvectl"),
+        GuestKind::Lxc => Command::new("pct"),
     })
 }
 
@@ -133,7 +144,7 @@ mod tests {
                 migrate_live(GuestKind::Vm, 101, "b"),
                 "qm migrate 101 b -online 1",
             ),
-            (unlock_vm(101), "qm unlock 101"),
+            (unlock(GuestKind::Vm, 101), "qm unlock 101"),
             (enable_start_at_boot(100), "qm set 100 -onboot 1"),
             (
                 back_up(100, "s"),

@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 
-use super::GuestKind;
+use super::{GuestKind, host};
 use super::settings::{GuestSettings, current_lines, parse_setting_line};
 use super::volume::{Storages, Volume, VolumeLocation, VolumeRole};
 use crate::pmxcfs::{self, NODES_DIR, STORAGE_CFG};
@@ -85,6 +85,11 @@ pub fn set_aside_guests(root: &Sysroot, node: &str, kind: GuestKind) -> BTreeSet
         .collect()
 }
 
+/// The containers that belong to `node`, of the kind that the platform has.
+pub fn containers_of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
+    guests_of_node(root, node, host::of(root).container_kind())
+}
+
 /// The storages of the cluster.
 pub fn read_storages(root: &Sysroot) -> Result<Storages> {
     root.read_text(STORAGE_CFG)
@@ -144,6 +149,8 @@ pub struct GuestConfig {
     pub passthrough_keys: Vec<String>,
     /// The guest uses a PCI card or a whole disk of its node, so it cannot start elsewhere.
     pub is_bound_to_node: bool,
+    /// The keys that we do not know. They bind the guest to its node, and it never counts as shared.
+    pub unknown_keys: Vec<String>,
     pub starts_at_boot: bool,
     pub is_template: bool,
     /// The operation that has locked the guest; empty if there is none.
@@ -160,26 +167,33 @@ impl Default for GuestConfig {
 impl GuestConfig {
     /// Reads a configuration in a node's directory, which may be one that is set aside.
     pub fn read(root: &Sysroot, file: &str) -> Result<Self> {
-        let kind = if file.contains("/openvz/") {
-            GuestKind::Container
-        } else {
-            GuestKind::Vm
-        };
+        let directory = file.rsplit('/').nth(1).unwrap_or_default();
+        let kind = GuestKind::from_dir_name(directory).unwrap_or(GuestKind::Vm);
         let name = file.rsplit('/').next().unwrap_or(file);
         let id = name.split('.').next().and_then(|id| id.parse().ok());
         let id = id.with_context(|| format!("{file}: found no guest's number in the name"))?;
 
-        Ok(Self::parse(
-            kind,
-            id,
-            &root.read_text(file)?,
-            &read_storages(root)?,
-        ))
+        let text = root.read_text(file)?;
+        let mut guest = Self::parse(kind, id, &text, &read_storages(root)?);
+
+        let host = host::of(root);
+        let settings = GuestSettings::parse(kind, &text);
+        if host.migrates_serial_sockets() {
+            guest.passthrough_keys.retain(|key| settings.get(key) != Some("socket"));
+        }
+        guest.unknown_keys = host.unknown_keys(&settings);
+        if !guest.unknown_keys.is_empty() {
+            guest.is_bound_to_node = true;
+            if guest.disk_sharing == DiskSharing::Shared {
+                guest.disk_sharing = DiskSharing::Mixed;
+            }
+        }
+        Ok(guest)
     }
 
     pub fn parse(kind: GuestKind, id: u32, text: &str, storages: &Storages) -> Self {
         match kind {
-            GuestKind::Vm => Self::parse_vm(id, text, storages),
+            GuestKind::Vm | GuestKind::Lxc => Self::parse_vm_format(kind, id, text, storages),
             GuestKind::Container => Self::parse_container(id, text, storages),
         }
     }
@@ -196,8 +210,8 @@ impl GuestConfig {
             .any(|disk| disk.location == VolumeLocation::Unfenceable)
     }
 
-    fn parse_vm(id: u32, text: &str, storages: &Storages) -> Self {
-        let settings = GuestSettings::parse(GuestKind::Vm, text);
+    fn parse_vm_format(kind: GuestKind, id: u32, text: &str, storages: &Storages) -> Self {
+        let settings = GuestSettings::parse(kind, text);
         let value = |key| settings.get(key).unwrap_or_default();
         let numbered_settings = |names: &'static [&str]| {
             settings
@@ -213,17 +227,22 @@ impl GuestConfig {
                 .iter()
                 .filter(|volume| volume.role == VolumeRole::Disk)
         };
-        let devices = numbered_settings(&["hostpci", "hostusb", "usb", "serial", "parallel"]);
+        let devices = numbered_settings(&["hostpci", "hostusb", "usb", "serial", "parallel", "virtiofs", "dev"]);
+        let is_device_of_node = |disk: &Volume| {
+            // A container's volume without a storage is a bind mount.
+            let is_bind_mount = kind == GuestKind::Lxc && disk.storage.is_none() && disk.is_local();
+            is_bind_mount || disk.name.starts_with("/dev/")
+        };
 
         Self {
             id,
-            kind: GuestKind::Vm,
-            name: value("name").to_owned(),
+            kind,
+            name: settings.name().unwrap_or_default().to_owned(),
             macs: numbered_settings(&["net"])
                 .flat_map(|(_, nic)| mac_addresses(nic))
                 .collect(),
             args: value("args").to_owned(),
-            memory_mib: value("memory").parse().unwrap_or(DEFAULT_MEMORY_MIB),
+            memory_mib: value("memory").trim_start_matches("current=").parse().unwrap_or(DEFAULT_MEMORY_MIB),
             snapshot_volumes: snapshot_lines
                 .filter_map(parse_setting_line)
                 .filter_map(to_volume)
@@ -237,8 +256,9 @@ impl GuestConfig {
                 .filter(|(_, value)| *value != "spice")
                 .map(|(key, _)| (*key).to_owned())
                 .collect(),
-            is_bound_to_node: numbered_settings(&["hostpci"]).next().is_some()
-                || disks().any(|disk| disk.name.starts_with("/dev/")),
+            is_bound_to_node: numbered_settings(&["hostpci", "virtiofs", "dev"]).next().is_some()
+                || disks().any(is_device_of_node),
+            unknown_keys: Vec::new(),
             starts_at_boot: settings.starts_at_boot(),
             is_template: settings.is_template(),
             lock: value("lock").to_owned(),
@@ -287,6 +307,6 @@ impl GuestConfig {
 fn mac_addresses(options: &str) -> impl Iterator<Item = String> {
     options
         .split([',', '='])
-        .filter(|word| word.matches(':').count() == 5)
+        .filter(|word| word.matches(':').count() == 5 && word.split(':').all(|part| part.len() == 2))
         .map(str::to_uppercase)
 }

@@ -18,7 +18,7 @@ pub struct GuestList {
 #[derive(Debug, Deserialize)]
 pub struct ListedGuest {
     pub node: String,
-    /// `qemu` or `openvz`.
+    /// `qemu`, `openvz` or `lxc`.
     #[serde(rename = "type")]
     pub type_name: String,
     /// Changes whenever the guest's configuration is written.
@@ -35,10 +35,6 @@ impl GuestList {
 
 impl ListedGuest {
     pub fn kind(&self) -> GuestKind {
-        if self.type_name == "openvz" {
-            GuestKind::Container
-        } else {
-            GuestKind::Vm
-        }
+        GuestKind::from_dir_name(&self.type_name).unwrap_or(GuestKind::Vm)
     }
 }

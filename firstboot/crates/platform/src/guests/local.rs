@@ -9,8 +9,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 
 use super::settings::GuestSettings;
-use super::{GuestKind, commands};
-use crate::cluster::conf;
+use super::{GuestKind, commands, ha, host};
 use crate::pmxcfs::{self, STORAGE_CFG};
 use crate::storage::{self, MOOSEFS_MOUNT_POINT};
 
@@ -32,8 +31,8 @@ pub const VM_PID_DIR: &str = "/var/run/qemu-server";
 /// The kernel's table of running containers, which `pvectl` reads too.
 const RUNNING_CONTAINERS: &str = "/proc/vz/vestat";
 
-/// The script that starts all guests at boot, and shuts them down.
-pub const GUESTS_SERVICE: &str = "pve-manager";
+/// Has a control group for each LXC container that runs.
+const LXC_CONTROL_GROUPS: &str = "/sys/fs/cgroup/lxc";
 
 /// vzdump holds a lock on this file while it runs.
 pub const VZDUMP_LOCK_FILE: &str = "/var/run/vzdump.lock";
@@ -43,7 +42,7 @@ pub const VZDUMP_LOCK_FILE: &str = "/var/run/vzdump.lock";
 pub struct LocalGuest {
     pub id: u32,
     pub kind: GuestKind,
-    /// Whether Proxmox VE starts the guest at boot. One that rgmanager manages does not count.
+    /// Whether Proxmox VE starts the guest at boot. One that HA manages does not count.
     pub starts_at_boot: bool,
     /// Guests with a lower number start first.
     pub(crate) startup_order: u32,
@@ -58,7 +57,7 @@ pub struct LocalGuest {
 /// This node's guests, in the order in which Proxmox VE starts them.
 pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
     let moosefs_storages = moosefs_storages(root);
-    let managed_by_rgmanager = conf::rgmanager_guests(root);
+    let managed_by_ha = ha::managed_guests(root);
 
     let mut guests = Vec::new();
     for kind in GuestKind::ALL {
@@ -71,12 +70,12 @@ pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
             let startup = settings.startup();
             let default_delay = match kind {
                 GuestKind::Vm => DEFAULT_STARTUP_DELAY,
-                GuestKind::Container => Duration::ZERO,
+                GuestKind::Container | GuestKind::Lxc => Duration::ZERO,
             };
             guests.push(LocalGuest {
                 id,
                 kind,
-                starts_at_boot: settings.starts_at_boot() && !managed_by_rgmanager.contains(&id),
+                starts_at_boot: settings.starts_at_boot() && !managed_by_ha.contains(&id),
                 startup_order: startup.order.unwrap_or(u32::MAX),
                 startup_delay: startup.delay.unwrap_or(default_delay),
                 is_on_moosefs: needs_moosefs(&settings, &moosefs_storages),
@@ -140,6 +139,10 @@ pub fn are_guests_being_started(root: &Sysroot) -> bool {
 /// `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs they succeed and list
 /// nothing, and they leave out a guest whose configuration is on another node.
 pub fn running_guests(system: &System, kind: GuestKind) -> Result<BTreeSet<u32>> {
+    if kind.is_container() && kind != host::of(&system.root).container_kind() {
+        return Ok(BTreeSet::new());
+    }
+
     let output = system
         .runner
         .run(&commands::list(kind).timeout(LIST_TIMEOUT))?;
@@ -180,20 +183,29 @@ pub fn guests_with_processes(root: &Sysroot, kind: GuestKind) -> BTreeSet<u32> {
             // Number 0 is the host.
             ids.filter(|id| *id != 0).collect()
         }
+        GuestKind::Lxc => {
+            let groups = root.list_dir(LXC_CONTROL_GROUPS);
+            groups.iter().filter_map(|id| id.parse().ok()).collect()
+        }
     }
 }
 
-fn parse_running(list: &str, kind: GuestKind) -> BTreeSet<u32> {
-    // The status is counted from the end of the line, because the name before it may be missing.
-    let columns_after_status = match kind {
-        GuestKind::Vm => 3,
-        GuestKind::Container => 2,
-    };
+/// The containers that have processes on this node, of the kind that the platform has.
+pub fn containers_with_processes(root: &Sysroot) -> BTreeSet<u32> {
+    guests_with_processes(root, host::of(root).container_kind())
+}
 
+fn parse_running(list: &str, kind: GuestKind) -> BTreeSet<u32> {
     let mut running = BTreeSet::new();
     for line in list.lines() {
         let columns: Vec<&str> = line.split_whitespace().collect();
-        if columns.iter().rev().nth(columns_after_status) == Some(&"running")
+        // Where the name comes first, the status is counted from the end, since a name may be missing.
+        let status = match kind {
+            GuestKind::Vm => columns.iter().rev().nth(3),
+            GuestKind::Container => columns.iter().rev().nth(2),
+            GuestKind::Lxc => columns.get(1),
+        };
+        if status == Some(&"running")
             && let Ok(id) = columns[0].parse()
         {
             running.insert(id);
@@ -366,7 +378,7 @@ mod tests {
             ("/etc/pve/\n", &Fake::default()),
         ] {
             let tree = Tree::from_text(files);
-            for kind in GuestKind::ALL {
+            for kind in [GuestKind::Vm, GuestKind::Container] {
                 let error = running_guests(&fake.on(tree.root()), kind).unwrap_err();
                 assert_eq!(
                     ErrorClass::of(&error),

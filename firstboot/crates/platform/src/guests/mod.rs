@@ -2,6 +2,8 @@
 
 pub mod commands;
 pub mod config;
+pub mod ha;
+pub mod host;
 pub mod list;
 pub mod local;
 pub mod settings;
@@ -24,16 +26,29 @@ pub enum GuestKind {
     Vm,
     /// An `OpenVZ` container.
     Container,
+    /// An LXC container, whose configuration has the format of a VM's.
+    Lxc,
 }
 
 impl GuestKind {
-    pub const ALL: [Self; 2] = [Self::Vm, Self::Container];
+    /// A platform has only one kind of container, and no guests of the other.
+    pub const ALL: [Self; 3] = [Self::Vm, Self::Container, Self::Lxc];
+
+    pub fn is_container(self) -> bool {
+        self != Self::Vm
+    }
+
+    /// The kind of the guests in a directory of that name.
+    pub fn from_dir_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.dir_name() == name)
+    }
 
     /// The name of the directory in which each node keeps the configurations of such guests.
     pub const fn dir_name(self) -> &'static str {
         match self {
             Self::Vm => "qemu-server",
             Self::Container => "openvz",
+            Self::Lxc => "lxc",
         }
     }
 

@@ -37,7 +37,7 @@ impl GuestSettings {
         let mut entries: Vec<(String, String)> = Vec::new();
         for line in current_lines(text) {
             let entry = match kind {
-                GuestKind::Vm => vm_entry(line),
+                GuestKind::Vm | GuestKind::Lxc => vm_entry(line),
                 GuestKind::Container => container_entry(line),
             };
             if let Some((key, value)) = entry {
@@ -54,7 +54,7 @@ impl GuestSettings {
             .map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
-    /// The value of `key`. A container's keys are in upper case.
+    /// The value of `key`. The keys of an `OpenVZ` container are in upper case.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.entries()
             .find(|(found, _)| *found == key)
@@ -66,13 +66,14 @@ impl GuestSettings {
         self.get(match self.kind {
             GuestKind::Vm => "name",
             GuestKind::Container => "HOSTNAME",
+            GuestKind::Lxc => "hostname",
         })
     }
 
     /// Whether the option "start at boot" is set. A template does not start even then.
     pub fn has_onboot(&self) -> bool {
         self.is_enabled(match self.kind {
-            GuestKind::Vm => "onboot",
+            GuestKind::Vm | GuestKind::Lxc => "onboot",
             GuestKind::Container => "ONBOOT",
         })
     }
@@ -85,14 +86,14 @@ impl GuestSettings {
         self.is_enabled("template")
     }
 
-    /// The operation that has locked a VM, such as `backup`. Containers have no such lock.
+    /// The operation that has locked a guest, such as `backup`. `OpenVZ` has no such lock.
     pub fn lock(&self) -> Option<&str> {
         self.get("lock")
     }
 
     pub fn startup(&self) -> StartupOrder {
         match self.kind {
-            GuestKind::Vm => self
+            GuestKind::Vm | GuestKind::Lxc => self
                 .get("startup")
                 .and_then(parse_startup)
                 .unwrap_or_default(),

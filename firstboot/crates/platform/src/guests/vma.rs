@@ -22,6 +22,7 @@ fn read_archive(action: &str, archive: &str, shell_options: &str) -> Command {
     let decompressor = match extension.and_then(|extension| extension.to_str()) {
         Some("gz") => "gzip",
         Some("lzo") => "lzop",
+        Some("zst") => "zstd",
         _ => return Command::new("vma").args([action, archive]),
     };
 

@@ -12,7 +12,10 @@ pub const NAS_MOUNT_DIR: &str = "/mnt/pve/";
 pub const LOCAL_STORAGE_PATH: &str = "/var/lib/vz";
 
 /// Types of storage that all nodes reach, although they do not say `shared`.
-const SHARED_STORAGE_TYPES: [&str; 7] = [
+const SHARED_STORAGE_TYPES: [&str; 10] = [
+    "cephfs",
+    "cifs",
+    "pbs",
     "nfs",
     "glusterfs",
     "iscsi",
@@ -86,11 +89,12 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// The volume in a line of a VM's configuration. Other settings and empty drives have none.
+    /// The volume in a line of a VM's or an LXC container's configuration.
+    /// Other settings and empty drives have none.
     pub(crate) fn from_setting(key: &str, value: &str, storages: &Storages) -> Option<Self> {
         let role = match key.trim_end_matches(char::is_numeric) {
             "ide" | "sata" | "scsi" | "virtio" if value.contains("media=cdrom") => VolumeRole::Cd,
-            "ide" | "sata" | "scsi" | "virtio" | "vmstate" => VolumeRole::Disk,
+            "ide" | "sata" | "scsi" | "virtio" | "vmstate" | "efidisk" | "tpmstate" | "rootfs" | "mp" => VolumeRole::Disk,
             "unused" => VolumeRole::Unused,
             _ => return None,
         };
@@ -160,6 +164,17 @@ impl Volume {
             path: path.starts_with('/').then(|| path.to_owned()),
             location,
         }
+    }
+
+    /// The size in the option `size`, such as `32G`.
+    pub fn stated_bytes(&self) -> Option<u64> {
+        let size = self.options.iter().find_map(|option| option.strip_prefix("size="))?;
+        for (unit, shift) in [('K', 10), ('M', 20), ('G', 30), ('T', 40)] {
+            if let Some(number) = size.strip_suffix(unit) {
+                return number.parse::<u64>().ok()?.checked_mul(1 << shift);
+            }
+        }
+        size.parse().ok()
     }
 
     /// Whether only the guest's own node reaches the volume.

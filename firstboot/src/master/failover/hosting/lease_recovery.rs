@@ -106,7 +106,7 @@ impl LeaseRecovery {
         let present = PresentGuests {
             vms: local::guests_with_processes(root, GuestKind::Vm),
             frozen: view.fencing.frozen.clone(),
-            containers: local::guests_with_processes(root, GuestKind::Container),
+            containers: local::containers_with_processes(root),
         };
         let may_wait = self
             .waiting_since

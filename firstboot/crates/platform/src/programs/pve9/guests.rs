@@ -3,4 +3,31 @@
 use cias_host::runner::table::ProgramSpec;
 
 /// Sorted by name.
-pub(super) const ROWS: &[ProgramSpec] = &[];
+pub(super) const ROWS: &[ProgramSpec] = &[
+    ProgramSpec {
+        program: "ha-manager",
+        package: "pve-ha-manager",
+        version: "5.2",
+        options: &["add", "remove", "migrate", "-comment", "-max_restart"],
+        values: &[],
+        source: "pve-ha-manager src/PVE/CLI/ha_manager.pm, read",
+    },
+    ProgramSpec {
+        program: "lxc-stop",
+        package: "lxc-pve",
+        version: "6.0",
+        options: &["-n"],
+        values: &[],
+        source: "LXC's manual, inferred",
+    },
+    ProgramSpec {
+        program: "pct",
+        package: "pve-container",
+        version: "6.1",
+        options: &[
+            "list", "start", "unlock", "shutdown", "migrate", "restore", "-timeout", "-forceStop", "-storage",
+        ],
+        values: &[],
+        source: "pve-container src/PVE/CLI/pct.pm, inferred",
+    },
+];

@@ -1,0 +1,153 @@
+//! The guests that Proxmox VE's own high availability manages: rgmanager on 3.2, ha-manager on 9
+//! (docs/facts-pve-9.md 7).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cias_host::runner::Command;
+use cias_host::system::Sysroot;
+use serde::Deserialize;
+
+use super::GuestKind;
+use crate::cluster::conf;
+use crate::storage::parse_storage_cfg;
+
+const RESOURCES_FILE: &str = "/etc/pve/ha/resources.cfg";
+
+const RULES_FILE: &str = "/etc/pve/ha/rules.cfg";
+
+const MANAGER_STATUS_FILE: &str = "/etc/pve/ha/manager_status";
+
+/// Marks the resources that CIAS has added.
+const OWN_COMMENT: &str = "added by CIAS";
+
+/// How often ha-manager tries to start a guest, about every ten seconds. After a power cut its
+/// disks are missing until `MooseFS` is mounted, and the default of one try would leave the guest in
+/// the state `error`.
+const START_ATTEMPTS: &str = "60";
+
+/// One resource of ha-manager.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HaResource {
+    /// CIAS has added it, and the administrator has changed at most its state.
+    pub is_ours: bool,
+    /// ha-manager leaves the guest alone.
+    pub is_ignored: bool,
+}
+
+/// ha-manager's resources, by guest id.
+pub fn resources(root: &Sysroot) -> BTreeMap<u32, HaResource> {
+    let text = root.read_trimmed(RESOURCES_FILE).unwrap_or_default();
+    let rules = root.read_trimmed(RULES_FILE).unwrap_or_default();
+
+    // The file has the format of storage.cfg.
+    let mut resources = BTreeMap::new();
+    for (name, section) in parse_storage_cfg(&text) {
+        let Ok(id) = name.parse() else {
+            continue;
+        };
+        let mut properties = section.properties;
+        let state = properties.remove("state");
+        let is_ignored = state.as_deref() == Some("ignored");
+
+        let service_id = format!("{}:{id}", section.kind);
+        let is_in_rule = rules
+            .split([' ', ',', '\t', '\n'])
+            .any(|word| word == service_id);
+        let is_unchanged = properties.len() == 2
+            && properties.get("comment").map(String::as_str) == Some(OWN_COMMENT)
+            && properties.get("max_restart").map(String::as_str) == Some(START_ATTEMPTS);
+
+        let is_ours = is_unchanged && !is_in_rule && !is_ignored;
+        resources.insert(id, HaResource { is_ours, is_ignored });
+    }
+    resources
+}
+
+/// The guests that ha-manager starts, stops and moves. For these, `qm` and `pct` only pass a request
+/// on, and return early.
+pub fn ha_manager_guests(root: &Sysroot) -> BTreeSet<u32> {
+    resources(root)
+        .into_iter()
+        .filter(|(_, resource)| !resource.is_ignored)
+        .map(|(id, _)| id)
+        .collect()
+}
+
+/// The guests of either manager, which CIAS neither starts nor takes over.
+pub fn managed_guests(root: &Sysroot) -> BTreeSet<u32> {
+    &conf::rgmanager_guests(root) | &ha_manager_guests(root)
+}
+
+/// Whether ha-manager is moving a guest to another node.
+pub fn is_being_moved(root: &Sysroot, kind: GuestKind, id: u32) -> bool {
+    #[derive(Deserialize)]
+    struct ManagerStatus {
+        service_status: BTreeMap<String, ServiceStatus>,
+    }
+    #[derive(Deserialize)]
+    struct ServiceStatus {
+        state: String,
+    }
+
+    let Some(status) = root.read_json::<ManagerStatus>(MANAGER_STATUS_FILE) else {
+        return false;
+    };
+    let service = status.service_status.get(&service_id(kind, id));
+    service.is_some_and(|service| matches!(service.state.as_str(), "migrate" | "relocate"))
+}
+
+/// Makes a guest a resource. ha-manager starts it if it does not run.
+pub fn add_resource(kind: GuestKind, id: u32) -> Command {
+    Command::new("ha-manager")
+        .args(["add", &service_id(kind, id)])
+        .args(["-comment", OWN_COMMENT, "-max_restart", START_ATTEMPTS])
+}
+
+/// Takes a guest out of HA, and leaves it running.
+pub fn remove_resource(kind: GuestKind, id: u32) -> Command {
+    Command::new("ha-manager").args(["remove", &service_id(kind, id)])
+}
+
+/// Asks for a migration to the node `target`: live for a VM, with a restart for a container.
+pub fn migrate(kind: GuestKind, id: u32, target: &str) -> Command {
+    Command::new("ha-manager").args(["migrate", &service_id(kind, id), target])
+}
+
+fn service_id(kind: GuestKind, id: u32) -> String {
+    let prefix = if kind == GuestKind::Vm { "vm" } else { "ct" };
+    format!("{prefix}:{id}")
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn a_resource_is_ours_until_the_administrator_changes_it() {
+        let ours = "\\n\\tcomment added by CIAS\\n\\tmax_restart 60\\n";
+        let tree = Tree::from_text(&format!(
+            "{RESOURCES_FILE} = vm: 101{ours}\\nct: 102{ours}\\tstate stopped\\n\\nvm: 103{ours}\\tmax_relocate 3\\n\\n\
+             vm: 104{ours}\\nvm: 105{ours}\\tstate ignored\\n\\nvm: 106\\n\n\
+             {RULES_FILE} = node-affinity: near\\n\\tresources vm:1010,vm:104\\n\n"
+        ));
+
+        let found = resources(&tree.root());
+        let own_ids = found.iter().filter(|(_, resource)| resource.is_ours);
+        assert_eq!(own_ids.map(|(id, _)| *id).collect::<Vec<_>>(), [101, 102]);
+        assert_eq!(
+            managed_guests(&tree.root()),
+            BTreeSet::from([101, 102, 103, 104, 106])
+        );
+    }
+
+    #[test]
+    fn the_managers_status_shows_a_migration() {
+        let tree = Tree::from_text(&format!(
+            r#"{MANAGER_STATUS_FILE} = {{"service_status":{{"vm:101":{{"state":"migrate","node":"a"}},"ct:102":{{"state":"started"}}}}}}"#
+        ));
+        assert!(is_being_moved(&tree.root(), GuestKind::Vm, 101));
+        assert!(!is_being_moved(&tree.root(), GuestKind::Lxc, 102));
+    }
+}

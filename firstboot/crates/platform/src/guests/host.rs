@@ -1,0 +1,191 @@
+//! What differs between the platforms in running guests.
+
+use cias_host::system::Sysroot;
+
+use super::GuestKind;
+use super::settings::GuestSettings;
+use crate::Platform;
+
+/// A platform as a host of guests.
+pub trait GuestHost: Sync {
+    /// The kind of its containers.
+    fn container_kind(&self) -> GuestKind;
+
+    /// The service that starts all guests at boot, and shuts them down.
+    fn guests_service(&self) -> &'static str;
+
+    /// Whether an offline migration copies volumes on a local storage of this type.
+    fn copies_storage_type(&self, storage_type: &str) -> bool;
+
+    /// Whether a VM with a serial port on a socket can migrate.
+    fn migrates_serial_sockets(&self) -> bool;
+
+    /// The keys of a guest that may tie it to its node, because we do not know them.
+    fn unknown_keys(&self, settings: &GuestSettings) -> Vec<String>;
+}
+
+struct Pve3Guests;
+
+impl GuestHost for Pve3Guests {
+    fn container_kind(&self) -> GuestKind {
+        GuestKind::Container
+    }
+
+    fn guests_service(&self) -> &'static str {
+        "pve-manager"
+    }
+
+    fn copies_storage_type(&self, storage_type: &str) -> bool {
+        storage_type == "dir"
+    }
+
+    fn migrates_serial_sockets(&self) -> bool {
+        false
+    }
+
+    /// This release gets no new keys.
+    fn unknown_keys(&self, _settings: &GuestSettings) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// The keys of VMs in qemu-server 9.2 and of containers in pve-container 6.1, without their numbers.
+/// `lxc.*` is left out on purpose: such a line may name anything of the node.
+const PVE9_KEYS: &str = "acpi affinity agent allow-ksm amd-sev arch args audio autostart balloon bios boot \
+    bootdisk cicustom cipassword citype ciupgrade ciuser cmode console cores cpu cpulimit cpuunits debug \
+    description dev efidisk entrypoint env features freeze hookscript hostname hostpci hotplug hugepages ide \
+    intel-tdx ipconfig ivshmem keephugepages keyboard kvm localtime lock machine memory meta migrate_downtime \
+    migrate_speed mp name nameserver net numa onboot ostype parallel parent protection reboot rng rootfs \
+    runningcpu runningmachine sata scsi scsihw searchdomain serial shares smbios smp snaptime sockets \
+    spice_enhancements sshkeys startdate startup swap tablet tags tdf template timezone tpmstate tty \
+    unprivileged unused usb vcpus vga virtio virtiofs vmgenid vmstate vmstatestorage watchdog";
+
+struct Pve9Guests;
+
+impl GuestHost for Pve9Guests {
+    fn container_kind(&self) -> GuestKind {
+        GuestKind::Lxc
+    }
+
+    fn guests_service(&self) -> &'static str {
+        "pve-guests"
+    }
+
+    fn copies_storage_type(&self, storage_type: &str) -> bool {
+        ["dir", "btrfs", "lvm", "lvmthin", "zfspool"].contains(&storage_type)
+    }
+
+    fn migrates_serial_sockets(&self) -> bool {
+        true
+    }
+
+    fn unknown_keys(&self, settings: &GuestSettings) -> Vec<String> {
+        let is_known = |key: &str| {
+            let name = key.trim_end_matches(char::is_numeric);
+            PVE9_KEYS.split(' ').any(|known| known == name)
+        };
+        settings
+            .entries()
+            .filter(|(key, _)| !is_known(key))
+            .map(|(key, _)| key.to_owned())
+            .collect()
+    }
+}
+
+/// The host of guests that the node at `root` is.
+pub fn of(root: &Sysroot) -> &'static dyn GuestHost {
+    match Platform::of(root) {
+        Platform::Pve3 => &Pve3Guests,
+        Platform::Pve9 => &Pve9Guests,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use cias_host::testing::Tree;
+
+    use super::*;
+    use crate::guests::config::{DiskSharing, GuestConfig};
+    use crate::guests::local::running_guests;
+    use crate::programs::Pve9Fake;
+    use crate::testing::mark_as_pve9;
+
+    const STORAGES: &str = "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\tshared 1\\n\\n\
+        lvmthin: local-lvm\\n\\tvgname pve\\n\\ncifs: smb\\n\\tpath /mnt/pve/smb\n";
+
+    fn read(kind: GuestKind, text: &str) -> GuestConfig {
+        let file = kind.config_file("a", 101);
+        let tree = Tree::from_text(&format!("{STORAGES}{file} = {text}\n"));
+        mark_as_pve9(&tree.root());
+        GuestConfig::read(&tree.root(), &file).unwrap()
+    }
+
+    #[test]
+    fn every_disk_of_a_vm_decides_whether_it_is_shared() {
+        let shared = "scsi0: a_mfs:101/vm-101-disk-0.raw\\nmeta: ctime=1\\nsmbios1: uuid=1";
+        for (line, wanted) in [
+            ("scsi1: smb:101/vm-101-disk-0.qcow2", DiskSharing::Shared),
+            ("efidisk0: local-lvm:vm-101-disk-0", DiskSharing::Mixed),
+            ("tpmstate0: local:101/vm-101-disk-1.raw", DiskSharing::Mixed),
+            ("holodisk0: a_mfs:101/new", DiskSharing::Mixed),
+        ] {
+            let guest = read(GuestKind::Vm, &format!("{shared}\\n{line}"));
+            assert_eq!(guest.disk_sharing, wanted, "{line}");
+        }
+    }
+
+    #[test]
+    fn devices_and_unknown_keys_bind_a_guest_to_its_node() {
+        for (kind, line, wanted) in [
+            (GuestKind::Vm, "serial0: socket\\nusb0: spice", false),
+            (GuestKind::Vm, "virtiofs0: photos", true),
+            (GuestKind::Vm, "holodisk0: x", true),
+            (GuestKind::Lxc, "features: nesting=1", false),
+            (GuestKind::Lxc, "dev0: /dev/dri/card0", true),
+            (GuestKind::Lxc, "mp0: /srv/photos,mp=/photos", true),
+            (GuestKind::Lxc, "lxc.mount.entry: /a a none bind", true),
+        ] {
+            let guest = read(kind, line);
+            assert_eq!(guest.is_bound_to_node, wanted, "{line}");
+            assert!(wanted || guest.passthrough_keys.is_empty(), "{line}");
+        }
+    }
+
+    #[test]
+    fn memory_has_two_spellings() {
+        for line in ["memory: 4096", "memory: current=4096"] {
+            assert_eq!(read(GuestKind::Vm, line).memory_mib, 4096, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_container_has_the_format_of_a_vm() {
+        let container = read(
+            GuestKind::Lxc,
+            "hostname: web\\nmemory: 256\\nonboot: 1\\nnet0: name=eth0,bridge=vmbr0,hwaddr=bc:24:11:00:00:01,ip6=fd00:1:2:3::5\\n\
+             rootfs: a_mfs:101/vm-101-disk-0.raw,size=8G\\nmp0: local-lvm:vm-101-disk-0,mp=/srv",
+        );
+        assert_eq!(container.kind, GuestKind::Lxc);
+        assert_eq!((container.name.as_str(), container.memory_mib), ("web", 256));
+        assert_eq!(container.macs, BTreeSet::from(["BC:24:11:00:00:01".to_owned()]));
+        assert_eq!(container.disk_sharing, DiskSharing::Mixed);
+        assert!(container.starts_at_boot);
+    }
+
+    #[test]
+    fn running_containers_come_from_pct_and_the_kernel_and_openvz_is_not_asked() {
+        let tree = Tree::from_text("/etc/pve/local -> nodes/a\n/sys/fs/cgroup/lxc/112/cgroup.procs = 7\n");
+        mark_as_pve9(&tree.root());
+        let fake = Pve9Fake::default().prints(
+            "pct list",
+            "VMID  Status  Lock  Name\n110  running  backup  web\n111  stopped  running\n",
+        );
+
+        let system = fake.on(tree.root());
+        let running = GuestKind::ALL.map(|kind| running_guests(&system, kind).unwrap());
+        assert_eq!(running, [[].into(), [].into(), BTreeSet::from([110, 112])]);
+        assert_eq!(fake.lines(), ["qm list", "pct list"]);
+    }
+}
