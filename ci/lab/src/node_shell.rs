@@ -14,6 +14,12 @@ pub(crate) fn moosefs_pid(daemon: &str) -> String {
 /// A command that creates and starts a guest with its disk on `local` or `a_mfs`, and passes
 /// `options` to `kvm`.
 pub(crate) fn create_guest_command(id: u32, storage: &str, options: &str) -> String {
+    let define = define_guest_command(id, storage, options);
+    format!("{define} && qm start {id}")
+}
+
+/// The same without the start.
+pub(crate) fn define_guest_command(id: u32, storage: &str, options: &str) -> String {
     let storage_root = if storage == "local" {
         "/var/lib/vz"
     } else {
@@ -23,7 +29,7 @@ pub(crate) fn create_guest_command(id: u32, storage: &str, options: &str) -> Str
 
     format!(
         "mkdir -p {directory} && : >{directory}/disk.raw && printf '%s\\n' 'memory: 32' 'onboot: 1' 'args: {options}' \
-         'virtio0: {storage}:{id}/disk.raw' >/etc/pve/local/qemu-server/{id}.conf && qm start {id}"
+         'virtio0: {storage}:{id}/disk.raw' >/etc/pve/local/qemu-server/{id}.conf"
     )
 }
 

@@ -4,8 +4,8 @@
 use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_platform::guests::ha;
 use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::ha;
 use cias_platform::guests::{commands, config};
 
 use super::local_node::{Confirmation, LocalNode, confirm, refused};

@@ -5,6 +5,8 @@
 pub enum JobKind {
     /// The scenario of the job's name.
     Scenario,
+    /// A scenario of both platforms, on Proxmox VE 9.
+    ScenarioOnPve9(&'static str),
     /// A command, from the repository's directory.
     Command(&'static [&'static str]),
 }
@@ -31,6 +33,13 @@ const fn scenario(name: &'static str, seconds: u32) -> CiJob {
         seconds,
         runs_alone: false,
         after: None,
+    }
+}
+
+const fn on_pve9(name: &'static str, scenario_name: &'static str, seconds: u32) -> CiJob {
+    CiJob {
+        kind: JobKind::ScenarioOnPve9(scenario_name),
+        ..scenario(name, seconds)
     }
 }
 
@@ -99,11 +108,15 @@ pub const CI_JOBS: &[CiJob] = &[
         runs_alone: true,
         ..command("old target", 300, &["ci/old-target"])
     },
-    THREE_NODES_JOB,
-    after_three_nodes("master-killed", 360),
-    after_three_nodes("master-isolated", 360),
+    scenario("master-dies", 240),
+    on_pve9("cluster-forms on 9", "cluster-forms", 200),
+    scenario("pve9-install", 600),
+    scenario("master-cut-off", 200),
+    on_pve9("master-dies on 9", "master-dies", 200),
     scenario("remove-dead", 300),
+    on_pve9("remove-dead on 9", "remove-dead", 200),
     scenario("database-corrupt", 300),
+    THREE_NODES_JOB,
     scenario("nemesis", 360),
     scenario("status-page", 180),
     scenario("readme", 300),
@@ -206,6 +219,11 @@ mod tests {
                 "{}",
                 job.name
             );
+        }
+        for job in CI_JOBS {
+            if let JobKind::ScenarioOnPve9(name) = job.kind {
+                assert!(scenarios::on_pve9().any(|each| each.name == name), "{name}");
+            }
         }
     }
 }

@@ -157,21 +157,17 @@ fn prepare(lab: &Path) -> Result<f64> {
 
 fn job_command(lab: &Path, job: &CiJob, slower: f64, limit: Duration) -> Command {
     let seconds = limit.as_secs().to_string();
+    let scenario_command = |arguments: &[&str]| {
+        let mut command = Command::new(lab);
+        command.arg("test").args(arguments);
+        command.args(["--slower", &format!("{slower:.2}"), "--seconds", &seconds]);
+        // A scenario that misses a deadline runs once more.
+        command.env("CI", "1");
+        command
+    };
     let mut command = match job.kind {
-        JobKind::Scenario => {
-            let mut command = Command::new(lab);
-            command.args([
-                "test",
-                job.name,
-                "--slower",
-                &format!("{slower:.2}"),
-                "--seconds",
-                &seconds,
-            ]);
-            // A scenario that misses a deadline runs once more.
-            command.env("CI", "1");
-            command
-        }
+        JobKind::Scenario => scenario_command(&[job.name]),
+        JobKind::ScenarioOnPve9(name) => scenario_command(&[name, "--pve9"]),
         JobKind::Command(words) => {
             let mut command = Command::new("timeout");
             command.args(["--kill-after=10", &seconds]).args(words);

@@ -180,13 +180,17 @@ mod tests {
         assert_eq!(run(0.5, 62 * 60).0.len(), CI_JOBS.len());
         let most = [
             "old target",
-            "three-nodes",
-            "master-killed",
-            "master-isolated",
+            "master-dies",
+            "cluster-forms on 9",
+            "pve9-install",
+            "master-cut-off",
+            "master-dies on 9",
             "remove-dead",
+            "remove-dead on 9",
             "database-corrupt",
+            "three-nodes",
         ];
-        for (slower, minutes, first) in [(1.0, 55, 6), (1.4, 47, 6), (2.0, 35, 2), (3.0, 20, 1)] {
+        for (slower, minutes, first) in [(1.0, 55, 10), (1.4, 47, 10), (2.0, 35, 2), (3.0, 20, 1)] {
             let (some, end) = run(slower, minutes * 60);
             assert!(
                 some.len() < CI_JOBS.len() && most[..first].iter().all(|name| some.contains(name)),

@@ -27,6 +27,9 @@ echo 'user:root@pam:1:0:::admin@example.com::' >/tmp/pve/user.cfg
 printf 'dir: local\n\tpath /var/lib/vz\n\tcontent iso,vztmpl,backup,import\n' >/tmp/pve/storage.cfg
 create_pmxcfs_db /tmp/pve /var/lib/pve-cluster/config.db
 
+# The stand-in of ha-manager fences and restarts four times as fast as the real one.
+echo 4 >/etc/pve-standins-speed
+
 # The kernel is the lab's own: nothing may set it up, or take it down.
 for program in /usr/bin/udevadm /usr/sbin/modprobe /usr/sbin/hwclock /usr/bin/sync; do
     ln -sf /bin/true "$program"

@@ -196,7 +196,16 @@ impl<'n> Rack<'n> {
     }
 
     fn wait_until_done(&self) -> Result<()> {
-        self.wait_on_each("grep ' /mnt/mfs ' /proc/mounts && cias status --json | grep '\"state\": \"done\"' || { cias status; false; }")
+        let moosefs_switch = self
+            .site
+            .get("moosefs")
+            .and_then(|section| section.get("enable"));
+        if moosefs_switch.and_then(toml_edit::Item::as_bool) != Some(false) {
+            self.wait_on_each("grep ' /mnt/mfs ' /proc/mounts || { cias status; false; }")?;
+        }
+        self.wait_on_each(
+            "cias status --json | grep '\"state\": \"done\"' || { cias status; false; }",
+        )
     }
 
     /// Waits until a line succeeds on each server that is on.

@@ -8,16 +8,38 @@ pub(crate) struct PlatformShell {
     pub(crate) cluster_conf: &'static str,
     /// What that file has once for each node.
     node_entry: &'static str,
+    /// The service that runs corosync.
+    pub(crate) cluster_service: &'static str,
+    /// Prints a line with the host name for each start of pmxcfs.
+    pub(crate) list_pmxcfs_starts: &'static str,
+    /// Creates and starts container 110 on `MooseFS`, which also starts at boot.
+    pub(crate) start_shared_container: &'static str,
+    /// That container's configuration, in the directory of its node.
+    pub(crate) container_config: &'static str,
+    /// Defines `/mnt/pve/nas` as a storage for backups.
+    pub(crate) add_nas_directory: &'static str,
 }
 
 const PVE3_SHELL: PlatformShell = PlatformShell {
     cluster_conf: "/etc/pve/cluster.conf",
     node_entry: "<clusternode ",
+    cluster_service: "cman",
+    list_pmxcfs_starts: "cat /var/lib/pve-cluster/started-as",
+    start_shared_container: "printf '%s\\n' 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' 'ONBOOT=\"yes\"' \
+        >/etc/pve/local/openvz/110.conf && pvectl start 110",
+    container_config: "openvz/110.conf",
+    add_nas_directory: "pvesm add nas -type dir -path /mnt/pve/nas -content backup",
 };
 
 const PVE9_SHELL: PlatformShell = PlatformShell {
     cluster_conf: "/etc/pve/corosync.conf",
     node_entry: "ring0_addr:",
+    cluster_service: "corosync",
+    list_pmxcfs_starts: "journalctl -u pve-cluster -g Starting",
+    start_shared_container: "pvesm set a_mfs -content images,iso,vztmpl,backup,rootdir \
+        && pct create 110 none -rootfs a_mfs:0.001 -onboot 1 && pct start 110",
+    container_config: "lxc/110.conf",
+    add_nas_directory: "pvesm add dir nas -path /mnt/pve/nas -content backup",
 };
 
 impl PlatformShell {

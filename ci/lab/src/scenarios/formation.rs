@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cias_platform::Platform;
+use toml_edit::value;
 
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
@@ -27,6 +28,12 @@ pub(crate) const ALL: &[Scenario] = &[
         description: "a server of the other platform waits, says why, and creates no second cluster",
         image: ImageVariant::Services,
         run: mixed_platforms,
+    },
+    Scenario {
+        name: "without-moosefs",
+        description: "a site without MooseFS leaves its data disks untouched, and a new Master lets a server join",
+        image: ImageVariant::Services,
+        run: without_moosefs,
     },
 ];
 
@@ -160,4 +167,25 @@ fn mixed_platforms(lab: &Lab) -> Result<()> {
     rack.wait_on(1, &reason)?;
     rack.servers[1].run("! hostname | grep '^pve-rack-a-[01]-' && ! pgrep corosync")?;
     Ok(())
+}
+
+fn without_moosefs(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, "without-moosefs")?;
+    rack.site["moosefs"]["enable"] = value(false);
+    rack.site["disks"]["enable"] = value(false);
+    rack.grow_to(3)?;
+    rack.wait_until_healthy(3)?;
+    for server in &rack.servers {
+        server.run("! pgrep mfs && cmp -n 16M /dev/xvdb /dev/zero")?;
+    }
+
+    rack.servers[0].power_off()?;
+    let master = rack.wait_for_holder_of_vip()?;
+    rack.note(&format!("server {master} has the VIP"));
+    rack.add_server()?.power_on()?;
+    rack.wait_on(3, "grep -c '\"online\": 1' /etc/pve/.members | grep 3")?;
+
+    rack.servers[0].power_on()?;
+    rack.wait_until_healthy(4)
 }

@@ -53,8 +53,15 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "cluster-forms",
     "join-cut",
     "mixed-platforms",
+    "without-moosefs",
     "master-dies",
     "master-cut-off",
+    "remove-dead",
+    "remove-living",
+    "database-corrupt",
+    "databases-of-two",
+    "day-two",
+    "status-page",
 ];
 
 /// The scenarios of Proxmox VE 9: its own, and those of both platforms.

@@ -115,7 +115,9 @@ impl Fix {
                 pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(&text))
             }
             Self::Unlock(id) => {
-                system.runner.run(&commands::unlock(cias_platform::guests::GuestKind::Vm, *id))?;
+                system
+                    .runner
+                    .run(&commands::unlock(cias_platform::guests::GuestKind::Vm, *id))?;
                 Ok(())
             }
             Self::WriteThrough(id) => super::drive_cache::set_writethrough(system, *id),

@@ -198,7 +198,7 @@ mod tests {
             guests: RunningGuests {
                 vms: vms.iter().copied().collect(),
                 containers: containers.iter().copied().collect(),
-..RunningGuests::default()
+                ..RunningGuests::default()
             },
         }
     }

@@ -14,8 +14,8 @@ use cias_host::system::Sysroot;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, votes};
 use cias_platform::fencing;
-use cias_platform::guests::ha;
 use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::ha;
 use cias_platform::guests::{GuestKind, config};
 use cias_site::Site;
 pub(super) use requests::{

@@ -140,14 +140,56 @@ mod tests {
 
     #[test]
     fn the_administrators_choices_win() {
-        let resource = |is_ours| Some(HaResource { is_ours, is_ignored: false });
+        let resource = |is_ours| {
+            Some(HaResource {
+                is_ours,
+                is_ignored: false,
+            })
+        };
         for (what, guest, wanted) in [
             ("a new guest", NEW, Some(ResourceChange::Add)),
-            ("a stopped guest", GuestFacts { is_running: false, ..NEW }, None),
-            ("removed by hand", GuestFacts { was_added: true, ..NEW }, None),
-            ("added by hand", GuestFacts { resource: resource(false), ..NEW }, Some(ResourceChange::Record)),
-            ("added by hand, with a local disk", GuestFacts { resource: resource(false), is_eligible: false, ..NEW }, None),
-            ("ours, with a local disk", GuestFacts { resource: resource(true), is_eligible: false, ..NEW }, Some(ResourceChange::Remove)),
+            (
+                "a stopped guest",
+                GuestFacts {
+                    is_running: false,
+                    ..NEW
+                },
+                None,
+            ),
+            (
+                "removed by hand",
+                GuestFacts {
+                    was_added: true,
+                    ..NEW
+                },
+                None,
+            ),
+            (
+                "added by hand",
+                GuestFacts {
+                    resource: resource(false),
+                    ..NEW
+                },
+                Some(ResourceChange::Record),
+            ),
+            (
+                "added by hand, with a local disk",
+                GuestFacts {
+                    resource: resource(false),
+                    is_eligible: false,
+                    ..NEW
+                },
+                None,
+            ),
+            (
+                "ours, with a local disk",
+                GuestFacts {
+                    resource: resource(true),
+                    is_eligible: false,
+                    ..NEW
+                },
+                Some(ResourceChange::Remove),
+            ),
         ] {
             assert_eq!(decide(guest), wanted, "{what}");
         }
@@ -191,6 +233,9 @@ mod tests {
         assert_eq!(commands_in_cluster_of(2, ""), [""; 0]);
 
         let ours = "ct: 110\\n\\tcomment added by CIAS\\n\\tmax_restart 60";
-        assert_eq!(commands_in_cluster_of(2, ours)[0], "ha-manager remove ct:110");
+        assert_eq!(
+            commands_in_cluster_of(2, ours)[0],
+            "ha-manager remove ct:110"
+        );
     }
 }

@@ -32,9 +32,9 @@ pub(crate) struct ClusterCapacity {
 pub(crate) fn container_memory(root: &Sysroot, node: &str) -> u64 {
     let ids = config::containers_of_node(root, node).unwrap_or_default();
     let kind = host::of(root).container_kind();
-    let containers = ids.iter().filter_map(|id| {
-        GuestConfig::read(root, &kind.config_file(node, *id)).ok()
-    });
+    let containers = ids
+        .iter()
+        .filter_map(|id| GuestConfig::read(root, &kind.config_file(node, *id)).ok());
     containers
         .filter(|container| container.starts_at_boot)
         .map(|container| container.memory_mib)

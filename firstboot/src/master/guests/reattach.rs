@@ -228,7 +228,8 @@ mod tests {
     fn a_restored_lxc_container_keeps_its_settings_and_loses_its_snapshots() {
         let current = "hostname: web\nmemory: 2048\nlock: backup\nparent: before\nrootfs: local-lvm:vm-110-disk-7\n\
                        unused0: local-lvm:vm-110-disk-1\n\n[before]\nrootfs: local-lvm:vm-110-disk-7\n";
-        let restored = "hostname: web\nmemory: 512\nrootfs: local-lvm:vm-110-disk-0\nunprivileged: 1\n";
+        let restored =
+            "hostname: web\nmemory: 512\nrootfs: local-lvm:vm-110-disk-0\nunprivileged: 1\n";
         assert_eq!(
             merge_lxc(current, restored),
             "hostname: web\nmemory: 2048\nrootfs: local-lvm:vm-110-disk-0\nunprivileged: 1\n"

@@ -164,7 +164,9 @@ impl GuestRestore<'_> {
         let root_volume = guest.volumes.iter().find(|volume| volume.key == "rootfs");
         let storage = root_volume.and_then(|volume| volume.storage.as_deref());
         let command = commands::restore_lxc(archive, guest.id, storage.unwrap_or("local"));
-        self.system.runner.run(&command.timeout(DISK_COPY_TIMEOUT))?;
+        self.system
+            .runner
+            .run(&command.timeout(DISK_COPY_TIMEOUT))?;
         Ok(())
     }
 

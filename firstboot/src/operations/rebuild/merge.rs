@@ -45,7 +45,12 @@ pub(crate) struct GuestPath<'a> {
 
 pub(crate) fn parse_guest_path(path: &str) -> Option<GuestPath<'_>> {
     match path.split('/').collect::<Vec<_>>()[..] {
-        ["nodes", node, directory @ ("qemu-server" | "openvz" | "lxc"), name] => {
+        [
+            "nodes",
+            node,
+            directory @ ("qemu-server" | "openvz" | "lxc"),
+            name,
+        ] => {
             let id = name.strip_suffix(".conf")?.parse().ok()?;
             Some(GuestPath {
                 node,

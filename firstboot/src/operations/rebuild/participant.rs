@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_host::{files, mounts};
-use cias_platform::guests::{GuestKind, local};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::cluster::{self, durability, ha_fencing, liveness, pvecm, stack};
+use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs;
 
 use crate::cluster::database;

@@ -106,7 +106,10 @@ mod tests {
             "vzdump-lxc-110-2026_01_04-02_00_00.tar.zst.notes",
         ]
         .map(str::to_owned);
-        assert_eq!(finished_archives(&names, GuestKind::Vm, 110), [&names[1], &names[0]]);
+        assert_eq!(
+            finished_archives(&names, GuestKind::Vm, 110),
+            [&names[1], &names[0]]
+        );
         assert_eq!(finished_archives(&names, GuestKind::Lxc, 110), [&names[3]]);
     }
 

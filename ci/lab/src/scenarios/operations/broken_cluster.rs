@@ -12,7 +12,7 @@ const DAMAGE_DATABASE: &str = "service pve-cluster stop && echo rubbish >/var/li
 /// A NAS with the only archive of guest 103. A directory stands in for the mount, as containers
 /// have no NFS.
 const MOVE_ARCHIVE_TO_NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
-    && pvesm add nas -type dir -path /mnt/pve/nas -content backup && : >/mnt/pve/nas/dump/vzdump-qemu-103-2099_01_01-00_00_00.vma.dat";
+    && : >/mnt/pve/nas/dump/vzdump-qemu-103-2099_01_01-00_00_00.vma.dat";
 
 pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
     for (index, id, storage) in [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")] {
@@ -21,6 +21,8 @@ pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
     rack.servers[2].run(&format!(
         "{MOVE_ARCHIVE_TO_NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"
     ))?;
+
+    rack.servers[2].run(rack.shell().add_nas_directory)?;
 
     let guest_pid = || rack.servers[1].run("pgrep -f ^guest-101");
     let before = guest_pid()?;
@@ -58,7 +60,8 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
     for (index, id, storage) in guests {
         start_guest(rack, index, id, storage)?;
     }
-    rack.servers[1].run(&format!("service cman stop; {DAMAGE_DATABASE}"))?;
+    let corosync = rack.shell().cluster_service;
+    rack.servers[1].run(&format!("service {corosync} stop; {DAMAGE_DATABASE}"))?;
     rack.wait_on(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
     rack.run_and_show(
         0,

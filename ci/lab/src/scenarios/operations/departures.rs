@@ -3,10 +3,8 @@
 use anyhow::{Result, ensure};
 
 use super::{assert_runs_on, start_guest, wait_for_guest_host};
-use crate::node_shell::set_copies_command;
+use crate::node_shell::{define_guest_command, set_copies_command};
 use crate::rack::{NODE_NAMES, Rack};
-
-const START_SHARED_CONTAINER: &str = "echo 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' >/etc/pve/local/openvz/110.conf && echo 'ONBOOT=\"yes\"' >>/etc/pve/local/openvz/110.conf && pvectl start 110";
 
 /// A container on the node's own disk, with 3 MB of files.
 const START_LOCAL_CONTAINER: &str = "mkdir -p /var/lib/vz/private/111/srv && head -c 3000000 /dev/zero >/var/lib/vz/private/111/srv/data \
@@ -26,7 +24,7 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
         start_guest(rack, 0, id, storage)?;
     }
     rack.wait_on_each(ADD_GATEWAY)?;
-    first.run(START_SHARED_CONTAINER)?;
+    first.run(rack.shell().start_shared_container)?;
     first.run(START_LOCAL_CONTAINER)?;
 
     // These files have one copy each, so every node holds the only copy of some of them.
@@ -105,28 +103,40 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
 
 /// Gives a node guests for each outcome of its removal: restarted elsewhere, restored, or lost.
 pub(crate) fn populate(rack: &Rack, index: usize) -> Result<()> {
-    for (id, storage) in [
-        (101, "a_mfs"),
-        (102, "local"),
-        (103, "local"),
-        (104, "a_mfs"),
-    ] {
+    let node = &rack.servers[index];
+    for (id, storage) in [(102, "local"), (104, "a_mfs")] {
+        node.run(&define_guest_command(
+            id,
+            storage,
+            &format!("-journal /root/guest-{id}"),
+        ))?;
+        node.run(&format!(
+            "sed -i /onboot/d /etc/pve/local/qemu-server/{id}.conf && qm start {id} && qm stop {id}"
+        ))?;
+    }
+    for (id, storage) in [(101, "a_mfs"), (103, "local")] {
         start_guest(rack, index, id, storage)?;
     }
-    rack.servers[index].run(&format!("qm stop 102 && qm stop 104 && sed -i /onboot/d /etc/pve/local/qemu-server/10[24].conf && vzdump 102 -storage a_mfs && {START_SHARED_CONTAINER}"))?;
+    node.run("vzdump 102 -storage a_mfs")?;
+    node.run(rack.shell().start_shared_container)?;
+    rack.wait_until_guest_protected(101)?;
     rack.wait_on_each("grep -F '\"guests\":[101]' /run/cias/guard.json | grep -F '\"local\":[103]'")
 }
 
 /// Checks what has become of the guests of [`populate`] after their node's removal.
 pub(crate) fn check_guests_adopted(rack: &Rack, index: usize, name: &str) -> Result<()> {
     wait_for_guest_host(rack, 101)?;
-    rack.servers[index].run(&format!("cd /etc/pve && ls nodes/*/qemu-server/{{102,104}}.conf nodes/*/openvz/110.conf priv/cias/removed/{name}/qemu-server-103.conf && [ ! -e nodes/{name} ] && ! grep {name} priv/authorized_keys"))?;
+    let container = rack.shell().container_config;
+    rack.servers[index].run(&format!("cd /etc/pve && ls nodes/*/qemu-server/{{102,104}}.conf nodes/*/{container} priv/cias/removed/{name}/qemu-server-103.conf && [ ! -e nodes/{name} ] && ! grep {name} priv/authorized_keys"))?;
     rack.wait_for_mail(&[&format!("{name} was removed"), "qemu-server-103.conf"])
 }
 
 pub(crate) fn remove_dead(rack: &mut Rack) -> Result<()> {
     populate(rack, 0)?;
-    let count_starts = "grep -c pve-rack-a-0-1 /var/lib/pve-cluster/started-as";
+    let count_starts = &format!(
+        "{} | grep -c pve-rack-a-0-1",
+        rack.shell().list_pmxcfs_starts
+    );
     let before = rack.servers[0].run(count_starts)?;
     rack.servers[0].power_off()?;
 

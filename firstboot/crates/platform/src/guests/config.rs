@@ -7,9 +7,9 @@ use std::io::ErrorKind;
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 
-use super::{GuestKind, host};
 use super::settings::{GuestSettings, current_lines, parse_setting_line};
 use super::volume::{Storages, Volume, VolumeLocation, VolumeRole};
+use super::{GuestKind, host};
 use crate::pmxcfs::{self, NODES_DIR, STORAGE_CFG};
 use crate::storage;
 
@@ -179,7 +179,9 @@ impl GuestConfig {
         let host = host::of(root);
         let settings = GuestSettings::parse(kind, &text);
         if host.migrates_serial_sockets() {
-            guest.passthrough_keys.retain(|key| settings.get(key) != Some("socket"));
+            guest
+                .passthrough_keys
+                .retain(|key| settings.get(key) != Some("socket"));
         }
         guest.unknown_keys = host.unknown_keys(&settings);
         if !guest.unknown_keys.is_empty() {
@@ -227,7 +229,9 @@ impl GuestConfig {
                 .iter()
                 .filter(|volume| volume.role == VolumeRole::Disk)
         };
-        let devices = numbered_settings(&["hostpci", "hostusb", "usb", "serial", "parallel", "virtiofs", "dev"]);
+        let devices = numbered_settings(&[
+            "hostpci", "hostusb", "usb", "serial", "parallel", "virtiofs", "dev",
+        ]);
         let is_device_of_node = |disk: &Volume| {
             // A container's volume without a storage is a bind mount.
             let is_bind_mount = kind == GuestKind::Lxc && disk.storage.is_none() && disk.is_local();
@@ -242,7 +246,10 @@ impl GuestConfig {
                 .flat_map(|(_, nic)| mac_addresses(nic))
                 .collect(),
             args: value("args").to_owned(),
-            memory_mib: value("memory").trim_start_matches("current=").parse().unwrap_or(DEFAULT_MEMORY_MIB),
+            memory_mib: value("memory")
+                .trim_start_matches("current=")
+                .parse()
+                .unwrap_or(DEFAULT_MEMORY_MIB),
             snapshot_volumes: snapshot_lines
                 .filter_map(parse_setting_line)
                 .filter_map(to_volume)
@@ -256,7 +263,9 @@ impl GuestConfig {
                 .filter(|(_, value)| *value != "spice")
                 .map(|(key, _)| (*key).to_owned())
                 .collect(),
-            is_bound_to_node: numbered_settings(&["hostpci", "virtiofs", "dev"]).next().is_some()
+            is_bound_to_node: numbered_settings(&["hostpci", "virtiofs", "dev"])
+                .next()
+                .is_some()
                 || disks().any(is_device_of_node),
             unknown_keys: Vec::new(),
             starts_at_boot: settings.starts_at_boot(),
@@ -307,6 +316,8 @@ impl GuestConfig {
 fn mac_addresses(options: &str) -> impl Iterator<Item = String> {
     options
         .split([',', '='])
-        .filter(|word| word.matches(':').count() == 5 && word.split(':').all(|part| part.len() == 2))
+        .filter(|word| {
+            word.matches(':').count() == 5 && word.split(':').all(|part| part.len() == 2)
+        })
         .map(str::to_uppercase)
 }

@@ -58,7 +58,13 @@ pub fn resources(root: &Sysroot) -> BTreeMap<u32, HaResource> {
             && properties.get("max_restart").map(String::as_str) == Some(START_ATTEMPTS);
 
         let is_ours = is_unchanged && !is_in_rule && !is_ignored;
-        resources.insert(id, HaResource { is_ours, is_ignored });
+        resources.insert(
+            id,
+            HaResource {
+                is_ours,
+                is_ignored,
+            },
+        );
     }
     resources
 }

@@ -168,15 +168,22 @@ mod tests {
              rootfs: a_mfs:101/vm-101-disk-0.raw,size=8G\\nmp0: local-lvm:vm-101-disk-0,mp=/srv",
         );
         assert_eq!(container.kind, GuestKind::Lxc);
-        assert_eq!((container.name.as_str(), container.memory_mib), ("web", 256));
-        assert_eq!(container.macs, BTreeSet::from(["BC:24:11:00:00:01".to_owned()]));
+        assert_eq!(
+            (container.name.as_str(), container.memory_mib),
+            ("web", 256)
+        );
+        assert_eq!(
+            container.macs,
+            BTreeSet::from(["BC:24:11:00:00:01".to_owned()])
+        );
         assert_eq!(container.disk_sharing, DiskSharing::Mixed);
         assert!(container.starts_at_boot);
     }
 
     #[test]
     fn running_containers_come_from_pct_and_the_kernel_and_openvz_is_not_asked() {
-        let tree = Tree::from_text("/etc/pve/local -> nodes/a\n/sys/fs/cgroup/lxc/112/cgroup.procs = 7\n");
+        let tree =
+            Tree::from_text("/etc/pve/local -> nodes/a\n/sys/fs/cgroup/lxc/112/cgroup.procs = 7\n");
         mark_as_pve9(&tree.root());
         let fake = Pve9Fake::default().prints(
             "pct list",

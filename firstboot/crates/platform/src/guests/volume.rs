@@ -94,7 +94,8 @@ impl Volume {
     pub(crate) fn from_setting(key: &str, value: &str, storages: &Storages) -> Option<Self> {
         let role = match key.trim_end_matches(char::is_numeric) {
             "ide" | "sata" | "scsi" | "virtio" if value.contains("media=cdrom") => VolumeRole::Cd,
-            "ide" | "sata" | "scsi" | "virtio" | "vmstate" | "efidisk" | "tpmstate" | "rootfs" | "mp" => VolumeRole::Disk,
+            "ide" | "sata" | "scsi" | "virtio" | "vmstate" | "efidisk" | "tpmstate" | "rootfs"
+            | "mp" => VolumeRole::Disk,
             "unused" => VolumeRole::Unused,
             _ => return None,
         };
@@ -168,7 +169,10 @@ impl Volume {
 
     /// The size in the option `size`, such as `32G`.
     pub fn stated_bytes(&self) -> Option<u64> {
-        let size = self.options.iter().find_map(|option| option.strip_prefix("size="))?;
+        let size = self
+            .options
+            .iter()
+            .find_map(|option| option.strip_prefix("size="))?;
         for (unit, shift) in [('K', 10), ('M', 20), ('G', 30), ('T', 40)] {
             if let Some(number) = size.strip_suffix(unit) {
                 return number.parse::<u64>().ok()?.checked_mul(1 << shift);
