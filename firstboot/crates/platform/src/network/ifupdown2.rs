@@ -43,11 +43,13 @@ impl NetworkStack for Ifupdown2 {
 
     /// ifupdown2 changes an interface that is up, so the bond keeps its links.
     fn apply_address(&self, system: &System, address: Ipv4Addr) -> Result<()> {
+        remove_old_addresses(system)?;
         let command = Command::new("ifup").arg(BRIDGE);
         apply(system, &command, || interfaces::has_address(address))
     }
 
     fn apply_interfaces(&self, system: &System, _guest_bridges: &[String]) -> Result<()> {
+        remove_old_addresses(system)?;
         let is_bond_in_bridge = || Ok(interfaces::lan_interface(&system.root) == Ok(BRIDGE));
         apply(
             system,
@@ -90,6 +92,14 @@ impl NetworkStack for Ifupdown2 {
 fn is_kernel_name(name: &str) -> bool {
     name.strip_prefix("eth")
         .is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
+/// Our stanza of the bridge tells ifupdown2 to leave other addresses alone, for the VIP's sake.
+fn remove_old_addresses(system: &System) -> Result<()> {
+    // This fails if the bridge does not exist yet.
+    let flush = Command::new("ip").args(["addr", "flush", "dev", BRIDGE, "scope", "global"]);
+    system.runner.output(&flush)?;
+    Ok(())
 }
 
 /// Runs a command of ifupdown2. It goes on after an error and fails at the end, also for a NIC that
@@ -146,7 +156,8 @@ mod tests {
         Ifupdown2
             .apply_address(&system, Ipv4Addr::LOCALHOST)
             .unwrap();
-        assert_eq!(fake.lines(), ["ifreload -a", "ifup vmbr0"]);
+        let flush = "ip addr flush dev vmbr0 scope global";
+        assert_eq!(fake.lines(), [flush, "ifreload -a", flush, "ifup vmbr0"]);
 
         let bare = Tree::from_text("/etc/\n");
         let system = fake.on(bare.root());
