@@ -35,7 +35,7 @@ const SYSTEM_LOG: &str = "/var/log/syslog";
 const SYSTEM_LOG_TAIL_BYTES: u64 = 1 << 20;
 
 /// Packages whose versions are listed, by the beginnings of their names.
-const PACKAGE_PREFIXES: [&str; 12] = [
+const PACKAGE_PREFIXES: [&str; 15] = [
     "pve-",
     "proxmox-ve",
     "libpve-",
@@ -47,6 +47,9 @@ const PACKAGE_PREFIXES: [&str; 12] = [
     "redhat-cluster-pve",
     "openssh-",
     "ifenslave",
+    "ifupdown2",
+    "libknet",
+    "proxmox-kernel-",
     "cias-",
 ];
 

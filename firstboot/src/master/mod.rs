@@ -2,7 +2,7 @@
 
 pub(crate) mod action_outcome;
 pub(crate) mod bring_up;
-mod channel;
+pub(crate) mod channel;
 mod daemon;
 pub(crate) mod dead;
 pub(crate) mod default_route;

@@ -13,6 +13,7 @@ mod enrol;
 mod enrol_limits;
 mod enrol_slots;
 mod first_boot;
+mod first_boot_pve9;
 mod gateway;
 mod interrupted;
 mod keepalived;
@@ -23,6 +24,7 @@ mod notify;
 mod old_target;
 mod operations;
 mod package_mismatch;
+mod package_scripts_pve9;
 #[cfg(feature = "failpoints")]
 mod power_cut;
 #[cfg(feature = "failpoints")]

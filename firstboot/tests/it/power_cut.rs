@@ -6,6 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 
 use crate::support::by_hand::by_hand;
 use crate::support::node::{Node, PINNED_FOUNDER};
+use crate::support::pve9;
 
 const KILLED: i32 = 9;
 
@@ -20,6 +21,17 @@ fn fresh_founder() -> Node {
 
 #[test]
 fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
+    assert_first_boot_resumes(fresh_founder);
+}
+
+#[test]
+fn a_first_boot_of_proxmox_ve_9_resumes_after_a_power_cut_at_any_point() {
+    assert_first_boot_resumes(|| {
+        pve9::fresh_node(&format!("{PINNED_FOUNDER}[network]\nntp = ['192.0.2.1']\n"))
+    });
+}
+
+fn assert_first_boot_resumes(fresh_founder: fn() -> Node) {
     let uninterrupted = fresh_founder();
     let list = uninterrupted.path("calls");
     let output = uninterrupted.cias(&["run"], &[("CIAS_FAILPOINT_LIST", list.to_str().unwrap())]);
@@ -77,10 +89,19 @@ fn a_first_boot_resumes_after_a_power_cut_at_any_point() {
     }
 }
 
-/// If the power goes before `setup` is in the journal, the administrator runs it again; after that
-/// the next boot resumes it.
 #[test]
 fn a_manual_setup_resumes_after_a_power_cut_at_any_point() {
+    assert_setup_resumes(by_hand);
+}
+
+#[test]
+fn a_manual_setup_of_proxmox_ve_9_resumes_after_a_power_cut_at_any_point() {
+    assert_setup_resumes(pve9::by_hand);
+}
+
+/// If the power goes before `setup` is in the journal, the administrator runs it again; after that
+/// the next boot resumes it.
+fn assert_setup_resumes(by_hand: fn(&str) -> Node) {
     let setup = ["setup", "--yes"];
     let uninterrupted = by_hand(PINNED_FOUNDER);
     let list = uninterrupted.path("points");

@@ -108,7 +108,7 @@ fn text_with_secrets(pem: &str) -> String {
     text + "auth_pass pw4VRRPx\n<fencedevice passwd=\"fenceme\"/>\nthe last line\n"
 }
 
-fn entries(bundle: &Path) -> BTreeMap<String, Vec<u8>> {
+pub fn entries(bundle: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(
         std::fs::File::open(bundle).unwrap(),
     ));

@@ -8,6 +8,7 @@ pub mod master;
 pub mod network;
 pub mod node;
 pub mod program;
+pub mod pve9;
 pub mod released;
 pub mod server;
 #[allow(dead_code, reason = "the tests of the documents use the rest")]

@@ -36,6 +36,8 @@ mod values;
 mod version_store;
 pub mod vm;
 mod wire;
+
+pub use wire::GATEWAY_SERVICE_PORT;
 pub mod working_copy;
 mod zentyal;
 

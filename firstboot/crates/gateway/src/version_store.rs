@@ -5,7 +5,8 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
-use cias_platform::pmxcfs;
+use cias_platform::cluster::stack::PMXCFS_SERVICE;
+use cias_platform::{init, pmxcfs};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -87,8 +88,10 @@ impl<'r> VersionStore<'r> {
     /// The cluster's store. Fails unless its file system is mounted (docs/facts.md 15).
     pub(crate) fn shared(root: &'r Sysroot) -> Result<Self> {
         if !pmxcfs::is_mounted(root) {
-            return Err(ErrorClass::TryLater
-                .error("/etc/pve is not mounted: `service pve-cluster status` shows why"));
+            let status = init::command_advice(root, PMXCFS_SERVICE, "status");
+            return Err(
+                ErrorClass::TryLater.error(format!("/etc/pve is not mounted: {status} shows why"))
+            );
         }
         Ok(Self {
             root,

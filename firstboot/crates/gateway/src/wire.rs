@@ -19,7 +19,7 @@ use super::sealed::Sealed;
 use super::version_store::{ConfigVersion, VersionId};
 
 /// The TCP port on the Master's VIP.
-pub(crate) const GATEWAY_SERVICE_PORT: u16 = 7790;
+pub const GATEWAY_SERVICE_PORT: u16 = 7790;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -18,7 +18,8 @@ use crate::cluster::enrol::keys;
 use crate::cluster::ledger_store;
 use crate::cluster::peers::NodeSshKeys;
 
-pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 7] = [
+pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 8] = [
+    ("the firewall", super::platform::check_firewall),
     ("the cluster's configuration", check_cluster_conf),
     ("the HA manager", check_ha_is_armed),
     ("keys and certificates", check_credentials),

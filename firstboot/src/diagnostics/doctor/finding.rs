@@ -14,6 +14,7 @@ pub(super) enum FindingKind {
     Stranger,
     HostName,
     Multicast,
+    Firewall,
     Rebuilding,
     TwoHistories,
     PmxcfsDown,
@@ -26,6 +27,7 @@ pub(super) enum FindingKind {
     Frozen,
     NoVote,
     HalfJoined,
+    Service,
     Credentials,
     Network,
     Clock,
@@ -39,6 +41,7 @@ pub(super) enum FindingKind {
     Chunks,
     SetAside,
     SiteMaintenance,
+    Release,
     Slow,
 }
 
@@ -49,7 +52,7 @@ impl FindingKind {
             Self::DiskFull | Self::SetAside => Self::Disk,
             Self::RunsTwice | Self::Frozen | Self::NoVote | Self::SiteMaintenance => Self::NoMaster,
             Self::RivalChunks => Self::Chunks,
-            Self::Network => Self::Slow,
+            Self::Network | Self::Firewall | Self::Service | Self::Release => Self::Slow,
             known => known,
         }
     }

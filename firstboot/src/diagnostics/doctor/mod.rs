@@ -11,6 +11,7 @@ mod free_space;
 mod guests;
 mod network;
 mod node_report;
+mod platform;
 mod publish;
 mod storage;
 

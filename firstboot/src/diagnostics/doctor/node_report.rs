@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 
 use super::finding::{Finding, FindingKind};
 use super::guests::{self, RunningGuests};
-use super::{configuration, failover, network, storage};
+use super::{configuration, failover, network, platform, storage};
 use crate::cluster::{address_conflict, probe};
 use crate::master::elector::view::ElectorView;
 use crate::services::keepalived::BRIDGE;
@@ -198,6 +198,7 @@ impl NodeReport {
             ("the frozen guests", guests::check_frozen_guests),
             ("the site's maintenance", failover::check_site_maintenance),
         ];
+        checks.extend(platform::PLATFORM_CHECKS);
         checks.extend(storage::STORAGE_CHECKS);
         if tries_multicast {
             checks.push(("multicast", check_multicast));

@@ -138,6 +138,9 @@ fn check_mounts(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
 /// elector knows.
 fn check_metalogger(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let root = &system.root;
+    if detect::is_turned_off_in(root, &node.site) {
+        return Ok(Vec::new());
+    }
     let Some(view) = ElectorView::read_fresh(root).filter(|view| view.leader().is_some()) else {
         return Ok(Vec::new());
     };

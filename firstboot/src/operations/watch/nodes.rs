@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_election::master::participant::ElectionPeer;
 use cias_host::system::Sysroot;
+use cias_platform::fencing;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::{GuestKind, config};
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
 use crate::operations::{forget, last_copies, remove};
 use crate::services::moosefs::chunks::MetadataClient;
+use crate::services::moosefs::detect;
 
 /// One period in which a node is unreachable.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -285,6 +287,10 @@ fn objection_to_removal(
             "it has containers, which may still run",
         ),
         (
+            !vms.is_empty() && !fencing::of(root).fences_guests(),
+            "it has guests that Proxmox's HA has not moved",
+        ),
+        (
             !vms.is_empty() && !local_node.site.guests.restarts_elsewhere(),
             "it has guests, and guests.takeover is \"leave\"",
         ),
@@ -293,6 +299,9 @@ fn objection_to_removal(
         return Ok(Some(why));
     }
 
+    if detect::is_turned_off_in(root, &local_node.site) {
+        return Ok(None);
+    }
     let missing = MetadataClient::at_vip(root, &local_node.site)?
         .chunk_matrix(true)?
         .missing();

@@ -83,6 +83,29 @@ fn if_the_administrator_must_decide_the_node_stays_and_one_mail_names_the_comman
 }
 
 #[test]
+fn a_site_without_moosefs_has_no_chunks_to_keep_a_node_for_but_on_proxmox_ve_9_its_guests_do() {
+    let node = master(&[Died, Alive], "[moosefs]\nenable = false\n");
+    assert_prints(
+        &node,
+        "watch nodes --later 30 --dry-run",
+        0,
+        &["b is removed"],
+    );
+
+    cias_platform::testing::mark_as_pve9(&node.root());
+    node.put(
+        "etc/pve/nodes/b/qemu-server/101.conf",
+        "virtio0: local:101/disk.raw\n",
+    );
+    assert_prints(
+        &node,
+        "watch nodes --later 30 --dry-run",
+        0,
+        &["guests that Proxmox's HA has not moved"],
+    );
+}
+
+#[test]
 fn a_node_that_returns_restarts_its_timer_and_a_joint_failure_is_remembered() {
     let node = master(&[Died, Alive, Died], "[watch]\nminutes = 60\n");
     assert_prints(

@@ -98,7 +98,8 @@ pub trait InitSystem: Sync {
     /// Whether the machine is going down. Reads only a tmpfs, so it cannot stall.
     fn is_shutting_down(&self, root: &Sysroot) -> bool;
 
-    /// The services that have failed and were not started again. Empty where init does not know.
+    /// The services of CIAS, and those that it relies on, that have failed and may simply be
+    /// started again. Empty where init does not know.
     fn failed_services(&self, system: &System) -> Result<Vec<String>>;
 
     /// The command that prints the end of the system's log, if that is not a plain file.

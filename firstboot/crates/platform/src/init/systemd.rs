@@ -31,6 +31,24 @@ const GUESTS_SERVICE: &str = "pve-guests";
 /// Starts after [`GUESTS_SERVICE`], and so may wait just as long.
 const SCHEDULER_SERVICE: &str = "pvescheduler";
 
+/// The services beside our own whose failure matters. Not among them are `pve-cluster` and
+/// `corosync`, whose start is safe only after a look at the other nodes.
+const NEEDED_SERVICES: [&str; 13] = [
+    "chrony",
+    "keepalived",
+    "postfix",
+    "pve-firewall",
+    "pve-ha-crm",
+    "pve-ha-lrm",
+    "pvedaemon",
+    "pveproxy",
+    "pvescheduler",
+    "pvestatd",
+    "spiceproxy",
+    "ssh",
+    "watchdog-mux",
+];
+
 /// The administrator's units, and those of packages.
 const UNIT_DIRS: [&str; 2] = ["/etc/systemd/system", "/usr/lib/systemd/system"];
 
@@ -144,6 +162,7 @@ impl InitSystem for Systemd {
         Ok(listing
             .lines()
             .filter_map(|line| line.split_whitespace().next()?.strip_suffix(".service"))
+            .filter(|name| name.starts_with("cias-") || NEEDED_SERVICES.contains(name))
             .map(str::to_owned)
             .collect())
     }

@@ -116,14 +116,18 @@ fn a_detached_daemon_gets_a_scope_only_under_systemd() {
 }
 
 #[test]
-fn failed_services_are_read_from_the_listing() {
+fn only_failed_services_that_matter_and_are_safe_to_start_are_listed() {
     let fake = Pve9Fake::default().answers("systemctl list-units", |_| Output {
-        stdout: "corosync.service loaded failed failed Corosync Cluster Engine\n".into(),
+        stdout: "cias-agent.service loaded failed failed CIAS agent\n\
+ corosync.service loaded failed failed Corosync Cluster Engine\n\
+ fstrim.service loaded failed failed Discard unused blocks\n\
+ pveproxy.service loaded failed failed PVE API Proxy Server\n"
+            .into(),
         ..Output::default()
     });
     let tree = node(&[]);
     let failed = of(&tree.root()).failed_services(&fake.on(tree.root()));
-    assert_eq!(failed.unwrap(), ["corosync"]);
+    assert_eq!(failed.unwrap(), ["cias-agent", "pveproxy"]);
 }
 
 /// The words of all lines `key=...` of our unit `name`.
@@ -138,12 +142,18 @@ fn setting(name: &str, key: &str) -> Vec<&'static str> {
 #[test]
 fn no_unit_of_ours_waits_for_quorum_and_the_daemons_always_come_back() {
     for (name, _) in units::OUR_UNITS {
+        let after = setting(name, "After");
+        assert_eq!(
+            after.contains(&"network.target"),
+            after.contains(&"networking.service"),
+            "{name}"
+        );
         for waits in [
             "pve-guests.service",
             "pvescheduler.service",
             "multi-user.target",
         ] {
-            assert!(!setting(name, "After").contains(&waits), "{name}");
+            assert!(!after.contains(&waits), "{name}");
         }
     }
     for daemon in [

@@ -4,6 +4,7 @@
 //! node receives except for Proxmox's own ports (docs/facts-pve-9.md 6.3). Its two implementations
 //! read the same files, so those are judged here, and not the kernel's rules.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 
 use cias_host::system::Sysroot;
@@ -18,6 +19,24 @@ pub(crate) const CLUSTER_FIREWALL: &str = "firewall/cluster.fw";
 pub enum Traffic {
     Vrrp,
     Tcp(RangeInclusive<u16>),
+}
+
+impl fmt::Display for Traffic {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Vrrp => out.write_str("VRRP"),
+            Self::Tcp(ports) => write!(out, "TCP {}", port_range(ports)),
+        }
+    }
+}
+
+/// As a rule spells it: `22`, or `9419:9422`.
+fn port_range(ports: &RangeInclusive<u16>) -> String {
+    if ports.start() == ports.end() {
+        ports.start().to_string()
+    } else {
+        format!("{}:{}", ports.start(), ports.end())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,10 +116,7 @@ impl PveFirewall {
 pub fn accept_command(direction: Direction, traffic: &Traffic, lan: Network) -> String {
     let what = match traffic {
         Traffic::Vrrp => "vrrp".to_owned(),
-        Traffic::Tcp(ports) if ports.start() == ports.end() => {
-            format!("tcp --dport {}", ports.start())
-        }
-        Traffic::Tcp(ports) => format!("tcp --dport {}:{}", ports.start(), ports.end()),
+        Traffic::Tcp(ports) => format!("tcp --dport {}", port_range(ports)),
     };
     format!(
         "pvesh create /cluster/firewall/rules --enable 1 --type {} --action ACCEPT --source {}/{} --proto {what}",
