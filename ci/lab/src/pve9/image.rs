@@ -70,7 +70,7 @@ pub(super) fn ensure(
         }
         add_small_files(workspace, &tree)?;
         add_installer(workspace, system, options, &tree)?;
-        add_initrd(workspace, system, options, &tree)?;
+        add_initrd(workspace, system, &tree)?;
         write_iso(workspace, system, &tree, part)
     })?;
     Ok(iso)
@@ -151,22 +151,10 @@ fn add_installer(
     Ok(())
 }
 
-/// Adds the initrd. If a tree of the stock installer has an /init, that is the initrd's.
-fn add_initrd(
-    workspace: &BuildWorkspace,
-    system: &SystemParts,
-    options: &BaseOptions,
-    tree: &Path,
-) -> Result<()> {
-    let stock_init = options.installer.as_ref().map(|tree| tree.join("init"));
-    let init = match stock_init.filter(|file| file.exists()) {
-        Some(file) => std::fs::read(file).context("reading the stock /init")?,
-        None => INIT.into(),
-    };
-
+fn add_initrd(workspace: &BuildWorkspace, system: &SystemParts, tree: &Path) -> Result<()> {
     let root = tree.with_file_name("initrd");
     link_tree(workspace, &system.initrd_tree(), &root)?;
-    write_file(&root, "/init", 0o755, init)?;
+    write_file(&root, "/init", 0o755, INIT)?;
     write_file(&root, "/.cd-info", 0o644, CD_INFO)?;
     write_file(&root, "/.pve-cd-id.txt", 0o644, CD_ID)?;
     initrd::pack(workspace, &root, "zstd -q", &tree.join("boot/initrd.img"))
