@@ -67,15 +67,16 @@ impl ModernBoard {
     }
 
     /// The values of `-device` for the drive `d<index>`: one namespace behind two controllers, so
-    /// that Linux uses native multipath. `boot` is the option for the boot order, or empty.
+    /// that Linux uses native multipath. `boot` is the option for the boot order, or empty;
+    /// OVMF ignores the whole order if a shared namespace has that option.
     pub(super) fn disk_devices(&self, index: usize, serial: &str, boot: &str) -> Vec<String> {
         let size = self.sector_size;
         vec![
             format!("nvme-subsys,id=subsystem{index},nqn={serial}"),
-            format!("nvme,id=path{index}a,subsys=subsystem{index},serial={serial}"),
+            format!("nvme,id=path{index}a,subsys=subsystem{index},serial={serial}{boot}"),
             format!("nvme,id=path{index}b,subsys=subsystem{index},serial={serial}"),
             format!(
-                "nvme-ns,bus=path{index}a,drive=d{index},logical_block_size={size},physical_block_size={size}{boot}"
+                "nvme-ns,bus=path{index}a,drive=d{index},logical_block_size={size},physical_block_size={size}"
             ),
         ]
     }
