@@ -22,6 +22,10 @@ const INSTALLER_PROGRAMS: [&str; 4] = [
     "proxmox-post-hook",
 ];
 
+/// Turns off what today's kernel does beyond that of 3.2's stand-in, and an emulator does slowly.
+const QUICK_KERNEL_ARGS: &str =
+    " init_on_alloc=0 norandmaps lsm=lockdown,capability cryptomgr.notests nowatchdog";
+
 const CD_ID: &str = "5a885216-0000-0000-0000-1ab000000092\n";
 const CD_INFO: &str = "RELEASE='9.2'\nISORELEASE='1'\nISONAME='proxmox-ve'\nPRODUCT='pve'\nPRODUCTLONG='Proxmox VE'\n";
 
@@ -86,7 +90,7 @@ fn add_small_files(workspace: &BuildWorkspace, tree: &Path) -> Result<()> {
     // NICs keep the names that systemd gives them, as on a real server.
     let lab_args = KERNEL_ARGS
         .replace(" net.ifnames=0", "")
-        .replace(" quiet", "");
+        .replace(" quiet", QUICK_KERNEL_ARGS);
     for (path, text) in [
         ("/.cd-info", CD_INFO),
         ("/.disk/info", CD_INFO),
@@ -116,6 +120,8 @@ fn add_installer(
 ) -> Result<()> {
     let layer = tree.with_file_name("installer");
     link_tree(workspace, &system.installer_tree(), &layer)?;
+    // The stock /init makes this file, and the stock installer copies it.
+    write_file(&layer, "/etc/hostid", 0o644, "lab9")?;
     write_file(&layer, "/usr/sbin/unconfigured.sh", 0o755, UNCONFIGURED)?;
     write_file(
         &layer,

@@ -26,6 +26,12 @@ const BASE_FILES: &[(&str, u32, &str)] = &[
         "GRUB_DEFAULT=0\nGRUB_TIMEOUT=0\nGRUB_DISTRIBUTOR='Proxmox VE'\nGRUB_CMDLINE_LINUX_DEFAULT=quiet\n\
          GRUB_CMDLINE_LINUX=\nGRUB_DISABLE_RECOVERY=true\nGRUB_DISABLE_SUBMENU=true\n",
     ),
+    // On a busy machine an emulated server finds its devices later than systemd expects.
+    (
+        "/etc/systemd/system.conf.d/lab.conf",
+        0o644,
+        "[Manager]\nDefaultDeviceTimeoutSec=15min\nDefaultTimeoutStartSec=15min\nShowStatus=error\n",
+    ),
     // ifupdown2 does not make this directory.
     ("/etc/iproute2/rt_tables.d/README", 0o644, ""),
     (
@@ -53,7 +59,7 @@ const MASKED_UNITS: &str = "\
     ldconfig.service systemd-hwdb-update.service systemd-journal-catalog-update.service systemd-firstboot.service \
     systemd-pstore.service lvm2-monitor.service grub-common.service sshd-keygen.service getty-static.service \
     systemd-binfmt.service proc-sys-fs-binfmt_misc.automount dev-hugepages.mount dev-mqueue.mount sys-kernel-config.mount \
-    sys-kernel-debug.mount sys-kernel-tracing.mount modprobe@.service systemd-random-seed.service";
+    sys-kernel-debug.mount sys-kernel-tracing.mount modprobe@.service systemd-random-seed.service nfs-blkmap.service";
 
 /// The options of mksquashfs. File data is stored, because an emulated server reads faster than it
 /// decompresses.

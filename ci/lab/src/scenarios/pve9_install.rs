@@ -7,6 +7,7 @@ use toml_edit::value;
 use crate::backends::qemu::guest::QemuGuest;
 use crate::backends::qemu::hardware::BootMedia;
 use crate::backends::qemu::modern_board::{Firmware, ModernBoard};
+use crate::backends::qemu::slow_motion::SlowMotion;
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
 use crate::harness::asserts;
@@ -48,6 +49,7 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
     install(&run)?;
     phases.note("installed");
 
+    run.machine.slow_motion = Some(SlowMotion::for_this_host());
     let mut guest = boot_through_boot_check(&run)?;
     phases.note("cluster created");
     let node = run.node();
@@ -85,7 +87,7 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
 }
 
 fn under_bios(lab: &Lab) -> Result<()> {
-    let run = prepare(lab, BIOS.name, Firmware::Bios, 512)?;
+    let mut run = prepare(lab, BIOS.name, Firmware::Bios, 512)?;
     let system_disk = std::fs::File::options()
         .write(true)
         .open(run.disk_image(SYSTEM_DISK_SERIAL)?);
@@ -94,6 +96,7 @@ fn under_bios(lab: &Lab) -> Result<()> {
         .context("enlarging the system disk")?;
     install(&run)?;
 
+    run.machine.slow_motion = Some(SlowMotion::for_this_host());
     let _guest = boot_through_boot_check(&run)?;
     check_node(run.node())?;
     run.node()
