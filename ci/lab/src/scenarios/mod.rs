@@ -19,6 +19,7 @@ mod operations;
 mod package;
 mod power_cuts;
 mod probes;
+mod pve9_contract;
 mod pve9_install;
 mod pve9_media;
 mod pxe;
@@ -37,6 +38,7 @@ use crate::context::Scenario;
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
     let in_containers = formation::ALL.iter().chain(operations::ALL);
     QEMU_SCENARIOS.iter().chain(in_containers).chain([
+        &pve9_contract::SCENARIO,
         &readme::SCENARIO,
         &status_page::SCENARIO,
         &gateway::SCENARIO,

@@ -114,12 +114,12 @@ impl Agent<'_> {
         if self.lock.is_held() && is_working {
             self.carry_out_requests(&status);
         }
-        self.report.state = match self.report.mode {
+        let state = match self.report.mode {
             Mode::Maintenance => "maintenance",
             _ if self.lock.is_held() => "active",
             _ => "wait_for_agent_lock",
-        }
-        .to_owned();
+        };
+        state.clone_into(&mut self.report.state);
         self.report.write(host)
     }
 

@@ -50,16 +50,6 @@ const FAKE_KEYGEN: &str = r#"echo 'Corosync Cluster Engine Authentication key ge
 Gathering 2048 bits for key from /dev/urandom.'
 head -c 256 /dev/urandom >"$2"; chmod 400 "$2"; echo "Writing corosync key to $2.""#;
 
-/// What the installer puts into the database.
-const FIRST_FILES: [(&str, &str); 3] = [
-    ("datacenter.cfg", "keyboard: en-us\n"),
-    ("user.cfg", "user:root@pam:1:0:::root@example.com::\n"),
-    (
-        "storage.cfg",
-        "dir: local\n\tpath /var/lib/vz\n\tcontent iso,vztmpl,backup,import\n",
-    ),
-];
-
 /// The first `count` nodes, installed and never started.
 fn install(count: usize) -> Lab {
     let lab = Lab::new(&NODES[..count]);
@@ -102,7 +92,7 @@ fn install(count: usize) -> Lab {
             "etc/ssh/ssh_host_rsa_key.pub",
             "ssh-rsa AAAA root@x\n",
         );
-        for (file, text) in FIRST_FILES {
+        for (file, text) in transcripts::FIRST_FILES {
             lab.write(name, &format!("tmp/pve/{file}"), text);
         }
         lab.must_run(

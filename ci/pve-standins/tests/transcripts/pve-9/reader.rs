@@ -10,6 +10,16 @@ const FILES: [(u8, &str); 5] = [
     (7, include_str!("07-systemd.txt")),
 ];
 
+/// What the recorded nodes had in their databases at first.
+pub const FIRST_FILES: [(&str, &str); 3] = [
+    ("datacenter.cfg", "keyboard: en-us\n"),
+    ("user.cfg", "user:root@pam:1:0:::root@example.com::\n"),
+    (
+        "storage.cfg",
+        "dir: local\n\tpath /var/lib/vz\n\tcontent iso,vztmpl,backup,import\n",
+    ),
+];
+
 /// Lines that differ in each run after one of these beginnings.
 const VOLATILE_LINES: [&str; 7] = [
     "Date:",
