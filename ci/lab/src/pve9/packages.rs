@@ -86,7 +86,7 @@ const OTHER_PACKAGES: [StockPackage; 7] = [
         name: "pve-container",
         version: "6.1.10",
         depends: "libpve-storage-perl",
-        programs: &["sbin/pct"],
+        programs: &["bin/lxc-stop", "sbin/pct"],
         units: &[],
         files: &[],
     },

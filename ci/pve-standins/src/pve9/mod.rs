@@ -44,6 +44,7 @@ pub fn run(args: Args) -> Result<u8> {
         "pve-ha-lrm" => return ha::lrm::run(&host),
         "watchdog-mux" => return ha::watchdog::run_multiplexer(&host),
         "ha-manager" => ha::tool::run,
+        "lxc-stop" => guests::pct::lxc_stop,
         "pvecm" => pvecm::run,
         "pvesm" => pvesm::run,
         "pvesh" => pvesh::run,

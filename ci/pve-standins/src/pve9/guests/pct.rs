@@ -5,8 +5,10 @@ use anyhow::{Result, bail};
 use super::{name, restore, run_common, settings, state};
 use crate::args::Args;
 use crate::db::vm::GuestKind::Lxc;
-use crate::guests::local_guests;
+use crate::failure::die;
+use crate::guests::{find_guest_on, local_guests};
 use crate::host::Host;
+use crate::pve9::nodes;
 use crate::pve9::options::Options;
 
 const SETTINGS: &str = "arch cores dev# features hostname lock memory mp# net# onboot? ostype \
@@ -48,6 +50,19 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
         _ => run_common(host, Lxc, &command, &options)?,
     }
     Ok(0)
+}
+
+/// A stand-in for LXC's own program, which does not care which node has the configuration.
+#[expect(clippy::needless_pass_by_value, reason = "all programs have one type")]
+pub fn lxc_stop(host: &Host, args: Args) -> Result<u8> {
+    let options = Options::parse("lxc-stop -n NAME", "n", &args.remaining)?;
+    let name = options.text("n");
+    let owner = nodes::guests(host).remove(&name.parse()?);
+    let guest = owner.and_then(|owner| find_guest_on(host, &owner.node, Lxc, name).ok());
+    match guest.filter(|guest| guest.pid(host).is_some()) {
+        Some(guest) => guest.stop(host).map(|()| 0),
+        None => Err(die(2, format!("{name} is not running"))),
+    }
 }
 
 /// Without guests even the header is left out.

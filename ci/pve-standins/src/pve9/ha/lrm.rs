@@ -1,6 +1,7 @@
 //! A stand-in for `pve-ha-lrm`, which starts, stops and moves this node's resources as the manager
 //! asks. Read in the source. It does one thing at a time.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -23,6 +24,8 @@ struct Agent<'a> {
     host: &'a Host,
     lock: GuardedLock,
     report: NodeReport,
+    /// By resource: how often in a row it has failed to start.
+    failed_starts: BTreeMap<String, u32>,
 }
 
 pub fn run(host: &Host) -> Result<u8> {
@@ -31,6 +34,7 @@ pub fn run(host: &Host) -> Result<u8> {
         host,
         lock: GuardedLock::new(agent_lock_name(&host.name())),
         report: NodeReport::default(),
+        failed_starts: BTreeMap::new(),
     };
     while !stop.is_made() {
         if let Err(error) = agent.round(None) {
@@ -143,7 +147,13 @@ impl Agent<'_> {
             let result = carry_out(self.host, &guest, service);
             if let Err(error) = &result {
                 crate::log(&format!("service {id}: {error:#}"));
+                let failures = self.failed_starts.entry(id.clone()).or_default();
+                *failures += 1;
+                if is_repeated && *failures <= super::max_restarts(self.host, &id) {
+                    continue;
+                }
             }
+            self.failed_starts.remove(&id);
             let exit_code = u8::from(result.is_err());
             results.insert(service.uid.clone(), Outcome { sid: id, exit_code });
         }

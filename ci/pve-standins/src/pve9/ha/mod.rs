@@ -5,7 +5,7 @@
 //! expires after 120 s, and only then do the resources move.
 //!
 //! The stand-ins know no rules, groups or disarming, and never go idle again. A resource that fails
-//! to start is in the state `error` at once, without another attempt.
+//! to start more than `max_restart` times is in the state `error`, without a try on another node.
 
 pub mod crm;
 pub mod lrm;
@@ -69,6 +69,13 @@ pub fn is_managed(host: &Host, guest: u32) -> bool {
     resources(host)
         .iter()
         .any(|resource| resource.id == guest.to_string() && requested_state(resource) != "ignored")
+}
+
+/// How often a start that failed is tried again.
+fn max_restarts(host: &Host, id: &str) -> u32 {
+    let resource = resources(host).into_iter().find(|found| id_of(found) == id);
+    let limit = resource.and_then(|resource| resource.value("max_restart").parse().ok());
+    limit.unwrap_or(1)
 }
 
 fn edit_resources(host: &Host, edit: impl FnOnce(&mut Vec<Section>) -> Result<()>) -> Result<()> {

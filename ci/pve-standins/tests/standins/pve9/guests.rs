@@ -42,6 +42,11 @@ fn a_machine_and_a_container_come_back_from_their_newest_archives() {
     assert!(run("qm config 201").contains("efidisk0: a_mfs:201/vm-201-disk-0.raw"));
     assert!(run("pct start 202 && pct list").contains("202        running                 web "));
 
+    assert_eq!(
+        run("lxc-stop -n 202 && pct status 202"),
+        "status: stopped\n"
+    );
+
     run("pvesm set local -content iso");
     assert_refused(
         &lab,

@@ -92,6 +92,28 @@ fn a_resource_moves_only_after_its_cut_off_node_was_reset() {
 }
 
 #[test]
+fn a_failed_start_is_repeated_as_often_as_the_resource_allows() {
+    needs_fuse!();
+    let (lab, _daemons) = cluster_with_resource();
+    let lose_disk = "mv mnt/mfs/a/images mnt/mfs/a/away && kill $(cat var/run/qemu-server/101.pid)";
+    lab.must_run(
+        "node2",
+        &format!("ha-manager set 101 -max_restart 60 && {lose_disk}"),
+    );
+    // Three rounds, which are more than the default allows.
+    for _ in 0..3 {
+        let report = lab.read("node2", "etc/pve/nodes/node2/lrm_status");
+        wait_until("a round", || {
+            lab.read("node2", "etc/pve/nodes/node2/lrm_status") != report
+        });
+    }
+    assert!(!output_of(&lab, "node1", "ha-manager status").contains("error"));
+
+    lab.must_run("node2", "ha-manager set 101 -max_restart 1");
+    wait_for_service(&lab, "node2, error");
+}
+
+#[test]
 fn commands_ask_the_manager_and_a_stopped_daemon_disarms_the_watchdog() {
     needs_fuse!();
     let (lab, mut daemons) = cluster_with_resource();

@@ -81,7 +81,7 @@ fn install(count: usize) -> Lab {
         ] {
             lab.install_script(name, path, text);
         }
-        for program in ["ha-manager", "pct", "pvesh"] {
+        for program in ["ha-manager", "lxc-stop", "pct", "pvesh"] {
             symlink(STANDINS_PROGRAM, lab.path(name, "bin").join(program)).unwrap();
         }
 
