@@ -47,7 +47,7 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         program: "chattr",
         package: "e2fsprogs",
         version: "1.42.5",
-        options: &["+i", "-i"],
+        options: &["+i"],
         values: &[],
         source: "e2fsprogs' manual since 1.02, inferred",
     },
