@@ -40,6 +40,18 @@ struct MountEntry {
     fs_type: String,
 }
 
+impl MountEntry {
+    /// The path of the mounted device. ZFS names a data set instead, so one disk of its pool stands
+    /// for it: udev links that disk by the pool's name.
+    fn device_path(&self) -> String {
+        if self.fs_type != "zfs" {
+            return self.source.clone();
+        }
+        let pool = self.source.split('/').next().unwrap_or_default();
+        format!("/dev/disk/by-label/{pool}")
+    }
+}
+
 /// All block devices, and what uses them.
 pub(super) struct DeviceStack {
     devices: BTreeMap<String, BlockDevice>,
@@ -87,12 +99,12 @@ impl DeviceStack {
             .lines()
             .filter_map(parse_mount)
         {
-            let point = relative_to_root(&source.root, mount.point);
+            let point = relative_to_root(&source.root, mount.point.clone());
             let by_number = index
                 .by_number
                 .get(mount.number.as_str())
                 .map(|name| (*name).to_owned());
-            let Some(name) = by_number.or_else(|| index.find_by_path(&mount.source)) else {
+            let Some(name) = by_number.or_else(|| index.find_by_path(&mount.device_path())) else {
                 continue;
             };
 

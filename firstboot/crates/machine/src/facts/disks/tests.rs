@@ -61,6 +61,17 @@ fn the_system_is_found_through_lvm_and_by_a_partition() {
 }
 
 #[test]
+fn a_system_on_zfs_is_found_by_the_name_of_its_pool() {
+    let tree = Tree::from_fixture("node");
+    let mount = "1 1 0:27 / / rw - zfs rpool/ROOT/pve-1 rw\n";
+    fs::write(tree.path().join("proc/self/mountinfo"), mount).unwrap();
+    let links = tree.path().join("dev/disk/by-label");
+    fs::create_dir_all(&links).unwrap();
+    std::os::unix::fs::symlink("../../sdb", links.join("rpool")).unwrap();
+    assert_eq!(system_disk_size(&tree.root()).unwrap(), Some(4 << 30));
+}
+
+#[test]
 fn both_members_of_a_mounted_array_are_in_use() {
     let tree = Tree::from_fixture("node");
     let disks = read_disks(tree.path());
