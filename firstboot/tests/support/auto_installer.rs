@@ -202,7 +202,7 @@ impl BootedServer {
         let args = ["-o", &options, &self.partition(3), point.to_str().unwrap()];
         super::installer::tool("mount", &args);
         let result = look(&point);
-        super::installer::tool("umount", &[point.to_str().unwrap()]);
+        self.machine.unmount_all();
         result
     }
 

@@ -39,8 +39,6 @@ pub struct PostinstallOptions {
     pub target: PathBuf,
     /// The file with the site's region.
     pub region: PathBuf,
-    /// The gateway VM's archive without its extension, if it is not next to the region.
-    pub gateway_archive: Option<PathBuf>,
     /// The log of Proxmox's installer.
     pub installer_log: PathBuf,
     /// Preinstall's log: which disks were seen, and why each was refused.
@@ -52,7 +50,6 @@ impl Default for PostinstallOptions {
         Self {
             target: "/target".into(),
             region: region::REGION_PATH.into(),
-            gateway_archive: None,
             installer_log: PROXMOX_INSTALLER_LOG.into(),
             preinstall_log: Path::new(WORK_DIR).join("preinstall.log"),
         }
@@ -118,8 +115,7 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
     if site.gateway.is_some() {
         let archive_name = Path::new(ARCHIVE_ON_MEDIA).file_name().unwrap_or_default();
         let beside_region = options.region.with_file_name(archive_name);
-        let archive = options.gateway_archive.as_ref().unwrap_or(&beside_region);
-        copy_gateway_archive(archive, &in_target(ARCHIVE_ON_NODE))?;
+        copy_gateway_archive(&beside_region, &in_target(ARCHIVE_ON_NODE))?;
     }
 
     if installer.installs_sysvinit() {
@@ -261,7 +257,6 @@ mod tests {
         let options = PostinstallOptions {
             target: target.clone(),
             region,
-            gateway_archive: None,
             installer_log: at("install.log"),
             preinstall_log: at("preinstall.log"),
         };

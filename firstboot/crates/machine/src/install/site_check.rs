@@ -1,10 +1,23 @@
 //! Finds the keys of a site that the installer of one platform cannot follow.
 
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
 use cias_platform::{Platform, installer};
 use cias_site::Site;
 
 /// The mail address that Proxmox's automated installer takes for an unanswered question.
 const PLACEHOLDER_MAIL: &str = "mail@example.invalid";
+
+/// Fails with the first such key of `site`, which was read from `file`.
+pub fn ensure_supported(platform: Platform, file: &str, site: &Site) -> Result<()> {
+    match unsupported_keys(platform, site).first() {
+        Some((key, found, wanted)) => {
+            Err(ErrorClass::BadInput
+                .error(format!("{file}: {key}: found {found}, wanted {wanted}")))
+        }
+        None => Ok(()),
+    }
+}
 
 /// Returns the key, what was found and what is wanted, for each such key.
 pub fn unsupported_keys(platform: Platform, site: &Site) -> Vec<(String, String, String)> {

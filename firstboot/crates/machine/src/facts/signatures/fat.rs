@@ -193,16 +193,20 @@ mod tests {
 
     const MARKER: &str = "cias-installed-0123456789abcdef";
 
-    /// An image from dosfstools and mtools, with a root directory of several clusters.
-    fn make_image(sector_size: &str) -> Vec<u8> {
+    /// An image from dosfstools and mtools, with a root directory of several clusters. Only its
+    /// first 2 MiB are in use, and are returned.
+    fn make_image(sector_size: u32) -> Vec<u8> {
+        // FAT32 has at least 65525 clusters.
+        let kib = 66 * sector_size + 2048;
         let directory = tempfile::tempdir().unwrap();
         let script = format!(
-            "mkfs.vfat -C -F32 -s1 -S {sector_size} image 8192 2>/dev/null >&2
+            "mkfs.vfat -C -F32 -s1 -S {sector_size} image {kib} >/dev/null
              mkdir -p files/EFI/proxmox; cd files
              seq 2000 >EFI/proxmox/shimx64.efi; echo '{{}}' >{MARKER}; echo x >deleted-marker
              for n in $(seq 60); do : >a-file-with-a-long-name-$n; done
-             MTOOLS_SKIP_CHECK=1; export MTOOLS_SKIP_CHECK
-             mcopy -s -i ../image * ::; mdel -i ../image ::deleted-marker"
+             export MTOOLS_SKIP_CHECK=1
+             mcopy -s -i ../image * ::; mdel -i ../image ::deleted-marker
+             truncate -s 2M ../image"
         );
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script]).current_dir(directory.path());
@@ -212,7 +216,7 @@ mod tests {
 
     #[test]
     fn long_and_short_names_are_read_with_both_sector_sizes() {
-        for sector_size in ["512", "4096"] {
+        for sector_size in [512, 4096] {
             let image = Cursor::new(make_image(sector_size));
             let mut fat = FatReader::open(image).unwrap().unwrap();
 
@@ -231,7 +235,7 @@ mod tests {
     /// However it is damaged, reading it ends, and never in a panic.
     #[test]
     fn damaged_file_systems_are_read_to_an_end() {
-        let failed = count_failures_when_damaged(&mut make_image("512"), 100, |image| {
+        let failed = count_failures_when_damaged(&mut make_image(512), 100, |image| {
             let read = || -> io::Result<()> {
                 if let Some(mut fat) = FatReader::open(Cursor::new(image))? {
                     fat.read_file("EFI/proxmox/shimx64.efi", 1 << 20)?;

@@ -10,8 +10,8 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_site::GeneralConfig;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 
 use super::answer_file::zone_name;
 use crate::facts::ServerFacts;
@@ -43,10 +43,10 @@ struct Interface {
 /// The parts of [`LOCALE_FILE`] that are needed here.
 #[derive(Deserialize)]
 struct Locales {
-    country: BTreeMap<String, IgnoredAny>,
-    kmap: BTreeMap<String, IgnoredAny>,
+    country: Map<String, Value>,
+    kmap: Map<String, Value>,
     /// The time zones of each country.
-    cczones: BTreeMap<String, BTreeMap<String, IgnoredAny>>,
+    cczones: BTreeMap<String, Map<String, Value>>,
 }
 
 impl InstallerEnvironment {

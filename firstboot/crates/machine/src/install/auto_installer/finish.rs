@@ -11,7 +11,6 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, mounts};
 use cias_platform::packages::{self, DPKG_STATUS_FILE};
-use cias_site::gateway::ARCHIVE_ON_MEDIA;
 
 use super::INSTALLER_LOG;
 use crate::facts::disks::{Disk, DiskSource, Partition};
@@ -45,7 +44,6 @@ pub(super) fn verify_and_finish(
     source: &DiskSource,
     cleared: &Disk,
     region: &Path,
-    media: &Sysroot,
 ) -> Result<()> {
     let root = &system.root;
     let disk = reread_disk(system, source, cleared)?;
@@ -54,7 +52,6 @@ pub(super) fn verify_and_finish(
     let options = PostinstallOptions {
         target: root.path(TARGET_DIR),
         region: region.to_owned(),
-        gateway_archive: Some(media.path(ARCHIVE_ON_MEDIA)),
         installer_log: root.path(WORK_DIR).join("install.log"),
         preinstall_log: root.path(WORK_DIR).join("preinstall.log"),
     };

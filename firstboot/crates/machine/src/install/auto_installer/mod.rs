@@ -14,7 +14,6 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
 use cias_platform::{Platform, installer};
-use cias_site::Site;
 use cias_site::region::REGION_PATH;
 use environment::InstallerEnvironment;
 
@@ -44,13 +43,9 @@ struct PreparedServer {
     _lock: DiskLock,
 }
 
-/// The file with the site's region. A network boot brings its own, since its image has none.
+/// The file with the site's region.
 pub(super) fn region_path(root: &Sysroot) -> PathBuf {
-    if root.exists(REGION_PATH) {
-        root.path(REGION_PATH)
-    } else {
-        media_root(root).path(REGION_PATH)
-    }
+    media_root(root).path(REGION_PATH)
 }
 
 fn media_root(root: &Sysroot) -> Sysroot {
@@ -94,13 +89,7 @@ pub(super) fn install(
     run::run_installer(root, &server.answer, &show_line)?;
 
     show_line("checking the installed system");
-    finish::verify_and_finish(
-        system,
-        &source,
-        &server.disk,
-        &region_path(root),
-        &media_root(root),
-    )?;
+    finish::verify_and_finish(system, &source, &server.disk, &region_path(root))?;
     console.print("cias: installation done");
     Ok(())
 }
@@ -121,7 +110,7 @@ fn prepare(
     ensure_region_exists(&options.region)?;
     let (payload, site) = preinstall::read_site_region(&options.region)?;
     ensure_booted_build(kernel_args, &payload.build_id)?;
-    ensure_site_is_supported(root, &site)?;
+    site_check::ensure_supported(Platform::of(root), "site.toml", &site)?;
 
     let facts = ServerFacts::gather_with_rules(root, system.runner, &site.network.ports);
     log::info!("NICs: {}", nic_rules::describe_nics(&facts.nics));
@@ -171,16 +160,6 @@ fn other_media_error(difference: &str) -> anyhow::Error {
         "the install media on {MEDIA_DIR} {difference}: nothing was written; remove all other \
          install media of Proxmox VE, also virtual ones, then start again"
     ))
-}
-
-fn ensure_site_is_supported(root: &Sysroot, site: &Site) -> Result<()> {
-    match site_check::unsupported_keys(Platform::of(root), site).first() {
-        Some((key, found, wanted)) => {
-            Err(ErrorClass::BadInput
-                .error(format!("site.toml: {key}: found {found}, wanted {wanted}")))
-        }
-        None => Ok(()),
-    }
 }
 
 /// The installation did not begin because of `obstacle`. If the server is installed already, it

@@ -247,7 +247,7 @@ fn a_group_that_lvm_fails_to_list_is_refused() {
 
 #[test]
 fn a_finished_installation_needs_cias_reinstall() {
-    let installer = cias_platform::installer::of(cias_platform::Platform::Pve3);
+    let proxinstall = cias_platform::installer::of(cias_platform::Platform::Pve3);
     let sda = disk("sda", 10);
     let sdb = disk("sdb", 10);
     let inspection = |builds: &[&str], doubt: Option<&str>| {
@@ -294,16 +294,17 @@ fn a_finished_installation_needs_cias_reinstall() {
             None,
         ),
     ] {
-        let refused = check_not_installed(&sda, &found, "aa", false, installer).map_err(|error| {
-            assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
-            error.to_string()
-        });
+        let refused =
+            check_not_installed(&sda, &found, "aa", false, proxinstall).map_err(|error| {
+                assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
+                error.to_string()
+            });
         match wanted {
             None => assert_eq!(refused, Ok(()), "{what}"),
             Some(wanted) => assert!(refused.unwrap_err().contains(wanted), "{what}"),
         }
         assert!(
-            check_not_installed(&sda, &found, "aa", true, installer).is_ok(),
+            check_not_installed(&sda, &found, "aa", true, proxinstall).is_ok(),
             "{what}"
         );
     }
