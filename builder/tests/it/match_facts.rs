@@ -116,6 +116,36 @@ fn match_one(code: i32, site: &str, facts: &Value, args: &[&str]) -> String {
 }
 
 #[test]
+fn an_iso_of_proxmox_ve_9_changes_the_rules_for_disks() {
+    let directory = tempfile::tempdir().unwrap();
+    let iso = crate::common::pve9::iso(directory.path());
+    let with_iso = ["--iso", iso.to_str().unwrap()];
+
+    let mut nvme = disk("nvme0n1", 960 * GB);
+    nvme["sector_size"] = json!(4096);
+    let by_bios = facts(&[nvme, disk("sda", 20_000 * GB)]);
+    let by_uefi = with(by_bios.clone(), "/installer/by_uefi", json!(true));
+    let site = "[install.disk]\nmax_gib = 1000\n";
+
+    let forecast = match_one(0, site, &by_uefi, &[&with_iso[..], &["--json"]].concat());
+    let server = &serde_json::from_str::<Value>(&forecast).unwrap()["machines"][0];
+    assert_eq!(server["system"]["path"], "/dev/nvme0n1");
+    assert_eq!(server["data"][0]["formatted"], true);
+    assert_eq!(server["unknown"], json!([]));
+
+    let forecast = match_one(5, site, &by_bios, &with_iso);
+    assert!(forecast.contains("have 4096 bytes"), "{forecast}");
+    let forecast = match_one(5, site, &by_uefi, &[]);
+    assert!(forecast.contains("knows no device"), "{forecast}");
+    match_one(
+        3,
+        "[install.disk]\npath = \"/dev/nvme0n1\"\n",
+        &by_uefi,
+        &[],
+    );
+}
+
+#[test]
 fn the_forecast_covers_disks_nics_identity_and_role() {
     let ext4 = json!({"kind": "ext4", "offset": 1024, "label": "photos", "uuid": "u"});
     let disks = [

@@ -11,12 +11,15 @@ use std::path::PathBuf;
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::text::lines;
+use cias_machine::install::site_check;
 use cias_platform::Platform;
 use clap::Args;
 use machine::ServerForecast;
 use serde_json::json;
 
+use crate::formats::iso9660::IsoImage;
 use crate::io::output;
+use crate::source::family;
 use crate::source::secrets::SecretsArgs;
 
 /// Arguments of `match`.
@@ -44,6 +47,11 @@ pub struct MatchArgs {
     /// Where the site's secrets come from.
     #[command(flatten)]
     pub secrets: SecretsArgs,
+    /// Predict for the release of Proxmox VE on this ISO, stock or built
+    ///
+    /// Without it the prediction is for Proxmox VE 3.2, which knows neither NVMe nor UEFI.
+    #[arg(long, value_name = "IN")]
+    pub iso: Option<PathBuf>,
     /// Suppose that a person types cias-reinstall in the boot menu
     ///
     /// This allows the installer to overwrite a finished installation.
@@ -65,13 +73,18 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
 
     let loaded = args.secrets.load_site(&args.site)?;
     let site_file = cias_site::escape_invisible(&args.site.display().to_string());
+    let platform = match &args.iso {
+        Some(iso) => family::of(&IsoImage::open_partially(iso, &|_| false)?).platform(),
+        None => Platform::Pve3,
+    };
+    site_check::ensure_supported(platform, &site_file, &loaded.site)?;
 
     let mut machines = Vec::new();
     let mut unusable = Vec::new();
     for path in &args.facts {
         let forecast = facts::read(path).and_then(|survey| {
             ServerForecast::new(
-                Platform::Pve3,
+                platform,
                 &loaded.site,
                 &site_file,
                 facts::display_name(path),
