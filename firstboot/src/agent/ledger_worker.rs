@@ -464,7 +464,9 @@ impl LedgerWorker {
             }
             ClaimStatus::Retired => Denial::permanent(format!(
                 "{address} was taken from its node, which was removed from the cluster for good: reinstall this server, with \
-                 cias.reinstall on the kernel line, and it gets a new address"
+                 {} on the kernel line, and it gets a new address",
+                cias_platform::installer::of(cias_platform::Platform::of(&self.root))
+                    .kernel_arg("reinstall")
             )),
             ClaimStatus::Other(machine) => Denial::temporary(format!(
                 "the ledger has {address} as machine {machine}'s, and this is {server}: another NIC?"

@@ -55,7 +55,7 @@ impl AdmissionRefusal {
     }
 }
 
-const REINSTALL_REMEDY: &str = "reinstall the node, with cias.reinstall on the kernel line of its install media: it then asks for a new identity";
+const REINSTALL_REMEDY: &str = "reinstall the node, by the entry for that in the boot menu of its install media: it then asks for a new identity";
 
 /// Returns the server's entry in the ledger and its key if it may join, else the refusal.
 pub(crate) fn decide_admission(
