@@ -71,7 +71,12 @@ fn each_layer_uses_only_those_below_it() {
 #[test]
 fn only_the_platform_names_its_programs_and_paths() {
     // Each is the start of a string literal, so advice in a message may still name a command.
-    const PLATFORM_LITERALS: [&str; 13] = [
+    const PLATFORM_LITERALS: [&str; 18] = [
+        "\"systemctl\"",
+        "\"journalctl\"",
+        "\"pvesh\"",
+        "\"pct\"",
+        "\"ha-manager\"",
         "\"/etc/pve/",
         "\"/etc/pve\"",
         "\"/etc/init.d/",
@@ -109,6 +114,20 @@ fn only_the_platform_names_its_programs_and_paths() {
     assert!(
         violations.is_empty(),
         "move these to cias-platform: {violations:#?}"
+    );
+}
+
+#[test]
+fn only_the_platform_tells_the_versions_apart() {
+    let mut violations = Vec::new();
+    for file in product_sources() {
+        if !file.path.starts_with("crates/platform/") && file.text.contains("Platform::Pve") {
+            violations.push(file.path);
+        }
+    }
+    assert!(
+        violations.is_empty(),
+        "ask a trait of cias-platform instead: {violations:#?}"
     );
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cias_host::runner::Command;
 use cias_host::runner::table::{ProgramSpec, check_command};
-use cias_platform::programs::{NODE_PROGRAMS, SCRIPT_PROGRAMS};
+use cias_platform::programs::{NODE_PROGRAMS, SCRIPT_PROGRAMS, pve9_own_programs};
 
 use crate::{drift, shell};
 
@@ -35,7 +35,8 @@ fn markdown_table(title: &str, rows: &[ProgramSpec]) -> String {
 
 #[test]
 fn the_document_has_every_program_and_option_with_version_and_source() {
-    for row in NODE_PROGRAMS.iter().chain(SCRIPT_PROGRAMS) {
+    let pve9_programs = pve9_own_programs();
+    for row in NODE_PROGRAMS.iter().chain(SCRIPT_PROGRAMS).chain(&pve9_programs) {
         assert!(
             !row.version.is_empty() && !row.source.is_empty(),
             "{}",
@@ -55,6 +56,7 @@ fn the_document_has_every_program_and_option_with_version_and_source() {
             "Started by scripts, and the shell for a person",
             SCRIPT_PROGRAMS,
         )
+        + &markdown_table("New or different on Proxmox VE 9", &pve9_programs)
         + "\n";
     drift::assert_section_up_to_date("docs/target.md", "programs", &text);
 }

@@ -161,6 +161,12 @@ impl GuestRestore<'_> {
 
     /// `pct restore` creates new volumes, so it overwrites nothing.
     fn unpack_lxc(&self, guest: &GuestConfig, archive: &str) -> Result<()> {
+        if !guest.volumes_with_role(VolumeRole::Disk).all(self.is_lost) {
+            return Err(ErrorClass::Refused.error(
+                "only some of its volumes are lost, and `pct restore` would replace them all: restore it by hand",
+            ));
+        }
+
         let root_volume = guest.volumes.iter().find(|volume| volume.key == "rootfs");
         let storage = root_volume.and_then(|volume| volume.storage.as_deref());
         let command = commands::restore_lxc(archive, guest.id, storage.unwrap_or("local"));

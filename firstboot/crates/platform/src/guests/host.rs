@@ -113,7 +113,7 @@ mod tests {
     use crate::testing::mark_as_pve9;
 
     const STORAGES: &str = "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\tshared 1\\n\\n\
-        lvmthin: local-lvm\\n\\tvgname pve\\n\\ncifs: smb\\n\\tpath /mnt/pve/smb\n";
+        lvmthin: local-lvm\\n\\tvgname pve\\n\\nbtrfs: pool\\n\\tpath /pool\\n\\ncifs: smb\\n\\tpath /mnt/pve/smb\n";
 
     fn read(kind: GuestKind, text: &str) -> GuestConfig {
         let file = kind.config_file("a", 101);
@@ -151,6 +151,13 @@ mod tests {
             assert_eq!(guest.is_bound_to_node, wanted, "{line}");
             assert!(wanted || guest.passthrough_keys.is_empty(), "{line}");
         }
+    }
+
+    #[test]
+    fn a_volume_that_is_no_plain_file_has_no_path_that_could_seem_lost() {
+        let guest = read(GuestKind::Vm, "scsi0: local-lvm:vm-101-disk-0,size=2G\nscsi1: pool:101/vm-101-disk-0.raw");
+        assert_eq!(guest.disk_paths, [""; 0]);
+        assert_eq!(guest.volumes[0].stated_bytes(), Some(2 << 30));
     }
 
     #[test]

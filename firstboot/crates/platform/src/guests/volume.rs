@@ -119,7 +119,10 @@ impl Volume {
             && let Some((storage_name, inside)) = name.split_once(':')
         {
             let storage = storages.get(storage_name);
-            let mut directory = storage.and_then(Storage::directory);
+            let mut directory = storage
+                // Btrfs has a directory too, but another layout in it.
+                .filter(|storage| storage.kind != "btrfs")
+                .and_then(Storage::directory);
             if directory.is_none() && storage_name == "local" {
                 directory = Some(LOCAL_STORAGE_PATH);
             }
