@@ -36,7 +36,11 @@ fn markdown_table(title: &str, rows: &[ProgramSpec]) -> String {
 #[test]
 fn the_document_has_every_program_and_option_with_version_and_source() {
     let pve9_programs = pve9_own_programs();
-    for row in NODE_PROGRAMS.iter().chain(SCRIPT_PROGRAMS).chain(&pve9_programs) {
+    for row in NODE_PROGRAMS
+        .iter()
+        .chain(SCRIPT_PROGRAMS)
+        .chain(&pve9_programs)
+    {
         assert!(
             !row.version.is_empty() && !row.source.is_empty(),
             "{}",
