@@ -79,12 +79,27 @@ impl DnsmasqConfig<'_> {
         }
 
         if let Some(url) = self.uefi_script_url {
-            for number in UEFI_ARCHITECTURES {
-                writeln!(text, "pxe-service=tag:!ipxe,{number},CIAS,{UEFI_IPXE_FILE}")?;
-                writeln!(text, "pxe-service=tag:ipxe,{number},CIAS,{url}")?;
-            }
+            self.render_uefi_boot(&mut text, url)?;
         }
         Ok(text)
+    }
+
+    /// With a `pxe-service`, dnsmasq sends UEFI firmware to port 4011 for its boot file, but answers
+    /// there only as a proxy. So a DHCP server names the file in its offer.
+    fn render_uefi_boot(&self, text: &mut String, script_url: &str) -> Result<()> {
+        for number in UEFI_ARCHITECTURES {
+            writeln!(text, "dhcp-match=set:uefi,option:client-arch,{number}")?;
+        }
+        for (tag, boot_file) in [("tag:!ipxe", UEFI_IPXE_FILE), ("tag:ipxe", script_url)] {
+            if self.addresses.dhcp_range.is_some() {
+                writeln!(text, "dhcp-boot=tag:uefi,{tag},{boot_file}")?;
+                continue;
+            }
+            for number in UEFI_ARCHITECTURES {
+                writeln!(text, "pxe-service={tag},{number},CIAS,{boot_file}")?;
+            }
+        }
+        Ok(())
     }
 }
 

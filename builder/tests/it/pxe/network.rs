@@ -188,7 +188,11 @@ impl DhcpSocket {
         let end = packet.len() - 1;
         packet.splice(end..end, options.iter().copied());
         self.0.send_to(&packet, (SERVER_ADDRESS, 4011)).unwrap();
+        self.offered_boot_file()
+    }
 
+    /// Waits for the next answer, and returns the boot file that it names.
+    pub fn offered_boot_file(&self) -> String {
         let file = &self.next_answer()[108..236];
         String::from_utf8_lossy(file)
             .trim_end_matches('\0')

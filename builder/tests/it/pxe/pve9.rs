@@ -93,6 +93,18 @@ fn uefi_firmware_gets_ipxe_and_ipxe_gets_the_boot_check_and_the_menu() {
 }
 
 #[test]
+fn as_the_dhcp_server_serve_names_ipxe_in_its_offer_to_uefi_firmware() {
+    needs_root!();
+    let bench = made();
+    let lan = TestNetwork::new();
+    let _serve = lan.server.serve(&bench, &["--dhcp", "10.9.0.10-10.9.0.20"]);
+
+    let dhcp = lan.dhcp_socket();
+    dhcp.send_discover(CLIENT_MAC, Some(UEFI));
+    assert_eq!(dhcp.offered_boot_file(), "ipxe.efi");
+}
+
+#[test]
 fn a_description_without_firmwares_opens_only_in_the_format_of_earlier_releases() {
     let bench = made();
     let mut description: Value = serde_json::from_slice(&bench.bytes("net/pxe.json")).unwrap();
