@@ -65,7 +65,13 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
     drop(guest);
     phases.note("checked");
 
-    // The firmware starts only the disks of its boot order, so GRUB no longer sees this one.
+    // The firmware starts only the disks of its boot order and of its boot entries. Without both,
+    // GRUB no longer sees this one.
+    run.machine.modern_board = Some(ModernBoard::new(
+        Firmware::SecureBoot,
+        4096,
+        &run.directory,
+    )?);
     for disk in &mut run.machine.disks {
         disk.is_bootable = false;
     }
