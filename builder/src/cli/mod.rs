@@ -102,13 +102,14 @@ Examples:
     /// Checks the site file and the stock ISO, copies the ISO, adds to the copy, reads the result
     /// back and compares. MooseFS and keepalived are added by default. For Proxmox VE 9 the first
     /// build fetches Debian's; for 3.2, after `cargo install`, it compiles them, which takes
-    /// minutes. The stock ISO is never written to; after an
-    /// error nothing is left behind. The result carries the site's secrets: its mode is 0600. The
-    /// same inputs give the same bytes. Needs xorriso, and for 3.2 GRUB for BIOS boot.
+    /// minutes. The stock ISO is never written to; after an error nothing is left behind. The
+    /// result carries the site's secrets: its mode is 0600. The same inputs give the same bytes.
+    /// Needs xorriso, and for 3.2 GRUB for BIOS boot.
     #[command(after_long_help = "\
-Exit codes: 0 written; 3 the site file, the ISO or a package is not usable, or
-OUT's directory is missing; 4 xorriso, GRUB or a tool for compiling is missing;
-5 OUT exists and --force was not given; 130 interrupted.
+Exit codes: 0 written; 1 Debian's packages could not be fetched; 2 no mirror is
+known; 3 the site file, the ISO or a package is not usable, or OUT's directory
+is missing; 4 xorriso, GRUB, apt or a tool for compiling is missing; 5 OUT
+exists and --force was not given; 130 interrupted.
 
 Examples:
   cias-builder build --iso proxmox-ve_3.2.iso --site site.toml --out cluster.iso

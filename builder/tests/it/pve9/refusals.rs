@@ -155,16 +155,29 @@ fn boot_records_that_are_missing() {
 }
 
 #[test]
-fn a_hole_in_a_squashfs() {
+fn a_hole_in_a_squashfs_or_in_the_initrd() {
     let mut noise = vec![0; 100 << 10];
     getrandom::fill(&mut noise).unwrap();
-    let bench = bench_with(|tree| put(&tree.installer, "noise", 0o644, &noise.repeat(3)));
+    let bench = bench_with(|tree| {
+        put(&tree.installer, "noise", 0o644, &noise.repeat(3));
+        let init = format!("{}# {}\n", pve9::INIT, cias_host::hex::encode(&noise));
+        put(&tree.iso, "boot/initrd.img", 0o644, &pve9::initrd(&init));
+    });
 
     let path = bench.path().join("in.iso");
-    let image = IsoImage::open(&path).unwrap();
-    let start = image.get("/pve-installer.squashfs").unwrap().extents[0].block as usize * 2048;
-    let mut bytes = bench.bytes("in.iso");
-    bytes[start + (20 << 10)..start + (60 << 10)].fill(0);
-    fs::write(&path, bytes).unwrap();
-    assert_unusable(&bench, "/pve-installer.squashfs on the image is damaged");
+    let stock = bench.bytes("in.iso");
+    let image = IsoImage::from_source(Box::new(stock.clone())).unwrap();
+    for file in ["/pve-installer.squashfs", "/boot/initrd.img"] {
+        let start = image.get(file).unwrap().extents[0].block as usize * 2048;
+        let mut bytes = stock.clone();
+        bytes[start + (20 << 10)..start + (60 << 10)].fill(0);
+        fs::write(&path, bytes).unwrap();
+
+        let report = run(&bench, "inspect --without keepalived in.iso").stdout;
+        let report = String::from_utf8_lossy(&report);
+        let wanted = format!("FATAL  19 holes: {file} on the image is damaged");
+        assert!(report.contains(&wanted), "{report}");
+        let before = bench.names();
+        assert_refused(&bench, &bench.build("out.iso", &[]), 3, "", &before);
+    }
 }
