@@ -44,6 +44,7 @@ fn input_isos(command: &Command) -> Vec<&Path> {
     match command {
         Command::Init(args) => args.iso.as_deref().into_iter().collect(),
         Command::Check(args) => args.iso.as_deref().into_iter().collect(),
+        Command::Match(args) => args.iso.as_deref().into_iter().collect(),
         Command::Build(args) => vec![&args.iso],
         Command::Inspect(args) => match args.mode() {
             Ok(InspectMode::Probe(iso) | InspectMode::Verify(iso, _) | InspectMode::Site(iso)) => {

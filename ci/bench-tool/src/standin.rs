@@ -52,11 +52,11 @@ pub fn cached(
         );
         let directory =
             tempfile::tempdir_in(work).context("making a directory for the image's tree")?;
-        let made = make(directory.path())?;
-        fs::File::open(&made)
+        let new_iso = make(directory.path())?;
+        fs::File::open(&new_iso)
             .and_then(|file| file.sync_all())
             .context("syncing the image")?;
-        fs::rename(&made, &iso)
+        fs::rename(&new_iso, &iso)
             .with_context(|| format!("moving the image to {}", iso.display()))?;
     }
 

@@ -141,6 +141,8 @@ impl BuildSteps<'_> {
             probed.dates.epoch,
         )?;
         own_debs.push((node_package.file_name(), node_package.to_bytes()?));
+        // The package holds a copy of the node program.
+        drop(node_package);
         let chosen = choose::choose_packages(stock, payload.local_debs, own_debs, self.interrupt)?;
 
         let kernel_args = if self.args.kernel_args.is_empty() {

@@ -206,7 +206,9 @@ impl IsoImage {
             )));
         }
 
-        let mut bytes = Vec::new();
+        // A vector that grows by doubling needs up to twice the memory.
+        let expected = entry.stored_size().min(limit).min(self.size());
+        let mut bytes = Vec::with_capacity(usize::try_from(expected)?);
         self.reader(entry)?
             .take(limit)
             .read_to_end(&mut bytes)

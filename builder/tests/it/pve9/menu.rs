@@ -45,11 +45,11 @@ impl Server {
             .replace("then boot;", "then reboot;")
             .replace("(lvm/pve-root)", "(fd0)");
 
-        let build = text("/cias/build.cfg").replace("set build=", "");
+        let id = text("/cias/build.cfg").replace("set build=", "");
         let install_line = format!(
             "linux /boot/linux26 ro ramdisk_size=16777216 rw quiet proxmox-start-auto-installer \
              proxmox-cias-auto proxmox-cias-build={}",
-            build.trim()
+            id.trim()
         );
         let server = Self {
             bench,
