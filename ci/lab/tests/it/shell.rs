@@ -14,8 +14,9 @@ pub const DASH_BUILTINS: [&str; 8] = ["[", "echo", "exit", "read", "set", "true"
 /// The paths of the shell scripts that are installed on the target.
 pub fn target_scripts() -> Vec<String> {
     let output = Command::new("git")
-        // The gateway is Debian 12, not the target.
+        // The gateway is Debian 12 and Proxmox VE 9 is Debian 13, neither of which is the target.
         .args(["ls-files", "overlay", "preseed", ":!overlay/gateway"])
+        .args([":!overlay/debian/pve9", ":!overlay/installer"])
         .current_dir(root())
         .stderr(Stdio::inherit())
         .output()
