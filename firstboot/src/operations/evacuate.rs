@@ -460,7 +460,7 @@ pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> R
     let context = || format!("starting guest {id}");
     match kind {
         GuestKind::Vm | GuestKind::Lxc => {
-            move_steps::start(system, me, *id).with_context(context)?
+            move_steps::start(system, me, *id).with_context(context)?;
         }
         GuestKind::Container => {
             system

@@ -379,25 +379,20 @@ mod tests {
                 "no node has the cluster's files, nor a copy of them",
             ),
         ] {
-            let shown = |(path, text): (&String, &String)| {
-                Some(format!(
-                    "{}@{}",
-                    parse_guest_path(path)?.node,
-                    text.rsplit('/').next()?
-                ))
-            };
-            let merged = merge(
-                of_platform(Platform::Pve3),
-                &[("a".to_owned(), holdings(a)), ("b".to_owned(), holdings(b))].into(),
-            );
-            assert_eq!(
-                merged.map_or_else(
-                    |why| why,
-                    |merged| merged.files.iter().filter_map(shown).collect()
-                ),
-                wanted,
-                "{case}"
-            );
+            assert_eq!(merged_guests(a, b), wanted, "{case}");
+        }
+    }
+
+    /// Where the merge of two nodes' holdings puts each guest, and which version; or why it fails.
+    fn merged_guests(a: &str, b: &str) -> String {
+        let shown = |(path, text): (&String, &String)| {
+            let node = parse_guest_path(path)?.node;
+            Some(format!("{node}@{}", text.rsplit('/').next()?))
+        };
+        let nodes = [("a".to_owned(), holdings(a)), ("b".to_owned(), holdings(b))];
+        match merge(of_platform(Platform::Pve3), &nodes.into()) {
+            Ok(merged) => merged.files.iter().filter_map(shown).collect(),
+            Err(why) => why,
         }
     }
 }
