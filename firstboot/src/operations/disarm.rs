@@ -13,7 +13,7 @@ const MAX_PARALLEL_REQUESTS: usize = 16;
 
 /// Names the operation of `node` that disarms, for messages and to tell it from other operations.
 pub(super) fn operation_name(command: &str, node: &str) -> String {
-    format!("`cias {command}` on {node}")
+    format!("`{command}` on {node}")
 }
 
 /// Stops the HA manager on all `nodes`, and keeps it stopped. Their guests keep running.

@@ -238,7 +238,7 @@ fn arm_after_departure(local_node: &LocalNode, departed: &str) -> Vec<String> {
     disarm::arm_nodes(
         local_node,
         &nodes,
-        &disarm::operation_name("leave", departed),
+        &disarm::operation_name("cias leave", departed),
     )
 }
 

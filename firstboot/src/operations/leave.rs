@@ -162,7 +162,11 @@ fn disarm_nodes_that_lose_quorum(local_node: &LocalNode) -> Result<()> {
 
     let mut nodes = peers::all(root);
     nodes.retain(|peer| peer.name == *me || (do_others_lose_quorum && stays(&peer.name)));
-    disarm::disarm_nodes(local_node, &nodes, &disarm::operation_name("leave", me))
+    disarm::disarm_nodes(
+        local_node,
+        &nodes,
+        &disarm::operation_name("cias leave", me),
+    )
 }
 
 /// Has the Master forget this node, by way of the first of the `others` that answers.

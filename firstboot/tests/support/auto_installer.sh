@@ -20,7 +20,8 @@ for number in 2 3; do
 done
 step 20.0 partitions
 
-dd if="$ROOT/physical-volume" of="${LOOP}p3" bs=1M count=10 conv=fsync status=none
+# Without its device, dd would leave a plain file in /dev, which spoils all later runs.
+dd if="$ROOT/physical-volume" of="${LOOP}p3" bs=1M count=10 conv=fsync,nocreat status=none
 mkfs.vfat -F32 "${LOOP}p2" >/dev/null
 step 30.0 volumes
 

@@ -135,7 +135,8 @@ fn without_a_marker_the_default_installs_and_no_entry_has_a_word_that_would_be_i
 fn with_a_marker_the_default_starts_that_disk_and_never_reinstalls() {
     let server = Server::new();
     let esp = "(hd2,msdos2)";
-    let chainloads = |loader: &str| format!("chainloader hd0 {esp}/{loader}");
+    // shim looks for GRUB on the device that is the root.
+    let chainloads = |loader: &str| format!("chainloader hd2,msdos2 {esp}/{loader}");
 
     server.make_disk("system.img", &[MARKER, SHIM, GRUB]);
     assert_eq!(server.boot(UEFI, None), [chainloads(SHIM)]);

@@ -204,6 +204,7 @@ mod tests {
             format!("/etc/pve/corosync.conf = nodelist {{\\n{nodelist}}}\\n"),
             format!("/etc/pve/ha/resources.cfg = #\\n{resources}"),
             "/etc/pve/storage.cfg = rbd: ceph".to_owned(),
+            "/etc/pve/local -> nodes/n1".to_owned(),
             r#"/etc/pve/.vmlist = {"ids":{"110":{"node":"n1","type":"lxc"}}}"#.to_owned(),
         ];
         for (id, config) in [

@@ -183,7 +183,7 @@ fn disarm_members(
     members: &[ClusterPeer],
     is_untouched: bool,
 ) -> Result<()> {
-    let operation = disarm::operation_name("rebuild", &local_node.identity.name);
+    let operation = disarm::operation_name("cias rebuild", &local_node.identity.name);
     let disarmed = disarm::disarm_nodes(local_node, members, &operation);
     if disarmed.is_err() && is_untouched {
         for failure in disarm::arm_nodes(local_node, members, &operation) {
