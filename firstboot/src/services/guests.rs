@@ -87,6 +87,10 @@ impl GuestStarter {
         self.require_quorum(root)?;
         let guests = local::local_guests(root)?;
         let mut state = AutostartState::read(root);
+        if !guests.iter().any(|guest| guest.is_locked_by_backup) {
+            // Any lock that appears from now on is that of a running backup.
+            state.is_unlocked = true;
+        }
         state.record_due_guests(root, &guests)?;
         if local::are_guests_being_started(root) {
             return Err(ErrorClass::TryLater.error(
