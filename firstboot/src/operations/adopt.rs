@@ -83,7 +83,7 @@ fn wait_for_ha_manager(local_node: &LocalNode, from: &str) -> Result<()> {
 
     log::info!("ha-manager moves the guests of {from}, which takes about two minutes");
     local_node
-        .wait_for("ha-manager", HA_RECOVERY_TIMEOUT, || (!has_guests_there()).then_some(()))
+        .wait_for("the HA manager", HA_RECOVERY_TIMEOUT, || (!has_guests_there()).then_some(()))
         .with_context(|| {
             format!("{from} still has guests of HA: see `ha-manager status`, or take them out with `ha-manager remove`")
         })

@@ -424,7 +424,7 @@ fn migrate_by_ha_manager(local_node: &LocalNode, planned: &PlannedMigration) -> 
 
     let request = ha::migrate(*kind, *id, to);
     local_node.system.runner.run(&request)?;
-    local_node.wait_for("ha-manager", HA_REQUEST_TIMEOUT, || {
+    local_node.wait_for("the HA manager", HA_REQUEST_TIMEOUT, || {
         (has_arrived() || is_moving()).then_some(())
     })?;
     local_node.wait_for("the migration", DISK_COPY_TIMEOUT, || {

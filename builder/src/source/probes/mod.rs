@@ -1,5 +1,5 @@
 //! The probes: what is checked on an image before a build (docs/facts.md 7,
-//! docs/facts-pve-9.md 9).
+//! docs/pve-9.md).
 //!
 //! Probes 12 to 15 need a running machine and are scenarios of the lab.
 

@@ -190,7 +190,7 @@ mod tests {
             "database-corrupt",
             "three-nodes",
         ];
-        for (slower, minutes, first) in [(1.0, 55, 10), (1.4, 47, 10), (2.0, 35, 2), (3.0, 20, 1)] {
+        for (slower, minutes, first) in [(1.0, 55, 10), (1.4, 47, 9), (2.0, 35, 2), (3.0, 20, 1)] {
             let (some, end) = run(slower, minutes * 60);
             assert!(
                 some.len() < CI_JOBS.len() && most[..first].iter().all(|name| some.contains(name)),

@@ -157,7 +157,7 @@ mod tests {
     fn a_volume_that_is_no_plain_file_has_no_path_that_could_seem_lost() {
         let guest = read(
             GuestKind::Vm,
-            "scsi0: local-lvm:vm-101-disk-0,size=2G\nscsi1: pool:101/vm-101-disk-0.raw",
+            "scsi0: local-lvm:vm-101-disk-0,size=2G\\nscsi1: pool:101/vm-101-disk-0.raw",
         );
         assert_eq!(guest.disk_paths, [""; 0]);
         assert_eq!(guest.volumes[0].stated_bytes(), Some(2 << 30));
