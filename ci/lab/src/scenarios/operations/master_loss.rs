@@ -5,7 +5,7 @@ use cias_host::runner::Command;
 use cias_platform::Platform;
 
 use crate::harness::saved_clusters::NODE_ADDRESSES;
-use crate::rack::{GuestDisks, Rack};
+use crate::rack::{GuestDisks, Rack, Traffic};
 use crate::soak::load::SplitBrainProbe;
 
 const LOCAL_GUEST: u32 = 100;
@@ -29,20 +29,23 @@ pub(crate) fn dies(rack: &mut Rack) -> Result<()> {
     probe.finish()
 }
 
-/// The Master's port of the switch passes nothing, until the Master has reset itself.
+/// The Master's port of the switch passes nothing for a while. The Master must reset by itself,
+/// because its shared guest runs elsewhere by then.
 pub(crate) fn is_cut_off(rack: &mut Rack) -> Result<()> {
     let probe = prepare(rack)?;
     let master = &rack.servers[0];
     let boots = master.boot_count();
-    rack.net.set_connected(&master.port(), false)?;
-    rack.retry(|| {
-        ensure!(master.boot_count() > boots, "the Master has not reset");
-        Ok(())
-    })?;
-    master.pull_cable()?;
+    rack.drop_traffic(Traffic::Port(0))?;
     wait_for_takeover(rack)?;
 
-    master.plug_cable()?;
+    rack.pass_traffic(Traffic::Port(0))?;
+    rack.retry(|| {
+        ensure!(
+            master.boot_count() > boots,
+            "the former Master has not reset"
+        );
+        Ok(())
+    })?;
     check_return(rack)?;
     probe.finish()
 }
