@@ -142,9 +142,9 @@ fn join_cut(lab: &Lab) -> Result<()> {
 }
 
 fn mixed_platforms(lab: &Lab) -> Result<()> {
-    let (other_image, other_platform) = match lab.platform() {
-        Platform::Pve3 => (ImageVariant::Pve9, Platform::Pve9),
-        Platform::Pve9 => (ImageVariant::Services, Platform::Pve3),
+    let other_image = match lab.platform() {
+        Platform::Pve3 => ImageVariant::Pve9,
+        Platform::Pve9 => ImageVariant::Services,
     };
     let other_lab = lab.with_image(other_image)?;
 
@@ -153,18 +153,23 @@ fn mixed_platforms(lab: &Lab) -> Result<()> {
     rack.grow_to(1)?;
     rack.add_server_of(&other_lab)?.power_on()?;
 
-    let reason = format!("cias status | grep '{}'", rack.platform.name());
-    rack.wait_on(1, &reason)?;
-    rack.run_and_show(1, "cias status; true", &[other_platform.name()])?;
+    rack.wait_on(
+        1,
+        "cias status | grep 'this server has Proxmox VE .* as the Master has'",
+    )?;
 
     // Without its cluster in sight, the server must still not create one of its own.
     rack.servers[0].power_off()?;
     rack.servers[1].power_off()?;
     rack.servers[1].power_on()?;
-    rack.wait_on(1, &reason)?;
+    rack.wait_on(
+        1,
+        "cias status | grep 'this site has a cluster with Proxmox VE' || { cias status; false; }",
+    )?;
+    rack.note("the server waits, also after a boot");
+
     rack.servers[0].power_on()?;
-    rack.wait_on(0, "cias status | grep '1 of 1 voter'")?;
-    rack.wait_on(1, &reason)?;
+    rack.wait_on(1, "cias status | grep 'a Master refused this server'")?;
     rack.servers[1].run("! hostname | grep '^pve-rack-a-[01]-' && ! pgrep corosync")?;
     Ok(())
 }
