@@ -41,7 +41,7 @@ const NOT_REPLAYED: [(u8, usize, &str); 6] = [
 ];
 
 /// The recorded nodes started nothing by themselves, and had no name server to wait for.
-const PREPARE: &str = "systemctl disable -q pve{daemon,proxy,statd,scheduler} spiceproxy \
+const PREPARE: &str = "systemctl mask -q --now rpcbind.{socket,service} && systemctl disable -q pve{daemon,proxy,statd,scheduler} spiceproxy \
     pve-{cluster,guests,firewall,ha-crm,ha-lrm} && systemctl disable -q --now chrony && \
     echo 'options timeout:0' >/etc/resolv.conf && rm /var/lib/cias/held /var/lib/pve-cluster/config.db && \
     create_pmxcfs_db /root/first /var/lib/pve-cluster/config.db";
