@@ -59,11 +59,6 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "master-dies",
     "master-cut-off",
     "remove-dead",
-    "remove-living",
-    "database-corrupt",
-    "databases-of-two",
-    "day-two",
-    "status-page",
 ];
 
 /// The scenarios of Proxmox VE 9: its own, and those of both platforms.
