@@ -203,9 +203,9 @@ fn running_guests_are_read_from_the_lists() {
         ("qm", 1, GuestKind::Vm, &[][..]),
         ("qm", 5, GuestKind::Vm, &[101, 102, 103]),
         ("qm", 90, GuestKind::Vm, &[]),
-        ("pvectl", 1, GuestKind::Container, &[]),
-        ("pvectl", 5, GuestKind::Container, &[]),
-        ("pvectl", 16, GuestKind::Container, &[110]),
+        ("pvectl", 1, GuestKind::OpenVz, &[]),
+        ("pvectl", 5, GuestKind::OpenVz, &[]),
+        ("pvectl", 16, GuestKind::OpenVz, &[110]),
     ] {
         let (_directory, root) = node(&[]);
         let runner = record(file, line);
@@ -307,7 +307,7 @@ fn the_error_of_a_failed_task_has_the_reason_from_stdout() {
     ] {
         let command = match file {
             "qm" => commands::migrate(GuestKind::Vm, 100, "b"),
-            "pvectl" => commands::migrate(GuestKind::Container, 100, "b"),
+            "pvectl" => commands::migrate(GuestKind::OpenVz, 100, "b"),
             "qmrestore" => commands::restore_vm(
                 "a.vma",
                 100,

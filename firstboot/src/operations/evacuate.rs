@@ -462,7 +462,7 @@ pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> R
         GuestKind::Vm | GuestKind::Lxc => {
             move_steps::start(system, me, *id).with_context(context)?;
         }
-        GuestKind::Container => {
+        GuestKind::OpenVz => {
             system
                 .runner
                 .run(&commands::start(*kind, *id))

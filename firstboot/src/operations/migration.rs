@@ -69,7 +69,7 @@ impl MigrationCheck {
         };
         match guest.kind {
             GuestKind::Vm | GuestKind::Lxc => inspection.check_vm(guest),
-            GuestKind::Container => inspection.check_container(guest),
+            GuestKind::OpenVz => inspection.check_container(guest),
         }
         Ok(inspection.result)
     }

@@ -22,7 +22,7 @@ pub fn lan_mac(root: &Sysroot, vmid: u32) -> Result<Mac> {
 
 /// The options of each NIC, in the order in which the guest sees the NICs.
 fn nics(kind: GuestKind, settings: &GuestSettings) -> Vec<&str> {
-    if kind == GuestKind::Container {
+    if kind == GuestKind::OpenVz {
         let all = settings.get("NETIF").unwrap_or_default();
         return all.split(';').collect();
     }

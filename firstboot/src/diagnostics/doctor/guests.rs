@@ -40,7 +40,7 @@ impl RunningGuests {
         let vms = &local::guests_with_processes(root, GuestKind::Vm) - &frozen;
         Self {
             vms: without_migrating(root, vms),
-            containers: local::guests_with_processes(root, GuestKind::Container),
+            containers: local::guests_with_processes(root, GuestKind::OpenVz),
             lxc: local::guests_with_processes(root, GuestKind::Lxc),
         }
     }
@@ -96,7 +96,7 @@ pub(crate) fn running_twice(
         for ExaminedNode { peer, guests, .. } in examined {
             let ids = match kind {
                 GuestKind::Vm => &guests.vms,
-                GuestKind::Container => &guests.containers,
+                GuestKind::OpenVz => &guests.containers,
                 GuestKind::Lxc => &guests.lxc,
             };
             for id in ids {
@@ -122,7 +122,7 @@ pub(crate) fn running_twice(
             );
             let remedy = match kind {
                 GuestKind::Vm => format!("kill -KILL $(cat {VM_PID_DIR}/{id}.pid)"),
-                GuestKind::Container => format!("vzctl stop {id} --fast"),
+                GuestKind::OpenVz => format!("vzctl stop {id} --fast"),
                 GuestKind::Lxc => format!("lxc-stop -n {id} --kill"),
             };
             for node in nodes.iter().filter(|node| **node != owner) {

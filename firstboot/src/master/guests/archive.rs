@@ -278,7 +278,7 @@ impl ArchiveChooser<'_> {
         };
         let read = match kind {
             GuestKind::Vm => vma::print_config(path).timeout(HEADER_TIMEOUT),
-            GuestKind::Container => extract(CONTAINER_CONFIG),
+            GuestKind::OpenVz => extract(CONTAINER_CONFIG),
             GuestKind::Lxc => extract(LXC_CONFIG),
         };
         let text = self

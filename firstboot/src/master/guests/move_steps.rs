@@ -257,7 +257,7 @@ fn hand_over(system: &System, guest_move: &GuestMove) -> Result<()> {
 pub(crate) fn is_running(system: &System, kind: GuestKind, id: u32) -> Result<bool> {
     Ok(match kind {
         GuestKind::Vm => processes::running(&system.root).contains_key(&id),
-        GuestKind::Container | GuestKind::Lxc => local::running_guests(system, kind)?.contains(&id),
+        GuestKind::OpenVz | GuestKind::Lxc => local::running_guests(system, kind)?.contains(&id),
     })
 }
 

@@ -200,7 +200,7 @@ pub(crate) fn reassign(
     from: &str,
     to: &str,
 ) -> Result<()> {
-    if kind == GuestKind::Container {
+    if kind == GuestKind::OpenVz {
         for extension in CONTAINER_SCRIPT_EXTENSIONS {
             let script = |node| {
                 root.path(&kind.config_file(node, id))

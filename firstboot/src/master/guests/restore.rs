@@ -76,7 +76,7 @@ impl GuestRestore<'_> {
 
         match guest.kind {
             GuestKind::Vm => self.unpack_vm(guest.id, archive),
-            GuestKind::Container => self.unpack_container(guest, archive),
+            GuestKind::OpenVz => self.unpack_container(guest, archive),
             GuestKind::Lxc => self.unpack_lxc(guest, archive),
         }
     }

@@ -494,12 +494,12 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
         let root = tree.root();
         put(&root, archive, "");
         files::create_dir(&root.path(existing), 0o755).unwrap();
-        let planned = archive::newest(&root, GuestKind::Container, 101, None).unwrap();
+        let planned = archive::newest(&root, GuestKind::OpenVz, 101, None).unwrap();
         take(
             &root,
             own,
             &GuestMove {
-                kind: GuestKind::Container,
+                kind: GuestKind::OpenVz,
                 ..GuestMove::new(101, "a", "b", MoveMethod::Restore(planned))
             },
         );
@@ -507,7 +507,7 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
         let fake = Fake::default()
             .prints("tar", archived)
             .does("vzrestore", move || {
-                put(&writer, &GuestKind::Container.config_file("b", 101), own);
+                put(&writer, &GuestKind::OpenVz.config_file("b", 101), own);
             });
 
         let outcome = finish_move(&root, &fake);

@@ -241,7 +241,7 @@ fn plan_copy(
         // A path that is on no storage may be a device, and linked clones need a template's image
         // under its name.
         let may_be_renamed =
-            guest.kind == GuestKind::Container || (volume.storage.is_some() && !guest.is_template);
+            guest.kind == GuestKind::OpenVz || (volume.storage.is_some() && !guest.is_template);
         let is_moved = files
             .iter()
             .any(|file| volume.path.as_ref() == Some(&file.original));

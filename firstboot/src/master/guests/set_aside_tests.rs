@@ -198,7 +198,7 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
 fn a_containers_directory_is_set_aside_and_forgotten_only_once_it_is_deleted() {
     let tree = cluster();
     let root = tree.root();
-    let file = config::set_aside_file(GuestKind::Container, "a", 110);
+    let file = config::set_aside_file(GuestKind::OpenVz, "a", 110);
     put(&root, &file, "VE_PRIVATE=\"/var/lib/vz/private/$VEID\"\n");
     put(&root, "/var/lib/vz/private/110/etc/hostname", "ct");
 

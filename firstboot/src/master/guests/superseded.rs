@@ -45,7 +45,7 @@ pub(crate) fn shut_down(system: &System, guest: &GuestConfig) -> Result<()> {
         // A guest with a shared disk must not run for another moment, because its restored copy
         // uses that disk.
         GuestKind::Vm => kill_vm(system, guest.id),
-        GuestKind::Container => stop_container(system, guest.id),
+        GuestKind::OpenVz => stop_container(system, guest.id),
         GuestKind::Lxc => stop_lxc(system, guest.id),
     }
 }

@@ -260,7 +260,7 @@ mod tests {
     fn containers_and_guests_on_iscsi_move_once_their_node_is_declared_dead() {
         let site = example_site();
         let container = GuestConfig {
-            kind: GuestKind::Container,
+            kind: GuestKind::OpenVz,
             starts_at_boot: true,
             ..read(SHARED)
         };

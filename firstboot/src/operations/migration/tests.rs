@@ -191,7 +191,7 @@ fn a_container_has_the_size_of_its_files_and_must_be_on_a_storage() {
         ("/opt/containers/$VEID", 0, Some("is on no storage")),
     ] {
         let migration = inspect(
-            GuestKind::Container,
+            GuestKind::OpenVz,
             &format!("VE_PRIVATE=\"{private}\"\n"),
             &files,
             true,

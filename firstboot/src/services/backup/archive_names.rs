@@ -25,7 +25,7 @@ pub fn finished_archives(names: &[String], kind: GuestKind, id: u32) -> Vec<&str
             format!("vzdump-qemu-{id}-"),
             &["vma", "vma.gz", "vma.lzo", "vma.zst"][..],
         ),
-        GuestKind::Container => (
+        GuestKind::OpenVz => (
             format!("vzdump-openvz-{id}-"),
             &["tar", "tar.gz", "tar.lzo", "tgz"][..],
         ),

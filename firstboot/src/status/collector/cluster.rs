@@ -83,7 +83,7 @@ impl Source for ClusterGuests {
                 name: self.name_of(root, id, &guest),
                 kind: match guest.kind() {
                     GuestKind::Vm => GuestType::Vm,
-                    GuestKind::Container | GuestKind::Lxc => GuestType::Container,
+                    GuestKind::OpenVz | GuestKind::Lxc => GuestType::Container,
                 },
                 node: guest.node,
             });

@@ -110,7 +110,7 @@ fn on_guest(kind: GuestKind, action: &str, id: u32) -> Command {
 fn guest_tool(kind: GuestKind) -> Command {
     as_task(match kind {
         GuestKind::Vm => Command::new("qm"),
-        GuestKind::Container => Command::new("pvectl"),
+        GuestKind::OpenVz => Command::new("pvectl"),
         GuestKind::Lxc => Command::new("pct"),
     })
 }
@@ -134,7 +134,7 @@ mod tests {
             new_macs: true,
         };
         for (command, line) in [
-            (start(GuestKind::Container, 110), "pvectl start 110"),
+            (start(GuestKind::OpenVz, 110), "pvectl start 110"),
             (
                 shut_down_or_kill(GuestKind::Vm, 101),
                 "qm shutdown 101 -timeout 120 -forceStop 1",

@@ -196,7 +196,7 @@ impl GuestConfig {
     pub fn parse(kind: GuestKind, id: u32, text: &str, storages: &Storages) -> Self {
         match kind {
             GuestKind::Vm | GuestKind::Lxc => Self::parse_vm_format(kind, id, text, storages),
-            GuestKind::Container => Self::parse_container(id, text, storages),
+            GuestKind::OpenVz => Self::parse_container(id, text, storages),
         }
     }
 
@@ -276,7 +276,7 @@ impl GuestConfig {
     }
 
     fn parse_container(id: u32, text: &str, storages: &Storages) -> Self {
-        let settings = GuestSettings::parse(GuestKind::Container, text);
+        let settings = GuestSettings::parse(GuestKind::OpenVz, text);
         let value = |key| settings.get(key).unwrap_or_default();
 
         let private = match value("VE_PRIVATE") {
@@ -300,7 +300,7 @@ impl GuestConfig {
 
         Self {
             id,
-            kind: GuestKind::Container,
+            kind: GuestKind::OpenVz,
             name: value("HOSTNAME").to_owned(),
             macs: guest_macs.flat_map(mac_addresses).collect(),
             memory_mib: memory.unwrap_or(DEFAULT_MEMORY_MIB),

@@ -28,7 +28,7 @@ struct Pve3Guests;
 
 impl GuestHost for Pve3Guests {
     fn container_kind(&self) -> GuestKind {
-        GuestKind::Container
+        GuestKind::OpenVz
     }
 
     fn guests_service(&self) -> &'static str {

@@ -70,7 +70,7 @@ pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
             let startup = settings.startup();
             let default_delay = match kind {
                 GuestKind::Vm => DEFAULT_STARTUP_DELAY,
-                GuestKind::Container | GuestKind::Lxc => Duration::ZERO,
+                GuestKind::OpenVz | GuestKind::Lxc => Duration::ZERO,
             };
             guests.push(LocalGuest {
                 id,
@@ -175,7 +175,7 @@ pub fn guests_with_processes(root: &Sysroot, kind: GuestKind) -> BTreeSet<u32> {
                 .filter_map(|name| name.strip_suffix(".pid")?.parse().ok())
                 .collect()
         }
-        GuestKind::Container => {
+        GuestKind::OpenVz => {
             let table = root.read_trimmed(RUNNING_CONTAINERS).unwrap_or_default();
             let ids = table
                 .lines()
@@ -202,7 +202,7 @@ fn parse_running(list: &str, kind: GuestKind) -> BTreeSet<u32> {
         // Where the name comes first, the status is counted from the end, since a name may be missing.
         let status = match kind {
             GuestKind::Vm => columns.iter().rev().nth(3),
-            GuestKind::Container => columns.iter().rev().nth(2),
+            GuestKind::OpenVz => columns.iter().rev().nth(2),
             GuestKind::Lxc => columns.get(1),
         };
         if status == Some(&"running")
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn a_containers_configuration_tells_whether_when_and_from_where_it_starts() {
-        let plain = || read_guest("HOSTNAME=\"web\"", GuestKind::Container);
+        let plain = || read_guest("HOSTNAME=\"web\"", GuestKind::OpenVz);
         assert_eq!(
             (plain().starts_at_boot, plain().startup_delay),
             (false, Duration::ZERO)
@@ -343,7 +343,7 @@ mod tests {
             ),
             ("VE_PRIVATE=\"/var/lib/vz/private/101\"", plain()),
         ] {
-            assert_eq!(read_guest(config, GuestKind::Container), wanted, "{config}");
+            assert_eq!(read_guest(config, GuestKind::OpenVz), wanted, "{config}");
         }
     }
 
@@ -378,7 +378,7 @@ mod tests {
             ("/etc/pve/\n", &Fake::default()),
         ] {
             let tree = Tree::from_text(files);
-            for kind in [GuestKind::Vm, GuestKind::Container] {
+            for kind in [GuestKind::Vm, GuestKind::OpenVz] {
                 let error = running_guests(&fake.on(tree.root()), kind).unwrap_err();
                 assert_eq!(
                     ErrorClass::of(&error),
@@ -397,7 +397,7 @@ mod tests {
         );
         let fake = Fake::default().prints("pvectl list", "111 web running 512 4.00\n");
         assert_eq!(
-            running_guests(&fake.on(tree.root()), GuestKind::Container).unwrap(),
+            running_guests(&fake.on(tree.root()), GuestKind::OpenVz).unwrap(),
             BTreeSet::from([110, 111])
         );
     }
@@ -412,7 +412,7 @@ mod tests {
                     \x20      102                      running    512        4.00        \n\
                     \x20      103 running              stopped    512        4.00        \n";
         assert_eq!(
-            parse_running(list, GuestKind::Container),
+            parse_running(list, GuestKind::OpenVz),
             BTreeSet::from([102])
         );
         assert_eq!(parse_running("", GuestKind::Vm), BTreeSet::new());

@@ -25,14 +25,15 @@ pub enum GuestKind {
     #[serde(rename = "machine")]
     Vm,
     /// An `OpenVZ` container.
-    Container,
+    #[serde(rename = "container")]
+    OpenVz,
     /// An LXC container, whose configuration has the format of a VM's.
     Lxc,
 }
 
 impl GuestKind {
     /// A platform has only one kind of container, and no guests of the other.
-    pub const ALL: [Self; 3] = [Self::Vm, Self::Container, Self::Lxc];
+    pub const ALL: [Self; 3] = [Self::Vm, Self::OpenVz, Self::Lxc];
 
     pub fn is_container(self) -> bool {
         self != Self::Vm
@@ -47,7 +48,7 @@ impl GuestKind {
     pub const fn dir_name(self) -> &'static str {
         match self {
             Self::Vm => "qemu-server",
-            Self::Container => "openvz",
+            Self::OpenVz => "openvz",
             Self::Lxc => "lxc",
         }
     }

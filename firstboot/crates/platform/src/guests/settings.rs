@@ -38,7 +38,7 @@ impl GuestSettings {
         for line in current_lines(text) {
             let entry = match kind {
                 GuestKind::Vm | GuestKind::Lxc => vm_entry(line),
-                GuestKind::Container => container_entry(line),
+                GuestKind::OpenVz => container_entry(line),
             };
             if let Some((key, value)) = entry {
                 entries.retain(|(earlier, _)| *earlier != key);
@@ -65,7 +65,7 @@ impl GuestSettings {
     pub fn name(&self) -> Option<&str> {
         self.get(match self.kind {
             GuestKind::Vm => "name",
-            GuestKind::Container => "HOSTNAME",
+            GuestKind::OpenVz => "HOSTNAME",
             GuestKind::Lxc => "hostname",
         })
     }
@@ -74,7 +74,7 @@ impl GuestSettings {
     pub fn has_onboot(&self) -> bool {
         self.is_enabled(match self.kind {
             GuestKind::Vm | GuestKind::Lxc => "onboot",
-            GuestKind::Container => "ONBOOT",
+            GuestKind::OpenVz => "ONBOOT",
         })
     }
 
@@ -97,7 +97,7 @@ impl GuestSettings {
                 .get("startup")
                 .and_then(parse_startup)
                 .unwrap_or_default(),
-            GuestKind::Container => StartupOrder {
+            GuestKind::OpenVz => StartupOrder {
                 order: self.get("BOOTORDER").and_then(|order| order.parse().ok()),
                 delay: None,
             },
@@ -173,7 +173,7 @@ mod tests {
     }
 
     fn container(text: &str) -> GuestSettings {
-        GuestSettings::parse(GuestKind::Container, text)
+        GuestSettings::parse(GuestKind::OpenVz, text)
     }
 
     #[test]

@@ -126,7 +126,7 @@ pub(super) fn reset_node(
         log::warn!("the other guests will not be started again: {error:#}");
     }
 
-    let containers = local::guests_with_processes(root, GuestKind::Container);
+    let containers = local::guests_with_processes(root, GuestKind::OpenVz);
     let old_copies = thaw_old_copies(manager, system, ownership);
     std::thread::scope(|scope| {
         for id in old_copies {
@@ -141,7 +141,7 @@ pub(super) fn reset_node(
                 continue;
             }
             if containers.contains(&id) {
-                scope.spawn(move || shut_down(GuestKind::Container, id));
+                scope.spawn(move || shut_down(GuestKind::OpenVz, id));
             } else if ownership.owned.contains(&id) {
                 scope.spawn(move || shut_down(GuestKind::Vm, id));
             }
