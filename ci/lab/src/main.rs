@@ -92,6 +92,19 @@ enum Command {
     },
     /// Has the Master of a cluster in namespaces fail under load, round after round
     Soak(lab::soak::SoakOptions),
+    /// The same with one cluster of whole nodes in containers
+    SoakNodes {
+        #[command(flatten)]
+        options: lab::soak::whole_nodes::NodeSoakOptions,
+        /// Run on Proxmox VE 9
+        #[arg(long)]
+        pve9: bool,
+        /// How many times slower than a quick machine this one is; deadlines grow by this factor
+        #[arg(long, default_value_t = 1.0)]
+        slower: f64,
+        #[command(flatten)]
+        program_args: ProgramArgs,
+    },
     /// Runs whole nodes in containers under random faults and operator commands, and checks that no
     /// guest is harmed
     Nemesis {
@@ -220,6 +233,16 @@ fn run(cli: Cli) -> Result<()> {
             )
         }
         Command::Soak(options) => lab::soak::run(&options, &cli.work),
+        Command::SoakNodes {
+            options,
+            pve9,
+            slower,
+            program_args,
+        } => {
+            scale_deadlines(slower);
+            let lab = factory(program_args)?.lab(rack_image(pve9))?;
+            lab::soak::whole_nodes::run(&lab, &options)
+        }
         Command::Nemesis { options, .. } if options.dry_run => {
             print!("{}", options.schedules());
             Ok(())
@@ -231,20 +254,8 @@ fn run(cli: Cli) -> Result<()> {
             program_args,
         } => {
             scale_deadlines(slower);
-            let unpacked = program_args
-                .unpacked
-                .as_ref()
-                .map(|program| format!(" --unpacked {}", program.display()));
-            let (image, platform_option) = if pve9 {
-                (ImageVariant::Pve9, " --pve9")
-            } else {
-                (ImageVariant::Services, "")
-            };
-            let lab_options = format!(
-                "{platform_option} --slower {slower}{}",
-                unpacked.unwrap_or_default()
-            );
-            let lab = factory(program_args)?.lab(image)?;
+            let lab_options = repeated_options(pve9, slower, &program_args);
+            let lab = factory(program_args)?.lab(rack_image(pve9))?;
             lab::nemesis::run(&lab, &options, &lab_options)
         }
         Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
@@ -274,6 +285,28 @@ fn variant(services: bool) -> ImageVariant {
     } else {
         ImageVariant::Plain
     }
+}
+
+/// The image of whole nodes in containers.
+fn rack_image(pve9: bool) -> ImageVariant {
+    if pve9 {
+        ImageVariant::Pve9
+    } else {
+        ImageVariant::Services
+    }
+}
+
+/// The options that the command which repeats a run of the nemesis must have.
+fn repeated_options(pve9: bool, slower: f64, program_args: &ProgramArgs) -> String {
+    let platform = if pve9 { " --pve9" } else { "" };
+    let unpacked = program_args
+        .unpacked
+        .as_ref()
+        .map(|program| format!(" --unpacked {}", program.display()));
+    format!(
+        "{platform} --slower {slower}{}",
+        unpacked.unwrap_or_default()
+    )
 }
 
 /// What each [`Lab`] is made from; an image is only built when the first scenario needs it.

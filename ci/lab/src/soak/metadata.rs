@@ -57,7 +57,7 @@ pub(crate) fn switch_unanswered(round: &mut SoakRound) -> Result<()> {
 /// A client goes on writing to a file whose creation no metalogger has got.
 pub(crate) fn file_unlogged(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
-        round.blocks_metaloggers = true;
+        round.workload.are_metaloggers_blocked = true;
         round.nodes[0].run(BLOCK_METALOGGERS)?;
         round.nodes[1].run(
             "mkfifo /run/opened /run/go; (exec 3>/mnt/mfs/one 4>/mnt/mfs/two 5>/mnt/mfs/three; : >/run/opened; cat /run/go; \
@@ -84,7 +84,7 @@ pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     })?;
     round.wait_for_writers()?;
     round.inject_lossy_fault(|round| {
-        round.blocks_metaloggers = true;
+        round.workload.are_metaloggers_blocked = true;
         round.nodes[0].run(BLOCK_METALOGGERS)?;
         round.wait_for_writers()?;
         round.power_off(0)

@@ -10,23 +10,25 @@ mod members;
 mod metadata;
 mod node;
 mod pve;
+mod results;
 mod round;
 mod storage;
+pub mod whole_nodes;
+mod workload;
 
-use std::fs::{self, File};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::builder::PossibleValuesParser;
-use serde::{Deserialize, Serialize};
 
 use self::faults::{ALL_FAULTS, SoakFault, TAKEOVER_CUT};
 use self::load::SplitBrainProbe;
 use self::node::NodeRecipe;
-use self::round::{RoundFigures, SoakRound};
+use self::results::SoakResults;
+use self::round::SoakRound;
 use self::storage::StoragePrograms;
+use self::workload::RoundFigures;
 use crate::cache;
 use crate::net::{LAB_ADDRESS, LabNetwork};
 
@@ -67,15 +69,6 @@ pub struct SoakOptions {
     firstboot: PathBuf,
 }
 
-/// A line of the file of results.
-#[derive(Debug, Serialize, Deserialize)]
-struct PassedRound {
-    fault: String,
-    seed: u64,
-    #[serde(flatten)]
-    figures: RoundFigures,
-}
-
 /// Runs the rounds below `work`, up to the first that fails, and prints a table of all results.
 pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
     let is_chosen = |fault: &&SoakFault| {
@@ -89,25 +82,12 @@ pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
         None => StoragePrograms::Shipped(crate::base::shipped::tree(work)?),
     };
 
-    // The file does not exist before the first run, and its last line may be cut off.
-    let earlier = options
-        .results
-        .as_ref()
-        .and_then(|file| fs::read_to_string(file).ok())
-        .unwrap_or_default();
-    let mut passed_rounds: Vec<PassedRound> = earlier
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
-        .collect();
-
+    let mut results = SoakResults::read(options.results.clone());
     for (seed, fault) in (options.seed..)
         .zip(chosen.iter().cycle())
         .take(options.rounds.unwrap_or(chosen.len()))
     {
-        if passed_rounds
-            .iter()
-            .any(|passed| (&*passed.fault, passed.seed) == (fault.name, seed))
-        {
+        if results.has_passed(fault.name, seed) {
             continue;
         }
 
@@ -125,22 +105,9 @@ pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
             fault.name,
             begin.elapsed().as_secs()
         );
-
-        let passed = PassedRound {
-            fault: fault.name.to_owned(),
-            seed,
-            figures,
-        };
-        if let Some(file) = &options.results {
-            let line = serde_json::to_string(&passed)? + "\n";
-            let opened = File::options().create(true).append(true).open(file);
-            opened
-                .and_then(|mut opened| opened.write_all(line.as_bytes()))
-                .with_context(|| format!("writing {}", file.display()))?;
-        }
-        passed_rounds.push(passed);
+        results.add(fault.name, seed, figures)?;
     }
-    print_table(&passed_rounds);
+    results.print_table(ALL_FAULTS.iter().map(|fault| fault.name));
     Ok(())
 }
 
@@ -191,37 +158,4 @@ fn run_round(
         }
     }
     Ok(figures)
-}
-
-fn print_table(passed_rounds: &[PassedRound]) {
-    println!(
-        "| fault | rounds | quickest writer, median | slowest writer, most | files | lost | guests, most |\n|---|--:|--:|--:|--:|--:|--:|"
-    );
-    for SoakFault { name, .. } in ALL_FAULTS {
-        let mut rounds: Vec<RoundFigures> = passed_rounds
-            .iter()
-            .filter(|passed| passed.fault == *name)
-            .map(|passed| passed.figures)
-            .collect();
-        rounds.sort_by(|one, other| one.quickest.total_cmp(&other.quickest));
-        let Some(median) = rounds.get(rounds.len() / 2) else {
-            continue;
-        };
-
-        let slowest = rounds.iter().map(|round| round.slowest).fold(0.0, f64::max);
-        let guests = rounds
-            .iter()
-            .filter_map(|round| round.guests)
-            .reduce(f64::max);
-        let guests = guests
-            .map(|seconds| format!("{seconds:.0} s"))
-            .unwrap_or_default();
-        let files: usize = rounds.iter().map(|round| round.files).sum();
-        let lost: usize = rounds.iter().map(|round| round.lost).sum();
-        println!(
-            "| {name} | {} | {:.1} s | {slowest:.1} s | {files} | {lost} | {guests} |",
-            rounds.len(),
-            median.quickest
-        );
-    }
 }

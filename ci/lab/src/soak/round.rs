@@ -8,11 +8,10 @@ use cias_firstboot::master::verdict::{self, UptimeInstant};
 use cias_firstboot::services::moosefs::chunks::MetadataClient;
 use cias_firstboot::services::moosefs::metadata;
 use cias_site::installed;
-use serde::{Deserialize, Serialize};
 
-use super::load::{FileWriter, WrittenFile};
 use super::members;
 use super::node::{NodeRecipe, SoakNode};
+use super::workload::{RoundFigures, Workload};
 use crate::net::LabNetwork;
 use crate::node_shell::set_copies_command;
 use crate::wait;
@@ -20,31 +19,10 @@ use crate::wait;
 /// The longest that anything may take. A writer that waits for the lock of a chunk takes longer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(100);
 
-/// What was acknowledged within this time before a fault may be lost.
-const LAST_SECOND: Duration = Duration::from_secs(1);
-
-/// How many of those files may be lost: the ones still on their way to the metaloggers.
-const MAX_LOST_FILES: usize = 20;
-
 /// Starts the daemons of a node, as `cias run` does at a boot. The failover manager may be starting
 /// the metalogger, too.
 const START_DAEMONS: &str = "service keepalived start && mfschunkserver start \
     && { [ -e /run/cias/mfsmetalogger-held ] || mfsmetalogger start || true; }";
-
-/// What a round has measured.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct RoundFigures {
-    /// The longest pause of the quickest writer, in seconds.
-    pub(crate) quickest: f64,
-    /// The longest pause of the slowest writer, in seconds.
-    pub(crate) slowest: f64,
-    /// How many files were acknowledged.
-    pub(crate) files: usize,
-    /// How many of them were lost, all within a second of a fault.
-    pub(crate) lost: usize,
-    /// After how many seconds guests wrote on their new nodes.
-    pub(crate) guests: Option<f64>,
-}
 
 /// A cluster under load.
 pub(crate) struct SoakRound<'n> {
@@ -54,16 +32,23 @@ pub(crate) struct SoakRound<'n> {
     pub(crate) nodes: Vec<SoakNode<'n>>,
     /// How long after the fault guests wrote on their new nodes.
     pub(crate) guest_recovery_time: Option<Duration>,
-    /// The fault cuts the metaloggers off, so that [`MAX_LOST_FILES`] does not apply.
-    pub(crate) blocks_metaloggers: bool,
-    /// The writers of each node that is on.
-    writers: Vec<(usize, FileWriter)>,
-    /// The files of writers that have ended.
-    written: Vec<WrittenFile>,
-    /// The start and end of each fault in which the Master may lose its last changes.
-    faults: Vec<(Instant, Instant)>,
+    /// The writers of the nodes that are on.
+    pub(crate) workload: Workload,
     /// From when on pauses count, if a fault needs preparations that interrupt the writers.
     measured_from: Option<Instant>,
+}
+
+/// Whether a node is one of so many `voters`, has the Master's history, and could succeed it.
+pub(super) fn is_settled(view: &ElectorView, voters: usize) -> bool {
+    let follows = view
+        .leader()
+        .is_some_and(|(_, leader)| leader.history == view.status.history);
+    let is_fit = view.vip_refusal.is_none() || voters == 2;
+    let has_all_voters = view
+        .voter_set
+        .as_ref()
+        .is_some_and(|voter_set| voter_set.voters.count() == voters);
+    follows && is_fit && has_all_voters
 }
 
 impl<'n> SoakRound<'n> {
@@ -78,10 +63,7 @@ impl<'n> SoakRound<'n> {
             net,
             nodes,
             guest_recovery_time: None,
-            blocks_metaloggers: false,
-            writers: Vec::new(),
-            written: Vec::new(),
-            faults: Vec::new(),
+            workload: Workload::default(),
             measured_from: None,
         };
 
@@ -227,17 +209,7 @@ impl<'n> SoakRound<'n> {
     /// it.
     pub(crate) fn wait_until_healthy(&self, voters: usize) -> Result<()> {
         self.wait_until(&format!("a whole cluster of {voters} voters"), |round| {
-            let is_ready = |view: ElectorView| {
-                let follows = view
-                    .leader()
-                    .is_some_and(|(_, leader)| leader.history == view.status.history);
-                let is_fit = view.vip_refusal.is_none() || voters == 2;
-                follows
-                    && is_fit
-                    && view
-                        .voter_set
-                        .is_some_and(|voter_set| voter_set.voters.count() == voters)
-            };
+            let is_ready = |view: ElectorView| is_settled(&view, voters);
             let mut running_nodes = round.nodes.iter().filter(|node| node.root().is_ok());
             round.master().is_some() && running_nodes.all(|node| node.view().is_some_and(is_ready))
         })
@@ -246,32 +218,15 @@ impl<'n> SoakRound<'n> {
     /// Mounts the file system on a node, and starts two writers there.
     pub(crate) fn start_writers_on(&mut self, index: usize) -> Result<()> {
         self.nodes[index].mount("/mnt/mfs")?;
-        for number in 0..2 {
-            let prefix = format!("{index}-{number}-{}", self.written.len());
-            self.writers.push((
-                index,
-                FileWriter::start(self.nodes[index].root()?.path("/mnt/mfs/a"), prefix)?,
-            ));
-        }
-        Ok(())
+        let directory = self.nodes[index].root()?.path("/mnt/mfs/a");
+        self.workload.start_writers(index, &directory)
     }
 
     /// Waits until each writer has written some more files.
     pub(crate) fn wait_for_writers(&self) -> Result<()> {
         let now = Instant::now();
-        let has_progressed = |writer: &FileWriter| {
-            writer
-                .written()
-                .iter()
-                .filter(|file| file.begun > now)
-                .count()
-                >= 10
-        };
         self.wait_until("all writers", |round| {
-            round
-                .writers
-                .iter()
-                .all(|(_, writer)| has_progressed(writer))
+            round.workload.has_progressed_since(now)
         })
     }
 
@@ -282,7 +237,7 @@ impl<'n> SoakRound<'n> {
     ) -> Result<()> {
         let begin = Instant::now();
         fault(self)?;
-        self.faults.push((begin, Instant::now()));
+        self.workload.record_lossy_fault(begin);
         Ok(())
     }
 
@@ -302,9 +257,7 @@ impl<'n> SoakRound<'n> {
     /// Cuts a node's power.
     pub(crate) fn power_off(&mut self, index: usize) -> Result<()> {
         self.nodes[index].power_off()?;
-        let ended_writers = self.writers.extract_if(.., |(node, _)| *node == index);
-        self.written
-            .extend(ended_writers.flat_map(|(_, writer)| writer.written()));
+        self.workload.end_writers(index);
         Ok(())
     }
 
@@ -326,16 +279,7 @@ impl<'n> SoakRound<'n> {
     pub(crate) fn verify_files(mut self, begin: Instant) -> Result<RoundFigures> {
         let begin = self.measured_from.unwrap_or(begin);
         self.wait_for_writers()?;
-        let mut pauses = Vec::new();
-        for (_, writer) in std::mem::take(&mut self.writers) {
-            let written = writer.written();
-            let times: Vec<_> = [begin]
-                .into_iter()
-                .chain(written.iter().map(|file| file.acknowledged.max(begin)))
-                .collect();
-            pauses.extend(times.windows(2).map(|pair| pair[1] - pair[0]).max());
-            self.written.extend(written);
-        }
+        self.workload.stop(begin);
 
         // A mount prefers its own node's chunkserver, and the last node's is the one that faults
         // keep away.
@@ -346,44 +290,10 @@ impl<'n> SoakRound<'n> {
             .context("all nodes are off")?;
         // A read of a chunk that is lost would be repeated for minutes.
         node.mount("/mnt/new -o mfsioretries=8")?;
-        let mount_point = node.root()?.path("/mnt/new/a");
-
-        let is_excused = |file: &WrittenFile| {
-            self.faults
-                .iter()
-                .any(|(from, to)| file.acknowledged + LAST_SECOND > *from && file.begun < *to)
-        };
-        let mut lost = 0;
-        for file in self
-            .written
-            .iter()
-            .filter(|file| !file.is_intact_in(&mount_point))
-        {
-            ensure!(
-                is_excused(file),
-                "the file {} is lost or damaged",
-                file.name
-            );
-            lost += 1;
-        }
-        ensure!(
-            lost <= MAX_LOST_FILES || self.blocks_metaloggers,
-            "{lost} files of the last second are lost"
-        );
-
-        let seconds = |pause: Option<&Duration>| {
-            pause
-                .map(Duration::as_secs_f64)
-                .context("no writer is left")
-        };
-        let quickest = seconds(pauses.iter().min())?;
-        let slowest = seconds(pauses.iter().max())?;
+        let directory = node.root()?.path("/mnt/new/a");
         Ok(RoundFigures {
-            quickest,
-            slowest,
-            files: self.written.len(),
-            lost,
             guests: self.guest_recovery_time.map(|time| time.as_secs_f64()),
+            ..self.workload.verify_files(&directory)?
         })
     }
 }

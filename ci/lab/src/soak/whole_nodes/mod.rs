@@ -1,0 +1,92 @@
+//! `lab soak-nodes`: one cluster of whole nodes in containers, whose Master fails under load round
+//! after round (docs/testing-failover.md). The nodes run their platform's own init, `MooseFS` and
+//! keepalived.
+
+mod faults;
+mod round;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cias_host::runner::Command;
+use clap::builder::PossibleValuesParser;
+
+use self::faults::{ALL_FAULTS, MasterFault};
+use super::results::SoakResults;
+use crate::context::Lab;
+use crate::net::LabNetwork;
+use crate::rack::Rack;
+use crate::wait;
+
+const NODES: usize = 3;
+
+/// No writer may pause for longer.
+const PAUSE_LIMIT: Duration = Duration::from_secs(8);
+
+/// What to run.
+#[derive(Debug, clap::Args)]
+pub struct NodeSoakOptions {
+    /// The faults, in rotation; by default all
+    #[arg(value_parser = PossibleValuesParser::new(ALL_FAULTS.iter().map(|fault| fault.name)))]
+    faults: Vec<String>,
+    /// How many rounds; by default one for each fault
+    #[arg(long)]
+    rounds: Option<usize>,
+    /// Seed of the first round, from which its times are drawn; the others follow
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Add each round to this file, and leave out those that it has
+    #[arg(long, value_name = "FILE")]
+    results: Option<PathBuf>,
+    /// Give the nodes rules like those of an enabled pve-firewall, with this backend of iptables
+    #[arg(long, value_name = "BACKEND", value_parser = ["legacy", "nft"], requires = "pve9")]
+    firewall: Option<String>,
+}
+
+/// Runs the rounds, up to the first that loses a file or finds two Masters, and prints a table of
+/// all results. A pause that is too long fails the run only at its end.
+pub fn run(lab: &Lab, options: &NodeSoakOptions) -> Result<()> {
+    let is_chosen = |fault: &&MasterFault| {
+        options.faults.is_empty() || options.faults.iter().any(|name| name == fault.name)
+    };
+    let chosen: Vec<&MasterFault> = ALL_FAULTS.iter().filter(is_chosen).collect();
+    let mut results = SoakResults::read(options.results.clone());
+
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, "soak")?;
+    rack.form_cluster(NODES)?;
+    // The firewall lets only the nodes' network reach the metadata server.
+    net.run(&Command::new("ip").args(["address", "replace", "10.254.255.254/16", "dev", "lan"]))?;
+
+    let limit = wait::scaled(PAUSE_LIMIT).as_secs_f64();
+    let mut slow_seeds = Vec::new();
+    for (seed, fault) in (options.seed..)
+        .zip(chosen.iter().cycle())
+        .take(options.rounds.unwrap_or(chosen.len()))
+    {
+        if results.has_passed(fault.name, seed) {
+            continue;
+        }
+
+        let name = format!("{} with seed {seed}", fault.name);
+        let figures = round::run(&rack, fault, seed, options.firewall.as_deref())
+            .with_context(|| format!("{name}; the logs are below {}", lab.directory.display()))?;
+        rack.note(&format!(
+            "{name}: pauses of {:.1} to {:.1} s; {} of {} files lost",
+            figures.quickest, figures.slowest, figures.lost, figures.files
+        ));
+
+        if figures.slowest > limit {
+            slow_seeds.push(seed);
+        }
+        results.add(fault.name, seed, figures)?;
+    }
+
+    results.print_table(ALL_FAULTS.iter().map(|fault| fault.name));
+    ensure!(
+        slow_seeds.is_empty(),
+        "found longer pauses with the seeds {slow_seeds:?}, wanted at most {limit} s"
+    );
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! The writers of a round, and the verdict on their pauses and files.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::load::{FileWriter, WrittenFile};
+
+const WRITERS_PER_NODE: usize = 2;
+
+/// What was acknowledged within this time before a fault may be lost.
+const LAST_SECOND: Duration = Duration::from_secs(1);
+
+/// How many of those files may be lost: the ones still on their way to the metaloggers.
+const MAX_LOST_FILES: usize = 20;
+
+/// What a round has measured.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct RoundFigures {
+    /// The longest pause of the quickest writer, in seconds.
+    pub(crate) quickest: f64,
+    /// The longest pause of the slowest writer, in seconds.
+    pub(crate) slowest: f64,
+    /// How many files were acknowledged.
+    pub(crate) files: usize,
+    /// How many of them were lost, all within a second of a fault.
+    pub(crate) lost: usize,
+    /// After how many seconds guests wrote on their new nodes.
+    pub(crate) guests: Option<f64>,
+}
+
+/// All writers of a round, and what they have written.
+#[derive(Default)]
+pub(crate) struct Workload {
+    /// The fault cuts the metaloggers off, so that [`MAX_LOST_FILES`] does not apply.
+    pub(crate) are_metaloggers_blocked: bool,
+    /// The running writers, each with its node.
+    writers: Vec<(usize, FileWriter)>,
+    /// The files of writers that have ended.
+    written: Vec<WrittenFile>,
+    /// The longest pause of each writer that ran to the end of the round.
+    pauses: Vec<Duration>,
+    /// The start and end of each fault in which the Master may lose its last changes.
+    faults: Vec<(Instant, Instant)>,
+}
+
+impl Workload {
+    /// Starts the writers of a node. `directory` is reached through that node's mount.
+    pub(crate) fn start_writers(&mut self, node: usize, directory: &Path) -> Result<()> {
+        for number in 0..WRITERS_PER_NODE {
+            let prefix = format!("{node}-{number}-{}", self.written.len());
+            let writer = FileWriter::start(directory.to_owned(), prefix)?;
+            self.writers.push((node, writer));
+        }
+        Ok(())
+    }
+
+    /// Ends the writers of a node that has lost power. Their pauses do not count.
+    pub(crate) fn end_writers(&mut self, node: usize) {
+        let ended = self.writers.extract_if(.., |(host, _)| *host == node);
+        self.written
+            .extend(ended.flat_map(|(_, writer)| writer.written()));
+    }
+
+    /// Whether each writer has written some files that it began after `time`.
+    pub(crate) fn has_progressed_since(&self, time: Instant) -> bool {
+        self.writers.iter().all(|(_, writer)| {
+            let written = writer.written();
+            written.iter().filter(|file| file.begun > time).count() >= 10
+        })
+    }
+
+    /// Records that a fault has been injected between `begin` and now, by which the Master may have
+    /// lost its last changes.
+    pub(crate) fn record_lossy_fault(&mut self, begin: Instant) {
+        self.faults.push((begin, Instant::now()));
+    }
+
+    /// Ends all writers. Their pauses count from `begin` on.
+    pub(crate) fn stop(&mut self, begin: Instant) {
+        for (_, writer) in self.writers.drain(..) {
+            let written = writer.written();
+            let times: Vec<_> = [begin]
+                .into_iter()
+                .chain(written.iter().map(|file| file.acknowledged.max(begin)))
+                .collect();
+            let longest = times.windows(2).map(|pair| pair[1] - pair[0]).max();
+            self.pauses.extend(longest);
+            self.written.extend(written);
+        }
+    }
+
+    /// Reads all acknowledged files in `directory`, which must be on a new mount.
+    pub(crate) fn verify_files(&self, directory: &Path) -> Result<RoundFigures> {
+        let is_excused = |file: &WrittenFile| {
+            self.faults
+                .iter()
+                .any(|(from, to)| file.acknowledged + LAST_SECOND > *from && file.begun < *to)
+        };
+        let mut lost = 0;
+        for file in &self.written {
+            if file.is_intact_in(directory) {
+                continue;
+            }
+            ensure!(
+                is_excused(file),
+                "the file {} is lost or damaged",
+                file.name
+            );
+            lost += 1;
+        }
+        ensure!(
+            lost <= MAX_LOST_FILES || self.are_metaloggers_blocked,
+            "{lost} files of the last second are lost"
+        );
+
+        let seconds = |pause: Option<&Duration>| {
+            pause
+                .map(Duration::as_secs_f64)
+                .context("no writer is left")
+        };
+        Ok(RoundFigures {
+            quickest: seconds(self.pauses.iter().min())?,
+            slowest: seconds(self.pauses.iter().max())?,
+            files: self.written.len(),
+            lost,
+            guests: None,
+        })
+    }
+}
