@@ -17,7 +17,6 @@ use crate::fs::ClusterFs;
 use crate::group::view::{CmanMembership, FakeMembership};
 use crate::group::{GroupConfig, LOCK_LIFETIME, ReplicationGroup};
 use crate::platform::Platform;
-use crate::pve9::ha;
 use crate::pve9::membership::CorosyncMembership;
 use crate::wire::{self, ChannelKey};
 
@@ -71,7 +70,7 @@ pub fn run(mut args: Args) -> Result<u8> {
         cman_socket: args.take_path("--cman", crate::cman::SOCKET_PATH),
         lock_lifetime: args
             .take_value("--lock-seconds")
-            .map_or(Ok(ha::scaled(LOCK_LIFETIME)), |text| {
+            .map_or(Ok(LOCK_LIFETIME), |text| {
                 text.parse().map(Duration::from_secs)
             })
             .context("--lock-seconds")?,

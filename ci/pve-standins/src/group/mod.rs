@@ -25,6 +25,7 @@ use crate::clock::unix_now;
 use crate::clusterconf::ClusterConf;
 use crate::db::{FileTree, Operation, WriteStamp, store};
 use crate::platform::Platform;
+use crate::pve9::ha;
 use crate::wire::ChannelKey;
 
 /// How long a change waits for a leader before it fails.
@@ -237,7 +238,7 @@ impl ReplicationGroup {
         let name = crate::db::split_path(path).1;
         !state
             .locks
-            .has_expired(name, self.config.lock_lifetime, Instant::now())
+            .has_expired(name, ha::scaled(self.config.lock_lifetime), Instant::now())
     }
 
     /// Writes the new tree to the journal, and then makes it the current one.
