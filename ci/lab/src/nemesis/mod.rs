@@ -14,8 +14,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cias_platform::Platform;
 
 use self::observer::Observer;
+use self::rules::Fencing;
 use self::schedule::Round;
 use crate::context::Lab;
 use crate::net::LabNetwork;
@@ -39,6 +41,10 @@ const DUMP_STATE_COMMAND: &str = "cias status; tail -v /run/cias/*.json; ps -eo 
 /// Makes the site restore local guests within the length of a fault. By default that takes half an
 /// hour.
 const RESTORE_EARLY: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 1/' /etc/cias/site.toml && grep ^restore_minutes /etc/cias/site.toml";
+
+/// Other scenarios speed the stand-in of ha-manager up. Here it matters whether the product is done
+/// before the real one would fence a node.
+const USE_REAL_HA_TIMES: &str = "rm -f /etc/pve-standins-speed";
 
 /// What to run.
 #[derive(Debug, clap::Args)]
@@ -187,13 +193,19 @@ impl RunPlan {
         let net = LabNetwork::new()?;
         let mut rack = Rack::new(lab, &net, name)?;
         rack.form_cluster(self.nodes)?;
+        rack.wait_on_each(USE_REAL_HA_TIMES)?;
+        let fencing = match rack.platform {
+            Platform::Pve3 => Fencing::Freezing,
+            Platform::Pve9 => Fencing::HaManager,
+        };
         if self.restores_early() {
             rack.edit_site(RESTORE_EARLY)?;
         }
         self.create_guests(&rack)?;
 
-        let mut observer = Observer::new(&rack, directory)?;
-        observer.rules.restores_early = self.restores_early();
+        let mut observer = Observer::new(&rack, fencing, directory)?;
+        // A guest that is not frozen must not be restored, whatever the site file says.
+        observer.rules.restores_early = self.restores_early() && fencing == Fencing::Freezing;
         let result = run_observed(&mut observer, &rounds);
         if let Err(error) = &result {
             observer.log(&format!("FAILED: {error:#}"));
@@ -210,6 +222,9 @@ impl RunPlan {
             let node = (index + pick(self.seed / 3, self.nodes)) % self.nodes;
             for disks in *kinds {
                 rack.create_guest(node, id, *disks)?;
+                if *disks == GuestDisks::Shared {
+                    rack.wait_until_guest_protected(id)?;
+                }
                 id += 1;
             }
             rack.wait_on(node, "vzdump -all -storage a_mfs")?;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 
-use super::rules::RuleChecker;
+use super::rules::{Fencing, RuleChecker};
 use super::trace::{TraceEvent, TraceRecord};
 use crate::rack::{GUEST_TRACE, Rack};
 use crate::wait;
@@ -66,11 +66,11 @@ pub(crate) fn unix_millis() -> u64 {
 
 impl<'r> Observer<'r> {
     /// An observer that writes its files to `directory`.
-    pub(crate) fn new(rack: &'r Rack<'r>, directory: &Path) -> Result<Self> {
+    pub(crate) fn new(rack: &'r Rack<'r>, fencing: Fencing, directory: &Path) -> Result<Self> {
         let slowdown = wait::scaled(Duration::from_secs(1)).as_secs_f64();
         Ok(Self {
             rack,
-            rules: RuleChecker::new(rack.servers.len(), slowdown),
+            rules: RuleChecker::new(rack.servers.len(), fencing, slowdown),
             traces: rack.servers.iter().map(|_| None).collect(),
             directory: directory.to_owned(),
             timeline: File::create(directory.join("timeline"))?,

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde::Deserialize;
 
 use super::observer::{Observer, unix_millis};
-use super::rules::{FoundBlocks, check_disks};
+use super::rules::{Fencing, FoundBlocks, check_disks};
 use super::trace::Block;
 use crate::rack::NODE_NAMES;
 
@@ -26,6 +26,11 @@ const UNLOCK_GUESTS: &str = "cd /etc/pve/local/qemu-server && for id in $(grep -
 /// Prints `process of guest ID` for each guest's process, frozen or not.
 const GUEST_PROCESSES: &str =
     r"ps -eo args | sed -n 's|^guest-\([0-9]*\)/kvm .*|process of guest \1|p'";
+
+/// Prints the command line of each process that has the watchdog open. The stand-in for the device
+/// is left out: it reads from its standard input.
+const WATCHDOG_USERS: &str = "find /proc/[0-9]*/fd -lname '/dev/watchdog*' ! -name 0 2>/dev/null \
+    | cut -d/ -f3 | xargs -r ps -o args= -p";
 
 /// The site has not recovered yet, for this reason.
 struct NotRecovered(anyhow::Error);
@@ -57,11 +62,27 @@ pub(crate) fn wait_for_recovery(observer: &mut Observer, may_unlock: bool) -> Re
     })?;
     let master = master.with_context(|| format!("no recovery: {reason}"))?;
 
+    if observer.rules.fencing == Fencing::HaManager {
+        check_watchdog_unused(observer)?;
+    }
     let expected = observer.rules.expected_blocks();
     check_disks(&expected, &read_disks(observer)?)?;
     observer.rules.end_round(unix_millis())?;
     observer.log(&format!("recovered; server {master} is the Master"));
     Ok(master)
+}
+
+/// Only one process can open the device, and that must be Proxmox's `watchdog-mux`. Its stand-in
+/// does not need to.
+fn check_watchdog_unused(observer: &mut Observer) -> Result<()> {
+    for node in 0..observer.rack.servers.len() {
+        let users = observer.query(node, WATCHDOG_USERS)?.text;
+        ensure!(
+            users.is_empty(),
+            "found /dev/watchdog open on server {node}: {users}"
+        );
+    }
+    Ok(())
 }
 
 fn unlock_guests(observer: &mut Observer) -> Result<()> {
@@ -94,6 +115,12 @@ fn check_site(observer: &mut Observer) -> Result<Result<usize, NotRecovered>> {
         Ok(master) => master,
         Err(error) => return Ok(Err(NotRecovered(error))),
     };
+
+    let at_rest = observer.query(master, observer.rack.shell().check_guests_at_rest)?;
+    if at_rest.code != Some(0) {
+        let error = anyhow!("Proxmox VE is busy with guests: {}", at_rest.text);
+        return Ok(Err(NotRecovered(error)));
+    }
 
     let report = observer
         .query(master, "cias doctor --patient --json 2>/dev/null")?

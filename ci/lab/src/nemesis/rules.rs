@@ -18,12 +18,12 @@ use anyhow::{Result, bail, ensure};
 
 use super::trace::{Block, RunId, TraceEvent, TraceRecord};
 
-/// How long a guest with only local disks may stand still on a living node.
-const LOCAL_STALL_LIMIT: Duration = Duration::from_secs(12);
+/// How long a guest that is never frozen may stand still on a living node.
+const UNFROZEN_STALL_LIMIT: Duration = Duration::from_secs(12);
 
 /// How long any other guest may stand still on a healthy node of a healthy majority. An election
 /// takes less.
-const SHARED_STALL_LIMIT: Duration = Duration::from_secs(45);
+const FREEZE_LIMIT: Duration = Duration::from_secs(45);
 
 /// How many heartbeats the replaced copy of a local guest may record while it shuts down. A guest
 /// records two a second.
@@ -35,6 +35,15 @@ const FAILURE_GRACE: Duration = Duration::from_secs(10);
 
 /// A guest counts as working if each disk has acknowledged a block within so many milliseconds.
 const RECENT_WRITE_MILLIS: u64 = 5000;
+
+/// What keeps a guest from running on a node that the others have given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fencing {
+    /// CIAS freezes the guest, and resets the node if the guest has moved.
+    Freezing,
+    /// ha-manager resets a node that has lost Proxmox VE's quorum. Nothing is frozen.
+    HaManager,
+}
 
 /// What the faults and commands of the present round excuse. The numbers are those of nodes.
 #[derive(Debug, Default)]
@@ -49,9 +58,16 @@ pub(crate) struct Excuses {
     pub(crate) starving_watchdog: BTreeSet<usize>,
     /// Nodes that the operator has declared dead, whose local guests may be restored from archives.
     pub(crate) declared_dead: BTreeSet<usize>,
+    /// Nodes that a fault takes out of Proxmox VE's quorum, or keeps from writing to `/etc/pve`.
+    pub(crate) out_of_quorum: BTreeSet<usize>,
 }
 
 impl Excuses {
+    /// Whether ha-manager has a reason to reset this one of so many `nodes`.
+    fn allow_fencing(&self, node: usize, nodes: usize) -> bool {
+        self.out_of_quorum.contains(&node) || self.out_of_quorum.len() * 2 >= nodes
+    }
+
     /// Whether a guest that last ran on this node may lose the newest blocks of a local disk to a
     /// restore.
     fn allow_restore(&self, node: usize, restores_early: bool) -> bool {
@@ -96,7 +112,7 @@ struct GuestHistory {
     left_behind: BTreeSet<Block>,
 }
 
-/// A node was reset while guests ran on it.
+/// A node was reset, and these runs of guests have ended with it.
 #[derive(Debug)]
 struct NodeReset {
     node: usize,
@@ -109,6 +125,7 @@ pub(crate) struct RuleChecker {
     pub(crate) excuses: Excuses,
     /// The site has asked for local guests to be restored as soon as their node is unreachable.
     pub(crate) restores_early: bool,
+    pub(crate) fencing: Fencing,
     nodes: usize,
     /// How many times longer guests may stand still, because the machine is slow.
     slowdown: f64,
@@ -130,10 +147,11 @@ fn is_shared(path: &str) -> bool {
 }
 
 impl RuleChecker {
-    pub(crate) fn new(nodes: usize, slowdown: f64) -> Self {
+    pub(crate) fn new(nodes: usize, fencing: Fencing, slowdown: f64) -> Self {
         Self {
             excuses: Excuses::default(),
             restores_early: false,
+            fencing,
             nodes,
             slowdown,
             guests: BTreeMap::new(),
@@ -220,7 +238,11 @@ impl RuleChecker {
         }
 
         let is_planned = self.excuses.going_down.remove(&node);
-        if !is_planned && !self.excuses.starving_watchdog.contains(&node) && !ended.is_empty() {
+        let is_excused = match self.fencing {
+            Fencing::Freezing => self.excuses.starving_watchdog.contains(&node) || ended.is_empty(),
+            Fencing::HaManager => self.excuses.allow_fencing(node, self.nodes),
+        };
+        if !is_planned && !is_excused {
             self.resets.push(NodeReset { node, ended });
         }
     }
@@ -247,14 +269,19 @@ impl RuleChecker {
             if self.excuses.stopping_guests.contains(&node) {
                 continue;
             }
-            if run.is_local && !self.restores_early {
+            if self.fencing == Fencing::HaManager {
                 ensure!(
-                    stalled_for <= LOCAL_STALL_LIMIT.mul_f64(self.slowdown),
+                    stalled_for <= UNFROZEN_STALL_LIMIT.mul_f64(self.slowdown),
+                    "rule 3: nothing may be frozen, but guest {id} has not run for {stalled_for:.0?} on server {node}, which is on"
+                );
+            } else if run.is_local && !self.restores_early {
+                ensure!(
+                    stalled_for <= UNFROZEN_STALL_LIMIT.mul_f64(self.slowdown),
                     "rule 3: guest {id} has only local disks, and has not run for {stalled_for:.0?} on server {node}, which is on"
                 );
             } else if has_healthy_majority && !self.excuses.faulty.contains(&node) {
                 ensure!(
-                    stalled_for <= SHARED_STALL_LIMIT.mul_f64(self.slowdown),
+                    stalled_for <= FREEZE_LIMIT.mul_f64(self.slowdown),
                     "rule 3: guest {id} has not run for {stalled_for:.0?} on server {node}, although that and a majority have no fault"
                 );
             }
@@ -313,6 +340,10 @@ impl RuleChecker {
     /// without need.
     pub(crate) fn end_round(&mut self, now: u64) -> Result<()> {
         for NodeReset { node, ended } in std::mem::take(&mut self.resets) {
+            ensure!(
+                self.fencing == Fencing::Freezing,
+                "rule 3: server {node} was reset, although no fault had cost it the quorum"
+            );
             let has_moved_with_shared_disk = |(id, run): &(u32, RunId)| {
                 let runs = &self.guests[id].runs;
                 !runs[run].is_local
@@ -331,7 +362,10 @@ impl RuleChecker {
         for (id, guest) in &self.guests {
             for (before, start) in guest.runs.values().zip(guest.runs.keys().skip(1)) {
                 let node = before.node;
-                let is_excused = self.excuses.faulty.contains(&node)
+                let may_be_fenced = self.fencing == Fencing::HaManager
+                    && self.excuses.allow_fencing(node, self.nodes);
+                let is_excused = may_be_fenced
+                    || self.excuses.faulty.contains(&node)
                     || self.excuses.stopping_guests.contains(&node);
                 ensure!(
                     *start <= self.round_start || is_excused,

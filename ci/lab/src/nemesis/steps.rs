@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use super::observer::{NodeCommand, Observer};
 use super::rules::Excuses;
 use super::schedule::{Action, Daemon, Round, Step};
-use crate::rack::{NODE_NAMES, Traffic};
+use crate::rack::{NODE_NAMES, Rack, Traffic};
 
 /// How long commands may still take after the last step of a round should have ended.
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(6);
@@ -18,10 +18,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Fills a node's system disk. `fallocate` uses no space on the host, and `dd` fills the rest.
 const FILL_DISK: &str = "fallocate -l $(($(stat -f -c '%f * %S' /) - 20000000)) /filler; \
     for size in 1M 4K; do dd if=/dev/zero bs=$size status=none >>/filler; done; df /";
-
-/// pmxcfs ends when it cannot write its database, and the operator who frees the disk starts it
-/// again.
-const FREE_DISK: &str = "rm -f /filler && [ -e /run/sshd.pid ] && { [ -e /etc/pve/local ] || service pve-cluster restart; }";
 
 /// Prints the number of a guest of this node that has no local disk.
 const SHARED_GUEST: &str =
@@ -159,7 +155,7 @@ impl RunningStep {
             _ => {}
         }
 
-        let Some((node, line)) = begin_command(action, rack.servers.len()) else {
+        let Some((node, line)) = begin_command(action, rack) else {
             return Ok(StepPhase::InForce);
         };
         Ok(observer
@@ -187,7 +183,7 @@ impl RunningStep {
             _ => {}
         }
 
-        let Some((node, line)) = end_command(action) else {
+        let Some((node, line)) = end_command(action, rack) else {
             return Ok(StepPhase::Done);
         };
         Ok(observer.start(node, &line)?.map_or(
@@ -213,13 +209,13 @@ fn poll_command(observer: &Observer, command: &mut NodeCommand) -> Result<Option
 }
 
 /// The node and the command that begin an action. During a fault the command may fail.
-fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
+fn begin_command(action: Action, rack: &Rack) -> Option<(usize, String)> {
     Some(match action {
         Action::DeclareDead(node) => {
             // The command is refused while the node is still heard, or while there is no Master.
             let name = NODE_NAMES[node];
             (
-                (node + 1) % nodes,
+                (node + 1) % rack.servers.len(),
                 format!(
                     "for try in 1 2 3 4 5; do sleep 8; echo {name} | cias dead {name} && break; done"
                 ),
@@ -231,12 +227,14 @@ fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
             node,
             "touch /run/pmxcfs-stopped; service pve-cluster stop".to_owned(),
         ),
-        Action::Kill(node, daemon) => (node, format!("kill -KILL $({})", process_ids(daemon))),
+        Action::Kill(node, daemon) => {
+            (node, format!("kill -KILL $({})", process_ids(daemon, rack)))
+        }
         Action::Hang(node, daemon) => (
             node,
             format!(
                 "kill -STOP $({} | tee /run/hung-{daemon:?})",
-                process_ids(daemon)
+                process_ids(daemon, rack)
             ),
         ),
         Action::FillDisk(node) => (node, FILL_DISK.to_owned()),
@@ -260,7 +258,8 @@ fn begin_command(action: Action, nodes: usize) -> Option<(usize, String)> {
 
 /// The node and the command that undo an action, which is repeated until it succeeds. A boot
 /// empties `/run`.
-fn end_command(action: Action) -> Option<(usize, String)> {
+fn end_command(action: Action, rack: &Rack) -> Option<(usize, String)> {
+    let restart_pmxcfs = rack.shell().restart_pmxcfs;
     Some(match action {
         Action::StopPmxcfs(node) => (
             node,
@@ -271,7 +270,14 @@ fn end_command(action: Action) -> Option<(usize, String)> {
             node,
             format!("kill -CONT $(cat /run/hung-{daemon:?}); rm -f /run/hung-{daemon:?}"),
         ),
-        Action::FillDisk(node) => (node, FREE_DISK.to_owned()),
+        // pmxcfs ends when it cannot write its database, and the operator who frees the disk starts
+        // it again.
+        Action::FillDisk(node) => (
+            node,
+            format!(
+                "rm -f /filler && [ -e /run/sshd.pid ] && {{ [ -e /etc/pve/local ] || {{ {restart_pmxcfs}; }}; }}"
+            ),
+        ),
         Action::Switch(node) => (node, "cias release".to_owned()),
         Action::Maintenance(node) => (node, "cias maintenance off".to_owned()),
         Action::SiteMaintenance(node) => (node, "cias maintenance off --site".to_owned()),
@@ -280,7 +286,7 @@ fn end_command(action: Action) -> Option<(usize, String)> {
 }
 
 /// A command that prints the process ids of a daemon on its node.
-fn process_ids(daemon: Daemon) -> &'static str {
+fn process_ids(daemon: Daemon, rack: &Rack) -> &'static str {
     match daemon {
         Daemon::Elector => "cat /run/sendsigs.omit.d/cias-guard",
         Daemon::FailoverManager => "cat /run/sendsigs.omit.d/cias-steward",
@@ -288,7 +294,7 @@ fn process_ids(daemon: Daemon) -> &'static str {
         Daemon::MetadataServer => "pgrep -x mfsmaster",
         Daemon::Chunkserver => "pgrep -x mfschunkserver",
         Daemon::Metalogger => "pgrep -x mfsmetalogger",
-        Daemon::Corosync => "cat /run/corosync.pid",
+        Daemon::Corosync => rack.shell().print_corosync_pid,
         Daemon::Pmxcfs => "cat /run/pve-cluster.pid",
         Daemon::Mount => "pgrep -x mfsmount",
     }
@@ -333,5 +339,42 @@ fn add_excuses(excuses: &mut Excuses, action: Action, nodes: usize) {
     }
     if let Action::Hang(node, Daemon::Elector) = action {
         excuses.starving_watchdog.insert(node);
+    }
+    excuses
+        .out_of_quorum
+        .extend(nodes_out_of_quorum(action, nodes));
+}
+
+/// The nodes that an action may take out of Proxmox VE's quorum, or keep from writing to
+/// `/etc/pve`. No command of CIAS and no fault of its daemons does that.
+fn nodes_out_of_quorum(action: Action, nodes: usize) -> Vec<usize> {
+    match action {
+        Action::PowerCut(node)
+        | Action::DeclareDead(node)
+        | Action::Reboot(node)
+        | Action::Shutdown(node)
+        | Action::PullCable(node)
+        | Action::Drop(
+            Traffic::Port(node)
+            | Traffic::To(node)
+            | Traffic::From(node)
+            | Traffic::CorosyncOf(node),
+        )
+        | Action::StopPmxcfs(node)
+        | Action::Kill(node, Daemon::Corosync)
+        | Action::Hang(node, Daemon::Corosync | Daemon::Pmxcfs)
+        | Action::FillDisk(node) => vec![node],
+        Action::Drop(Traffic::Between(sender, receiver)) => vec![sender, receiver],
+        Action::SitePowerCut | Action::Drop(Traffic::All | Traffic::Corosync) => {
+            (0..nodes).collect()
+        }
+        Action::Kill(..)
+        | Action::Hang(..)
+        | Action::Switch(_)
+        | Action::Maintenance(_)
+        | Action::SiteMaintenance(_)
+        | Action::Backup(_)
+        | Action::Migrate(..)
+        | Action::DoctorFix(_) => Vec::new(),
     }
 }

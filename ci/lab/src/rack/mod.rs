@@ -231,9 +231,13 @@ impl<'n> Rack<'n> {
         }
 
         let count = self.servers.len();
-        self.wait_on_each(&format!(
-            r#"[ $(grep -o '"is_guarded":true' /run/cias/guard.json | wc -l) = {count} ]"#
-        ))
+        match self.platform {
+            Platform::Pve3 => self.wait_on_each(&format!(
+                r#"[ $(grep -o '"is_guarded":true' /run/cias/guard.json | wc -l) = {count} ]"#
+            )),
+            // No election daemon arms a watchdog there.
+            Platform::Pve9 => self.wait_until_joined(count),
+        }
     }
 
     /// Waits until the servers that are on are a cluster of so many, in which all vote and know

@@ -10,6 +10,12 @@ pub(crate) struct PlatformShell {
     node_entry: &'static str,
     /// The service that runs corosync.
     pub(crate) cluster_service: &'static str,
+    /// Prints the process id of corosync.
+    pub(crate) print_corosync_pid: &'static str,
+    /// Starts pmxcfs, however it has ended.
+    pub(crate) restart_pmxcfs: &'static str,
+    /// Fails while Proxmox VE is about to start, move or fence something by itself, and prints what.
+    pub(crate) check_guests_at_rest: &'static str,
     /// Prints a line with the host name for each start of pmxcfs.
     pub(crate) list_pmxcfs_starts: &'static str,
     /// Creates and starts container 110 on `MooseFS`, which also starts at boot.
@@ -24,6 +30,9 @@ const PVE3_SHELL: PlatformShell = PlatformShell {
     cluster_conf: "/etc/pve/cluster.conf",
     node_entry: "<clusternode ",
     cluster_service: "cman",
+    print_corosync_pid: "cat /run/corosync.pid",
+    restart_pmxcfs: "service pve-cluster restart",
+    check_guests_at_rest: "true",
     list_pmxcfs_starts: "cat /var/lib/pve-cluster/started-as",
     start_shared_container: "printf '%s\\n' 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' 'ONBOOT=\"yes\"' \
         >/etc/pve/local/openvz/110.conf && pvectl start 110",
@@ -35,6 +44,10 @@ const PVE9_SHELL: PlatformShell = PlatformShell {
     cluster_conf: "/etc/pve/corosync.conf",
     node_entry: "ring0_addr:",
     cluster_service: "corosync",
+    print_corosync_pid: "pgrep -x corosync",
+    restart_pmxcfs: "systemctl reset-failed pve-cluster; systemctl restart pve-cluster",
+    check_guests_at_rest: "! grep -s . /etc/pve/ha/crm_commands && status=$(ha-manager status) \
+        && ! grep ^service <<<\"$status\" | grep -v 'started)$'",
     list_pmxcfs_starts: "journalctl -u pve-cluster -g Starting",
     start_shared_container: "pvesm set a_mfs -content images,iso,vztmpl,backup,rootdir \
         && pct create 110 none -rootfs a_mfs:0.001 -onboot 1 && pct start 110",

@@ -59,6 +59,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "master-dies",
     "master-cut-off",
     "remove-dead",
+    "nemesis",
 ];
 
 /// The scenarios of Proxmox VE 9: its own, and those of both platforms.

@@ -12,7 +12,7 @@ fn feed(rules: &mut RuleChecker, node: usize, line: &str) -> Result<()> {
 /// Three nodes. Guest 101 has started on node 1 at the time 10, and has written two blocks to each
 /// disk.
 fn running(disks: &[&str]) -> RuleChecker {
-    let mut rules = RuleChecker::new(3, 1.0);
+    let mut rules = RuleChecker::new(3, Fencing::Freezing, 1.0);
     for (disk, path) in disks.iter().enumerate() {
         for event in [
             format!("opened {disk} {path}"),
@@ -146,16 +146,16 @@ fn a_block_must_be_on_the_disk_in_use_and_not_only_on_a_copy() {
 fn a_local_guest_must_run_on_a_faulty_node_until_that_goes_down() {
     let mut rules = running(&[LOCAL]);
     rules.excuses.faulty.extend([0, 1, 2]);
-    rules.advance(LOCAL_STALL_LIMIT).unwrap();
+    rules.advance(UNFROZEN_STALL_LIMIT).unwrap();
     feed(&mut rules, 1, "20 101 10 alive").unwrap();
-    rules.advance(LOCAL_STALL_LIMIT).unwrap();
+    rules.advance(UNFROZEN_STALL_LIMIT).unwrap();
     assert_fails(
         rules.advance(Duration::from_secs(1)),
         "has only local disks",
     );
 
     rules.node_went_down(1);
-    rules.advance(LOCAL_STALL_LIMIT).unwrap();
+    rules.advance(UNFROZEN_STALL_LIMIT).unwrap();
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn a_shared_guest_may_be_frozen_only_on_a_faulty_node_or_without_a_healthy_major
         let mut rules = running(&[SHARED]);
         rules.excuses.faulty.extend(faulty);
         assert_eq!(
-            rules.advance(SHARED_STALL_LIMIT * 2).is_ok(),
+            rules.advance(FREEZE_LIMIT * 2).is_ok(),
             is_excused,
             "{faulty:?}"
         );
@@ -237,10 +237,42 @@ fn a_site_that_restores_early_gives_up_the_local_guests_of_faulty_nodes_only() {
         let mut rules = running(&[LOCAL]);
         rules.restores_early = true;
         rules.excuses.faulty.insert(faulty);
-        assert_eq!(rules.advance(SHARED_STALL_LIMIT * 2).is_ok(), is_excused);
+        assert_eq!(rules.advance(FREEZE_LIMIT * 2).is_ok(), is_excused);
         assert_eq!(
             feed(&mut rules, 2, &format!("50 101 50 opened 0 {LOCAL} 10:1")).is_ok(),
             is_excused
         );
+    }
+}
+
+#[test]
+fn where_ha_manager_fences_no_fault_excuses_a_frozen_guest() {
+    let mut rules = running(&[SHARED]);
+    rules.fencing = Fencing::HaManager;
+    rules.excuses.faulty.extend([0, 1, 2]);
+    rules.excuses.out_of_quorum.extend([0, 1, 2]);
+    rules.advance(UNFROZEN_STALL_LIMIT).unwrap();
+    assert_fails(
+        rules.advance(Duration::from_secs(1)),
+        "nothing may be frozen",
+    );
+}
+
+#[test]
+fn where_ha_manager_fences_only_the_loss_of_quorum_excuses_a_reset() {
+    for (out_of_quorum, is_excused) in [
+        (&[1][..], true),
+        (&[0, 2], true),
+        (&[0], false),
+        (&[], false),
+    ] {
+        let mut rules = running(&[SHARED]);
+        rules.fencing = Fencing::HaManager;
+        rules.excuses.starving_watchdog.insert(1);
+        rules.excuses.stopping_guests.insert(1);
+        rules.excuses.out_of_quorum.extend(out_of_quorum);
+        rules.node_went_down(1);
+        feed(&mut rules, 2, "50 101 50 alive").unwrap();
+        assert_eq!(rules.end_round(60).is_ok(), is_excused, "{out_of_quorum:?}");
     }
 }
