@@ -44,8 +44,9 @@ fn round(
 ) -> Result<()> {
     let is_needed =
         lock.is_held() || !resources(host).is_empty() || !read_text(host, COMMANDS_FILE).is_empty();
+    // A manager runs no guests, so one that has lost its lock does not have its node reset.
     if !is_needed || !etc_pve::is_quorate(host) {
-        return Ok(());
+        return lock.abandon();
     }
     let status = ManagerStatus::read(host);
     if !status.is_fencing(&host.name()) {

@@ -105,6 +105,14 @@ impl GuardedLock {
         Ok(())
     }
 
+    /// Releases the watchdog, and leaves the lock to expire.
+    pub fn abandon(&mut self) -> Result<()> {
+        if let Some(mut watchdog) = self.watchdog.take() {
+            watchdog.write_all(&[MAGIC_CLOSE])?;
+        }
+        Ok(())
+    }
+
     pub fn release(&mut self, host: &Host) -> Result<()> {
         if let Some(mut watchdog) = self.watchdog.take() {
             watchdog.write_all(&[MAGIC_CLOSE])?;
