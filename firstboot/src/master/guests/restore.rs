@@ -11,7 +11,7 @@ use cias_host::system::System;
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
-use cias_platform::guests::{GuestKind, config};
+use cias_platform::guests::{GuestKind, archive_link, config};
 use cias_platform::pmxcfs::write_shared;
 
 use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries};
@@ -75,7 +75,9 @@ impl GuestRestore<'_> {
         }
 
         match guest.kind {
-            GuestKind::Vm => self.unpack_vm(guest.id, archive),
+            GuestKind::Vm => archive_link::with_accepted_name(root, archive, guest.id, |path| {
+                self.unpack_vm(guest.id, path)
+            }),
             GuestKind::OpenVz => self.unpack_container(guest, archive),
             GuestKind::Lxc => self.unpack_lxc(guest, archive),
         }

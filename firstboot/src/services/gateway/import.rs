@@ -10,6 +10,7 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
+use cias_platform::guests::archive_link;
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::list::GuestList;
 use cias_site::gateway;
@@ -142,9 +143,10 @@ impl ImportGateway {
             // keep its MAC addresses, by which it identifies its NICs.
             new_macs: self.0.gateway.kind == GatewayKind::Appliance,
         };
-        system.runner.run(
-            &commands::restore_vm(&archive, GATEWAY_VM_ID, options).timeout(ARCHIVE_TIMEOUT),
-        )?;
+        archive_link::with_accepted_name(root, &archive, GATEWAY_VM_ID, |path| {
+            let restore = commands::restore_vm(path, GATEWAY_VM_ID, options);
+            system.runner.run(&restore.timeout(ARCHIVE_TIMEOUT))
+        })?;
         Ok(())
     }
 }

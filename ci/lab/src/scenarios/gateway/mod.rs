@@ -285,11 +285,11 @@ fn outlive_the_master(rack: &Rack) -> Result<usize> {
 fn replace_image(rack: &Rack, master: usize, archive: &[u8]) -> Result<()> {
     rack.wait_on_each("cias status --json | grep '\"state\": \"done\"'")?;
     let server = &rack.servers[master];
-    server.write_file("/root/gateway.vma.gz", 0o600, archive)?;
+    server.write_file("/root/vzdump-qemu-gateway.vma.gz", 0o600, archive)?;
     server.run(&format!("{SSH_FROM} {VIP_TO_GATEWAY} touch /old"))?;
     rack.run_and_show(
         master,
-        "qm shutdown 100 && qmrestore /root/gateway.vma.gz 100 -storage local -force 1 && cias run",
+        "qm shutdown 100 && qmrestore /root/vzdump-qemu-gateway.vma.gz 100 -storage local -force 1 && cias run",
         &[],
     )?;
     rack.retry(|| ensure_guest_reachable(rack))?;

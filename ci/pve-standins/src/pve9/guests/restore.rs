@@ -70,6 +70,15 @@ pub fn qmrestore(host: &Host, args: Args) -> Result<u8> {
     };
 
     with_vmid(host, GuestKind::Qemu, &options, |guest| {
+        // Symbolic links are resolved first.
+        let file = fs::canonicalize(&archive)?;
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        ensure!(
+            name.starts_with("vzdump-qemu-"),
+            "ERROR: couldn't determine archive info from '{}'",
+            file.display()
+        );
+
         let job = RestoreJob {
             host: Host::new(),
             id: guest.id,

@@ -20,6 +20,9 @@ pub trait GuestHost: Sync {
     /// Whether a VM with a serial port on a socket can migrate.
     fn migrates_serial_sockets(&self) -> bool;
 
+    /// Whether `qmrestore` takes only archives that are named like those of vzdump.
+    fn restores_only_vzdump_names(&self) -> bool;
+
     /// The keys of a guest that may tie it to its node, because we do not know them.
     fn unknown_keys(&self, settings: &GuestSettings) -> Vec<String>;
 }
@@ -40,6 +43,10 @@ impl GuestHost for Pve3Guests {
     }
 
     fn migrates_serial_sockets(&self) -> bool {
+        false
+    }
+
+    fn restores_only_vzdump_names(&self) -> bool {
         false
     }
 
@@ -76,6 +83,10 @@ impl GuestHost for Pve9Guests {
     }
 
     fn migrates_serial_sockets(&self) -> bool {
+        true
+    }
+
+    fn restores_only_vzdump_names(&self) -> bool {
         true
     }
 

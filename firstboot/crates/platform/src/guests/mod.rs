@@ -1,5 +1,6 @@
 //! VMs and containers: their configurations, and the programs that act on them.
 
+pub mod archive_link;
 pub mod commands;
 pub mod config;
 pub mod ha;
