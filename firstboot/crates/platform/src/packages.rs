@@ -27,6 +27,13 @@ impl DpkgPackage<'_> {
     pub fn is_installed(&self) -> bool {
         self.state == "install ok installed"
     }
+
+    /// Whether the package's files are there. They are also while it is on hold, and while an
+    /// upgrade has not finished with it.
+    pub fn has_files(&self) -> bool {
+        let status = self.state.rsplit(' ').next().unwrap_or_default();
+        !["not-installed", "config-files", "unknown"].contains(&status)
+    }
 }
 
 /// All packages in the text of a status file.

@@ -42,7 +42,7 @@ pub(crate) fn is_turned_off_in(root: &Sysroot, site: &Site) -> bool {
 
 fn dialect_in_dpkg_status(status: &str) -> Result<Option<&'static dyn Dialect>> {
     let installed: Vec<DpkgPackage> = parse_status(status)
-        .filter(DpkgPackage::is_installed)
+        .filter(DpkgPackage::has_files)
         .collect();
     let version = |package: &str| {
         installed
@@ -183,6 +183,11 @@ pub(crate) mod tests {
                 "none",
             ),
             (complete_1_6.clone(), "1.6.27"),
+            (complete_3_0.replace("install ok", "hold ok"), "3.0."),
+            (
+                complete_3_0.replacen("ok installed", "ok unpacked", 1),
+                "3.0.",
+            ),
             (dpkg_status(old, "1:1.6.27-5"), "1.6.27"),
             (complete_3_0.clone(), "3.0."),
             (dpkg_status(shipped, "4.57.5-1+cias1"), "4."),

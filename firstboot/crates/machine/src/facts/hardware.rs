@@ -87,11 +87,7 @@ fn total_memory(meminfo: &str) -> u64 {
 /// The version of an installed package.
 fn installed_version(status: &str, package: &str) -> Option<String> {
     let found = packages::parse_status(status).find(|found| found.name == package)?;
-    // A package on hold counts as installed, too.
-    if !found.state.ends_with(" installed") {
-        return None;
-    }
-    Some(found.version.to_owned())
+    found.has_files().then(|| found.version.to_owned())
 }
 
 #[cfg(test)]
@@ -123,5 +119,21 @@ mod tests {
         let status = "Package: a\nStatus: install ok installed\nVersion: 1\n\nPackage: pve-manager\nStatus: deinstall ok config-files\nVersion: 3.2-4\n";
         assert_eq!(installed_version(status, "pve-manager"), None);
         assert_eq!(installed_version(status, "a").as_deref(), Some("1"));
+    }
+
+    #[test]
+    fn a_package_keeps_its_version_on_hold_and_during_an_upgrade() {
+        for state in [
+            "hold ok installed",
+            "install ok unpacked",
+            "install ok triggers-pending",
+        ] {
+            let status = format!("Package: a\nStatus: {state}\nVersion: 1\n");
+            assert_eq!(
+                installed_version(&status, "a").as_deref(),
+                Some("1"),
+                "{state}"
+            );
+        }
     }
 }
