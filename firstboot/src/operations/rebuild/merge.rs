@@ -187,6 +187,7 @@ impl MergedFiles {
 fn belongs_to_old_cluster(stack: &dyn ClusterStack, path: &str) -> bool {
     pmxcfs::path(path).starts_with(stack.shared_conf())
         || ha_fencing::DECISION_FILES.contains(&path)
+        || ha_fencing::is_node_report(path)
         || OLD_CLUSTER_PATHS
             .iter()
             .any(|prefix| path.starts_with(prefix))
@@ -272,6 +273,7 @@ mod tests {
                 r#"{"node_request":{"b":{"maintenance":1}}}"#,
             ),
             ("ha/resources.cfg", "vm: 101"),
+            ("nodes/b/lrm_status", r#"{"mode":"restart"}"#),
         ] {
             let file = SnapshotFile {
                 modified: 1,

@@ -34,9 +34,7 @@ const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
 /// What this node has: its `/etc/pve`, or else its last copy of that. Changes nothing.
 pub(crate) fn holdings(local_node: &LocalNode) -> NodeHoldings {
     let root = local_node.root;
-    let obstacle = stack::require_stoppable(root)
-        .err()
-        .map(|error| error.to_string());
+    let obstacle = find_obstacle(local_node);
     let rebuilder = root.read_trimmed(REBUILDING_MARKER);
     let running = running_guests(root);
     if rebuilder.is_some()
@@ -76,6 +74,16 @@ pub(crate) fn holdings(local_node: &LocalNode) -> NodeHoldings {
         rebuilder,
         obstacle,
     }
+}
+
+/// Why this node cannot take part in a rebuild now.
+fn find_obstacle(local_node: &LocalNode) -> Option<String> {
+    if ha_fencing::is_watchdog_running_out(local_node.system) {
+        let why = "its HA manager cannot be disarmed without /etc/pve, and resets the node within a minute: try again after that";
+        return Some(why.to_owned());
+    }
+    let refusal = stack::require_stoppable(local_node.root).err()?;
+    Some(refusal.to_string())
 }
 
 /// The content of `/etc/pve`, unless that hangs, cannot be read, or is an empty database.

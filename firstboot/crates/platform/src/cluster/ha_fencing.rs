@@ -8,14 +8,17 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_host::{files, mounts};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::liveness;
 use crate::init::{self, ServiceAction};
+use crate::pmxcfs;
 
 /// While this file exists, systemd starts neither daemon, not even at a boot. It names the operation
 /// that has disarmed the node.
@@ -27,9 +30,21 @@ const WATCHDOG_ARMED_MARKER: &str = "/run/watchdog-mux.active";
 /// How long watchdog-mux may take to notice that its last client has gone.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long `/etc/pve` may take to answer. It is short, because the watchdog may be running out.
+const PMXCFS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// For messages: the command line that starts both daemons.
+pub const START_ADVICE: &str = "systemctl start pve-ha-crm pve-ha-lrm";
+
 /// The manager's decisions, relative to `/etc/pve`. They must not reach a new cluster, in which it
 /// would go on to fence a node, or to move a guest, for a reason that is gone.
 pub const DECISION_FILES: [&str; 2] = ["ha/manager_status", "ha/crm_commands"];
+
+/// Whether this path below `/etc/pve` is the report of a node's LRM. A new cluster would keep the
+/// guests of a lost node frozen for the sake of its last report.
+pub fn is_node_report(path: &str) -> bool {
+    path.starts_with("nodes/") && path.ends_with("/lrm_status")
+}
 
 /// Whether the text of one of the [`DECISION_FILES`] says that an administrator has disarmed the
 /// manager, or has put a node into maintenance.
@@ -74,7 +89,30 @@ pub fn disarmed_by(root: &Sysroot) -> Option<String> {
 
 /// For messages: the command line that does what [`arm`] does.
 pub fn arm_advice() -> String {
-    format!("rm {DISARMED_MARKER}; systemctl start pve-ha-crm pve-ha-lrm")
+    format!("rm {DISARMED_MARKER}; {START_ADVICE}")
+}
+
+/// Whether this daemon runs, or is just starting or stopping.
+pub fn is_running(system: &System, daemon: HaDaemon) -> Result<bool> {
+    let state = Command::new("systemctl").args(["is-active", daemon.service()]);
+    let state = system.runner.output(&state)?.stdout;
+    Ok(!["inactive", "failed"].contains(&state.trim()))
+}
+
+/// Whether the watchdog is armed on a node whose `/etc/pve` takes no writes. The LRM can then
+/// neither feed nor release it, so the node is reset within a minute unless `/etc/pve` is repaired.
+pub fn is_watchdog_running_out(system: &System) -> bool {
+    is_armed(&system.root) && !can_stop_daemons(system)
+}
+
+fn is_armed(root: &Sysroot) -> bool {
+    root.exists(WATCHDOG_ARMED_MARKER) && is_installed(root)
+}
+
+/// An LRM asks the CRM through `/etc/pve` before it stops.
+fn can_stop_daemons(system: &System) -> bool {
+    mounts::is_responsive(system, pmxcfs::MEMBERS_FILE, PMXCFS_TIMEOUT)
+        && liveness::prove_without_hanging(system, PMXCFS_TIMEOUT).is_ok()
 }
 
 /// Stops one daemon on behalf of `operation`, and keeps it stopped until [`arm`]. After the last one
@@ -100,10 +138,20 @@ pub fn arm(system: &System) -> Result<()> {
     start(system)
 }
 
-/// Runs `work`, which stops corosync or pmxcfs on this node alone, without an armed watchdog.
+/// Stops the LRM until the next boot. Its guests keep running, and no other node takes them. Does
+/// nothing if that cannot work.
+pub fn freeze_resources(system: &System) -> Result<()> {
+    if !is_armed(&system.root) || !can_stop_daemons(system) {
+        return Ok(());
+    }
+    stop(system, HaDaemon::Lrm)
+}
+
+/// Runs `work`, which stops corosync or pmxcfs on this node alone, without an armed watchdog. If
+/// the watchdog is running out already, only the work can save the node, so it begins at once.
 pub fn while_disarmed<T>(system: &System, work: impl FnOnce() -> Result<T>) -> Result<T> {
     // Idle daemons are left alone: they may hang in the very pmxcfs that is to be repaired.
-    if !system.root.exists(WATCHDOG_ARMED_MARKER) || !is_installed(&system.root) {
+    if !is_armed(&system.root) || !can_stop_daemons(system) {
         return work();
     }
 
@@ -163,7 +211,7 @@ fn start(system: &System) -> Result<()> {
     ensure!(
         failures.is_empty(),
         "the HA manager does not start again ({}), and restarts no guests until \
-         `systemctl start pve-ha-crm pve-ha-lrm` works",
+         `{START_ADVICE}` works",
         failures.join("; ")
     );
     Ok(())
@@ -171,7 +219,7 @@ fn start(system: &System) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use cias_host::testing::{Tree, assert_fails};
+    use cias_host::testing::{Tree, assert_fails, cluster};
 
     use super::*;
     use crate::cluster::testing::add_enabled_unit;
@@ -188,6 +236,7 @@ mod tests {
     fn armed_node() -> Tree {
         let tree = Tree::from_text("/var/lib/cias/\n/run/watchdog-mux.active/\n");
         mark_as_pve9(&tree.root());
+        cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 1)]);
         for daemon in HaDaemon::STOP_ORDER {
             add_enabled_unit(&tree.root(), daemon.service());
         }
@@ -203,7 +252,7 @@ mod tests {
 
     fn starts_and_stops(fake: &Pve9Fake) -> Vec<String> {
         let mut lines = fake.lines();
-        lines.retain(|line| !line.contains("reset-failed"));
+        lines.retain(|line| line.starts_with("systemctl st"));
         lines
     }
 
@@ -267,5 +316,19 @@ mod tests {
         let fake = Fake::default();
         disarm(&fake.on(pve3.root()), HaDaemon::Lrm, "cias leave").unwrap();
         assert_eq!((fake.lines().len(), disarmed_by(&pve3.root())), (0, None));
+    }
+
+    #[test]
+    fn a_node_without_pmxcfs_is_repaired_at_once_because_its_lrm_cannot_stop() {
+        let tree = armed_node();
+        let fake = Pve9Fake::default();
+        let system = fake.on(tree.root());
+        assert!(!is_watchdog_running_out(&system));
+
+        std::fs::remove_dir_all(tree.root().path(pmxcfs::MOUNT_POINT)).unwrap();
+        assert!(is_watchdog_running_out(&system));
+        while_disarmed(&system, || Ok(())).unwrap();
+        freeze_resources(&system).unwrap();
+        assert_eq!(starts_and_stops(&fake), [""; 0]);
     }
 }
