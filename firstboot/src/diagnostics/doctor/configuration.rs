@@ -5,10 +5,11 @@ use std::ops::RangeInclusive;
 use anyhow::Result;
 use cias_election::founder::ledger::LedgerState;
 use cias_host::runner::Command;
-use cias_host::system::System;
-use cias_platform::cluster::{self, conf, credentials, ha_fencing};
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::ha_fencing::{self, HaDaemon};
+use cias_platform::cluster::{self, conf, credentials};
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::{BACKUP_PROGRAM, config};
+use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, commands, config, ha};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK};
 
 use super::finding::{Finding, FindingKind};
@@ -83,10 +84,9 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
     Ok(findings)
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 fn check_ha_is_armed(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let Some(operation) = ha_fencing::disarmed_by(&system.root) else {
-        return Ok(Vec::new());
+        return check_ha_is_running(system, node);
     };
     let message = format!(
         "{operation} has disarmed its HA manager, which restarts no guests: let that command finish, or run it again; \
@@ -96,6 +96,23 @@ fn check_ha_is_armed(system: &System, node: &CheckContext) -> Result<Vec<Finding
         node.finding(FindingKind::NoMaster, message)
             .with_remedy(ha_fencing::arm_advice()),
     ])
+}
+
+/// Finds a daemon of the HA manager that was left stopped, as by a repair that was killed.
+fn check_ha_is_running(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    if ha::ha_manager_guests(&system.root).is_empty() {
+        return Ok(Vec::new());
+    }
+
+    for daemon in HaDaemon::STOP_ORDER {
+        if !ha_fencing::is_running(system, daemon)? {
+            let message =
+                "its HA manager is stopped, so that its guests are not restarted if it fails";
+            let finding = node.finding(FindingKind::Service, message);
+            return Ok(vec![finding.with_remedy(ha_fencing::START_ADVICE)]);
+        }
+    }
+    Ok(Vec::new())
 }
 
 /// Whether this cluster's CA has not signed the certificate. The consoles of guests then fail.
@@ -230,6 +247,9 @@ fn check_backup_schedule(system: &System, node: &CheckContext) -> Result<Vec<Fin
     ])
 }
 
+/// The locks that outlast their task: of a VM that hibernates, and of a container after `pct mount`.
+const DELIBERATE_LOCKS: [&str; 2] = ["suspended", "mounted"];
+
 /// Whether a process with this argument may hold the lock of guest `id`. A task of Proxmox VE has
 /// its kind and its guest in its process title.
 fn may_hold_lock(argument: &str, id: u32) -> bool {
@@ -239,34 +259,44 @@ fn may_hold_lock(argument: &str, id: u32) -> bool {
 }
 
 fn check_stale_locks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
-    let root = &system.root;
-    let me = &node.identity.name;
     let mut findings = Vec::new();
-    for id in config::vms_of_node(root, me)? {
-        let lock = GuestConfig::read(root, &config::vm_config_file(me, id))?.lock;
-        if lock.is_empty() {
-            continue;
+    // OpenVZ has no locks.
+    for kind in [GuestKind::Vm, GuestKind::Lxc] {
+        for id in config::guests_of_node(&system.root, &node.identity.name, kind)? {
+            findings.extend(find_stale_lock(&system.root, node, kind, id)?);
         }
-        let holders =
-            root.find_processes(|argv| argv.iter().any(|argument| may_hold_lock(argument, id)));
-        if !holders.is_empty() {
-            continue;
-        }
-
-        let finding = node.finding(
-            FindingKind::Lock,
-            format!(
-                "guest {id} is locked by a {lock} that no longer runs: it neither starts nor is backed up"
-            ),
-        );
-        // A snapshot or a migration may be half done, which the administrator should look at.
-        findings.push(if lock == "backup" {
-            finding.with_fix(Fix::Unlock(id))
-        } else {
-            finding.with_remedy(format!("qm unlock {id}"))
-        });
     }
     Ok(findings)
+}
+
+fn find_stale_lock(
+    root: &Sysroot,
+    node: &CheckContext,
+    kind: GuestKind,
+    id: u32,
+) -> Result<Option<Finding>> {
+    let lock = GuestConfig::read(root, &kind.config_file(&node.identity.name, id))?.lock;
+    if lock.is_empty() || DELIBERATE_LOCKS.contains(&lock.as_str()) {
+        return Ok(None);
+    }
+    let holders =
+        root.find_processes(|argv| argv.iter().any(|argument| may_hold_lock(argument, id)));
+    if !holders.is_empty() {
+        return Ok(None);
+    }
+
+    let finding = node.finding(
+        FindingKind::Lock,
+        format!(
+            "guest {id} is locked by a {lock} that no longer runs: it neither starts nor is backed up"
+        ),
+    );
+    // A snapshot or a migration may be half done, which the administrator should look at.
+    Ok(Some(if lock == "backup" {
+        finding.with_fix(Fix::Unlock(id))
+    } else {
+        finding.with_remedy(commands::unlock(kind, id).line())
+    }))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::System;
 use cias_platform::cluster::{self, conf_recovery, credentials, daemon, pvecm, stack};
-use cias_platform::guests::commands;
+use cias_platform::guests::{commands, config};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::BACKUP_SCHEDULE;
 use cias_site::Site;
@@ -115,9 +115,9 @@ impl Fix {
                 pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(&text))
             }
             Self::Unlock(id) => {
-                system
-                    .runner
-                    .run(&commands::unlock(cias_platform::guests::GuestKind::Vm, *id))?;
+                let (_, kind) =
+                    config::find_guest(root, *id).with_context(|| format!("guest {id} is gone"))?;
+                system.runner.run(&commands::unlock(kind, *id))?;
                 Ok(())
             }
             Self::WriteThrough(id) => super::drive_cache::set_writethrough(system, *id),
