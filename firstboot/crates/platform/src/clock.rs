@@ -34,11 +34,24 @@ pub fn time_daemon(root: &Sysroot) -> TimeDaemon {
     }
 }
 
+/// Whether the machine at `root` has `hwclock`, which Debian 13 has moved to an optional package.
+pub fn has_hwclock(root: &Sysroot) -> bool {
+    match Platform::of(root) {
+        Platform::Pve3 => true,
+        Platform::Pve9 => root.exists("/usr/sbin/hwclock"),
+    }
+}
+
 /// Copies the time to the hardware clock, and restarts the time daemon. After a jump of the time,
 /// ntpd exits, and chronyd corrects what remains only slowly.
 pub fn persist_clock(system: &System) {
     let hwclock = Command::new("hwclock").args(["--systohc", "--utc"]);
-    if let Err(error) = system.runner.run(&hwclock) {
+    if !has_hwclock(&system.root) {
+        log::warn!(
+            "agent: the hardware clock keeps its old time until chrony reaches a time server: \
+             `hwclock --systohc --utc` of the package util-linux-extra sets it at once"
+        );
+    } else if let Err(error) = system.runner.run(&hwclock) {
         log::warn!("agent: {error:#}");
     }
 
@@ -57,7 +70,8 @@ mod tests {
     use cias_host::testing::Tree;
 
     use super::*;
-    use crate::programs::Fake;
+    use crate::programs::{Fake, Pve9Fake};
+    use crate::testing::mark_as_pve9;
 
     #[test]
     fn the_hardware_clock_and_ntp_follow() {
@@ -70,6 +84,20 @@ mod tests {
         ] {
             let tree = Tree::from_text(text);
             let fake = Fake::default();
+            persist_clock(&fake.on(tree.root()));
+            assert_eq!(fake.lines(), wanted);
+        }
+    }
+
+    #[test]
+    fn pve9_may_lack_hwclock() {
+        for (text, wanted) in [
+            ("", vec![]),
+            ("/usr/sbin/hwclock = x\n", vec!["hwclock --systohc --utc"]),
+        ] {
+            let tree = Tree::from_text(text);
+            mark_as_pve9(&tree.root());
+            let fake = Pve9Fake::default();
             persist_clock(&fake.on(tree.root()));
             assert_eq!(fake.lines(), wanted);
         }

@@ -1,8 +1,11 @@
-//! The findings that only the reports of all nodes together show. Does no I/O.
+//! The findings that only the reports of all nodes together show. Only the platform is read from
+//! this node's files.
 
 mod frozen;
 
-use cias_platform::cluster::ClusterStack;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::{self, ClusterStack};
+use cias_platform::{clock, fencing};
 
 use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
@@ -29,7 +32,8 @@ pub(crate) struct ExaminedNode {
 type ReportingNode<'a> = (&'a ExaminedNode, &'a NodeReport);
 
 /// All findings of the doctor on the node `me`.
-pub(crate) fn findings(stack: &dyn ClusterStack, me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
+pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
+    let stack = cluster::of(root);
     let answered: Vec<ReportingNode> = nodes
         .iter()
         .filter_map(|node| Some((node, node.report.as_ref().ok()?)))
@@ -50,8 +54,13 @@ pub(crate) fn findings(stack: &dyn ClusterStack, me: &str, nodes: &[ExaminedNode
             .collect();
         all.extend(of_databases);
     }
-    all.extend(clock_findings(&answered));
-    all.extend(master_findings(me, &answered, off.len() * 2 >= nodes.len()));
+    all.extend(clock_findings(root, &answered));
+    all.extend(master_findings(
+        root,
+        me,
+        &answered,
+        off.len() * 2 >= nodes.len(),
+    ));
     all.extend(
         nodes
             .iter()
@@ -293,7 +302,17 @@ fn missing_quorum_findings(
     findings
 }
 
-fn master_findings(me: &str, answered: &[ReportingNode], is_majority_lost: bool) -> Vec<Finding> {
+fn master_findings(
+    root: &Sysroot,
+    me: &str,
+    answered: &[ReportingNode],
+    is_majority_lost: bool,
+) -> Vec<Finding> {
+    let effect = if fencing::of(root).fences_guests() {
+        "MooseFS waits and guests may be frozen"
+    } else {
+        "guests with a disk on MooseFS may wait"
+    };
     let without_master: Vec<&str> = answered
         .iter()
         .filter(|(_, report)| report.hears_master == Some(false))
@@ -303,21 +322,25 @@ fn master_findings(me: &str, answered: &[ReportingNode], is_majority_lost: bool)
         .iter()
         .any(|(_, report)| report.hears_master == Some(true));
     if is_majority_lost && !without_master.is_empty() && !is_master_heard {
-        let message = "there is no Master, so that MooseFS waits and guests may be frozen: power more nodes on, or go on without them";
+        let message = format!(
+            "there is no Master, so that {effect}: power more nodes on, or go on without them"
+        );
         return vec![
             Finding::new(FindingKind::NoMaster, me, message).with_remedy("cias promote --alone"),
         ];
     }
 
-    let message = "its election daemon hears no Master, so that its guests may be frozen: `cias status` there shows why";
+    let message = format!(
+        "its election daemon hears no Master, so that {effect}: `cias status` there shows why"
+    );
     without_master
         .into_iter()
-        .map(|name| Finding::new(FindingKind::NoMaster, name, message))
+        .map(|name| Finding::new(FindingKind::NoMaster, name, &message))
         .collect()
 }
 
 /// The median clock is the reference; on a tie, the Master's.
-fn clock_findings(answered: &[ReportingNode]) -> Vec<Finding> {
+fn clock_findings(root: &Sysroot, answered: &[ReportingNode]) -> Vec<Finding> {
     let distance_to_all = |node: &ExaminedNode| -> i64 {
         answered
             .iter()
@@ -331,7 +354,7 @@ fn clock_findings(answered: &[ReportingNode]) -> Vec<Finding> {
         return Vec::new();
     };
 
-    let ClusterPeer { name, address, .. } = &reference.peer;
+    let name = &reference.peer.name;
     let mut findings = Vec::new();
     for (node, _) in answered {
         let skew = (node.clock_offset - reference.clock_offset).abs();
@@ -339,7 +362,7 @@ fn clock_findings(answered: &[ReportingNode]) -> Vec<Finding> {
             let message = format!(
                 "its clock is {skew} s off that of {name}: logins fail, and the wrong archive counts as the newest"
             );
-            let remedy = format!("date -s @$(ssh {address} date +%s) && hwclock --systohc --utc");
+            let remedy = copy_time_command(root, &reference.peer);
             findings.push(
                 Finding::new(FindingKind::Clock, &node.peer.name, message).with_remedy(remedy),
             );
@@ -348,8 +371,25 @@ fn clock_findings(answered: &[ReportingNode]) -> Vec<Finding> {
     findings
 }
 
+/// The command line with which a node takes the time of `reference`.
+fn copy_time_command(root: &Sysroot, reference: &ClusterPeer) -> String {
+    let options = cluster::of(root).ssh_options(root, &reference.name);
+    let options: String = options
+        .iter()
+        .flat_map(|option| ["-o ", option, " "])
+        .collect();
+
+    let set_time = format!("date -s @$(ssh {options}{} date +%s)", reference.address);
+    if clock::has_hwclock(root) {
+        format!("{set_time} && hwclock --systohc --utc")
+    } else {
+        set_time
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
     use cias_platform::cluster::liveness::NotLive;
 
     use super::*;
@@ -409,13 +449,16 @@ mod tests {
 
     /// The findings of the doctor on `a`.
     pub(super) fn findings_for(nodes: &str) -> Vec<Finding> {
+        findings_on(&Tree::from_text("").root(), nodes)
+    }
+
+    fn findings_on(root: &Sysroot, nodes: &str) -> Vec<Finding> {
         let examined: Vec<_> = ["a", "b", "c"]
             .into_iter()
             .zip(nodes.split(", "))
             .map(node_from_keywords)
             .collect();
-        let stack = cias_platform::cluster::of_platform(cias_platform::Platform::Pve3);
-        findings(stack, "a", &examined)
+        findings(root, "a", &examined)
     }
 
     /// The node, kind and remedy of each finding.
@@ -536,5 +579,28 @@ mod tests {
                 "{nodes}"
             );
         }
+    }
+
+    #[test]
+    fn on_pve9_nothing_is_said_to_be_frozen_and_the_remedy_for_a_clock_can_run() {
+        let tree = Tree::from_text("");
+        let root = tree.root();
+        cias_platform::testing::mark_as_pve9(&root);
+
+        for nodes in ["outvoted no-master, off, off", "quorate, quorate no-master"] {
+            let says_frozen = |finding: &Finding| finding.message.contains("frozen");
+            assert!(findings_for(nodes).iter().any(says_frozen), "{nodes}");
+            assert!(
+                !findings_on(&root, nodes).iter().any(says_frozen),
+                "{nodes}"
+            );
+        }
+
+        let mut findings = findings_on(&root, "quorate master, quorate 90");
+        let remedy = findings.remove(0).remedy.unwrap();
+        assert!(
+            remedy.contains("ssh -o HostKeyAlias=a ") && remedy.ends_with("date +%s)"),
+            "{remedy}"
+        );
     }
 }

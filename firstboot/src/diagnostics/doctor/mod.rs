@@ -197,7 +197,7 @@ fn examine_at_pace(
     });
 
     let mut findings = guests::running_twice(&nodes, |kind, id| guests::owner(root, kind, id));
-    findings.extend(compare::findings(stack, &me.name, &nodes));
+    findings.extend(compare::findings(root, &me.name, &nodes));
     findings.extend(
         failover::members_without_vote(root)
             .into_iter()

@@ -98,7 +98,7 @@ impl OwnFindings<'_> {
         if election.is_voting && election.master.is_none() {
             let message = match &election.taking_over {
                 Some(node) => format!("there is no Master yet: {node} is taking over"),
-                None => "there is no Master, so MooseFS waits and guests may be frozen".to_owned(),
+                None => "there is no Master, so guests with a disk on MooseFS wait".to_owned(),
             };
             self.add(Level::Error, "no-master", message);
         }
