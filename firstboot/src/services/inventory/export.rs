@@ -149,7 +149,7 @@ impl InventoryFiles {
             network::NETWORK_CONF_NAME
         )))?;
         let site = super::wan::with_current_gateway(root, site);
-        let network_conf = network::corrected(existing.as_deref(), &site)
+        let network_conf = network::corrected(root, existing.as_deref(), &site)
             .or(existing)
             .unwrap_or_default();
         let guest_list = if pmxcfs::is_mounted(root) {

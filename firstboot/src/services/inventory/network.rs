@@ -4,6 +4,7 @@
 //! administrator's, and stay.
 
 use cias_host::files;
+use cias_host::system::Sysroot;
 use cias_site::{Site, web_console_url};
 
 /// The file's name in the management directories.
@@ -16,7 +17,7 @@ const HEADER_COMMENT: &str = "# The cluster's addresses. cias writes the keys th
 const PAGE_KEY_PREFIX: &str = "PAGE_";
 
 /// This program's keys with the site's values. A key with `None` must be absent from the file.
-fn wanted_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
+fn wanted_values(root: &Sysroot, site: &Site) -> Vec<(&'static str, Option<String>)> {
     let net = &site.network;
     let dns: Vec<String> = net.dns.iter().map(ToString::to_string).collect();
     let nas: Vec<String> = site
@@ -44,7 +45,7 @@ fn wanted_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
         ("NAS", (!nas.is_empty()).then(|| nas.join(" "))),
         ("PAGE_MASTER", Some(web_console_url(net.vip))),
     ];
-    values.extend(super::wan::conf_values(site));
+    values.extend(super::wan::conf_values(root, site));
     values
 }
 
@@ -74,8 +75,8 @@ fn has_exactly(text: &str, key: &str, wanted: Option<&str>) -> bool {
 }
 
 /// The file with the site's values and all foreign lines, or `None` if it is already correct.
-pub(crate) fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
-    let wanted = wanted_values(site);
+pub(crate) fn corrected(root: &Sysroot, existing: Option<&str>, site: &Site) -> Option<String> {
+    let wanted = wanted_values(root, site);
     if let Some(existing) = existing
         && wanted
             .iter()
@@ -118,6 +119,11 @@ mod tests {
     use cias_site::testing::example_with;
 
     use super::*;
+
+    fn corrected(existing: Option<&str>, site: &Site) -> Option<String> {
+        let tree = cias_host::testing::Tree::from_text("");
+        super::corrected(&tree.root(), existing, site)
+    }
 
     fn site(more: &str) -> Site {
         example_with(more)

@@ -8,6 +8,7 @@ use cias_site::{Site, escape_invisible, web_console_url};
 use serde::Serialize;
 
 use super::{LOCAL_INVENTORY_DIR, network};
+use crate::services::moosefs::web;
 
 /// The gateway appliance forwards these ports of its WAN address to the Master.
 const FORWARDED_WEB_PORT: u16 = MASTER_PORT_BLOCK + 43;
@@ -19,14 +20,14 @@ struct WanService {
     key: &'static str,
     description: &'static str,
     /// The service's URL, if the site offers it.
-    url: fn(&Site) -> Option<String>,
+    url: fn(&Sysroot, &Site) -> Option<String>,
 }
 
 const WAN_SERVICES: [WanService; 5] = [
     WanService {
         key: "PAGE_WAN_MASTER",
         description: "Proxmox VE on the Master",
-        url: |site| {
+        url: |_, site| {
             site.network
                 .wan_address
                 .map(|wan| web_console_url(wan.address))
@@ -35,18 +36,18 @@ const WAN_SERVICES: [WanService; 5] = [
     WanService {
         key: "PAGE_WAN_MOOSEFS",
         description: "web view of MooseFS",
-        url: |site| {
+        url: |root, site| {
             if !site.moosefs.enable || !site.moosefs.wan_web_view {
                 return None;
             }
             let wan = site.network.wan_address?;
-            Some(format!("http://{}:9425/", wan.address))
+            Some(web::url(root, wan.address))
         },
     },
     WanService {
         key: "PAGE_WAN_VIA_GATEWAY",
         description: "Proxmox VE, through the gateway VM",
-        url: |site| {
+        url: |_, site| {
             Some(format!(
                 "https://{}:{FORWARDED_WEB_PORT}/",
                 gateway_address(site, GatewayKind::Appliance)?
@@ -56,7 +57,7 @@ const WAN_SERVICES: [WanService; 5] = [
     WanService {
         key: "SSH_WAN_VIA_GATEWAY",
         description: "the Master, through the gateway VM",
-        url: |site| {
+        url: |_, site| {
             Some(format!(
                 "ssh://root@{}:{FORWARDED_SSH_PORT}",
                 gateway_address(site, GatewayKind::Appliance)?
@@ -66,7 +67,7 @@ const WAN_SERVICES: [WanService; 5] = [
     WanService {
         key: "PAGE_WAN_ZENTYAL",
         description: "Zentyal, if it still has its default port",
-        url: |site| {
+        url: |_, site| {
             Some(format!(
                 "https://{}/",
                 gateway_address(site, GatewayKind::Zentyal3)?
@@ -96,7 +97,7 @@ fn gateway_address(site: &Site, kind: GatewayKind) -> Option<std::net::Ipv4Addr>
 }
 
 /// The WAN keys of `cias-network.conf`, each with its value if the site has one.
-pub(super) fn conf_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
+pub(super) fn conf_values(root: &Sysroot, site: &Site) -> Vec<(&'static str, Option<String>)> {
     let gateway = site.gateway.as_ref();
     let guest_addresses: Vec<String> = gateway
         .iter()
@@ -123,7 +124,7 @@ pub(super) fn conf_values(site: &Site) -> Vec<(&'static str, Option<String>)> {
     values.extend(
         WAN_SERVICES
             .iter()
-            .map(|service| (service.key, (service.url)(site))),
+            .map(|service| (service.key, (service.url)(root, site))),
     );
     values
 }
@@ -176,7 +177,7 @@ pub(crate) fn read_wan_urls(root: &Sysroot, site: Option<&Site>) -> Vec<WanUrl> 
         return from_conf;
     }
 
-    collect_urls(|service| (service.url)(site?))
+    collect_urls(|service| (service.url)(root, site?))
 }
 
 fn collect_urls(url_of: impl Fn(&WanService) -> Option<String>) -> Vec<WanUrl> {
@@ -196,6 +197,8 @@ mod tests {
     use cias_site::testing::example_with;
 
     use super::*;
+    use crate::services::moosefs::detect::tests::dpkg_status;
+    use crate::services::moosefs::dialect::DEBIAN_V4;
 
     const WAN: &str =
         "[network]\nwan_address = \"192.168.56.101/24\"\nwan_gateway = \"192.168.56.1\"\n";
@@ -207,7 +210,8 @@ mod tests {
                           [external]\npve = \"192.168.56.202\"\n";
 
     fn urls(site: &Site) -> Vec<String> {
-        collect_urls(|service| (service.url)(site))
+        let tree = Tree::from_text("");
+        collect_urls(|service| (service.url)(&tree.root(), site))
             .into_iter()
             .map(|wan| wan.url)
             .collect()
@@ -259,7 +263,7 @@ mod tests {
         cias_host::testing::cluster::join(tree.path(), "m", 1, &[("m", 1)]);
         let root = tree.root();
         let site = example_with(&format!("{WAN}{GATEWAY}"));
-        let conf = || network::corrected(None, &with_current_gateway(&root, &site)).unwrap();
+        let conf = || network::corrected(&root, None, &with_current_gateway(&root, &site)).unwrap();
         for line in [
             "GATEWAY_WAN_NODES=\"192.168.56.102\"",
             "GATEWAY_WAN_GUESTS=\"192.168.56.104 192.168.56.105\"",
@@ -276,6 +280,20 @@ mod tests {
         assert_eq!(
             read_wan_urls(&root, None)[1].to_string(),
             "from the WAN: https://192.168.56.202:60043/ (Proxmox VE, through the gateway VM)"
+        );
+    }
+
+    #[test]
+    fn debians_web_view_is_told_the_name_of_the_metadata_server() {
+        let tree = Tree::from_text("/var/lib/dpkg/\n");
+        let root = tree.root();
+        let status = dpkg_status(&DEBIAN_V4, "4.57.5-1");
+        std::fs::write(root.path("/var/lib/dpkg/status"), status).unwrap();
+
+        let site = example_with(&format!("{WAN}[moosefs]\nwan_web_view = true\n"));
+        assert_eq!(
+            read_wan_urls(&root, Some(&site))[1].url,
+            "http://192.168.56.101:9425/mfs.cgi?masterhost=cias-pve-master"
         );
     }
 }
