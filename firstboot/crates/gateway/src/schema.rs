@@ -67,7 +67,8 @@ impl RouterConfig {
         // While TLS is off, nothing else checks `proxy.https_port`.
         let is_port_unused = self.proxy.tls == TlsMode::Off
             && https_port != http_port
-            && numbers::suits_proxy(https_port);
+            && numbers::suits_proxy(https_port)
+            && !self.is_port_of_admin_page(https_port);
         let is_open_anyway = |port: &ForwardedPort| {
             port.covers_lan_port(machine.port) && port.level <= machine.level
         };
@@ -98,6 +99,11 @@ impl RouterConfig {
     pub fn admin_page_address(&self) -> Option<SocketAddrV4> {
         let address = SocketAddrV4::new(self.external.pve, numbers::ADMIN_PAGE_PORT);
         self.admin_page.enable.then_some(address)
+    }
+
+    /// Whether the admin page's own server listens on this port.
+    pub(crate) fn is_port_of_admin_page(&self, port: u16) -> bool {
+        self.admin_page.enable && port == numbers::ADMIN_PAGE_BACKEND.port()
     }
 }
 

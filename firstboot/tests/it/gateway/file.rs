@@ -311,6 +311,12 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
         "other than 22",
     ),
     (
+        "[proxy]",
+        "[proxy]\nhttp_port = 7792",
+        "proxy.http_port",
+        "the admin page listens",
+    ),
+    (
         "go.example.com",
         "www.example.com",
         "redirect.domain",

@@ -327,6 +327,10 @@ fn check_proxy_ports(router: &RouterConfig, findings: &Findings) -> Vec<(&'stati
                 "a port up to 10099, other than 22 and 53",
             );
         }
+        if router.is_port_of_admin_page(*port) {
+            let wanted = "another port, because the admin page listens on this one";
+            findings.report(path, port.to_string(), wanted);
+        }
         listeners.claim(*port, (*path).to_owned());
     }
     ports
