@@ -75,6 +75,8 @@ requests! {
     "disarm-ha" => DisarmHa(disarmament: HaDisarmament) -> ();
     /// Start it again if the operation of this name has disarmed it.
     "arm-ha" => ArmHa(operation: String) -> ();
+    /// Keep it from the node's guests until the next boot.
+    "freeze-ha" => FreezeHaResources -> ();
 
     // `cias maintenance --site`
     "is-in-site-maintenance" => IsInSiteMaintenance -> bool;
@@ -126,6 +128,7 @@ impl AnyRequest {
             | Self::CompareSiteFile(_)
             | Self::CanAuthenticate
             | Self::DisarmHa(_)
+            | Self::FreezeHaResources
             | Self::ArmHa(_) => Duration::from_mins(5),
             // The rest may copy disks.
             _ => Duration::from_hours(24 * 30),

@@ -101,6 +101,9 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         AnyRequest::ArmHa(operation) => {
             reply::<request::ArmHa>(disarm::arm_this_node(local_node, &operation))
         }
+        AnyRequest::FreezeHaResources => {
+            reply::<request::FreezeHaResources>(ha_fencing::freeze_resources(local_node.system))
+        }
         AnyRequest::IsInSiteMaintenance => reply::<request::IsInSiteMaintenance>(Ok(
             guests::site_maintenance::is_active(local_node.root),
         )),

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::runner::{Command, Runner};
+use cias_host::system::System;
 use cias_host::{outcome, parallel};
+use cias_platform::cluster::ha_fencing::{self, HaDaemon};
 use cias_platform::guests::ha;
 use cias_platform::guests::{GuestKind, commands, local};
 use serde::{Deserialize, Serialize};
@@ -31,8 +33,8 @@ const LOW_BATTERY_CONFIRMATION: Duration = Duration::from_secs(30);
 /// The time between two readings while a low battery is being confirmed.
 const READING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a VM may take to shut down without `qm`.
-const ACPI_SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);
+/// How long a guest may take to shut down without `qm` or `pct`.
+const DIRECT_SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);
 
 const MAX_PARALLEL_REQUESTS: usize = 128;
 
@@ -187,7 +189,14 @@ fn shut_down(local_node: &LocalNode, is_master: bool) -> Result<()> {
     warn(outcome::join_errors(parallel::parallel_map(
         &all,
         MAX_PARALLEL_REQUESTS,
-        |peer| local_node.request(peer, request::StopGuests),
+        |peer| {
+            // The HA manager would stop its guests only at power-off, when other nodes are already
+            // ending MooseFS and the quorum.
+            if is_whole_site && ha_fencing::is_installed(local_node.root) {
+                warn(local_node.request(peer, request::FreezeHaResources));
+            }
+            local_node.request(peer, request::StopGuests)
+        },
     )));
     warn(outcome::join_errors(parallel::parallel_map(
         &others,
@@ -219,22 +228,45 @@ pub(crate) fn stop_guests(local_node: &LocalNode) -> Result<()> {
         guests.extend(running.into_iter().map(|id| (kind, id)));
     }
 
-    // A shutdown would tell ha-manager to keep a guest off for good. It stops its own at power-off.
+    // An HA manager that runs stops its own guests at power-off, and lets other nodes take them.
     let managed = ha::ha_manager_guests(local_node.root);
-    guests.retain(|(_, id)| !managed.contains(id));
+    if !managed.is_empty() && ha_fencing::is_running(system, HaDaemon::Lrm)? {
+        guests.retain(|(_, id)| !managed.contains(id));
+    }
 
     outcome::join_errors(parallel::parallel_map(&guests, 64, |&(kind, id)| {
-        let Err(error) = system.runner.run(&commands::shut_down_or_kill(kind, id)) else {
-            return Ok(());
-        };
-        if kind != GuestKind::Vm {
-            return Err(error);
+        if managed.contains(&id) {
+            shut_down_managed_guest(system, kind, id)?;
+        } else {
+            shut_down_guest(system, kind, id)?;
         }
-
-        // `qm` refuses a VM that is locked, or whose configuration it cannot read.
-        log::debug!("VM {id} is shut down by ACPI instead: {error:#}");
-        acpi::shut_down(system, id, ACPI_SHUTDOWN_TIMEOUT)
+        log::info!("guest {id} has shut down");
+        Ok(())
     }))
+}
+
+fn shut_down_guest(system: &System, kind: GuestKind, id: u32) -> Result<()> {
+    let Err(error) = system.runner.run(&commands::shut_down_or_kill(kind, id)) else {
+        return Ok(());
+    };
+    if kind != GuestKind::Vm {
+        return Err(error);
+    }
+
+    // `qm` refuses a VM that is locked, or whose configuration it cannot read.
+    log::debug!("VM {id} is shut down by ACPI instead: {error:#}");
+    acpi::shut_down(system, id, DIRECT_SHUTDOWN_TIMEOUT)
+}
+
+/// `qm` and `pct` would tell ha-manager to keep the guest off for good.
+fn shut_down_managed_guest(system: &System, kind: GuestKind, id: u32) -> Result<()> {
+    if kind == GuestKind::Vm {
+        return acpi::shut_down(system, id, DIRECT_SHUTDOWN_TIMEOUT);
+    }
+    system
+        .runner
+        .run(&commands::stop_lxc(id).timeout(DIRECT_SHUTDOWN_TIMEOUT))?;
+    Ok(())
 }
 
 pub(crate) fn power_off(local_node: &LocalNode) -> Result<()> {
