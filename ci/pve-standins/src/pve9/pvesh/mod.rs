@@ -4,6 +4,7 @@
 
 mod backup;
 mod cluster;
+mod firewall;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -71,6 +72,9 @@ fn call(host: &Host, method: &str, path: &str, args: &[String]) -> Result<Option
             backup::update(host, id, parse(&backup::options("delete"))?)?;
         }
         ("delete", ["cluster", "backup", id]) => backup::delete(host, id)?,
+        ("create", ["cluster", "firewall", "rules"]) => {
+            firewall::create_rule(host, &parse(firewall::RULE_OPTIONS)?)?;
+        }
         ("create", ["nodes", node, "startall"]) if is_local(node) => {
             parse("")?;
             boot::start_all(host)?;
