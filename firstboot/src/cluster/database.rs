@@ -42,7 +42,8 @@ pub(crate) fn restart_stack(system: &System) -> Result<()> {
     ha_fencing::while_disarmed(system, || {
         stack::stop(system)?;
         stack::start(system)
-    })
+    })?;
+    stack::start_failed_services(system)
 }
 
 /// Restarts pmxcfs with an empty database: alone, or with a `membership`, in which case it gets the

@@ -146,5 +146,6 @@ fn fetch_database(system: &System, site: &Site, node: &str) -> Result<()> {
     membership_steps::wait_for_quorum(system, &site.site.cluster_name)?;
 
     // These daemons were started before the certificate was there.
-    stack::restart_services(system, &stack::DATABASE_READERS)
+    stack::restart_services(system, &stack::DATABASE_READERS)?;
+    stack::start_failed_services(system)
 }

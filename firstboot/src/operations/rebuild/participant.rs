@@ -208,6 +208,7 @@ pub(crate) fn resume(local_node: &LocalNode) -> Result<OperationReport> {
     }
 
     let mut done = super::guests::restore_and_start_guests(local_node)?;
+    stack::start_failed_services(local_node.system)?;
     if let Err(error) = local_node.converge() {
         done.follow_ups
             .push(format!("{}: {error:#}", local_node.identity.name));

@@ -107,6 +107,9 @@ pub trait ClusterStack: Sync {
     /// Starts what [`ClusterStack::stop_all`] has stopped, once pmxcfs runs again.
     fn start_after_pmxcfs(&self, system: &System) -> Result<()>;
 
+    /// The services that fail at a boot without pmxcfs, and that nothing starts again.
+    fn services_failing_without_pmxcfs(&self) -> &'static [&'static str];
+
     /// Whether the node has the HA manager that [`ha_fencing`] disarms.
     fn has_ha_manager(&self, root: &Sysroot) -> bool;
 

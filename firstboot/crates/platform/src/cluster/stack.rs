@@ -69,6 +69,22 @@ pub fn restart_services(system: &System, services: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Starts the services that have failed for want of pmxcfs. A failure is only logged, since the
+/// doctor reports it.
+pub fn start_failed_services(system: &System) -> Result<()> {
+    for service in super::of(&system.root).services_failing_without_pmxcfs() {
+        let state = Command::new("systemctl").args(["is-failed", service]);
+        if system.runner.output(&state)?.stdout.trim() != "failed" {
+            continue;
+        }
+        let failure = init::force(system, service, ServiceAction::Start)?;
+        if !failure.is_empty() {
+            logging::record_warning(&format!("{service} was not started: {failure}"));
+        }
+    }
+    Ok(())
+}
+
 /// Fails if the stack cannot be stopped here without harm to guests.
 pub fn require_stoppable(root: &Sysroot) -> Result<()> {
     super::of(root).require_stoppable(root)

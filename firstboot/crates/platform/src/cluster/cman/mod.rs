@@ -111,6 +111,10 @@ impl ClusterStack for Cman {
         control_clvm(system, ServiceAction::Start)
     }
 
+    fn services_failing_without_pmxcfs(&self) -> &'static [&'static str] {
+        &[]
+    }
+
     fn has_ha_manager(&self, _: &Sysroot) -> bool {
         false
     }

@@ -128,6 +128,17 @@ impl ClusterStack for Corosync {
         Ok(())
     }
 
+    /// A `pve-guests` that has failed would not shut the guests down with the node.
+    fn services_failing_without_pmxcfs(&self) -> &'static [&'static str] {
+        &[
+            "pve-firewall",
+            "pve-ha-crm",
+            "pve-ha-lrm",
+            "pve-guests",
+            "pvescheduler",
+        ]
+    }
+
     fn has_ha_manager(&self, root: &Sysroot) -> bool {
         init::is_installed(root, ha_fencing::HaDaemon::Lrm.service())
     }
