@@ -3,6 +3,7 @@
 //! bond.
 
 mod guests;
+mod ha;
 pub mod image;
 mod network;
 mod platform;

@@ -4,10 +4,30 @@ use cias_platform::Platform;
 
 /// How an administrator looks at a node, and breaks it.
 pub(crate) struct PlatformShell {
+    /// Makes pmxcfs fail for good, by a database that is rubbish.
+    pub(crate) damage_database: &'static str,
+    /// Ends pmxcfs so that nothing starts it again.
+    pub(crate) end_pmxcfs: &'static str,
+    /// Makes the node write to an `/etc/pve` of its own.
+    pub(crate) run_pmxcfs_alone: &'static str,
+    /// Ends corosync so that the agent may start it again.
+    pub(crate) end_corosync: &'static str,
+    /// Succeeds once pmxcfs has lost its corosync.
+    pub(crate) has_pmxcfs_lost_corosync: &'static str,
+    /// Gives the node another key for corosync.
+    pub(crate) replace_corosync_key: &'static str,
+    /// The program with which `pvecm add` fetches that key.
+    pub(crate) key_fetcher: &'static str,
+    /// Succeeds if a backup of guest 100 is scheduled.
+    pub(crate) has_gateway_backup_job: &'static str,
+    /// Prints the page whose URL follows.
+    pub(crate) print_url: &'static str,
     /// The cluster's configuration in `/etc/pve`.
     pub(crate) cluster_conf: &'static str,
     /// What that file has once for each node.
     node_entry: &'static str,
+    /// Each node's own copy of that file.
+    pub(crate) local_cluster_conf: &'static str,
     /// The service that runs corosync.
     pub(crate) cluster_service: &'static str,
     /// Prints the process id of corosync.
@@ -27,8 +47,19 @@ pub(crate) struct PlatformShell {
 }
 
 const PVE3_SHELL: PlatformShell = PlatformShell {
+    damage_database: "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db \
+        && ! service pve-cluster start",
+    end_pmxcfs: "kill -KILL $(cat /run/pve-cluster.pid)",
+    run_pmxcfs_alone: "service cman stop; service pve-cluster stop; pmxcfs -l",
+    end_corosync: "service cman stop",
+    has_pmxcfs_lost_corosync: "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy",
+    replace_corosync_key: "pvecm keygen /var/lib/pve-cluster/corosync.authkey",
+    key_fetcher: "rsync",
+    has_gateway_backup_job: "grep '^[^#].*vzdump 100 ' /etc/pve/vzdump.cron",
+    print_url: "busybox wget -qO-",
     cluster_conf: "/etc/pve/cluster.conf",
     node_entry: "<clusternode ",
+    local_cluster_conf: "/etc/cluster/cluster.conf",
     cluster_service: "cman",
     print_corosync_pid: "cat /run/corosync.pid",
     restart_pmxcfs: "service pve-cluster restart",
@@ -41,8 +72,20 @@ const PVE3_SHELL: PlatformShell = PlatformShell {
 };
 
 const PVE9_SHELL: PlatformShell = PlatformShell {
+    damage_database: "systemctl stop pve-cluster && echo rubbish >/var/lib/pve-cluster/config.db \
+        && ! systemctl start pve-cluster && until systemctl is-failed pve-cluster; do sleep 0.2; done",
+    end_pmxcfs: "systemctl stop pve-cluster",
+    // An HA manager would take all other nodes for dead, and start their guests a second time.
+    run_pmxcfs_alone: "systemctl stop pve-ha-lrm pve-ha-crm corosync pve-cluster && pmxcfs -l",
+    end_corosync: "systemctl kill --signal KILL corosync",
+    has_pmxcfs_lost_corosync: "grep '\"quorate\": 0' /etc/pve/.members",
+    replace_corosync_key: "corosync-keygen",
+    key_fetcher: "ssh",
+    has_gateway_backup_job: "grep 'vmid 100$' /etc/pve/jobs.cfg",
+    print_url: "wget -qO-",
     cluster_conf: "/etc/pve/corosync.conf",
     node_entry: "ring0_addr:",
+    local_cluster_conf: "/etc/corosync/corosync.conf",
     cluster_service: "corosync",
     print_corosync_pid: "pgrep -x corosync",
     restart_pmxcfs: "systemctl reset-failed pve-cluster; systemctl restart pve-cluster",

@@ -121,7 +121,7 @@ fn create_cluster(rack: &mut Rack) -> Result<()> {
     rack.wait_on_each(
         "cmp /var/lib/vz/dump/zentyal.tar.vma /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma",
     )?;
-    rack.wait_on(0, "grep '^[^#].*vzdump 100 ' /etc/pve/vzdump.cron")?;
+    rack.wait_on(0, rack.shell().has_gateway_backup_job)?;
 
     let accounts = rack.servers[0].run(&format!(
         "{SSH_FROM} {VIP_TO_GATEWAY} \"grep -F ':\\$' /etc/shadow | cut -d: -f1\""

@@ -1,39 +1,45 @@
 //! Clusters whose `/etc/pve` is broken, or that have lost nodes at a bad moment.
 
 use anyhow::{Result, ensure};
+use cias_platform::Platform;
 use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
 
 use super::findings::{apply_remedy, wait_for_finding};
 use super::{assert_runs_on, start_guest};
 use crate::rack::{NODE_NAMES, Rack, RackServer};
 
-const DAMAGE_DATABASE: &str = "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && ! service pve-cluster start";
-
 /// A NAS with the only archive of guest 103. A directory stands in for the mount, as containers
 /// have no NFS.
 const MOVE_ARCHIVE_TO_NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
     && : >/mnt/pve/nas/dump/vzdump-qemu-103-2099_01_01-00_00_00.vma.dat";
 
+/// Delays one join beyond the time after which even the real watchdog resets a node.
+const SLOW_PVECM: &str =
+    "#!/bin/sh\n[ $1 != add ] || { rm /usr/sbin/pvecm; sleep 70; }\nexec /usr/bin/pvecm \"$@\"\n";
+
 pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
     for (index, id, storage) in [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")] {
         start_guest(rack, index, id, storage)?;
     }
-    rack.servers[2].run(&format!(
-        "{MOVE_ARCHIVE_TO_NAS} && qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*"
-    ))?;
-
+    rack.servers[2].run(MOVE_ARCHIVE_TO_NAS)?;
     rack.servers[2].run(rack.shell().add_nas_directory)?;
 
     let guest_pid = || rack.servers[1].run("pgrep -f ^guest-101");
     let before = guest_pid()?;
-    rack.servers[1].run(DAMAGE_DATABASE)?;
-    apply_remedy(rack, 0, "pmxcfs-down", "")?;
-    rack.servers[1].run("qm status 101 && grep rubbish /var/lib/cias/saved/*/config.db")?;
+    rack.expect_no_reset(|| {
+        if rack.has_ha_manager() {
+            rebuild_under_armed_watchdog(rack)?;
+        }
+        rack.servers[1].run(rack.shell().damage_database)?;
+        apply_remedy(rack, 0, "pmxcfs-down", "")?;
+        rack.servers[1].run("qm status 101 && grep rubbish /var/lib/cias/saved/*/config.db")?;
+        rack.wait_until_guest_protected(101)?;
+        rack.wait_on_each("grep -q /mnt/pve/nas /var/lib/cias/etc-pve.json")
+    })?;
+    ensure!(guest_pid()? == before, "guest 101 did not run on");
 
-    rack.wait_on_each("grep -q /mnt/pve/nas /var/lib/cias/etc-pve.json")?;
-    for server in &rack.servers {
-        server.run(DAMAGE_DATABASE)?;
-    }
+    rack.servers[2].run("qm stop 102 && qm stop 103 && rm /var/lib/vz/images/103/*")?;
+    damage_all_databases(rack)?;
     rack.run_and_show(
         1,
         "cias rebuild --dry-run && [ ! -e /etc/pve/local ]",
@@ -45,12 +51,46 @@ pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
         &["guest 103 is on pve-rack-a-1-2, RESTORED from /mnt/pve/nas"],
     )?;
     rack.wait_until_healthy(3)?;
-    for id in [102, 103] {
-        assert_runs_on(rack, id, 2)?;
+    for (id, index) in [(101, 1), (102, 2), (103, 2)] {
+        assert_runs_on(rack, id, index)?;
     }
-    ensure!(guest_pid()? == before, "guest 101 did not run on");
+    ensure!(
+        rack.has_ha_manager() || guest_pid()? == before,
+        "guest 101 did not run on"
+    );
     rack.wait_on_each("grep rubbish /var/lib/cias/saved/*-rebuild/config.db")?;
     rack.wait_for_mail(&["the cluster was rebuilt"])
+}
+
+/// The second server has an HA guest, and is without a cluster for longer than its watchdog allows.
+/// Afterwards that watchdog has the real minute, in which an administrator can repair the node.
+fn rebuild_under_armed_watchdog(rack: &Rack) -> Result<()> {
+    rack.wait_until_watchdog_armed(1, 101)?;
+    rack.slow_ha_manager_down()?;
+    rack.servers[1].write_file("/usr/sbin/pvecm", 0o755, SLOW_PVECM)?;
+    rack.run_and_show(0, "cias rebuild --yes", &["the HA manager is disarmed"])?;
+    rack.servers[1].run("[ ! -e /usr/sbin/pvecm ]")?;
+    rack.wait_until_healthy(3)?;
+    rack.wait_until_watchdog_armed(1, 101)
+}
+
+/// No command can keep an HA manager from resetting the second server after that.
+fn damage_all_databases(rack: &Rack) -> Result<()> {
+    let damage = || {
+        for server in &rack.servers {
+            server.run(rack.shell().damage_database)?;
+        }
+        Ok(())
+    };
+    if !rack.has_ha_manager() {
+        return damage();
+    }
+
+    rack.expect_reset(1, || {
+        damage()?;
+        rack.servers[0].run_expecting("cias rebuild --yes", 5, &["cannot be disarmed"])?;
+        Ok(())
+    })
 }
 
 /// Neither of two nodes has quorum without the other, and after a boot without databases nothing is
@@ -61,7 +101,10 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
         start_guest(rack, index, id, storage)?;
     }
     let corosync = rack.shell().cluster_service;
-    rack.servers[1].run(&format!("service {corosync} stop; {DAMAGE_DATABASE}"))?;
+    let damage_database = rack.shell().damage_database;
+    rack.servers[1].run(&format!("service {corosync} stop; {damage_database}"))?;
+    // systemd has started corosync along with pmxcfs.
+    rack.servers[1].run(&format!("! pgrep -x corosync || service {corosync} stop"))?;
     rack.wait_on(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
     rack.run_and_show(
         0,
@@ -71,7 +114,7 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
     rack.wait_on(0, "grep -q 102.conf /var/lib/cias/etc-pve.json")?;
 
     for server in &rack.servers {
-        server.run(DAMAGE_DATABASE)?;
+        server.run(damage_database)?;
     }
     rack.servers.iter().try_for_each(RackServer::power_off)?;
     rack.servers.iter().try_for_each(RackServer::power_on)?;
@@ -86,12 +129,17 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
     for (index, id, _) in guests {
         assert_runs_on(rack, id, index)?;
     }
+    if rack.platform == Platform::Pve9 {
+        // Only then does a shutdown stop the guests.
+        rack.wait_on_each("systemctl is-active pve-guests")?;
+    }
     Ok(())
 }
 
 pub(crate) fn two_histories(rack: &mut Rack) -> Result<()> {
     start_guest(rack, 1, 101, "a_mfs")?;
-    rack.servers[2].run("service cman stop; service pve-cluster stop; pmxcfs -l")?;
+    rack.wait_until_guest_protected(101)?;
+    rack.servers[2].run(rack.shell().run_pmxcfs_alone)?;
     rack.wait_on(0, "echo 'user:ann@pve:1:0::::::' >/etc/pve/user.cfg")?;
     start_guest(rack, 0, 102, "local")?;
     start_guest(rack, 2, 103, "local")?;
@@ -110,8 +158,10 @@ pub(crate) fn two_histories(rack: &mut Rack) -> Result<()> {
     )?;
     rack.servers[1].run("service ssh start")?;
 
-    apply_remedy(rack, 0, "two-histories", "DLLL-CIAS")?;
-    rack.wait_until_healthy(3)?;
+    rack.expect_no_reset(|| {
+        apply_remedy(rack, 0, "two-histories", "DLLL-CIAS")?;
+        rack.wait_until_healthy(3)
+    })?;
     for (id, index) in [(101, 1), (102, 0), (103, 2)] {
         assert_runs_on(rack, id, index)?;
     }
@@ -121,38 +171,39 @@ pub(crate) fn two_histories(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run_expecting(
         "tar tf /var/lib/cias/saved/*/etc-pve.tar",
         0,
-        &["pve-rack-a-1-2/cluster.conf"],
+        &[&rack.shell().cluster_conf.replace("/etc/pve", NODE_NAMES[2])],
     )?;
     rack.wait_for_mail(&["guest 101 differs between the nodes"])
 }
-
-/// Succeeds while pmxcfs still reports its former quorum, but accepts no writes.
-const IS_PMXCFS_FROZEN: &str =
-    "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy";
 
 /// Makes a node freeze its local guests as soon as its lease ends.
 const FREEZE_LOCAL_GUESTS: &str =
     r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml";
 
-const KILL_COROSYNC: &str = "kill -KILL $(cat /run/corosync.pid)";
-
-/// When cman ends, pmxcfs keeps its last state. Nothing may act on that state.
+/// When corosync ends, pmxcfs keeps its last state. Nothing may act on that state.
 pub(crate) fn cman_dead(rack: &mut Rack) -> Result<()> {
     rack.wait_on_each(&format!("touch {KEEP_STOPPED_MARKER}"))?;
     frozen_master_spares_a_guest_that_it_does_not_know(rack)?;
     fix_spares_the_only_live_database(rack)?;
-    rebuild_ignores_a_frozen_database(rack)
+    rebuild_ignores_a_frozen_database(rack)?;
+    if rack.has_ha_manager() {
+        agent_is_faster_than_the_watchdog(rack)?;
+    }
+    Ok(())
 }
 
 fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()> {
-    rack.servers[1].run(FREEZE_LOCAL_GUESTS)?;
-    rack.wait_on(
-        1,
-        r#"grep '"local_grace":{"secs":0,' /run/cias/steward.json"#,
-    )?;
+    let shell = rack.shell();
+    if !rack.has_ha_manager() {
+        rack.servers[1].run(FREEZE_LOCAL_GUESTS)?;
+        rack.wait_on(
+            1,
+            r#"grep '"local_grace":{"secs":0,' /run/cias/steward.json"#,
+        )?;
+    }
 
-    rack.servers[0].run("service cman stop")?;
-    rack.wait_on(0, IS_PMXCFS_FROZEN)?;
+    rack.servers[0].run(shell.end_corosync)?;
+    rack.wait_on(0, shell.has_pmxcfs_lost_corosync)?;
     for observer in [0, 1] {
         let blamed = wait_for_finding(rack, observer, "pmxcfs-behind")?.node;
         ensure!(
@@ -167,25 +218,37 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
     let guest_pid = || rack.servers[1].run("pgrep -f ^guest-120/kvm");
     let before = guest_pid()?;
 
-    // The node freezes its guest, and then asks the Master whether that is still its own.
+    if !rack.has_ha_manager() {
+        let_lease_expire(rack)?;
+    }
+
+    rack.servers[0].run(&format!(
+        "{} && rm {KEEP_STOPPED_MARKER}",
+        shell.has_pmxcfs_lost_corosync
+    ))?;
+    rack.wait_for_mail(&[&format!(
+        "{} had ended, and was started again",
+        shell.cluster_service
+    )])?;
+    assert_runs_on(rack, 120, 1)?;
+    ensure!(guest_pid()? == before, "guest 120 did not run on");
+    rack.wait_until_healthy(3)
+}
+
+/// The second server freezes its guest, and then asks the Master whether that is still its own.
+fn let_lease_expire(rack: &Rack) -> Result<()> {
     rack.net.set_connected(&rack.servers[1].port(), false)?;
     rack.wait_on(1, "pgrep -r T -f ^guest-120/kvm")?;
     rack.net.set_connected(&rack.servers[1].port(), true)?;
     rack.wait_on(
         1,
         "grep 'takes no writes' /run/cias/steward.json || ! pgrep -r T -f ^guest-120/kvm",
-    )?;
-
-    rack.servers[0].run(&format!("{IS_PMXCFS_FROZEN} && rm {KEEP_STOPPED_MARKER}"))?;
-    rack.wait_for_mail(&["cman had ended, and was started again"])?;
-    assert_runs_on(rack, 120, 1)?;
-    ensure!(guest_pid()? == before, "guest 120 did not run on");
-    rack.wait_until_healthy(3)
+    )
 }
 
 fn fix_spares_the_only_live_database(rack: &Rack) -> Result<()> {
     for server in &rack.servers[1..] {
-        server.run(KILL_COROSYNC)?;
+        server.run("kill -KILL $(pgrep -x corosync)")?;
     }
     rack.wait_on(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
     apply_remedy(rack, 0, "no-quorum", "")?;
@@ -197,8 +260,8 @@ fn fix_spares_the_only_live_database(rack: &Rack) -> Result<()> {
 }
 
 fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
-    rack.servers[2].run("service cman stop")?;
-    rack.wait_on(2, IS_PMXCFS_FROZEN)?;
+    rack.servers[2].run(rack.shell().end_corosync)?;
+    rack.wait_on(2, rack.shell().has_pmxcfs_lost_corosync)?;
     rack.servers[1].run("qm stop 120")?;
     rack.wait_on(1, "rm /etc/pve/local/qemu-server/120.conf")?;
     rack.servers[2].run(&format!(
@@ -215,16 +278,41 @@ fn rebuild_ignores_a_frozen_database(rack: &Rack) -> Result<()> {
     rack.wait_until_healthy(3)
 }
 
+fn agent_is_faster_than_the_watchdog(rack: &Rack) -> Result<()> {
+    rack.slow_ha_manager_down()?;
+    start_guest(rack, 0, 121, "a_mfs")?;
+    rack.wait_until_watchdog_armed(0, 121)?;
+
+    rack.expect_no_reset(|| {
+        rack.servers[0].run(rack.shell().end_corosync)?;
+        rack.wait_on(0, rack.shell().has_pmxcfs_lost_corosync)?;
+        rack.wait_until_healthy(3)?;
+        // The LRM writes its report only while it feeds the watchdog.
+        rack.servers[0].run("touch /run/repaired")?;
+        rack.wait_on(0, "[ /etc/pve/local/lrm_status -nt /run/repaired ]")
+    })?;
+    assert_runs_on(rack, 121, 0)
+}
+
 pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run("mfssetsclass -r 3CP /mnt/mfs/a")?;
     for (index, id) in (0..3).zip(101..) {
         start_guest(rack, index, id, "a_mfs")?;
     }
-    rack.servers[..2]
-        .iter()
-        .try_for_each(RackServer::power_off)?;
+    (101..104).try_for_each(|id| rack.wait_until_guest_protected(id))?;
+    let lose_two = || rack.servers[..2].iter().try_for_each(RackServer::power_off);
+    if rack.has_ha_manager() {
+        rack.expect_reset(2, lose_two)?;
+    } else {
+        lose_two()?;
+    }
 
     apply_remedy(rack, 2, "no-master", "DLLL-CIAS")?;
+    if rack.has_ha_manager() {
+        // Nothing but the administrator's word shows there that a node is off.
+        let second = NODE_NAMES[1];
+        rack.run_and_show(2, &format!("echo {second} | cias dead {second}"), &[])?;
+    }
     apply_remedy(rack, 2, "no-quorum", NODE_NAMES[0])?;
     rack.run_and_show(
         2,
@@ -252,11 +340,16 @@ pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
 }
 
 pub(crate) fn half_joined(rack: &mut Rack) -> Result<()> {
-    // The third server's join stops once it is in cluster.conf.
+    // The third server's join stops once it is in the cluster's configuration.
+    let program = rack.shell().key_fetcher;
+    let wrapper = format!("/usr/sbin/{program}");
+    let script = format!(
+        "#!/bin/sh\ncase $* in *corosync?authkey*) rm {wrapper}; exec sleep 999 ;; esac\nexec /usr/bin/{program} \"$@\"\n"
+    );
     let third = rack.add_server()?;
-    third.write_file("/usr/sbin/rsync", 0o755, "#!/bin/sh\ncase $* in *corosync.authkey*) rm /usr/sbin/rsync; exec sleep 999 ;; esac\nexec /usr/bin/rsync \"$@\"\n")?;
+    third.write_file(&wrapper, 0o755, script)?;
     third.power_on()?;
-    rack.wait_on(2, "[ ! -e /usr/sbin/rsync ]")?;
+    rack.wait_on(2, &format!("[ ! -e {wrapper} ]"))?;
 
     for index in [0, 2] {
         rack.servers[index].power_off()?;

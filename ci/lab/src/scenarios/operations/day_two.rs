@@ -55,6 +55,7 @@ fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
 
 pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     start_writer(rack)?;
+    rack.wait_until_guest_protected(101)?;
 
     let first_term = master_term(rack)?;
     apply_site_file(rack)?;

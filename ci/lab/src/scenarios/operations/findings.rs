@@ -1,14 +1,18 @@
 //! Each finding of the doctor, and its remedy.
 
 use anyhow::{Context, Result, ensure};
+use cias_platform::Platform;
 use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
 use serde::Deserialize;
 
 use super::start_guest;
 use crate::rack::{NODE_NAMES, Rack};
 
-/// Each fault: the kind of finding that it causes, the server, and the command that injects it.
-const FAULTS: &[(&str, usize, &str)] = &[
+/// The kind of finding that a fault causes, the server, and the command that injects it.
+type Fault<Command> = (&'static str, usize, Command);
+
+/// The faults that are the same on both platforms.
+const COMMON_FAULTS: &[Fault<&str>] = &[
     (
         "metalogger",
         1,
@@ -65,32 +69,56 @@ const FAULTS: &[(&str, usize, &str)] = &[
         2,
         "sed -i s/^10.254.1.2/10.254.9.9/ /etc/hosts",
     ),
-    ("cluster-conf", 2, "rm /etc/cluster/cluster.conf"),
-    (
-        "cluster-conf",
-        1,
-        "sed -i 's/config_version=\"[0-9]*\"/config_version=\"1\"/' /etc/cluster/cluster.conf",
-    ),
-    (
-        "cluster-conf",
-        2,
-        "service pve-cluster stop; rm /var/lib/pve-cluster/config.db* /etc/cluster/cluster.conf; service pve-cluster start",
-    ),
-    ("pmxcfs-behind", 2, "service cman stop"),
-    (
-        "cluster-key",
-        2,
-        "service cman stop; pvecm keygen /var/lib/pve-cluster/corosync.authkey",
-    ),
-    ("pmxcfs-down", 2, "kill -KILL $(cat /run/pve-cluster.pid)"),
-    (
-        "no-quorum",
-        1,
-        "ssh 10.254.1.2 service cman stop; service cman stop",
-    ),
     ("silent", 2, "service ssh stop"),
     ("silent", 2, "kill -STOP $(cat /run/pve-cluster.pid)"),
 ];
+
+/// The faults that only Proxmox VE 9 can have. Guest 102 is a resource of its HA manager.
+const PVE9_FAULTS: &[Fault<&str>] = &[
+    (
+        "firewall",
+        1,
+        r"printf '[OPTIONS]\nenable: 1\n' >/etc/pve/firewall/cluster.fw",
+    ),
+    ("service", 2, "systemctl kill --signal KILL pve-ha-lrm"),
+    ("service", 0, "systemctl stop pve-ha-lrm"),
+    (
+        "no-master",
+        2,
+        "echo '`cias rebuild` on a lost node' >/var/lib/cias/ha-disarmed && systemctl stop pve-ha-lrm pve-ha-crm",
+    ),
+    ("lock", 1, "pct set 110 -lock backup"),
+    ("lock", 1, "pct set 110 -lock snapshot"),
+];
+
+/// The faults of corosync and pmxcfs.
+fn cluster_stack_faults(rack: &Rack) -> [Fault<String>; 6] {
+    let shell = rack.shell();
+    let conf = shell.local_cluster_conf;
+    let stop_corosync = format!("service {} stop", shell.cluster_service);
+    [
+        ("cluster-conf", 2, format!("rm {conf}")),
+        (
+            "cluster-conf",
+            1,
+            format!(r#"sed -i -r 's/(config_version[=": ]+)[0-9]+/\11/' {conf}"#),
+        ),
+        (
+            "cluster-conf",
+            2,
+            format!(
+                "service pve-cluster stop; rm /var/lib/pve-cluster/config.db* {conf}; service pve-cluster start"
+            ),
+        ),
+        ("pmxcfs-behind", 2, stop_corosync.clone()),
+        (
+            "cluster-key",
+            2,
+            format!("{stop_corosync}; {}", shell.replace_corosync_key),
+        ),
+        ("pmxcfs-down", 2, shell.end_pmxcfs.to_owned()),
+    ]
+}
 
 /// A stand-in for a server's own clock, as containers share the machine's: `date` is ahead by the
 /// seconds in a file.
@@ -188,14 +216,9 @@ pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
     wait_for_finding(rack, 2, "stranger")?;
     rack.change_lab_address("delete", "10.254.1.2")?;
 
-    let multicast = |action| {
-        rack.servers[1].run(&format!(
-            "iptables {action} INPUT -d 239.192.0.0/16 -j DROP"
-        ))
-    };
-    multicast("-I")?;
-    wait_for_finding(rack, 0, "multicast")?;
-    multicast("-D")?;
+    if rack.platform == Platform::Pve3 {
+        find_dropped_multicast(rack)?;
+    }
     rack.wait_until_healthy(3)?;
 
     rack.servers[0].run(
@@ -203,11 +226,17 @@ pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
     )?;
     rack.wait_for_mail(&["NO BACKUP RUNS", "cias doctor --fix"])?;
 
-    // The agent must not restart a stopped cman before the doctor has found it.
+    // The agent must not restart a stopped corosync before the doctor has found it.
     rack.wait_on_each(&format!("touch {KEEP_STOPPED_MARKER}"))?;
-    for (kind, index, fault) in FAULTS {
-        rack.servers[*index].run(fault)?;
-        apply_remedy(rack, 0, kind, "").context(*fault)?;
+    repair_each(rack, COMMON_FAULTS)?;
+    repair_each(rack, &cluster_stack_faults(rack))?;
+    for server in &rack.servers[1..] {
+        server.run(&format!("service {} stop", rack.shell().cluster_service))?;
+    }
+    apply_remedy(rack, 0, "no-quorum", "")?;
+
+    if rack.platform == Platform::Pve9 {
+        find_faults_of_pve9(rack)?;
     }
 
     rack.wait_for_mail(&["/mnt/mfs hung on pve-rack-a-1-2"])?;
@@ -216,4 +245,50 @@ pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
         "one finding was mailed twice"
     );
     rack.wait_until_healthy(3)
+}
+
+fn repair_each(rack: &Rack, faults: &[Fault<impl AsRef<str>>]) -> Result<()> {
+    for (kind, index, command) in faults {
+        let command = command.as_ref();
+        rack.servers[*index].run(command)?;
+        apply_remedy(rack, 0, kind, "").with_context(|| command.to_owned())?;
+    }
+    Ok(())
+}
+
+fn find_dropped_multicast(rack: &Rack) -> Result<()> {
+    let multicast = |action| {
+        rack.servers[1].run(&format!(
+            "iptables {action} INPUT -d 239.192.0.0/16 -j DROP"
+        ))
+    };
+    multicast("-I")?;
+    wait_for_finding(rack, 0, "multicast")?;
+    multicast("-D")?;
+    Ok(())
+}
+
+fn find_faults_of_pve9(rack: &Rack) -> Result<()> {
+    rack.wait_until_healthy(3)?;
+    rack.slow_ha_manager_down()?;
+    start_guest(rack, 0, 102, "a_mfs")?;
+    rack.wait_until_watchdog_armed(0, 102)?;
+    rack.servers[1].run("pvesm set local -content images,iso,vztmpl,backup,rootdir && pct create 110 none -rootfs local:0.001")?;
+    rack.expect_no_reset(|| repair_each(rack, PVE9_FAULTS))?;
+    rack.servers[0].run("grep ' -p vrrp' /etc/pve/firewall/cluster.fw")?;
+
+    let set_version = |version: &str| {
+        rack.servers[2].run(&format!(
+            "sed -i '/^Package: pve-manager$/,/^$/s/^Version: .*/Version: {version}/' /var/lib/dpkg/status"
+        ))
+    };
+    set_version("10.0.1")?;
+    wait_for_finding(rack, 0, "release")?;
+
+    // What `apt upgrade` and `apt-mark hold` do within 9.x is no fault.
+    set_version("9.99.1")?;
+    rack.servers[2]
+        .run("dpkg-query -Wf '${Package} hold\\n' '*moosefs*' | dpkg --set-selections")?;
+    rack.wait_on(2, "cias run && cias status | grep '9.99.1 is newer than'")?;
+    rack.wait_on(2, "mfsmetalogger stop; cias run && pgrep -x mfsmetalogger")
 }

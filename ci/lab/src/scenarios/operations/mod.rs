@@ -4,6 +4,7 @@ mod broken_cluster;
 mod day_two;
 mod departures;
 mod findings;
+mod gateway_moves;
 mod interrupted;
 mod interrupted_departures;
 mod master_loss;
@@ -142,7 +143,7 @@ pub(crate) const ALL: &[Scenario] = &[
         "cman-dead",
         3,
         broken_cluster::cman_dead,
-        "nothing trusts the /etc/pve of a node whose cman has ended, and cman is started again"
+        "nothing trusts the /etc/pve of a node whose corosync has ended, and corosync is started again"
     ),
     scenario!(
         "doctor",
@@ -167,6 +168,12 @@ pub(crate) const ALL: &[Scenario] = &[
         2,
         mounts::hangs,
         "MooseFS hangs on one node, and is remounted at the second check"
+    ),
+    scenario!(
+        "gateway-moves",
+        3,
+        gateway_moves::run,
+        "the gateway VM is imported, backed up, follows the Master, and is restored only once its node is fenced"
     ),
     scenario!(
         "day-two",

@@ -82,6 +82,7 @@ pub(crate) fn loss(rack: &mut Rack) -> Result<()> {
     for (index, id) in (0..3).zip(101..) {
         start_guest(rack, index, id, "a_mfs")?;
     }
+    (101..104).try_for_each(|id| rack.wait_until_guest_protected(id))?;
     rack.change_lab_address("add", INTERNET_ADDRESS)?;
     rack.wait_on_each("cias watch power")?;
 
@@ -115,7 +116,7 @@ pub(crate) fn loss(rack: &mut Rack) -> Result<()> {
             })
             .collect()
     };
-    let guest_shutdowns = log_times("qm shutdown")?;
+    let guest_shutdowns = log_times("guest 10. has shut down")?;
     let node_poweroffs = log_times("poweroff")?;
     ensure!(
         guest_shutdowns.iter().max() <= node_poweroffs.iter().min()

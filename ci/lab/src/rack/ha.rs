@@ -1,0 +1,57 @@
+//! Proxmox's HA manager, which resets a node that has HA guests and no quorum.
+
+use anyhow::{Result, ensure};
+use cias_platform::Platform;
+
+use super::{Rack, RackServer};
+
+impl Rack<'_> {
+    /// Whether the servers have an HA manager. Otherwise CIAS freezes and restarts guests itself.
+    pub(crate) fn has_ha_manager(&self) -> bool {
+        self.platform == Platform::Pve9
+    }
+
+    /// Gives the HA manager's stand-in the real times. A watchdog that is armed keeps its own.
+    pub(crate) fn slow_ha_manager_down(&self) -> Result<()> {
+        self.wait_on_each("rm -f /etc/pve-standins-speed")
+    }
+
+    /// Waits until the HA manager on this server runs the guest, and has armed its watchdog.
+    pub(crate) fn wait_until_watchdog_armed(&self, index: usize, id: u32) -> Result<()> {
+        self.wait_until_guest_protected(id)?;
+        self.wait_on(index, "[ -e /run/watchdog-mux.active ]")
+    }
+
+    /// Runs `fault`, and waits until this server has been reset and offers a login again.
+    pub(crate) fn expect_reset(
+        &self,
+        index: usize,
+        fault: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let server = &self.servers[index];
+        let boots = server.boot_count();
+        fault()?;
+        self.retry(|| {
+            ensure!(server.boot_count() > boots, "server {index} was not reset");
+            server.run("[ -e /run/sshd.pid ]")
+        })?;
+        self.note(&format!("server {index} was reset"));
+        Ok(())
+    }
+
+    /// Runs `work`, and fails if any server is reset meanwhile.
+    pub(crate) fn expect_no_reset(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
+        let boot_counts =
+            || -> Vec<u32> { self.servers.iter().map(RackServer::boot_count).collect() };
+        let before = boot_counts();
+        work()?;
+
+        self.wait_on_each("true")?;
+        let after = boot_counts();
+        ensure!(
+            after == before,
+            "found {after:?} boots of the servers, wanted {before:?}"
+        );
+        Ok(())
+    }
+}
