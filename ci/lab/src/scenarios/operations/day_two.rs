@@ -1,6 +1,7 @@
 //! A running cluster gets another site file, other secrets, another version.
 
 use anyhow::{Result, ensure};
+use cias_platform::Platform;
 
 use super::assert_runs_on;
 use crate::context::Lab;
@@ -28,6 +29,11 @@ pub(crate) const HAS_NEW_SITE: &str =
 const BUILD_PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/sbin/cias-firstboot tree/usr/sbin && for version in 8 9 10; do \
     sed -i \"s/^Version: .*/Version: $version/\" tree/DEBIAN/control && dpkg-deb -Znone -b tree $version.deb; \
     [ $version != 9 ] || cp /bin/false tree/usr/sbin/cias-firstboot; done";
+
+/// A stand-in for `apt upgrade`: the scripts of Debian's packages run as after an upgrade, and
+/// Proxmox's services restart as its packages make them.
+const APT_UPGRADE: &str = "dpkg-reconfigure -f noninteractive corosync keepalived moosefs-master moosefs-chunkserver \
+    && systemctl try-restart pve-cluster && systemctl reload-or-try-restart pveproxy pve-ha-lrm pve-ha-crm";
 
 /// Starts guest 101 on the third server. The guest notes each block in a file before it writes it
 /// to its disk.
@@ -68,6 +74,9 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
 
     rotate_secrets(rack)?;
     toggle_chunkserver_auth(rack)?;
+    if rack.platform == Platform::Pve9 {
+        rack.expect_no_reset(|| upgrade_with_apt(rack))?;
+    }
 
     assert_runs_on(rack, 101, 2)?;
     check_guest_writes(rack, 2)
@@ -187,6 +196,15 @@ fn toggle_chunkserver_auth(rack: &Rack) -> Result<()> {
         &["refuses chunkservers"],
     )?;
     rack.wait_on_each(REQUIRES_AUTH)
+}
+
+/// Upgrades the Master and the guest's node.
+fn upgrade_with_apt(rack: &Rack) -> Result<()> {
+    for index in [rack.wait_for_holder_of_vip()?, 2] {
+        rack.run_and_show(index, APT_UPGRADE, &[])?;
+        rack.wait_until_healthy(4)?;
+    }
+    Ok(())
 }
 
 /// The founder stays the Master with the same metadata server, and hands over once all nodes vote.
