@@ -24,8 +24,9 @@ use cias_platform::pmxcfs;
 use cias_site::{HardwareId, NodeIdentity, Site};
 
 use super::other_platform;
-use crate::cluster::enrol::returning;
+use crate::cluster::enrol::{late_confirmation, returning};
 use crate::cluster::{enrol, ledger_store, lone_quorum, nodes};
+use crate::notify::{self, Event};
 use crate::state::role::MasterRole;
 use crate::state::{journal, pause};
 
@@ -230,8 +231,8 @@ impl LedgerWorker {
     }
 
     /// Determines this node's membership. On the Master this also does its periodic duties: it
-    /// enters itself into the ledger, repairs a torn configuration and keeps the enrolment service
-    /// running.
+    /// enters itself into the ledger, confirms interrupted joins, repairs a torn configuration and
+    /// keeps the enrolment service running.
     fn check_membership(&self) -> Result<Membership> {
         let state = journal::read(&self.root)?.unwrap_or_default();
         let (Some(role), Some(identity)) = (state.role, state.identity) else {
@@ -278,11 +279,24 @@ impl LedgerWorker {
             _ => self.enter_into_ledger(&identity)?,
         }
 
+        if let Err(error) = self.confirm_joined_nodes(&ledger) {
+            record_error(&format!("{error:#}"));
+        }
         if let Err(error) = self.with_system(conf_recovery::restore_conf_with_quorum) {
             record_error(&format!("{error:#}"));
         }
         self.ensure_enrolment_runs(identity.address);
         Ok(Membership::Serving)
+    }
+
+    fn confirm_joined_nodes(&self, ledger: &Ledger) -> Result<()> {
+        for name in late_confirmation::confirm_joined_nodes(&self.root, ledger)? {
+            log::info!("agent: {name} has completed a join that was interrupted");
+            let details = ["Its join was interrupted, and completed later.".to_owned()];
+            let event = Event::joined(&self.site, &name, &details);
+            self.with_system(|system| notify::send_event(system, &self.site, event));
+        }
+        Ok(())
     }
 
     /// Writes what `cias status` on the other nodes shows about this one, unless that is still

@@ -19,7 +19,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "join-cut",
-        description: "a server in a container loses power three times on its way into the cluster, and is a node once",
+        description: "servers in containers lose power at four moments of their way into the cluster, and each is a node once",
         image: ImageVariant::Services,
         run: join_cut,
     },
@@ -40,6 +40,8 @@ pub(crate) const ALL: &[Scenario] = &[
 /// Prints the process ids of the daemons that ours have started.
 const SERVICE_PROCESSES: &str =
     "pgrep -x 'mfsmaster|mfschunkserver|mfsmetalogger|mfsmount|keepalived|corosync|pmxcfs'";
+
+const IS_QUORATE: &str = "grep '\"quorate\": 1' /etc/pve/.members";
 
 /// A rack whose site pins no founder.
 fn unpinned_rack<'n>(lab: &'n Lab, net: &'n LabNetwork, name: &'n str) -> Result<Rack<'n>> {
@@ -124,13 +126,10 @@ fn join_cut(lab: &Lab) -> Result<()> {
         (1, "hostname | grep ^pve-"),
         // The founder has lost its quorum here, until the second node comes or is removed again.
         (0, is_configured.as_str()),
-        (1, "grep '\"quorate\": 1' /etc/pve/.members"),
+        (1, IS_QUORATE),
     ] {
         rack.servers[1].power_on()?;
-        rack.wait_on(
-            index,
-            &format!("for try in $(seq 100); do {moment} && exit; sleep 0.05; done; false"),
-        )?;
+        rack.wait_on(index, &promptly(moment))?;
         rack.servers[1].power_off()?;
         rack.note(&format!("the power was cut after `{moment}`"));
     }
@@ -138,7 +137,36 @@ fn join_cut(lab: &Lab) -> Result<()> {
     rack.servers[1].power_on()?;
     rack.wait_until_healthy(2)?;
     rack.servers[1].run_expecting("hostname", 0, &[NODE_NAMES[1]])?;
-    Ok(())
+
+    lose_session_of_join(&mut rack)
+}
+
+/// A third server joins, but neither it nor the Master's session lives to record that.
+fn lose_session_of_join(rack: &mut Rack) -> Result<()> {
+    let name = NODE_NAMES[2];
+    let cluster_conf = rack.shell().cluster_conf;
+    let master = rack.wait_for_holder_of_vip()?;
+    rack.add_server()?.power_on()?;
+    rack.wait_on(
+        master,
+        &promptly(&format!(
+            "grep {name} {cluster_conf} && pkill -STOP -f '^[^ ]*cias-firstboot enrol serve'"
+        )),
+    )?;
+    rack.wait_on(2, &promptly(IS_QUORATE))?;
+    rack.servers[2].power_off()?;
+    rack.servers[master].run(&format!(
+        "pkill -KILL -f '^[^ ]*cias-firstboot enrol serve' && cias status | grep '{name} .* offered'"
+    ))?;
+
+    rack.servers[2].power_on()?;
+    rack.wait_until_healthy(3)?;
+    rack.wait_for_mail(&[&format!("{name} has joined")])
+}
+
+/// A line that tries `condition` twenty times a second, to catch a short moment.
+fn promptly(condition: &str) -> String {
+    format!("for try in $(seq 100); do {condition} && exit; sleep 0.05; done; false")
 }
 
 fn mixed_platforms(lab: &Lab) -> Result<()> {

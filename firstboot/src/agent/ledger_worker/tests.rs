@@ -97,6 +97,52 @@ fn the_founder_serves_once_it_has_quorum_and_is_in_the_ledger() {
 }
 
 #[test]
+fn the_master_confirms_a_join_whose_session_has_ended_without_a_result() {
+    let (tree, worker) = worker_on_node("founder");
+    let root = &worker.root;
+    let see_other = |online: u8, address: &str| {
+        let members = format!(
+            r#"{{"nodename": "m", "cluster": {{"name": "DLLL-CIAS", "nodes": 2, "quorate": 1}}, "nodelist": {{
+                "m": {{"id": 1, "online": 1}}, "other": {{"id": 2, "online": {online}, "ip": "{address}"}}}}}}"#
+        );
+        std::fs::write(tree.root().path(pmxcfs::MEMBERS_FILE), members).unwrap();
+    };
+    let state_after_check = || {
+        assert_eq!(worker.check_membership().unwrap(), Membership::Serving);
+        let ledger = ledger_store::read(root).unwrap();
+        ledger.entry_of(OTHER).unwrap().state
+    };
+    let entry = LedgerEntry {
+        machine: OTHER,
+        state: LedgerState::Offered,
+        identity: NodeIdentity {
+            address: [10, 254, 1, 1].into(),
+            name: "other".into(),
+            fqdn: "other.example.com".into(),
+        },
+        serial: None,
+    };
+    ledger_store::update(root, |ledger| ledger.insert(entry)).unwrap();
+
+    see_other(1, "10.254.1.1");
+    assert_eq!(state_after_check(), LedgerState::Offered, "never admitted");
+
+    enrol::store::save_admitted_key(root, OTHER, "ssh-rsa AAAA").unwrap();
+    see_other(0, "10.254.1.1");
+    assert_eq!(state_after_check(), LedgerState::Offered, "offline");
+    see_other(1, "10.254.1.9");
+    assert_eq!(state_after_check(), LedgerState::Offered, "a namesake");
+
+    see_other(1, "10.254.1.1");
+    let join_lock = root.path(enrol::serve::JOIN_LOCK_FILE);
+    let session = cias_host::files::try_lock(&join_lock, String::new).unwrap();
+    assert_eq!(state_after_check(), LedgerState::Offered, "still joining");
+
+    drop(session);
+    assert_eq!(state_after_check(), LedgerState::Member);
+}
+
+#[test]
 fn a_failed_enrolment_service_is_retried_after_a_delay_and_blocks_no_offer() {
     static TRIES: AtomicU32 = AtomicU32::new(0);
     let (_tree, worker) = worker_on_node("founder");

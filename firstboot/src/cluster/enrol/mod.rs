@@ -2,6 +2,7 @@
 //! a time (docs/cluster.md).
 
 pub mod keys;
+pub(crate) mod late_confirmation;
 pub(crate) mod manage;
 pub mod policy;
 pub mod protocol;

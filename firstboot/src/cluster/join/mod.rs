@@ -9,19 +9,20 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_election::founder::ledger::LedgerState;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::CancelToken;
 use cias_host::system::System;
 use cias_host::{files, hosts};
 use cias_machine::facts::ServerFacts;
-use cias_platform::cluster::{self, daemon, database, pvecm};
+use cias_platform::cluster::{self, daemon, database, liveness, pvecm};
 use cias_site::{NodeIdentity, Site};
 
 use self::session::JoinSession;
 use super::enrol::protocol::{JoinRequest, JoinWelcome, NodeMessage, PROTOCOL_VERSION};
 use super::membership::{self, ClusterObservation, MembershipState};
 use super::probe::{self, ProbeOutcome};
-use super::{enrol, membership_steps, mismatch, root_keys};
+use super::{enrol, last_cluster, ledger_store, membership_steps, mismatch, root_keys};
 use crate::state::agent::{self, AgentStateFile};
 use crate::state::journal;
 use crate::state::runtime::WAITING_FOR_FILE;
@@ -228,6 +229,33 @@ impl JoinClusterStep {
         }
         self.join(system)
     }
+
+    /// After an interrupted join the Master may be removing this node just as it comes online. A
+    /// node that has recorded its membership never joins again, so it first waits for the ledger. A
+    /// Master of an earlier release confirms no such join; then a lasting quorum must do.
+    fn wait_for_confirmation(&self, system: &System) -> Result<()> {
+        let root = &system.root;
+        let is_offered = || {
+            ledger_store::read(root).is_ok_and(|ledger| {
+                ledger.entries().any(|entry| {
+                    entry.identity == self.identity && entry.state == LedgerState::Offered
+                })
+            })
+        };
+        if last_cluster::read(root).is_some() || !is_offered() {
+            return Ok(());
+        }
+
+        log::info!("waits until the Master has confirmed the join");
+        liveness::wait_until(system.runner, membership_steps::QUORUM_TIMEOUT, || {
+            !is_offered()
+        })?;
+        if ClusterObservation::read(root).is_quorate {
+            return Ok(());
+        }
+        Err(ErrorClass::TryLater
+            .error("this node has lost quorum before the Master confirmed its join"))
+    }
 }
 
 impl Step for JoinClusterStep {
@@ -259,6 +287,7 @@ impl Step for JoinClusterStep {
             }
             _ => {}
         }
+        self.wait_for_confirmation(system)?;
         membership_steps::finish_membership(system, self.cluster_name())?;
         Ok(Vec::new())
     }

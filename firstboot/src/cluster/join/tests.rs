@@ -2,6 +2,8 @@ use std::io::BufReader;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::LedgerEntry;
 use cias_host::runner::Output;
 use cias_host::runner::fake::{FakeRunner, ProgramTable};
 use cias_host::testing::assert_fails;
@@ -324,6 +326,41 @@ fn a_half_joined_node_rolls_back_only_once_the_master_admits_it_again() {
     });
     node.run(step(&node).as_ref(), &commands).unwrap();
     node.assert_member("joined anew");
+}
+
+#[test]
+fn after_an_interrupted_join_a_node_waits_for_the_masters_confirmation() {
+    for (state, has_quorum, wanted_wait) in [
+        (LedgerState::Member, true, Duration::ZERO),
+        (LedgerState::Offered, true, membership_steps::QUORUM_TIMEOUT),
+        (
+            LedgerState::Offered,
+            false,
+            membership_steps::QUORUM_TIMEOUT,
+        ),
+    ] {
+        let node = TestNode::new();
+        let cut = with_welcoming_master(&node).cut_after("pvecm add");
+        node.run(step(&node).as_ref(), &cut).unwrap_err();
+        let entry = LedgerEntry {
+            machine: MachineId([1; 16]),
+            state,
+            identity: node.identity.clone(),
+            serial: None,
+        };
+        ledger_store::update(&node.root(), |ledger| ledger.insert(entry)).unwrap();
+        node.cluster.set_others_reachable(has_quorum);
+        node.cluster.start_daemon();
+
+        let commands = node.commands();
+        let join = JoinClusterStep::new(&node.site, &node.identity, |_| Ok(()));
+        let waited = join.wait_for_confirmation(&commands.on(node.root()));
+        assert_eq!(
+            (waited.is_ok(), commands.time_slept()),
+            (has_quorum, wanted_wait),
+            "{state:?}"
+        );
+    }
 }
 
 #[test]
