@@ -239,7 +239,7 @@ impl fmt::Display for AgentStatus {
             } = leader;
             write_line(
                 out,
-                format_args!("agent: the {phase} is {id} (priority {priority})"),
+                format_args!("agent: follows server {id} ({phase}, priority {priority})"),
             )?;
         }
 
@@ -327,7 +327,7 @@ mod tests {
         for part in [
             "candidate (waiting, priority 0) on bond0 without a link, hears 0",
             "dropped 3 frames",
-            "the serving is ab (priority 9)",
+            "follows server ab (serving, priority 9)",
             "why silent",
             "has our number",
             "refused this server: full",

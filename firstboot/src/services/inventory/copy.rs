@@ -76,10 +76,12 @@ fn rsync(system: &System, direction: CopyDirection, is_dry_run: bool) -> Result<
         .run(&command)
         .with_context(|| format!("copying {LOCAL_INVENTORY_DIR} to {target_dir}"))?;
 
-    // rsync prints `<f.st...... NAME` for each file that is copied.
+    // rsync prints `<f.st...... NAME` for each file that is copied. Version 3.2 also prints
+    // `created directory PATH`.
     let names = output
         .stdout
         .lines()
+        .filter(|line| !line.starts_with("created directory "))
         .filter_map(|line| line.split_whitespace().last());
     Ok(names.map(str::to_owned).collect())
 }
