@@ -1,5 +1,5 @@
-//! Decides whether a corosync that has ended may be restarted automatically. On Proxmox VE 3.2 that
-//! means cman, which runs it.
+//! Decides whether corosync may be restarted automatically, after it has ended or because it has an
+//! outdated configuration. On Proxmox VE 3.2 that means cman, which runs it.
 //!
 //! When corosync returns, pmxcfs compares its database with the cluster's and drops all changes of
 //! one side. So nothing restarts corosync by itself before the doctor has seen that the nodes have
@@ -12,18 +12,19 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
-use cias_platform::cluster::{self, daemon};
+use cias_platform::cluster::{self, conf, daemon, liveness};
 use cias_site::Site;
 use nix::fcntl::Flock;
 
 use crate::cluster::enrol::serve::JOIN_LOCK_FILE;
 use crate::diagnostics::doctor::{self, Finding};
+use crate::operations::OPERATION_LOCK_FILE;
 use crate::state::{agent, journal, pause};
 
 /// The locks of all work that may stop corosync on purpose, or that changes who is a member.
 const CONFLICTING_LOCKS: [(&str, &str); 3] = [
     (journal::JOURNAL_LOCK_FILE, "`cias run` or a repair"),
-    ("/run/cias/operation.lock", "an operation"),
+    (OPERATION_LOCK_FILE, "an operation"),
     (JOIN_LOCK_FILE, "the join of another node"),
 ];
 
@@ -51,6 +52,31 @@ pub(crate) fn restart(system: &System, site: &Site) -> Result<()> {
     let _locks = lock_out_other_work(&system.root)?;
     check_not_stopped_on_purpose(system, site)?;
     daemon::start_and_wait(system)
+}
+
+/// Brings a node back into its cluster that has missed an edit of the configuration. Asks all nodes
+/// if this one has no quorum.
+pub(crate) fn update_outdated_conf(system: &System, site: &Site) -> Result<()> {
+    let root = &system.root;
+    if conf::read_local(root).version.is_none() || liveness::is_writable(root) {
+        return Ok(());
+    }
+    if check_not_stopped_on_purpose(system, site).is_err() {
+        return Ok(());
+    }
+
+    let findings = doctor::examine(root, site)?;
+    let me = journal::read_identity(root)?.name;
+    let Some(source) = Finding::source_of_newer_conf(&findings, &me) else {
+        return Ok(());
+    };
+
+    // The journal's lock is not taken: at a boot `cias run` holds it while it waits for quorum.
+    let _operation_lock = files::try_lock(&root.path(OPERATION_LOCK_FILE), || {
+        "the cluster's configuration is not fetched while an operation is under way".to_owned()
+    })?;
+    log::info!("agent: this node has missed a change of the cluster, and fetches it from {source}");
+    doctor::fetch_conf(system, source)
 }
 
 fn check_not_stopped_on_purpose(system: &System, site: &Site) -> Result<()> {

@@ -14,6 +14,7 @@ use cias_platform::programs::quiet_runner;
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 
+use super::corosync_restart;
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
 use crate::master::guests::ha_resources;
@@ -30,6 +31,9 @@ const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How often this node's guests are compared with the resources of ha-manager.
 const HA_CHECK_INTERVAL: Duration = Duration::from_secs(20);
+
+/// How often a node without quorum compares the cluster's configuration with the other nodes'.
+const CONF_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// How often `/etc/pve` is copied.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_mins(1);
@@ -57,6 +61,11 @@ pub(crate) fn start(root: &Sysroot) {
             PmxcfsSnapshot::take(root)?.save(root)?;
         }
         Ok(())
+    });
+    spawn_periodic(root, CONF_CHECK_INTERVAL, |root| {
+        let runner = cias_platform::programs::runner();
+        let site = cias_site::installed::load(root)?;
+        corosync_restart::update_outdated_conf(&System::new(root.clone(), &runner), &site)
     });
     spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);

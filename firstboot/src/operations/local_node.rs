@@ -110,7 +110,7 @@ impl LocalNode<'_> {
 
     /// Keeps other operations from beginning on this node.
     pub(super) fn lock_operations(&self) -> Result<Flock<File>> {
-        files::try_lock(&self.root.path("/run/cias/operation.lock"), || {
+        files::try_lock(&self.root.path(super::OPERATION_LOCK_FILE), || {
             format!(
                 "another operation is at work on this node: {OPERATIONS_LOG} shows how far it is"
             )

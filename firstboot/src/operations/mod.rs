@@ -28,3 +28,6 @@ pub mod watch;
 pub use local_node::{Confirmation, LocalNode};
 pub use report::OperationReport;
 pub(crate) use serve::{run_operation, serve_request};
+
+/// An operation holds the lock on this file on the node where it was started.
+pub(crate) const OPERATION_LOCK_FILE: &str = "/run/cias/operation.lock";

@@ -2,6 +2,7 @@
 //! this node's files.
 
 mod frozen;
+mod outdated_conf;
 
 use cias_host::system::Sysroot;
 use cias_platform::cluster::{self, ClusterStack};
@@ -195,7 +196,8 @@ fn database_findings(
     let findings: Vec<Finding> = answered
         .iter()
         .filter_map(|node| {
-            frozen::frozen_pmxcfs_finding(stack, node, answered, quorate)
+            outdated_conf::outdated_conf_finding(stack, node, answered)
+                .or_else(|| frozen::frozen_pmxcfs_finding(stack, node, answered, quorate))
                 .or_else(|| database_finding(stack, node, quorate, donor))
         })
         .collect();
@@ -415,6 +417,9 @@ mod tests {
                 has_corosync_ended: has("no-cman"),
                 online: online.chars().map(String::from).collect(),
                 corosync_key_checksum: has("other-key").to_string(),
+                conf_version: keywords
+                    .split(' ')
+                    .find_map(|word| word.strip_prefix("conf-")?.parse().ok()),
                 is_master: has("master"),
                 hears_master: (!has("no-votes")).then_some(!has("no-master")),
                 rebuilder: has("rebuilt").then(|| "c".to_owned()),

@@ -20,6 +20,7 @@ pub(super) enum FindingKind {
     PmxcfsDown,
     ClusterConf,
     ClusterKey,
+    OutdatedConf,
     PmxcfsBehind,
     NoMaster,
     NoQuorum,
@@ -51,6 +52,7 @@ impl FindingKind {
         match self {
             Self::DiskFull | Self::SetAside => Self::Disk,
             Self::RunsTwice | Self::Frozen | Self::NoVote | Self::SiteMaintenance => Self::NoMaster,
+            Self::OutdatedConf => Self::ClusterConf,
             Self::RivalChunks => Self::Chunks,
             Self::Network | Self::Firewall | Self::Service | Self::Release => Self::Slow,
             known => known,

@@ -27,6 +27,7 @@ pub(super) enum Fix {
     StartCorosync,
     RestartOrFetchFrom(String),
     FetchFrom(String),
+    FetchConfFrom(String),
     ClusterConf,
     Credentials,
     Cron,
@@ -51,6 +52,9 @@ impl Fix {
                     "keep the database below {}, and fetch that of {node}",
                     database::SAVED_DIR
                 )
+            }
+            Self::FetchConfFrom(node) => {
+                format!("fetch the cluster's configuration from {node}, and restart corosync")
             }
             Self::ClusterConf => {
                 "put the cluster's configuration back from its other copy".to_owned()
@@ -81,6 +85,7 @@ impl Fix {
                 fetch_database(system, site, node)
             }),
             Self::FetchFrom(node) => fetch_database(system, site, node),
+            Self::FetchConfFrom(node) => fetch_conf(system, node),
             Self::ClusterConf if conf_recovery::is_conf_missing(root) => {
                 conf_recovery::restore_conf_with_quorum(system)
             }
@@ -135,6 +140,14 @@ impl Fix {
             }
         }
     }
+}
+
+/// Replaces this node's outdated copy of the cluster's configuration with that of `node`.
+pub(crate) fn fetch_conf(system: &System, node: &str) -> Result<()> {
+    let root = &system.root;
+    let membership = super::request_membership(system, &peers::find(root, node)?)?;
+    membership.install_newer_conf(root, &journal::read_identity(root)?.name)?;
+    daemon::restart_after_absence(system)
 }
 
 /// Starts over with an empty database, which pmxcfs then fills from the other nodes. Unlike the old

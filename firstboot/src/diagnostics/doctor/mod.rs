@@ -31,6 +31,7 @@ use serde_json::{Value, to_value};
 use self::compare::ExaminedNode;
 pub use self::finding::Finding;
 use self::fix::Fix;
+pub(crate) use self::fix::fetch_conf;
 use self::guests::RunningGuests;
 use self::node_report::{NodeReport, Pace};
 pub(crate) use self::storage::shared_mounts;

@@ -94,6 +94,9 @@ pub(crate) struct NodeReport {
     pub(crate) online: Vec<String>,
     #[serde(rename = "key")]
     pub(crate) corosync_key_checksum: String,
+    /// The version of the node's own copy of the cluster's configuration, if that matters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) conf_version: Option<u64>,
     pub(crate) is_master: bool,
     /// Whether the node's elector hears a Master. `None` while the nodes do not vote.
     pub(crate) hears_master: Option<bool>,
@@ -237,6 +240,7 @@ impl NodeReport {
             findings,
             online: members.unwrap_or_default().online_nodes(),
             corosync_key_checksum: format!("{:x}", Sha256::digest(corosync_key)),
+            conf_version: cluster::conf::read_local(root).version,
             hears_master,
             rebuilder: root.read_trimmed(REBUILDING_MARKER),
             time: read_clock(system)?,

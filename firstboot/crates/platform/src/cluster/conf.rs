@@ -12,6 +12,8 @@ pub const QDEVICE_REMEDY: &str = "run `pvecm qdevice remove`, and `pvecm qdevice
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterConf {
     pub name: String,
+    /// The number of the last edit, on a stack whose daemon cannot rejoin with an older one.
+    pub version: Option<u64>,
     /// All nodes, online or not.
     pub nodes: Vec<ConfiguredNode>,
     /// The votes of a `QDevice`, a voter outside the cluster.

@@ -8,14 +8,16 @@ use cias_host::system::{Sysroot, System};
 
 use super::liveness::{self, NotLive};
 use super::members::Members;
-use super::processes;
-use crate::init;
+use super::{ha_fencing, processes};
+use crate::init::{self, ServiceAction};
 
 /// While this file exists, only an administrator starts the daemon. A reboot removes it.
 pub const KEEP_STOPPED_MARKER: &str = "/run/cias/keep-cman-stopped";
 
 /// How long pmxcfs may take to connect to a new daemon. It tries every few seconds.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+const WEB_SERVICE: &str = "pveproxy";
 
 /// Has the daemon exited since pmxcfs was started? Before its first start, `.members` shows no
 /// cluster.
@@ -51,6 +53,26 @@ pub fn start_and_wait(system: &System) -> Result<()> {
         )));
     }
     Ok(())
+}
+
+/// Restarts the daemon of a node that has missed changes of the cluster, so that it reads the local
+/// configuration again. pmxcfs keeps running.
+pub fn restart_after_absence(system: &System) -> Result<()> {
+    let root = &system.root;
+    // While pveproxy starts, `pvecm updatecerts` waits for quorum. pmxcfs reports that before it has
+    // caught up, so the command would write the old list of root's keys over the cluster's.
+    init::force(system, WEB_SERVICE, ServiceAction::Stop)?;
+
+    let restarted = ha_fencing::while_disarmed(system, || {
+        init::force(system, super::of(root).daemon(), ServiceAction::Stop)?;
+        start_and_wait(system)?;
+        liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
+            liveness::is_writable(root)
+        })
+    });
+
+    init::control(system, WEB_SERVICE, ServiceAction::Start)?;
+    restarted.map(drop)
 }
 
 #[cfg(test)]

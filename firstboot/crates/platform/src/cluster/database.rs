@@ -10,7 +10,7 @@ use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
-use super::{daemon, liveness};
+use super::{conf, daemon, liveness};
 use crate::pmxcfs::{self, MOUNT_POINT};
 
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
@@ -62,6 +62,29 @@ impl MembershipFiles {
         }
         files::write(&key, &self.key, 0o400)?;
         files::write(&conf, files::encode_lossless(&self.conf), 0o640)
+    }
+
+    /// Replaces the local configuration of the node `me` with this one, if that is a later version
+    /// from the same cluster and still has the node. The daemon reads it at its next start.
+    pub fn install_newer_conf(&self, root: &Sysroot, me: &str) -> Result<()> {
+        let stack = super::of(root);
+        let path = stack.local_conf();
+        let own = conf::read_local(root);
+        let offered = stack.parse_conf(&self.conf);
+        let own_key = std::fs::read(root.path(stack.key_file())).unwrap_or_default();
+
+        let obstacle = if own_key != self.key {
+            format!("belongs to a cluster with another {}", stack.key_file())
+        } else if offered.version <= own.version {
+            "is not newer".to_owned()
+        } else if !offered.node_names().iter().any(|name| name == me) {
+            format!("has no node {me}, so this node was removed")
+        } else {
+            return files::write(&root.path(path), files::encode_lossless(&self.conf), 0o644);
+        };
+        Err(ErrorClass::Refused.error(format!(
+            "{path} stays as it is, because the other node's configuration {obstacle}"
+        )))
     }
 }
 
@@ -140,10 +163,48 @@ pub fn create_from(directory: &Path, database: &Path) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use cias_host::testing::assert_fails;
+    use cias_host::testing::cluster::put;
+    use cias_host::testing::{Tree, assert_fails};
 
     use super::*;
     use crate::cluster::liveness::testing::{freeze, quorate_member};
+    use crate::cluster::testing::corosync_conf;
+    use crate::testing::mark_as_pve9;
+
+    #[test]
+    fn only_a_newer_configuration_of_the_same_cluster_with_this_node_is_installed() {
+        let conf_with = |version: u32, nodes: &[&str]| {
+            corosync_conf(nodes).replace("config_version: 1", &format!("config_version: {version}"))
+        };
+        let own = conf_with(9, &["a", "b"]);
+        let tree = Tree::from_text("");
+        let root = tree.root();
+        mark_as_pve9(&root);
+        let [conf_file, key_file] = membership_paths(&root);
+        put(&root.path(conf_file), &own);
+        put(&root.path(key_file), "key");
+        let install = |conf: &str, key: &str| {
+            let offered = MembershipFiles {
+                conf: conf.to_owned(),
+                key: key.into(),
+            };
+            offered.install_newer_conf(&root, "a")
+        };
+
+        let newer = conf_with(10, &["a", "b", "c"]);
+        for (conf, key, wanted) in [
+            (&newer, "other", "another /etc/corosync/authkey"),
+            (&conf_with(9, &["a", "c"]), "key", "is not newer"),
+            (&String::new(), "key", "is not newer"),
+            (&conf_with(10, &["b"]), "key", "has no node a"),
+        ] {
+            assert_fails(install(conf, key), ErrorClass::Refused, wanted);
+            assert_eq!(root.read_text(conf_file).unwrap(), own);
+        }
+
+        install(&newer, "key").unwrap();
+        assert_eq!(root.read_text(conf_file).unwrap(), newer);
+    }
 
     #[test]
     fn only_a_live_node_offers_its_database() {
@@ -151,7 +212,7 @@ mod tests {
         let offer = || MembershipFiles::read(&tree.root()).map(drop);
         assert_fails(offer(), ErrorClass::TryLater, "cman has ended");
 
-        cias_host::testing::cluster::put(&tree.root().path("/proc/7/cmdline"), "corosync\0-f\0");
+        put(&tree.root().path("/proc/7/cmdline"), "corosync\0-f\0");
         offer().unwrap();
 
         freeze(&tree.root());

@@ -14,6 +14,8 @@ pub(super) fn parse(text: &str) -> ClusterConf {
 
     ClusterConf {
         name: name.unwrap_or_default().to_owned(),
+        // A node with an older file rejoins, and gets the new one from pmxcfs.
+        version: None,
         nodes: elements(text, "clusternode").filter_map(node).collect(),
         qdevice_votes: 0,
         rgmanager_guests,

@@ -26,10 +26,13 @@ pub(super) fn parse(text: &str) -> ClusterConf {
     let mut device = None;
     for section in sections(text) {
         match section.path[..] {
-            ["totem"] => section
-                .get("cluster_name")
-                .unwrap_or_default()
-                .clone_into(&mut conf.name),
+            ["totem"] => {
+                let name = section.get("cluster_name").unwrap_or_default();
+                name.clone_into(&mut conf.name);
+                conf.version = section
+                    .get("config_version")
+                    .and_then(|version| version.parse().ok());
+            }
             ["nodelist", "node"] => {
                 if section.get("ring1_addr").is_some() {
                     conf.custom_setting = Some("a second link");
