@@ -33,6 +33,10 @@ use crate::{cache, wait};
 /// The longest that anything may take.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(4);
 
+/// The bounds of the pause after a failed attempt, which grows with the attempt's cost.
+const MIN_RETRY_PAUSE: Duration = Duration::from_millis(500);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(4);
+
 /// The lab's own address in the LAN, where the mail relay is.
 pub(crate) const MAIL_RELAY: &str = crate::net::LAB_ADDRESS;
 
@@ -289,10 +293,12 @@ impl<'n> Rack<'n> {
                 server.is_on()?;
             }
 
+            let begin = Instant::now();
             let result = attempt();
             if result.is_err() {
                 // Each attempt starts programs, and the servers need the processors.
-                std::thread::sleep(Duration::from_millis(500));
+                let pause = begin.elapsed() * 3;
+                std::thread::sleep(pause.clamp(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE));
             }
             Ok(result.ok())
         })?;

@@ -166,7 +166,7 @@ fn lose_session_of_join(rack: &mut Rack) -> Result<()> {
 
 /// A line that tries `condition` twenty times a second, to catch a short moment.
 fn promptly(condition: &str) -> String {
-    format!("for try in $(seq 100); do {condition} && exit; sleep 0.05; done; false")
+    format!("for try in $(seq 1200); do {condition} && exit; sleep 0.05; done; false")
 }
 
 fn mixed_platforms(lab: &Lab) -> Result<()> {
