@@ -22,6 +22,7 @@ mod probes;
 mod pve9_contract;
 mod pve9_install;
 mod pve9_media;
+mod pve9_pxe;
 mod pxe;
 pub(crate) mod readme;
 mod saved_state;
@@ -47,6 +48,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         &pve9_install::SECURE_BOOT,
         &pve9_install::BIOS,
         &pve9_media::SCENARIO,
+        &pve9_pxe::SCENARIO,
     ])
 }
 

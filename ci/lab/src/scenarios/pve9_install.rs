@@ -2,8 +2,9 @@
 //! it throughout, first in the boot order.
 
 use anyhow::{Context, Result, ensure};
-use toml_edit::value;
+use toml_edit::{DocumentMut, value};
 
+use super::tagged_lan::{self, UNTAGGED_ADDRESSES};
 use crate::backends::qemu::guest::QemuGuest;
 use crate::backends::qemu::hardware::BootMedia;
 use crate::backends::qemu::modern_board::{Firmware, ModernBoard};
@@ -25,7 +26,7 @@ pub(super) const SECURE_BOOT: Scenario = Scenario {
 
 pub(super) const BIOS: Scenario = Scenario {
     name: "pve9-install-bios",
-    description: "Proxmox VE 9: the same under BIOS, with 512-byte sectors and a thin pool",
+    description: "Proxmox VE 9: the same under BIOS, with 512-byte sectors, a thin pool, and a tagged LAN with jumbo frames",
     image: ImageVariant::Pve9,
     run: under_bios,
 };
@@ -35,7 +36,7 @@ pub(super) const MENU_SHOWN: &str = "Press enter to boot";
 
 /// What the boot check prints.
 pub(super) const NO_SYSTEM_FOUND: &str = "cias: no disk carries an installed system";
-const SYSTEM_FOUND: &str = ") carries an installed system";
+pub(super) const SYSTEM_FOUND: &str = ") carries an installed system";
 
 /// What the ISO's initrd prints first.
 const INSTALLER_STARTED: &str = "Welcome to the Proxmox VE";
@@ -43,7 +44,7 @@ const INSTALLER_STARTED: &str = "Welcome to the Proxmox VE";
 const NODE_NAME: &str = "pve-rack-a-0-1";
 
 fn under_secure_boot(lab: &Lab) -> Result<()> {
-    let mut run = prepare(lab, SECURE_BOOT.name, Firmware::SecureBoot, 4096)?;
+    let mut run = prepare(lab, SECURE_BOOT.name, Firmware::SecureBoot, 4096, |_| ())?;
     let foreign = asserts::fingerprint(run.disk_image("FOREIGN")?)?;
     let mut phases = PhaseTimes::begin();
     install(&run)?;
@@ -51,9 +52,10 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
 
     run.machine.slow_motion = Some(SlowMotion::for_this_host());
     let mut guest = boot_through_boot_check(&run)?;
+    asserts::wait_until_done(&run, &mut guest)?;
     phases.note("cluster created");
     let node = run.node();
-    check_node(node)?;
+    check_node(node, "bond0")?;
     node.assert_output_contains("cat /sys/kernel/security/lockdown", "[integrity]")?;
     node.assert_output(
         "cat /sys/block/nvme?n1/queue/logical_block_size | sort -u",
@@ -82,7 +84,7 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
         identify_system(node)? == system,
         "the server was installed again"
     );
-    check_node(node)?;
+    check_node(node, "bond0")?;
     drop(guest);
 
     ensure!(
@@ -93,7 +95,13 @@ fn under_secure_boot(lab: &Lab) -> Result<()> {
 }
 
 fn under_bios(lab: &Lab) -> Result<()> {
-    let mut run = prepare(lab, BIOS.name, Firmware::Bios, 512)?;
+    let mut run = prepare(
+        lab,
+        BIOS.name,
+        Firmware::Bios,
+        512,
+        tagged_lan::use_tagged_lan,
+    )?;
     let system_disk = std::fs::File::options()
         .write(true)
         .open(run.disk_image(SYSTEM_DISK_SERIAL)?);
@@ -103,16 +111,34 @@ fn under_bios(lab: &Lab) -> Result<()> {
     install(&run)?;
 
     run.machine.slow_motion = Some(SlowMotion::for_this_host());
-    let _guest = boot_through_boot_check(&run)?;
-    check_node(run.node())?;
-    run.node()
-        .assert_output_contains("lvs --noheadings -o segtype pve/data", "thin-pool")
+    let mut guest = boot_through_boot_check(&run)?;
+    let [address, _] = UNTAGGED_ADDRESSES;
+    tagged_lan::prepare_switch(&run.net, std::slice::from_ref(&guest))?;
+    tagged_lan::add_untagged_address(&mut guest, address)?;
+    let node = SshNode {
+        address,
+        ..run.node()
+    };
+    guest.wait_until("status done over ssh", BOOT_TIMEOUT, |_| {
+        Ok(node.is_done()?.then_some(()))
+    })?;
+
+    check_node(node, "bond0.20")?;
+    node.assert_output_contains("lvs --noheadings -o segtype pve/data", "thin-pool")?;
+    tagged_lan::assert_lone_node_uses_tagged_lan(&node)
 }
 
 /// A server with a blank data disk, the system disk, and a disk with somebody's data.
-fn prepare(lab: &Lab, name: &str, firmware: Firmware, sector_size: u32) -> Result<InstallRun> {
+pub(super) fn prepare(
+    lab: &Lab,
+    name: &str,
+    firmware: Firmware,
+    sector_size: u32,
+    change_site: impl FnOnce(&mut DocumentMut),
+) -> Result<InstallRun> {
     let mut run = InstallRun::prepare(lab, name, FOUNDER_SERIAL, |site| {
         site["install"]["countdown"] = value(1);
+        change_site(site);
     })?;
     run.machine.modern_board = Some(ModernBoard::new(firmware, sector_size, &run.directory)?);
     run.machine.memory_mib = 2048;
@@ -166,7 +192,7 @@ fn install(run: &InstallRun) -> Result<()> {
     Ok(())
 }
 
-/// GRUB finds the installed system, and starts it.
+/// GRUB finds the installed system, and starts it. Returns at its login prompt.
 fn boot_through_boot_check(run: &InstallRun) -> Result<QemuGuest<'_>> {
     let mut guest = start_default_entry(run)?;
     ensure!(
@@ -174,7 +200,7 @@ fn boot_through_boot_check(run: &InstallRun) -> Result<QemuGuest<'_>> {
         "{}",
         guest.console_tail()
     );
-    wait_until_done(run, &mut guest)?;
+    wait_for_installed_system(&mut guest)?;
     Ok(guest)
 }
 
@@ -191,12 +217,13 @@ fn boot_through_installer(run: &InstallRun) -> Result<QemuGuest<'_>> {
     drop(guest);
 
     let mut guest = run.boot_media(BootMedia::UsbDrive(&run.iso))?;
-    wait_until_done(run, &mut guest)?;
+    wait_for_installed_system(&mut guest)?;
+    asserts::wait_until_done(run, &mut guest)?;
     Ok(guest)
 }
 
-/// Waits for the installed system. Asking over ssh slows a boot, so that begins at the login prompt.
-fn wait_until_done(run: &InstallRun, guest: &mut QemuGuest) -> Result<()> {
+/// Waits for the login prompt of the installed system. Asking over ssh before that slows a boot.
+pub(super) fn wait_for_installed_system(guest: &mut QemuGuest) -> Result<()> {
     guest.wait_until("login prompt", BOOT_TIMEOUT, |guest| {
         let console = guest.console();
         ensure!(
@@ -205,8 +232,7 @@ fn wait_until_done(run: &InstallRun, guest: &mut QemuGuest) -> Result<()> {
             guest.console_tail()
         );
         Ok(console.contains("login: ").then_some(()))
-    })?;
-    asserts::wait_until_done(run, guest)
+    })
 }
 
 /// What a new installation, or a new cluster, would change.
@@ -214,7 +240,8 @@ fn identify_system(node: SshNode) -> Result<String> {
     node.run("blkid -o value -s UUID /dev/mapper/pve-root; cat /etc/machine-id; md5sum /etc/corosync/authkey")
 }
 
-fn check_node(node: SshNode) -> Result<()> {
+/// Checks a founder whose bridge is on `bridge_port`.
+pub(super) fn check_node(node: SshNode, bridge_port: &str) -> Result<()> {
     node.assert_output("hostname", NODE_NAME)?;
     node.assert_output("systemctl --failed --no-legend", "")?;
 
@@ -223,7 +250,7 @@ fn check_node(node: SshNode) -> Result<()> {
         "xargs -n 1 </sys/class/net/bond0/bonding/slaves | sort",
         "nic0\nnic1",
     )?;
-    node.assert_output("ls /sys/class/net/vmbr0/brif", "bond0")?;
+    node.assert_output("ls /sys/class/net/vmbr0/brif", bridge_port)?;
     node.assert_output_contains("ip -4 -o addr show vmbr0", "10.254.0.1/8")?;
 
     node.assert_output("corosync-quorumtool -s | grep -c '^Quorate: *Yes'", "1")?;

@@ -31,24 +31,7 @@ const START_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// boot order all the time. One comes by plain PXE, the other one by the iPXE in its firmware.
 pub(crate) fn pxe(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "pxe", FOUNDER_SERIAL, |_| ())?;
-    let directory = run.directory.join("net");
-    crate::cache::remove(&directory)?;
-    let report = run_builder(
-        lab,
-        &[
-            "pxe",
-            &path_arg(&run.iso),
-            "--out",
-            &path_arg(&directory),
-            "--json",
-        ],
-    )?;
-
-    // As much as the program says, and no more.
-    let memory = report["memory_mib"]
-        .as_u64()
-        .and_then(|memory| u32::try_from(memory).ok());
-    run.machine.memory_mib = memory.context("reading the memory that is needed")?;
+    let directory = make_netboot_directory(lab, &mut run)?;
     run.machine.disks.retain(|disk| disk.is_bootable);
     run.machine.name = "plain".into();
 
@@ -62,7 +45,19 @@ pub(crate) fn pxe(lab: &Lab) -> Result<()> {
     let macs = [run.machine.nics[0].clone(), other.nics[0].clone()];
 
     let dhcp = DhcpServer::start(&run.net, &run.directory)?;
-    let serve = PxeServer::start(lab, &run, &directory, &macs)?;
+    let serve = PxeServer::start(
+        lab,
+        &run,
+        &directory,
+        &[
+            "--allow",
+            &macs[0],
+            "--allow",
+            &macs[1],
+            "--without-ipxe",
+            &macs[0],
+        ],
+    )?;
     let start = Instant::now();
     let mut guests = Vec::new();
     for machine in [&run.machine, &other] {
@@ -105,12 +100,7 @@ pub(crate) fn pxe(lab: &Lab) -> Result<()> {
 
     let events = serve.stop()?;
     for mac in &macs {
-        let count = |kind: &str| {
-            events
-                .iter()
-                .filter(|event| event["mac"] == **mac && event["event"] == kind)
-                .count()
-        };
+        let count = |kind| count_events(&events, mac, kind);
         ensure!(
             (count("site"), count("installed"), count("refused")) == (1, 1, 0),
             "{mac} did not install once: {events:#?}"
@@ -128,6 +118,28 @@ pub(crate) fn pxe(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
+/// Runs `cias-builder pxe`, and gives the server as much memory as that asks for, and no more.
+pub(super) fn make_netboot_directory(lab: &Lab, run: &mut InstallRun) -> Result<PathBuf> {
+    let directory = run.directory.join("net");
+    crate::cache::remove(&directory)?;
+    let (iso, out) = (path_arg(&run.iso), path_arg(&directory));
+    let report = run_builder(lab, &["pxe", &iso, "--out", &out, "--json"])?;
+
+    let memory = report["memory_mib"]
+        .as_u64()
+        .and_then(|memory| u32::try_from(memory).ok());
+    run.machine.memory_mib = memory.context("reading the memory that is needed")?;
+    Ok(directory)
+}
+
+/// How many of the `events` of `pxe serve` are of this `kind`, and concern the NIC `mac`.
+pub(super) fn count_events(events: &[Value], mac: &str, kind: &str) -> usize {
+    events
+        .iter()
+        .filter(|event| event["mac"] == mac && event["event"] == kind)
+        .count()
+}
+
 fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }
@@ -142,11 +154,11 @@ fn run_builder(lab: &Lab, args: &[&str]) -> Result<Value> {
 }
 
 /// The network's existing DHCP server, which knows nothing of network boots.
-struct DhcpServer(Child);
+pub(super) struct DhcpServer(Child);
 
 impl DhcpServer {
     /// Starts the server on a port of its own on the bridge.
-    fn start(net: &LabNetwork, directory: &Path) -> Result<Self> {
+    pub(super) fn start(net: &LabNetwork, directory: &Path) -> Result<Self> {
         for line in [
             "link add dhcp type veth peer name dhcp-port",
             "link set dhcp-port master lan up",
@@ -202,13 +214,18 @@ impl Drop for DhcpServer {
 }
 
 /// `cias-builder pxe serve`, at work in the lab's network.
-struct PxeServer {
+pub(super) struct PxeServer {
     child: Child,
     events: PathBuf,
 }
 
 impl PxeServer {
-    fn start(lab: &Lab, run: &InstallRun, directory: &Path, macs: &[String; 2]) -> Result<Self> {
+    pub(super) fn start(
+        lab: &Lab,
+        run: &InstallRun,
+        directory: &Path,
+        options: &[&str],
+    ) -> Result<Self> {
         let events = run.directory.join("serve.events");
         let errors = run.directory.join("serve.errors");
         let create =
@@ -225,14 +242,7 @@ impl PxeServer {
                 "lan",
                 "--json",
             ])
-            .args([
-                "--allow",
-                &macs[0],
-                "--allow",
-                &macs[1],
-                "--without-ipxe",
-                &macs[0],
-            ])
+            .args(options)
             .stdin(Stdio::null())
             .stdout(create(&events)?)
             .stderr(create(&errors)?)
@@ -257,7 +267,7 @@ impl PxeServer {
     }
 
     /// Stops the server as Ctrl-C does, and returns its events.
-    fn stop(mut self) -> Result<Vec<Value>> {
+    pub(super) fn stop(mut self) -> Result<Vec<Value>> {
         kill(Pid::from_raw(self.child.id().try_into()?), Signal::SIGINT)?;
         let ended = wait::until(START_STOP_TIMEOUT, || Ok(self.child.try_wait()?))?;
         ensure!(
