@@ -133,8 +133,13 @@ impl FormatRecord {
         }
     }
 
-    /// Whether this record is about `disk`. A disk that was moved meanwhile counts as another one.
+    /// Whether this record is about `disk`. Today's kernels may name the disks in another order at
+    /// each boot, so the path counts only where no serial number tells the disk from all others.
     pub fn matches(&self, disk: &Disk) -> bool {
+        if self.serial.is_some() && self.serial == disk.serial {
+            return self.size == disk.size;
+        }
+
         // Version 0.1 stored the SCSI serial number.
         let has_same_serial = self.serial == disk.serial
             || (self.serial.is_some() && self.serial == disk.scsi_serial);

@@ -306,6 +306,30 @@ fn only_an_interrupted_format_is_repeated() {
 }
 
 #[test]
+fn an_interrupted_format_is_resumed_under_another_device_name_only_by_the_serial_number() {
+    let half_formatted = |name: &str, serial: Option<&str>| Disk {
+        serial: serial.map(str::to_owned),
+        contents: DiskSignatures::Read(vec![signature(SignatureKind::Unknown)]),
+        ..disk(name, 8)
+    };
+    for (serial_before, name, serial, wanted) in [
+        (Some("A"), "nvme1n1", Some("A"), "format"),
+        (Some("A"), "nvme0n1", Some("B"), "refuse"),
+        (Some("A"), "nvme1n1", None, "refuse"),
+        (None, "nvme1n1", None, "refuse"),
+    ] {
+        let begun = [FormatRecord::of(&half_formatted("nvme0n1", serial_before))];
+        let disks = [half_formatted(name, serial)];
+        let planned = plan_data_disks(&disks, &policy(WipePolicy::Blank), &BTreeMap::new(), &begun);
+        assert_eq!(
+            verdict_name(&planned[0].verdict),
+            wanted,
+            "{name} {serial:?}"
+        );
+    }
+}
+
+#[test]
 fn known_disks_keep_their_names_and_new_ones_get_the_first_free() {
     let on = |name: &str, found: Signature| Disk {
         contents: DiskSignatures::Read(vec![found]),
