@@ -36,6 +36,8 @@ enum BuildWorkload {
         known: bool,
         on: CpuFeatures,
     },
+    /// `cias-builder build` with an empty cache, so that it fetches Debian's packages.
+    FirstBuild,
     /// A full rewrite by xorriso.
     Rewrite,
 }
@@ -65,6 +67,8 @@ struct BuildBench<'a> {
     programs: &'a ProgramsUnderTest,
     image: StandinImage,
     out: PathBuf,
+    /// Where the builder keeps Debian's packages.
+    cache: PathBuf,
 }
 
 impl BuildBench<'_> {
@@ -77,6 +81,7 @@ impl BuildBench<'_> {
             programs,
             image: image.clone(),
             out: directory.join("out.iso"),
+            cache: directory.join("cache"),
         }
     }
 
@@ -91,6 +96,11 @@ impl BuildBench<'_> {
         let site = self.programs.site.to_string_lossy();
         let node = self.programs.node.to_string_lossy();
         let builder = self.programs.builder.to_string_lossy();
+        let cache = format!("XDG_CACHE_HOME={}", self.cache.display());
+        let mut build = vec![
+            &*cache, &builder, "build", "--iso", &source, "--site", &site,
+        ];
+        build.extend(["--firstboot", &node, "--out", &out]);
 
         let (cpu, args) = match kind {
             BuildWorkload::Copy => {
@@ -99,22 +109,14 @@ impl BuildBench<'_> {
             }
             BuildWorkload::Hash(cpu) => (cpu, vec!["openssl", "dgst", "-sha256", &source]),
             BuildWorkload::Build { known, on: cpu } => {
-                let mut args = vec![
-                    &*builder,
-                    "build",
-                    "--iso",
-                    &source,
-                    "--site",
-                    &site,
-                    "--firstboot",
-                    &node,
-                    "--out",
-                    &out,
-                ];
                 if known {
-                    args.extend(["--sha256", &self.image.sha256]);
+                    build.extend(["--sha256", &self.image.sha256]);
                 }
-                (cpu, args)
+                (cpu, build)
+            }
+            BuildWorkload::FirstBuild => {
+                files::remove_dir_all(&self.cache)?;
+                (CpuFeatures::All, build)
             }
             BuildWorkload::Rewrite => {
                 let script = "xorriso -no_rc -report_about WARNING -indev \"$0\" -outdev \"$1\" -boot_image any replay \
@@ -126,6 +128,21 @@ impl BuildBench<'_> {
             }
         };
         measure::measure_command(Path::new("env"), &[cpu.environment(), &args].concat())
+    }
+
+    /// How much the last build has added to the image. Removes its output.
+    fn added_bytes_line(&self) -> Result<Measurement> {
+        let length = fs::metadata(&self.out)
+            .context("reading the size of the new image")?
+            .len();
+        files::remove(&self.out)?;
+
+        let stock_length = self.image.bytes;
+        let added = bytes_as_f64(length.saturating_sub(stock_length));
+        Ok(
+            Measurement::new("size", "added to the ISO", added, Unit::Bytes)
+                .with_note(format!("{length} bytes instead of {stock_length}")),
+        )
     }
 
     /// Runs the given kinds in turn, so that a drift of the machine's speed affects all of them.
@@ -247,19 +264,12 @@ pub fn measure_in_work_directory(
         .with_goal(Goal::Below(MEMORY_GOAL)),
     );
 
-    let length = fs::metadata(&bench.out)
-        .context("reading the size of the new image")?
-        .len();
-    files::remove(&bench.out)?;
-    let added = length.saturating_sub(image.bytes);
-    lines.push(
-        Measurement::new("size", "added to the ISO", bytes_as_f64(added), Unit::Bytes)
-            .with_note(format!("{length} bytes instead of {}", image.bytes)),
-    );
+    lines.push(bench.added_bytes_line()?);
     Ok(lines)
 }
 
-/// Measures the time and the memory of builds from an image of Proxmox VE 9.
+/// Measures the time and the memory of builds from an image of Proxmox VE 9: of the first, which
+/// fetches Debian's packages, and of a later one.
 pub fn measure_pve9(
     programs: &ProgramsUnderTest,
     image: &StandinImage,
@@ -271,10 +281,11 @@ pub fn measure_pve9(
     let kinds = [
         BuildWorkload::Copy,
         BuildWorkload::Hash(on),
+        BuildWorkload::FirstBuild,
         BuildWorkload::Build { known: false, on },
     ];
-    let [copy, hash, builds] = bench.measure_rounds(kinds, rounds)?;
-    files::remove(&bench.out)?;
+    let [copy, hash, first_builds, builds] = bench.measure_rounds(kinds, rounds)?;
+    let added = bench.added_bytes_line()?;
 
     let copy = median_line("plain copy".to_owned(), &copy)?;
     let hash = median_line("SHA-256".to_owned(), &hash)?;
@@ -282,14 +293,25 @@ pub fn measure_pve9(
     let build = median_line("build".to_owned(), &builds)?
         .relative_to(baseline, baseline_time)
         .with_goal(Goal::Ratio(PVE9_RATIO_GOAL));
+    // This time has no goal, because it depends on the mirror.
+    let first_build =
+        median_line("first build".to_owned(), &first_builds)?.relative_to(baseline, baseline_time);
 
-    let peak = builds.iter().map(|run| run.peak).max().unwrap_or_default();
-    let what = "peak memory of a build (largest process)";
-    let memory = Measurement::new(PART, what, bytes_as_f64(peak), Unit::Bytes)
-        .with_goal(Goal::Below(MEMORY_GOAL))
-        .with_note(format!("the stock ISO has {} bytes", image.bytes));
-
-    let lines = [copy, hash, build, memory];
+    let memory_line = |what: &str, runs: &[measure::ProcessUsage]| {
+        let peak = runs.iter().map(|run| run.peak).max().unwrap_or_default();
+        let what = format!("peak memory of {what} (largest process)");
+        Measurement::new(PART, what, bytes_as_f64(peak), Unit::Bytes)
+            .with_goal(Goal::Below(MEMORY_GOAL))
+    };
+    let lines = [
+        copy,
+        hash,
+        build,
+        first_build,
+        memory_line("a build", &builds),
+        memory_line("the first build", &first_builds),
+        added,
+    ];
     Ok(lines
         .map(|line| Measurement {
             part: "pve9",

@@ -3,14 +3,13 @@
 use std::path::Path;
 
 use anyhow::Result;
-use cias_machine::packages::MOOSEFS_3_0_PACKAGES;
 
-use crate::image_generator::common::{self, pve9};
+use crate::image_generator::common::pve9;
 use crate::loops::run_program;
 use crate::standin::{self, PseudoRandom, StandinImage, write_file};
 
 /// Part of the cache key. Change it when the content changes.
-const CONTENT_VERSION: &str = "pve9 1: 700 packages of 1.44 MB, 720 MB of noise, initrd of 250 MB";
+const CONTENT_VERSION: &str = "pve9 2: 700 packages of 1.44 MB, 720 MB of noise, initrd of 250 MB";
 
 /// Returns the image, which is created once and cached below `work`.
 pub fn cached_image(work: &Path) -> Result<StandinImage> {
@@ -18,12 +17,6 @@ pub fn cached_image(work: &Path) -> Result<StandinImage> {
         let tree = pve9::tree(directory);
         let mut noise = PseudoRandom(0x0C1A_5009);
         standin::add_packages(&tree.iso, 700, 1_440_000, &mut noise)?;
-
-        // With these on the ISO, a build needs no mirror.
-        for name in MOOSEFS_3_0_PACKAGES.iter().chain(&["keepalived"]) {
-            let path = format!("proxmox/packages/{name}_4.57.5_amd64.deb");
-            write_file(&tree.iso.join(path), &common::deb(name, "4.57.5"))?;
-        }
 
         // A build reads only a few blocks of the two squashfs files, so noise stands for the rest.
         for number in 0..72 {
