@@ -1,11 +1,10 @@
 //! The archive of the gateway VM that goes onto an ISO. It may have gigabytes, so it is never held
 //! in memory.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::io::{self, Read};
+use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_site::Site;
@@ -13,6 +12,7 @@ use cias_site::gateway::{self, ARCHIVE_EXTENSIONS, ARCHIVE_ON_MEDIA, GatewayKind
 use flate2::read::MultiGzDecoder;
 
 use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use crate::io::file_range::FileRange;
 use crate::io::progress::Progress;
 use crate::io::{copy, quote};
 
@@ -25,12 +25,10 @@ const MAX_ARCHIVE_BYTES: u64 = (4 << 30) - BLOCK_BYTES;
 /// In an unpacked archive, the VM's configuration is within this many bytes from the start.
 const CONFIG_SEARCH_BYTES: u64 = 80 << 10;
 
-/// The archive's location: a whole file, or a range of an ISO that was built before.
 #[derive(Clone, Debug)]
 pub struct GatewayArchive {
-    path: PathBuf,
-    offset: u64,
-    pub bytes: u64,
+    /// A whole file, or a part of an ISO that was built before.
+    pub(crate) location: FileRange,
 }
 
 impl GatewayArchive {
@@ -52,11 +50,12 @@ impl GatewayArchive {
             return Err(refuse(format!("found {bytes} bytes")));
         }
 
-        Ok(Self {
+        let location = FileRange {
             path: path.to_owned(),
             offset: 0,
             bytes,
-        })
+        };
+        Ok(Self { location })
     }
 
     /// The archive on `image`, which was opened at `path`.
@@ -65,31 +64,26 @@ impl GatewayArchive {
             .iter()
             .find_map(|ending| image.get(&format!("{ARCHIVE_ON_MEDIA}{ending}")))?;
         let at = u64::from(entry.extents.first()?.block) * BLOCK_BYTES;
-        Some(Self {
+        let location = FileRange {
             path: path.to_owned(),
             offset: at,
             bytes: entry.size(),
-        })
-    }
-
-    pub fn reader(&self) -> Result<io::Take<File>> {
-        let mut file =
-            File::open(&self.path).with_context(|| format!("opening {}", self.path.display()))?;
-        file.seek(SeekFrom::Start(self.offset))?;
-        Ok(file.take(self.bytes))
+        };
+        Some(Self { location })
     }
 
     fn error(&self, found: &str, wanted: &str) -> anyhow::Error {
         ErrorClass::BadInput.error(format!(
             "{}: found {found}, wanted {wanted}",
-            self.path.display()
+            self.location.path.display()
         ))
     }
 
     /// The extension that fits the content, and the unpacked beginning, except for LZO.
     fn identify(&self) -> Result<(&'static str, Option<String>)> {
         let mut head = Vec::new();
-        self.reader()?
+        self.location
+            .reader()?
             .take(CONFIG_SEARCH_BYTES)
             .read_to_end(&mut head)?;
         let not_an_archive = || {
@@ -105,7 +99,7 @@ impl GatewayArchive {
 
         if extension == ".vma.gz" {
             head.clear();
-            MultiGzDecoder::new(self.reader()?)
+            MultiGzDecoder::new(self.location.reader()?)
                 .take(CONFIG_SEARCH_BYTES)
                 .read_to_end(&mut head)
                 .map_err(|_| not_an_archive())?;
@@ -156,8 +150,8 @@ impl GatewayArchive {
         interrupt: &Interrupt,
     ) -> Result<String> {
         let (extension, _) = self.identify()?;
-        let mut phase = progress.start_phase("gateway", self.bytes);
-        let (sha256, _) = copy::hash_reader(&mut self.reader()?, interrupt, &mut phase)?;
+        let mut phase = progress.start_phase("gateway", self.location.bytes);
+        let (sha256, _) = copy::hash_reader(&mut self.location.reader()?, interrupt, &mut phase)?;
         if extension == ".vma.gz" {
             self.test_gzip(interrupt)?;
         }
@@ -166,7 +160,7 @@ impl GatewayArchive {
     }
 
     fn test_gzip(&self, interrupt: &Interrupt) -> Result<()> {
-        let mut unpacked = MultiGzDecoder::new(self.reader()?);
+        let mut unpacked = MultiGzDecoder::new(self.location.reader()?);
         loop {
             let count = io::copy(&mut unpacked.by_ref().take(8 << 20), &mut io::sink()).map_err(
                 |error| {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 
 use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoImage, MAX_PADDING_BYTES};
-use crate::image::gateway_archive::GatewayArchive;
+use crate::io::file_range::FileRange;
 
 /// Appended to the name of a stock file that is moved aside.
 pub(crate) const STOCK_SUFFIX: &str = ".vendor";
@@ -36,19 +36,34 @@ pub struct AddedFile {
     /// Caches the SHA-256 of the content, because a build makes three manifests.
     pub sha256: std::cell::OnceCell<String>,
     /// A content too large for `bytes`. If this is set, `sha256` must be set, too.
-    pub archive: Option<GatewayArchive>,
+    pub on_disk: Option<FileRange>,
 }
 
 impl AddedFile {
+    /// The package with this `file_name`, in the directory of the stock installer.
+    pub(crate) fn package(file_name: &str, bytes: Vec<u8>) -> Self {
+        Self {
+            path: format!("{PACKAGES_DIR}/{file_name}"),
+            mode: 0o644,
+            bytes,
+            ..Self::default()
+        }
+    }
+
+    /// The last part of the path.
+    pub(crate) fn name(&self) -> &str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+
     pub fn size(&self) -> u64 {
-        self.archive
+        self.on_disk
             .as_ref()
-            .map_or(self.bytes.len() as u64, |archive| archive.bytes)
+            .map_or(self.bytes.len() as u64, |range| range.bytes)
     }
 
     pub fn reader(&self) -> Result<Box<dyn Read + '_>> {
-        Ok(match &self.archive {
-            Some(archive) => Box::new(archive.reader()?),
+        Ok(match &self.on_disk {
+            Some(range) => Box::new(range.reader()?),
             None => Box::new(&*self.bytes),
         })
     }

@@ -2,6 +2,7 @@
 
 pub mod cache;
 pub mod copy;
+pub mod file_range;
 pub(crate) mod hasher;
 pub mod host_tools;
 pub mod output;

@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 
-use super::file_conflicts::{check_file_conflicts, read_listed_contents_if_allowed};
+use super::file_conflicts::{check_file_conflicts, read_trusted_contents};
 use super::local_debs::{LocalDeb, check_size};
 use super::rules::PackageRules;
 use super::versions::{PackageCandidate, PackageOrigin, keep_newest};
@@ -13,15 +13,13 @@ use crate::formats::deb::control::ControlParagraph;
 use crate::formats::deb::read::{DpkgIncompatibility, read_contents, suits_current_dpkg};
 use crate::formats::deb::repack_for_old_dpkg;
 use crate::formats::iso9660::{IsoEntry, IsoImage};
-use crate::image::plan::PACKAGES_DIR;
+use crate::image::plan::{AddedFile, PACKAGES_DIR};
 use crate::io::progress::mebibytes;
 use crate::io::quote;
 use crate::payload::closure;
 use crate::payload::closure::UnpackedDeb;
 use crate::payload::installed::StockPackages;
 
-/// The largest stock package that is read, in bytes.
-pub(crate) const MAX_STOCK_DEB_BYTES: u64 = 1 << 30;
 /// The first dpkg that knows `interest-await` and `activate-await` (deb-triggers(5)).
 const AWAIT_TRIGGERS_SINCE: &str = "1.17.21";
 /// A note lists at most this many files.
@@ -32,8 +30,8 @@ const MIN_SERVER_MEMORY: u64 = 1 << 30;
 /// The packages of a build.
 #[derive(Debug)]
 pub(crate) struct ChosenPackages {
-    /// Names and contents of the files that are added, including our own packages.
-    pub(crate) debs: Vec<(String, Vec<u8>)>,
+    /// The files that are added, including our own packages.
+    pub(crate) debs: Vec<AddedFile>,
     /// Files of the stock packages that newer versions replace.
     pub(crate) outdated: Vec<String>,
     /// How many of the site's packages are added.
@@ -47,7 +45,7 @@ pub(crate) struct ChosenPackages {
 pub(crate) fn choose_packages(
     image: &IsoImage,
     given: Vec<LocalDeb>,
-    ours: Vec<(String, Vec<u8>)>,
+    ours: Vec<AddedFile>,
     interrupt: &Interrupt,
 ) -> Result<ChosenPackages> {
     let StockPackages {
@@ -59,11 +57,9 @@ pub(crate) fn choose_packages(
 
     let (mut candidates, repacked_files) =
         make_readable_for_dpkg(given, rules, knows_all_triggers, interrupt)?;
-    for (file, deb) in ours {
-        let contents = match read_listed_contents_if_allowed(rules, &file, &deb[..])? {
-            Some(contents) => contents,
-            None => read_contents(&file, &deb)?,
-        };
+    for deb in ours {
+        let file = deb.name().to_owned();
+        let contents = read_trusted_contents(rules, &file, || deb.reader())?;
         candidates.push(PackageCandidate::new(
             PackageOrigin::Builder,
             file,
@@ -133,13 +129,13 @@ pub(crate) fn choose_packages(
 
     let mut debs: Vec<_> = added
         .into_iter()
-        .filter_map(|candidate| Some((candidate.package.file, candidate.content?.0)))
+        .filter_map(|candidate| Some(candidate.content?.0))
         .collect();
     if rules.debian_suite.is_some() {
         // Debian's packages give the same ISO whether they were fetched, given or inherited.
-        debs.sort_by(|(a, _), (b, _)| a.cmp(b));
+        debs.sort_by(|a, b| a.path.cmp(&b.path));
     }
-    let added_bytes: u64 = debs.iter().map(|(_, deb)| deb.len() as u64).sum();
+    let added_bytes: u64 = debs.iter().map(AddedFile::size).sum();
     let stock_bytes: u64 = stock
         .iter()
         .filter_map(|candidate| image.get(&format!("{PACKAGES_DIR}/{}", candidate.package.file)))
@@ -258,6 +254,7 @@ fn make_readable_for_dpkg(
             check_size(&shown, deb.len() as u64)?;
             repacked_files.push(file.clone());
         }
+        let deb = AddedFile::package(&file, deb);
         candidates.push(PackageCandidate::new(
             PackageOrigin::User,
             file,

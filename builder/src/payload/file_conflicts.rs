@@ -8,7 +8,6 @@ use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
 
 use super::base_system::BaseSystem;
-use super::choose::MAX_STOCK_DEB_BYTES;
 use super::closure::{self, BaseFileOwners, DebWithFiles};
 use super::rules::PackageRules;
 use super::versions::PackageCandidate;
@@ -17,6 +16,8 @@ use crate::formats::deb::read::{DebContents, read_contents, read_listed_contents
 use crate::formats::iso9660::IsoImage;
 use crate::image::plan::PACKAGES_DIR;
 
+/// The largest package that is read into memory, in bytes.
+const MAX_TRUSTED_DEB_BYTES: u64 = 1 << 30;
 /// With a merged /usr, these directories are links to those of the same name in /usr.
 const MERGED_DIRECTORIES: [&str; 4] = ["/bin/", "/sbin/", "/lib/", "/lib64/"];
 
@@ -60,17 +61,25 @@ pub(crate) fn check_file_conflicts(
     closure::check_files(base, &owners, packages.collect())
 }
 
-/// The files of a trusted package by its own list, if the rules allow that and it has one.
-pub(crate) fn read_listed_contents_if_allowed(
+/// The files of a package of ours, of Debian's or of Proxmox's, which `open` reads from its start.
+/// If the rules allow that, they are taken from the package's own list, and the rest is not read.
+pub(crate) fn read_trusted_contents<R: Read>(
     rules: &PackageRules,
     name: &str,
-    deb: impl Read,
-) -> Result<Option<DebContents>> {
-    if rules.uses_file_lists {
-        read_listed_contents(name, deb)
-    } else {
-        Ok(None)
+    open: impl Fn() -> Result<R>,
+) -> Result<DebContents> {
+    if rules.uses_file_lists
+        && let Some(contents) = read_listed_contents(name, open()?)?
+    {
+        return Ok(contents);
     }
+
+    let mut deb = Vec::new();
+    open()?
+        .take(MAX_TRUSTED_DEB_BYTES)
+        .read_to_end(&mut deb)
+        .with_context(|| format!("reading {name}"))?;
+    read_contents(name, &deb)
 }
 
 fn read_stock_contents(image: &IsoImage, rules: &PackageRules, file: &str) -> Result<DebContents> {
@@ -78,10 +87,7 @@ fn read_stock_contents(image: &IsoImage, rules: &PackageRules, file: &str) -> Re
     let entry = image
         .get(&path)
         .with_context(|| format!("finding {path}"))?;
-    if let Some(contents) = read_listed_contents_if_allowed(rules, &path, image.reader(entry)?)? {
-        return Ok(contents);
-    }
-    read_contents(&path, &image.read(entry, MAX_STOCK_DEB_BYTES)?)
+    read_trusted_contents(rules, &path, || image.reader(entry))
 }
 
 /// The base system's owners of the `wanted` real paths, under whichever name dpkg knows them.

@@ -8,6 +8,7 @@ use debversion::Version;
 
 use crate::formats::deb::control::ControlParagraph;
 use crate::formats::deb::read::DebContents;
+use crate::image::plan::AddedFile;
 use crate::payload::closure::UnpackedDeb;
 
 /// Where a package comes from.
@@ -27,8 +28,8 @@ pub(crate) struct PackageCandidate {
     pub(crate) origin: PackageOrigin,
     /// What the installer sees of the package.
     pub(crate) package: UnpackedDeb,
-    /// The package's bytes and contents, if it is not on the image yet.
-    pub(crate) content: Option<(Vec<u8>, DebContents)>,
+    /// The package's file and contents, if it is not on the image yet.
+    pub(crate) content: Option<(AddedFile, DebContents)>,
 }
 
 impl PackageCandidate {
@@ -36,7 +37,7 @@ impl PackageCandidate {
         origin: PackageOrigin,
         file: String,
         control: ControlParagraph,
-        content: Option<(Vec<u8>, DebContents)>,
+        content: Option<(AddedFile, DebContents)>,
     ) -> Self {
         Self {
             origin,

@@ -5,7 +5,9 @@ use cias_host::outcome::ErrorClass;
 
 use crate::formats::iso9660::IsoImage;
 use crate::formats::isolinux;
-use crate::image::plan::{BootFiles, BuildPlan, CIAS_DIR, INITRD_ARCHIVE, PACKAGES_DIR, read_menu};
+use crate::image::plan::{
+    AddedFile, BootFiles, BuildPlan, CIAS_DIR, INITRD_ARCHIVE, PACKAGES_DIR, read_menu,
+};
 use crate::image::site_files::BootScreen;
 use crate::remaster::grub_menu;
 
@@ -55,8 +57,7 @@ const FRONT_END_MODULES: [(&str, &str); 6] = [
 #[derive(Debug, Default)]
 pub(crate) struct IsoAdditions {
     pub(crate) node_program: Vec<u8>,
-    /// Packages by the names of their files.
-    pub(crate) debs: Vec<(String, Vec<u8>)>,
+    pub(crate) debs: Vec<AddedFile>,
     /// The stock packages that these replace. They are renamed, so that the installer skips them.
     pub(crate) outdated_debs: Vec<String>,
     /// Kernel arguments for our boot labels.
@@ -134,9 +135,7 @@ fn with_additions(
     for name in additions.outdated_debs {
         plan.move_aside(image, &format!("{PACKAGES_DIR}/{name}"))?;
     }
-    for (name, bytes) in additions.debs {
-        plan.add(&format!("{PACKAGES_DIR}/{name}"), 0o644, bytes);
-    }
+    plan.added.extend(additions.debs);
 
     require_no_stock_file_overwritten(image, &plan)?;
     Ok(plan)

@@ -120,8 +120,8 @@ pub(crate) fn xorriso_version(runner: &dyn Runner) -> Result<String> {
 pub(crate) fn stage_files(plan: &BuildPlan, dates: &VolumeDates, stage: &Path) -> Result<()> {
     for (index, added) in plan.added.iter().enumerate() {
         let path = stage.join(index.to_string());
-        match &added.archive {
-            Some(archive) => write_staged_file(&path, archive.reader()?, dates)?,
+        match &added.on_disk {
+            Some(range) => write_staged_file(&path, range.reader()?, dates)?,
             None => write_staged_file(&path, &*added.bytes, dates)?,
         };
     }

@@ -116,6 +116,17 @@ impl Mirror {
 
     /// Adds a package; `fields` are more lines of its control file.
     pub fn add(&mut self, name: &str, version: &str, fields: &[(&str, &str)]) -> &mut Self {
+        self.add_with(name, version, fields, |_| ())
+    }
+
+    /// Like [`Mirror::add`], for a package into which `fill` puts files.
+    pub fn add_with(
+        &mut self,
+        name: &str,
+        version: &str,
+        fields: &[(&str, &str)],
+        fill: impl FnOnce(&mut DebPackage),
+    ) -> &mut Self {
         let always = [
             ("Package", name),
             ("Version", version),
@@ -123,7 +134,9 @@ impl Mirror {
         ];
         let rest = [("Maintainer", "a <a@example.com>"), ("Description", "x")];
         let fields = [&always[..], fields, &rest].concat();
-        let deb = DebPackage::new(0, &fields).to_bytes().unwrap();
+        let mut package = DebPackage::new(0, &fields);
+        fill(&mut package);
+        let deb = package.to_bytes().unwrap();
 
         // As Debian writes an epoch into a file's name.
         let path = format!("pool/{name}_{}_amd64.deb", version.replace(':', "%3a"));

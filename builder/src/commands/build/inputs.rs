@@ -154,7 +154,7 @@ fn checked_gateway_file(
         path,
         mode: 0o600,
         sha256: sha256.into(),
-        archive: Some(archive),
+        on_disk: Some(archive.location),
         ..AddedFile::default()
     })
 }

@@ -51,14 +51,15 @@ struct PlannedBuild {
     /// How many packages of `--packages` are added.
     package_count: usize,
     package_notes: Vec<String>,
+    has_gateway_vm: bool,
 }
 
 impl BuildSteps<'_> {
-    /// Plans, copies and hashes, adds, and verifies. `shipped_debs` has file names and contents.
+    /// Plans, copies and hashes, adds, and verifies.
     pub(crate) fn write_image(
         &self,
         payload: BuildPayload,
-        shipped_debs: Vec<(String, Vec<u8>)>,
+        shipped_debs: Vec<AddedFile>,
     ) -> Result<BuildReport> {
         // Stops the background threads if planning fails.
         let background = self.interrupt.nested();
@@ -126,11 +127,7 @@ impl BuildSteps<'_> {
     }
 
     /// Chooses the packages, and lists the files to add and to move.
-    fn plan(
-        &self,
-        payload: BuildPayload,
-        mut own_debs: Vec<(String, Vec<u8>)>,
-    ) -> Result<PlannedBuild> {
+    fn plan(&self, payload: BuildPayload, mut own_debs: Vec<AddedFile>) -> Result<PlannedBuild> {
         let stock = self.stock_image();
         let probed = &self.inputs.probed;
 
@@ -140,7 +137,10 @@ impl BuildSteps<'_> {
             env!("CARGO_PKG_VERSION"),
             probed.dates.epoch,
         )?;
-        own_debs.push((node_package.file_name(), node_package.to_bytes()?));
+        own_debs.push(AddedFile::package(
+            &node_package.file_name(),
+            node_package.to_bytes()?,
+        ));
         // The package holds a copy of the node program.
         drop(node_package);
         let chosen = choose::choose_packages(stock, payload.local_debs, own_debs, self.interrupt)?;
@@ -159,6 +159,7 @@ impl BuildSteps<'_> {
         let mut plan = probed
             .family
             .plan_changes(stock, &probed.boot_files, additions)?;
+        let has_gateway_vm = payload.gateway_vm.is_some();
         plan.added.extend(payload.gateway_vm);
         plan.add(
             manifest::STOCK_SECTORS_PATH,
@@ -178,6 +179,7 @@ impl BuildSteps<'_> {
             plan,
             package_count: chosen.user_package_count,
             package_notes: chosen.notes,
+            has_gateway_vm,
         })
     }
 
@@ -360,7 +362,7 @@ impl BuildSteps<'_> {
             packages: planned.package_count,
             shipped: selection.shipped_names(),
             limitations: selection.limitations(),
-            gateway: planned.plan.added.iter().any(|file| file.archive.is_some()),
+            gateway: planned.has_gateway_vm,
             media: MediaKind::smallest_for(bytes),
             warnings,
         }

@@ -1,7 +1,7 @@
 //! Runs apt as the resolver, with its own directories, keys and sources, and with the image's
 //! packages as the installed ones. Nothing below `/etc/apt` or `/var/lib/apt` is read.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -126,6 +126,8 @@ impl<'a> PrivateApt<'a> {
         let list = format!("sources/{number}.sources");
         self.write_file(&list, &deb822_stanza(source))?;
         let mut text = self.configuration(&keys, &list, "no-parts");
+        // apt's cache of all of Debian's packages would take 50 MiB of memory, and is never used.
+        text.push_str("pkgCacheFile::Generate \"false\";\n");
         if source.allow_expired {
             let script = self.root.join("gpgv");
             // Writing into a String cannot fail.
@@ -151,46 +153,13 @@ impl<'a> PrivateApt<'a> {
         )
     }
 
-    /// The package lists of the `number`th source, after an update. apt writes no file for an empty
-    /// list.
-    pub(crate) fn package_lists(&self, number: usize) -> Result<Vec<PathBuf>> {
-        let call = self.command("apt-get", &format!("apt-{number}.conf"));
-        let output = self.runner.run(&call.args([
-            "indextargets",
-            "--format",
-            "$(FILENAME)",
-            "Created-By: Packages",
-        ]))?;
-        Ok(output
-            .stdout
-            .lines()
-            .map(PathBuf::from)
-            .filter(|path| path.exists())
-            .collect())
-    }
-
-    /// The Release files of all sources that were fetched, by file name.
-    pub(crate) fn release_files(&self) -> Result<BTreeMap<String, String>> {
+    /// The package lists and Release files of all sources that were fetched. apt writes no file for
+    /// an empty list.
+    pub(crate) fn fetched_files(&self) -> Result<BTreeSet<PathBuf>> {
         let directory = self.root.join("lists");
-        let mut found = BTreeMap::new();
-        for entry in std::fs::read_dir(&directory)
-            .with_context(|| format!("listing {}", directory.display()))?
-        {
-            let path = entry
-                .with_context(|| format!("listing {}", directory.display()))?
-                .path();
-            let name = path
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned();
-            if name.ends_with("Release") {
-                let bytes =
-                    std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
-                found.insert(name, String::from_utf8_lossy(&bytes).into_owned());
-            }
-        }
-        Ok(found)
+        std::fs::read_dir(&directory)
+            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect())
+            .with_context(|| format!("listing {}", directory.display()))
     }
 
     /// apt's output on what it would do to install `packages`.

@@ -13,9 +13,10 @@ use super::apt::PrivateApt;
 use super::cache::PackageCache;
 use super::resolve::resolve_request;
 use crate::formats::iso9660::IsoImage;
-use crate::image::plan::PACKAGES_DIR;
+use crate::image::plan::{AddedFile, PACKAGES_DIR};
 use crate::io::cache::{temp_dir_for_apt, user_cache};
 use crate::io::copy::hash_bytes;
+use crate::io::file_range::FileRange;
 use crate::io::{output, quote, runner};
 use crate::payload::base_system::BaseSystem;
 use crate::payload::installed::StockPackages;
@@ -41,11 +42,8 @@ pub(crate) struct DebianRequest<'a> {
     pub(crate) mirror: Option<&'a str>,
 }
 
-/// The file name and the bytes of each wanted package, and of each that they need on the ISO.
-pub(crate) fn obtain(
-    request: &DebianRequest,
-    interrupt: &Interrupt,
-) -> Result<Vec<(String, Vec<u8>)>> {
+/// The wanted packages, and those that they need on the ISO. Their content stays in the cache.
+pub(crate) fn obtain(request: &DebianRequest, interrupt: &Interrupt) -> Result<Vec<AddedFile>> {
     let directory = cache_directory()?;
     let lock_path = directory.join(format!("locks/{}.lock", request.cache_key()?));
     let cache = PackageCache {
@@ -55,10 +53,10 @@ pub(crate) fn obtain(
     };
 
     if let Some(lock) = request.existing_lock(&lock_path, &cache)?
-        && let Some(debs) = read_cached(&cache, &lock)
+        && is_cached(&cache, &lock)?
     {
         log::debug!("Debian's packages are those of {}", lock_path.display());
-        return Ok(debs);
+        return Ok(cached_files(&cache, &lock));
     }
 
     let lock = fill_cache(request, &lock_path, &cache);
@@ -71,8 +69,7 @@ pub(crate) fn obtain(
             request.suite
         )
     })?;
-    read_cached(&cache, &lock)
-        .with_context(|| format!("reading the packages in {}", directory.display()))
+    Ok(cached_files(&cache, &lock))
 }
 
 fn cache_directory() -> Result<PathBuf> {
@@ -85,17 +82,27 @@ fn cache_directory() -> Result<PathBuf> {
     Ok(cache.join("packages"))
 }
 
-/// The packages of `lock`; `None` unless the cache has each of them intact.
-fn read_cached(cache: &PackageCache, lock: &PackageLock) -> Option<Vec<(String, Vec<u8>)>> {
-    let mut debs = Vec::new();
+/// Whether the cache has each package of `lock` intact.
+fn is_cached(cache: &PackageCache, lock: &PackageLock) -> Result<bool> {
     for package in &lock.packages {
-        let bytes = std::fs::read(cache.path_of(package)).ok()?;
-        if hash_bytes(&bytes) != package.sha256 {
-            return None;
+        if !cache.is_intact_copy(&cache.path_of(package), package)? {
+            return Ok(false);
         }
-        debs.push((package.file.clone(), bytes));
     }
-    Some(debs)
+    Ok(true)
+}
+
+fn cached_files(cache: &PackageCache, lock: &PackageLock) -> Vec<AddedFile> {
+    let files = lock.packages.iter().map(|package| AddedFile {
+        sha256: package.sha256.clone().into(),
+        on_disk: Some(FileRange {
+            path: cache.path_of(package),
+            offset: 0,
+            bytes: package.size,
+        }),
+        ..AddedFile::package(&package.file, Vec::new())
+    });
+    files.collect()
 }
 
 /// Resolves unless there is a lock, and downloads what the cache lacks. A new lock is written last,

@@ -16,20 +16,20 @@ use args::{PackagesArgs, PackagesCommand};
 use cias_host::interrupt::Interrupt;
 
 use crate::formats::iso9660::IsoImage;
+use crate::image::plan::AddedFile;
 use crate::io::output;
 use crate::io::progress::Progress;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::shipped::{MirrorArgs, PackageSelection, obtain_packages};
 
-/// The file name and the bytes of each package that `selection` adds to `image`, which also gets the
-/// user's packages `given`.
+/// The packages that `selection` adds to `image`, which also gets the user's packages `given`.
 pub(crate) fn obtain_selected(
     image: &IsoImage,
     selection: &PackageSelection,
     given: &[LocalDeb],
     mirror: &MirrorArgs,
     interrupt: &Interrupt,
-) -> Result<Vec<(String, Vec<u8>)>> {
+) -> Result<Vec<AddedFile>> {
     match selection.debian_suite {
         Some(suite) if !selection.from_debian.is_empty() => {
             let request = debian::DebianRequest {
@@ -41,7 +41,12 @@ pub(crate) fn obtain_selected(
             };
             debian::obtain(&request, interrupt)
         }
-        _ => obtain_packages(&selection.shipped, mirror, interrupt),
+        _ => {
+            let shipped = obtain_packages(&selection.shipped, mirror, interrupt)?.into_iter();
+            Ok(shipped
+                .map(|(file_name, bytes)| AddedFile::package(&file_name, bytes))
+                .collect())
+        }
     }
 }
 

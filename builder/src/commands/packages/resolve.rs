@@ -134,14 +134,20 @@ fn fetch_index(
     let mut index = PackageIndex::default();
     for (number, source) in request.sources.iter().enumerate() {
         log::info!("asking {}: {}", source.name, source.uri);
-        let earlier_releases = apt.release_files()?;
+        let earlier_files = apt.fetched_files()?;
         update_source(apt, number, source)?;
 
-        let mut releases = apt.release_files()?;
-        releases.retain(|name, _| !earlier_releases.contains_key(name));
-        require_components(source, &releases.into_values().collect::<String>())?;
-
-        index.add(number, &apt.package_lists(number)?)?;
+        let mut release = String::new();
+        for path in apt.fetched_files()?.difference(&earlier_files) {
+            let name = path.to_string_lossy();
+            if name.ends_with("Release") {
+                let bytes = std::fs::read(path).with_context(|| format!("reading {name}"))?;
+                release.push_str(&String::from_utf8_lossy(&bytes));
+            } else if name.ends_with("_Packages") {
+                index.add(number, path)?;
+            }
+        }
+        require_components(source, &release)?;
         interrupt.check()?;
     }
     Ok(index)
@@ -298,6 +304,11 @@ impl Resolver<'_> {
     ) -> Result<Vec<PlannedInstall>> {
         let installed = self.system.installed();
         let names = wanted.join(", ");
+        // An installed package may have to be upgraded to get along with a wanted one.
+        let roots = wanted.iter().map(|package| name_of(package));
+        self.index
+            .narrow_lists_to(roots.chain(installed.keys().copied()))?;
+
         let output = apt.simulate_install(wanted)?;
         if output.code != 0 {
             let reason = output

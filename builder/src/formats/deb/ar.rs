@@ -1,8 +1,8 @@
 //! The `ar` container of a .deb: three members, each with a 60-byte header.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Take, Write};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 const AR_MAGIC: &[u8] = b"!<arch>\n";
 const HEADER_BYTES: usize = 60;
@@ -43,24 +43,52 @@ pub(crate) fn read(archive: &[u8], is_prefix: bool) -> Result<Vec<(&str, &[u8])>
             bail!("found a cut ar header")
         };
 
-        let text = |from: usize, to: usize| {
-            std::str::from_utf8(&header[from..to])
-                .unwrap_or_default()
-                .trim_end()
-        };
-        let size: usize = text(48, 58)
-            .parse()
-            .map_err(|_| anyhow::anyhow!("found no size in an ar header"))?;
+        let (name, size) = parse_header(header)?;
         if is_prefix && size > tail.len() {
             break;
         }
-        if &header[58..] != b"`\n" || size > tail.len() {
+        if size > tail.len() {
             bail!("found a damaged or cut ar member");
         }
 
         let (content, tail) = tail.split_at(size);
-        members.push((text(0, 16).trim_end_matches('/'), content));
+        members.push((name, content));
         rest = tail.get(size % 2..).unwrap_or_default();
     }
     Ok(members)
+}
+
+/// Reads `archive` up to the first member whose name begins with `prefix`, and returns that name
+/// and a reader of the member's content.
+pub(crate) fn skip_to_member<R: Read>(mut archive: R, prefix: &str) -> Result<(String, Take<R>)> {
+    let mut magic = [0; AR_MAGIC.len()];
+    let is_archive = archive.read_exact(&mut magic).is_ok() && magic == AR_MAGIC;
+    ensure!(is_archive, "found no ar archive");
+
+    loop {
+        let mut header = [0; HEADER_BYTES];
+        archive
+            .read_exact(&mut header)
+            .with_context(|| format!("found no {prefix} in it"))?;
+        let (name, size) = parse_header(&header)?;
+        if name.starts_with(prefix) {
+            return Ok((name.to_owned(), archive.take(size as u64)));
+        }
+
+        let mut skipped = archive.by_ref().take(size.next_multiple_of(2) as u64);
+        io::copy(&mut skipped, &mut io::sink())?;
+    }
+}
+
+/// The name and the size of a member.
+fn parse_header(header: &[u8]) -> Result<(&str, usize)> {
+    let text = |from: usize, to: usize| {
+        std::str::from_utf8(&header[from..to])
+            .unwrap_or_default()
+            .trim_end()
+    };
+    let size = text(48, 58).parse().ok();
+    let size = size.context("found no size in an ar header")?;
+    ensure!(header.ends_with(b"`\n"), "found a damaged or cut ar member");
+    Ok((text(0, 16).trim_end_matches('/'), size))
 }

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
+use flate2::read::MultiGzDecoder;
 
 use super::compression::extension;
 use super::control::{ControlParagraph, parse};
@@ -160,6 +161,30 @@ pub fn read_contents(name: &str, deb: &[u8]) -> Result<DebContents> {
         incompatibility: news,
         unknown_trigger: new_trigger,
     })
+}
+
+/// Reads a package to its end, so that its checksums are compared. `deb` is at its start.
+pub(crate) fn require_intact(name: &str, deb: impl Read + Clone) -> Result<()> {
+    find_control_from_start(name, deb.clone())?;
+    let (member, mut content) = ar::skip_to_member(deb, "data.tar")
+        .map_err(|error| damaged_deb_error(name, &error.to_string()))?;
+
+    // Only these two kinds can have long runs of zeros and yet be intact, so only they have to be
+    // read in little memory.
+    let listing = match extension(&member) {
+        "tar" => data_tar::list(content),
+        "gz" => data_tar::list(MultiGzDecoder::new(content)),
+        _ => {
+            let mut packed = Vec::new();
+            content
+                .read_to_end(&mut packed)
+                .with_context(|| format!("reading {name}"))?;
+            compression::decompress(&member, &packed).and_then(data_tar::list)
+        }
+    };
+    listing
+        .map(drop)
+        .map_err(|error| damaged_deb_error(name, &format!("its {member} is damaged ({error:#})")))
 }
 
 /// The two archives in a package, each with the name of its member.

@@ -102,11 +102,11 @@ pub(crate) fn find_mirror_of_host(runner: &dyn Runner) -> Option<String> {
 
     // apt knows the label of a repository only after `apt-get update`. Before that, go by its URL.
     let labelled = repositories(&["Origin: Debian", "Label: Debian"]);
-    let all = repositories(&["--no-release-info"]);
-    let mirror = labelled
-        .lines()
-        .next()
-        .or_else(|| all.lines().find(|url| url.ends_with("/debian/")));
+    if let Some(mirror) = labelled.lines().next() {
+        return Some(mirror.to_owned());
+    }
 
+    let all = repositories(&["--no-release-info"]);
+    let mirror = all.lines().find(|url| url.ends_with("/debian/"));
     mirror.map(str::to_owned)
 }

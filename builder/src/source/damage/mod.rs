@@ -20,10 +20,9 @@ use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use flate2::read::MultiGzDecoder;
 
-use crate::formats::deb::read::read_contents;
+use crate::formats::deb::read::require_intact;
 use crate::formats::initrd::{self, ScanDepth};
 use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
-use crate::payload::choose::MAX_STOCK_DEB_BYTES;
 
 /// Shorter runs of zeros are ignored: most programs have some, and downloads come in larger pieces.
 const MIN_RUN_BYTES: u64 = 16 << 10;
@@ -165,10 +164,7 @@ fn check_own_checksum(
         .and_then(|kind| kind.to_str())
         .unwrap_or_default()
     {
-        "deb" => Some(image.read(entry, MAX_STOCK_DEB_BYTES).and_then(|bytes| {
-            read_contents(&entry.path, &bytes)?;
-            Ok(())
-        })),
+        "deb" => Some(require_intact(&entry.path, image.stored_bytes(entry))),
         "tar" => Some(base::check(image.stored_bytes(entry), runs, interrupt)),
         "gz" => Some(read_all(MultiGzDecoder::new(image.stored_bytes(entry)))),
         "squashfs" => Some(squashfs::check(

@@ -10,7 +10,7 @@ use cias_site::tables;
 use super::{ProbeFinding, ProbeLevel};
 use crate::formats::iso9660::{EntryKind, IsoImage};
 use crate::image::plan;
-use crate::image::plan::{BootFiles, ByteRange, PACKAGES_DIR};
+use crate::image::plan::{AddedFile, BootFiles, ByteRange, PACKAGES_DIR};
 use crate::payload::local_debs::{LocalDeb, is_package};
 use crate::payload::{choose, node_package};
 use crate::remaster::changes;
@@ -28,7 +28,10 @@ pub(crate) fn probe_packages(image: &IsoImage, given: Vec<LocalDeb>) -> Result<P
     let chosen = choose::choose_packages(
         image,
         given,
-        vec![(node_package.file_name(), node_package.to_bytes()?)],
+        vec![AddedFile::package(
+            &node_package.file_name(),
+            node_package.to_bytes()?,
+        )],
         &Interrupt::default(),
     )?;
 

@@ -11,7 +11,8 @@ use cias_builder::formats::iso9660::IsoImage;
 use cias_machine::packages::MOOSEFS_3_0_PACKAGES;
 
 use crate::bench::{ARGS_WITH_STORAGE, TestBench, read};
-use crate::common::{put, pve9};
+use crate::common::put;
+use crate::common::pve9::{self, Pve9Tree};
 use crate::mirror::{Mirror, Signer};
 use crate::mirror_bench::{assert_refused, assert_success, text};
 
@@ -36,7 +37,7 @@ fn deb(name: &str, fields: &[(&str, &str)], files: &[&str]) -> Vec<u8> {
     package.to_bytes().unwrap()
 }
 
-fn write_iso(directory: &Path, signer: &Signer) -> std::path::PathBuf {
+fn write_tree(directory: &Path, signer: &Signer) -> Pve9Tree {
     let tree = pve9::tree(directory);
     let sources = format!(
         "Types: deb\nURIs: file:{}/mirror\nSuites: trixie\nComponents: main\n",
@@ -70,13 +71,21 @@ fn write_iso(directory: &Path, signer: &Signer) -> std::path::PathBuf {
         let path = format!("proxmox/packages/{name}_1_amd64.deb");
         put(&tree.iso, &path, 0o644, &deb(name, fields, files));
     }
-    tree.master()
+    tree
 }
 
 impl Fixture {
     fn new() -> Self {
+        Self::with_change(|_| ())
+    }
+
+    fn with_change(change: impl Fn(&Pve9Tree)) -> Self {
         let signer = Signer::new();
-        let bench = TestBench::with_iso(|directory| write_iso(directory, &signer));
+        let bench = TestBench::with_iso(|directory| {
+            let tree = write_tree(directory, &signer);
+            change(&tree);
+            tree.master()
+        });
         // apt gives up root's rights while it reads a mirror.
         fs::set_permissions(bench.path(), fs::Permissions::from_mode(0o755)).unwrap();
         // This host's apt knows no mirror.
@@ -115,7 +124,12 @@ impl Fixture {
     }
 
     fn run(&self, args: &[&str]) -> Output {
-        Command::new(env!("CARGO_BIN_EXE_cias-builder"))
+        self.run_by(Command::new(env!("CARGO_BIN_EXE_cias-builder")), args)
+    }
+
+    /// Runs a `command` that starts the builder.
+    fn run_by(&self, mut command: Command, args: &[&str]) -> Output {
+        command
             .args(args)
             .current_dir(self.bench.path())
             .env("XDG_CACHE_HOME", self.bench.path().join("cache"))
@@ -187,6 +201,40 @@ fn build_fetches_what_the_iso_lacks_once_and_then_gives_the_same_iso_offline() {
     fs::write(fixture.bench.path().join("in.iso"), &first).unwrap();
     assert_success(&fixture.build("again.iso", &[]));
     assert!(fixture.bench.bytes("again.iso") == first);
+}
+
+#[test]
+fn no_package_of_debians_or_of_proxmoxs_is_held_in_memory() {
+    const MEMORY_MIB: usize = 64;
+    // Its zeros are stored, so the search for holes has to read all of the package on the ISO.
+    let make_large = |package: &mut DebPackage, path: &str| {
+        package.gzip_level = 0;
+        package.add(path, 0o644, FileContent::Bytes(vec![0; MEMORY_MIB << 20]));
+    };
+    let mut fixture = Fixture::with_change(|tree| {
+        let fields = [
+            ("Package", "large"),
+            ("Version", "1"),
+            ("Architecture", "all"),
+        ];
+        let mut package = DebPackage::new(0, &fields);
+        make_large(&mut package, "/usr/share/proxmox");
+        let path = "proxmox/packages/large_1_all.deb";
+        put(&tree.iso, path, 0o644, &package.to_bytes().unwrap());
+    });
+    fixture.mirror.add_with("libnl", "4", &[], |package| {
+        make_large(package, "/usr/share/debian")
+    });
+    fixture.publish();
+
+    for out in ["fetched.iso", "cached.iso"] {
+        let mut limited = Command::new("prlimit");
+        limited.arg(format!("--data={}", MEMORY_MIB << 20));
+        limited.arg(env!("CARGO_BIN_EXE_cias-builder"));
+        let args = [&ARGS_WITH_STORAGE[..], &["--out", out]].concat();
+        assert_success(&fixture.run_by(limited, &args));
+        assert!(fixture.added(out).contains(&"libnl_4_amd64.deb".to_owned()));
+    }
 }
 
 #[test]
