@@ -107,11 +107,8 @@ impl GuestInspection<'_> {
             ));
         }
 
-        if !guest.unknown_keys.is_empty() {
-            self.add_obstacle(format!(
-                "its configuration has {}, which CIAS does not know: migrate it by hand",
-                guest.unknown_keys.join(", ")
-            ));
+        if let Some(why) = guest.refusal_for_unknown_keys() {
+            self.add_obstacle(why);
         }
 
         // The volumes that are copied, by name, with their files.

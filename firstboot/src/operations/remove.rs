@@ -95,7 +95,7 @@ fn plan_removal(local_node: &LocalNode, name: &str) -> Result<OperationReport> {
                 }
                 Err(error) => {
                     plan.follow_ups.push(format!(
-                        "guest {id} has its disks on {name}, and no archive: {error:#}"
+                        "guest {id} has its disks on {name}, and is not restored: {error:#}"
                     ));
                 }
             }

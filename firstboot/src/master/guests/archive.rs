@@ -306,11 +306,8 @@ impl ArchiveChooser<'_> {
 
 /// Refuses a guest whose restore could replace newer data by older.
 fn require_restorable(guest: &GuestConfig) -> Result<()> {
-    if !guest.unknown_keys.is_empty() {
-        return Err(ErrorClass::Refused.error(format!(
-            "its configuration has {}, which CIAS does not know: move or restore it by hand",
-            guest.unknown_keys.join(", ")
-        )));
+    if let Some(why) = guest.refusal_for_unknown_keys() {
+        return Err(ErrorClass::Refused.error(why));
     }
     if guest.kind == GuestKind::Lxc && guest.disk_sharing == DiskSharing::Mixed {
         return Err(ErrorClass::Refused.error(

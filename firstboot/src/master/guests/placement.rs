@@ -49,12 +49,12 @@ impl ClusterCapacity {
         id: u32,
         guest: &GuestConfig,
         newest_archive: impl FnOnce() -> Option<String>,
-    ) -> Result<(String, MoveMethod), &'static str> {
-        if !guest.unknown_keys.is_empty() {
-            return Err("its configuration has a key that CIAS does not know");
+    ) -> Result<(String, MoveMethod), String> {
+        if let Some(why) = guest.refusal_for_unknown_keys() {
+            return Err(why);
         }
         if guest.is_bound_to_node {
-            return Err("it uses a card or a disk of that machine");
+            return Err("it uses a card or a disk of that machine".to_owned());
         }
 
         let method = if guest.disk_sharing == DiskSharing::Shared {

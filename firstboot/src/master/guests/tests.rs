@@ -88,7 +88,7 @@ fn guests_spread_over_the_nodes_and_only_a_real_gateway_goes_to_a_full_master() 
         let nodes = [101, 102, 103, 104, 100].map(|id| {
             capacity
                 .schedule(id, &guest, || None)
-                .map_or_else(String::from, |(node, _)| node)
+                .map_or_else(|why| why, |(node, _)| node)
         });
         assert_eq!(
             nodes,

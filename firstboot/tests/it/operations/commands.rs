@@ -192,7 +192,7 @@ fn remove_lists_what_happens_to_each_guest_and_asks_for_the_nodes_name() {
         "c is unreachable. MAKE SURE THAT IT IS OFF",
         "guest 101 goes to another node, with its own disks",
         "guest 102 is RESTORED on another node from /mnt/mfs/a/dump/vzdump-qemu-102-",
-        "left to you: guest 103 has its disks on c, and no archive: no archive of it was found on MooseFS or a NAS",
+        "left to you: guest 103 has its disks on c, and is not restored: no archive of it was found on MooseFS or a NAS",
     ];
 
     for name in ["c", "C.example.com", "10.254.1.2"] {

@@ -206,6 +206,17 @@ impl GuestConfig {
             .filter(move |volume| volume.role == role)
     }
 
+    /// Why CIAS neither moves nor restores the guest, if it has a key that we do not know.
+    pub fn refusal_for_unknown_keys(&self) -> Option<String> {
+        if self.unknown_keys.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "its configuration has {}, which CIAS does not know: remove that, or move the guest by hand",
+            self.unknown_keys.join(", ")
+        ))
+    }
+
     /// Whether an attached disk is on shared storage that we cannot fence.
     pub fn has_unfenceable_disk(&self) -> bool {
         self.volumes_with_role(VolumeRole::Disk)
