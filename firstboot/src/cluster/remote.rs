@@ -14,6 +14,9 @@ use serde::de::DeserializeOwned;
 use super::peers::{ClusterPeer, PEER_KNOWN_HOSTS};
 use crate::state::journal;
 
+/// What the error of [`call`] says if the request has had no reply.
+pub(crate) const NO_ANSWER: &str = "does not answer";
+
 /// An ssh login as root on a member. The caller adds the command.
 pub(crate) fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
     let bind_address = format!(
@@ -72,7 +75,7 @@ pub(crate) fn call<T: DeserializeOwned>(
     }
 
     let unreachable =
-        |why: String| ErrorClass::TryLater.error(format!("{name} does not answer: {why}"));
+        |why: String| ErrorClass::TryLater.error(format!("{name} {NO_ANSWER}: {why}"));
     Err(match ended {
         Ok(output) if output.code == ErrorClass::Usage as i32 => ErrorClass::Refused
             .error("install this one there with `dpkg -i`")

@@ -16,7 +16,7 @@ use super::watch::power;
 use super::{disarm, drain, maintenance};
 use crate::cluster::enrol::keys::CLUSTER_AUTHORIZED_KEYS;
 use crate::cluster::peers::{self, ClusterPeer};
-use crate::cluster::{database, root_keys};
+use crate::cluster::{database, remote, root_keys};
 use crate::master::services::{self, StopReason};
 use crate::services::{backup, keepalived};
 use crate::state::pause::LEFT_MARKER;
@@ -183,9 +183,7 @@ fn ask_to_be_forgotten(
         }
     }
 
-    // This node's key is the last thing that the Master removes. So if ssh refuses the key, an
-    // earlier run has succeeded.
-    if errors.is_empty() || errors.iter().any(|error| is_ssh_key_refused(error)) {
+    if errors.is_empty() || is_forgotten(&errors) {
         return Ok(notice.report.clone());
     }
     Err(ErrorClass::TryLater.error(format!(
@@ -194,8 +192,39 @@ fn ask_to_be_forgotten(
     )))
 }
 
-/// The text is ssh's own. Nothing else tells a refused key from a node that is down, because ssh
-/// exits with 255 for both.
-fn is_ssh_key_refused(error: &str) -> bool {
-    error.contains("Permission denied")
+/// Whether the `errors` of the requests to all other nodes show that an earlier run has succeeded.
+///
+/// This node's key is the last thing that the Master removes, and then no node accepts it. One
+/// refusal proves nothing, because that node's sshd may be set up wrongly.
+fn is_forgotten(errors: &[String]) -> bool {
+    let has_any_answered = errors
+        .iter()
+        .any(|error| !error.contains(remote::NO_ANSWER));
+    // The text is ssh's own, which exits with 255 for a node that is down, too.
+    let refusals = errors
+        .iter()
+        .filter(|error| error.contains("Permission denied (publickey"));
+    !has_any_answered && refusals.count() * 2 > errors.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_forgotten_only_if_most_others_refuse_its_key_and_none_lets_it_in() {
+        let refusal = "b does not answer: root@10.254.1.1: Permission denied (publickey,password).";
+        let down = "c does not answer: ssh: connect to host 10.254.1.2 port 22: No route to host";
+        let read_only = "c: writing /etc/pve/priv/cias/going/a: Permission denied (os error 13)";
+        for (errors, wanted) in [
+            (&[refusal][..], true),
+            (&[refusal, refusal, down], true),
+            (&[refusal, down], false),
+            (&[read_only], false),
+            (&[refusal, refusal, read_only], false),
+        ] {
+            let errors: Vec<String> = errors.iter().map(|error| (*error).to_owned()).collect();
+            assert_eq!(is_forgotten(&errors), wanted, "{errors:?}");
+        }
+    }
 }
