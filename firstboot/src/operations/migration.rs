@@ -1,8 +1,9 @@
 //! Predicts what `qm migrate` and `pvectl migrate` will do with a guest, and finds everything that
 //! they refuse.
 //!
-//! The rules are those of `QemuMigrate.pm` and `OpenVZMigrate.pm` in Proxmox VE 3.2. Those stop at
-//! the first obstacle, and by then the guest has been shut down and other guests have moved.
+//! The rules are those of Proxmox VE's `QemuMigrate.pm`, `OpenVZMigrate.pm` and `LXC/Migrate.pm`.
+//! Those stop at the first obstacle, and by then the guest has been shut down and other guests have
+//! moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -112,7 +113,12 @@ impl GuestInspection<'_> {
         }
 
         // The volumes that are copied, by name, with their files.
-        let mut copied = self.local_images();
+        let lists_storages = host::of(&self.system.root).migrates_by_listing_storages();
+        let mut copied = if lists_storages {
+            self.local_images()
+        } else {
+            BTreeMap::new()
+        };
         let current = guest
             .volumes
             .iter()
@@ -127,13 +133,17 @@ impl GuestInspection<'_> {
             }
         }
 
+        if guest.has_snapshots {
+            self.check_snapshots(guest);
+        }
+
         for (name, file) in &copied {
             if has_backing_file(&self.system.root.path(file)) {
                 self.add_obstacle(linked_clone(name));
             }
         }
 
-        if self.result.is_live && !copied.is_empty() {
+        if lists_storages && self.result.is_live && !copied.is_empty() {
             let names: Vec<&str> = copied.keys().map(String::as_str).collect();
             self.add_obstacle(format!(
                 "it does not use the local disk {}, which still forbids a live migration: remove that, or shut the guest down",
@@ -150,6 +160,27 @@ impl GuestInspection<'_> {
         } else {
             disks + Self::block_volume_bytes(guest)
         };
+    }
+
+    fn check_snapshots(&mut self, guest: &GuestConfig) {
+        let host = host::of(&self.system.root);
+        // The memory of a snapshot is a plain volume.
+        let local_disks = guest.snapshot_volumes.iter().filter(|volume| {
+            volume.is_local() && volume.role == VolumeRole::Disk && volume.key != "vmstate"
+        });
+        for disk in local_disks {
+            if let Some(storage) = disk
+                .storage
+                .as_ref()
+                .and_then(|name| self.storages.get(name))
+                && !host.migrates_snapshots_of(&disk.name, storage)
+            {
+                self.add_obstacle(format!(
+                    "{} has snapshots, which its storage cannot send: delete them",
+                    disk.name
+                ));
+            }
+        }
     }
 
     /// The size of the local disks that are no files, as the configuration states it.
@@ -169,8 +200,9 @@ impl GuestInspection<'_> {
     fn check_volume(&mut self, volume: &Volume, label: &str) -> Option<String> {
         let name = &volume.name;
         let is_local = volume.is_local();
-        // Proxmox VE finds unused disks by listing the local storages, not by the configuration.
-        if volume.role == VolumeRole::Unused {
+        // Where Proxmox VE lists the local storages, it ignores what the configuration calls unused.
+        let lists_storages = host::of(&self.system.root).migrates_by_listing_storages();
+        if volume.role == VolumeRole::Unused && (lists_storages || !is_local) {
             let storage = self.storages.get(volume.storage.as_ref()?)?;
             if is_local && !self.is_copied(storage) {
                 self.add_obstacle(unsupported_storage(name, &storage.kind));
@@ -188,6 +220,9 @@ impl GuestInspection<'_> {
         };
         let storage = self.require_storage(storage_name)?;
 
+        if volume.role == VolumeRole::CloudInit {
+            return None;
+        }
         if is_local && volume.role == VolumeRole::Cd {
             self.add_obstacle(format!("{label} has the local ISO {name}: eject it"));
             return None;

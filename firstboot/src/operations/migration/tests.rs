@@ -2,7 +2,8 @@
 
 use cias_host::testing::Tree;
 use cias_host::testing::cluster::put;
-use cias_platform::programs::Fake;
+use cias_platform::programs::{Fake, Pve9Fake};
+use cias_platform::testing::mark_as_pve9;
 
 use super::*;
 
@@ -212,6 +213,82 @@ fn a_container_has_the_size_of_its_files_and_must_be_on_a_storage() {
                 .concat()
                 .contains(obstacle.unwrap_or_default()),
             "{migration:?}"
+        );
+    }
+}
+
+/// Inspects a running guest on Proxmox VE 9, whose node has two local images with its id.
+fn inspect_on_pve9(kind: GuestKind, config: &str) -> MigrationCheck {
+    let tree = Tree::from_text("/proc/mounts = none\n");
+    let root = tree.root();
+    mark_as_pve9(&root);
+    let more = "lvmthin: local-lvm\n\tvgname pve\n\nzfspool: tank\n\tpool tank\n";
+    let storages = format!("{STORAGES}\n{more}");
+    put(&root.path("/etc/pve/storage.cfg"), storages);
+    put(&root.path(LOCAL_DISK), "data");
+    put(&root.path("/var/lib/vz/images/101/disk.qcow2"), "data");
+    let file = kind.config_file("a", 101);
+    put(&root.path(&file), config);
+
+    let guest = GuestConfig::read(&root, &file).unwrap();
+    MigrationCheck::inspect(&Pve9Fake::default().on(root), "a", 101, &guest, true).unwrap()
+}
+
+#[test]
+fn on_pve9_cloud_init_drives_and_unused_local_disks_migrate_live() {
+    for line in [
+        "ide2: local-lvm:vm-101-cloudinit,media=cdrom",
+        "ide2: local:101/vm-101-cloudinit.qcow2,media=cdrom",
+        "unused0: local:101/vm-101-disk-2.raw",
+    ] {
+        let config = format!("scsi0: a_mfs:101/vm-101-disk-1.raw\n{line}\n");
+        let migration = inspect_on_pve9(GuestKind::Vm, &config);
+        assert_eq!(
+            (migration.obstacles, migration.is_live),
+            (Vec::new(), true),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn on_pve9_only_some_local_storages_can_send_snapshots() {
+    for (kind, line, section, is_refused) in [
+        (
+            GuestKind::Vm,
+            "scsi0: local-lvm:vm-101-disk-0",
+            "before",
+            true,
+        ),
+        (
+            GuestKind::Lxc,
+            "rootfs: local-lvm:vm-101-disk-0",
+            "before",
+            true,
+        ),
+        (
+            GuestKind::Vm,
+            "scsi0: local-lvm:vm-101-disk-0",
+            "PENDING",
+            false,
+        ),
+        (GuestKind::Vm, "scsi0: tank:vm-101-disk-0", "before", false),
+        (
+            GuestKind::Vm,
+            "scsi0: local:101/disk.qcow2",
+            "before",
+            false,
+        ),
+    ] {
+        let obstacles =
+            inspect_on_pve9(kind, &format!("{line}\n\n[{section}]\n{line}\n")).obstacles;
+        assert_eq!(
+            (
+                obstacles.len(),
+                obstacles.concat().contains("has snapshots")
+            ),
+            (usize::from(is_refused), is_refused),
+            "{line} in {section}: {obstacles:?}"
         );
     }
 }

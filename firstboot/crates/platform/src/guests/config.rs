@@ -141,6 +141,8 @@ pub struct GuestConfig {
     pub volumes: Vec<Volume>,
     /// The volumes that the snapshots name.
     pub snapshot_volumes: Vec<Volume>,
+    /// Otherwise `snapshot_volumes` are only those of pending changes.
+    pub has_snapshots: bool,
     pub disk_sharing: DiskSharing,
     /// The paths of the attached disks that are image files on a storage, or a container's
     /// directory.
@@ -241,7 +243,7 @@ impl GuestConfig {
                 .filter(|volume| volume.role == VolumeRole::Disk)
         };
         let devices = numbered_settings(&[
-            "hostpci", "hostusb", "usb", "serial", "parallel", "virtiofs", "dev",
+            "hostpci", "hostusb", "usb", "serial", "parallel", "virtiofs", "dev", "ivshmem",
         ]);
         let is_device_of_node = |disk: &Volume| {
             // A container's volume without a storage is a bind mount.
@@ -265,6 +267,7 @@ impl GuestConfig {
                 .filter_map(parse_setting_line)
                 .filter_map(to_volume)
                 .collect(),
+            has_snapshots: text.lines().any(is_snapshot_header),
             disk_sharing: DiskSharing::of(&volumes),
             disk_paths: disks()
                 .filter(|disk| disk.storage.is_some())
@@ -322,6 +325,11 @@ impl GuestConfig {
             ..Self::default()
         }
     }
+}
+
+/// The other sections are `[PENDING]`, and those with a colon in their name.
+fn is_snapshot_header(line: &str) -> bool {
+    line.starts_with('[') && !line.contains(':') && !line.starts_with("[PENDING]")
 }
 
 fn mac_addresses(options: &str) -> impl Iterator<Item = String> {

@@ -5,6 +5,7 @@ use cias_host::system::Sysroot;
 use super::GuestKind;
 use super::settings::GuestSettings;
 use crate::Platform;
+use crate::storage::Storage;
 
 /// A platform as a host of guests.
 pub trait GuestHost: Sync {
@@ -16,6 +17,13 @@ pub trait GuestHost: Sync {
 
     /// Whether an offline migration copies volumes on a local storage of this type.
     fn copies_storage_type(&self, storage_type: &str) -> bool;
+
+    /// Whether a migration copies every local image with the guest's id, which it then cannot do
+    /// live. Otherwise it copies only what the configuration names, and unused disks also live.
+    fn migrates_by_listing_storages(&self) -> bool;
+
+    /// Whether a migration can copy this volume on a local `storage` if it has snapshots.
+    fn migrates_snapshots_of(&self, volume: &str, storage: &Storage) -> bool;
 
     /// Whether a VM with a serial port on a socket can migrate.
     fn migrates_serial_sockets(&self) -> bool;
@@ -42,6 +50,14 @@ impl GuestHost for Pve3Guests {
         storage_type == "dir"
     }
 
+    fn migrates_by_listing_storages(&self) -> bool {
+        true
+    }
+
+    fn migrates_snapshots_of(&self, _volume: &str, _storage: &Storage) -> bool {
+        true
+    }
+
     fn migrates_serial_sockets(&self) -> bool {
         false
     }
@@ -63,7 +79,7 @@ const PVE9_KEYS: &str = "acpi affinity agent allow-ksm amd-sev arch args audio a
     description dev efidisk entrypoint env features freeze hookscript hostname hostpci hotplug hugepages ide \
     intel-tdx ipconfig ivshmem keephugepages keyboard kvm localtime lock machine memory meta migrate_downtime \
     migrate_speed mp name nameserver net numa onboot ostype parallel parent protection reboot rng rootfs \
-    runningcpu runningmachine sata scsi scsihw searchdomain serial shares smbios smp snaptime sockets \
+    running-nets-host-mtu runningcpu runningmachine sata scsi scsihw searchdomain serial shares smbios smp snaptime sockets \
     spice_enhancements sshkeys startdate startup swap tablet tags tdf template timezone tpmstate tty \
     unprivileged unused usb vcpus vga virtio virtiofs vmgenid vmstate vmstatestorage watchdog";
 
@@ -80,6 +96,16 @@ impl GuestHost for Pve9Guests {
 
     fn copies_storage_type(&self, storage_type: &str) -> bool {
         ["dir", "btrfs", "lvm", "lvmthin", "zfspool"].contains(&storage_type)
+    }
+
+    fn migrates_by_listing_storages(&self) -> bool {
+        false
+    }
+
+    fn migrates_snapshots_of(&self, volume: &str, storage: &Storage) -> bool {
+        let has_them_inside = volume.rsplit('.').next() == Some("qcow2")
+            && !storage.has_flag("snapshot-as-volume-chain");
+        has_them_inside || ["btrfs", "zfspool"].contains(&storage.kind.as_str())
     }
 
     fn migrates_serial_sockets(&self) -> bool {

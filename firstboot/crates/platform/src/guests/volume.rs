@@ -35,6 +35,8 @@ pub enum VolumeRole {
     Disk,
     /// The medium in a CD drive.
     Cd,
+    /// The image that Proxmox VE generates for cloud-init at each start. It has no data to lose.
+    CloudInit,
     /// A detached disk.
     Unused,
 }
@@ -92,7 +94,7 @@ impl Volume {
     /// The volume in a line of a VM's or an LXC container's configuration.
     /// Other settings and empty drives have none.
     pub(crate) fn from_setting(key: &str, value: &str, storages: &Storages) -> Option<Self> {
-        let role = match key.trim_end_matches(char::is_numeric) {
+        let mut role = match key.trim_end_matches(char::is_numeric) {
             "ide" | "sata" | "scsi" | "virtio" if value.contains("media=cdrom") => VolumeRole::Cd,
             "ide" | "sata" | "scsi" | "virtio" | "vmstate" | "efidisk" | "tpmstate" | "rootfs"
             | "mp" => VolumeRole::Disk,
@@ -110,6 +112,9 @@ impl Volume {
             }
         }
         let name = name.filter(|name| *name != "none")?;
+        if role == VolumeRole::Cd && is_cloud_init_image(name) {
+            role = VolumeRole::CloudInit;
+        }
 
         let mut volume = Self {
             options,
@@ -188,6 +193,13 @@ impl Volume {
     pub fn is_local(&self) -> bool {
         self.location == VolumeLocation::Local
     }
+}
+
+/// Whether a volume is called `vm-ID-cloudinit`, with or without the extension of a format.
+fn is_cloud_init_image(volume: &str) -> bool {
+    let file = volume.rsplit([':', '/']).next().unwrap_or(volume);
+    let stem = file.split('.').next().unwrap_or(file);
+    stem.starts_with("vm-") && stem.ends_with("-cloudinit") && !volume.contains(":iso/")
 }
 
 /// The innermost storage whose directory holds `path`.
