@@ -229,8 +229,10 @@ mod tests {
 
     #[test]
     fn running_containers_come_from_pct_and_the_kernel_and_openvz_is_not_asked() {
-        let tree =
-            Tree::from_text("/etc/pve/local -> nodes/a\n/sys/fs/cgroup/lxc/112/cgroup.procs = 7\n");
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/a\n/sys/fs/cgroup/lxc/112/cgroup.procs = 7\n\
+             /sys/fs/cgroup/lxc/113/cgroup.events = populated 0\n",
+        );
         mark_as_pve9(&tree.root());
         let fake = Pve9Fake::default().prints(
             "pct list",

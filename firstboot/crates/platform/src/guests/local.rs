@@ -184,8 +184,15 @@ pub fn guests_with_processes(root: &Sysroot, kind: GuestKind) -> BTreeSet<u32> {
             ids.filter(|id| *id != 0).collect()
         }
         GuestKind::Lxc => {
+            // A container that has crashed or failed to start may leave its group behind.
+            let is_empty = |id: &u32| {
+                root.read_trimmed(&format!("{LXC_CONTROL_GROUPS}/{id}/cgroup.events"))
+                    .is_some_and(|events| events.contains("populated 0"))
+            };
+
             let groups = root.list_dir(LXC_CONTROL_GROUPS);
-            groups.iter().filter_map(|id| id.parse().ok()).collect()
+            let ids = groups.iter().filter_map(|id| id.parse().ok());
+            ids.filter(|id| !is_empty(id)).collect()
         }
     }
 }

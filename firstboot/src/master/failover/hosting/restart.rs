@@ -13,8 +13,9 @@ use cias_host::runner::{Command, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{clock, files};
+use cias_platform::fencing;
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::{GuestKind, commands, config, local};
+use cias_platform::guests::{GuestKind, commands, config, ha, host, local};
 use serde::{Deserialize, Serialize};
 
 use crate::master::elector::view::ElectorView;
@@ -126,7 +127,14 @@ pub(super) fn reset_node(
         log::warn!("the other guests will not be started again: {error:#}");
     }
 
-    let containers = local::guests_with_processes(root, GuestKind::OpenVz);
+    let container_kind = host::of(root).container_kind();
+    let containers = local::containers_with_processes(root);
+    // A shutdown would tell ha-manager to keep its guest stopped after the boot.
+    let ha_guests = if fencing::of(root).fences_guests() {
+        BTreeSet::new()
+    } else {
+        ha::ha_manager_guests(root)
+    };
     let old_copies = thaw_old_copies(manager, system, ownership);
     std::thread::scope(|scope| {
         for id in old_copies {
@@ -137,11 +145,11 @@ pub(super) fn reset_node(
         }
 
         for &id in guests.difference(taken) {
-            if view.fencing.frozen.contains(&id) {
+            if view.fencing.frozen.contains(&id) || ha_guests.contains(&id) {
                 continue;
             }
             if containers.contains(&id) {
-                scope.spawn(move || shut_down(GuestKind::OpenVz, id));
+                scope.spawn(move || shut_down(container_kind, id));
             } else if ownership.owned.contains(&id) {
                 scope.spawn(move || shut_down(GuestKind::Vm, id));
             }
