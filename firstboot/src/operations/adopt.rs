@@ -99,10 +99,16 @@ fn restore_config_if_unowned(
 ) -> Result<()> {
     let root = local_node.root;
     let aside = config::set_aside_file(kind, from, id);
+    let marker = moves::adoption_marker(kind, from, id);
+    if root.exists(&marker)
+        && let Some(placeholder) = config::restore_placeholder(root, id)
+    {
+        files::remove(&root.path(&placeholder))?;
+    }
     if root.exists(&aside) && config::find_guest(root, id).is_none() {
         files::rename(&root.path(&aside), &root.path(&kind.config_file(from, id)))?;
     }
-    files::remove(&root.path(&moves::adoption_marker(kind, from, id)))
+    files::remove(&root.path(&marker))
 }
 
 /// Chooses a node for one guest, has that node adopt it, and returns a line for the report.

@@ -189,6 +189,11 @@ pub fn set(id: &str, properties: &[(&str, String)]) -> Command {
         .args(as_options(properties))
 }
 
+/// The command that deletes a volume.
+pub fn free_volume(volume: &str) -> Command {
+    Command::new("pvesm").args(["free", volume])
+}
+
 /// The command that mounts every NAS, as a side effect of reporting on it.
 pub fn mount_all() -> Command {
     Command::new("pvesm").arg("status")

@@ -31,7 +31,7 @@ use crate::master::guests::moves::{self, GuestMove, MoveMethod};
 use crate::master::guests::opt_out::OptedOutNodes;
 use crate::master::guests::placement::ClusterCapacity;
 use crate::master::guests::takeover::{self, ReasonToLeave, TakeoverCandidate, TakeoverDecision};
-use crate::master::guests::{absence, archive, placement, site_maintenance, taken_from};
+use crate::master::guests::{absence, archive, placement, restore, site_maintenance, taken_from};
 use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
 use crate::services::moosefs::history::FIRST_TERM;
 
@@ -270,10 +270,19 @@ fn stranded_guests(
     open_moves: &[GuestMove],
 ) -> Result<Vec<StrandedGuest>> {
     let managed_by_ha = ha::managed_guests(root);
+    let is_being_restored = |id: u32| {
+        let is_restore_here = |open: &GuestMove| {
+            open.id == id && open.to == name && matches!(open.method, MoveMethod::Restore(_))
+        };
+        open_moves.iter().any(is_restore_here) && config::restore_placeholder(root, id).is_some()
+    };
     let mut guests = Vec::new();
 
     for kind in GuestKind::ALL {
         for id in config::guests_of_node(root, name, kind)?.difference(&managed_by_ha) {
+            if is_being_restored(*id) {
+                continue;
+            }
             let config = GuestConfig::read(root, &kind.config_file(name, *id))?;
             let open_move = open_moves
                 .iter()
@@ -289,7 +298,9 @@ fn stranded_guests(
     }
 
     for guest_move in open_moves {
-        if guest_move.to != name || config::find_guest(root, guest_move.id).is_some() {
+        let has_arrived =
+            config::find_guest(root, guest_move.id).is_some() && !is_being_restored(guest_move.id);
+        if guest_move.to != name || has_arrived {
             continue;
         }
 
@@ -319,6 +330,9 @@ fn take_guest(
     let ownership_lock = lock(&manager.ownership_lock);
     let members = manager.proven_members()?;
     ensure_still_lost_and_record(manager, &members, name, lost)?;
+    if guest.from != name {
+        restore::remove_placeholder(root, guest.config.kind, name, guest.id)?;
+    }
 
     let is_requested = lost.declared_dead_at.is_some()
         || guest

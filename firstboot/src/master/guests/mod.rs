@@ -27,6 +27,8 @@ pub mod processes;
 mod reattach;
 pub(crate) mod restore;
 #[cfg(test)]
+mod restore_pve9_tests;
+#[cfg(test)]
 mod restore_tests;
 pub(crate) mod returned;
 pub(crate) mod set_aside;

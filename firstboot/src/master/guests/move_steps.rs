@@ -37,7 +37,11 @@ pub(crate) fn next_step<'m>(
     own_name: &str,
     guest_move: &'m GuestMove,
 ) -> Option<MoveStep<'m>> {
-    match (config::find_guest(root, guest_move.id), &guest_move.method) {
+    let is_unfinished = matches!(guest_move.method, MoveMethod::Restore(_))
+        && config::restore_placeholder(root, guest_move.id).is_some();
+    let owner = config::find_guest(root, guest_move.id).filter(|_| !is_unfinished);
+
+    match (owner, &guest_move.method) {
         (Some((owner, _)), _) if owner == own_name && guest_move.to == own_name => {
             Some(MoveStep::Start)
         }

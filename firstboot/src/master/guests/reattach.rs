@@ -203,6 +203,29 @@ pub(crate) fn merge_lxc(current: &str, restored: &str) -> String {
     lines.join("\n") + "\n"
 }
 
+/// A note for each mount point of an LXC container whose files are not in the `restored` one.
+pub(crate) fn mount_points_without_data(
+    current: &GuestConfig,
+    restored: &GuestConfig,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    for Volume { key, name, .. } in &current.volumes {
+        if !key.starts_with("mp") {
+            continue;
+        }
+        let outcome = match disk_at(restored, key) {
+            None => "is detached",
+            // Unlike a VM's disk, a mount point is backed up only on request.
+            Some(copy) if !copy.options.iter().any(|option| option == "backup=1") => "is empty",
+            Some(_) => continue,
+        };
+        notes.push(format!(
+            "{key} ({name}) is NOT IN THE ARCHIVE, and {outcome}"
+        ));
+    }
+    notes
+}
+
 /// The `text` of a VM's configuration with these CD drives empty. Its snapshots are unchanged.
 pub(crate) fn eject(text: &str, drives: &[&Volume]) -> String {
     let current_count = current_lines(text).count();

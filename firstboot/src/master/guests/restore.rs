@@ -7,12 +7,13 @@ use anyhow::{Result, bail};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Output;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
 use cias_platform::guests::{GuestKind, archive_link, config};
 use cias_platform::pmxcfs::write_shared;
+use cias_platform::storage;
 
 use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries};
 use super::reattach;
@@ -43,6 +44,8 @@ impl GuestRestore<'_> {
         let text = root.read_text(self.previous_config)?;
         let guest = GuestConfig::read(root, self.previous_config)?;
 
+        self.remove_own_placeholder(&guest)?;
+
         let chooser = ArchiveChooser {
             system: self.system,
             guest: &guest,
@@ -50,7 +53,15 @@ impl GuestRestore<'_> {
             trigger: self.trigger,
         };
         let mut archive = chooser.newest_verified(planned)?;
-        with_retries(self.system, || self.unpack(&guest, &archive.path))?;
+        let firewall = root.path(&config::firewall_file(guest.id));
+        let rules = files::read_editable(&firewall)?;
+        let unpacked = with_retries(self.system, || self.unpack(&guest, &archive.path));
+        // Even a restore that fails replaces or deletes the guest's firewall rules.
+        match rules {
+            Some(rules) => write_shared(&firewall, files::encode_lossless(&rules))?,
+            None => files::remove(&firewall)?,
+        }
+        unpacked?;
 
         let notes = self.apply_settings(&text, &guest, Some(&archive.guest))?;
         archive.notes.extend(notes);
@@ -74,13 +85,30 @@ impl GuestRestore<'_> {
             return Err(ErrorClass::Refused.error(format!("a node has guest {} again", guest.id)));
         }
 
-        match guest.kind {
+        // qmrestore creates this image under its old name, and fails if that exists. It usually
+        // does not, so the exit code does not count.
+        for image in guest.volumes_with_role(VolumeRole::CloudInit) {
+            self.system
+                .runner
+                .output(&storage::free_volume(&image.name))?;
+        }
+
+        let unpacked = match guest.kind {
             GuestKind::Vm => archive_link::with_accepted_name(root, archive, guest.id, |path| {
                 self.unpack_vm(guest.id, path)
             }),
             GuestKind::OpenVz => self.unpack_container(guest, archive),
             GuestKind::Lxc => self.unpack_lxc(guest, archive),
+        };
+        if unpacked.is_err() {
+            self.remove_own_placeholder(guest)?;
         }
+        unpacked
+    }
+
+    /// Frees the guest's id after a restore on this node has failed or was interrupted.
+    fn remove_own_placeholder(&self, guest: &GuestConfig) -> Result<()> {
+        remove_placeholder(&self.system.root, guest.kind, self.node_name, guest.id)
     }
 
     fn unpack_vm(&self, id: u32, archive: &str) -> Result<()> {
@@ -196,7 +224,8 @@ impl GuestRestore<'_> {
                 reattach::merge_container(text, &restored)
             };
             write_shared(&root.path(&file), files::encode_lossless(&merged))?;
-            return Ok(Vec::new());
+            let restored = GuestConfig::read(root, &file)?;
+            return Ok(reattach::mount_points_without_data(guest, &restored));
         }
 
         let merged = reattach::merge_vm(
@@ -212,6 +241,20 @@ impl GuestRestore<'_> {
         }
         Ok(merged.notes)
     }
+}
+
+/// Removes the [placeholder](config::restore_placeholder) of guest `id`, if `node` has one.
+pub(crate) fn remove_placeholder(
+    root: &Sysroot,
+    kind: GuestKind,
+    node: &str,
+    id: u32,
+) -> Result<()> {
+    let file = kind.config_file(node, id);
+    if config::restore_placeholder(root, id).as_ref() == Some(&file) {
+        files::remove(&root.path(&file))?;
+    }
+    Ok(())
 }
 
 /// The files that qmrestore has created, from its lines

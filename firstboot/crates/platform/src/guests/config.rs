@@ -48,6 +48,24 @@ pub fn find_guest(root: &Sysroot, id: u32) -> Option<(String, GuestKind)> {
     })
 }
 
+/// The configuration of guest `id` if that is only a placeholder. Proxmox VE 9 reserves the id with
+/// one when a restore begins, and leaves it behind if the restore is interrupted or `qmrestore`
+/// fails.
+pub fn restore_placeholder(root: &Sysroot, id: u32) -> Option<String> {
+    let (node, kind) = find_guest(root, id)?;
+    let file = kind.config_file(&node, id);
+    let settings = GuestSettings::read(root, kind, &file).ok()?;
+    let is_placeholder = settings
+        .entries()
+        .all(|entry| matches!(entry, ("lock", "create") | ("memory", "128")));
+    is_placeholder.then_some(file)
+}
+
+/// A guest's firewall rules, which a restore replaces by those of the archive.
+pub fn firewall_file(id: u32) -> String {
+    format!("/etc/pve/firewall/{id}.fw")
+}
+
 /// The VMs that belong to `node`; see [`guests_of_node`].
 pub fn vms_of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
     guests_of_node(root, node, GuestKind::Vm)

@@ -32,6 +32,7 @@ pub(super) const ROWS: &[ProgramSpec] = &[
         version: "9.1",
         options: &[
             "add",
+            "free",
             "set",
             "status",
             "-content",
@@ -44,6 +45,6 @@ pub(super) const ROWS: &[ProgramSpec] = &[
             "-shared",
         ],
         values: &[("-prune-backups", &["keep-last"])],
-        source: "run (facts-pve-9.md 6.4)",
+        source: "run (facts-pve-9.md 6.4); `free` was read",
     },
 ];

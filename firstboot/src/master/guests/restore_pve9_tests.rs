@@ -1,0 +1,163 @@
+//! Restores on Proxmox VE 9, with fake programs that behave as their sources say.
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::runner::Output;
+use cias_host::system::Sysroot;
+use cias_host::testing::{Tree, assert_fails};
+use cias_platform::guests::volume::Volume;
+use cias_platform::guests::{GuestKind, config};
+use cias_platform::programs::Pve9Fake;
+use cias_platform::testing::mark_as_pve9;
+
+use super::archive::{BackupArchive, RestoreTrigger};
+use super::move_steps::{self, MoveStep};
+use super::moves::{GuestMove, MoveMethod};
+use super::restore::GuestRestore;
+use super::restore_tests::{cluster, put};
+
+const VM_ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2026_01_08-02_00_01.vma";
+const LXC_ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-lxc-101-2026_01_08-02_00_01.tar.zst";
+
+const VM: &str = "name: web\nscsi0: local-lvm:vm-101-disk-0\n";
+const CONTAINER: &str = "hostname: web\nrootfs: local-lvm:vm-101-disk-0\n";
+
+/// A cluster in which the guest 101 has been taken from the node a, for a restore on b.
+fn cluster_with_taken_guest(kind: GuestKind, text: &str) -> Tree {
+    let tree = cluster();
+    let root = tree.root();
+    mark_as_pve9(&root);
+    put(&root, &config::set_aside_file(kind, "a", 101), text);
+    put(&root, VM_ARCHIVE, "");
+    put(&root, LXC_ARCHIVE, "");
+    tree
+}
+
+fn restore(
+    root: &Sysroot,
+    fake: &Pve9Fake,
+    kind: GuestKind,
+    is_lost: &dyn Fn(&Volume) -> bool,
+) -> Result<BackupArchive> {
+    let restore = GuestRestore {
+        system: &fake.on(root.clone()),
+        node_name: "b",
+        previous_config: &config::set_aside_file(kind, "a", 101),
+        is_lost,
+        gateway: None,
+        trigger: RestoreTrigger::Requested,
+    };
+    restore.run(if kind == GuestKind::Vm {
+        VM_ARCHIVE
+    } else {
+        LXC_ARCHIVE
+    })
+}
+
+fn count_calls(fake: &Pve9Fake, start: &str) -> usize {
+    let lines = fake.lines();
+    lines.iter().filter(|line| line.starts_with(start)).count()
+}
+
+#[test]
+fn a_container_is_not_restored_if_that_would_replace_a_volume_that_still_exists() {
+    let has_lost_its_root = |volume: &Volume| volume.key == "rootfs";
+    for (volume, refusal) in [
+        ("a_mfs:101/data.raw", "both local and shared volumes"),
+        (
+            "local-lvm:vm-101-disk-1",
+            "only some of its volumes are lost",
+        ),
+    ] {
+        let text = format!("{CONTAINER}mp0: {volume},mp=/srv\n");
+        let tree = cluster_with_taken_guest(GuestKind::Lxc, &text);
+        let fake = Pve9Fake::default().prints("tar", &text);
+
+        let restored = restore(&tree.root(), &fake, GuestKind::Lxc, &has_lost_its_root);
+
+        assert_fails(restored, ErrorClass::Refused, refusal);
+        assert_eq!(count_calls(&fake, "pct"), 0);
+    }
+}
+
+#[test]
+fn mount_points_that_the_archive_lacks_are_named() {
+    let archived = format!(
+        "{CONTAINER}mp0: local-lvm:vm-101-disk-1,mp=/a,backup=1\nmp1: local-lvm:vm-101-disk-2,mp=/b\n"
+    );
+    let current = format!("{archived}mp2: local-lvm:vm-101-disk-3,mp=/c,backup=1\n");
+    let tree = cluster_with_taken_guest(GuestKind::Lxc, &current);
+    let root = tree.root();
+    let fake = Pve9Fake::default()
+        .prints("tar", &archived)
+        .does("pct restore", move || {
+            put(&root, &GuestKind::Lxc.config_file("b", 101), &archived);
+        });
+
+    let archive = restore(&tree.root(), &fake, GuestKind::Lxc, &Volume::is_local).unwrap();
+
+    assert_eq!(
+        archive.notes,
+        [
+            "mp1 (local-lvm:vm-101-disk-2) is NOT IN THE ARCHIVE, and is empty",
+            "mp2 (local-lvm:vm-101-disk-3) is NOT IN THE ARCHIVE, and is detached"
+        ]
+    );
+}
+
+#[test]
+fn a_restore_that_fails_is_repeated_frees_the_id_and_keeps_the_firewall_rules() {
+    let tree = cluster_with_taken_guest(GuestKind::Vm, VM);
+    let root = tree.root();
+    let firewall = config::firewall_file(101);
+    put(&root, &firewall, "current rules");
+    let written = root.clone();
+    let fake = Pve9Fake::default()
+        .prints("vma config", VM)
+        .answers("qmrestore", move |_| {
+            put(&written, &config::firewall_file(101), "archived rules");
+            put(&written, &config::vm_config_file("b", 101), "memory: 128\n");
+            Output {
+                code: 255,
+                stderr: "no space left".to_owned(),
+                ..Output::default()
+            }
+        });
+
+    let restored = restore(&root, &fake, GuestKind::Vm, &Volume::is_local);
+
+    assert_fails(restored, ErrorClass::Failed, "no space left");
+    assert_eq!(count_calls(&fake, "qmrestore"), 3);
+    assert_eq!(config::find_guest(&root, 101), None);
+    assert_eq!(root.read_text(&firewall).unwrap(), "current rules");
+}
+
+#[test]
+fn a_restore_that_was_interrupted_begins_again_and_makes_way_for_the_cloud_init_image() {
+    let text = format!("{VM}ide2: a_mfs:101/vm-101-cloudinit.qcow2,media=cdrom\n");
+    for placeholder in ["lock: create\n", "memory: 128\n"] {
+        let tree = cluster_with_taken_guest(GuestKind::Vm, &text);
+        let root = tree.root();
+        let file = config::vm_config_file("b", 101);
+        put(&root, &file, placeholder);
+        let guest_move = GuestMove::new(101, "a", "b", MoveMethod::Restore(VM_ARCHIVE.to_owned()));
+        assert_eq!(
+            move_steps::next_step(&root, "b", &guest_move),
+            Some(MoveStep::Restore(VM_ARCHIVE))
+        );
+
+        let written = root.clone();
+        let fake = Pve9Fake::default()
+            .prints("vma config", VM)
+            .does("qmrestore", move || {
+                put(&written, &config::vm_config_file("b", 101), VM);
+            });
+        restore(&root, &fake, GuestKind::Vm, &Volume::is_local).unwrap();
+
+        assert_eq!(root.read_text(&file).unwrap(), text);
+        assert_eq!(
+            count_calls(&fake, "pvesm free a_mfs:101/vm-101-cloudinit.qcow2"),
+            1
+        );
+    }
+}
