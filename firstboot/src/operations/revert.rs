@@ -136,7 +136,7 @@ pub(super) fn execute_step(local_node: &LocalNode, step: &RevertStep) -> Result<
 }
 
 fn plan_revert(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationReport> {
-    copy.ensure_usable(local_node.root).map_err(refused)?;
+    copy.ensure_usable(local_node.system).map_err(refused)?;
     let renames = copy
         .files
         .iter()
@@ -177,7 +177,7 @@ fn set_present_copy_aside(local_node: &LocalNode, id: u32) -> Result<OperationRe
     let _lock = set_aside::lock(root)?;
     files::rename(&root.path(&file), &root.path(&aside))?;
     let copy = set_aside::set_guest_aside(
-        root,
+        local_node.system,
         me,
         &GuestConfig::read(root, &aside)?,
         &aside,
@@ -191,7 +191,7 @@ fn reinstate(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationRep
     let me = &local_node.identity.name;
     let id = copy.id;
     let lock = set_aside::lock(root)?;
-    copy.reinstate(root)?;
+    copy.reinstate(local_node.system)?;
     drop(lock);
 
     let mut done = OperationReport::from_steps(move_steps::eject_missing_media(

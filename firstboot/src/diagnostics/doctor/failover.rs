@@ -30,9 +30,8 @@ pub(crate) fn members_without_vote(root: &Sysroot) -> Vec<Finding> {
 }
 
 /// The disks that this node keeps of guests that were restored elsewhere.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 pub(crate) fn check_set_aside_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
-    let copies = set_aside::on_node(&system.root, &node.identity.name);
+    let copies = set_aside::on_node(system, &node.identity.name)?;
     Ok(copies
         .iter()
         .map(|copy| node.finding(FindingKind::SetAside, copy.describe(&system.root)))

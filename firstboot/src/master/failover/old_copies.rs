@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use anyhow::Result;
 use cias_host::system::System;
 use cias_platform::guests::config;
+use cias_platform::programs::quiet_runner;
 
 use super::FailoverManager;
 use crate::master::elector::view::ElectorView;
@@ -48,7 +49,7 @@ impl OldCopyWorkers {
             }
             self.former_names = Some(names);
         }
-        set_aside::forget_deleted(root, own_name)?;
+        set_aside::forget_deleted(&System::new(root.clone(), &quiet_runner()), own_name)?;
 
         let finished: Vec<_> = self
             .workers
@@ -100,7 +101,7 @@ fn notify_of_copy(manager: &FailoverManager, system: &System, own_name: &str, co
     let remedy = format!(
         "these disks may have data that the guest lacks since its restore. To go back to them, run \
          `{}` on any node; it keeps the guest's present disks in the same way. If you need nothing \
-         from them, delete the files",
+         from them, delete them",
         copy.revert_command()
     );
     let event = Event::report(

@@ -17,6 +17,7 @@ pub(crate) mod absence;
 pub(crate) mod acpi;
 pub mod archive;
 pub(crate) mod ha_resources;
+mod local_disk;
 pub(crate) mod migration_target;
 pub(crate) mod move_steps;
 pub(crate) mod moves;

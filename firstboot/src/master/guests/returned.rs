@@ -148,5 +148,5 @@ pub(crate) fn retire_old_copy(
         return Ok(None);
     }
 
-    set_aside::set_guest_aside(root, own_name, &guest, file, moved).map(Some)
+    set_aside::set_guest_aside(system, own_name, &guest, file, moved).map(Some)
 }

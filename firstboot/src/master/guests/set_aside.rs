@@ -1,19 +1,17 @@
 //! Copies of guests that are kept but not in use: the local disks of a guest that was restored
 //! elsewhere, or that `cias revert` has replaced. Only the administrator deletes them.
 //!
-//! Each disk is renamed within its directory, to a name without an image's extension. Proxmox VE
-//! does not list such a file, so it neither migrates over it nor destroys it with the guest. A
-//! record in `/etc/pve` keeps the configuration.
+//! Each disk gets a name under which Proxmox VE does not list it, so that it neither migrates over
+//! it nor destroys it with the guest. A record in `/etc/pve` keeps the configuration.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail, ensure};
 use cias_host::files;
-use cias_host::system::Sysroot;
+use cias_host::system::{Sysroot, System};
 use cias_machine::facts::disks::format_gigabytes;
 use cias_platform::cluster::durability;
 use cias_platform::guests::config::GuestConfig;
@@ -23,7 +21,9 @@ use cias_platform::pmxcfs::cias::SET_ASIDE_DIR;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
-/// A disk or a container's directory that was renamed.
+use super::local_disk;
+
+/// A disk or a container's directory that was renamed, as [`local_disk`] calls it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RenamedFile {
     /// The path in the guest's configuration.
@@ -43,7 +43,7 @@ pub(crate) struct SetAsideCopy {
     pub(crate) node: String,
     /// The text of the guest's configuration, with its snapshots.
     pub(crate) config: String,
-    /// Disks on shared storage and volumes that are not files keep their names, and are not listed
+    /// Disks on shared storage, and those on ZFS for example, keep their names, and are not listed
     /// here.
     pub(crate) files: Vec<RenamedFile>,
     /// Whether all `files` have been renamed.
@@ -67,37 +67,22 @@ pub(crate) fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
     copies
 }
 
-/// The copies of which this node still has files.
-pub(crate) fn on_node(root: &Sysroot, own_name: &str) -> Vec<SetAsideCopy> {
-    let mut copies = all(root);
-    copies.retain(|copy| {
-        copy.node == own_name && copy.files.iter().any(|file| root.exists(&file.kept))
-    });
-    copies
+/// The copies of which this node still has disks.
+pub(crate) fn on_node(system: &System, own_name: &str) -> Result<Vec<SetAsideCopy>> {
+    let mut copies = Vec::new();
+    for copy in all(&system.root) {
+        if copy.node == own_name && copy.has_any_disk(system, |file| &file.kept)? {
+            copies.push(copy);
+        }
+    }
+    Ok(copies)
 }
 
-/// Removes the record of each copy on this node whose files the administrator has deleted.
-pub(crate) fn forget_deleted(root: &Sysroot, own_name: &str) -> Result<()> {
-    // A file on a storage that is not mounted does not count as deleted.
-    let is_deleted = |file: &RenamedFile| {
-        let storage_is_there = root
-            .path(&file.original)
-            .ancestors()
-            .nth(2)
-            .is_some_and(Path::exists);
-        storage_is_there && !root.exists(&file.kept)
-    };
-
+/// Removes the record of each copy on this node whose disks the administrator has deleted.
+pub(crate) fn forget_deleted(system: &System, own_name: &str) -> Result<()> {
+    let root = &system.root;
     for copy in all(root) {
-        if copy.node != own_name || !copy.is_complete || copy.files.is_empty() {
-            continue;
-        }
-
-        // An interrupted revert has given the files their old names back, and still needs the
-        // configuration.
-        let may_be_reverting = config::find_guest(root, copy.id).is_none()
-            && copy.files.iter().any(|file| root.exists(&file.original));
-        if copy.files.iter().all(is_deleted) && !may_be_reverting {
+        if copy.node == own_name && copy.is_complete && copy.is_deleted(system)? {
             files::remove(&root.path(&record_file(&copy.name)))?;
         }
     }
@@ -190,23 +175,24 @@ pub(crate) fn abandoned_volumes(
 /// can safely be repeated after a crash. `moved` are the files that already have new names. The
 /// caller holds the [`lock`].
 pub(crate) fn set_guest_aside(
-    root: &Sysroot,
+    system: &System,
     own_name: &str,
     guest: &GuestConfig,
     file: &str,
     moved: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
+    let root = &system.root;
     let mut copy = match unfinished_copy(root, own_name, guest.id) {
         Some(copy) => copy,
-        None => plan_copy(root, own_name, guest, root.read_text(file)?, moved)?,
+        None => plan_copy(system, own_name, guest, root.read_text(file)?, moved)?,
     };
     // The record is written first, so that a crash cannot leave renamed files that nothing
     // describes.
     copy.write(root)?;
 
     for RenamedFile { original, kept } in &copy.files {
-        if !root.exists(kept) && root.exists(original) {
-            files::rename(&root.path(original), &root.path(kept))?;
+        if !local_disk::exists(system, kept)? && local_disk::exists(system, original)? {
+            local_disk::rename(system, original, kept)?;
         }
     }
 
@@ -225,12 +211,13 @@ pub(crate) fn unfinished_copy(root: &Sysroot, own_name: &str, id: u32) -> Option
 
 /// Chooses the copy's name, and the new name of each file. Changes nothing.
 fn plan_copy(
-    root: &Sysroot,
+    system: &System,
     own_name: &str,
     guest: &GuestConfig,
     config: String,
     mut files: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
+    let root = &system.root;
     let name_at = |time| format!("{}-{}-{own_name}", guest.id, compact_timestamp(time));
     let mut time = SystemTime::now();
     while root.exists(&record_file(&name_at(time))) {
@@ -245,16 +232,13 @@ fn plan_copy(
         let is_moved = files
             .iter()
             .any(|file| volume.path.as_ref() == Some(&file.original));
-        if may_be_renamed
-            && !is_moved
-            && let Some(original) = volume.path
-        {
-            let kept = format!(
-                "{}.set-aside-{}",
-                original.trim_end_matches('/'),
-                compact_timestamp(time)
-            );
-            ensure!(!root.exists(&kept), "{kept} exists already");
+        if !may_be_renamed || is_moved {
+            continue;
+        }
+
+        for original in local_disk::parts_of(system, &volume)? {
+            let kept = local_disk::set_aside_name(&original, &compact_timestamp(time));
+            ensure!(!local_disk::exists(system, &kept)?, "{kept} exists already");
             files.push(RenamedFile { original, kept });
         }
     }
@@ -287,6 +271,34 @@ impl SetAsideCopy {
         durability::sync_pmxcfs(root)
     }
 
+    /// Whether any of the disks exists under the name that `name_of` picks.
+    fn has_any_disk(&self, system: &System, name_of: fn(&RenamedFile) -> &String) -> Result<bool> {
+        for file in &self.files {
+            if local_disk::exists(system, name_of(file))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the administrator has deleted all disks that were renamed.
+    fn is_deleted(&self, system: &System) -> Result<bool> {
+        if self.files.is_empty() || self.has_any_disk(system, |file| &file.kept)? {
+            return Ok(false);
+        }
+        for file in &self.files {
+            if !local_disk::is_storage_present(system, &file.original)? {
+                return Ok(false);
+            }
+        }
+
+        // An interrupted revert has given the disks their old names back, and still needs the
+        // configuration.
+        let may_be_reverting = config::find_guest(&system.root, self.id).is_none()
+            && self.has_any_disk(system, |file| &file.original)?;
+        Ok(!may_be_reverting)
+    }
+
     /// The guest as it was.
     pub(crate) fn guest(&self, root: &Sysroot) -> Result<GuestConfig> {
         Ok(GuestConfig::parse(
@@ -314,12 +326,19 @@ impl SetAsideCopy {
             }
             _ => file.kept.clone(),
         };
-        let files: Vec<String> = self.files.iter().map(with_size).collect();
-        let kept = if files.is_empty() {
-            "its volumes".to_owned()
-        } else {
-            files.join(", ")
+        let mut disks: Vec<String> = self.files.iter().map(with_size).collect();
+
+        let is_renamed = |volume: &Volume| {
+            let name = local_disk::name_of(volume);
+            self.files.iter().any(|file| name == Some(&file.original))
         };
+        let guest = self.guest(root).unwrap_or_default();
+        for disk in guest.volumes_with_role(VolumeRole::Disk) {
+            if disk.is_local() && !is_renamed(disk) {
+                disks.push(format!("{} (not renamed)", disk.name));
+            }
+        }
+        let kept = disks.join(", ");
 
         format!(
             "{} keeps a copy of guest {} in {kept}; `{}` goes back to it",
@@ -331,27 +350,29 @@ impl SetAsideCopy {
 
     /// Fails unless this node has everything that the copy needs, and can give the files their
     /// names back once the guest's current copy has been set aside.
-    pub(crate) fn ensure_usable(&self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn ensure_usable(&self, system: &System) -> Result<()> {
+        let root = &system.root;
         let config_file = self.kind.config_file(&self.node, self.id);
         let mut paths_in_use = Vec::new();
         if root.exists(&config_file) {
             let current = GuestConfig::read(root, &config_file)?;
             let volumes = current.volumes.into_iter().chain(current.snapshot_volumes);
-            paths_in_use.extend(volumes.filter_map(|volume| volume.path));
+            paths_in_use.extend(volumes.filter_map(|volume| local_disk::name_of(&volume).cloned()));
         }
         // Only an earlier revert that was interrupted leaves the guest without a configuration.
         let was_interrupted = config::find_guest(root, self.id).is_none();
 
         for RenamedFile { original, kept } in &self.files {
-            if root.exists(kept) {
+            let has_original = local_disk::exists(system, original)?;
+            if local_disk::exists(system, kept)? {
                 // The disks of the guest's current copy are about to be set aside.
-                let is_name_free = !root.exists(original) || paths_in_use.contains(original);
+                let is_name_free = !has_original || paths_in_use.contains(original);
                 ensure!(
                     is_name_free,
                     "{original} is in the way of {kept}: rename it"
                 );
             } else {
-                let was_renamed_back = was_interrupted && root.exists(original);
+                let was_renamed_back = was_interrupted && has_original;
                 ensure!(was_renamed_back, "{kept} does not exist any more");
             }
         }
@@ -370,20 +391,17 @@ impl SetAsideCopy {
 
     /// Makes this copy the guest again. No node may have the guest's id. The caller holds the
     /// [`lock`].
-    pub(crate) fn reinstate(&self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn reinstate(&self, system: &System) -> Result<()> {
+        let root = &system.root;
         if let Some((owner, _)) = config::find_guest(root, self.id) {
             bail!("guest {} belongs to {owner}", self.id);
         }
-        self.ensure_usable(root)?;
+        self.ensure_usable(system)?;
 
-        for RenamedFile { original, kept } in
-            self.files.iter().filter(|file| root.exists(&file.kept))
-        {
-            let target = root.path(original);
-            if let Some(directory) = target.parent().filter(|directory| !directory.exists()) {
-                files::create_dir(directory, 0o755)?;
+        for RenamedFile { original, kept } in &self.files {
+            if local_disk::exists(system, kept)? {
+                local_disk::rename(system, kept, original)?;
             }
-            files::rename(&root.path(kept), &target)?;
         }
 
         cias_platform::pmxcfs::write_shared(

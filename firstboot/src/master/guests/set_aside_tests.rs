@@ -1,10 +1,14 @@
 //! A returning node's old copies, the way back to them, and migrations that would overwrite a file.
 
+use std::sync::{Arc, Mutex};
+
 use cias_host::outcome::ErrorClass;
+use cias_host::runner::Output;
 use cias_host::system::Sysroot;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, config};
-use cias_platform::programs::Fake;
+use cias_platform::programs::{Fake, Pve9Fake};
+use cias_platform::testing::mark_as_pve9;
 use cias_site::NodeIdentity;
 
 use super::moves::{self, GuestMove, MoveMethod};
@@ -85,7 +89,10 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
             .contains(&format!("`cias revert {}`", copy.name))
     );
     assert_eq!(
-        (retire_leftover(&root), set_aside::on_node(&root, "a")),
+        (
+            retire_leftover(&root),
+            set_aside::on_node(&Fake::default().on(tree.root()), "a").unwrap()
+        ),
         (None, vec![copy])
     );
 }
@@ -159,7 +166,10 @@ fn a_server_that_was_removed_and_has_joined_again_offers_the_disks_that_it_moved
     );
     put(&root, UNTOUCHED[0], "");
 
-    retire_leftover(&root).unwrap().reinstate(&root).unwrap();
+    retire_leftover(&root)
+        .unwrap()
+        .reinstate(&Fake::default().on(tree.root()))
+        .unwrap();
     assert_eq!(
         (
             root.read_text(DISK).unwrap().as_str(),
@@ -175,7 +185,11 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
     let root = tree.root();
     set_up_returning_node(&root);
     let copy = retire_leftover(&root).unwrap();
-    let refusal = || copy.reinstate(&root).unwrap_err().to_string();
+    let refusal = || {
+        copy.reinstate(&Fake::default().on(tree.root()))
+            .unwrap_err()
+            .to_string()
+    };
     assert!(refusal().contains("belongs to b"));
 
     std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
@@ -186,7 +200,7 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
     assert!(refusal().contains("virtio1, does not exist"));
 
     put(&root, UNTOUCHED[0], "");
-    copy.reinstate(&root).unwrap();
+    copy.reinstate(&Fake::default().on(tree.root())).unwrap();
     assert_eq!(
         [DISK, &config::vm_config_file("a", 101)].map(|file| root.read_text(file).unwrap()),
         ["newest", GUEST]
@@ -203,7 +217,7 @@ fn a_containers_directory_is_set_aside_and_forgotten_only_once_it_is_deleted() {
     put(&root, "/var/lib/vz/private/110/etc/hostname", "ct");
 
     let copy = set_aside::set_guest_aside(
-        &root,
+        &Fake::default().on(tree.root()),
         "a",
         &GuestConfig::read(&root, &file).unwrap(),
         &file,
@@ -214,11 +228,11 @@ fn a_containers_directory_is_set_aside_and_forgotten_only_once_it_is_deleted() {
         root.exists(&format!("{}/etc/hostname", copy.files[0].kept))
             && !root.exists("/var/lib/vz/private/110")
     );
-    set_aside::forget_deleted(&root, "a").unwrap();
+    set_aside::forget_deleted(&Fake::default().on(tree.root()), "a").unwrap();
     assert_eq!(set_aside::all(&root).len(), 1);
 
     std::fs::remove_dir_all(root.path(&copy.files[0].kept)).unwrap();
-    set_aside::forget_deleted(&root, "a").unwrap();
+    set_aside::forget_deleted(&Fake::default().on(tree.root()), "a").unwrap();
     assert_eq!(set_aside::all(&root), []);
 }
 
@@ -283,4 +297,70 @@ fn a_migration_needs_the_target_to_confirm_that_it_has_none_of_the_files() {
             .contains(&format!("would overwrite {DISK} on b")),
         "{refusal}"
     );
+}
+
+/// Fake programs of LVM, which work on this list of logical volumes.
+fn fake_lvm(volumes: &Arc<Mutex<Vec<String>>>) -> Pve9Fake {
+    let listed = volumes.clone();
+    let renamed = volumes.clone();
+    Pve9Fake::default()
+        .answers("lvs", move |_| Output {
+            stdout: listed.lock().unwrap().join("\n  "),
+            ..Output::default()
+        })
+        .answers("lvrename", move |line| {
+            let words: Vec<&str> = line.split(' ').collect();
+            let mut volumes = renamed.lock().unwrap();
+            let volume = volumes.iter_mut().find(|name| *name == words[1]);
+            words[2].clone_into(volume.unwrap());
+            Output::default()
+        })
+}
+
+#[test]
+fn on_pve9_logical_volumes_are_set_aside_with_their_snapshots_and_come_back() {
+    let tree = cluster();
+    let root = tree.root();
+    mark_as_pve9(&root);
+    let storages = "lvmthin: local-lvm\n\tvgname pve\n\nzfspool: tank\n\tpool tank\n";
+    put(&root, "/etc/pve/storage.cfg", storages);
+    let guest = "scsi0: local-lvm:vm-101-disk-1\nscsi1: tank:vm-101-disk-0\n";
+    put(&root, &config::set_aside_vm_file("a", 101), guest);
+    let before = [
+        "pve/snap_vm-101-disk-1_old",
+        "pve/vm-101-disk-1",
+        "pve/vm-101-disk-10",
+    ]
+    .map(String::from);
+    let volumes = Arc::new(Mutex::new(before.to_vec()));
+    let fake = fake_lvm(&volumes);
+    let system = fake.on(root.clone());
+
+    let leftover = returned::leftovers(&root, "a", &[]).remove(0);
+    let copy = returned::retire_old_copy(&system, "a", &leftover)
+        .unwrap()
+        .unwrap();
+
+    let after = volumes.lock().unwrap().clone();
+    assert!(
+        after[..2]
+            .iter()
+            .all(|name| name.starts_with("pve/set-aside-")),
+        "{after:?}"
+    );
+    assert_eq!(after[2], before[2]);
+    let description = copy.describe(&root);
+    assert!(
+        description.contains(&after[1]) && description.contains("tank:vm-101-disk-0 (not renamed)"),
+        "{description}"
+    );
+    set_aside::forget_deleted(&system, "a").unwrap();
+    assert_eq!(set_aside::on_node(&system, "a").unwrap().len(), 1);
+
+    volumes.lock().unwrap().push(before[1].clone());
+    let refusal = copy.reinstate(&system).unwrap_err();
+    assert!(refusal.to_string().contains("is in the way"), "{refusal}");
+    volumes.lock().unwrap().pop();
+    copy.reinstate(&system).unwrap();
+    assert_eq!(*volumes.lock().unwrap(), before);
 }

@@ -31,6 +31,9 @@ pub trait GuestHost: Sync {
     /// Whether `qmrestore` takes only archives that are named like those of vzdump.
     fn restores_only_vzdump_names(&self) -> bool;
 
+    /// Whether the logical volumes of a guest are renamed when it is set aside, as its files are.
+    fn sets_logical_volumes_aside(&self) -> bool;
+
     /// The keys of a guest that may tie it to its node, because we do not know them.
     fn unknown_keys(&self, settings: &GuestSettings) -> Vec<String>;
 }
@@ -63,6 +66,10 @@ impl GuestHost for Pve3Guests {
     }
 
     fn restores_only_vzdump_names(&self) -> bool {
+        false
+    }
+
+    fn sets_logical_volumes_aside(&self) -> bool {
         false
     }
 
@@ -113,6 +120,10 @@ impl GuestHost for Pve9Guests {
     }
 
     fn restores_only_vzdump_names(&self) -> bool {
+        true
+    }
+
+    fn sets_logical_volumes_aside(&self) -> bool {
         true
     }
 

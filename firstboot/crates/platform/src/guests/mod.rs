@@ -7,6 +7,7 @@ pub mod ha;
 pub mod host;
 pub mod list;
 pub mod local;
+pub mod lvm;
 pub mod settings;
 mod task_log;
 pub mod vma;

@@ -87,6 +87,8 @@ pub struct Volume {
     pub(crate) storage_type: String,
     /// The volume's file or directory, if it has one.
     pub path: Option<String>,
+    /// `GROUP/VOLUME`, if the volume is on LVM.
+    pub logical_volume: Option<String>,
     pub location: VolumeLocation,
 }
 
@@ -137,6 +139,9 @@ impl Volume {
                 .map(|storage| storage.kind.clone())
                 .unwrap_or_default();
             volume.path = directory.and_then(|directory| file_in_storage(directory, inside));
+            volume.logical_volume = storage
+                .and_then(|storage| storage.properties.get("vgname"))
+                .map(|group| format!("{group}/{inside}"));
             volume.location = storage.map_or(VolumeLocation::Local, VolumeLocation::of);
         }
         Some(volume)
@@ -171,6 +176,7 @@ impl Volume {
             storage: None,
             storage_type: String::new(),
             path: path.starts_with('/').then(|| path.to_owned()),
+            logical_volume: None,
             location,
         }
     }

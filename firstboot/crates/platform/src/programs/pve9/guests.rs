@@ -13,6 +13,22 @@ pub(super) const ROWS: &[ProgramSpec] = &[
         source: "pve-ha-manager src/PVE/CLI/ha_manager.pm, read",
     },
     ProgramSpec {
+        program: "lvrename",
+        package: "lvm2",
+        version: "2.03.31",
+        options: &[],
+        values: &[],
+        source: "lvrename(8)",
+    },
+    ProgramSpec {
+        program: "lvs",
+        package: "lvm2",
+        version: "2.03.31",
+        options: &["--noheadings", "-o"],
+        values: &[("-o", &["lv_full_name"])],
+        source: "lvs(8)",
+    },
+    ProgramSpec {
         program: "lxc-stop",
         package: "lxc-pve",
         version: "6.0",
