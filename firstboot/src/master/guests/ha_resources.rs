@@ -1,16 +1,20 @@
 //! Where ha-manager restarts the guests of a dead node, each node makes its guests resources of it
 //! (docs/guests.md). What the administrator has set up, changed or removed stays as it is.
 
+use std::fs::File;
+
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::conf;
+use cias_platform::cluster::{conf, ha_fencing};
+use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::ha::{self, HaResource};
 use cias_platform::guests::volume::Volume;
 use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs::{self, cias::HA_RESOURCES_DIR};
 use cias_site::Site;
+use nix::fcntl::Flock;
 
 /// With fewer votes, the loss of one node would make the others fence themselves.
 const MIN_VOTES: u32 = 3;
@@ -40,7 +44,11 @@ fn decide(guest: GuestFacts) -> Option<ResourceChange> {
         None if guest.is_eligible && guest.is_running && !guest.was_added => {
             Some(ResourceChange::Add)
         }
-        Some(resource) if resource.is_ours && !guest.is_eligible => Some(ResourceChange::Remove),
+        Some(resource) if resource.is_ours && !guest.is_eligible => {
+            // Nobody else would start a guest that ha-manager has just brought here.
+            let is_about_to_start = resource.is_to_run && !guest.is_running;
+            (!is_about_to_start).then_some(ResourceChange::Remove)
+        }
         Some(_) if guest.is_eligible && !guest.was_added => Some(ResourceChange::Record),
         _ => None,
     }
@@ -54,12 +62,19 @@ fn can_restart_elsewhere(guest: &GuestConfig) -> bool {
         && !guest.volumes.iter().any(Volume::is_local)
 }
 
+/// Keeps this node from adding or removing a resource. A guest that became one in the middle of our
+/// migration would be started again by ha-manager.
+pub(crate) fn lock(root: &Sysroot) -> Result<Flock<File>> {
+    files::lock_blocking(&root.path("/run/cias/ha-resources.lock"))
+}
+
 /// Adds and removes the resources for the guests of the node `own_name`. Needs quorum.
 pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()> {
     let root = &system.root;
+    let _lock = lock(root)?;
     let votes = conf::read_shared(root).total_votes();
     // No votes at all mean that the configuration could not be read.
-    if votes == 0 {
+    if votes == 0 || ha_fencing::disarmed_by(root).is_some() {
         return Ok(());
     }
     let wants_ha = site.guests.restarts_elsewhere() && votes >= MIN_VOTES;
@@ -86,7 +101,17 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
             }
         }
     }
+    if votes < MIN_VOTES {
+        release_idle_watchdog(system)?;
+    }
     forget_destroyed_guests(root)
+}
+
+/// Whether a guest runs, and nobody is stopping it. The tasks are read first, because one ends only
+/// after its guest.
+fn stays_running(root: &Sysroot, guest: &GuestConfig) -> bool {
+    !local::is_being_stopped(root, guest.id)
+        && local::guests_with_processes(root, guest.kind).contains(&guest.id)
 }
 
 fn apply(system: &System, guest: &GuestConfig, change: ResourceChange) -> Result<()> {
@@ -100,10 +125,29 @@ fn apply(system: &System, guest: &GuestConfig, change: ResourceChange) -> Result
     }
 
     if change == ResourceChange::Add {
+        if !stays_running(&system.root, guest) {
+            return Ok(());
+        }
         system.runner.run(&ha::add_resource(kind, id))?;
+        // From now on a stop goes through ha-manager. One that has begun meanwhile does not, and
+        // ha-manager would undo it in one of its next rounds.
+        if !stays_running(&system.root, guest) {
+            system.runner.run(&ha::remove_resource(kind, id))?;
+            return Ok(());
+        }
         log::info!("guests: {id} is a resource of ha-manager now");
     }
     pmxcfs::write_shared(&record, "")
+}
+
+/// After its last resource is gone, ha-manager keeps the watchdog armed for up to 15 minutes, in
+/// which the loss of one of two nodes would reset the other. Its daemons start again idle.
+fn release_idle_watchdog(system: &System) -> Result<()> {
+    let root = &system.root;
+    if !ha::resources(root).is_empty() || HaStatus::read(root).has_resources() {
+        return Ok(());
+    }
+    ha_fencing::while_disarmed(system, || Ok(()))
 }
 
 /// Proxmox VE gives the id of a destroyed guest to the next new one.
@@ -126,6 +170,7 @@ fn record_file(id: u32) -> String {
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
     use cias_platform::programs::Pve9Fake;
     use cias_platform::testing::mark_as_pve9;
 
@@ -144,6 +189,7 @@ mod tests {
             Some(HaResource {
                 is_ours,
                 is_ignored: false,
+                is_to_run: true,
             })
         };
         for (what, guest, wanted) in [
@@ -190,14 +236,23 @@ mod tests {
                 },
                 Some(ResourceChange::Remove),
             ),
+            (
+                "ours, just recovered from a node that was then removed",
+                GuestFacts {
+                    resource: resource(true),
+                    is_eligible: false,
+                    is_running: false,
+                    ..NEW
+                },
+                None,
+            ),
         ] {
             assert_eq!(decide(guest), wanted, "{what}");
         }
     }
 
-    /// The commands for a node with three running containers, of which only 110 could start
-    /// elsewhere.
-    fn commands_in_cluster_of(nodes: u32, resources: &str) -> Vec<String> {
+    /// A node with three running containers, of which only 110 could start elsewhere.
+    fn node_in_cluster_of(nodes: u32, resources: &str) -> Tree {
         let node = |id| format!("node {{\\nname: n{id}\\nnodeid: {id}\\nquorum_votes: 1\\n}}\\n");
         let nodelist: String = (1..=nodes).map(node).collect();
         let mut files = vec![
@@ -205,6 +260,7 @@ mod tests {
             format!("/etc/pve/ha/resources.cfg = #\\n{resources}"),
             "/etc/pve/storage.cfg = rbd: ceph".to_owned(),
             "/etc/pve/local -> nodes/n1".to_owned(),
+            "/run/cias/".to_owned(),
             r#"/etc/pve/.vmlist = {"ids":{"110":{"node":"n1","type":"lxc"}}}"#.to_owned(),
         ];
         for (id, config) in [
@@ -217,8 +273,14 @@ mod tests {
         }
         let tree = Tree::from_text(&files.join("\n"));
         mark_as_pve9(&tree.root());
+        tree
+    }
 
-        let fake = Pve9Fake::default();
+    fn commands_in_cluster_of(nodes: u32, resources: &str) -> Vec<String> {
+        commands_of_two_updates(&node_in_cluster_of(nodes, resources), &Pve9Fake::default())
+    }
+
+    fn commands_of_two_updates(tree: &Tree, fake: &Pve9Fake) -> Vec<String> {
         let site = cias_site::testing::example_site();
         for _ in 0..2 {
             update(&fake.on(tree.root()), &site, "n1").unwrap();
@@ -238,5 +300,25 @@ mod tests {
             commands_in_cluster_of(2, ours)[0],
             "ha-manager remove ct:110"
         );
+    }
+
+    #[test]
+    fn a_guest_that_is_stopped_while_it_is_added_is_taken_out_again_and_not_remembered() {
+        for (file, text) in [
+            ("/sys/fs/cgroup/lxc/110/cgroup.events", "populated 0"),
+            (
+                "/proc/7/cmdline",
+                "task UPID:n1:07:08:09:vzshutdown:110:root@pam:",
+            ),
+        ] {
+            let tree = node_in_cluster_of(3, "");
+            let file = tree.root().path(file);
+            let fake = Pve9Fake::default().does("ha-manager add", move || put(&file, text));
+
+            let commands = commands_of_two_updates(&tree, &fake);
+
+            assert_eq!(commands[1..], ["ha-manager remove ct:110"], "{text}");
+            assert!(!tree.root().exists(&record_file(110)), "{text}");
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Reads from ha-manager's files whether it has fenced a node (docs/facts-pve-9.md 7).
+//! Reads from ha-manager's files what it does with its guests, and whether it has fenced a node
+//! (docs/facts-pve-9.md 7).
 //!
 //! ha-manager keeps no record of a fencing, and its node states prove nothing: a node without
 //! resources becomes `unknown`, too, and is never reset. But it takes a started resource from an
@@ -8,6 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_host::system::Sysroot;
 use serde::Deserialize;
+use serde_json::Value;
+
+use crate::guests::{GuestKind, ha};
 
 const MANAGER_STATUS_FILE: &str = "/etc/pve/ha/manager_status";
 
@@ -17,6 +21,11 @@ pub struct HaStatus {
     /// By an id such as `vm:101`.
     #[serde(default, rename = "service_status")]
     resources: BTreeMap<String, Resource>,
+    #[serde(default, rename = "node_status")]
+    node_states: BTreeMap<String, String>,
+    /// What the administrator has asked for, by node.
+    #[serde(default, rename = "node_request")]
+    node_requests: BTreeMap<String, Value>,
 }
 
 #[derive(Deserialize)]
@@ -58,6 +67,41 @@ impl HaStatus {
     pub fn has_recovered_any(&self, node: &str, protected: &BTreeSet<String>) -> bool {
         let mut resources = protected.iter().filter_map(|id| self.resources.get(id));
         resources.any(|resource| resource.node != node || resource.state == "recovery")
+    }
+
+    pub fn has_resources(&self) -> bool {
+        !self.resources.is_empty()
+    }
+
+    /// Whether ha-manager is moving a guest to another node.
+    pub fn is_moving(&self, kind: GuestKind, id: u32) -> bool {
+        matches!(self.state_of(kind, id), Some("migrate" | "relocate"))
+    }
+
+    /// Whether a guest stays in its state until it is asked. In any other state, ha-manager drops
+    /// a request without a word.
+    pub fn is_settled(&self, kind: GuestKind, id: u32) -> bool {
+        matches!(
+            self.state_of(kind, id),
+            Some("started" | "stopped" | "error")
+        )
+    }
+
+    fn state_of(&self, kind: GuestKind, id: u32) -> Option<&str> {
+        let resource = self.resources.get(&ha::service_id(kind, id))?;
+        Some(&resource.state)
+    }
+
+    /// Whether ha-manager would move a guest to `node`.
+    pub fn is_online(&self, node: &str) -> bool {
+        self.node_states
+            .get(node)
+            .is_some_and(|state| state == "online")
+    }
+
+    pub fn is_maintenance_requested(&self, node: &str) -> bool {
+        let request = self.node_requests.get(node);
+        request.is_some_and(|request| request.get("maintenance").is_some())
     }
 
     /// Whether the VM `id` is a resource of ha-manager.

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
-use serde::Deserialize;
 
 use super::GuestKind;
 use crate::cluster::conf;
@@ -14,8 +13,6 @@ use crate::storage::parse_storage_cfg;
 const RESOURCES_FILE: &str = "/etc/pve/ha/resources.cfg";
 
 const RULES_FILE: &str = "/etc/pve/ha/rules.cfg";
-
-const MANAGER_STATUS_FILE: &str = "/etc/pve/ha/manager_status";
 
 /// Marks the resources that CIAS has added.
 const OWN_COMMENT: &str = "added by CIAS";
@@ -32,6 +29,8 @@ pub struct HaResource {
     pub is_ours: bool,
     /// ha-manager leaves the guest alone.
     pub is_ignored: bool,
+    /// ha-manager starts the guest whenever it does not run.
+    pub is_to_run: bool,
 }
 
 /// ha-manager's resources, by guest id.
@@ -48,6 +47,7 @@ pub fn resources(root: &Sysroot) -> BTreeMap<u32, HaResource> {
         let mut properties = section.properties;
         let state = properties.remove("state");
         let is_ignored = state.as_deref() == Some("ignored");
+        let is_to_run = matches!(state.as_deref(), None | Some("started" | "enabled"));
 
         let service_id = format!("{}:{id}", section.kind);
         let is_in_rule = rules
@@ -63,6 +63,7 @@ pub fn resources(root: &Sysroot) -> BTreeMap<u32, HaResource> {
             HaResource {
                 is_ours,
                 is_ignored,
+                is_to_run,
             },
         );
     }
@@ -84,24 +85,6 @@ pub fn managed_guests(root: &Sysroot) -> BTreeSet<u32> {
     &conf::rgmanager_guests(root) | &ha_manager_guests(root)
 }
 
-/// Whether ha-manager is moving a guest to another node.
-pub fn is_being_moved(root: &Sysroot, kind: GuestKind, id: u32) -> bool {
-    #[derive(Deserialize)]
-    struct ManagerStatus {
-        service_status: BTreeMap<String, ServiceStatus>,
-    }
-    #[derive(Deserialize)]
-    struct ServiceStatus {
-        state: String,
-    }
-
-    let Some(status) = root.read_json::<ManagerStatus>(MANAGER_STATUS_FILE) else {
-        return false;
-    };
-    let service = status.service_status.get(&service_id(kind, id));
-    service.is_some_and(|service| matches!(service.state.as_str(), "migrate" | "relocate"))
-}
-
 /// Makes a guest a resource. ha-manager starts it if it does not run.
 pub fn add_resource(kind: GuestKind, id: u32) -> Command {
     Command::new("ha-manager")
@@ -119,7 +102,13 @@ pub fn migrate(kind: GuestKind, id: u32, target: &str) -> Command {
     Command::new("ha-manager").args(["migrate", &service_id(kind, id), target])
 }
 
-fn service_id(kind: GuestKind, id: u32) -> String {
+/// Asks ha-manager to keep its guests off `node`, or to use that node again.
+pub fn set_node_maintenance(node: &str, is_on: bool) -> Command {
+    let action = if is_on { "enable" } else { "disable" };
+    Command::new("ha-manager").args(["crm-command", "node-maintenance", action, node])
+}
+
+pub(crate) fn service_id(kind: GuestKind, id: u32) -> String {
     let prefix = if kind == GuestKind::Vm { "vm" } else { "ct" };
     format!("{prefix}:{id}")
 }
@@ -146,14 +135,5 @@ mod tests {
             managed_guests(&tree.root()),
             BTreeSet::from([101, 102, 103, 104, 106])
         );
-    }
-
-    #[test]
-    fn the_managers_status_shows_a_migration() {
-        let tree = Tree::from_text(&format!(
-            r#"{MANAGER_STATUS_FILE} = {{"service_status":{{"vm:101":{{"state":"migrate","node":"a"}},"ct:102":{{"state":"started"}}}}}}"#
-        ));
-        assert!(is_being_moved(&tree.root(), GuestKind::Vm, 101));
-        assert!(!is_being_moved(&tree.root(), GuestKind::Lxc, 102));
     }
 }

@@ -22,6 +22,9 @@ const DEFAULT_STARTUP_DELAY: Duration = Duration::from_secs(3);
 /// The name of Proxmox VE's task that starts all guests.
 const START_ALL_TASK: &str = "startall";
 
+/// The names of Proxmox VE's tasks that stop one guest.
+const STOP_TASKS: [&str; 5] = ["qmshutdown", "qmstop", "qmsuspend", "vzshutdown", "vzstop"];
+
 /// What the programs of Proxmox VE print on standard error when they cannot reach pmxcfs.
 const PMXCFS_UNREACHABLE: &str = "ipcc_send_rec failed";
 
@@ -132,6 +135,17 @@ pub fn are_guests_being_started(root: &Sysroot) -> bool {
     !root
         .find_processes(|words| words.iter().any(|word| word.contains(START_ALL_TASK)))
         .is_empty()
+}
+
+/// Whether Proxmox VE is stopping a guest, which may take minutes.
+pub fn is_being_stopped(root: &Sysroot, id: u32) -> bool {
+    // The title of a task is `task UPID:NODE:PID:START:TIME:NAME:ID:USER:`.
+    let markers = STOP_TASKS.map(|task| format!(":{task}:{id}:"));
+    let is_stop_task = |words: &[&str]| {
+        let title = words.join(" ");
+        title.starts_with("task UPID:") && markers.iter().any(|marker| title.contains(marker))
+    };
+    !root.find_processes(is_stop_task).is_empty()
 }
 
 /// The guests of that kind that run on this node.
