@@ -9,10 +9,11 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_machine::facts::disks::format_gigabytes;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{conf, durability};
+use cias_platform::cluster::{conf, durability, ha_fencing};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, commands, config, ha, local};
 
+use super::ha_manager;
 use super::local_node::{LocalNode, refused};
 use super::migration::MigrationCheck;
 use super::report::OperationReport;
@@ -21,15 +22,12 @@ use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
 use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
 use crate::master::guests::placement::ClusterCapacity;
-use crate::master::guests::{migration_target, move_steps};
+use crate::master::guests::{ha_resources, migration_target, move_steps};
 use crate::master::{failover, switch};
 
 /// Records the running migration. After a crash, nothing else would restart a guest that was shut
 /// down for it.
 const MIGRATION_IN_PROGRESS: &str = "/var/lib/cias/trip.json";
-
-/// ha-manager reads its requests every ten seconds.
-const HA_REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 const GIGABIT_BYTES_PER_SECOND: u64 = 100_000_000;
 
@@ -202,6 +200,13 @@ impl OwnGuest {
                 .obstacles
                 .push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
         }
+        if ha::ha_manager_guests(local_node.root).contains(&self.id)
+            && let Some(operation) = ha_fencing::disarmed_by(local_node.root)
+        {
+            check.obstacles.push(format!(
+                "only ha-manager may move it, which {operation} has disarmed: end that first"
+            ));
+        }
         if !self.config.lock.is_empty() && !self.is_resumed {
             let lock = &self.config.lock;
             check.obstacles.push(format!(
@@ -364,6 +369,8 @@ pub(crate) fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) 
         return Ok(());
     }
 
+    let _ha_lock = ha_resources::lock(root)?;
+
     // Check again: hours may have passed since the plan, and `cias maintenance off` makes no plan.
     let config = GuestConfig::read(root, &kind.config_file(&local_node.identity.name, *id))?;
     let is_running = local::running_guests(local_node.system, *kind)?.contains(id);
@@ -385,7 +392,7 @@ pub(crate) fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) 
 
     log::info!("guest {id} goes to {to}");
     if ha::ha_manager_guests(root).contains(id) {
-        return migrate_by_ha_manager(local_node, planned);
+        return ha_manager::migrate(local_node.system, planned);
     }
     if is_running {
         files::write(
@@ -410,30 +417,6 @@ pub(crate) fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) 
     ensure!(
         root.exists(&kind.config_file(to, *id)),
         "guest {id} has not gone to {to}, and is here as before: {failure}"
-    );
-    durability::sync_pmxcfs(root)
-}
-
-/// Asks ha-manager for a migration, and waits for its end. ha-manager itself stops and starts the
-/// guest where that is needed, also after a failure.
-fn migrate_by_ha_manager(local_node: &LocalNode, planned: &PlannedMigration) -> Result<()> {
-    let root = local_node.root;
-    let PlannedMigration { id, kind, to } = planned;
-    let has_arrived = || root.exists(&kind.config_file(to, *id));
-    let is_moving = || ha::is_being_moved(root, *kind, *id);
-
-    let request = ha::migrate(*kind, *id, to);
-    local_node.system.runner.run(&request)?;
-    local_node.wait_for("the HA manager", HA_REQUEST_TIMEOUT, || {
-        (has_arrived() || is_moving()).then_some(())
-    })?;
-    local_node.wait_for("the migration", DISK_COPY_TIMEOUT, || {
-        (!is_moving()).then_some(())
-    })?;
-
-    ensure!(
-        has_arrived(),
-        "guest {id} has not gone to {to}: the tasks in the web interface and `ha-manager status` show why"
     );
     durability::sync_pmxcfs(root)
 }

@@ -8,10 +8,10 @@ use cias_platform::guests::volume::Volume;
 use cias_platform::pmxcfs;
 
 use super::evacuate::Evacuation;
-use super::last_copies;
 use super::local_node::LocalNode;
 use super::report::OperationReport;
 use super::request::{self, PlannedMigration};
+use super::{ha_manager, last_copies};
 use crate::cluster::peers;
 use crate::services::moosefs::conf::DRAIN_MARKER;
 
@@ -106,6 +106,8 @@ fn evacuate_this_node(local_node: &LocalNode, is_forced: bool) -> Result<Operati
     }
 
     done.append(evacuation.execute(local_node)?);
+    // Only now, because ha-manager would otherwise move its guests by a plan of its own.
+    ha_manager::begin_maintenance(local_node.system, name)?;
     if let Some(unreachable) = local_node.nodes_needed_for_majority() {
         done.follow_ups.push(format!(
             "leave {name} on until {unreachable} is back: the others have no majority"
@@ -129,6 +131,7 @@ pub(crate) fn end(local_node: &LocalNode, node: Option<&str>) -> Result<Operatio
     }
 
     let is_reachable = local_node.wait_for_master()?.is_reachable(&name);
+    ha_manager::end_maintenance(local_node.system, &name, is_reachable)?;
     for PlannedMigration { id, kind, to } in root
         .read_json::<Vec<PlannedMigration>>(&file)
         .unwrap_or_default()

@@ -1,0 +1,186 @@
+//! What an evacuation asks of Proxmox VE 9's ha-manager. Its commands only queue a request, so each
+//! function waits for the effect.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
+use cias_host::wait::Wait;
+use cias_platform::cluster::{durability, ha_fencing};
+use cias_platform::fencing::ha_status::HaStatus;
+use cias_platform::guests::ha;
+
+use super::request::PlannedMigration;
+use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
+
+/// ha-manager reads its requests every ten seconds.
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Waits until ha-manager's status `is_wanted`. `what` is what it has to do, for the error.
+fn wait_until(
+    system: &System,
+    what: &str,
+    timeout: Duration,
+    is_wanted: impl Fn(&HaStatus) -> bool,
+) -> Result<()> {
+    let is_done = || Ok(is_wanted(&HaStatus::read(&system.root)));
+    if Wait::new(system.runner, timeout).until(is_done)? {
+        return Ok(());
+    }
+    Err(ErrorClass::TryLater.error(format!(
+        "waited {} s in vain for ha-manager to {what}: `ha-manager status` may show why",
+        timeout.as_secs()
+    )))
+}
+
+/// Asks for a migration, and waits for its end. ha-manager itself stops and starts the guest where
+/// that is needed, also after a failure.
+pub(super) fn migrate(system: &System, planned: &PlannedMigration) -> Result<()> {
+    let &PlannedMigration { id, kind, ref to } = planned;
+    let has_arrived = || system.root.exists(&kind.config_file(to, id));
+
+    let what = format!("take a request for guest {id}");
+    wait_until(system, &what, REQUEST_TIMEOUT, |status| {
+        status.is_settled(kind, id)
+    })?;
+    system.runner.run(&ha::migrate(kind, id, to))?;
+
+    let what = format!("move guest {id}");
+    wait_until(system, &what, REQUEST_TIMEOUT, |status| {
+        status.is_moving(kind, id) || has_arrived()
+    })?;
+    wait_until(system, &what, DISK_COPY_TIMEOUT, |status| {
+        !status.is_moving(kind, id)
+    })?;
+
+    ensure!(
+        has_arrived(),
+        "guest {id} has not gone to {to}: the tasks in the web interface and `ha-manager status` show why"
+    );
+    durability::sync_pmxcfs(&system.root)
+}
+
+/// Whether ha-manager has guests, and reads its requests.
+fn is_at_work(system: &System) -> bool {
+    !ha::ha_manager_guests(&system.root).is_empty()
+        && ha_fencing::disarmed_by(&system.root).is_none()
+}
+
+/// Keeps ha-manager from bringing guests to `node`, after a failure or for the sake of a rule.
+pub(super) fn begin_maintenance(system: &System, node: &str) -> Result<()> {
+    if !is_at_work(system) {
+        return Ok(());
+    }
+    system.runner.run(&ha::set_node_maintenance(node, true))?;
+    let what = format!("keep its guests off {node}");
+    wait_until(system, &what, REQUEST_TIMEOUT, |status| {
+        status.is_maintenance_requested(node)
+    })
+}
+
+/// Undoes [`begin_maintenance`]. If `node` `is_reachable`, waits until guests may move there.
+pub(super) fn end_maintenance(system: &System, node: &str, is_reachable: bool) -> Result<()> {
+    if !HaStatus::read(&system.root).is_maintenance_requested(node) {
+        return Ok(());
+    }
+    system.runner.run(&ha::set_node_maintenance(node, false))?;
+    if !is_reachable || !is_at_work(system) {
+        return Ok(());
+    }
+    let what = format!("use {node} again");
+    wait_until(system, &what, REQUEST_TIMEOUT, |status| {
+        status.is_online(node)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use cias_host::runner::{Command, Output, Runner};
+    use cias_host::system::Sysroot;
+    use cias_host::testing::cluster::put;
+    use cias_host::testing::{Tree, assert_fails};
+    use cias_platform::guests::config;
+    use cias_platform::programs::Pve9Fake;
+
+    use super::*;
+
+    /// A stand-in for ha-manager: at each pause, VM 101 takes the next of its states and nodes.
+    struct ScriptedManager {
+        root: Sysroot,
+        script: Mutex<Vec<(&'static str, &'static str)>>,
+        /// How many steps of the script were left at each command.
+        asked_with: Mutex<Vec<usize>>,
+        fake: Pve9Fake,
+    }
+
+    impl Runner for ScriptedManager {
+        fn output(&self, command: &Command) -> Result<Output> {
+            let steps_left = self.script.lock().unwrap().len();
+            self.asked_with.lock().unwrap().push(steps_left);
+            self.fake.output(command)
+        }
+
+        fn now(&self) -> Duration {
+            self.fake.now()
+        }
+
+        fn sleep(&self, pause: Duration) -> Result<()> {
+            let mut script = self.script.lock().unwrap();
+            if !script.is_empty() {
+                let (state, node) = script.remove(0);
+                let status = serde_json::json!({"service_status": {"vm:101": {"state": state, "node": node}}});
+                put(
+                    &self.root.path("/etc/pve/ha/manager_status"),
+                    status.to_string(),
+                );
+                put(&self.root.path(&config::vm_config_file(node, 101)), "");
+            }
+            self.fake.sleep(pause)
+        }
+    }
+
+    /// Migrates VM 101, which has just become a resource, from a to b.
+    fn migrate_with(later_steps: &[(&'static str, &'static str)]) -> Result<()> {
+        let tree = Tree::from_text("/var/lib/pve-cluster/config.db = x\n");
+        let first_steps = [("request_start", "a"), ("started", "a")];
+        let manager = ScriptedManager {
+            root: tree.root(),
+            script: [&first_steps[..], later_steps].concat().into(),
+            asked_with: Mutex::default(),
+            fake: Pve9Fake::default(),
+        };
+        let planned = PlannedMigration {
+            id: 101,
+            kind: cias_platform::guests::GuestKind::Vm,
+            to: "b".to_owned(),
+        };
+
+        let result = migrate(&System::new(tree.root(), &manager), &planned);
+
+        assert_eq!(manager.fake.lines(), ["ha-manager migrate vm:101 b"]);
+        assert_eq!(*manager.asked_with.lock().unwrap(), [later_steps.len()]);
+        assert_eq!(*manager.script.lock().unwrap(), []);
+        result
+    }
+
+    #[test]
+    fn a_migration_is_requested_once_the_guest_is_settled_and_is_awaited_to_its_end() {
+        migrate_with(&[
+            ("started", "a"),
+            ("migrate", "a"),
+            ("migrate", "b"),
+            ("started", "b"),
+        ])
+        .unwrap();
+    }
+
+    #[test]
+    fn a_migration_that_fails_or_never_begins_is_an_error() {
+        let failed = migrate_with(&[("migrate", "a"), ("started", "a")]);
+        assert_fails(failed, ErrorClass::Failed, "has not gone to b");
+        assert_fails(migrate_with(&[]), ErrorClass::TryLater, "to move guest 101");
+    }
+}
