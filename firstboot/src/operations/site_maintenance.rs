@@ -6,16 +6,20 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::{outcome, parallel};
+use cias_platform::guests::ha;
 
 use super::local_node::LocalNode;
 use super::report::OperationReport;
-use super::request;
+use super::{disarm, request};
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::master::elector::view::ElectorView;
 use crate::master::guests::site_maintenance;
 
 /// How long the nodes may take to confirm the change in their heartbeats.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The operation that disarms the HA manager. Any node may end it, so it names none.
+const OPERATION: &str = "`cias maintenance on --site`";
 
 const MAX_PARALLEL_REQUESTS: usize = 32;
 
@@ -56,10 +60,19 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
         },
     )?;
 
+    // Otherwise each node with a guest of HA would be reset a minute after the switch goes off.
+    disarm::disarm_nodes(local_node, &reachable, OPERATION)?;
+
     let mut done = OperationReport::from_steps([
         "the site is in maintenance until `cias maintenance off --site`",
         "no guest is frozen or taken over, no node is removed, and only a UPS can shut the site down",
     ]);
+    if !ha::ha_manager_guests(local_node.root).is_empty() {
+        done.steps.push(
+            "ha-manager is disarmed: its guests run on, but cannot be started, stopped or moved"
+                .to_owned(),
+        );
+    }
     for ClusterPeer { name, .. } in unreachable {
         done.follow_ups.push(format!(
             "{name} is unreachable, and is not covered: repeat this command when it is back"
@@ -95,8 +108,8 @@ pub fn end(local_node: &LocalNode) -> Result<OperationReport> {
 
 pub(super) fn set_on_this_node(local_node: &LocalNode, is_on: bool) -> Result<()> {
     if is_on {
-        site_maintenance::begin(local_node.root)
-    } else {
-        site_maintenance::end(local_node.root)
+        return site_maintenance::begin(local_node.root);
     }
+    site_maintenance::end(local_node.root)?;
+    disarm::arm_this_node(local_node, OPERATION)
 }

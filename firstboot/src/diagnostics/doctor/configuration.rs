@@ -18,6 +18,7 @@ use super::node_report::{Check, CheckContext};
 use crate::cluster::enrol::keys;
 use crate::cluster::ledger_store;
 use crate::cluster::peers::NodeSshKeys;
+use crate::master::guests::site_maintenance;
 
 pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 8] = [
     ("the firewall", super::platform::check_firewall),
@@ -85,6 +86,10 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
 }
 
 fn check_ha_is_armed(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    // A maintenance of the site disarms it too, and has a finding of its own.
+    if site_maintenance::is_active(&system.root) {
+        return Ok(Vec::new());
+    }
     let Some(operation) = ha_fencing::disarmed_by(&system.root) else {
         return check_ha_is_running(system, node);
     };
