@@ -3,6 +3,7 @@
 
 mod mail;
 mod requests;
+mod stranded_report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +24,7 @@ pub(super) use requests::{
 };
 
 use self::mail::GuestMailQueue;
+use self::stranded_report::StrandedGuestReports;
 use super::{FailoverManager, lock};
 use crate::cluster::peers;
 use crate::master::elector::view::{ElectorView, FencingCertainty};
@@ -45,6 +47,7 @@ pub(super) struct GuestTakeover {
     /// administrator may move it.
     gateway_settled_in: Term,
     mail_queue: GuestMailQueue,
+    stranded_reports: StrandedGuestReports,
 }
 
 /// A guest that belongs to a lost node, or was on its way to one.
@@ -76,8 +79,15 @@ impl GuestTakeover {
         }
 
         let mut lost_nodes = current_lost_nodes(manager, &members);
+        let is_suspended = site_maintenance::is_active(root);
+        let is_left_to_ha = !fencing::of(root).fences_guests();
+        let reported = if is_left_to_ha && !is_suspended && view.is_master {
+            self.stranded_reports.send_new(manager, &lost_nodes)
+        } else {
+            Ok(())
+        };
         // Where ha-manager fences, lowering the quorum by ourselves could give it two quorate sides.
-        if site_maintenance::is_active(root) || !fencing::of(root).fences_guests() {
+        if is_suspended || is_left_to_ha {
             lost_nodes.retain(|_, lost| lost.declared_dead_at.is_some());
         }
         self.forget_changed_nodes(manager, view, &lost_nodes);
@@ -112,7 +122,7 @@ impl GuestTakeover {
         moves::forget_taken(root, |name| has_caught_up(root, &view, name))?;
         let fetched = self.fetch_gateway(manager, &view);
         self.mail_queue.send_if_due(manager, &view)?;
-        evacuated.and(fetched)
+        evacuated.and(fetched).and(reported)
     }
 
     /// Forgets the nodes that are back or whose state has changed, so that they are dealt with

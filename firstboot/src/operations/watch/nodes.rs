@@ -263,6 +263,7 @@ fn objection_to_removal(
 ) -> Result<Option<&'static str>> {
     let root = local_node.root;
     let vms = config::vms_of_node(root, name)?;
+    let fences_guests = fencing::of(root).fences_guests();
     let is_unsure = FailoverReport::read_last(root)
         .lost_nodes
         .get(name)
@@ -279,7 +280,7 @@ fn objection_to_removal(
             "it was shut down cleanly, and may be meant to come back",
         ),
         (
-            is_unsure,
+            fences_guests && is_unsure,
             "its guests may still run, as nothing is known to have stopped them",
         ),
         (
@@ -287,8 +288,8 @@ fn objection_to_removal(
             "it has containers, which may still run",
         ),
         (
-            !vms.is_empty() && !fencing::of(root).fences_guests(),
-            "it has guests that Proxmox's HA has not moved",
+            !vms.is_empty() && !fences_guests,
+            "it has guests that ha-manager has not moved, and that may still run",
         ),
         (
             !vms.is_empty() && !local_node.site.guests.restarts_elsewhere(),
