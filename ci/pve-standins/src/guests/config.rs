@@ -126,6 +126,11 @@ impl<'a> Drive<'a> {
         self.option("media") == Some("cdrom")
     }
 
+    /// Whether this is the image that Proxmox VE 9 generates for cloud-init.
+    pub fn is_cloud_init(&self) -> bool {
+        self.is_cdrom() && self.volume.contains("-cloudinit")
+    }
+
     pub fn is_excluded_from_backup(&self) -> bool {
         matches!(self.option("backup"), Some("no" | "0"))
     }

@@ -1,7 +1,7 @@
 //! A stand-in for `pvesm` of Proxmox VE 9.
 //!
 //! From transcript 03: `add` with its refusals, and `status`. Read in the source: `set`, `remove`,
-//! `path`, and `import`, which here takes a bare raw image.
+//! `path`, `free`, and `import`, which here takes a bare raw image.
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -54,6 +54,14 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
         "path" => {
             let options = parse("pvesm path <volume>", "")?;
             println!("{}", volume_path(host, options.text("volume"))?.display());
+        }
+        "free" => {
+            let volume = parse("pvesm free <volume> [OPTIONS]", "")?.take("volume");
+            let file = volume_path(host, &volume)?;
+            if file.exists() {
+                std::fs::remove_file(file)?;
+            }
+            println!("Removed volume '{volume}'");
         }
         "import" => {
             let options = parse("pvesm import <volume> <format> <filename>", "")?;
@@ -239,13 +247,21 @@ fn print_status(host: &Host, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Writes standard input into a new volume of the same storage and guest as `volume`.
+/// Writes standard input into the new `volume`, or into one with a free name if that exists.
 fn import(host: &Host, volume: &str) -> Result<()> {
     let parts: Vec<&str> = volume.split([':', '/']).collect();
     let [storage, guest, _] = parts[..] else {
         bail!("unable to parse volume ID '{volume}'");
     };
-    let (new, mut file) = storage::allocate(host, storage, guest.parse()?)?;
+    std::fs::create_dir_all(
+        storage::activate_by_id(host, storage)?
+            .join("images")
+            .join(guest),
+    )?;
+    let (new, mut file) = match std::fs::File::create_new(volume_path(host, volume)?) {
+        Ok(file) => (volume.to_owned(), file),
+        Err(_) => storage::allocate(host, storage, guest.parse()?)?,
+    };
     std::io::copy(&mut std::io::stdin(), &mut file)?;
     println!("successfully imported '{new}'");
     Ok(())

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::{drives, noun, require_unlocked, shut_down_or_stop};
 use crate::db::vm::GuestKind;
+use crate::guests::config::Drive;
 use crate::guests::{Guest, config_directory};
 use crate::host::Host;
 use crate::pve9::nodes::{self, Node};
@@ -103,7 +104,12 @@ fn local_volumes(
 
     let is_live = guest.kind == GuestKind::Qemu && guest.pid(host).is_some();
     let mut volumes = Vec::new();
-    for drive in drives(&config).filter(|drive| drive.volume != "none") {
+    let unused = config.numbered_settings(&["unused"]);
+    let unused = unused.map(|(key, value)| Drive::new(key, value));
+    for drive in drives(&config)
+        .chain(unused)
+        .filter(|drive| drive.volume != "none")
+    {
         let volume = drive.volume;
         let refusal = |why: &str| anyhow::anyhow!("can't migrate local disk '{volume}': {why}");
         let Some((id, _)) = volume.split_once(':') else {
@@ -119,10 +125,10 @@ fn local_volumes(
         if storage.is_shared() {
             continue;
         }
-        if drive.is_cdrom() {
+        if drive.is_cdrom() && !drive.is_cloud_init() {
             return Err(refusal("local cdrom image"));
         }
-        if is_live && !with_local_disks {
+        if is_live && !with_local_disks && has_guests_data(&drive) {
             return Err(refusal(
                 "can't live migrate attached local disks without with-local-disks option",
             ));
@@ -130,6 +136,11 @@ fn local_volumes(
         volumes.push(volume.to_owned());
     }
     Ok(volumes)
+}
+
+/// Whether the guest may write to a drive.
+fn has_guests_data(drive: &Drive) -> bool {
+    !drive.is_cdrom() && !drive.key.starts_with("unused")
 }
 
 fn transfer(host: &Host, guest: &Guest, target: &Node, volumes: &[String]) -> Result<()> {
@@ -140,24 +151,27 @@ fn transfer(host: &Host, guest: &Guest, target: &Node, volumes: &[String]) -> Re
         "pct"
     };
     let was_running = guest.pid(host).is_some();
-    let is_live = was_running && guest.kind == GuestKind::Qemu && volumes.is_empty();
-    if is_live {
-        log(&format!(
-            "starting VM {id} on remote node '{}'",
-            target.name
-        ));
-        target.run(host, &["qm", "start", &id, "--migratedfrom", &host.name()])?;
-    } else {
+    let mut config = guest.config();
+    let is_copied = |drive: &Drive| volumes.iter().any(|volume| volume == drive.volume);
+    let has_local_disk = drives(&config).any(|drive| has_guests_data(&drive) && is_copied(&drive));
+    let is_live = was_running && guest.kind == GuestKind::Qemu && !has_local_disk;
+    if !is_live {
         shut_down_or_stop(host, guest, Duration::from_mins(3))?;
     }
 
-    let mut config = guest.config();
     for volume in volumes {
         let copy = copy_volume(host, target, volume)?;
         let mut settings = config.values.values_mut();
         if let Some(setting) = settings.find(|setting| setting.starts_with(volume)) {
             *setting = setting.replacen(volume, &copy, 1);
         }
+    }
+    if is_live {
+        log(&format!(
+            "starting VM {id} on remote node '{}'",
+            target.name
+        ));
+        target.run(host, &["qm", "start", &id, "--migratedfrom", &host.name()])?;
     }
 
     let moved = config_directory(host, &target.name, guest.kind).join(format!("{id}.conf"));

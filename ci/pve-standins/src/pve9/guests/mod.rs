@@ -140,11 +140,17 @@ fn launch(host: &Host, guest: &Guest, is_paused: bool) -> Result<()> {
         let path = pvesm::volume_path(host, mount.volume)?;
         ensure!(path.exists(), "volume '{}' does not exist", mount.volume);
     }
+    for drive in guest.config().drives().filter(Drive::is_cloud_init) {
+        let image = pvesm::volume_path(host, drive.volume)?;
+        fs::create_dir_all(image.with_file_name(""))?;
+        fs::write(image, "a stand-in for the generated image\n")?;
+    }
     guest.launch(host, is_paused)?;
     leave_control_group(host, guest)
 }
 
-/// A guest has a control group of its own, so that it outlives the unit that started it.
+/// A guest has a control group of its own, so that it outlives the unit that started it. The
+/// empty group stays afterwards, which a real container's does only after a failure.
 fn leave_control_group(host: &Host, guest: &Guest) -> Result<()> {
     if !host.path("/run/systemd/system").exists() {
         return Ok(());

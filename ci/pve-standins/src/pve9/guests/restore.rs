@@ -11,13 +11,13 @@ use super::vzdump::{SAVED_CONFIG, VOLUME_DIRECTORY};
 use super::{find, noun, remove_volumes, reserve, vmid};
 use crate::args::Args;
 use crate::db::vm::GuestKind;
-use crate::etc_pve;
 use crate::guests::Guest;
-use crate::guests::config::VmConfig;
+use crate::guests::config::{Drive, VmConfig};
 use crate::guests::restore::{RestoreJob, renew_mac_addresses};
 use crate::host::Host;
 use crate::pve9::options::Options;
 use crate::pve9::{nodes, storage};
+use crate::{etc_pve, pvesm};
 
 /// The file of a path, or of a volume such as `a_mfs:backup/NAME`.
 fn find_archive(host: &Host, archive: &str) -> Result<PathBuf> {
@@ -52,8 +52,12 @@ fn with_vmid(
 
     let guest = reserve(host, kind, id).map_err(failed)?;
     restore(&guest).map_err(|error| {
-        // Without quorum the locked configuration stays.
-        let _ = fs::remove_file(&guest.config_path);
+        // A VM's configuration is only unlocked. Without quorum even the lock stays.
+        if kind == GuestKind::Qemu {
+            let _ = guest.set_lock(None);
+        } else {
+            let _ = fs::remove_file(&guest.config_path);
+        }
         failed(error)
     })
 }
@@ -88,6 +92,12 @@ pub fn qmrestore(host: &Host, args: Args) -> Result<u8> {
         };
         println!("restore vma archive: {}", job.unpack_command);
         let mut config = job.unpack(&archive, filter)?;
+        for drive in config.drives().filter(Drive::is_cloud_init) {
+            let image = pvesm::volume_path(host, drive.volume)?;
+            fs::create_dir_all(image.with_file_name(""))?;
+            File::create_new(&image)
+                .map_err(|_| anyhow!("disk image '{}' already exists", image.display()))?;
+        }
         if options.is_on("unique") {
             renew_mac_addresses(&mut config)?;
         }

@@ -54,7 +54,7 @@ fn a_machine_and_a_container_come_back_from_their_newest_archives() {
         &format!("{machine} 301"),
         "Content type 'images' is not available on storage 'local'",
     );
-    assert!(!lab.path("node1", "etc/pve/qemu-server/301.conf").exists());
+    assert_eq!(run("qm config 301"), "", "the VMID stays taken");
 }
 
 #[test]
