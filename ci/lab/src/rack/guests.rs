@@ -67,6 +67,14 @@ impl Rack<'_> {
         self.wait_until_guest_known(id)
     }
 
+    /// The name that Proxmox VE gives to a guest's first disk on a storage.
+    pub(crate) fn first_disk_name(&self, id: u32) -> String {
+        match self.platform {
+            Platform::Pve3 => format!("vm-{id}-disk-1.raw"),
+            Platform::Pve9 => format!("vm-{id}-disk-0.raw"),
+        }
+    }
+
     /// Waits until every node has received a heartbeat that lists this guest, of whatever class.
     pub(crate) fn wait_until_guest_known(&self, id: u32) -> Result<()> {
         self.wait_on_each(&format!(

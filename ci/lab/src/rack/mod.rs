@@ -2,6 +2,7 @@
 //! on, at the speed of the host. They share its kernel and its clock, and have one NIC instead of a
 //! bond.
 
+mod containers;
 mod guests;
 mod ha;
 pub mod image;

@@ -74,6 +74,15 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "master-dies",
     "master-cut-off",
     "remove-dead",
+    "leave",
+    "maintenance",
+    "restores",
+    "remove-living",
+    "maintenance-refusals",
+    "watcher-restores",
+    "site-maintenance",
+    "doctor-guests",
+    "maintenance-last-copy",
     "nemesis",
 ];
 

@@ -4,17 +4,16 @@ use anyhow::{Result, ensure};
 
 use super::{assert_runs_on, start_guest, wait_for_guest_host};
 use crate::node_shell::{define_guest_command, set_copies_command};
-use crate::rack::{NODE_NAMES, Rack};
-
-/// A container on the node's own disk, with 3 MB of files.
-const START_LOCAL_CONTAINER: &str = "mkdir -p /var/lib/vz/private/111/srv && head -c 3000000 /dev/zero >/var/lib/vz/private/111/srv/data \
-    && echo 'VE_PRIVATE=\"/var/lib/vz/private/$VEID\"' >/etc/pve/local/openvz/111.conf && pvectl start 111";
+use crate::rack::{NODE_NAMES, Rack, Traffic};
 
 /// Gives the site a gateway, so that VM 100 goes with the Master's role.
 const ADD_GATEWAY: &str = "sed -i 's/^\\[gateway\\]$/&\\nkind = \"appliance\"\\nproxmox_address = \"192.168.56.102\"/' /etc/cias/site.toml";
 
 pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     let first = &rack.servers[0];
+    first.run(rack.shell().start_shared_container)?;
+    rack.define_local_container(0, 111, "head -c 3000000 /dev/zero")?;
+    first.run(&format!("{} start 111", rack.container_tool()))?;
     for (id, storage) in [
         (100, "local"),
         (101, "a_mfs"),
@@ -23,9 +22,8 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     ] {
         start_guest(rack, 0, id, storage)?;
     }
-    rack.wait_on_each(ADD_GATEWAY)?;
-    first.run(rack.shell().start_shared_container)?;
-    first.run(START_LOCAL_CONTAINER)?;
+    rack.wait_until_guest_protected(101)?;
+    rack.edit_site(ADD_GATEWAY)?;
 
     // These files have one copy each, so every node holds the only copy of some of them.
     first.run(&format!(
@@ -69,9 +67,12 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     for (id, index) in [(100, 1), (101, 2), (102, 2)] {
         assert_runs_on(rack, id, index)?;
     }
-    rack.servers[2].run("qm status 103 | grep stopped && grep -q 0-1 /var/lib/vz/images/102/disk.raw && pvectl list | grep running")?;
     rack.servers[2]
-        .run("pvectl list | grep '111.*running' && [ -s /var/lib/vz/private/111/srv/data ]")?;
+        .run("qm status 103 | grep stopped && grep -q 0-1 /var/lib/vz/images/102/disk.raw")?;
+    for id in [110, 111] {
+        rack.servers[2].run(&rack.container_runs(id))?;
+    }
+    rack.servers[2].run(&format!("[ -s {} ]", rack.container_data(111)))?;
     rack.wait_on_each(
         "vma config /var/lib/vz/dump/zentyal.tar.vma && cat /mnt/mfs/one/{1..12} | cmp - <(seq 12)",
     )?;
@@ -186,7 +187,15 @@ pub(crate) fn remove_living(rack: &mut Rack) -> Result<()> {
 }
 
 pub(crate) fn maintenance(rack: &mut Rack) -> Result<()> {
+    node_is_off_in_maintenance(rack)?;
+    cut_off_node_is_removed(rack)?;
+    one_of_two_nodes_is_not_removed(rack)?;
+    role_is_switched_by_hand(rack)
+}
+
+fn node_is_off_in_maintenance(rack: &Rack) -> Result<()> {
     start_guest(rack, 0, 101, "a_mfs")?;
+    rack.wait_until_guest_protected(101)?;
     rack.run_and_show(
         0,
         "cias maintenance on",
@@ -195,6 +204,9 @@ pub(crate) fn maintenance(rack: &mut Rack) -> Result<()> {
             "pve-rack-a-1-1 is the Master",
         ],
     )?;
+    if rack.has_ha_manager() {
+        rack.wait_on(1, "ha-manager status | grep 'pve-rack-a-0-1 (maintenance'")?;
+    }
 
     rack.servers[0].run("poweroff")?;
     rack.wait_until_off(0)?;
@@ -207,39 +219,71 @@ pub(crate) fn maintenance(rack: &mut Rack) -> Result<()> {
         "cias maintenance off",
         &["guest 101 is on pve-rack-a-0-1"],
     )?;
-    assert_runs_on(rack, 101, 0)?;
+    assert_runs_on(rack, 101, 0)
+}
 
-    // The node is cut off and runs on, with its guest frozen.
+/// The node runs on with its guest frozen, or is reset by the HA manager.
+fn cut_off_node_is_removed(rack: &Rack) -> Result<()> {
     rack.wait_on(
         1,
         "grep -E '0-1[^[]*\\[[^[]*\\[101\\]' /run/cias/guard.json",
     )?;
-    rack.net.set_connected(&rack.servers[0].port(), false)?;
+    rack.wait_until_guest_protected(101)?;
+    rack.drop_traffic(Traffic::Port(0))?;
+
+    let is_fenced = if rack.has_ha_manager() {
+        "[ ! -e /etc/pve/nodes/pve-rack-a-0-1/qemu-server/101.conf ]"
+    } else {
+        "grep guarded /run/cias/steward.json"
+    };
     rack.wait_on(
         1,
-        "cias watch nodes | grep 'more minutes' && grep guarded /run/cias/steward.json",
+        &format!("cias watch nodes | grep 'more minutes' && {is_fenced}"),
     )?;
     rack.run_and_show(1, "cias watch nodes --later 25", &["more minutes"])?;
+    let cluster_conf = rack.shell().cluster_conf;
     rack.run_and_show(
         1,
-        "cias watch nodes --later 30 --dry-run && grep -q 0-1 /etc/pve/cluster.conf",
+        &format!("cias watch nodes --later 30 --dry-run && grep -q 0-1 {cluster_conf}"),
         &["is removed"],
     )?;
     rack.run_and_show(1, "cias watch nodes --later 30", &["is no member any more"])?;
     rack.wait_on(1, "cias status | grep '2 of 2 voters'")?;
-    assert_runs_on(rack, 101, 2)?;
 
-    rack.servers[2].power_off()?;
-    rack.wait_on(1, "cias watch nodes | grep 'more minutes'")?;
-    rack.run_and_show(1, "cias watch nodes --later 30", &["only two nodes"])?;
-    rack.wait_for_mail(&[
-        "pve-rack-a-1-2 is unreachable",
-        "`cias remove pve-rack-a-1-2`",
-    ])?;
+    // ha-manager does not spare the Master.
+    let host = if rack.has_ha_manager() { 1 } else { 2 };
+    assert_runs_on(rack, 101, host)
+}
+
+fn one_of_two_nodes_is_not_removed(rack: &Rack) -> Result<()> {
+    // With two votes, the HA manager must have let go of its watchdog.
+    rack.wait_on_each("[ ! -e /run/watchdog-mux.active ]")?;
+    rack.expect_no_reset(|| {
+        rack.servers[2].power_off()?;
+        rack.wait_on(1, "cias watch nodes | grep 'more minutes'")?;
+        rack.run_and_show(1, "cias watch nodes --later 30", &["only two nodes"])?;
+        rack.wait_for_mail(&[
+            "pve-rack-a-1-2 is unreachable",
+            "`cias remove pve-rack-a-1-2`",
+        ])?;
+        Ok(())
+    })?;
+
     rack.servers[2].power_on()?;
-    rack.net.set_connected(&rack.servers[0].port(), true)?;
+    rack.pass_traffic(Traffic::Port(0))?;
     rack.wait_on(0, "hostname | grep pve-rack-a-1-3")?;
     rack.wait_until_healthy(3)?;
     wait_for_guest_host(rack, 101)?;
     Ok(())
+}
+
+fn role_is_switched_by_hand(rack: &Rack) -> Result<()> {
+    let successor = (rack.wait_for_holder_of_vip()? + 1) % 3;
+    rack.run_and_show(successor, "cias switch", &["this node is the Master, and"])?;
+    ensure!(
+        rack.wait_for_holder_of_vip()? == successor,
+        "server {successor} has not got the VIP"
+    );
+    rack.run_and_show(successor, "cias release", &["has its own priority again"])?;
+    rack.wait_until_healthy(3)
 }

@@ -77,7 +77,7 @@ pub(crate) const ALL: &[Scenario] = &[
         "maintenance",
         3,
         departures::maintenance,
-        "a node in maintenance is off without alarm and gets its guests back; without that it is removed"
+        "a node in maintenance is off without alarm and gets its guests back; without that it is removed; `cias switch`"
     ),
     scenario!(
         "maintenance-refusals",
@@ -101,7 +101,7 @@ pub(crate) const ALL: &[Scenario] = &[
         "watcher-restores",
         3,
         watchers::watcher_restores,
-        "a dead node's local guests are restored, and it stays while one of them has no backup"
+        "a dead node's local guests are restored, on 9 only by `cias dead`, and it stays while one of them has no backup"
     ),
     scenario!(
         "doctor-guests",

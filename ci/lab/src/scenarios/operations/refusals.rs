@@ -1,24 +1,41 @@
 //! What `cias maintenance on` and `cias leave` refuse before they change anything.
 
 use anyhow::Result;
+use cias_platform::Platform;
 
 use super::{assert_runs_on, start_guest};
 use crate::node_shell::set_copies_command;
 use crate::rack::{NODE_NAMES, Rack};
 
-/// Lines of a VM's configuration that `qm migrate` refuses, and what the plan says about each.
-const OBSTACLES: [(&str, &str); 4] = [
-    (
-        "ide2: local:iso/debian.iso,media=cdrom",
-        "ide2 has the local ISO",
-    ),
-    ("ide3: cdrom,media=cdrom", "ide3 is the drive"),
-    ("usb0: host=1234:5678", "remove usb0"),
-    (
-        "unused0: local:101/old.raw",
-        "local:101/old.raw, which still forbids a live migration",
-    ),
-];
+const UNUSED_DISK: &str = "unused0: local:101/old.raw";
+
+const CLOUD_INIT_DRIVE: &str = "ide2: local:101/vm-101-cloudinit.raw,media=cdrom";
+
+/// Lines of a VM's configuration that are refused, and what the plan says about each.
+fn obstacles(platform: Platform) -> Vec<(&'static str, &'static str)> {
+    let mut obstacles = vec![
+        (
+            "ide2: local:iso/debian.iso,media=cdrom",
+            "ide2 has the local ISO",
+        ),
+        ("ide3: cdrom,media=cdrom", "ide3 is the drive"),
+        ("usb0: host=1234:5678", "remove usb0"),
+    ];
+    match platform {
+        Platform::Pve3 => obstacles.push((
+            UNUSED_DISK,
+            "local:101/old.raw, which still forbids a live migration",
+        )),
+        Platform::Pve9 => obstacles.extend([
+            ("holodisk0: new", "has holodisk0, which CIAS does not know"),
+            (
+                "[before]\nvirtio1: local:101/old.raw",
+                "local:101/old.raw has snapshots",
+            ),
+        ]),
+    }
+    obstacles
+}
 
 /// Guests that Proxmox VE cannot migrate, and files that a migration would overwrite.
 pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
@@ -31,15 +48,22 @@ pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
     node.run(&format!(
         "cp {config} /root && cd /var/lib/vz && mkdir -p images/101 && echo old >images/101/old.raw"
     ))?;
-    for (line, _) in OBSTACLES {
+    let (lines, messages): (Vec<_>, Vec<_>) = obstacles(rack.platform).into_iter().unzip();
+    for line in lines {
         node.run(&format!("echo '{line}' >>{config}"))?;
     }
     for command in ["cias maintenance on", "cias leave --yes"] {
-        node.run_expecting(command, 5, &OBSTACLES.map(|(_, message)| message))?;
+        node.run_expecting(command, 5, &messages)?;
     }
-    node.run(&format!(
-        "cat /root/101.conf >{config} && rm -r /var/lib/vz/images/101"
-    ))?;
+    node.run(&format!("cat /root/101.conf >{config}"))?;
+    match rack.platform {
+        Platform::Pve3 => node.run("rm -r /var/lib/vz/images/101")?,
+        // These are no obstacles there.
+        Platform::Pve9 => node.run(&format!(
+            "cp /var/lib/vz/images/101/{{old,vm-101-cloudinit}}.raw \
+             && printf '%s\\n' '{UNUSED_DISK}' '{CLOUD_INIT_DRIVE}' >>{config}"
+        ))?,
+    };
 
     let create_conflicting_disk =
         "mkdir -p /var/lib/vz/images/100 && echo newer >/var/lib/vz/images/100/disk.raw";

@@ -10,6 +10,9 @@ use crate::rack::{NODE_NAMES, Rack};
 /// A cable is pulled for longer than a takeover waits, while the site is in maintenance.
 pub(crate) fn site_maintenance(rack: &mut Rack) -> Result<()> {
     start_guest(rack, 2, 101, "a_mfs")?;
+    rack.wait_until_guest_protected(101)?;
+    let guest_pid = "pgrep -f '^guest-101/kvm'";
+    let pid_before = rack.servers[2].run(guest_pid)?;
     rack.run_and_show(
         1,
         "cias maintenance on --site",
@@ -39,10 +42,16 @@ pub(crate) fn site_maintenance(rack: &mut Rack) -> Result<()> {
     rack.wait_until_joined(3)?;
     apply_remedy(rack, 0, "site-maintenance", "")?;
     rack.wait_until_healthy(3)?;
+    rack.wait_until_guest_protected(101)?;
+    ensure!(
+        rack.servers[2].boot_count() == 1 && rack.servers[2].run(guest_pid)? == pid_before,
+        "guest 101 has not run on"
+    );
     assert_runs_on(rack, 101, 2)
 }
 
-/// The watcher restores the local guests of a dead node, and removes it once none is left.
+/// The watcher restores the local guests of a dead node, and removes it once none is left. Where
+/// nothing has frozen those guests, it leaves the restore to `cias dead`.
 pub(crate) fn watcher_restores(rack: &mut Rack) -> Result<()> {
     rack.edit_site("sed -i 's/^\\[watch\\]$/&\\nminutes = 1/' /etc/cias/site.toml")?;
     for id in [102, 103] {
@@ -57,18 +66,32 @@ pub(crate) fn watcher_restores(rack: &mut Rack) -> Result<()> {
             &format!("said=$(cias watch nodes); echo $said; grep -q '{wanted}' <<<$said"),
         )
     };
-    watch("guests that were not restored: 103$")?;
+    let name = NODE_NAMES[2];
+    let is_unreachable = format!("{name} is unreachable");
+    if rack.has_ha_manager() {
+        let advice = format!("say `cias dead {name}`");
+        rack.wait_for_mail(&["guest 102 of", "guest 103 of", "STAYS THERE", &advice])?;
+        watch("is not removed: it has guests")?;
+        rack.wait_for_mail(&[&is_unreachable, "may still run"])?;
+        rack.run_and_show(0, "cias watch nodes --later 999", &["is not removed"])?;
+        rack.wait_on_each(&format!(
+            "ls /etc/pve/nodes/{name}/qemu-server/10{{2,3}}.conf && [ ! -e /var/lib/vz/images/102 ]"
+        ))?;
+
+        rack.run_and_show(0, &format!("echo {name} | cias dead {name}"), &[])?;
+        rack.wait_for_mail(&["guest 103 of", "STAYS DOWN"])?;
+        watch("is not removed: it has guests")?;
+    } else {
+        watch("guests that were not restored: 103$")?;
+        rack.wait_for_mail(&[&is_unreachable, "newest disks"])?;
+    }
     ensure!(
         wait_for_guest_host(rack, 102)? != 2,
         "guest 102 was not restored"
     );
-    rack.wait_for_mail(&[&format!("{} is unreachable", NODE_NAMES[2]), "newest disks"])?;
 
     // The administrator gives up the guest that has no backup.
-    rack.servers[0].run(&format!(
-        "rm /etc/pve/nodes/{}/qemu-server/103.conf",
-        NODE_NAMES[2]
-    ))?;
+    rack.servers[0].run(&format!("rm /etc/pve/nodes/{name}/qemu-server/103.conf"))?;
     watch("is no member any more")?;
     rack.wait_until_healthy(2)
 }
@@ -102,12 +125,20 @@ pub(crate) fn doctor(rack: &mut Rack) -> Result<()> {
     apply_remedy(rack, 0, "runs-twice", "")?;
     assert_runs_on(rack, 101, 1)?;
 
+    // Beside an HA manager, no guest is ever frozen.
+    if !rack.has_ha_manager() {
+        find_frozen_guest(rack)?;
+    }
+    rack.wait_until_healthy(3)
+}
+
+fn find_frozen_guest(rack: &Rack) -> Result<()> {
+    let third = &rack.servers[2];
     start_guest(rack, 2, 102, "a_mfs")?;
     rack.net.set_connected(&third.port(), false)?;
     rack.wait_on(
         2,
         "cias doctor | grep 'guest 102 is FROZEN: no Master is heard'",
     )?;
-    rack.net.set_connected(&third.port(), true)?;
-    rack.wait_until_healthy(3)
+    rack.net.set_connected(&third.port(), true)
 }
