@@ -33,7 +33,8 @@ const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 const HA_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// How often a node without quorum compares the cluster's configuration with the other nodes'.
-const CONF_CHECK_INTERVAL: Duration = Duration::from_secs(20);
+/// With an outdated one it disturbs them, so this is short.
+const CONF_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often `/etc/pve` is copied.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_mins(1);
