@@ -145,7 +145,7 @@ impl Fix {
 /// Replaces this node's outdated copy of the cluster's configuration with that of `node`.
 pub(crate) fn fetch_conf(system: &System, node: &str) -> Result<()> {
     let root = &system.root;
-    let membership = super::request_membership(system, &peers::find(root, node)?)?;
+    let membership = super::request_local_membership(system, &peers::find(root, node)?)?;
     membership.install_newer_conf(root, &journal::read_identity(root)?.name)?;
     daemon::restart_after_absence(system)
 }

@@ -65,6 +65,7 @@ enum DoctorRequest {
     },
     Fix(Fix),
     Membership,
+    LocalMembership,
 }
 
 /// Answers a doctor's request. A node that is only asked for its membership files needs no valid site
@@ -86,6 +87,7 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
         }
         DoctorRequest::Fix(fix) => to_value(fix.apply(system, &installed::load(&system.root)?)?),
         DoctorRequest::Membership => to_value(MembershipFiles::read(&system.root)?),
+        DoctorRequest::LocalMembership => to_value(MembershipFiles::read_local(&system.root)?),
     }?)
 }
 
@@ -120,6 +122,10 @@ fn request_fix(system: &System, peer: &ClusterPeer, fix: &Fix) -> Result<()> {
 
 fn request_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
     send_request(system, peer, &DoctorRequest::Membership, FIX_TIMEOUT)
+}
+
+fn request_local_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
+    send_request(system, peer, &DoctorRequest::LocalMembership, FIX_TIMEOUT)
 }
 
 /// Sends a request to a node, which may be this one. The functions above fix the type of each

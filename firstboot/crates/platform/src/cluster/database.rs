@@ -54,6 +54,16 @@ impl MembershipFiles {
         })
     }
 
+    /// Reads this node's own copies, for [`Self::install_newer_conf`] on another node. That needs no
+    /// live pmxcfs: a node with an outdated configuration makes the writes of all others hang.
+    pub fn read_local(root: &Sysroot) -> Result<Self> {
+        let [conf, key] = membership_paths(root);
+        Ok(Self {
+            conf: root.read_text(conf)?,
+            key: std::fs::read(root.path(key))?,
+        })
+    }
+
     /// Writes the files, so that this node starts as a member and gets the others' database.
     pub fn install(&self, root: &Sysroot) -> Result<()> {
         let [conf, key] = membership_paths(root).map(|path| root.path(path));

@@ -22,11 +22,19 @@ pub(super) fn outdated_conf_finding(
         return None;
     }
 
+    // While the outdated node runs, the writes of the others hang, so they count as unconnected.
+    let is_member = |state| {
+        matches!(
+            state,
+            PmxcfsState::Quorate | PmxcfsState::Outvoted | PmxcfsState::Unconnected
+        )
+    };
+
     // A rebuilt cluster has another key, and counts its versions from the start.
     let (source, newest) = all
         .iter()
         .filter(|(_, other)| other.corosync_key_checksum == report.corosync_key_checksum)
-        .filter(|(_, other)| matches!(other.pmxcfs, PmxcfsState::Quorate | PmxcfsState::Outvoted))
+        .filter(|(_, other)| is_member(other.pmxcfs))
         .filter_map(|(node, other)| Some((&node.peer.name, other.conf_version?)))
         .max_by_key(|(_, version)| *version)?;
     let own = report.conf_version.filter(|own| *own < newest)?;
@@ -64,6 +72,7 @@ mod tests {
                 "outvoted conf-3, outvoted conf-5, outvoted conf-4",
                 Some("b"),
             ),
+            ("outvoted conf-3, unconnected hangs conf-4, off", Some("b")),
             ("outvoted conf-4, quorate conf-4, off", None),
             ("outvoted conf-5, quorate conf-4, off", None),
             ("quorate conf-4, outvoted conf-3, off", None),
