@@ -6,6 +6,10 @@ pub(crate) const ELECTOR_PID: &str = "$(cat /run/sendsigs.omit.d/cias-guard)";
 /// Expands to the process id of the failover manager.
 pub(crate) const FAILOVER_MANAGER_PID: &str = "$(cat /run/sendsigs.omit.d/cias-steward)";
 
+/// Succeeds once a node has its sshd and its address, which systemd starts in any order.
+pub(crate) const IS_REACHABLE_BY_SSH: &str =
+    "[ -e /run/sshd.pid ] && ip address | grep 'inet 10.254.'";
+
 /// Expands to the process id of a `MooseFS` daemon.
 pub(crate) fn moosefs_pid(daemon: &str) -> String {
     format!("$({daemon} test 2>&1 | sed -n 's/.* pid: //p')")

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use cias_platform::Platform;
 
 use super::{Rack, RackServer};
+use crate::node_shell::IS_REACHABLE_BY_SSH;
 
 impl Rack<'_> {
     /// Whether the servers have an HA manager. Otherwise CIAS freezes and restarts guests itself.
@@ -33,7 +34,7 @@ impl Rack<'_> {
         fault()?;
         self.retry(|| {
             ensure!(server.boot_count() > boots, "server {index} was not reset");
-            server.run("[ -e /run/sshd.pid ]")
+            server.run(IS_REACHABLE_BY_SSH)
         })?;
         self.note(&format!("server {index} was reset"));
         Ok(())

@@ -6,6 +6,7 @@ use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
 
 use super::findings::{apply_remedy, wait_for_finding};
 use super::{assert_runs_on, start_guest};
+use crate::node_shell::IS_REACHABLE_BY_SSH;
 use crate::rack::{NODE_NAMES, Rack, RackServer};
 
 /// A NAS with the only archive of guest 103. A directory stands in for the mount, as containers
@@ -118,7 +119,7 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
     }
     rack.servers.iter().try_for_each(RackServer::power_off)?;
     rack.servers.iter().try_for_each(RackServer::power_on)?;
-    rack.wait_on_each("[ -e /run/sshd.pid ]")?;
+    rack.wait_on_each(IS_REACHABLE_BY_SSH)?;
     rack.servers[1].run_expecting(
         "cias doctor --fix",
         1,
