@@ -12,7 +12,8 @@ impl Rack<'_> {
         self.platform == Platform::Pve9
     }
 
-    /// Gives the HA manager's stand-in the real times. A watchdog that is armed keeps its own.
+    /// Gives the HA manager's stand-in the real times, so that a busy machine gets no node reset.
+    /// A watchdog that is armed already keeps its shorter time.
     pub(crate) fn slow_ha_manager_down(&self) -> Result<()> {
         self.wait_on_each("rm -f /etc/pve-standins-speed")
     }

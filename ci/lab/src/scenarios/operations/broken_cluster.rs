@@ -14,11 +14,12 @@ use crate::rack::{NODE_NAMES, Rack, RackServer};
 const MOVE_ARCHIVE_TO_NAS: &str = "vzdump 103 -storage a_mfs && mkdir -p /mnt/pve/nas/dump && mv /mnt/mfs/a/dump/*-103-* /mnt/pve/nas/dump \
     && : >/mnt/pve/nas/dump/vzdump-qemu-103-2099_01_01-00_00_00.vma.dat";
 
-/// Delays one join beyond the time after which even the real watchdog resets a node.
+/// Delays one join beyond the time after which the watchdog resets a node.
 const SLOW_PVECM: &str =
     "#!/bin/sh\n[ $1 != add ] || { rm /usr/sbin/pvecm; sleep 70; }\nexec /usr/bin/pvecm \"$@\"\n";
 
 pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
+    rack.slow_ha_manager_down()?;
     for (index, id, storage) in [(1, 101, "a_mfs"), (2, 102, "local"), (2, 103, "local")] {
         start_guest(rack, index, id, storage)?;
     }
@@ -64,10 +65,8 @@ pub(crate) fn database_corrupt(rack: &mut Rack) -> Result<()> {
 }
 
 /// The second server has an HA guest, and is without a cluster for longer than its watchdog allows.
-/// Afterwards that watchdog has the real minute, in which an administrator can repair the node.
 fn rebuild_under_armed_watchdog(rack: &Rack) -> Result<()> {
     rack.wait_until_watchdog_armed(1, 101)?;
-    rack.slow_ha_manager_down()?;
     rack.servers[1].write_file("/usr/sbin/pvecm", 0o755, SLOW_PVECM)?;
     rack.run_and_show(0, "cias rebuild --yes", &["the HA manager is disarmed"])?;
     rack.servers[1].run("[ ! -e /usr/sbin/pvecm ]")?;
@@ -138,6 +137,7 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
 }
 
 pub(crate) fn two_histories(rack: &mut Rack) -> Result<()> {
+    rack.slow_ha_manager_down()?;
     start_guest(rack, 1, 101, "a_mfs")?;
     rack.wait_until_guest_protected(101)?;
     rack.servers[2].run(rack.shell().run_pmxcfs_alone)?;

@@ -60,6 +60,7 @@ fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
 }
 
 pub(crate) fn run(rack: &mut Rack) -> Result<()> {
+    rack.slow_ha_manager_down()?;
     start_writer(rack)?;
     rack.wait_until_guest_protected(101)?;
 

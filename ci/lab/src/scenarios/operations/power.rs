@@ -79,6 +79,7 @@ pub(crate) fn flicker(rack: &mut Rack) -> Result<()> {
 }
 
 pub(crate) fn loss(rack: &mut Rack) -> Result<()> {
+    rack.slow_ha_manager_down()?;
     for (index, id) in (0..3).zip(101..) {
         start_guest(rack, index, id, "a_mfs")?;
     }
