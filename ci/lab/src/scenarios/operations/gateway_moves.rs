@@ -42,6 +42,7 @@ fn import_and_back_up(rack: &Rack) -> Result<()> {
         "printf '%s\\n' 'Host {LAB_ADDRESS}' 'HostName {VIP}' 'HostKeyAlias gateway' >>/root/.ssh/config"
     ))?;
     let mut site = rack.site.clone();
+    site["site"]["secrets"]["gateway_password_hash"] = site["site"]["root_password_hash"].clone();
     site["gateway"]["kind"] = value("zentyal3");
     site["gateway"]["proxmox_address"] = value("192.168.56.102");
     rack.servers[0].write_file("/root/new.toml", 0o600, site.to_string())?;
