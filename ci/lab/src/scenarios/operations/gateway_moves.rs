@@ -14,7 +14,8 @@ use crate::rack::{GuestDisks, NODE_NAMES, Rack, Traffic};
 const GATEWAY: u32 = 100;
 
 /// Turns guest 199 into the archive of a gateway VM.
-const MAKE_ARCHIVE: &str = "qm stop 199 && vzdump 199 -storage local -compress gzip && qm destroy 199 \
+const MAKE_ARCHIVE: &str = "qm stop 199 && vzdump 199 -storage local -compress gzip \
+    && rm -r /etc/pve/local/qemu-server/199.conf /var/lib/vz/images/199 \
     && mv /var/lib/vz/dump/vzdump-qemu-199-*.vma.gz /var/lib/vz/dump/cias-gateway.vma.gz";
 
 /// Longer than a Master waits before it restores the gateway VM of a fenced node.
