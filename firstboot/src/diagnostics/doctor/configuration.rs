@@ -8,6 +8,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::ha_fencing::{self, HaDaemon};
 use cias_platform::cluster::{self, conf, credentials};
+use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, commands, config, ha};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK};
@@ -20,10 +21,11 @@ use crate::cluster::ledger_store;
 use crate::cluster::peers::NodeSshKeys;
 use crate::master::guests::site_maintenance;
 
-pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 8] = [
+pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 9] = [
     ("the firewall", super::platform::check_firewall),
     ("the cluster's configuration", check_cluster_conf),
     ("the HA manager", check_ha_is_armed),
+    ("the HA guests", check_ha_resources),
     ("keys and certificates", check_credentials),
     ("the backups' schedule", check_backup_schedule),
     ("the guests' locks", check_stale_locks),
@@ -118,6 +120,27 @@ fn check_ha_is_running(system: &System, node: &CheckContext) -> Result<Vec<Findi
         }
     }
     Ok(Vec::new())
+}
+
+/// Finds the guests that ha-manager no longer tries to start, as when `MooseFS` was missing for long.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
+fn check_ha_resources(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let status = HaStatus::read(&system.root);
+    let mut findings = Vec::new();
+    for id in status.failed_resources(&node.identity.name) {
+        let message = format!(
+            "the HA manager has given up on {id}: `journalctl -u pve-ha-lrm` shows why; once that is repaired, the remedy starts the guest"
+        );
+        // ha-manager refuses a start until it has acted on the first command.
+        let remedy = format!(
+            "ha-manager set {id} --state disabled && until ha-manager set {id} --state started; do sleep 5; done"
+        );
+        findings.push(
+            node.finding(FindingKind::Service, message)
+                .with_remedy(remedy),
+        );
+    }
+    Ok(findings)
 }
 
 /// Whether this cluster's CA has not signed the certificate. The consoles of guests then fail.

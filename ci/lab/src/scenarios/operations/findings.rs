@@ -87,6 +87,12 @@ const PVE9_FAULTS: &[Fault<&str>] = &[
         2,
         "echo '`cias rebuild` on a lost node' >/var/lib/cias/ha-disarmed && systemctl stop pve-ha-lrm pve-ha-crm",
     ),
+    (
+        "service",
+        0,
+        "ha-manager set vm:102 -max_restart 0 -max_relocate 0 && qm set 102 -lock snapshot && kill $(cat /run/qemu-server/102.pid) \
+         && timeout 200 sh -c 'until ha-manager status | grep error; do sleep 1; done' && qm unlock 102",
+    ),
     ("lock", 1, "pct set 110 -lock backup"),
     ("lock", 1, "pct set 110 -lock snapshot"),
 ];

@@ -104,6 +104,15 @@ impl HaStatus {
         request.is_some_and(|request| request.get("maintenance").is_some())
     }
 
+    /// The resources of `node` that ha-manager has given up on.
+    pub fn failed_resources(&self, node: &str) -> Vec<&str> {
+        let failed = self
+            .resources
+            .iter()
+            .filter(|(_, resource)| resource.node == node && resource.state == "error");
+        failed.map(|(id, _)| id.as_str()).collect()
+    }
+
     /// Whether the VM `id` is a resource of ha-manager.
     pub fn manages_vm(&self, id: u32) -> bool {
         self.resources.contains_key(&format!("vm:{id}"))
