@@ -116,6 +116,20 @@ impl<'n> RackServer<'n> {
         Ok(())
     }
 
+    /// Enlarges the data disk and its file system to `bytes`. The server must be off.
+    pub(crate) fn grow_data_disk(&self, bytes: u64) -> Result<()> {
+        self.wait_until_disks_free()?;
+        let disk = self.directory.join("data");
+        File::options().write(true).open(&disk)?.set_len(bytes)?;
+
+        let disk = disk.display().to_string();
+        let host = HostRunner::unrestricted();
+        // The exit code says what was repaired. `resize2fs` refuses a disk that still has errors.
+        host.output(&Command::new("e2fsck").args(["-f", "-p", &disk]))?;
+        host.run(&Command::new("resize2fs").arg(&disk))?;
+        Ok(())
+    }
+
     /// Waits until the kernel has released the server's disks.
     fn wait_until_disks_free(&self) -> Result<()> {
         let is_free = |disk| {

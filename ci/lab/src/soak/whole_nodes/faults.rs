@@ -1,10 +1,14 @@
 //! The ways in which the Master of whole nodes fails. Each function gets the Master's index.
 
+use std::time::Duration;
+
 use anyhow::Result;
 
 use super::NODES;
 use crate::node_shell::{ELECTOR_PID, FAILOVER_MANAGER_PID};
 use crate::rack::Rack;
+
+const PAUSE_LIMIT: Duration = Duration::from_secs(8);
 
 /// One kind of round.
 pub(super) struct MasterFault {
@@ -12,6 +16,8 @@ pub(super) struct MasterFault {
     pub(super) name: &'static str,
     /// The Master hands its role over, so no file may be lost.
     pub(super) is_orderly: bool,
+    /// No writer may pause for longer.
+    pub(super) pause_limit: Duration,
     /// Causes the fault.
     pub(super) inject: fn(&Rack, usize) -> Result<()>,
     /// Ends the fault, once the writers go on.
@@ -23,24 +29,28 @@ pub(super) const ALL_FAULTS: &[MasterFault] = &[
     MasterFault {
         name: "killed",
         is_orderly: false,
+        pause_limit: PAUSE_LIMIT,
         inject: |rack, master| rack.servers[master].power_off(),
         repair: |rack, master| rack.servers[master].power_on(),
     },
     MasterFault {
         name: "isolated",
         is_orderly: false,
+        pause_limit: PAUSE_LIMIT,
         inject: |rack, master| rack.servers[master].pull_cable(),
         repair: |rack, master| rack.servers[master].plug_cable(),
     },
     MasterFault {
         name: "by-hand",
         is_orderly: true,
+        pause_limit: PAUSE_LIMIT,
         inject: |rack, master| run(rack, (master + 1) % NODES, "cias switch"),
         repair: |rack, master| run(rack, master, "cias release"),
     },
     MasterFault {
         name: "shutdown",
         is_orderly: true,
+        pause_limit: PAUSE_LIMIT,
         inject: |rack, master| run(rack, master, "poweroff"),
         repair: |rack, master| {
             rack.wait_until_off(master)?;
@@ -50,6 +60,7 @@ pub(super) const ALL_FAULTS: &[MasterFault] = &[
     MasterFault {
         name: "server-killed",
         is_orderly: false,
+        pause_limit: PAUSE_LIMIT,
         inject: |rack, master| run(rack, master, "kill -KILL $(pgrep -x mfsmaster)"),
         repair: |_, _| Ok(()),
     },
@@ -57,6 +68,8 @@ pub(super) const ALL_FAULTS: &[MasterFault] = &[
     MasterFault {
         name: "programs-hang",
         is_orderly: false,
+        // keepalived keeps the VIP until its check has failed three times, 2 s apart.
+        pause_limit: PAUSE_LIMIT.saturating_add(Duration::from_secs(6)),
         inject: |rack, master| {
             let stop = format!("kill -STOP {ELECTOR_PID} {FAILOVER_MANAGER_PID}");
             run(rack, master, &stop)

@@ -6,7 +6,6 @@ mod faults;
 mod round;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_host::runner::Command;
@@ -16,13 +15,13 @@ use self::faults::{ALL_FAULTS, MasterFault};
 use super::results::SoakResults;
 use crate::context::Lab;
 use crate::net::LabNetwork;
-use crate::rack::Rack;
+use crate::rack::{Rack, RackServer};
 use crate::wait;
 
 const NODES: usize = 3;
 
-/// No writer may pause for longer.
-const PAUSE_LIMIT: Duration = Duration::from_secs(8);
+/// A data disk has one inode for each MiB, and each of the writers' small files needs one.
+const DATA_DISK_BYTES: u64 = 256 << 30;
 
 /// What to run.
 #[derive(Debug, clap::Args)]
@@ -56,11 +55,11 @@ pub fn run(lab: &Lab, options: &NodeSoakOptions) -> Result<()> {
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "soak")?;
     rack.form_cluster(NODES)?;
+    grow_data_disks(&rack)?;
     // The firewall lets only the nodes' network reach the metadata server.
     net.run(&Command::new("ip").args(["address", "replace", "10.254.255.254/16", "dev", "lan"]))?;
 
-    let limit = wait::scaled(PAUSE_LIMIT).as_secs_f64();
-    let mut slow_seeds = Vec::new();
+    let mut slow_rounds = Vec::new();
     for (seed, fault) in (options.seed..)
         .zip(chosen.iter().cycle())
         .take(options.rounds.unwrap_or(chosen.len()))
@@ -77,16 +76,26 @@ pub fn run(lab: &Lab, options: &NodeSoakOptions) -> Result<()> {
             figures.quickest, figures.slowest, figures.lost, figures.files
         ));
 
+        let limit = wait::scaled(fault.pause_limit).as_secs_f64();
         if figures.slowest > limit {
-            slow_seeds.push(seed);
+            let found = figures.slowest;
+            slow_rounds.push(format!(
+                "{name}: found a pause of {found:.1} s, wanted at most {limit} s"
+            ));
         }
         results.add(fault.name, seed, figures)?;
     }
 
     results.print_table(ALL_FAULTS.iter().map(|fault| fault.name));
-    ensure!(
-        slow_seeds.is_empty(),
-        "found longer pauses with the seeds {slow_seeds:?}, wanted at most {limit} s"
-    );
+    ensure!(slow_rounds.is_empty(), "{}", slow_rounds.join("\n"));
     Ok(())
+}
+
+fn grow_data_disks(rack: &Rack) -> Result<()> {
+    rack.servers.iter().try_for_each(RackServer::power_off)?;
+    for server in &rack.servers {
+        server.grow_data_disk(DATA_DISK_BYTES)?;
+    }
+    rack.servers.iter().try_for_each(RackServer::power_on)?;
+    rack.wait_until_joined(NODES)
 }
