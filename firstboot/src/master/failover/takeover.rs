@@ -10,6 +10,7 @@ mod load;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -21,7 +22,7 @@ use cias_election::master::metadata::MetadataPosition;
 use cias_election::master::state::ElectorPhase;
 use cias_host::failpoint::{Precaution, is_left_out};
 use cias_host::runner::Command;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{clock, files};
 
@@ -118,6 +119,39 @@ fn send_pending_timeline(manager: &Arc<FailoverManager>, is_due: impl Fn(Term) -
             Event::master_moved(&manager.node.site, &here, timeline.term, &timeline.lines),
         );
     }
+}
+
+/// The election daemon's current view. Fails if the takeover in `term` is no longer wanted.
+fn view_if_elected(root: &Sysroot, term: Term) -> Result<ElectorView> {
+    match ElectorView::read_fresh(root) {
+        Some(view)
+            if view.serving_term.or(view.takeover_term()) == Some(term)
+                && !services_were_stopped(root) =>
+        {
+            Ok(view)
+        }
+        _ => bail!("this node has lost its majority or the VIP"),
+    }
+}
+
+/// The dead Master may have given out inode numbers that the restored metadata does not know, and
+/// that clients still write to. The files that are created in `directory` now use those numbers up.
+/// Once they are deleted, `MooseFS` does not reuse the numbers for a day.
+fn skip_inode_numbers(root: &Sysroot, term: Term, directory: &Path) -> Result<()> {
+    files::create_dir(directory, 0o700)?;
+    for number in 0..SKIPPED_INODES {
+        if number % SKIPS_BETWEEN_CHECKS == 0 {
+            view_if_elected(root, term)?;
+        }
+
+        let link = directory.join(format!("{term}-{number}"));
+        let created = files::symlink(&link, ".");
+        // The mount repeats a request whose answer is late, and then reports that the link exists.
+        if created.is_err() && !link.is_symlink() {
+            return created;
+        }
+    }
+    Ok(())
 }
 
 impl MasterTakeover<'_> {
@@ -217,20 +251,39 @@ impl MasterTakeover<'_> {
     }
 
     /// Admits the daemons and then the clients. If there is a `skip_directory`, inode numbers are
-    /// skipped in it first.
+    /// skipped in it before the clients come.
     fn admit_daemons_and_clients(
         &mut self,
         sources: &[MetadataSource],
         skip_directory: Option<&Path>,
     ) -> Result<()> {
-        // If the file system is mounted already, inodes are skipped while the other nodes fetch the
-        // metadata. 1.6.27 accepts no mount before its chunkservers are connected, so there it has
-        // to be done afterwards.
-        let was_mounted = self.is_mounted()?;
-        if was_mounted && let Some(directory) = skip_directory {
-            self.skip_inode_numbers(directory)?;
-        }
+        let Some(directory) = skip_directory else {
+            self.admit_daemons(sources)?;
+            return self.admit_clients(sources);
+        };
 
+        let (root, term) = (&self.system.root, self.term);
+        let skip = || skip_inode_numbers(root, term, directory);
+        if self.is_mounted()? {
+            // Meanwhile the other nodes fetch the metadata, and their chunkservers, which try only
+            // once a second, connect.
+            std::thread::scope(|scope| {
+                let skipping = scope.spawn(skip);
+                self.admit_daemons(sources)?;
+                skipping.join().unwrap_or_else(|panic| resume_unwind(panic))
+            })?;
+        } else {
+            // 1.6.27 accepts no mount before its chunkservers are connected.
+            self.admit_daemons(sources)?;
+            self.mount()?;
+            skip()?;
+        }
+        self.add_to_timeline(&format!("{SKIPPED_INODES} numbers of files skipped"));
+        self.admit_clients(sources)
+    }
+
+    /// Asks the election daemon to admit chunkservers and metaloggers.
+    fn admit_daemons(&mut self, sources: &[MetadataSource]) -> Result<()> {
         // This must precede the admission of the metaloggers, each of which would append the new
         // history to its old one.
         self.wait_for_followers(sources)?;
@@ -240,13 +293,7 @@ impl MasterTakeover<'_> {
             &BTreeSet::new(),
         )?;
         self.manager
-            .report_takeover_stage(self.term, TakeoverStage::Started)?;
-
-        if !was_mounted && let Some(directory) = skip_directory {
-            self.mount()?;
-            self.skip_inode_numbers(directory)?;
-        }
-        self.admit_clients(sources)
+            .report_takeover_stage(self.term, TakeoverStage::Started)
     }
 
     /// Waits until the `sources` have fetched the new history, as far as they are able to.
@@ -307,16 +354,7 @@ impl MasterTakeover<'_> {
 
     /// The election daemon's current view. Fails if this takeover is no longer wanted.
     fn ensure_still_elected(&self) -> Result<ElectorView> {
-        let root = &self.system.root;
-        match ElectorView::read_fresh(root) {
-            Some(view)
-                if view.serving_term.or(view.takeover_term()) == Some(self.term)
-                    && !services_were_stopped(root) =>
-            {
-                Ok(view)
-            }
-            _ => bail!("this node has lost its majority or the VIP"),
-        }
+        view_if_elected(&self.system.root, self.term)
     }
 
     /// Returns whether `condition` came true within `timeout`. Fails as soon as this takeover is no
@@ -381,29 +419,6 @@ impl MasterTakeover<'_> {
             .args(["--no-canonicalize", "-l"])
             .arg(mount_point.display().to_string());
         self.system.runner.output(&command)?;
-        Ok(())
-    }
-
-    /// The dead Master may have given out inode numbers that the restored metadata does not know,
-    /// and that clients still write to. The files that are created in `directory` now use those
-    /// numbers up. Once they are deleted, `MooseFS` does not reuse the numbers for a day.
-    fn skip_inode_numbers(&mut self, directory: &Path) -> Result<()> {
-        files::create_dir(directory, 0o700)?;
-        for number in 0..SKIPPED_INODES {
-            if number % SKIPS_BETWEEN_CHECKS == 0 {
-                self.ensure_still_elected()?;
-            }
-
-            let link = directory.join(format!("{}-{number}", self.term));
-            let created = files::symlink(&link, ".");
-            // The mount repeats a request whose answer is late, and then reports that the link
-            // exists.
-            if created.is_err() && !link.is_symlink() {
-                return created;
-            }
-        }
-
-        self.add_to_timeline(&format!("{SKIPPED_INODES} numbers of files skipped"));
         Ok(())
     }
 
