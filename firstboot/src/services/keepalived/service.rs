@@ -76,8 +76,14 @@ pub(crate) fn raise_cpu_priority(root: &Sysroot) {
 pub(crate) fn stop_keepalived(system: &System) -> Result<()> {
     match keepalived_state(&system.root) {
         KeepalivedState::Stopped => Ok(()),
-        KeepalivedState::Running => control(system, ServiceAction::Stop),
-        KeepalivedState::Crashed => stop_leftovers(system, "TERM/10/KILL/5"),
+        // In a shutdown systemd would queue the stop behind `cias end-services`, which is waiting for
+        // another node to take the VIP.
+        KeepalivedState::Running if !init::is_shutting_down(&system.root) => {
+            control(system, ServiceAction::Stop)
+        }
+        KeepalivedState::Running | KeepalivedState::Crashed => {
+            signal_processes(system, "TERM/10/KILL/5")
+        }
     }
 }
 
@@ -93,7 +99,7 @@ pub(crate) fn start(system: &System) -> Result<()> {
 
     // Orphaned children are killed outright, so that the addresses stay until the new ones take
     // them over. A normal exit would release them and move the metadata server.
-    stop_leftovers(system, "KILL/5")?;
+    signal_processes(system, "KILL/5")?;
     control(system, ServiceAction::Start)
 }
 
@@ -102,9 +108,8 @@ pub(crate) fn reload(system: &System) -> Result<()> {
     control(system, ServiceAction::Reload)
 }
 
-/// Stops the processes that remain after a crash, with this `--retry` schedule of
-/// start-stop-daemon.
-fn stop_leftovers(system: &System, schedule: &str) -> Result<()> {
+/// Stops all processes without init, with this `--retry` schedule of start-stop-daemon.
+fn signal_processes(system: &System, schedule: &str) -> Result<()> {
     let root = &system.root;
     // A parent that has only lost its PID file restarts its children, so it must be stopped first.
     // Restore the file for that: searching by program would also hit keepalived in containers.
@@ -175,7 +180,7 @@ fn control(system: &System, action: ServiceAction) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
-    use cias_platform::programs::Fake;
+    use cias_platform::programs::{Fake, Pve9Fake};
 
     use super::*;
 
@@ -247,6 +252,17 @@ mod tests {
                 assert_eq!(run(files, operation), wanted, "{files}");
             }
         }
+    }
+
+    #[test]
+    fn in_a_shutdown_keepalived_is_stopped_without_systemd() {
+        let tree = Tree::from_text(
+            "/run/keepalived.pid = 7\n/proc/7/stat = 7 (keepalived) S 1\n/run/cias/shutting-down = x\n",
+        );
+        cias_platform::testing::mark_as_pve9(&tree.root());
+        let fake = Pve9Fake::default();
+        stop_keepalived(&fake.on(tree.root())).unwrap();
+        assert_eq!(fake.lines(), [stop_command("TERM/10/KILL/5", PID_FILE)]);
     }
 
     #[test]
