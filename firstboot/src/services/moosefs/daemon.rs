@@ -15,7 +15,7 @@ use nix::fcntl::Flock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::MFS_DATA_DIR;
+use super::{MFS_DATA_DIR, quiet_stop};
 use crate::state::runtime;
 
 /// How long a daemon may take to start or stop. The metadata server loads or saves all metadata in
@@ -146,6 +146,9 @@ impl MfsDaemon {
 
     /// Stops the daemon and waits until it has exited.
     pub(crate) fn stop(self, system: &System) -> Result<()> {
+        if self == Self::Chunkserver {
+            quiet_stop::request_if_needed(system)?;
+        }
         self.control(system, "stop", false)
     }
 

@@ -75,6 +75,12 @@ pub trait Dialect: Debug + Sync {
         false
     }
 
+    /// Whether the metadata server is known to let a write bypass a chunkserver that is just
+    /// disconnecting, and to take the stale copy for current. The shipped version is patched.
+    fn bypasses_leaving_chunkservers(&self) -> bool {
+        false
+    }
+
     /// Whether the web view looks for the metadata server under our name for it by default.
     fn knows_master_hostname(&self) -> bool {
         false
@@ -325,6 +331,10 @@ impl Dialect for Version4 {
 
     fn passes_direct_enable(&self) -> bool {
         self.is_shipped
+    }
+
+    fn bypasses_leaving_chunkservers(&self) -> bool {
+        !self.is_shipped
     }
 
     fn knows_master_hostname(&self) -> bool {

@@ -25,6 +25,7 @@ pub mod metadata;
 pub mod mount_point;
 pub mod parse;
 pub mod protocol;
+mod quiet_stop;
 pub(crate) mod restore;
 pub(crate) mod resume;
 pub(crate) mod retention;
