@@ -14,7 +14,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_platform::Platform;
 
 use self::observer::Observer;
 use self::rules::Fencing;
@@ -41,10 +40,6 @@ const DUMP_STATE_COMMAND: &str = "cias status; tail -v /run/cias/*.json; ps -eo 
 /// Makes the site restore local guests within the length of a fault. By default that takes half an
 /// hour.
 const RESTORE_EARLY: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 1/' /etc/cias/site.toml && grep ^restore_minutes /etc/cias/site.toml";
-
-/// Other scenarios speed the stand-in of ha-manager up. Here it matters whether the product is done
-/// before the real one would fence a node.
-const USE_REAL_HA_TIMES: &str = "rm -f /etc/pve-standins-speed";
 
 /// What to run.
 #[derive(Debug, clap::Args)]
@@ -193,10 +188,12 @@ impl RunPlan {
         let net = LabNetwork::new()?;
         let mut rack = Rack::new(lab, &net, name)?;
         rack.form_cluster(self.nodes)?;
-        rack.wait_on_each(USE_REAL_HA_TIMES)?;
-        let fencing = match rack.platform {
-            Platform::Pve3 => Fencing::Freezing,
-            Platform::Pve9 => Fencing::HaManager,
+        let fencing = if rack.has_ha_manager() {
+            // It matters whether the product is done before the real one would fence a node.
+            rack.slow_ha_manager_down()?;
+            Fencing::HaManager
+        } else {
+            Fencing::Freezing
         };
         if self.restores_early() {
             rack.edit_site(RESTORE_EARLY)?;
