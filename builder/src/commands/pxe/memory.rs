@@ -33,9 +33,10 @@ pub(crate) fn needed_mib(image: u64, packages: u64) -> u64 {
 /// The memory in MiB for a kernel that unpacks an image of `image` bytes, and packed initrds of
 /// `initrds` bytes, into a tmpfs.
 pub(crate) fn needed_mib_in_tmpfs(image: u64, initrds: u64) -> u64 {
-    // The tmpfs holds at most half of the memory that is free beside what was loaded.
+    // The tmpfs holds at most half of the memory that is free when the kernel mounts it. Under UEFI
+    // all that was loaded is then there twice: in iPXE's memory, and in the kernel's copy.
     let unpacked = image + INITRD_EXPANSION * initrds;
-    let starting = image + initrds + 2 * unpacked + KERNEL_BYTES;
+    let starting = 2 * (image + initrds) + 2 * unpacked + KERNEL_BYTES;
     let installing = image + SQUASHFS_INSTALLER_BYTES;
     starting.max(installing).next_multiple_of(ROUNDING_BYTES) / MIB
 }
@@ -74,9 +75,11 @@ mod tests {
     }
 
     #[test]
-    fn an_image_in_a_tmpfs_counts_three_times() {
+    fn an_image_in_a_tmpfs_counts_four_times() {
         // For such an image 4 GB were too little, and 8 GB enough (docs/facts-pve-9.md 5).
-        assert_eq!(needed_mib_in_tmpfs(1330 * MIB, 55 * MIB), 5120);
+        assert_eq!(needed_mib_in_tmpfs(1330 * MIB, 55 * MIB), 6400);
+        // Under OVMF, such an image did not fit into 1536 MiB.
+        assert_eq!(needed_mib_in_tmpfs(420 * MIB, 3 * MIB), 2048);
         assert_eq!(needed_mib_in_tmpfs(100 * MIB, 10 * MIB), 1280);
     }
 

@@ -166,9 +166,13 @@ pub(super) fn wait_for_installer(guest: &mut QemuGuest, text: &str) -> Result<()
             if console.contains(text) {
                 return Ok(Some(()));
             }
-            let has_stopped = ["The installation stopped", "Installation aborted"]
-                .iter()
-                .any(|line| console.contains(line));
+            let has_stopped = [
+                "The installation stopped",
+                "Installation aborted",
+                "the installation over the network stopped",
+            ]
+            .iter()
+            .any(|line| console.contains(line));
             ensure!(
                 !has_stopped,
                 "the installer has stopped:\n{}",
