@@ -97,7 +97,7 @@ pub(super) fn supervise_child(
 
     let (sender, events) = mpsc::channel();
     let stderr = capture(child.stderr.take(), sender.clone());
-    forward_cancellation(command, stop, &sender);
+    let subscriptions = forward_cancellation(command, stop, &sender);
     report_exit(child, sender.clone());
 
     let timeout = command.timeout;
@@ -105,6 +105,7 @@ pub(super) fn supervise_child(
     let on_exit = exited.clone();
     let supervisor = thread::spawn(move || {
         let exit_code = wait_for_exit(group, &events, timeout);
+        drop(subscriptions);
         on_exit.cancel();
         exit_code
     });

@@ -13,6 +13,7 @@ use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
+use super::cancel::CancelSubscription;
 use super::table::{self, ProgramSpec};
 use super::{CancelToken, Command, Output, Runner, RunningCommand, conversation};
 use crate::failpoint;
@@ -221,7 +222,7 @@ fn collect_output(mut child: Child, command: &Command, stop: &CancelToken) -> Re
 
     let stdout = capture(child.stdout.take(), sender.clone());
     let stderr = capture(child.stderr.take(), sender.clone());
-    forward_cancellation(command, stop, &sender);
+    let _subscriptions = forward_cancellation(command, stop, &sender);
     report_exit(child, sender);
 
     let deadline = Instant::now() + command.timeout;
@@ -256,21 +257,22 @@ fn collect_output(mut child: Child, command: &Command, stop: &CancelToken) -> Re
 }
 
 /// Sends [`CommandEvent::Cancel`] when `stop` or the token of [`Command::cancelled_by`] is
-/// cancelled.
+/// cancelled, until the result is dropped.
 pub(super) fn forward_cancellation(
     command: &Command,
     stop: &CancelToken,
     sender: &mpsc::Sender<CommandEvent>,
-) {
+) -> Vec<CancelSubscription> {
     let forward = |token: &CancelToken, reason: anyhow::Error| {
         let sender = sender.clone();
-        token.on_cancel(move || send(&sender, CommandEvent::Cancel(reason)));
+        token.subscribe(move || send(&sender, CommandEvent::Cancel(reason)))
     };
 
-    forward(stop, interrupted());
+    let mut subscriptions = vec![forward(stop, interrupted())];
     if let Some((token, reason)) = &command.cancellation {
-        forward(token, cancelled_because(reason));
+        subscriptions.push(forward(token, cancelled_because(reason)));
     }
+    subscriptions
 }
 
 /// The exit code as a shell reports it.
