@@ -81,7 +81,7 @@ fn wait_for_ha_manager(local_node: &LocalNode, from: &str) -> Result<()> {
         return Ok(());
     }
 
-    log::info!("ha-manager moves the guests of {from}, which takes about two minutes");
+    log::info!("ha-manager moves the guests of {from}, which takes two to three minutes");
     local_node
         .wait_for("the HA manager", HA_RECOVERY_TIMEOUT, || (!has_guests_there()).then_some(()))
         .with_context(|| {

@@ -101,7 +101,7 @@ fn a_site_without_moosefs_has_no_chunks_to_keep_a_node_for_but_on_proxmox_ve_9_i
         &node,
         "watch nodes --later 30 --dry-run",
         0,
-        &["guests that Proxmox's HA has not moved"],
+        &["guests that ha-manager has not moved"],
     );
 }
 

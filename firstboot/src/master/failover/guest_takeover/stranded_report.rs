@@ -75,7 +75,7 @@ fn outcomes(root: &Sysroot, name: &str, lost: &LostNode) -> Result<BTreeMap<u32,
                 _ => guest.starts_at_boot,
             };
             if ha_guests.contains(&id) {
-                let outcome = "is left to ha-manager, which moves it about two minutes after the \
+                let outcome = "is left to ha-manager, which moves it two to three minutes after the \
                                failure: `ha-manager status` shows where";
                 outcomes.insert(id, outcome.to_owned());
             } else if may_have_run {
