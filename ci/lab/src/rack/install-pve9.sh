@@ -37,5 +37,8 @@ done
 systemctl mask --quiet console-getty.service getty.target systemd-remount-fs.service systemd-binfmt.service \
     systemd-sysctl.service systemd-modules-load.service blk-availability.service lvm2-monitor.service \
     sys-kernel-{config,debug,tracing}.mount proc-sys-fs-binfmt_misc.automount dev-hugepages.mount nfs-client.target
+# The servers share the processors, and a corosync that spins at real-time priority would stop them all.
+mkdir -p /etc/systemd/system/corosync.service.d
+printf '%s\n' '[Service]' RestrictRealtime=yes >/etc/systemd/system/corosync.service.d/lab.conf
 # The host may have no bonding driver, so bond0 is a plain interface.
 sed -i '/,bond$/d' /etc/network/ifupdown2/addons.conf
