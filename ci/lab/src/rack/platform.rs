@@ -36,6 +36,8 @@ pub(crate) struct PlatformShell {
     pub(crate) restart_pmxcfs: &'static str,
     /// Fails while Proxmox VE is about to start, move or fence something by itself, and prints what.
     pub(crate) check_guests_at_rest: &'static str,
+    /// Fails until Proxmox VE has started the guests of this boot. It would start a new guest, too.
+    pub(crate) check_boot_finished: &'static str,
     /// Prints a line with the host name for each start of pmxcfs.
     pub(crate) list_pmxcfs_starts: &'static str,
     /// Creates and starts container 110 on `MooseFS`, which also starts at boot.
@@ -64,6 +66,7 @@ const PVE3_SHELL: PlatformShell = PlatformShell {
     print_corosync_pid: "cat /run/corosync.pid",
     restart_pmxcfs: "service pve-cluster restart",
     check_guests_at_rest: "true",
+    check_boot_finished: "true",
     list_pmxcfs_starts: "cat /var/lib/pve-cluster/started-as",
     start_shared_container: "printf '%s\\n' 'VE_PRIVATE=\"/mnt/mfs/a/private/$VEID\"' 'ONBOOT=\"yes\"' \
         >/etc/pve/local/openvz/110.conf && pvectl start 110",
@@ -91,6 +94,7 @@ const PVE9_SHELL: PlatformShell = PlatformShell {
     restart_pmxcfs: "systemctl reset-failed pve-cluster; systemctl restart pve-cluster",
     check_guests_at_rest: "! grep -s . /etc/pve/ha/crm_commands && status=$(ha-manager status) \
         && ! grep ^service <<<\"$status\" | grep -v 'started)$'",
+    check_boot_finished: "! systemctl list-jobs | grep pve-guests",
     list_pmxcfs_starts: "journalctl -u pve-cluster -g Starting",
     start_shared_container: "pvesm set a_mfs -content images,iso,vztmpl,backup,rootdir \
         && pct create 110 none -rootfs a_mfs:0.001 -onboot 1 && pct start 110",

@@ -53,6 +53,7 @@ impl Rack<'_> {
             0,
             &format!("cias status | grep '{} is the Master'", NODE_NAMES[0]),
         )?;
+        self.wait_on_each(self.shell().check_boot_finished)?;
         self.note(&format!("a cluster of {count}"));
         Ok(())
     }

@@ -27,6 +27,8 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     rack.run_and_show(0, &format!("cias switch {}", NODE_NAMES[1]), &[])?;
     let mut master = wait_until_on_master(rack)?;
     ensure!(master == 1, "found the Master on server {master}, wanted 1");
+    // Otherwise that node would take the role back as soon as it returns.
+    rack.servers[master].run("cias release")?;
 
     if rack.has_ha_manager() {
         master = leave_on_unfenced_node(rack, master)?;
