@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result};
 use walkdir::WalkDir;
@@ -14,17 +13,14 @@ pub(crate) struct ControlGroup {
 
 impl ControlGroup {
     pub(crate) fn new() -> Result<Self> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-
         let mounts = fs::read_to_string("/proc/self/mounts")?;
         let memberships = fs::read_to_string("/proc/self/cgroup")?;
         let parent = own_group(&mounts, &memberships)
             .context("found no mounted cgroup2, which systemd needs in a container")?;
 
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let directory = parent.join(format!("cias-lab-{}-{number}", std::process::id()));
-        fs::create_dir_all(&directory)
-            .with_context(|| format!("making {}", directory.display()))?;
+        // Process ids are not unique: each lab below `ci/in-memory` has a namespace of its own.
+        let directory = parent.join(format!("cias-lab-{:016x}", fastrand::u64(..)));
+        fs::create_dir(&directory).with_context(|| format!("making {}", directory.display()))?;
         Ok(Self { directory })
     }
 
