@@ -223,7 +223,7 @@ fn no_package_of_debians_or_of_proxmoxs_is_held_in_memory() {
         put(&tree.iso, path, 0o644, &package.to_bytes().unwrap());
     });
     fixture.mirror.add_with("libnl", "4", &[], |package| {
-        make_large(package, "/usr/share/debian")
+        make_large(package, "/usr/share/debian");
     });
     fixture.publish();
 

@@ -48,7 +48,7 @@ mod tests {
 
     use cias_host::testing::Tree;
     use cias_host::testing::cluster::put;
-    use cias_machine::packages::DPKG_STATUS_FILE;
+    use cias_platform::packages::DPKG_STATUS_FILE;
 
     use super::*;
     use crate::services::moosefs::MFS_DATA_DIR;

@@ -144,6 +144,10 @@ impl DiskSharing {
 
 /// What CIAS needs to know from the configuration of a VM or container.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent settings of a guest"
+)]
 pub struct GuestConfig {
     pub id: u32,
     pub kind: GuestKind,
@@ -159,7 +163,7 @@ pub struct GuestConfig {
     pub volumes: Vec<Volume>,
     /// The volumes that the snapshots name.
     pub snapshot_volumes: Vec<Volume>,
-    /// Otherwise `snapshot_volumes` are only those of pending changes.
+    /// Without snapshots, `snapshot_volumes` are only those of pending changes.
     pub has_snapshots: bool,
     pub disk_sharing: DiskSharing,
     /// The paths of the attached disks that are image files on a storage, or a container's
