@@ -83,6 +83,8 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "site-maintenance",
     "doctor-guests",
     "maintenance-last-copy",
+    "leave-cut",
+    "rebuild-cut",
     "nemesis",
 ];
 

@@ -21,7 +21,7 @@ pub(super) fn run_with_kills(rack: &Rack, index: usize, line: &str) -> Result<()
     };
 
     let mut kills = 0;
-    while let Err(error) = rack.servers[index].run(&format!("{FAILPOINT_VARIABLE} {line}")) {
+    while let Err(error) = run_outside_penalty(rack, index, line)? {
         let previous_kills = kills;
         kills = count_kills();
         if kills == previous_kills {
@@ -33,6 +33,19 @@ pub(super) fn run_with_kills(rack: &Rack, index: usize, line: &str) -> Result<()
     ensure!(kills > 0, "the program has no failpoints: see --unpacked");
     rack.note(&format!("`{line}` was killed {kills} times"));
     rack.wait_on_each(": >/etc/environment")
+}
+
+/// Runs one attempt, and returns its result. After a few refused logins in a row, OpenSSH 10 drops
+/// all connections from that address for some seconds. An attempt that meets this is repeated.
+fn run_outside_penalty(rack: &Rack, index: usize, line: &str) -> Result<Result<String>> {
+    rack.retry(
+        || match rack.servers[index].run(&format!("{FAILPOINT_VARIABLE} {line}")) {
+            Err(error) if format!("{error:#}").contains("kex_exchange_identification") => {
+                Err(error)
+            }
+            result => Ok(result),
+        },
+    )
 }
 
 pub(crate) fn rebuild(rack: &mut Rack) -> Result<()> {

@@ -18,8 +18,10 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
         start_guest(rack, 0, id, storage)?;
     }
     run_with_kills(rack, 0, "cias leave --stay --yes")?;
-    rack.servers[0]
-        .run("touch /etc/pve/alone && [ ! -e /etc/pve/cluster.conf ] && ! pgrep corosync")?;
+    rack.servers[0].run(&format!(
+        "touch /etc/pve/alone && [ ! -e {} ] && ! pgrep corosync",
+        rack.shell().cluster_conf
+    ))?;
     rack.servers[0].power_off()?;
     rack.wait_on(1, "cias watch nodes && [ -z \"$(ls /etc/pve/priv/cias/going)\" ] && [ $(ls /etc/pve/nodes) = pve-rack-a-1-1 ]")?;
     rack.wait_until_healthy(1)?;

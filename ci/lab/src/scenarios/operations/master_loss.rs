@@ -101,7 +101,12 @@ fn wait_for_takeover(rack: &Rack) -> Result<()> {
     )?;
     rack.wait_for_mail(&["is the Master"])?;
 
-    let host = super::wait_for_guest_host(rack, SHARED_GUEST)?;
+    // Under ha-manager, the guest runs on a node that is cut off until that node is reset.
+    let host = rack.retry(|| {
+        let host = super::wait_for_guest_host(rack, SHARED_GUEST)?;
+        ensure!(host != 0, "the shared guest runs on the former Master");
+        Ok(host)
+    })?;
     rack.wait_for_guest_writes(host, SHARED_GUEST)?;
     rack.note(&format!("guest {SHARED_GUEST} runs on server {host}"));
 
