@@ -216,9 +216,21 @@ fn without_moosefs(lab: &Lab) -> Result<()> {
     rack.servers[0].power_off()?;
     let master = rack.wait_for_holder_of_vip()?;
     rack.note(&format!("server {master} has the VIP"));
-    rack.add_server()?.power_on()?;
-    rack.wait_on(3, "grep -c '\"online\": 1' /etc/pve/.members | grep 3")?;
 
-    rack.servers[0].power_on()?;
+    // The stand-in for cman runs on corosync 3, which admits only the nodes in its own list. With
+    // it, a node that has missed a join cannot come back, so the former Master returns first.
+    if rack.platform == Platform::Pve3 {
+        rack.servers[0].power_on()?;
+        rack.wait_until_healthy(3)?;
+        ensure!(
+            rack.wait_for_holder_of_vip()? == master,
+            "the VIP has moved again"
+        );
+        rack.add_server()?.power_on()?;
+    } else {
+        rack.add_server()?.power_on()?;
+        rack.wait_on(3, "grep -c '\"online\": 1' /etc/pve/.members | grep 3")?;
+        rack.servers[0].power_on()?;
+    }
     rack.wait_until_healthy(4)
 }
