@@ -38,11 +38,16 @@ pub(super) fn run_with_kills(rack: &Rack, index: usize, line: &str) -> Result<()
 /// Runs one attempt, and returns its result. After a few refused logins in a row, OpenSSH 10 drops
 /// all connections from that address for some seconds. An attempt that meets this is repeated.
 fn run_outside_penalty(rack: &Rack, index: usize, line: &str) -> Result<Result<String>> {
+    // What ssh prints depends on whether the connection is reset or closed.
+    let was_dropped = |error: &anyhow::Error| {
+        let message = format!("{error:#}");
+        message.contains("kex_exchange_identification")
+            || message.contains("does not answer: Connection closed by")
+    };
+
     rack.retry(
         || match rack.servers[index].run(&format!("{FAILPOINT_VARIABLE} {line}")) {
-            Err(error) if format!("{error:#}").contains("kex_exchange_identification") => {
-                Err(error)
-            }
+            Err(error) if was_dropped(&error) => Err(error),
             result => Ok(result),
         },
     )
