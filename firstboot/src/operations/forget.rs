@@ -188,11 +188,7 @@ pub(super) fn forget_node(
     })?;
     conf_recovery::restore_conf_with_quorum(local_node.system)?;
     if conf::configured_nodes(root).contains(name) {
-        let output = pvecm::attempt(local_node.system.runner, &pvecm::remove_node(name))?;
-        ensure!(
-            !conf::configured_nodes(root).contains(name),
-            "`pvecm delnode {name}` has not done it: {output}"
-        );
+        remove_from_conf(local_node, name)?;
     }
 
     let mut done = record.notice.report.clone();
@@ -229,6 +225,22 @@ pub(super) fn forget_node(
     durability::sync_pmxcfs(root)?;
     local_node.refresh_peers()?;
     Ok(done)
+}
+
+/// Takes a node out of the cluster's configuration, and returns once `/etc/pve` can be written.
+fn remove_from_conf(local_node: &LocalNode, name: &str) -> Result<()> {
+    let (root, system) = (local_node.root, local_node.system);
+    let before = Members::read(root)?.unwrap_or_default();
+
+    let output = pvecm::attempt(system.runner, &pvecm::remove_node(name))?;
+    ensure!(
+        !conf::configured_nodes(root).iter().any(|node| node == name),
+        "`pvecm delnode {name}` has not done it: {output}"
+    );
+
+    votes::keep_lowered_quorum(system, &local_node.site.site.cluster_name, &before)?;
+    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
+    Ok(())
 }
 
 /// Arms the HA manager on the nodes that `departed` has disarmed, even if it died before it had left.
