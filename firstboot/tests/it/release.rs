@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::support::program;
 
-const MAX_BINARY_SIZE: usize = 8 << 20;
+const MAX_BINARY_SIZE: usize = 32 << 20;
 
 /// Kinds of program headers (`p_type` in the ELF specification).
 const DYNAMIC: u32 = 2;

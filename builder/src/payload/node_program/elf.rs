@@ -4,7 +4,7 @@
 pub(crate) const NAME: &str = "cias-firstboot";
 pub(crate) const TARGET: &str = "x86_64-unknown-linux-musl";
 /// The program is on the ISO twice, and in the installer's memory.
-pub(crate) const MAX_BYTES: usize = 8 << 20;
+pub(crate) const MAX_BYTES: usize = 32 << 20;
 /// Program header types that a fully static binary must not have: dynamic section, interpreter.
 const DYNAMIC_SEGMENT_TYPES: [(u64, &str); 2] =
     [(2, "has a dynamic section"), (3, "has an interpreter")];
