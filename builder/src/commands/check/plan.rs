@@ -75,6 +75,9 @@ pub(crate) struct ListedServer {
     /// Address and names, if the entry fixes them.
     #[serde(rename = "place")]
     pub(crate) identity: Option<NodeIdentity>,
+    /// Address and names if the server becomes the founder.
+    #[serde(skip)]
+    identity_as_founder: NodeIdentity,
     /// `None` if the priority follows from the hardware.
     pub(crate) priority: Option<u8>,
     /// Which disk becomes the system's.
@@ -107,6 +110,7 @@ impl SitePlan {
                 } else {
                     site.entry_identity(machine)
                 },
+                identity_as_founder: site.founder_identity(Some(machine)),
                 priority: machine.priority.or(site.role.priority),
                 disk: machine
                     .disk
@@ -310,8 +314,13 @@ impl ListedServer {
             Some(identity) => format!("{} at {}", identity.fqdn, identity.address),
             None => "the next free address and name".into(),
         };
-        let elected_address = if founder.elected && self.priority != Some(0) {
-            format!(" (if it is elected, {})", founder.identity.address)
+        let elected = &self.identity_as_founder;
+        let may_be_elected = founder.elected && self.priority != Some(0);
+        let elected_identity = if may_be_elected && self.identity.as_ref() != Some(elected) {
+            format!(
+                " (if it is elected, {} at {})",
+                elected.fqdn, elected.address
+            )
         } else {
             String::new()
         };
@@ -322,7 +331,7 @@ impl ListedServer {
         let disk = describe_disk_filter(&self.disk);
         format!(
             "machine   {}: {role}{identity}{}, priority {priority}, system on the disk: {disk}\n",
-            self.matched_by, elected_address
+            self.matched_by, elected_identity
         )
     }
 }

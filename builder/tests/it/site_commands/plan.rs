@@ -174,3 +174,21 @@ fn the_plan_shows_the_vlan_the_mtu_and_the_ntp_servers() {
     let wanted = "\nVLAN      42, tagged\nVLAN      7, for guests\nMTU       9000\nNTP       10.0.0.1, ntp.example.com\n";
     assert!(text(&output.stdout).contains(wanted), "{output:?}");
 }
+
+#[test]
+fn the_plan_names_what_a_listed_server_becomes_if_it_is_elected() {
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path());
+    let file = dir.path().join("site.toml");
+    let entries = "[[nodes.machine]]\nserial = 'A'\naddress = '10.254.1.11'\n\
+                   [[nodes.machine]]\nserial = 'B'\nposition = '2-7'\n";
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + entries).unwrap();
+
+    let plan = text(&builder(dir.path(), &["check", "site.toml"]).stdout);
+    for wanted in [
+        "pve-rack-a-1-11.example.com at 10.254.1.11, priority",
+        "at 10.254.2.7 (if it is elected, pve-rack-a-2-7.example.com at 10.254.0.1)",
+    ] {
+        assert!(plan.contains(wanted), "{plan}");
+    }
+}

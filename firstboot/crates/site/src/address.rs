@@ -136,8 +136,19 @@ impl Site {
             .filter_map(|(path, serial)| Some((path, serial.as_deref()?)))
     }
 
-    /// The founder's identity, which is permanent.
+    /// The founder's identity, which is permanent. A server whose entry has an address gets the same
+    /// name whether or not it wins the election.
     pub fn founder_identity(&self, machine: Option<&MachineEntry>) -> NodeIdentity {
+        let is_elected = self.role.founder_mac.is_none() && self.role.founder_serial.is_none();
+        machine
+            .filter(|machine| is_elected && machine.address.is_some())
+            .and_then(|machine| self.entry_identity(machine))
+            .unwrap_or_else(|| self.pinned_founder_identity(machine))
+    }
+
+    /// The identity of a pinned founder: what its entry leaves open follows from `network.founder`.
+    /// Releases up to 0.2.0 gave it to an elected founder too.
+    pub fn pinned_founder_identity(&self, machine: Option<&MachineEntry>) -> NodeIdentity {
         let [_, _, row, pos] = self.network.founder.octets();
         let position = machine
             .and_then(|machine| machine.position)
