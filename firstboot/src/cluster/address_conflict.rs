@@ -4,6 +4,7 @@
 //!
 //! As in RFC 5227, a probe has no sender address, so that no ARP cache learns a wrong one.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::os::fd::AsFd;
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cias_election::founder::link::{EthernetLink, ReceiveOutcome};
+use cias_host::interfaces::{self, LocalAddress};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::System;
@@ -35,6 +37,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// How long [`find_holder_quickly`] waits for a reply after each probe.
 const QUICK_REPLY_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// The agent recognises a conflict by these words, as all refusals share one exit code.
+const CONFLICT_PHRASE: &str = "is this node's address and the machine with the NIC";
 
 /// A MAC address as it stands in a packet.
 type MacOctets = [u8; 6];
@@ -190,44 +195,56 @@ pub(crate) fn find_conflict(
 /// in [`find_conflict`], a machine that only probes for it does not count: nodes may probe at the
 /// same time.
 pub(crate) fn find_holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
-    find_holder_within(interface, address, REPLY_TIMEOUT)
+    Ok(find_holders(interface, &[address], REPLY_TIMEOUT)?.remove(&address))
 }
 
 /// Like [`find_holder`], but takes half a second. For an address that this node has had for a long
 /// time.
 pub(crate) fn find_holder_quickly(address: Ipv4Addr) -> Result<Option<String>> {
-    find_holder_within(BRIDGE, address, QUICK_REPLY_TIMEOUT)
+    Ok(find_holders(BRIDGE, &[address], QUICK_REPLY_TIMEOUT)?.remove(&address))
 }
 
-fn find_holder_within(
+/// The MAC address that answers for each address.
+pub(crate) type AddressHolders = BTreeMap<Ipv4Addr, String>;
+
+/// Like [`find_holder`], for many `addresses` in the time of one.
+pub(crate) fn find_holders(
     interface: &str,
-    address: Ipv4Addr,
+    addresses: &[Ipv4Addr],
     reply_timeout: Duration,
-) -> Result<Option<String>> {
+) -> Result<AddressHolders> {
+    let mut holders = AddressHolders::new();
     let Some(link) = EthernetLink::open_with_ethertype(interface, ETHERTYPE_ARP)? else {
-        return Ok(None);
+        return Ok(holders);
     };
     let own_macs = own_mac_addresses()?;
 
     for _ in 0..PROBE_COUNT {
-        link.send(&arp_ping(link.mac_address(), address))?;
+        for address in addresses {
+            link.send(&arp_ping(link.mac_address(), *address))?;
+        }
         let deadline = Instant::now() + reply_timeout;
         while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
             match link.receive()? {
                 ReceiveOutcome::Frame(packet) => {
                     if let Some(from) = sender_mac(&packet)
-                        && packet[SENDER_IP] == address.octets()
                         && !own_macs.contains(&from)
+                        && let Some(address) = addresses
+                            .iter()
+                            .find(|address| packet[SENDER_IP] == address.octets())
                     {
-                        return Ok(Some(format_mac(from)));
+                        holders.insert(*address, format_mac(from));
                     }
                 }
                 ReceiveOutcome::Nothing => wait_for_packet(&link, remaining)?,
-                ReceiveOutcome::LinkLost => return Ok(None),
+                ReceiveOutcome::LinkLost => return Ok(holders),
+            }
+            if holders.len() == addresses.len() {
+                return Ok(holders);
             }
         }
     }
-    Ok(None)
+    Ok(holders)
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -282,9 +299,14 @@ fn conflict_message(address: Ipv4Addr, holder: &str, site: &Site) -> String {
         String::new()
     };
     format!(
-        "{address} is this node's address and the machine with the NIC {holder} answers for it: another site on this wire may use the same \
-         addresses; give one of the two sites other ones (network.founder and nodes.rows in site.toml) and reinstall it, or take that machine off the wire{serial_hint}"
+        "{address} {CONFLICT_PHRASE} {holder} answers for it: give that device another address, and this node goes on by itself; if it \
+         belongs to another site with the same addresses, give one of the two sites other ones (network.founder and nodes.rows in site.toml) and reinstall it{serial_hint}"
     )
+}
+
+/// Whether `cias run` was refused with this `message` because another device has the node's address.
+pub(crate) fn is_conflict_message(message: &str) -> bool {
+    message.contains(CONFLICT_PHRASE)
 }
 
 /// Makes sure that no other machine has the node's address. If this step was done before, it only
@@ -342,7 +364,7 @@ impl Step for AddressConflictStep {
             });
         }
         Ok(StepFinding::todo(format!(
-            "take {BRIDGE} down and stop, because {conflict}"
+            "take the address off {BRIDGE} and wait, because {conflict}"
         )))
     }
 
@@ -350,11 +372,33 @@ impl Step for AddressConflictStep {
         let Some(conflict) = self.detect(system)? else {
             return Ok(Vec::new());
         };
-        system.runner.run(&Command::new("ifdown").arg(BRIDGE))?;
-        Err(ErrorClass::Refused.error(format!(
-            "{conflict}; {BRIDGE} was taken down, `ifup {BRIDGE}` brings it up again"
-        )))
+        // The bridge stays up, so that the agent can find out when the address is free.
+        let address = journal::read_identity(&system.root)?.address;
+        release_address(system, address, &interfaces::local_addresses())?;
+        Err(ErrorClass::Refused.error(conflict))
     }
+}
+
+/// Removes `address` from each interface that has it according to `local_addresses`.
+pub(crate) fn release_address(
+    system: &System,
+    address: Ipv4Addr,
+    local_addresses: &[LocalAddress],
+) -> Result<()> {
+    for local in local_addresses
+        .iter()
+        .filter(|local| local.address == address)
+    {
+        let address = format!("{address}/{}", local.prefix);
+        system.runner.run(&Command::new("ip").args([
+            "addr",
+            "del",
+            &address,
+            "dev",
+            &local.interface,
+        ]))?;
+    }
+    Ok(())
 }
 
 /// Sends a gratuitous ARP on `interface`, which tells all machines that this one has `address`.

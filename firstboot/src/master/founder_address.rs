@@ -3,9 +3,9 @@
 use anyhow::Result;
 use cias_host::interfaces;
 use cias_host::interfaces::LocalAddress;
-use cias_host::runner::Command;
 use cias_host::system::System;
 
+use crate::cluster::address_conflict;
 use crate::state::journal::{self, NodeRole};
 
 /// Does nothing on a node that is not a founder.
@@ -19,20 +19,7 @@ fn release_among(system: &System, local_addresses: &[LocalAddress]) -> Result<()
         return Ok(());
     };
 
-    for local in local_addresses
-        .iter()
-        .filter(|local| local.address == identity.address)
-    {
-        let address = format!("{}/{}", local.address, local.prefix);
-        system.runner.run(&Command::new("ip").args([
-            "addr",
-            "del",
-            &address,
-            "dev",
-            &local.interface,
-        ]))?;
-    }
-    Ok(())
+    address_conflict::release_address(system, identity.address, local_addresses)
 }
 
 #[cfg(test)]

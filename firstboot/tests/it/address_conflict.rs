@@ -8,6 +8,8 @@ use crate::support::server::Server;
 
 const PINNED_FOUNDER: &str = "[role]\nfounder = { serial = \"LAB-1\" }\n";
 
+const RELEASE: &str = "ip addr del 10.254.0.1/8 dev vmbr0";
+
 /// A machine with the founder's address.
 fn host_with_founders_address(lan: &mut TestNetwork) -> Namespace {
     host_at(lan, 1, "10.254.0.1")
@@ -31,16 +33,19 @@ fn host_at(lan: &mut TestNetwork, number: u8, address: &str) -> Namespace {
 fn pinned_founder(lan: &mut TestNetwork) -> Server {
     let mut server = Server::new(lan, 1, PINNED_FOUNDER);
     server.kill(Signal::SIGKILL);
+    server.node.stub("ip", Some("true"));
     lan.plug(server.namespace.id(), "vmbr0");
-    server.namespace.run("ip link set vmbr0 up");
+    server
+        .namespace
+        .run("ip link set vmbr0 up && ip address add 10.254.0.1/8 dev vmbr0");
     server
 }
 
 #[test]
-fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
+fn an_elected_founder_takes_its_address_only_once_that_is_free() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let _other = host_with_founders_address(&mut lan);
+    let other = host_with_founders_address(&mut lan);
     let server = Server::new(&mut lan, 1, "");
     let found = server.wait_for("the refusal", |published| published["run"].is_string());
     let run = found["run"].as_str().unwrap();
@@ -54,10 +59,46 @@ fn an_elected_founder_does_not_take_an_address_that_is_in_use() {
         !calls.contains("ifup") && !calls.contains("invoke-rc.d"),
         "{calls}"
     );
+
+    drop(other);
+    server.wait_until_settled();
 }
 
 #[test]
-fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
+fn the_master_skips_held_addresses_and_a_server_waits_for_its_fixed_one() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let _in_pool = [
+        host_at(&mut lan, 1, "10.254.1.1"),
+        host_at(&mut lan, 2, "10.254.1.2"),
+    ];
+    let at_fixed_address = host_at(&mut lan, 3, "10.254.2.7");
+    let site = format!("{PINNED_FOUNDER}[[nodes.machine]]\nserial = 'LAB-3'\nposition = '2-7'\n");
+    let [master, pooled, fixed] = [1, 2, 3].map(|number| Server::new(&mut lan, number, &site));
+    master
+        .node
+        .stub("sendmail", Some("/bin/cat >> $ROOT/mails"));
+    let offered_address = |server: &Server| {
+        server.wait_for("an address", |published| published["role"] == "node");
+        server.saved_state()["offer"]["address"].clone()
+    };
+    assert_eq!(offered_address(&pooled), "10.254.1.3");
+
+    network::until("a second refusal with the same pause", || {
+        let log = fixed.node.read("var/log/cias/agent.log");
+        log.matches("goes on by itself; tried again in 15 s")
+            .count()
+            > 1
+    });
+    network::until("the mail", || {
+        master.node.read("mails").contains("52:54:00:00:02:03")
+    });
+    drop(at_fixed_address);
+    assert_eq!(offered_address(&fixed), "10.254.2.7");
+}
+
+#[test]
+fn a_founder_whose_address_is_in_use_gives_it_up_and_starts_nothing() {
     needs_root!();
     let mut lan = TestNetwork::new();
     let other = host_with_founders_address(&mut lan);
@@ -66,13 +107,13 @@ fn a_founder_whose_address_is_in_use_takes_its_bridge_down_and_stops() {
     assert_eq!(server.cias(&["run"]), 5);
     let printed = server.node.read("stderr");
     assert!(
-        printed.contains("answers for it") && printed.contains("`ifup vmbr0` brings it up again"),
+        printed.contains("answers for it") && printed.contains("goes on by itself"),
         "{printed}"
     );
 
     let calls = server.node.read("calls");
     assert!(
-        calls.contains("ifdown vmbr0") && !calls.contains("mkfs"),
+        calls.contains(RELEASE) && !calls.contains("mkfs"),
         "{calls}"
     );
     assert!(
@@ -135,7 +176,7 @@ fn a_founder_that_has_finished_its_setup_only_warns_of_a_conflict() {
             .0
             .contains("answers for it")
     );
-    assert!(!server.node.read("calls").contains("ifdown"));
+    assert!(!server.node.read("calls").contains(RELEASE));
 }
 
 #[test]
@@ -164,5 +205,5 @@ fn a_founder_whose_nics_were_all_replaced_checks_its_address_again() {
             && printed.contains("answers for it"),
         "{printed}"
     );
-    assert!(server.node.read("calls").contains("ifdown vmbr0"));
+    assert!(server.node.read("calls").contains(RELEASE));
 }

@@ -16,6 +16,7 @@ use crate::agent::job::{Job, JobKind};
 use crate::agent::notifier::AgentNotice;
 use crate::agent::other_platform;
 use crate::agent::supervisor::waits_only_for_guests;
+use crate::cluster::address_conflict::is_conflict_message;
 use crate::cluster::enrol::returning::REJOIN_INVITATION;
 use crate::master::ActionOutcome;
 use crate::master::elector::view::ElectorView;
@@ -26,6 +27,9 @@ use crate::status::{NodeStatus, OverallState, is_journal_locked};
 
 /// How long the boot's own `cias run` gets before the agent checks whether it is done.
 const BOOT_RUN_GRACE: Duration = Duration::from_mins(2);
+
+/// How often a node checks whether the device that holds its address has left.
+const ADDRESS_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// Whether the Master's refusal invites this removed node to join again. The Master may be of an
 /// earlier release, and the frame has no other sign of that than the text.
@@ -185,7 +189,7 @@ impl Agent<'_> {
     }
 
     /// Stops this server. It does nothing more, even after a restart, until the administrator acts.
-    fn stop(&mut self, stopped: StopReason) -> Result<()> {
+    pub(super) fn stop(&mut self, stopped: StopReason) -> Result<()> {
         self.reporter
             .announce(&format!("STOPPED: {}", stopped.reason));
         let notice = AgentNotice::Stopped(stopped.reason.clone());
@@ -428,6 +432,14 @@ impl Agent<'_> {
                 )
             }
             ActionOutcome::TryLater(reason) => self.retry_waiting_run(&reason),
+            ActionOutcome::Refused(reason)
+                if is_conflict_message(&reason) && !self.is_stopped() =>
+            {
+                self.notify_of_failure(&reason, true);
+                self.retry_at =
+                    Some(self.started.elapsed() + ADDRESS_RETRY_DELAY / self.time_scale);
+                format!("`cias run` waits: {reason}")
+            }
             ActionOutcome::Failed(reason) if !self.is_stopped() => {
                 self.notify_of_failure(&reason, true);
                 let seconds = self.schedule_retry(&reason).as_secs();

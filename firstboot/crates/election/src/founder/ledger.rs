@@ -15,6 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::MachineId;
 
+/// The end of the refusal of a fixed address that another device holds. A server recognises it by
+/// this text, and keeps asking at short intervals.
+pub const ADDRESS_IN_USE_REMEDY: &str =
+    "give that device another address, and this server goes on by itself";
+
 /// What became of an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -213,7 +218,7 @@ impl Ledger {
             .filter(|entry| entry.state == LedgerState::Retired)
             .count();
         Err(ErrorClass::Refused.error(format!(
-            "all {count} addresses of nodes.rows and nodes.positions are given, {retired} of them to nodes that were removed, and none is \
+            "all {count} addresses of nodes.rows and nodes.positions are given, {retired} of them to nodes that were removed, or in use, and none is \
              given twice: widen nodes.positions in the Master's /etc/cias/site.toml (up to 1..254), and end its agent, which init starts again: \
              `pkill -f 'cias-firstboot agent'`"
         )))

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Backoff, FounderElection, LEADER_ECHO_LIMIT};
 use crate::founder::Nonce;
 use crate::founder::frame::{DiscoveryFrame, IdentityOffer, IdentityRefusal, IdentityRequest};
+use crate::founder::ledger::ADDRESS_IN_USE_REMEDY;
 use crate::founder::output::{DiscoveryEvent, PendingRequest};
 use crate::founder::rank::{DiscoveryPhase, FounderProgress};
 
@@ -90,6 +91,7 @@ impl FounderElection {
         } else if self.needs_identity() {
             let last = self
                 .backoff
+                .filter(|_| !refusal.reason.ends_with(ADDRESS_IN_USE_REMEDY))
                 .map_or(self.timing.refusal_backoff / 2, |backoff| backoff.pause);
             let pause = (last * 2).min(self.timing.max_refusal_backoff);
             self.backoff = Some(Backoff {
