@@ -2,7 +2,9 @@
 //! election's state machine, and its events are acted on in order.
 
 mod actions;
+mod existing_cluster;
 mod founder_conflict;
+mod lone_founder;
 mod serve;
 
 use std::io::Read;
@@ -93,6 +95,7 @@ pub(super) struct Agent<'a> {
     /// Set while this server must stop creating a cluster, and it is not known yet whether it has
     /// begun. If it has not, this message is announced.
     pending_yield: Option<String>,
+    lone_examination: existing_cluster::LoneExamination,
     /// When `cias run` is to be tried again.
     retry_at: Option<Duration>,
     backoff: Backoff,
@@ -175,6 +178,7 @@ impl<'a> Agent<'a> {
             had_quorum: false,
             job: None,
             pending_yield: None,
+            lone_examination: existing_cluster::LoneExamination::default(),
             retry_at: None,
             backoff: Backoff::default(),
             vip: parts.vip,
@@ -272,6 +276,7 @@ impl<'a> Agent<'a> {
     /// Checks the link, due retries and lost services, and whether any server may create a cluster.
     fn periodic_check(&mut self, now: Duration) -> Result<()> {
         self.check_link(now)?;
+        self.check_forwarding(now);
 
         if self.save_error.is_some() {
             self.save_and_act()?;
@@ -282,6 +287,7 @@ impl<'a> Agent<'a> {
         }
         self.record_creation_begun()?;
         self.try_finish_yield()?;
+        self.give_way_to_larger_cluster(now)?;
 
         // The membership check can write to the ledger and start services, which a stopped server
         // must not.
@@ -478,7 +484,7 @@ impl<'a> Agent<'a> {
         rank.phase.name().clone_into(&mut self.status.phase);
         let role = if self.saved.offer.is_some() {
             "node"
-        } else if self.saved.elected || self.is_pinned {
+        } else if self.saved.elected || self.saved.progress > FounderProgress::Nothing {
             "founder"
         } else {
             "waiting"

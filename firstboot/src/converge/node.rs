@@ -1,15 +1,17 @@
 //! What `cias run` and `cias plan` share: the stages of a node, and the plan of the first one.
 
 use anyhow::Result;
+use cias_election::founder::rank::FounderProgress;
 use cias_host::files;
 use cias_host::system::System;
 use cias_machine::facts::{ServerFacts, minimum};
-use cias_platform::network;
+use cias_platform::{init, network};
 use cias_site::Site;
 use clap::ValueEnum;
 
-use super::identity::{self, ExistingFiles, IdentityPlan};
-use crate::state::agent::{self, AgentStateFile};
+use super::adopt;
+use super::identity::{self, BootstrapState, ExistingFiles, IdentityPlan};
+use crate::state::agent::{self, AgentState, AgentStateFile};
 use crate::state::{engine, journal};
 
 /// A stage of the first boot.
@@ -45,18 +47,31 @@ pub(crate) fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan
     };
 
     // An unusable file counts as none here; only the agent renames it.
-    let decision = match agent::read(&system.root, &facts.hardware_id())? {
-        AgentStateFile::Valid(state) => {
-            state.decision(engine::current_boot_id(&system.root).as_deref())
+    let saved = match agent::read(&system.root, &facts.hardware_id())? {
+        AgentStateFile::Valid(saved) => saved,
+        AgentStateFile::Missing | AgentStateFile::Unusable(_) => {
+            AgentState::new(&facts.hardware_id())
         }
-        AgentStateFile::Missing | AgentStateFile::Unusable(_) => None,
+    };
+    let decision = saved.decision(engine::current_boot_id(&system.root).as_deref());
+    let state = journal::read(&system.root)?.unwrap_or_default();
+    let bootstrap = BootstrapState {
+        decision: decision.as_ref(),
+        founder_identity: state
+            .identity
+            .as_ref()
+            .filter(|_| state.has_founder_identity()),
+        // In `cias setup` the administrator has confirmed the founder's role.
+        listens_first: saved.progress == FounderProgress::Nothing
+            && init::of(&system.root).starts_agent(&system.root)
+            && !adopt::was_installed_by_hand(&system.root, &state),
     };
 
     // If the disk cannot be identified, the server waits all the same.
     let shortfalls = || {
         minimum::check_server_or_warn(&system.root, &facts.hardware, |line| log::debug!("{line}"))
     };
-    let settled = identity::decide_role(site, &facts, decision.as_ref(), shortfalls)?;
+    let settled = identity::decide_role(site, &facts, bootstrap, shortfalls)?;
     IdentityPlan::new(site, &facts, settled, &existing, network::of(&system.root))
 }
 

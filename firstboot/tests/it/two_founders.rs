@@ -225,3 +225,25 @@ fn a_founder_that_died_before_any_change_yields_to_its_successor() {
     wait_for_address(&server);
     assert_eq!(server.saved_state()["elected"], false);
 }
+
+#[test]
+fn a_pinned_founder_listens_first_and_joins_a_cluster_that_exists() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let master = Server::new(&mut lan, 2, "");
+    master.wait_for_phase("serving");
+
+    let pin = "[role]\nfounder = { serial = \"LAB-1\" }\n";
+    let server = Server::prepared(&mut lan, 1, pin, |node| {
+        node.put(
+            "etc/inittab",
+            "cias:2345:respawn:/usr/sbin/cias-firstboot agent\n",
+        );
+        let (_, printed) = node.assert_exit(6, &["run", "--stage", "identity"]);
+        assert!(printed.contains("first listens for a cluster"), "{printed}");
+    });
+    wait_for_address(&server);
+    until("the assigned name", || {
+        server.node.read("etc/hostname") == "pve-rack-a-1-1\n"
+    });
+}

@@ -49,11 +49,9 @@ struct BootStage {
 /// How to see that a stage has begun.
 #[derive(Clone, Copy)]
 enum StageStart {
-    /// By the last line of the script before it, as its own lines may show only at its end. The
-    /// power may then go before its first step.
+    /// By the agent's line before it. The power may then go before its first step.
     After(&'static str),
-    /// The first bytes on a blank disk: programs in runlevel 2 only show their output when they
-    /// have ended.
+    /// The first bytes on a blank disk: the agent does not show the steps on the console.
     Written(&'static str),
 }
 
@@ -63,21 +61,24 @@ const STEP_PREFIX: &str = "cias: step ";
 /// The line for the first step of a first boot.
 const FIRST_STEP: &str = "cias: step 1 of 10";
 
+/// What a pinned founder says at a boot before which it had recorded no identity.
+const STILL_LISTENING: &str = "first listens for a cluster";
+
 /// Disk operations a second until the power is cut.
 const THROTTLED_IOPS: u32 = 25;
 
 /// Names and network are settled.
 const IDENTITY: BootStage = BootStage {
     name: "identity",
-    from: "Mounting local filesystems...done",
-    begun: StageStart::After("Cleaning up temporary files...."),
-    until: "(founder, 10.254.0.1): pending",
+    from: "cias: is now claiming",
+    begun: StageStart::After("cias: this machine creates the cluster"),
+    until: "(founder, 10.254.0.1): ",
 };
 
 /// Data disks are formatted.
 const PROVISION: BootStage = BootStage {
     name: "provision",
-    from: "INIT: Entering runlevel: 2",
+    from: IDENTITY.until,
     begun: StageStart::Written("DATA1"),
     until: "(founder, 10.254.0.1): done",
 };
@@ -207,7 +208,7 @@ fn cut_once(
     } else if status.contains("after power loss") && console.contains("after power loss") {
         Ok(CutTiming::Inside)
     } else if matches!(stage.begun, StageStart::After(_))
-        && console.contains(FIRST_STEP)
+        && (console.contains(FIRST_STEP) || console.contains(STILL_LISTENING))
         && !is_resumed
     {
         Ok(CutTiming::Before)

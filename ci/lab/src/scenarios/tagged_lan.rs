@@ -63,7 +63,10 @@ pub(super) fn use_tagged_lan(site: &mut DocumentMut) {
 /// Logs in at the console, and gives the server an address at which the lab reaches it.
 pub(super) fn add_untagged_address(guest: &mut QemuGuest, address: &str) -> Result<()> {
     asserts::password_login(guest)?;
-    guest.send(&format!("ip address add {address}/24 dev bond0\n"))
+    // The agent sets the interfaces up again before it starts Proxmox VE.
+    guest.send(&format!(
+        "until [ -e /etc/pve/local ]; do sleep 1; done; ip address add {address}/24 dev bond0\n"
+    ))
 }
 
 /// Lets the switch pass jumbo frames, and gives the lab an address beside [`UNTAGGED_ADDRESSES`].

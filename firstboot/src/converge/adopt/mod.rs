@@ -168,6 +168,11 @@ pub(crate) fn setup_required_reason(root: &Sysroot, journal: &JournalState) -> O
     ))
 }
 
+/// Has `cias setup` begun on this server, or is it needed?
+pub(super) fn was_installed_by_hand(root: &Sysroot, journal: &JournalState) -> bool {
+    journal.stage(rename::SETUP_STAGE).is_some() || setup_required_reason(root, journal).is_some()
+}
+
 /// Is the stage `setup` in the journal and unfinished?
 fn is_setup_in_progress(journal: &JournalState) -> bool {
     journal

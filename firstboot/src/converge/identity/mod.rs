@@ -11,4 +11,4 @@ mod role;
 mod steps;
 
 pub use plan::{ExistingFiles, IdentityPlan};
-pub(crate) use role::decide_role;
+pub(crate) use role::{BootstrapState, decide_role};

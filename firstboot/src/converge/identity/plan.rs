@@ -177,7 +177,7 @@ mod tests {
 
     use super::*;
     use crate::converge::identity::role::decide_role;
-    use crate::converge::identity::role::tests::facts;
+    use crate::converge::identity::role::tests::{facts, with_decision};
     use crate::state::agent::BootstrapDecision;
 
     fn plan(more: &str, macs: &[&str]) -> IdentityPlan {
@@ -196,7 +196,7 @@ mod tests {
         decision: Option<&BootstrapDecision>,
     ) -> IdentityPlan {
         let site = example_with(more);
-        let settled = decide_role(&site, facts, decision, Vec::new).unwrap();
+        let settled = decide_role(&site, facts, with_decision(decision), Vec::new).unwrap();
         let postfix =
             "myhostname=old.example.com\nmydestination = $myhostname\nmyhostname = x\n".to_owned();
         IdentityPlan::new(
@@ -290,7 +290,7 @@ mod tests {
             hosts: found(),
             resolvers: found(),
         };
-        let settled = decide_role(&site, &facts, None, Vec::new).unwrap();
+        let settled = decide_role(&site, &facts, with_decision(None), Vec::new).unwrap();
         let stack = network::of(&Tree::from_text("/etc/\n").root());
         let plan = IdentityPlan::new(&site, &facts, settled, &existing, stack).unwrap();
         for path in ["/etc/postfix/main.cf", "/etc/hosts", "/etc/resolv.conf"] {

@@ -21,30 +21,55 @@ pub(crate) enum SettledRole {
     Waiting(String),
 }
 
-/// Decides the role of the server with these `facts`: by the pin in `role.founder`, otherwise by
-/// the agent's `decision`. Without either the server waits, because two servers that both believed
-/// to be the first would create two clusters.
+/// What a server has found out and done so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BootstrapState<'a> {
+    pub(crate) decision: Option<&'a BootstrapDecision>,
+    /// The identity that the server has already taken as the founder.
+    pub(crate) founder_identity: Option<&'a NodeIdentity>,
+    /// Even a pinned founder waits for the agent's decision, because it may have been reinstalled
+    /// beside its cluster.
+    pub(crate) listens_first: bool,
+}
+
+/// Decides the role of the server with these `facts`, by the agent's decision and the pin in
+/// `role.founder`. Without either the server waits, because two servers that both believed to be
+/// the first would create two clusters.
 ///
 /// `shortfalls` lists what the hardware lacks to be a Master, and is only called if nothing else
 /// decides.
 pub(crate) fn decide_role(
     site: &Site,
     facts: &ServerFacts,
-    decision: Option<&BootstrapDecision>,
+    bootstrap: BootstrapState,
     shortfalls: impl FnOnce() -> Vec<String>,
 ) -> Result<SettledRole> {
     facts.require_nic()?;
     let hardware = facts.hardware_id();
     let entry = site.matching_entry(&hardware)?;
-    if site.is_founder(&hardware) {
-        return Ok(SettledRole::Founder(site.founder_identity(entry)));
+    let is_pinned = site.is_founder(&hardware);
+
+    // A founder that was elected under an earlier release keeps the name of that time.
+    let pinned_identity = site.pinned_founder_identity(entry);
+    let founder = if bootstrap.founder_identity == Some(&pinned_identity) {
+        SettledRole::Founder(pinned_identity)
+    } else {
+        SettledRole::Founder(site.founder_identity(entry))
+    };
+    if is_pinned && bootstrap.founder_identity.is_some() {
+        return Ok(founder);
     }
 
-    match (decision, pinned_founder(site)) {
+    match (bootstrap.decision, pinned_founder(site)) {
         (Some(BootstrapDecision::Offered { address, name, master }), _) => {
             Ok(SettledRole::Node(validate_offer(site, *address, name)?, *master))
         }
-        (Some(BootstrapDecision::Elected), None) => Ok(SettledRole::Founder(site.founder_identity(entry))),
+        (None, _) if is_pinned && bootstrap.listens_first => Ok(SettledRole::Waiting(
+            "role.founder pins this server, and `cias agent` first listens for a cluster of this site, for which it needs a link: \
+             it joins one that exists, and otherwise creates it".to_owned(),
+        )),
+        _ if is_pinned => Ok(founder),
+        (Some(BootstrapDecision::Elected), None) => Ok(founder),
         // Loading the site pins this impossible founder on a server that was removed from its
         // cluster.
         (_, Some(pinned)) if pinned == cias_site::installed::NEVER_FOUNDER_MARKER => Ok(SettledRole::Waiting(
@@ -128,6 +153,34 @@ pub(in crate::converge::identity) mod tests {
         }
     }
 
+    pub(crate) fn with_decision(decision: Option<&BootstrapDecision>) -> BootstrapState<'_> {
+        BootstrapState {
+            decision,
+            ..BootstrapState::default()
+        }
+    }
+
+    #[test]
+    fn an_elected_founder_gets_the_name_of_its_entry_and_an_installed_one_keeps_its_own() {
+        let site = example_with("[[nodes.machine]]\nserial = 'ME'\naddress = '10.254.1.11'\n");
+        let identity = |name: &str| NodeIdentity {
+            address: [10, 254, 1, 11].into(),
+            name: name.to_owned(),
+            fqdn: format!("{name}.example.com"),
+        };
+        let old = identity("pve-rack-a-0-1");
+        let new = identity("pve-rack-a-1-11");
+        for (founder_identity, wanted) in [(None, &new), (Some(&new), &new), (Some(&old), &old)] {
+            let bootstrap = BootstrapState {
+                founder_identity,
+                ..with_decision(Some(&BootstrapDecision::Elected))
+            };
+            let facts = facts(&["52:54:00:00:00:01"], Some("ME"));
+            let role = decide_role(&site, &facts, bootstrap, Vec::new).unwrap();
+            assert_eq!(role, SettledRole::Founder(wanted.clone()));
+        }
+    }
+
     #[test]
     fn only_the_pinned_server_is_the_founder() {
         let mac = "52:54:00:00:00:01";
@@ -142,16 +195,21 @@ pub(in crate::converge::identity) mod tests {
             (&by_serial, vec![mac], None, false),
             (&unpinned, vec![mac], Some("LAB-1"), false),
         ] {
-            let settled = decide_role(site, &facts(&macs, serial), None, Vec::new).unwrap();
+            let settled =
+                decide_role(site, &facts(&macs, serial), with_decision(None), Vec::new).unwrap();
             assert_eq!(
                 matches!(settled, SettledRole::Founder(_)),
                 founder,
                 "{settled:?}"
             );
         }
-        let SettledRole::Waiting(reason) =
-            decide_role(&by_serial, &facts(&[mac], Some("LAB-2")), None, Vec::new).unwrap()
-        else {
+        let SettledRole::Waiting(reason) = decide_role(
+            &by_serial,
+            &facts(&[mac], Some("LAB-2")),
+            with_decision(None),
+            Vec::new,
+        )
+        .unwrap() else {
             panic!("the wrong serial number made a founder");
         };
         assert!(
@@ -162,7 +220,13 @@ pub(in crate::converge::identity) mod tests {
 
     #[test]
     fn a_server_without_nics_is_an_error() {
-        let error = decide_role(&example_site(), &facts(&[], None), None, Vec::new).unwrap_err();
+        let error = decide_role(
+            &example_site(),
+            &facts(&[], None),
+            with_decision(None),
+            Vec::new,
+        )
+        .unwrap_err();
         assert!(error.to_string().contains("no physical Ethernet port"));
     }
 
@@ -202,7 +266,7 @@ pub(in crate::converge::identity) mod tests {
             (
                 &pinned("ME"),
                 Some(&good),
-                "founder 10.254.0.1 pve-rack-a-0-1.example.com",
+                "node 10.254.1.7 pve-a-1-7.example.com of 10.254.0.254",
             ),
             (
                 &pinned("OTHER"),
@@ -232,7 +296,7 @@ pub(in crate::converge::identity) mod tests {
         ];
         for (site, decision, wanted) in table {
             let facts = facts(&["52:54:00:00:00:01"], Some("ME"));
-            let found = match decide_role(site, &facts, decision, Vec::new) {
+            let found = match decide_role(site, &facts, with_decision(decision), Vec::new) {
                 Ok(SettledRole::Founder(identity)) => {
                     format!("founder {} {}", identity.address, identity.fqdn)
                 }

@@ -35,10 +35,12 @@ fn run(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::from_site(lab, SCENARIO.name, FOUNDER_SERIAL, site)?;
     run.machine.memory_mib = SERVICES_MEMORY_MIB;
     run.install()?;
-    // The login prompt comes only when the founder has given up waiting for the machine.
     let mut guest = run.start()?;
-    guest.wait_for("gateway: starts the guest 100", BOOT_TIMEOUT)?;
     let node = run.node();
+    guest.wait_until("the start of the gateway VM", BOOT_TIMEOUT, |_| {
+        let logged = node.run("grep 'gateway: starts the guest 100' /var/log/cias/firstboot.log");
+        Ok(logged.ok())
+    })?;
     node.assert_output_contains("cat /etc/pve/nodes/*/qemu-server/100.conf", "net1: virtio=")?;
     node.assert_output_contains(
         "sha256sum /var/lib/vz/dump/cias-gateway.vma.gz",

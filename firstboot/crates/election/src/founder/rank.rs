@@ -121,6 +121,11 @@ impl Rank {
         !both_serve && self.precedence() > 0 && self.sort_key() > other.sort_key()
     }
 
+    /// Does `role.founder` name this server?
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.priority > 100
+    }
+
     /// Does this server lead a cluster, or is it creating one?
     pub fn is_founder(&self) -> bool {
         matches!(

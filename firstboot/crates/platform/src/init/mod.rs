@@ -59,6 +59,9 @@ pub trait InitSystem: Sync {
     /// Whether `service` is installed and does not start at boot.
     fn is_disabled(&self, root: &Sysroot, service: &str) -> bool;
 
+    /// Whether init keeps `cias agent` running.
+    fn starts_agent(&self, root: &Sysroot) -> bool;
+
     fn enable(&self, system: &System, service: &str) -> Result<()>;
 
     fn disable(&self, system: &System, service: &str) -> Result<()>;

@@ -72,6 +72,11 @@ impl InitSystem for Systemd {
         self.is_installed(root, service) && !self.is_enabled(root, service)
     }
 
+    /// The package owns the link that enables the unit.
+    fn starts_agent(&self, root: &Sysroot) -> bool {
+        self.is_installed(root, "cias-agent")
+    }
+
     fn enable(&self, system: &System, service: &str) -> Result<()> {
         system.runner.run(&systemctl("enable", service))?;
         Ok(())

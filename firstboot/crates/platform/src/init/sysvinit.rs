@@ -49,6 +49,11 @@ impl InitSystem for SysVInit {
             && !has_start_link(root, service)
     }
 
+    fn starts_agent(&self, root: &Sysroot) -> bool {
+        let inittab = root.read_trimmed("/etc/inittab").unwrap_or_default();
+        inittab.lines().any(|line| line.starts_with("cias:"))
+    }
+
     fn enable(&self, system: &System, service: &str) -> Result<()> {
         let command = Command::new("update-rc.d").args([service, "enable"]);
         system.runner.run(&command)?;

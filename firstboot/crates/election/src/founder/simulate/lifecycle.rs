@@ -98,6 +98,25 @@ impl Simulation<'_> {
         self.set_member(next, true);
     }
 
+    /// As the agent does. No simulated server has guests.
+    pub(super) fn stop_if_lone_beside_larger_cluster(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        let (Some(election), Some(cluster)) = (&mut node.election, node.disk.cluster) else {
+            return;
+        };
+
+        let is_alone = self.clusters[cluster].ledger.entries().next().is_none()
+            && self.assigned.keys().all(|(of, _)| *of != cluster);
+        election.set_alone(is_alone);
+        if election.node_of_larger_cluster(self.now).is_some() {
+            election.set_stopped();
+            self.record(index, "is alone, and stops for a larger cluster");
+            if self.clusters.len() == 1 {
+                self.fail(&format!("node {index} gives up the only cluster"));
+            }
+        }
+    }
+
     fn set_member(&mut self, index: usize, serves: bool) {
         let now = self.now;
         let events = self.nodes[index]

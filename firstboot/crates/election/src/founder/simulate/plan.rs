@@ -108,7 +108,7 @@ impl RunPlan {
         };
         let spread = spreads[rng.usize(0..5)];
         let boots = (0..nodes).map(|_| seconds(&mut rng, 0, spread)).collect();
-        let priorities = match rng.u8(0..4) {
+        let mut priorities = match rng.u8(0..4) {
             0 => (0..nodes).map(|_| rng.u8(0..=100)).collect(),
             1 => (0..nodes).map(|_| [0, 50][rng.usize(0..2)]).collect(),
             _ => vec![50; nodes],
@@ -168,6 +168,12 @@ impl RunPlan {
                 to: from + seconds(&mut cable_rng, 1, 200),
             }
         });
+
+        // A pin keeps all other servers from creating a cluster.
+        if nodes <= LARGE_SITE_NODES && cable_rng.u8(0..8) == 0 {
+            priorities.fill(0);
+            priorities[0] = 101;
+        }
 
         let plan = Self {
             seed,

@@ -264,8 +264,15 @@ impl<'a> Simulation<'a> {
         }
 
         node.next_tick = None;
+        // The default gateway answers as soon as the switch port forwards.
+        if node.is_connected(now)
+            && let Some(election) = &mut node.election
+        {
+            election.set_forwarding(now);
+        }
         let events = node.election.as_mut().map(|election| election.tick(now));
         self.handle_events(index, events.unwrap_or_default());
+        self.stop_if_lone_beside_larger_cluster(index);
         self.schedule_tick(index);
     }
 

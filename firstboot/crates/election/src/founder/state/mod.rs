@@ -16,6 +16,8 @@
 //! founder until its time to answer is over.
 
 mod identity;
+mod lone;
+mod pinned;
 mod send;
 
 use std::net::Ipv4Addr;
@@ -23,6 +25,8 @@ use std::time::Duration;
 
 use cias_site::HardwareId;
 
+use self::lone::LoneFounder;
+use self::pinned::ListeningMode;
 use super::frame::{
     DiscoveryFrame, FrameBody, Hello, IdentityOffer, IdentityRefusal, PROTOCOL_VERSION,
 };
@@ -71,6 +75,9 @@ pub struct FounderElection {
     has_carrier: bool,
     /// Restarts whenever the link comes up or goes down.
     listening_since: Duration,
+    listening: ListeningMode,
+    /// `None` once another server has joined this one's cluster.
+    lone: Option<LoneFounder>,
     /// Since when no better server has been there.
     unopposed_since: Option<Duration>,
     is_outranked: bool,
@@ -118,6 +125,8 @@ impl FounderElection {
             phase_reason: "it has just started",
             has_carrier: false,
             listening_since: now,
+            listening: ListeningMode::PortUnknown,
+            lone: None,
             unopposed_since: None,
             is_outranked: false,
             claimed_at: now,
@@ -198,6 +207,7 @@ impl FounderElection {
         if has_carrier != self.has_carrier {
             self.has_carrier = has_carrier;
             self.listening_since = now;
+            self.forget_forwarding();
             self.unopposed_since = None;
         }
     }
@@ -355,18 +365,25 @@ impl FounderElection {
         self.peers
             .record_frame(their_rank, frame.nonce, is_proof, is_relevant, now);
 
-        // Only two kinds of servers need a proof from this one: those that must yield to it, and
-        // other founders, even one for which it has stopped.
+        self.record_foreign_member(their_rank, is_proof, now);
+
+        // Only three kinds of servers need a proof from this one: those that must yield to it, other
+        // founders, even one for which it has stopped, and a lone founder that challenges a member.
+        let is_member = own_rank.phase == DiscoveryPhase::Member;
+        let is_challenged = hello.challenged.contains(&self.me.id);
         let is_rival = their_rank.is_founder()
             && (own_rank.is_founder() || own_rank.phase == DiscoveryPhase::Stopped);
-        if own_rank.outranks(&their_rank) || is_rival {
+        if own_rank.outranks(&their_rank) || is_rival || (is_member && is_challenged) {
             let limit = if self.is_outranked {
                 FOLLOWER_ECHO_LIMIT
             } else {
                 LEADER_ECHO_LIMIT
             };
             self.echoes.push(frame.from, frame.nonce, limit);
-            if hello.challenged.contains(&self.me.id) {
+            // A pinned founder has listened too briefly to be sure of hearing a member's rare frames.
+            let must_object =
+                their_rank.is_pinned() && their_rank.phase == DiscoveryPhase::Claiming;
+            if is_challenged || must_object {
                 let soon = now
                     + random_between(
                         &mut self.jitter,
@@ -407,7 +424,7 @@ impl FounderElection {
 
     /// Has the link been up long enough, even for a switch port that passes nothing at first?
     fn has_listened(&self, now: Duration) -> bool {
-        self.has_carrier && now.saturating_sub(self.listening_since) >= self.timing.listen
+        self.has_carrier && now.saturating_sub(self.listening_since) >= self.listening_time()
     }
 
     fn best_peer(&self, now: Duration) -> Option<&DiscoveredPeer> {
@@ -453,6 +470,7 @@ impl FounderElection {
     /// Gives up whatever this server was about to do as the founder, because `better` outranks it.
     fn yield_to(&mut self, better: Rank, events: &mut Vec<DiscoveryEvent>) {
         self.unopposed_since = None;
+        self.listening = ListeningMode::Full;
         let has_begun = self.me.progress > FounderProgress::Nothing;
 
         if has_begun && better.is_founder() && self.phase != DiscoveryPhase::Member {
@@ -499,7 +517,7 @@ impl FounderElection {
                 events.push(DiscoveryEvent::Elected);
             }
             DiscoveryPhase::Listening | DiscoveryPhase::Candidate
-                if unopposed_for >= self.timing.listen =>
+                if unopposed_for >= self.listening_time() =>
             {
                 if self.me.may_create_cluster {
                     self.claimed_at = now;

@@ -30,9 +30,10 @@ impl FounderElection {
         }
 
         let rank = self.rank();
-        let challenged = match self.best_peer(now) {
+        let best = self.best_peer(now).map(|best| best.rank.id);
+        let challenged = match best.or(self.foreign_member(now)) {
             // Keep challenging the best peer, or its proof would expire and it would count as gone.
-            Some(best) => vec![best.rank.id],
+            Some(id) => vec![id],
             None => self
                 .peers
                 .challenge(&rank, MAX_CHALLENGED, now, &self.timing),

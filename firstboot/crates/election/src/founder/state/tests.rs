@@ -582,4 +582,5 @@ fn reflected_frames_are_no_duplicate_id_but_another_server_with_the_same_id_is()
     );
 }
 
+mod existing_cluster;
 mod identity;
