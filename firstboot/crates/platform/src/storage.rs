@@ -88,11 +88,12 @@ pub trait StorageApi: Sync {
     /// The start of the command that defines a storage, without its properties.
     fn add_command(&self, id: &str, kind: &str) -> Command;
 
-    /// The properties of a directory on `MooseFS` that are set again if they differ. `max_backups`
-    /// is how many archives of each guest it keeps.
-    fn enforced_properties(&self, max_backups: u8) -> Properties;
+    /// The properties of a directory on `MooseFS` that are set again if they differ.
+    fn enforced_properties(&self) -> Properties;
 
     /// Its properties that are set only once, and are the administrator's from then on.
+    /// `max_backups` is how many archives of each guest it keeps: resetting that would delete
+    /// archives.
     fn initial_properties(&self, max_backups: u8) -> Properties;
 
     /// Whether the installer may leave the storage `local` without the content type `images`.
@@ -111,12 +112,12 @@ impl StorageApi for Pve3Storages {
         Command::new("pvesm").args(["add", id, "-type", kind])
     }
 
-    fn enforced_properties(&self, max_backups: u8) -> Properties {
-        vec![("maxfiles", max_backups.to_string())]
+    fn enforced_properties(&self) -> Properties {
+        Vec::new()
     }
 
-    fn initial_properties(&self, _max_backups: u8) -> Properties {
-        Vec::new()
+    fn initial_properties(&self, max_backups: u8) -> Properties {
+        vec![("maxfiles", max_backups.to_string())]
     }
 
     fn local_may_lack_images(&self) -> bool {
@@ -136,13 +137,12 @@ impl StorageApi for Pve9Storages {
         Command::new("pvesm").args(["add", kind, id])
     }
 
-    fn enforced_properties(&self, _max_backups: u8) -> Properties {
+    fn enforced_properties(&self) -> Properties {
         // Keeps the storage offline on a node where nothing is mounted.
         vec![("is_mountpoint", MOOSEFS_MOUNT_POINT.to_owned())]
     }
 
     fn initial_properties(&self, max_backups: u8) -> Properties {
-        // Resetting an administrator's retention would delete archives.
         vec![("prune-backups", format!("keep-last={max_backups}"))]
     }
 

@@ -32,7 +32,7 @@ pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> 
         fixed: vec![("path", path.to_owned())],
         changeable: [
             vec![("content", content.to_owned())],
-            api.enforced_properties(max_backups),
+            api.enforced_properties(),
             // Without this, each node would take the directory for a local one of its own.
             vec![("shared", "1".to_owned())],
         ]
@@ -291,8 +291,8 @@ mod tests {
         assert_eq!(
             all,
             [
-                "add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup -maxfiles 1 -shared 1",
-                "add mfs-backup -type dir -path /mnt/mfs/backup -content backup -maxfiles 5 -shared 1",
+                "add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup -shared 1 -maxfiles 1",
+                "add mfs-backup -type dir -path /mnt/mfs/backup -content backup -shared 1 -maxfiles 5",
                 nas[0],
                 nas[1]
             ]
@@ -306,13 +306,17 @@ mod tests {
     }
 
     #[test]
+    fn a_backup_limit_that_a_person_has_changed_stays() {
+        for limit in ["\tmaxfiles 3\n", "\tmaxfiles 0\n", ""] {
+            let changed = EXISTING_CFG.replace("\tmaxfiles 1\n", limit);
+            assert_eq!(planned_calls(&changed), planned_calls(EXISTING_CFG));
+        }
+    }
+
+    #[test]
     fn changeable_properties_are_set_and_fixed_ones_are_reported() {
-        let (set, _) = planned_calls(
-            &EXISTING_CFG
-                .replace("maxfiles 1", "maxfiles 3")
-                .replace("\tshared\n", ""),
-        );
-        assert_eq!(set[0], "set a_mfs -maxfiles 1 -shared 1");
+        let (set, _) = planned_calls(&EXISTING_CFG.replace("\tshared\n", ""));
+        assert_eq!(set[0], "set a_mfs -shared 1");
         for (from, to, wanted) in [
             (
                 "path /mnt/mfs/a",
