@@ -10,4 +10,4 @@ pub mod isolinux;
 pub(crate) mod kernel_args;
 pub mod mbr;
 pub mod squashfs;
-pub(crate) mod vma;
+pub mod vma;

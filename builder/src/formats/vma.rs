@@ -1,9 +1,9 @@
-//! Writes the archives of Proxmox VE, after `vma_spec.txt` of its QEMU 1.7 (docs/facts.md 19).
-//! Numbers are big-endian, except for the lengths of blobs.
+//! Writes and checks the archives of Proxmox VE, after `vma_spec.txt` of its QEMU 1.7
+//! (docs/facts.md 19). Numbers are big-endian, except for the lengths of blobs.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use md5::{Digest, Md5};
 
 /// Bytes of the header before its blobs.
@@ -14,6 +14,14 @@ const SECTOR_BYTES: usize = 512;
 const BLOCK_BYTES: usize = 4096;
 const CLUSTER_BYTES: u64 = 16 * BLOCK_BYTES as u64;
 const CLUSTERS_PER_EXTENT: usize = 59;
+/// Where the header has the offset of its blobs, its own length, and its 256 devices.
+const BLOBS_OFFSET_FIELD: usize = 48;
+const HEADER_BYTES_FIELD: usize = 56;
+const DEVICE_TABLE: usize = 4096;
+const DEVICE_ENTRY_BYTES: usize = 32;
+/// The blob that names the device with a VM's memory, whose size is only an estimate.
+const MEMORY_DEVICE_BLOB: &[u8] = b"\x08\0vmstate\0";
+const MAX_BLOBS_BYTES: u64 = 16 << 20;
 /// The only disk: its number, and the name by which the configuration's `#qmdump#map` knows it.
 const DEVICE_ID: u8 = 1;
 const DRIVE_NAME: &[u8] = b"drive-virtio0\0";
@@ -103,7 +111,7 @@ fn make_header(config: &str, bytes: u64) -> Result<Vec<u8>> {
         0,
         &[&b"VMA\0\0\0\0\x01"[..], ARCHIVE_UUID].concat(),
     );
-    write_at(&mut header, 48, &sizes);
+    write_at(&mut header, BLOBS_OFFSET_FIELD, &sizes);
     write_at(&mut header, 4136, &bytes.to_be_bytes());
     let md5 = Md5::digest(&header);
     write_at(&mut header, 32, &md5);
@@ -112,4 +120,79 @@ fn make_header(config: &str, bytes: u64) -> Result<Vec<u8>> {
 
 fn write_at(into: &mut [u8], at: usize, bytes: &[u8]) {
     into[at..at + bytes.len()].copy_from_slice(bytes);
+}
+
+/// Reads an archive to its end, and fails unless it has each cluster of its disks. An error of
+/// `on_extent` ends the reading.
+pub(crate) fn require_whole(
+    mut archive: impl Read,
+    mut on_extent: impl FnMut() -> Result<()>,
+) -> Result<()> {
+    let mut missing = read_cluster_counts(&mut archive)?;
+    loop {
+        let head = read_at_most(&mut archive, SECTOR_BYTES as u64)?;
+        if head.is_empty() {
+            break;
+        }
+        ensure!(
+            head.len() == SECTOR_BYTES && head.starts_with(b"VMAE"),
+            "an extent has no valid header"
+        );
+        let bytes = big_endian(&head[6..8]) * BLOCK_BYTES as u64;
+        let skipped = io::copy(&mut archive.by_ref().take(bytes), &mut io::sink())?;
+        ensure!(skipped == bytes, "it ends inside an extent");
+
+        for cluster in head[40..].chunks(8) {
+            let device = usize::from(cluster[3]);
+            missing[device] = missing[device].saturating_sub(1);
+        }
+        on_extent()?;
+    }
+    ensure!(
+        missing.iter().all(|count| *count == 0),
+        "it ends before its disks do"
+    );
+    Ok(())
+}
+
+/// Reads the header, and returns for each device number how many clusters must follow.
+fn read_cluster_counts(archive: &mut impl Read) -> Result<Vec<u64>> {
+    let mut header = read_at_most(archive, FIXED_HEADER_BYTES as u64)?;
+    ensure!(
+        header.len() == FIXED_HEADER_BYTES,
+        "its header is incomplete"
+    );
+    let header_bytes = big_endian(&header[HEADER_BYTES_FIELD..][..4]);
+    let blobs_bytes = header_bytes.saturating_sub(FIXED_HEADER_BYTES as u64);
+    header.extend(read_at_most(archive, blobs_bytes.min(MAX_BLOBS_BYTES))?);
+    ensure!(
+        header.len() as u64 == header_bytes,
+        "its header is incomplete"
+    );
+
+    let blobs_offset = big_endian(&header[BLOBS_OFFSET_FIELD..][..4]);
+    let mut counts = Vec::new();
+    for device in header[DEVICE_TABLE..FIXED_HEADER_BYTES].chunks(DEVICE_ENTRY_BYTES) {
+        let name = header.get(usize::try_from(blobs_offset + big_endian(&device[..4]))?..);
+        let is_memory = name.is_some_and(|name| name.starts_with(MEMORY_DEVICE_BLOB));
+        let bytes = if is_memory {
+            0
+        } else {
+            big_endian(&device[8..16])
+        };
+        counts.push(bytes.div_ceil(CLUSTER_BYTES));
+    }
+    Ok(counts)
+}
+
+fn read_at_most(archive: &mut impl Read, bytes: u64) -> Result<Vec<u8>> {
+    let mut read = Vec::new();
+    archive.take(bytes).read_to_end(&mut read)?;
+    Ok(read)
+}
+
+fn big_endian(bytes: &[u8]) -> u64 {
+    bytes
+        .iter()
+        .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }

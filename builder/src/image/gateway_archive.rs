@@ -1,7 +1,7 @@
 //! The archive of the gateway VM that goes onto an ISO. It may have gigabytes, so it is never held
 //! in memory.
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::Path;
 
 use anyhow::Result;
@@ -12,6 +12,7 @@ use cias_site::gateway::{self, ARCHIVE_EXTENSIONS, ARCHIVE_ON_MEDIA, GatewayKind
 use flate2::read::MultiGzDecoder;
 
 use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use crate::formats::vma;
 use crate::io::file_range::FileRange;
 use crate::io::progress::Progress;
 use crate::io::{copy, quote};
@@ -142,8 +143,7 @@ impl GatewayArchive {
         Ok(format!("{ARCHIVE_ON_MEDIA}{extension}"))
     }
 
-    /// Returns the SHA-256. A gzip archive is also unpacked as a test, which finds a truncated
-    /// download.
+    /// Returns the SHA-256. An archive that is truncated is refused, unless LZO hides that.
     pub(crate) fn hash_and_test(
         &self,
         progress: Progress,
@@ -152,29 +152,26 @@ impl GatewayArchive {
         let (extension, _) = self.identify()?;
         let mut phase = progress.start_phase("gateway", self.location.bytes);
         let (sha256, _) = copy::hash_reader(&mut self.location.reader()?, interrupt, &mut phase)?;
-        if extension == ".vma.gz" {
-            self.test_gzip(interrupt)?;
+        match extension {
+            ".vma" => self.require_whole(self.location.reader()?, interrupt)?,
+            ".vma.gz" => {
+                self.require_whole(MultiGzDecoder::new(self.location.reader()?), interrupt)?;
+            }
+            _ => {}
         }
         phase.finish();
         Ok(sha256)
     }
 
-    fn test_gzip(&self, interrupt: &Interrupt) -> Result<()> {
-        let mut unpacked = MultiGzDecoder::new(self.location.reader()?);
-        loop {
-            let count = io::copy(&mut unpacked.by_ref().take(8 << 20), &mut io::sink()).map_err(
-                |error| {
-                    self.error(
-                        &format!("a damaged archive ({error})"),
-                        "a whole one: copy it again",
-                    )
-                },
-            )?;
-            if count == 0 {
-                return Ok(());
-            }
-            interrupt.check()?;
-        }
+    fn require_whole(&self, unpacked: impl Read, interrupt: &Interrupt) -> Result<()> {
+        let result = vma::require_whole(unpacked, || interrupt.check());
+        interrupt.check()?;
+        result.map_err(|error| {
+            self.error(
+                &format!("a damaged archive ({error})"),
+                "a whole one: copy it again",
+            )
+        })
     }
 }
 

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::process::{Command, Output};
 
 use cias_builder::formats::iso9660::IsoImage;
+use cias_builder::formats::vma;
 use cias_host::needs_root;
 use flate2::read::GzDecoder;
 
@@ -28,8 +29,16 @@ for name in root.tar vmlinuz busybox 10-virtio.ko packages; do echo "the $name" 
 const TAR2SQFS: &str =
     "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\nfor last; do :; done\ncat >\"$last\"\n";
 
-/// The beginning of a user's own VM archive.
-const ZENTYAL: &[u8] = b"VMA\0\0\0\0\x01 net0: virtio=52:54:00:00:00:01,bridge=vmbr0\n";
+/// A user's own VM archive. Its last extent has only empty clusters, and so 512 bytes.
+pub fn zentyal_archive() -> Vec<u8> {
+    let config = "net0: virtio=52:54:00:00:00:01,bridge=vmbr0\n";
+    let mut archive = Vec::new();
+    vma::write(&mut archive, config, &b"its host keys"[..], 4 << 20, |_| {
+        Ok(())
+    })
+    .unwrap();
+    archive
+}
 
 fn bench(kind: &str) -> TestBench {
     let bench = TestBench::new();
@@ -187,7 +196,7 @@ fn the_gateway_image_is_added_to_the_iso_and_survives_a_rebuild() {
 fn an_archive_gets_the_extension_of_its_content_whatever_its_name() {
     let bench = bench("zentyal3");
     for (content, path) in [
-        (ZENTYAL, "/cias/gateway.vma"),
+        (&zentyal_archive()[..], "/cias/gateway.vma"),
         (b"\x89LZO\0\r\n\x1a\n", "/cias/gateway.vma.lzo"),
     ] {
         put(bench.path(), "zentyal.tar.gz", 0o644, content);
@@ -210,15 +219,18 @@ fn a_build_needs_the_kind_of_gateway_vm_that_the_site_names() {
     let zentyal = bench("zentyal3");
     assert_success(&image(&appliance, &[], ""));
     let ours = appliance.bytes("gateway.vma.gz");
+    let own = zentyal_archive();
     for (bench, content, wanted) in [
         (
             &appliance,
-            ZENTYAL,
+            &own[..],
             "a machine that `gateway-image` has not made",
         ),
         (&appliance, &ours[..ours.len() - 9], "a damaged archive"),
         (&zentyal, &ours, "wanted a Zentyal"),
-        (&zentyal, &ZENTYAL[..20], "without a NIC on vmbr0"),
+        (&zentyal, &own[..own.len() - 512], "ends before its disks"),
+        (&zentyal, &own[..own.len() - 513], "ends inside an extent"),
+        (&zentyal, &own[..20], "without a NIC on vmbr0"),
         (&zentyal, b"", "no archive of a virtual machine"),
     ] {
         put(bench.path(), "given", 0o644, content);
@@ -244,7 +256,7 @@ fn a_build_needs_the_kind_of_gateway_vm_that_the_site_names() {
 #[test]
 fn a_gateway_without_keepalived_is_refused() {
     let bench = bench("zentyal3");
-    put(bench.path(), "given", 0o644, ZENTYAL);
+    put(bench.path(), "given", 0o644, &zentyal_archive());
 
     let before = bench.names();
     let output = bench.build_with_storage(

@@ -90,7 +90,7 @@ fn made_with_zentyal(archive: &[u8]) -> TestBench {
 #[test]
 fn only_an_allowed_server_gets_the_zentyal_archive() {
     needs_root!();
-    let archive = b"VMA\0\0\0\0\x01 net0: virtio=52:54:00:00:00:01,bridge=vmbr0\nits host keys";
+    let archive = &crate::gateway::zentyal_archive();
     let bench = made_with_zentyal(archive);
     let lan = TestNetwork::new();
     let mut serve = lan.server.serve(&bench, &[]);

@@ -23,8 +23,38 @@ const CLUSTERS_PER_EXTENT: usize = 59;
 pub fn read(
     input: &mut impl Read,
     header: &VmaHeader,
-    mut store: impl FnMut(u8, u64, &[u8]) -> Result<()>,
+    store: impl FnMut(u8, u64, &[u8]) -> Result<()>,
 ) -> Result<()> {
+    let seen = read_clusters(input, header, store)?;
+    for device in &header.devices {
+        if let Some(cluster) = seen[&device.id].iter().position(|is_seen| !is_seen) {
+            bail!(
+                "detected missing cluster {cluster} for stream {}",
+                device.name
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Reads all that follows the header, and returns the bytes of the clusters and how many of them
+/// are stored. Like the real `vma verify`, this does not notice missing clusters.
+pub fn verify(input: &mut impl Read, header: &VmaHeader) -> Result<(u64, u64)> {
+    let mut stored = 0;
+    let seen = read_clusters(input, header, |_, _, block| {
+        stored += block.len() as u64;
+        Ok(())
+    })?;
+    let clusters = seen.values().flatten().filter(|is_seen| **is_seen).count();
+    Ok((clusters as u64 * CLUSTER_SIZE, stored))
+}
+
+/// Returns for each disk which of its clusters the archive has.
+fn read_clusters(
+    input: &mut impl Read,
+    header: &VmaHeader,
+    mut store: impl FnMut(u8, u64, &[u8]) -> Result<()>,
+) -> Result<BTreeMap<u8, Vec<bool>>> {
     let mut seen = BTreeMap::new();
     for device in &header.devices {
         seen.insert(
@@ -57,16 +87,7 @@ pub fn read(
         }
         ensure!(blocks.next().is_none(), "vma extent error - missing blocks");
     }
-
-    for device in &header.devices {
-        if let Some(cluster) = seen[&device.id].iter().position(|is_seen| !is_seen) {
-            bail!(
-                "detected missing cluster {cluster} for stream {}",
-                device.name
-            );
-        }
-    }
-    Ok(())
+    Ok(seen)
 }
 
 /// The head and the data of the next extent, or `None` at the end of the archive.
@@ -213,6 +234,15 @@ mod tests {
             (whole.len() - 1, "short vma extent (8703 < 8704)"),
         ] {
             assert_eq!(unpack(&whole[..length]).unwrap_err().to_string(), wanted);
+        }
+    }
+
+    #[test]
+    fn verifying_accepts_an_archive_that_ends_between_two_extents() {
+        let whole = archive(&[7; 5000]);
+        for (mut input, wanted) in [(&whole[..], (65_536, 8192)), (&whole[..12_800], (0, 0))] {
+            let header = VmaHeader::read(&mut input).unwrap();
+            assert_eq!(verify(&mut input, &header).unwrap(), wanted);
         }
     }
 }

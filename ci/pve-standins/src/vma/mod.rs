@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use header::{GUEST_CONFIG_NAME, VmaHeader};
+use header::{GUEST_CONFIG_NAME, VmaDevice, VmaHeader};
 use nix::sys::signal::{Signal, raise};
 
 use crate::args::Args;
@@ -18,6 +18,7 @@ use crate::clock;
 pub fn run(mut args: Args) -> Result<u8> {
     let command = args.take_first().unwrap_or_default();
     let config = args.take_value("-c");
+    let is_verbose = args.take_flag("-v");
     let Some(file) = args.take_first() else {
         return Ok(print_help());
     };
@@ -27,7 +28,7 @@ pub fn run(mut args: Args) -> Result<u8> {
 
     match command.as_str() {
         "config" => print_config(&file, config.as_deref().unwrap_or(GUEST_CONFIG_NAME)),
-        "verify" => verify(&file).map_or_else(|error| abort(&error), |()| Ok(0)),
+        "verify" => verify(&file, is_verbose).map_or_else(|error| abort(&error), |()| Ok(0)),
         "create" => create(&file, config.as_deref()),
         _ => Ok(print_help()),
     }
@@ -36,7 +37,7 @@ pub fn run(mut args: Args) -> Result<u8> {
 fn print_help() -> u8 {
     println!("usage: vma command [command options]\n");
     println!(
-        "vma config <filename> [-c <config>]\nvma create <filename> [-c <config>]\nvma verify <filename>"
+        "vma config <filename> [-c <config>]\nvma create <filename> [-c <config>]\nvma verify <filename> [-v]"
     );
     1
 }
@@ -78,11 +79,25 @@ fn print_config(file: &str, name: &str) -> Result<u8> {
     Ok(0)
 }
 
-fn verify(file: &str) -> Result<()> {
+/// Of the real program's verbose output, the date, the progress and the percentages are left out.
+fn verify(file: &str, is_verbose: bool) -> Result<()> {
     let mut input = open(file)?;
     let header = VmaHeader::read(&mut input)?;
-    extents::read(&mut input, &header, |_, _, _| Ok(()))
-        .map_err(|error| anyhow!("verify failed - {error:#}"))
+    if is_verbose {
+        for (name, data) in &header.configs {
+            println!("CFG: size: {} name: {name}", data.len());
+        }
+        for VmaDevice { id, name, size } in &header.devices {
+            println!("DEV: dev_id={id} size: {size} devname: {name}");
+        }
+    }
+
+    let (total, stored) = extents::verify(&mut input, &header)
+        .map_err(|error| anyhow!("verify failed - {error:#}"))?;
+    if is_verbose {
+        println!("total bytes read {total}, sparse bytes {}", total - stored);
+    }
+    Ok(())
 }
 
 fn create(file: &str, config: Option<&str>) -> Result<u8> {

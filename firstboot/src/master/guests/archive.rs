@@ -199,6 +199,7 @@ impl ArchiveChooser<'_> {
                     self.system
                         .runner
                         .run(&verify)
+                        .and_then(|output| vma::require_all_clusters(&output.stdout))
                         .context("it is damaged or truncated")?;
                 }
                 Ok(archive)

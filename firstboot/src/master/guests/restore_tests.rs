@@ -96,7 +96,7 @@ fn a_restore_verifies_the_archive_and_tells_its_age() {
     let outcome = finish_move(&root, &fake);
     let calls = [
         format!("vma config {NEW_ARCHIVE}"),
-        format!("vma verify {NEW_ARCHIVE}"),
+        format!("vma verify -v {NEW_ARCHIVE}"),
         format!("qmrestore {NEW_ARCHIVE} 101"),
     ];
     assert_eq!(
@@ -214,7 +214,7 @@ fn a_damaged_archive_gives_way_to_an_older_one() {
     }
     take(&root, WEB_VM_CONFIG, &restore_move());
     let fake = fake_programs(&root, WEB_VM_CONFIG).fails(
-        &format!("vma verify {NEW_ARCHIVE}"),
+        &format!("vma verify -v {NEW_ARCHIVE}"),
         133,
         "read short extent",
     );
@@ -223,6 +223,26 @@ fn a_damaged_archive_gives_way_to_an_older_one() {
     assert!(
         outcome.contains(&format!("RESTORED from {OLD_ARCHIVE}"))
             && outcome.contains("read short extent"),
+        "{outcome}"
+    );
+}
+
+#[test]
+fn an_archive_that_ends_between_two_extents_gives_way_to_an_older_one() {
+    let tree = cluster();
+    let root = tree.root();
+    for file in [NEW_ARCHIVE, OLD_ARCHIVE] {
+        put(&root, file, WEB_VM_CONFIG);
+    }
+    take(&root, WEB_VM_CONFIG, &restore_move());
+    let printed = "DEV: dev_id=1 size: 8388608 devname: drive-virtio0\ntotal bytes read 3866624, sparse bytes 0 (0%)\n";
+    let fake = fake_programs(&root, WEB_VM_CONFIG)
+        .prints(&format!("vma verify -v {NEW_ARCHIVE}"), printed);
+
+    let outcome = finish_move(&root, &fake);
+    assert!(
+        outcome.contains(&format!("RESTORED from {OLD_ARCHIVE}"))
+            && outcome.contains("ends after 3866624"),
         "{outcome}"
     );
 }

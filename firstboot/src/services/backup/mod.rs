@@ -179,15 +179,17 @@ fn verify(system: &System, name: &str) -> Result<()> {
     let root = &system.root;
     let command = vma::verify(&root.path(UNVERIFIED_COPY).display().to_string());
     let output = system.runner.output(&command.timeout(VERIFY_TIMEOUT))?;
-    if output.code == 0 {
-        return Ok(());
-    }
+    let reason = match (output.code, vma::require_all_clusters(&output.stdout)) {
+        (0, Ok(())) => return Ok(()),
+        (0, Err(error)) => error.to_string(),
+        _ => output.failure(),
+    };
 
     files::write(&root.path(REJECTED_ARCHIVE_FILE), name, 0o644)?;
     Err(ErrorClass::Failed.error(format!(
         "{ARCHIVE_DIR}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the \
          one that is kept stays; `vzdump {GATEWAY_VM_ID}` makes another",
-        output.failure().trim_start_matches("; ")
+        reason.trim_start_matches("; ")
     )))
 }
 
@@ -366,5 +368,20 @@ mod tests {
         );
         std::fs::remove_file(tree.root().path(&format!("{ARCHIVE_DIR}/{NAME}"))).unwrap();
         assert_eq!(run_copy(&tree, &fake).unwrap(), CopyOutcome::NoArchive);
+    }
+
+    #[test]
+    fn an_archive_that_ends_between_two_extents_does_not_replace_the_local_copy() {
+        let tree = node("memory: 512");
+        let root = tree.root();
+        std::fs::write(root.path(LOCAL_GATEWAY_ARCHIVE), "the old one").unwrap();
+        let printed = "DEV: dev_id=1 size: 8388608 devname: drive-virtio0\ntotal bytes read 3866624, sparse bytes 0 (0%)\n";
+
+        let error = run_copy(&tree, &vma().prints("vma verify -v", printed)).unwrap_err();
+        assert!(error.to_string().contains("ends after 3866624"), "{error}");
+        assert_eq!(
+            root.read_text(LOCAL_GATEWAY_ARCHIVE).unwrap(),
+            "the old one"
+        );
     }
 }

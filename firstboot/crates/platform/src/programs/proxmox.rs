@@ -90,7 +90,7 @@ pub(super) const VMA: ProgramSpec = ProgramSpec {
     program: "vma",
     package: "pve-qemu-kvm",
     version: "1.7",
-    options: &["config", "verify"],
+    options: &["config", "verify", "-v"],
     values: &[],
     source: "Proxmox's patch vma.c for QEMU 1.7, run (facts.md 19)",
 };
