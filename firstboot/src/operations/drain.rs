@@ -10,6 +10,7 @@ use cias_machine::facts::disks::format_gigabytes;
 use super::evacuate::size_and_duration;
 use super::local_node::{LocalNode, refused};
 use super::report::OperationReport;
+use crate::cluster::peers::{self, ClusterPeer};
 use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::conf::DRAIN_MARKER;
 use crate::services::moosefs::rival;
@@ -62,6 +63,33 @@ fn insufficient_free_space(
     }
 }
 
+/// Names the nodes whose chunkservers are away. `MooseFS` expects one that was shut down cleanly to
+/// return, and puts off copying until then.
+fn absence_note(chunkservers: &[ChunkserverUsage], nodes: &[ClusterPeer]) -> Option<String> {
+    let mut absent = Vec::new();
+    for usage in chunkservers.iter().filter(|usage| !usage.is_connected) {
+        let node = nodes.iter().find(|node| node.address == usage.address);
+        absent.push(node.map_or_else(|| usage.address.to_string(), |node| node.name.clone()));
+    }
+    if absent.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "MooseFS may wait for the chunkserver of {} before it copies: power that node on, or run \
+         `cias run` there",
+        absent.join(" and of ")
+    ))
+}
+
+/// Appends the [`absence_note`] to `line`, if there is one.
+fn with_absence_note(line: String, local_node: &LocalNode, server: &MetadataClient) -> String {
+    let chunkservers = server.usage().unwrap_or_default();
+    match absence_note(&chunkservers, &peers::all(local_node.root)) {
+        Some(note) => format!("{line}; {note}"),
+        None => line,
+    }
+}
+
 /// Says what will be copied. Refuses if the other nodes lack the space.
 pub fn plan(local_node: &LocalNode) -> Result<OperationReport> {
     if !local_node.site.moosefs.enable {
@@ -91,10 +119,11 @@ pub fn plan(local_node: &LocalNode) -> Result<OperationReport> {
         )));
     }
 
-    let mut plan = OperationReport::from_steps([format!(
+    let step = format!(
         "its chunks are copied to other nodes: up to {}, and five minutes more",
         size_and_duration(own.stored)
-    )]);
+    );
+    let mut plan = OperationReport::from_steps([with_absence_note(step, local_node, &server)]);
     if others.len() < goal {
         plan.follow_ups.push(format!(
             "chunks keep {} of {goal} copies until you add a node",
@@ -136,6 +165,7 @@ pub fn run(local_node: &LocalNode) -> Result<()> {
 
     let mut last_count = None;
     let mut last_progress_at = clock::monotonic();
+    let mut last_line = String::new();
     let mut last_logged_at = None;
     let mut polls_at_zero = 0;
     while polls_at_zero < STABLE_POLLS {
@@ -148,12 +178,17 @@ pub fn run(local_node: &LocalNode) -> Result<()> {
         };
 
         if let Some(count) = remaining
-            && remaining != last_count
+            && last_logged_at.is_none_or(|at| clock::since(at) >= PROGRESS_INTERVAL)
         {
-            if last_logged_at.is_none_or(|at| clock::since(at) >= PROGRESS_INTERVAL) {
-                log::info!("chunks still to be copied: {count}");
+            let line = format!("chunks still to be copied: {count}");
+            let line = with_absence_note(line, local_node, &server);
+            if line != last_line {
+                log::info!("{line}");
+                last_line = line;
                 last_logged_at = Some(clock::monotonic());
             }
+        }
+        if remaining.is_some() && remaining != last_count {
             last_count = remaining;
             last_progress_at = clock::monotonic();
         }
@@ -205,5 +240,30 @@ mod tests {
         ] {
             assert_eq!(insufficient_free_space(own, others, 2), wanted, "{what}");
         }
+    }
+
+    #[test]
+    fn each_absent_chunkserver_is_named() {
+        let server = |number, is_connected| ChunkserverUsage {
+            address: [10, 254, 1, number].into(),
+            is_connected,
+            stored: 0,
+            size: 0,
+            free: 0,
+        };
+        let nodes = [1, 2].map(|number| ClusterPeer {
+            name: format!("pve-{number}"),
+            address: [10, 254, 1, number].into(),
+            keys: None,
+            in_maintenance: false,
+        });
+        assert_eq!(absence_note(&[server(1, true)], &nodes), None);
+
+        let servers = [server(1, true), server(2, false), server(3, false)];
+        let note = absence_note(&servers, &nodes).unwrap();
+        assert!(
+            note.contains("chunkserver of pve-2 and of 10.254.1.3 before"),
+            "{note}"
+        );
     }
 }
