@@ -186,6 +186,35 @@ fn a_shared_name_gets_the_strictest_access_level_of_its_guests() {
 }
 
 #[test]
+fn haproxy_starts_on_rendered_files_with_the_certificates_in_etc() {
+    needs_root!();
+    let world = World::new();
+    world.certificate("/etc/cias-router/certs/site.pem", "www.example.com");
+    world.certificate("/etc/cias-router/selfsigned.pem", "cias-router");
+
+    for (tls, name) in [("dir", "www.example.com"), ("selfsigned", "cias-router")] {
+        world.write(
+            "/run/router.toml",
+            &example_with("tls = \"dir\"", &format!("tls = '{tls}'")),
+        );
+        let start = "cias gateway render /run/router.toml --out /run/out; mkdir -p /run/cias-router
+            haproxy -D -p /run/haproxy.pid -f /run/out/haproxy.cfg";
+        world.gate(start).ok();
+
+        let subject =
+            "openssl s_client -connect 127.0.0.1:443 2>/dev/null | openssl x509 -noout -subject";
+        assert_eq!(
+            world.gate(subject).ok().replace(' ', ""),
+            format!("subject=CN={name}")
+        );
+        world.end(world.read("/run/haproxy.pid").trim());
+        world.until("the port to close", || {
+            world.gate("ss -Hltn").ok().is_empty()
+        });
+    }
+}
+
+#[test]
 fn https_uses_the_given_certificate_or_a_self_signed_one_or_is_closed() {
     needs_root!();
     let world = World::with(EXAMPLE);

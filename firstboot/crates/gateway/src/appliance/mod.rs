@@ -43,7 +43,7 @@ pub(crate) const ACME_CHALLENGE_MAP: &str = "/run/cias-router/acme.map";
 /// Where `haproxy` sends its log, by UDP.
 pub(crate) const PROXY_LOG_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7793);
 
-const CONFIG_DIR: &str = "/etc/cias-router";
+pub(crate) const CONFIG_DIR: &str = "/etc/cias-router";
 const CURRENT_LINK: &str = "/etc/cias-router/current";
 
 /// Exists while the running programs use the configuration in `current`.
@@ -282,7 +282,7 @@ fn render_and_check(
         );
     }
 
-    let mut rendered = RenderedFiles::of(&router)?;
+    let mut rendered = RenderedFiles::with_own_certificates(&router)?;
     rendered
         .0
         .insert("version.json", serde_json::to_string(version)?);

@@ -16,6 +16,7 @@ use serde_json::json;
 
 pub(crate) use self::firewall::closed_firewall;
 pub(crate) use self::plan::{NetworkPlan, NicPlan};
+use super::appliance::CONFIG_DIR;
 use super::forwards::ForwardTable;
 use super::names;
 use super::numbers::ADMIN_PAGE_PORT;
@@ -36,10 +37,21 @@ pub(crate) const NETWORK_JSON: &str = "network.json";
 pub struct RenderedFiles(pub BTreeMap<&'static str, String>);
 
 impl RenderedFiles {
+    /// The files for any directory. They name the certificates in `/etc/cias-router`.
     pub fn of(router: &RouterConfig) -> Result<Self> {
+        Self::render(router, &format!("{CONFIG_DIR}/"))
+    }
+
+    /// The files for a version in the gateway VM, which gets copies of the certificates beside them.
+    pub(crate) fn with_own_certificates(router: &RouterConfig) -> Result<Self> {
+        Self::render(router, "")
+    }
+
+    fn render(router: &RouterConfig, certificate_prefix: &str) -> Result<Self> {
         let table = ForwardTable::of(router);
         let lan = router.lan.address.network;
         let mut values = serde_json::to_value(router)?;
+        values["certificate_prefix"] = json!(certificate_prefix);
         values["own"] = json!(router.lan.address.address);
         values["inside"] = json!(lan);
         values["outside"] = json!(Network::containing(router.external.pve, router.wan.prefix));
