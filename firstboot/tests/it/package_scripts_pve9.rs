@@ -38,7 +38,7 @@ fn run(tree: &Tree, script: &str, args: &[&str]) -> String {
 
 fn under_installer(kernel_line: &str) -> Tree {
     Tree::from_text(&format!(
-        "/var/lib/cias/\n/proxmox_install_mode = x\n/proc/cmdline = {kernel_line}\n"
+        "/var/lib/cias/\n/var/log/\n/proxmox_install_mode = x\n/proc/cmdline = {kernel_line}\n"
     ))
 }
 
@@ -71,6 +71,13 @@ fn only_an_unattended_installation_holds_proxmoxs_units_and_a_removal_releases_t
         run(&tree, PRERM, &["remove"]);
         assert!(!tree.root().exists(HELD_SERVICES_FILE));
     }
+}
+
+#[test]
+fn after_an_unattended_installation_pveproxy_starts_without_downloads() {
+    let tree = under_installer("ro proxmox-cias-auto");
+    run(&tree, POSTINST, &["configure", ""]);
+    assert!(tree.root().exists("/var/log/pveam.log"));
 }
 
 #[test]
