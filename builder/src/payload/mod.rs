@@ -8,6 +8,7 @@ mod file_conflicts;
 pub mod installed;
 pub(crate) mod local_debs;
 pub mod lock;
+pub(crate) mod mirrors;
 pub(crate) mod naming;
 pub mod node_package;
 pub(crate) mod node_program;

@@ -150,6 +150,7 @@ fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<
         &inputs.selection,
         &payload.local_debs,
         &args.mirror,
+        &inputs.site_file.site.site.country,
         interrupt,
     )?;
 

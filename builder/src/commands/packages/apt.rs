@@ -1,5 +1,6 @@
 //! Runs apt as the resolver, with its own directories, keys and sources, and with the image's
-//! packages as the installed ones. Nothing below `/etc/apt` or `/var/lib/apt` is read.
+//! packages as the installed ones. Nothing below `/etc/apt` or `/var/lib/apt` is read, except by
+//! [`PrivateApt::with_access_of_host`].
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -36,12 +37,13 @@ Acquire::Languages "none";
 Acquire::Retries "2";
 "#;
 
+/// The file with the settings that are taken over from this host. apt reads it last.
+const HOST_CONFIG: &str = "host.conf";
+
 /// apt with all of its files in a directory of its own.
 pub(crate) struct PrivateApt<'a> {
     runner: &'a dyn Runner,
     root: PathBuf,
-    /// Environment variables that name a proxy, with their values.
-    proxies: Vec<(&'static str, String)>,
 }
 
 impl<'a> PrivateApt<'a> {
@@ -60,7 +62,6 @@ impl<'a> PrivateApt<'a> {
         let apt = Self {
             runner,
             root: root.to_owned(),
-            proxies: Vec::new(),
         };
         for directory in [
             "lists/partial",
@@ -83,27 +84,31 @@ impl<'a> PrivateApt<'a> {
         Ok(apt)
     }
 
-    /// Takes over the proxies of this host's apt, without which its mirror may be out of reach. They
-    /// may hold a password, so they go into the environment and into no file.
-    pub(crate) fn with_proxies_of_host(mut self) -> Self {
-        for (setting, variable) in [
-            ("Acquire::http::Proxy", "http_proxy"),
-            ("Acquire::https::Proxy", "https_proxy"),
-        ] {
-            let call = Command::new("apt-config").args(["dump", "--format", "%f %v%n", setting]);
-            let Ok(output) = self.runner.run(&call) else {
-                continue;
-            };
-            let mut settings = output
-                .stdout
-                .lines()
-                .filter_map(|line| line.split_once(' '));
-            let proxy = settings
-                .find(|(name, value)| name.eq_ignore_ascii_case(setting) && value.contains("://"));
-            self.proxies
-                .extend(proxy.map(|(_, value)| (variable, value.to_owned())));
+    /// Takes over how this host's apt reaches a mirror: its proxies, TLS settings and logins. None
+    /// of them has a say in which signatures are trusted.
+    pub(crate) fn with_access_of_host(self) -> Result<Self> {
+        let ask = |args: &[&str]| {
+            let call = Command::new("apt-config").args(args.iter().copied());
+            match self.runner.run(&call) {
+                Ok(output) => output.stdout,
+                Err(error) => {
+                    log::debug!("could not ask apt for its settings: {error:#}");
+                    String::new()
+                }
+            }
+        };
+
+        let mut text = ask(&["dump", "--no-empty", "Acquire::http", "Acquire::https"]);
+        for setting in ["Dir::Etc::netrc", "Dir::Etc::netrcparts"] {
+            // This prints `path='/etc/apt/auth.conf'`, where `dump` has only a relative path.
+            let assignment = ask(&["shell", "path", &format!("{setting}/f")]);
+            if let Some(path) = assignment.split('\'').nth(1) {
+                writeln!(text, "{setting} \"{path}\";")?;
+            }
         }
-        self
+        // The address of a proxy may hold a password.
+        files::write(&self.root.join(HOST_CONFIG), text, 0o600)?;
+        Ok(self)
     }
 
     /// Makes apt regard the packages of dpkg's `status` as installed.
@@ -201,13 +206,9 @@ impl<'a> PrivateApt<'a> {
     }
 
     fn command(&self, program: &str, configuration: &str) -> Command {
-        let mut command = Command::new(program)
+        Command::new(program)
             .timeout(APT_TIMEOUT)
-            .env("APT_CONFIG", self.root.join(configuration));
-        for (variable, proxy) in &self.proxies {
-            command = command.env(*variable, proxy);
-        }
-        command
+            .env("APT_CONFIG", self.root.join(configuration))
     }
 
     fn write_file(&self, name: &str, text: &str) -> Result<()> {
@@ -222,7 +223,7 @@ impl<'a> PrivateApt<'a> {
         for (key, value) in [
             ("Dir", ""),
             ("Dir::Etc", ""),
-            ("Dir::Etc::main", "no-main"),
+            ("Dir::Etc::main", HOST_CONFIG),
             ("Dir::Etc::parts", "no-parts"),
             ("Dir::Etc::netrc", "no-netrc"),
             ("Dir::Etc::netrcparts", "no-parts"),

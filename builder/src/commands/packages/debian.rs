@@ -11,7 +11,7 @@ use cias_host::runner::Runner;
 
 use super::apt::PrivateApt;
 use super::cache::PackageCache;
-use super::resolve::resolve_request;
+use super::resolve::{fetch_index, resolve_request};
 use crate::formats::iso9660::IsoImage;
 use crate::image::plan::{AddedFile, PACKAGES_DIR};
 use crate::io::cache::{temp_dir_for_apt, user_cache};
@@ -22,8 +22,8 @@ use crate::payload::base_system::BaseSystem;
 use crate::payload::installed::StockPackages;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::lock::PackageLock;
+use crate::payload::mirrors;
 use crate::payload::request::{AptSource, PackageRequest, parse_uri};
-use crate::payload::shipped::find_mirror_of_host;
 
 /// Debian's archive keys, on the ISO and on a host with the package debian-archive-keyring.
 const KEYRING_PATHS: [&str; 2] = [
@@ -122,11 +122,11 @@ fn fill_cache(
     let runner = runner::interruptible(cache.interrupt);
     // apt's unprivileged user may be unable to enter the cache.
     let work = temp_dir_for_apt(&std::env::temp_dir())?;
-    let apt = PrivateApt::new(&runner, work.path())?.with_proxies_of_host();
+    let apt = PrivateApt::new(&runner, work.path())?.with_access_of_host()?;
 
     let lock = match request.existing_lock(lock_path, cache)? {
         Some(lock) => lock,
-        None => request.resolve(&runner, &apt, work.path(), cache.interrupt)?,
+        None => request.resolve(&runner, work.path(), cache.interrupt)?,
     };
     let part = work.path().join("part");
     for package in &lock.packages {
@@ -184,18 +184,26 @@ impl DebianRequest<'_> {
     fn resolve(
         &self,
         runner: &dyn Runner,
-        apt: &PrivateApt,
         work: &Path,
         interrupt: &Interrupt,
     ) -> Result<PackageLock> {
         let base = BaseSystem::open(self.image)?;
         let keyring = work.join("debian-keyring");
         files::write(&keyring, debian_keyring(&base)?, 0o644)?;
-        let request = self.for_apt(self.choose_mirror(runner, &base)?, vec![keyring]);
+        let candidates = self.candidate_mirrors(runner, &base)?;
+        let (apt, request, index) = mirrors::try_each(&candidates, |mirror| {
+            interrupt.check()?;
+            // Each mirror gets an apt of its own, so that nothing of a refused one is used.
+            let root = work.join(hash_bytes(mirror.as_bytes()));
+            let apt = PrivateApt::new(runner, &root)?.with_access_of_host()?;
+            let request = self.for_apt(mirror.to_owned(), vec![keyring.clone()]);
+            let index = fetch_index(&apt, &request, interrupt)?;
+            Ok((apt, request, index))
+        })?;
 
         let mut system = StockPackages::read(self.image)?;
         system.add_user_packages(self.given)?;
-        let resolution = resolve_request(apt, &request, &system, "the ISO", interrupt)?;
+        let resolution = resolve_request(&apt, &request, &index, &system, "the ISO", interrupt)?;
         for note in resolution.notes() {
             output::note(&note);
         }
@@ -226,14 +234,15 @@ impl DebianRequest<'_> {
         parsed.map_err(|wanted| ErrorClass::Usage.error(format!("--mirror: wanted {wanted}")))
     }
 
-    /// The host's mirror goes before the ISO's, because this host is known to reach it.
-    fn choose_mirror(&self, runner: &dyn Runner, base: &BaseSystem) -> Result<String> {
+    /// The host's mirrors go before the ISO's, because this host is known to reach them.
+    fn candidate_mirrors(&self, runner: &dyn Runner, base: &BaseSystem) -> Result<Vec<String>> {
         if let Some(mirror) = self.mirror_of_option()? {
-            return Ok(mirror);
+            return Ok(vec![mirror]);
         }
 
-        let configured = [find_mirror_of_host(runner), base.debian_mirror(self.suite)?];
-        let mut usable = configured.into_iter().flatten().filter_map(|uri| {
+        let mut configured = mirrors::of_host(runner);
+        configured.extend(base.debian_mirror(self.suite)?);
+        let usable = configured.into_iter().filter_map(|uri| {
             // apt also knows `file:/path`, and methods that have no address to put into a lock.
             let uri = match uri.strip_prefix("file:") {
                 Some(path) => format!("file:///{}", path.trim_start_matches('/')),
@@ -241,12 +250,7 @@ impl DebianRequest<'_> {
             };
             parse_uri(&uri).ok()
         });
-        usable.next().ok_or_else(|| {
-            ErrorClass::Usage.error(
-                "found no Debian mirror in the apt configuration of this host or of the ISO, \
-                 wanted one: name it with --mirror URL",
-            )
-        })
+        Ok(usable.collect())
     }
 }
 

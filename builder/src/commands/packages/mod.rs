@@ -20,6 +20,7 @@ use crate::image::plan::AddedFile;
 use crate::io::output;
 use crate::io::progress::Progress;
 use crate::payload::local_debs::LocalDeb;
+use crate::payload::mirrors;
 use crate::payload::shipped::{MirrorArgs, PackageSelection, obtain_packages};
 
 /// The packages that `selection` adds to `image`, which also gets the user's packages `given`.
@@ -28,6 +29,7 @@ pub(crate) fn obtain_selected(
     selection: &PackageSelection,
     given: &[LocalDeb],
     mirror: &MirrorArgs,
+    country: &str,
     interrupt: &Interrupt,
 ) -> Result<Vec<AddedFile>> {
     match selection.debian_suite {
@@ -42,7 +44,11 @@ pub(crate) fn obtain_selected(
             debian::obtain(&request, interrupt)
         }
         _ => {
-            let shipped = obtain_packages(&selection.shipped, mirror, interrupt)?.into_iter();
+            let mirror = MirrorArgs {
+                of_iso: mirrors::of_country(image, country)?,
+                ..mirror.clone()
+            };
+            let shipped = obtain_packages(&selection.shipped, &mirror, interrupt)?.into_iter();
             Ok(shipped
                 .map(|(file_name, bytes)| AddedFile::package(&file_name, bytes))
                 .collect())

@@ -66,7 +66,8 @@ fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Resul
     let apt = PrivateApt::new(&runner, apt_root.path())?;
     host_tools::GPGV.locate()?;
     let shown = escape_invisible(&packages.display().to_string());
-    let resolution = resolve_request(&apt, &request, &system, &shown, interrupt)?;
+    let index = fetch_index(&apt, &request, interrupt)?;
+    let resolution = resolve_request(&apt, &request, &index, &system, &shown, interrupt)?;
 
     let path = lock::lock_path(packages);
     let lock = PackageLock {
@@ -84,17 +85,17 @@ fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Resul
 pub(crate) fn resolve_request(
     apt: &PrivateApt,
     request: &PackageRequest,
+    index: &PackageIndex,
     system: &StockPackages,
     shown: &str,
     interrupt: &Interrupt,
 ) -> Result<Resolution> {
     apt.set_installed(&system.dpkg_status())?;
-    let index = fetch_index(apt, request, interrupt)?;
 
     let resolver = Resolver {
         request,
         system,
-        index: &index,
+        index,
         file_name: shown,
     };
     let (wanted, present) = resolver.split_requested()?;
@@ -126,7 +127,7 @@ pub(crate) fn resolve_request(
 }
 
 /// Fetches the package lists of all sources.
-fn fetch_index(
+pub(crate) fn fetch_index(
     apt: &PrivateApt,
     request: &PackageRequest,
     interrupt: &Interrupt,
@@ -165,7 +166,7 @@ fn update_source(apt: &PrivateApt, number: usize, source: &AptSource) -> Result<
     if !apt.can_reach(source)? {
         return Err(ErrorClass::Failed.error(format!(
             "source {name}: found no archive at {} with the suite {} ({complaint}), wanted one: \
-             fix uri or suite, or try again when the mirror answers",
+             check the address and the suite, or try again when the mirror answers",
             source.uri, source.suite
         )));
     }

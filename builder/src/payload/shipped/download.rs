@@ -7,12 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::{Command, Runner};
+use cias_host::runner::Runner;
 
 use super::MirrorArgs;
 use super::catalog::SourceArchive;
 use crate::io::copy::hash_bytes;
 use crate::io::host_tools::{APT_HELPER, CURL};
+use crate::payload::mirrors;
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(15);
 
@@ -28,16 +29,27 @@ pub(crate) fn fetch_source_archive(
         return Ok(path);
     }
 
-    let mirror = match &mirror.mirror {
-        Some(url) => url.clone(),
-        None => find_mirror_of_host(runner).ok_or_else(|| {
-            ErrorClass::Usage.error(
-                "found no Debian mirror in this host's apt configuration, wanted one for the \
-                 sources of MooseFS and keepalived: name one with --mirror URL",
-            )
-        })?,
+    let candidates = match &mirror.mirror {
+        Some(url) => vec![url.clone()],
+        None => mirrors::of_host(runner)
+            .into_iter()
+            .chain(mirror.of_iso.clone())
+            .collect(),
     };
-    let url = format!("{}/{}", mirror.trim_end_matches('/'), archive.pool_path);
+    let bytes = mirrors::try_each(&candidates, |mirror| {
+        download_verified(runner, archive, mirror, directory)
+    })?;
+    files::write(&path, bytes, 0o644)?;
+    Ok(path)
+}
+
+fn download_verified(
+    runner: &dyn Runner,
+    archive: &SourceArchive,
+    mirror: &str,
+    directory: &Path,
+) -> Result<Vec<u8>> {
+    let url = format!("{mirror}/{}", archive.pool_path);
     let bytes = download(runner, &url, directory)?;
 
     let found = hash_bytes(&bytes);
@@ -48,9 +60,7 @@ pub(crate) fn fetch_source_archive(
             archive.sha256
         )));
     }
-
-    files::write(&path, bytes, 0o644)?;
-    Ok(path)
+    Ok(bytes)
 }
 
 fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>> {
@@ -85,28 +95,4 @@ fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>>
     }
 
     std::fs::read(&path).with_context(|| format!("reading the download of {url}"))
-}
-
-/// The Debian mirror in the host's apt configuration.
-pub(crate) fn find_mirror_of_host(runner: &dyn Runner) -> Option<String> {
-    let repositories = |options: &[&str]| {
-        let call = Command::new("apt-get").args(["indextargets", "--format", "$(REPO_URI)"]);
-        match runner.run(&call.args(options.iter().copied())) {
-            Ok(output) => output.stdout,
-            Err(error) => {
-                log::debug!("could not ask apt for its repositories: {error:#}");
-                String::new()
-            }
-        }
-    };
-
-    // apt knows the label of a repository only after `apt-get update`. Before that, go by its URL.
-    let labelled = repositories(&["Origin: Debian", "Label: Debian"]);
-    if let Some(mirror) = labelled.lines().next() {
-        return Some(mirror.to_owned());
-    }
-
-    let all = repositories(&["--no-release-info"]);
-    let mirror = all.lines().find(|url| url.ends_with("/debian/"));
-    mirror.map(str::to_owned)
 }

@@ -12,7 +12,6 @@ mod store;
 
 pub use catalog::ShippedPackage;
 use clap::Args;
-pub(crate) use download::find_mirror_of_host;
 pub use selection::{OmittedProgram, PackageSelection};
 pub use store::obtain_packages;
 
@@ -27,4 +26,7 @@ pub struct MirrorArgs {
     /// compiled: once, after `cargo install`. URL is the directory that holds `pool`.
     #[arg(long, value_name = "URL")]
     pub mirror: Option<String>,
+    /// The ISO's mirror, which is asked for source archives after those of this host.
+    #[arg(skip)]
+    pub(crate) of_iso: Option<String>,
 }

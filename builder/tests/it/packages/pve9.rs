@@ -2,6 +2,8 @@
 //! installer.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
@@ -118,6 +120,14 @@ impl Fixture {
         fixture
     }
 
+    /// Gives this host's apt these `sources` and further `settings`, and nothing else.
+    fn configure_host(&self, sources: &str, settings: &str) {
+        let root = self.bench.path();
+        put(root, "etc/sources.list", 0o644, sources.as_bytes());
+        let config = format!("Dir::Etc \"{}/etc\";\n{settings}\n", root.display());
+        fs::write(root.join("host.conf"), config).unwrap();
+    }
+
     fn publish(&self) {
         self.mirror.release("");
         self.mirror.sign(&self.signer, "SHA256");
@@ -133,6 +143,8 @@ impl Fixture {
             .args(args)
             .current_dir(self.bench.path())
             .env("XDG_CACHE_HOME", self.bench.path().join("cache"))
+            .env_remove("http_proxy")
+            .env_remove("no_proxy")
             .env("APT_CONFIG", self.bench.path().join("host.conf"))
             .output()
             .unwrap()
@@ -312,6 +324,100 @@ fn another_mirror_is_asked_again_and_must_be_signed_by_the_keys_on_the_iso() {
     fs::write(fixture.bench.path().join("host.conf"), config).unwrap();
     assert_success(&fixture.build("out.iso", &["--without=moosefs"]));
     assert_eq!(fixture.added("out.iso"), ["keepalived_2.4.0-1_amd64.deb"]);
+}
+
+#[test]
+fn a_vendors_repository_is_not_taken_for_debians_mirror() {
+    let fixture = Fixture::new();
+    let mut vendor = Mirror::new(&fixture.bench.path().join("vendor/debian"));
+    vendor.suite = "trixie";
+    vendor.add("keepalived", "1:9-1", &[]).release("");
+    vendor.sign(&Signer::new(), "SHA256");
+    let root = fixture.bench.path().display();
+    let sources = format!(
+        "deb file://{root}/empty/debian noble contrib\ndeb file://{root}/vendor/debian noble main\n"
+    );
+    fixture.configure_host(&sources, "");
+
+    assert_success(&fixture.build("out.iso", &["--without=moosefs"]));
+    assert_eq!(fixture.added("out.iso")[0], "keepalived_2.3.3-1_amd64.deb");
+}
+
+/// Serves `root` as `/debian`, also as a proxy, but only to requests that contain `required`.
+fn serve_mirror(root: &Path, required: &'static str) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let root = root.to_owned();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let request: String = lines.take_while(|line| !line.is_empty()).collect();
+            let target = request.split(' ').nth(1).unwrap_or_default();
+            let (_, path) = target.split_once("/debian/").unwrap_or_default();
+            let (status, body) = match fs::read(root.join(path.replace("%25", "%"))) {
+                Ok(body) if request.contains(required) => ("200 OK", body),
+                _ => ("404 Not Found", Vec::new()),
+            };
+            let head = format!(
+                "HTTP/1.0 {status}\r\nContent-Length: {}\r\n\r\n",
+                body.len()
+            );
+            // apt may have hung up.
+            let _ = stream.write_all(&[head.as_bytes(), &body].concat());
+        }
+    });
+    address
+}
+
+#[test]
+fn the_mirror_is_reached_with_the_logins_and_proxies_of_this_host() {
+    let fixture = Fixture::new();
+    let root = fixture.bench.path();
+    let [open, private, proxy, closed] = ["GET /", "Basic bWU6c2VjcmV0", "GET http://", "never"]
+        .map(|required| serve_mirror(&fixture.mirror.root, required));
+    let login = format!("machine http://{private} login me password secret\n");
+    put(root, "etc/auth.conf.d/a.conf", 0o600, login.as_bytes());
+    let script = format!("#!/bin/sh\necho http://{proxy}\n");
+    put(root, "detect", 0o755, script.as_bytes());
+
+    for (mirror, settings) in [
+        (closed, format!("Proxy \"http://{proxy}\";")),
+        (private, String::new()),
+        (
+            open,
+            format!("Proxy \"http://{closed}\"; Proxy::127.0.0.1 \"DIRECT\";"),
+        ),
+        (
+            closed,
+            format!("Proxy-Auto-Detect \"{}/detect\";", root.display()),
+        ),
+    ] {
+        fixture.configure_host("", &format!("Acquire::http {{ {settings} }};"));
+        let url = format!("http://{mirror}/debian");
+        assert_success(&fixture.build("out.iso", &["--without=moosefs", "--mirror", &url]));
+        fs::remove_dir_all(root.join("cache")).unwrap();
+    }
+}
+
+#[test]
+fn for_the_sources_of_pve_3_each_mirror_of_this_host_is_asked_and_then_the_isos() {
+    let fixture = Fixture {
+        bench: TestBench::new(),
+        ..Fixture::new()
+    };
+    // All requests end at this proxy, which has no file.
+    let proxy = serve_mirror(fixture.bench.path(), "never");
+    fixture.configure_host(
+        "deb http://a.example.com/debian noble contrib\ndeb http://b.example.com/debian stable main\n",
+        &format!("Acquire::http::Proxy \"http://{proxy}\";"),
+    );
+
+    let output = fixture.build("out.iso", &[]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let errors = text(&output.stderr);
+    let places = ["a", "b", "mirror"]
+        .map(|host| errors.find(&format!("http://{host}.example.com/debian/pool/")));
+    assert!(places[0].is_some() && places.is_sorted(), "{errors}");
 }
 
 #[test]

@@ -21,6 +21,21 @@ const MAX_LISTED_NAMES: usize = 30;
 /// From this similarity on (Jaro-Winkler), a name is suggested.
 const SUGGESTION_THRESHOLD: f64 = 0.9;
 
+/// The host of Debian's mirror for the country `code`, in the text of [`COUNTRY_TABLE_PATH`]. A
+/// country without a mirror gets the first one in the table.
+pub fn mirror_host<'a>(country_table: &'a str, code: &str) -> Option<&'a str> {
+    let mut first = None;
+    for line in country_table.lines() {
+        match line.split(':').collect::<Vec<_>>()[..] {
+            [_, _, _, "", ""] => {}
+            [country, _, _, host, ""] if country == code => return Some(host),
+            [_, _, _, host, ""] => first = first.or(Some(host)),
+            _ => {}
+        }
+    }
+    first
+}
+
 /// The installer's tables, as text.
 #[derive(Clone, Debug)]
 pub struct InstallerTables {
