@@ -17,6 +17,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tempfile::TempDir;
 
 use super::directory::{DESCRIPTION_FILE, NetbootDir};
+use super::layout::ImageLayout;
 use super::memory;
 use super::menu::{self, BootEntry, LOADER_MENUS};
 use super::older_directory::OlderDirectory;
@@ -70,7 +71,7 @@ pub(crate) fn create(
     let program = node_program::load(firstboot)?;
     let image = IsoImage::open(iso)?;
     let file = File::open(iso)?;
-    let content = IsoParts::extract(&image, iso)?;
+    let content = IsoParts::extract(&image, iso, program.len() as u64)?;
 
     let work = temporary_directory_beside(out)?;
     let directory = NetbootDir {
@@ -79,15 +80,15 @@ pub(crate) fn create(
     };
     write_small_files(&directory, &content, &image)?;
 
-    let mut phase = progress.start_phase("pack", image.size());
+    let mut phase = progress.start_phase("pack", content.layout.served_bytes);
     // The image may hold a Zentyal archive, with its password hashes and host keys.
     files::write_with(&directory.served_path(menu::IMAGE_FILE), 0o600, |to| {
         write_image_cpio(
             &file,
-            image.size(),
+            &content.layout,
             to,
             &program,
-            content.about,
+            &content.about,
             &mut |bytes| {
                 phase.add(bytes);
                 interrupt.check()
@@ -193,13 +194,14 @@ struct IsoParts {
     description: NetbootDir,
     boot_entry: BootEntry,
     about: ImageInfo,
+    layout: ImageLayout,
     region: Vec<u8>,
     /// Kernel and initrds: their paths on the image, and their names in the directory.
     boot_files: Vec<(String, String)>,
 }
 
 impl IsoParts {
-    fn extract(image: &IsoImage, iso: &Path) -> Result<Self> {
+    fn extract(image: &IsoImage, iso: &Path, program_bytes: u64) -> Result<Self> {
         let refuse = |what: &str| {
             ErrorClass::BadInput.error(format!(
                 "{}: {what}; wanted an ISO that `cias-builder build` made",
@@ -231,13 +233,16 @@ impl IsoParts {
                 .resolve(path)
                 .map_or(0, crate::formats::iso9660::IsoEntry::size)
         };
-        let loaded_bytes = image.size() + files.iter().map(length).sum::<u64>();
+        let other_bytes = program_bytes + files.iter().map(length).sum::<u64>();
+        let max_image_bytes = memory::MAX_LOADED_BYTES.saturating_sub(other_bytes);
+        let layout = ImageLayout::plan(image.size(), boot.unused_ranges, max_image_bytes);
+        let loaded_bytes = layout.served_bytes + other_bytes;
 
         if loaded_bytes > memory::MAX_LOADED_BYTES.min(cpio::MAX_FILE_BYTES) {
             return Err(ErrorClass::BadInput.error(format!(
                 "{} has {} MiB, wanted at most {} for a boot over the network, where its kernel \
-                 finds no more; build it with fewer packages, or install from a CD or a USB \
-                 drive",
+                 finds no more; build it with fewer packages, or with gateway.url in place of \
+                 --gateway, or install from a CD or a USB drive",
                 iso.display(),
                 loaded_bytes >> 20,
                 memory::MAX_LOADED_BYTES >> 20
@@ -247,6 +252,7 @@ impl IsoParts {
         let about = ImageInfo {
             region_offset: u64::from(extent.block) * BLOCK_BYTES,
             required_memory_mib: memory,
+            relocations: layout.relocations.clone(),
         };
         let directory = NetbootDir {
             format: boot.firmwares.directory_format(),
@@ -262,6 +268,7 @@ impl IsoParts {
             description: directory,
             boot_entry: start,
             about,
+            layout,
             region,
             boot_files: files,
         })
@@ -271,10 +278,10 @@ impl IsoParts {
 /// Writes the cpio archive with the node program, and the image with a zeroed site region.
 fn write_image_cpio(
     image: &File,
-    bytes: u64,
+    layout: &ImageLayout,
     mut to: &File,
     program: &[u8],
-    about: ImageInfo,
+    about: &ImageInfo,
     on_progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<()> {
     let name = |path: &str| path.trim_start_matches('/').to_owned();
@@ -288,9 +295,9 @@ fn write_image_cpio(
         0o755,
         program,
     ));
-    let file = cpio::file_header(&name(netboot::IMAGE_FILE), 0o600, bytes);
+    let file = cpio::file_header(&name(netboot::IMAGE_FILE), 0o600, layout.served_bytes);
     // Spaces after the description align the image, so that the file system can share its blocks.
-    let mut text = serde_json::to_vec(&about).context("describing the image")?;
+    let mut text = serde_json::to_vec(about).context("describing the image")?;
     let described = |text: &[u8]| cpio::small_file(&name(netboot::IMAGE_INFO_FILE), 0o644, text);
     while !((head.len() + described(&text).len() + file.len()) as u64)
         .is_multiple_of(REFLINK_BLOCK_BYTES)
@@ -301,15 +308,15 @@ fn write_image_cpio(
     head.extend(file);
 
     to.write_all(&head)?;
-    copy_range(image, to, 0..about.region_offset, on_progress)?;
-    to.write_all(&vec![0; region::REGION_SIZE])?;
-    copy_range(
-        image,
-        to,
-        about.region_offset + region::REGION_SIZE as u64..bytes,
-        on_progress,
-    )?;
-    to.write_all(cpio::padding(bytes))?;
+    let region_end = about.region_offset + region::REGION_SIZE as u64;
+    for part in layout.served_ranges() {
+        let blank_start = about.region_offset.clamp(part.start, part.end);
+        let blank_end = region_end.clamp(part.start, part.end);
+        copy_range(image, to, part.start..blank_start, on_progress)?;
+        io::copy(&mut io::repeat(0).take(blank_end - blank_start), &mut to)?;
+        copy_range(image, to, blank_end..part.end, on_progress)?;
+    }
+    to.write_all(cpio::padding(layout.served_bytes))?;
     to.write_all(&cpio::trailer())?;
     Ok(())
 }
@@ -333,4 +340,48 @@ fn copy_range(
         on_progress(count)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use cias_host::system::Sysroot;
+
+    use super::*;
+
+    #[test]
+    fn the_server_restores_a_shortened_image_and_no_part_of_the_site_is_served() {
+        const SECRET: u8 = 255;
+        let directory = tempfile::tempdir().unwrap();
+        let root = Sysroot::new(directory.path());
+        let site = vec![SECRET; region::REGION_SIZE];
+        let filler: Vec<u8> = (0..251).cycle().take(1000).collect();
+        let image = [&filler[..], &site, &filler[..150]].concat();
+        files::write(&root.path("/iso"), &image, 0o600).unwrap();
+
+        // The moved end begins inside the site's region.
+        let layout = ImageLayout::plan(image.len() as u64, vec![0..101, 101..300], 0);
+        let about = ImageInfo {
+            region_offset: 1000,
+            required_memory_mib: 1,
+            relocations: layout.relocations.clone(),
+        };
+        let iso = File::open(root.path("/iso")).unwrap();
+        files::write_with(&root.path("/served"), 0o600, |to| {
+            write_image_cpio(&iso, &layout, to, b"", &about, &mut |_| Ok(()))
+        })
+        .unwrap();
+
+        let mut cpio = Command::new("cpio");
+        cpio.args(["-i", "--quiet", "-F", "served", "cias*", "proxmox.iso"]);
+        assert!(cpio.current_dir(&directory).status().unwrap().success());
+        let on_server = || std::fs::read(root.path(netboot::IMAGE_FILE)).unwrap();
+        assert_eq!(on_server().len(), image.len() - 300);
+        assert!(!on_server().contains(&SECRET));
+
+        files::write(&root.path(netboot::SITE_REGION_FILE), site, 0o600).unwrap();
+        netboot::embed_site_region(&root, 1).unwrap();
+        assert!(on_server()[300..] == image[300..]);
+    }
 }

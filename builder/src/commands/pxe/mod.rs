@@ -12,6 +12,7 @@ mod dnsmasq_log;
 mod events;
 mod handler;
 mod interface;
+mod layout;
 mod memory;
 mod menu;
 mod neighbours;

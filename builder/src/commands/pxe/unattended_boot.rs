@@ -1,11 +1,13 @@
 //! What a built ISO boots when it installs unattended, for each family of ISO.
 
+use std::ops::Range;
+
 use anyhow::{Context, Result};
 use cias_machine::install::netboot;
 
 use super::directory::Firmwares;
 use super::{memory, menu};
-use crate::formats::iso9660::{IsoEntry, IsoImage};
+use crate::formats::iso9660::{BLOCK_BYTES, IsoEntry, IsoImage};
 use crate::formats::{grub_menu, isolinux};
 use crate::image::manifest::{self, Manifest};
 use crate::image::plan::{self, INITRD_ARCHIVE, PACKAGES_DIR, STOCK_SUFFIX};
@@ -20,6 +22,8 @@ pub(crate) struct UnattendedBoot {
     /// The memory that a server needs, in MiB.
     pub(crate) memory_mib: u64,
     pub(crate) firmwares: Firmwares,
+    /// The bytes of the ISO that nothing reads once the kernel runs.
+    pub(crate) unused_ranges: Vec<Range<u64>>,
 }
 
 impl UnattendedBoot {
@@ -53,6 +57,7 @@ impl UnattendedBoot {
             serial: isolinux::global_setting(&text, "serial").map(str::to_owned),
             memory_mib: memory::needed_mib(image.size(), packages),
             firmwares: Firmwares::Bios,
+            unused_ranges: Vec::new(),
         })
     }
 
@@ -69,15 +74,27 @@ impl UnattendedBoot {
         let manifest = Manifest::from_bytes(&image.read(manifest, manifest::MAX_MANIFEST_BYTES)?)?;
 
         let stock_initrds = entry.initrds.iter().filter_map(|path| image.resolve(path));
-        let packed_bytes = stock_initrds.map(IsoEntry::size).sum();
+        let packed_bytes = stock_initrds.clone().map(IsoEntry::size).sum();
+        // Proxmox's own netboot leaves these files out too (docs/facts-pve-9.md 5).
+        let unused_ranges = stock_initrds
+            .chain(image.resolve(&entry.kernel))
+            .flat_map(|file| &file.extents)
+            .map(|extent| {
+                let start = u64::from(extent.block) * BLOCK_BYTES;
+                start..start + extent.bytes
+            })
+            .collect();
+        // The node program is loaded twice beside the image: in our archive, and for the netboot.
+        let program_bytes = 2 * image.get(INITRD_ARCHIVE).map_or(0, IsoEntry::size);
         let unattended = vec![grub_menu::UNATTENDED_ARG.to_owned()];
         Ok(Self {
             kernel: entry.kernel,
             initrds: [entry.initrds, vec![INITRD_ARCHIVE.to_owned()]].concat(),
             kernel_args: [entry.args, manifest.kernel_args, unattended].concat(),
             serial: None,
-            memory_mib: memory::needed_mib_in_tmpfs(image.size(), packed_bytes),
+            memory_mib: memory::needed_mib_in_tmpfs(image.size() + program_bytes, packed_bytes),
             firmwares: Firmwares::BiosAndUefi,
+            unused_ranges,
         })
     }
 }

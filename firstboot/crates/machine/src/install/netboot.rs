@@ -42,7 +42,7 @@ const KERNEL_LOG: &str = "/dev/kmsg";
 const RESERVED_MEMORY_DIVISOR: u64 = 16;
 
 /// The builder's description of the image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageInfo {
     /// The offset of the site's region in the image.
     #[serde(rename = "region")]
@@ -50,6 +50,17 @@ pub struct ImageInfo {
     /// The memory that a server needs, in MiB.
     #[serde(rename = "memory")]
     pub required_memory_mib: u64,
+    /// Empty unless the whole image would be too large for the boot loader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub relocations: Vec<Relocation>,
+}
+
+/// A part of the image's end that is served in the place of a file that the installer never reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Relocation {
+    pub served_at: u64,
+    pub belongs_at: u64,
+    pub bytes: u64,
 }
 
 /// Was this program started by the kernel of a network boot?
@@ -109,6 +120,9 @@ pub fn embed_site_region(root: &Sysroot, memory: u64) -> Result<()> {
         .write(true)
         .open(root.path(IMAGE_FILE))
         .context("opening the image")?;
+    for relocation in &info.relocations {
+        move_back(&image, relocation).context("restoring the end of the image")?;
+    }
     write_region(&image, info.region_offset, &site)
         .context("putting the site's data into the image")?;
 
@@ -116,6 +130,13 @@ pub fn embed_site_region(root: &Sysroot, memory: u64) -> Result<()> {
     for path in [SITE_REGION_FILE, IMAGE_INFO_FILE, NETBOOT_PROGRAM] {
         files::remove(&root.path(path))?;
     }
+    Ok(())
+}
+
+fn move_back(image: &File, relocation: &Relocation) -> Result<()> {
+    let mut bytes = vec![0; usize::try_from(relocation.bytes)?];
+    image.read_exact_at(&mut bytes, relocation.served_at)?;
+    image.write_all_at(&bytes, relocation.belongs_at)?;
     Ok(())
 }
 
@@ -197,6 +218,7 @@ mod tests {
         let info = ImageInfo {
             region_offset: REGION_OFFSET,
             required_memory_mib: 1600,
+            relocations: Vec::new(),
         };
         std::fs::write(
             root.path(IMAGE_INFO_FILE),
