@@ -1,5 +1,6 @@
 //! The plan of a build: which files it adds and moves. Also finds the stock ISO's boot files.
 
+use std::borrow::Cow;
 use std::io::Read;
 
 use anyhow::{Context, Result};
@@ -30,7 +31,8 @@ pub struct AddedFile {
     /// Absolute path on the image.
     pub path: String,
     pub mode: u32,
-    pub bytes: Vec<u8>,
+    /// Borrowed for the embedded node program, which is too large to be copied.
+    pub bytes: Cow<'static, [u8]>,
     /// Whether the content depends on the site. Its length is the same for every site.
     pub(crate) depends_on_site: bool,
     /// Caches the SHA-256 of the content, because a build makes three manifests.
@@ -45,7 +47,7 @@ impl AddedFile {
         Self {
             path: format!("{PACKAGES_DIR}/{file_name}"),
             mode: 0o644,
-            bytes,
+            bytes: bytes.into(),
             ..Self::default()
         }
     }
@@ -167,7 +169,7 @@ impl BuildPlan {
         self.added.push(AddedFile {
             path: path.to_owned(),
             mode,
-            bytes,
+            bytes: bytes.into(),
             depends_on_site: false,
             ..AddedFile::default()
         });

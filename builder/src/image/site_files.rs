@@ -125,7 +125,7 @@ impl BootScreen {
         .map(|(path, mode, bytes)| AddedFile {
             path: path.to_owned(),
             mode,
-            bytes,
+            bytes: bytes.into(),
             depends_on_site: true,
             ..AddedFile::default()
         })

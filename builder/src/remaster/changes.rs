@@ -1,5 +1,7 @@
 //! Plans what a build changes on the stock ISO. Pure: it depends only on the ISO and the packages.
 
+use std::borrow::Cow;
+
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 
@@ -56,7 +58,7 @@ const FRONT_END_MODULES: [(&str, &str); 6] = [
 /// What a build adds that is not built into this program.
 #[derive(Debug, Default)]
 pub(crate) struct IsoAdditions {
-    pub(crate) node_program: Vec<u8>,
+    pub(crate) node_program: Cow<'static, [u8]>,
     pub(crate) debs: Vec<AddedFile>,
     /// The stock packages that these replace. They are renamed, so that the installer skips them.
     pub(crate) outdated_debs: Vec<String>,
@@ -131,7 +133,12 @@ fn with_additions(
     additions: IsoAdditions,
 ) -> Result<BuildPlan> {
     plan.kernel_args = additions.kernel_args;
-    plan.add("/cias/cias-firstboot", 0o755, additions.node_program);
+    plan.added.push(AddedFile {
+        path: "/cias/cias-firstboot".to_owned(),
+        mode: 0o755,
+        bytes: additions.node_program,
+        ..AddedFile::default()
+    });
     for name in additions.outdated_debs {
         plan.move_aside(image, &format!("{PACKAGES_DIR}/{name}"))?;
     }

@@ -1,5 +1,6 @@
 //! Opens and checks everything that a build reads, before anything is written.
 
+use std::borrow::Cow;
 use std::mem;
 
 use anyhow::{Context, Result};
@@ -36,7 +37,7 @@ pub(crate) struct BuildInputs {
 
 /// The large files that go onto the ISO. They are moved into the plan, not copied.
 pub(crate) struct BuildPayload {
-    pub(crate) node_program: Vec<u8>,
+    pub(crate) node_program: Cow<'static, [u8]>,
     /// The user's packages, from which those to be added are chosen.
     pub(crate) local_debs: Vec<LocalDeb>,
     pub(crate) gateway_vm: Option<AddedFile>,

@@ -133,7 +133,7 @@ impl BuildSteps<'_> {
 
         let node_package = node_package::assemble_for(
             stock,
-            payload.node_program.clone(),
+            payload.node_program.to_vec(),
             env!("CARGO_PKG_VERSION"),
             probed.dates.epoch,
         )?;
@@ -287,7 +287,7 @@ impl BuildSteps<'_> {
         plan.fill_placeholders([AddedFile {
             path: crc_table::CRC_TABLE_PATH.to_owned(),
             mode: 0o644,
-            bytes: copied.crcs.to_bytes(),
+            bytes: copied.crcs.to_bytes().into(),
             ..AddedFile::default()
         }]);
 

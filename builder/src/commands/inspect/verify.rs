@@ -175,7 +175,7 @@ impl BuiltImage {
             let Some(entry) = self.image.get(&file.path) else {
                 continue;
             };
-            if self.image.read(entry, region::REGION_SIZE as u64)? != file.bytes {
+            if self.image.read(entry, region::REGION_SIZE as u64)? != *file.bytes {
                 findings.push(changed_file(&file.path));
             }
         }

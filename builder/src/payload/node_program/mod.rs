@@ -2,6 +2,7 @@
 
 mod elf;
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -15,10 +16,10 @@ static EMBEDDED_NODE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/
 
 /// Reads the node program at `given`, or else takes the embedded one. Without either, looks for it
 /// next to this program and in the cargo target directory.
-pub(crate) fn load(given: Option<&Path>) -> Result<Vec<u8>> {
+pub(crate) fn load(given: Option<&Path>) -> Result<Cow<'static, [u8]>> {
     let path = match given {
         Some(path) => path.to_owned(),
-        None if !EMBEDDED_NODE_PROGRAM.is_empty() => return Ok(EMBEDDED_NODE_PROGRAM.to_vec()),
+        None if !EMBEDDED_NODE_PROGRAM.is_empty() => return Ok(EMBEDDED_NODE_PROGRAM.into()),
         None => find_near_builder()?,
     };
 
@@ -40,7 +41,7 @@ pub(crate) fn load(given: Option<&Path>) -> Result<Vec<u8>> {
             "{shown} {what}; build it with `cargo build --release -p {NAME} --target {TARGET}`"
         ))
     })?;
-    Ok(bytes)
+    Ok(bytes.into())
 }
 
 /// Reads at most one byte more than the node program may have.
