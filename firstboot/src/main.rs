@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use cias_firstboot::cli::{self, commands};
 use cias_host::logging::Verbosity;
-use cias_host::{logging, outcome, startup};
+use cias_host::system::Sysroot;
+use cias_host::{crash, logging, outcome, startup};
 use cias_machine::install::netboot;
 use clap::Parser;
 
@@ -23,5 +24,6 @@ fn main() -> ExitCode {
     let arguments = cli::expand_script_name(std::env::args_os());
     let command_line = outcome::parsed_or_exit(cli::Cli::try_parse_from(arguments));
     logging::init(LOG_PREFIX, command_line.verbosity);
+    crash::report_panics(&Sysroot::new(&command_line.root));
     outcome::report_and_exit_code(commands::dispatch(command_line))
 }

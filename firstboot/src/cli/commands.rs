@@ -53,6 +53,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Enrol(command) => enrol(&root, command),
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
         Command::Gateway(command) => cli::gateway::dispatch(&root, command),
+        Command::TestCrash { logged } => test_crash(&root, logged),
         Command::Guard => daemon::run(&root),
         Command::Steward => failover::run(&root),
         Command::Witness(cli::WitnessArgs {
@@ -305,4 +306,15 @@ fn invariant_violated(seed: u64, invariant: &str) -> anyhow::Error {
     ErrorClass::Failed.error(format!(
         "the run with seed {seed} broke a promise: {invariant}"
     ))
+}
+
+/// Panics while the log is muted, as it is during a daemon's periodic checks.
+#[inline(never)]
+fn test_crash(root: &Sysroot, logged: bool) -> Result<()> {
+    let log_file = root.path(cias_host::logging::FIRSTBOOT_LOG);
+    let _log = logged
+        .then(|| cias_platform::command::open_log(&log_file))
+        .transpose()?;
+    let _muted = cias_host::logging::mute();
+    panic!("this crash is a test");
 }

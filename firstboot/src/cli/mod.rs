@@ -370,6 +370,13 @@ Examples:
   cias simulate --runs 50 --small
   cias simulate --runs 1 --seed 4711 --nodes 9 --events")]
     Simulate(SimulateArgs),
+    /// Crash this process, to show what a crash leaves behind
+    #[command(hide = true)]
+    TestCrash {
+        /// Open the log of `cias run` first
+        #[arg(long)]
+        logged: bool,
+    },
     /// Install this server unattended; the installer's X starter runs it
     #[command(hide = true)]
     Install,

@@ -7,6 +7,7 @@ mod address_conflict;
 mod agent;
 mod auto_installer;
 mod changed_hardware;
+mod crash;
 mod data_disks;
 mod drive_cache;
 mod enrol;

@@ -84,3 +84,9 @@ fn without_proc_null_and_urandom_the_binary_says_what_is_missing() {
         assert_eq!(output.status.code(), Some(1));
     }
 }
+
+#[test]
+#[ignore = "needs the release binary"]
+fn a_crash_of_the_binary_leaves_a_backtrace() {
+    crate::crash::assert_crash_leaves_backtrace(&binary());
+}

@@ -8,6 +8,7 @@
 pub mod clock;
 pub mod colour;
 pub mod console;
+pub mod crash;
 pub mod crontab;
 pub mod failpoint;
 pub mod files;

@@ -109,6 +109,14 @@ pub fn to_file(path: &Path) -> Result<LogScope> {
     Ok(scope)
 }
 
+/// Sends the calling thread's lines to its own log file, or else to the oldest open one, even if
+/// the thread is muted. Returns `None` if no file is open.
+pub(crate) fn to_open_file() -> Option<LogScope> {
+    let own = Destination::current().file();
+    let file = own.or_else(|| Destination::OldestFile.file())?;
+    Some(Destination::File(Arc::downgrade(&file)).enter())
+}
+
 /// Hides the calling thread's lines until the scope is dropped, except from `--verbose`. This is
 /// for dry runs and periodic checks that share their code with the real work.
 pub fn mute() -> LogScope {
