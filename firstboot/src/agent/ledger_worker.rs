@@ -18,7 +18,7 @@ use cias_host::logging::record_error;
 use cias_host::outcome::ErrorClass;
 use cias_host::ssh_keys::PublicKeyLine;
 use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::members::Members;
+use cias_platform::cluster::members::{Members, RecentMembers};
 use cias_platform::cluster::{self, conf_recovery, liveness};
 use cias_platform::pmxcfs;
 use cias_site::{HardwareId, NodeIdentity, Site};
@@ -107,6 +107,7 @@ pub(crate) struct LedgerWorker {
     pub(crate) enrolment_failure: Mutex<Option<(String, Instant)>>,
     /// When this node last wrote its status for the other nodes, and whether as the Master.
     pub(crate) last_status_written: Mutex<Option<(Instant, bool)>>,
+    pub(crate) recent_members: RecentMembers,
     /// Regains quorum when this founder is the only node.
     pub(crate) quorum_restorer: lone_quorum::LoneQuorumRestorer,
     /// Keeps the enrolment service running; replaced in tests.
@@ -244,8 +245,14 @@ impl LedgerWorker {
             self.with_system(enrol::service::stop)?;
         }
 
-        let members = Members::read(&self.root)?.unwrap_or_default();
         let cluster = &self.site.site.cluster_name;
+        // The Master gives out addresses on this answer, so it takes no old one.
+        let members = if is_master {
+            Members::read(&self.root)?
+        } else {
+            self.recent_members.read(&self.root, cluster)?
+        };
+        let members = members.unwrap_or_default();
         if !members.is_quorate_in(cluster) || !liveness::is_writable(&self.root) {
             if is_master {
                 self.regain_quorum(cluster, &members, &identity);

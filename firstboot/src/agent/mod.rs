@@ -175,6 +175,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
         release: me.release.clone(),
         enrolment_failure: std::sync::Mutex::default(),
         last_status_written: std::sync::Mutex::default(),
+        recent_members: cias_platform::cluster::members::RecentMembers::default(),
         quorum_restorer: crate::cluster::lone_quorum::LoneQuorumRestorer::default(),
         keep_enrolment_running: enrol::service::ensure_running,
     };

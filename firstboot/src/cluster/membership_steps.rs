@@ -10,6 +10,7 @@ use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{
     self, conf_recovery, credentials, daemon, durability, liveness, stack,
 };
+use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
 
 use super::membership::{self, ClusterObservation, MembershipState};
 use super::{enrol, last_cluster, root_keys};
@@ -80,7 +81,7 @@ pub(crate) fn wait_for_members(
     others: &[&str],
     timeout: Duration,
 ) -> Result<bool> {
-    liveness::wait_until(system.runner, timeout, || {
+    let came_online = liveness::wait_until(system.runner, timeout, || {
         // `.members` cannot be read while pmxcfs restarts.
         let Ok(Some(members)) = Members::read(&system.root) else {
             return false;
@@ -88,7 +89,13 @@ pub(crate) fn wait_for_members(
         let are_online =
             members.is_quorate_in(name) && others.iter().all(|other| members.is_online(other));
         are_online && liveness::is_writable(&system.root)
-    })
+    })?;
+
+    if !came_online {
+        // After `false` a join is rolled back, so members that cannot be read must be an error.
+        Members::read_unless_down(&system.root, LOCK_TIMEOUT)?;
+    }
+    Ok(came_online)
 }
 
 /// For a member without quorum: starts corosync if it does not run, and waits. A member never

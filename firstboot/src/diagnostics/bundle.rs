@@ -12,6 +12,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::pmxcfs::synthetic;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
@@ -84,6 +85,13 @@ impl<'a> BundleWriter<'a> {
     /// Adds a file of the node, or records why it is missing. If the disk is too full, only the
     /// file's end is added, which tells what happened last.
     pub(crate) fn add_file(&mut self, root: &Sysroot, source: &SourceFile) -> Result<()> {
+        if synthetic::is_synthetic(&source.path) {
+            return match synthetic::read(root, &source.path, synthetic::LOCK_TIMEOUT) {
+                Ok(text) => self.add_text(&format!("files{}", source.path), Ok(text)),
+                Err(error) => self.add_text(&source.path, Err(error)),
+            };
+        }
+
         let mut tail = source.tail;
         let why = loop {
             let excerpt = match Excerpt::open(&root.path(&source.path), tail) {

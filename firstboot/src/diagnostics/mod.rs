@@ -21,7 +21,8 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{files, modes};
 use cias_machine::facts::disks::DiskSource;
 use cias_machine::install::survey::Survey;
-use cias_platform::pmxcfs::{MEMBERS_FILE, MOUNT_POINT};
+use cias_platform::cluster::members::Members;
+use cias_platform::pmxcfs::{MOUNT_POINT, TICKET_PUBLIC_KEY};
 use cias_platform::programs::quiet_runner;
 use cias_platform::{init, packages};
 use filter::SecretFilter;
@@ -115,10 +116,12 @@ pub(crate) fn write_support_bundle(options: &SupportOptions) -> Result<WrittenBu
 
 /// Leaves `/etc/pve` out if it does not answer: a bundle is most needed on a node that hangs.
 fn root_without_hanging_pmxcfs(root: &Sysroot) -> (Sysroot, Option<anyhow::Error>) {
+    // Any file will do that always exists and is not synthetic.
     let call = Command::new("/bin/cat")
-        .arg(root.path(MEMBERS_FILE).display().to_string())
+        .arg(root.path(TICKET_PUBLIC_KEY).display().to_string())
         .timeout(PMXCFS_TIMEOUT);
-    match quiet_runner().output(&call) {
+    let answer = quiet_runner().output(&call);
+    match answer.and_then(|_| Members::read_unless_down(root, PMXCFS_TIMEOUT)) {
         Ok(_) => (root.clone(), None),
         Err(error) => (
             root.hiding(MOUNT_POINT),

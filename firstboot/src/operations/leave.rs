@@ -6,6 +6,7 @@ use cias_host::outcome::ErrorClass;
 use cias_platform::cluster::members::{self, Members};
 use cias_platform::cluster::{conf, durability, ha_fencing, stack};
 use cias_platform::init;
+use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
 
 use super::evacuate::Evacuation;
 use super::forget::remove_keys;
@@ -153,7 +154,7 @@ fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<Opera
 fn disarm_nodes_that_lose_quorum(local_node: &LocalNode) -> Result<()> {
     let root = local_node.root;
     let me = &local_node.identity.name;
-    let members = Members::read(root).ok().flatten().unwrap_or_default();
+    let members = Members::read_unless_down(root, LOCK_TIMEOUT)?.unwrap_or_default();
 
     // After an earlier run, this node may have no vote any more, and the others may refuse its key.
     let is_voting = members.is_quorate_in(&local_node.site.site.cluster_name);

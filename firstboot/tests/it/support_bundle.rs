@@ -420,7 +420,7 @@ fn a_cluster_file_system_that_hangs_is_left_out_and_listed() {
     std::fs::create_dir_all(node.path("etc/pve")).unwrap();
     // Reading a fifo without a writer blocks for ever.
     nix::unistd::mkfifo(
-        &node.path("etc/pve/.members"),
+        &node.path("etc/pve/authkey.pub"),
         nix::sys::stat::Mode::S_IRWXU,
     )
     .unwrap();

@@ -181,9 +181,13 @@ impl Node {
             found.insert(journal.to_owned(), state.to_string());
         }
         found.retain(|path, _| {
-            !["calls", "var/log/cias/firstboot.log"]
-                .iter()
-                .any(|skip| path == Path::new(skip))
+            ![
+                "calls",
+                "var/log/cias/firstboot.log",
+                "run/cias/pmxcfs.lock",
+            ]
+            .iter()
+            .any(|skip| path == Path::new(skip))
         });
         found
     }

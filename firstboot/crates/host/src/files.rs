@@ -9,7 +9,7 @@
 
 mod pmxcfs_errors;
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use nix::sys::stat::{major, minor};
 use nix::unistd::Pid;
 use rustix::process::{FlockType, fcntl_getlk};
 
@@ -338,6 +339,30 @@ pub fn lock_holder(path: &Path) -> Option<Pid> {
         .ok()??
         .pid?;
     Some(Pid::from_raw(holder.as_raw_nonzero().get()))
+}
+
+/// Finds the holder of `file`'s lock in the text of `/proc/locks`, whose lines are
+/// `1: FLOCK  ADVISORY  WRITE PID MAJOR:MINOR:INODE 0 EOF`. Waiters have `->` after the number.
+pub fn parse_flock_holder(locks: &str, file: &Metadata) -> Option<u32> {
+    let file_id = format!(
+        "{:02x}:{:02x}:{}",
+        major(file.dev()),
+        minor(file.dev()),
+        file.ino()
+    );
+
+    locks.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, "FLOCK", _, _, pid, locked_file, ..] = fields[..] else {
+            return None;
+        };
+        if locked_file != file_id {
+            return None;
+        }
+        // If the process has exited but a child still holds the lock, the kernel shows PID 0, and
+        // `kill 0` would signal ourselves.
+        pid.parse().ok().filter(|pid| *pid > 1)
+    })
 }
 
 /// Makes the entries of the directory that contains `path` durable.

@@ -5,16 +5,19 @@
     reason = "the one place that writes to pmxcfs"
 )]
 
+pub mod synthetic;
+
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_host::failpoint;
 pub(crate) use cias_host::files::NO_QUORUM_MESSAGE;
 use cias_host::files::classify_write_error;
 use cias_host::outcome::ErrorClass;
-use cias_host::system::Sysroot;
+use cias_host::system::{Sysroot, System};
+use cias_host::{failpoint, mounts};
 
 pub const MOUNT_POINT: &str = "/etc/pve";
 
@@ -24,10 +27,10 @@ pub const LOCAL_NODE_LINK: &str = "/etc/pve/local";
 /// Holds one directory for each node.
 pub(crate) const NODES_DIR: &str = "/etc/pve/nodes";
 
-/// pmxcfs's report of who is online, and of the quorum.
+/// pmxcfs's report of who is online, and of the quorum. Only [`synthetic::read`] may touch it.
 pub const MEMBERS_FILE: &str = "/etc/pve/.members";
 
-/// pmxcfs's report of which node owns which guest.
+/// pmxcfs's report of which node owns which guest. Only [`synthetic::read`] may touch it.
 pub const GUEST_LIST_FILE: &str = "/etc/pve/.vmlist";
 
 pub const STORAGE_CFG: &str = "/etc/pve/storage.cfg";
@@ -137,6 +140,11 @@ pub fn node_names(root: &Sysroot) -> Vec<String> {
 /// system.
 pub fn is_mounted(root: &Sysroot) -> bool {
     root.link_target_name(LOCAL_NODE_LINK).is_some()
+}
+
+/// Whether pmxcfs is mounted, and answers within `timeout`.
+pub fn is_responsive(system: &System, timeout: Duration) -> bool {
+    mounts::is_responsive(system, MOUNT_POINT, timeout) && is_mounted(&system.root)
 }
 
 /// Fails with [`ErrorClass::TryLater`] while pmxcfs is not mounted.

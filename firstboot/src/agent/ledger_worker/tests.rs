@@ -33,6 +33,7 @@ fn worker_on_node(role: &str) -> (Tree, LedgerWorker) {
         release: "3.2".into(),
         enrolment_failure: Mutex::default(),
         last_status_written: Mutex::default(),
+        recent_members: RecentMembers::default(),
         quorum_restorer: lone_quorum::LoneQuorumRestorer::default(),
         keep_enrolment_running: |_, _, _| Ok(()),
     };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
-use cias_host::{hosts, interfaces, logging, mounts, parallel};
+use cias_host::{hosts, interfaces, logging, parallel};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{self, daemon, liveness};
@@ -210,12 +210,12 @@ impl NodeReport {
         let mut running: Vec<_> = checks.into_iter().map(start).collect();
 
         let guests = RunningGuests::read(root);
-        let members =
-            if mounts::is_responsive(system, pmxcfs::MEMBERS_FILE, pace.response_timeout()) {
-                Members::read(root).ok().flatten()
-            } else {
-                None
-            };
+        let members = if pmxcfs::is_responsive(system, pace.response_timeout()) {
+            // No report is better than "down", whose fix replaces the database.
+            Members::read_unless_down(root, pace.response_timeout())?
+        } else {
+            None
+        };
         let has_corosync_ended = members.is_some() && daemon::has_exited(root);
         let (pmxcfs, false_quorum) = match &members {
             Some(members) => pmxcfs_state(system, members, has_corosync_ended, pace),

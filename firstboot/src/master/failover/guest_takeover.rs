@@ -74,7 +74,7 @@ impl GuestTakeover {
 
         // Every node keeps these records, because it may become the Master.
         lock(&manager.absences).observe_members(site, &members, view.written_at);
-        if manager.quorate_members().is_ok() {
+        if manager.recent_quorate_members().is_ok() {
             taken_from::forget(root, |name| has_caught_up(root, view, name))?;
         }
 

@@ -89,7 +89,7 @@ pub(super) fn spawn_threads(manager: &Arc<FailoverManager>) {
 
 fn probe_etc_pve(manager: &FailoverManager, probes: &Mutex<ProbeResults>) {
     while !manager.node.must_exit() {
-        if manager.quorate_members().is_ok() {
+        if manager.recent_quorate_members().is_ok() {
             lock(probes).etc_pve_usable_at = clock::monotonic();
         }
         std::thread::sleep(SECOND * 2);

@@ -38,7 +38,7 @@ use cias_election::master::state::ElectorPhase;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
 use cias_platform::cluster::liveness;
-use cias_platform::cluster::members::Members;
+use cias_platform::cluster::members::{Members, RecentMembers};
 use cias_platform::{command, fencing};
 pub(crate) use guest_takeover::cluster_capacity;
 use nix::sys::signal::Signal;
@@ -82,6 +82,7 @@ struct FailoverManager {
     /// Held while a guest is taken from a node, or a node is told which guests it owns.
     ownership_lock: Mutex<()>,
     absences: Mutex<AbsenceTracker>,
+    recent_members: RecentMembers,
     /// The timeline of a takeover whose mail waits for the lines about guests.
     pending_timeline: Mutex<Option<PendingTimeline>>,
 }
@@ -185,6 +186,7 @@ impl FailoverManager {
             metadata_lock: Mutex::default(),
             ownership_lock: Mutex::default(),
             absences: Mutex::default(),
+            recent_members: RecentMembers::default(),
             pending_timeline: Mutex::default(),
         })
     }
@@ -272,9 +274,20 @@ impl FailoverManager {
     /// The members of the Proxmox VE cluster. Fails without quorum, because `/etc/pve` may then be
     /// stale.
     fn quorate_members(&self) -> Result<Members> {
+        self.require_quorum(Members::read(&self.node.root)?)
+    }
+
+    /// Like [`Self::quorate_members`], for loops to which it does not matter if the list of online
+    /// nodes is some seconds old.
+    fn recent_quorate_members(&self) -> Result<Members> {
+        let cluster = &self.node.site.site.cluster_name;
+        self.require_quorum(self.recent_members.read(&self.node.root, cluster)?)
+    }
+
+    fn require_quorum(&self, members: Option<Members>) -> Result<Members> {
         pause::ensure_not_paused(&self.node.root)?;
-        let members = Members::read(&self.node.root)?
-            .filter(|members| members.is_quorate_in(&self.node.site.site.cluster_name));
+        let members =
+            members.filter(|members| members.is_quorate_in(&self.node.site.site.cluster_name));
         let members = members.context("/etc/pve has no quorum: `pvecm status` counts the votes")?;
         liveness::poll(&self.node.root)?;
         Ok(members)

@@ -40,7 +40,7 @@ impl OldCopyWorkers {
         if !view.fencing.heartbeat.has_lease || view.status.is_leaving {
             return Ok(());
         }
-        manager.quorate_members()?;
+        manager.recent_quorate_members()?;
 
         if self.former_names.is_none() {
             let names = returned::former_names(root, own_name)?;

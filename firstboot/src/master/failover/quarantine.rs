@@ -198,7 +198,7 @@ fn reinstalled_nodes(
     unheard_since: &mut BTreeMap<Ipv4Addr, Duration>,
 ) -> BTreeSet<Ipv4Addr> {
     // Without quorum no node is known to be online.
-    let members = manager.quorate_members().unwrap_or_default();
+    let members = manager.recent_quorate_members().unwrap_or_default();
     let previous = std::mem::take(unheard_since);
     for (name, node) in &members.nodes {
         if members.is_online(name)

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
 use cias_host::system::Sysroot;
-use cias_host::{files, mounts};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
@@ -34,7 +34,7 @@ const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
 /// What this node has: its `/etc/pve`, or else its last copy of that. Changes nothing.
 pub(crate) fn holdings(local_node: &LocalNode) -> NodeHoldings {
     let root = local_node.root;
-    let obstacle = find_obstacle(local_node);
+    let mut obstacle = find_obstacle(local_node);
     let rebuilder = root.read_trimmed(REBUILDING_MARKER);
     let running = running_guests(root);
     if rebuilder.is_some()
@@ -56,8 +56,13 @@ pub(crate) fn holdings(local_node: &LocalNode) -> NodeHoldings {
         None => Err(NotLive::ReadOnly),
     };
     let frozen_with = if matches!(proof, Err(NotLive::Frozen(_) | NotLive::Hangs)) {
-        let members = Members::read(root).ok().flatten().unwrap_or_default();
-        Some(members.online_nodes())
+        match Members::read_unless_down(root, pmxcfs::synthetic::LOCK_TIMEOUT) {
+            Ok(members) => Some(members.unwrap_or_default().online_nodes()),
+            Err(error) => {
+                obstacle.get_or_insert(format!("{error:#}"));
+                None
+            }
+        }
     } else {
         None
     };
@@ -88,11 +93,7 @@ fn find_obstacle(local_node: &LocalNode) -> Option<String> {
 
 /// The content of `/etc/pve`, unless that hangs, cannot be read, or is an empty database.
 fn live_snapshot(local_node: &LocalNode) -> Option<PmxcfsSnapshot> {
-    if !mounts::is_responsive(
-        local_node.system,
-        pmxcfs::MEMBERS_FILE,
-        Duration::from_secs(20),
-    ) {
+    if !pmxcfs::is_responsive(local_node.system, Duration::from_secs(20)) {
         return None;
     }
     // Retry, because a file may vanish while the directory is being read.

@@ -3,9 +3,7 @@
 //! The PID in the lock file is unreliable: 1.6.27 overwrites an older one without truncating the
 //! file, so the script's own `stop` may signal another process (docs/facts.md 18).
 
-use std::fs::Metadata;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -15,7 +13,6 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::init;
-use nix::sys::stat::{major, minor};
 
 use super::dialect::Dialect;
 use super::{MASTER_HOSTNAME, MFS_USER, detect};
@@ -54,31 +51,7 @@ pub(crate) fn url(root: &Sysroot, address: Ipv4Addr) -> String {
 /// The process that holds the lock, if any does.
 fn lock_holder(root: &Sysroot) -> Option<u32> {
     let file = std::fs::metadata(root.path(LOCK_FILE)).ok()?;
-    parse_lock_holder(&root.read_trimmed("/proc/locks")?, &file)
-}
-
-/// Finds the holder of `file`'s lock in the text of `/proc/locks`, whose lines are
-/// `1: FLOCK  ADVISORY  WRITE PID MAJOR:MINOR:INODE 0 EOF`. Waiters have `->` after the number.
-fn parse_lock_holder(locks: &str, file: &Metadata) -> Option<u32> {
-    let file_id = format!(
-        "{:02x}:{:02x}:{}",
-        major(file.dev()),
-        minor(file.dev()),
-        file.ino()
-    );
-
-    locks.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let [_, "FLOCK", _, _, pid, locked_file, ..] = fields[..] else {
-            return None;
-        };
-        if locked_file != file_id {
-            return None;
-        }
-        // If the process has exited but a child still holds the lock, the kernel shows PID 0, and
-        // `kill 0` would signal ourselves.
-        pid.parse().ok().filter(|pid| *pid > 1)
-    })
+    files::parse_flock_holder(&root.read_trimmed("/proc/locks")?, &file)
 }
 
 /// Whether the web view has no interpreter. Only the shipped package can be installed without one.
@@ -195,7 +168,7 @@ mod tests {
                 Some(77),
             ),
         ] {
-            assert_eq!(parse_lock_holder(&text, &file), wanted, "{text}");
+            assert_eq!(files::parse_flock_holder(&text, &file), wanted, "{text}");
         }
     }
 

@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
-use cias_host::{files, mounts};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -111,7 +111,7 @@ fn is_armed(root: &Sysroot) -> bool {
 
 /// An LRM asks the CRM through `/etc/pve` before it stops.
 fn can_stop_daemons(system: &System) -> bool {
-    mounts::is_responsive(system, pmxcfs::MEMBERS_FILE, PMXCFS_TIMEOUT)
+    pmxcfs::is_responsive(system, PMXCFS_TIMEOUT)
         && liveness::prove_without_hanging(system, PMXCFS_TIMEOUT).is_ok()
 }
 

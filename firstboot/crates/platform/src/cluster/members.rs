@@ -6,12 +6,18 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use serde::Deserialize;
 
-use crate::pmxcfs::{MEMBERS_FILE, is_mounted};
+use crate::pmxcfs::synthetic::{self, LOCK_TIMEOUT, LockTimeout};
+use crate::pmxcfs::{MEMBERS_FILE, claims_writable, is_mounted};
+
+/// For how long [`RecentMembers`] repeats an answer.
+const RECENT_FOR: Duration = Duration::from_secs(5);
 
 /// pmxcfs's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -44,10 +50,23 @@ pub struct MemberNode {
 impl Members {
     /// Returns `None` while pmxcfs is not mounted, when `/etc/pve` is only an empty directory.
     pub fn read(root: &Sysroot) -> Result<Option<Self>> {
+        Self::read_within(root, LOCK_TIMEOUT)
+    }
+
+    /// Returns `None` also if pmxcfs fails to deliver the file, as while it starts or after it has
+    /// died. An error means that pmxcfs could not be asked within `lock_timeout`.
+    pub fn read_unless_down(root: &Sysroot, lock_timeout: Duration) -> Result<Option<Self>> {
+        match Self::read_within(root, lock_timeout) {
+            Err(error) if !error.is::<LockTimeout>() => Ok(None),
+            result => result,
+        }
+    }
+
+    fn read_within(root: &Sysroot, lock_timeout: Duration) -> Result<Option<Self>> {
         if !is_mounted(root) {
             return Ok(None);
         }
-        let text = root.read_text(MEMBERS_FILE)?;
+        let text = synthetic::read(root, MEMBERS_FILE, lock_timeout)?;
         serde_json::from_str(&text)
             .map(Some)
             .with_context(|| format!("reading {MEMBERS_FILE}"))
@@ -80,6 +99,32 @@ impl Members {
 
     pub fn is_online(&self, name: &str) -> bool {
         self.nodes.get(name).is_some_and(|node| node.online == 1)
+    }
+}
+
+/// Lets loops that poll share one reading of `.members`. Each reading can collide with a program
+/// that does not know our lock, such as an administrator's `ls -la /etc/pve`.
+#[derive(Debug, Default)]
+pub struct RecentMembers(Mutex<Option<(Instant, Members)>>);
+
+impl RecentMembers {
+    /// Like [`Members::read`], but who is online may be some seconds old. A gain or a loss of
+    /// quorum in the cluster `name` shows at once.
+    pub fn read(&self, root: &Sysroot, name: &str) -> Result<Option<Members>> {
+        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = lock().clone();
+        if let Some((read_at, members)) = last
+            && read_at.elapsed() < RECENT_FOR
+            && members.is_quorate_in(name)
+            && claims_writable(root)
+        {
+            return Ok(Some(members));
+        }
+
+        let read_at = Instant::now();
+        let members = Members::read(root)?;
+        *lock() = members.clone().map(|members| (read_at, members));
+        Ok(members)
     }
 }
 
@@ -165,5 +210,24 @@ mod tests {
         let tree = Tree::from_text("/etc/pve/.members = {}\n");
         assert_eq!(Members::read(&tree.root()).unwrap(), None);
         assert!(!is_mounted(&tree.root()) && !crate::pmxcfs::claims_writable(&tree.root()));
+    }
+
+    #[test]
+    fn a_recent_reading_is_repeated_only_while_there_is_quorum() {
+        let tree = Tree::from_text("/etc/pve/local -> nodes/pve1\n");
+        let root = tree.root();
+        let recent = RecentMembers::default();
+        let has_quorum = || {
+            let members = recent.read(&root, "DLLL-CIAS").unwrap();
+            members.is_some_and(|members| members.is_quorate_in("DLLL-CIAS"))
+        };
+        for (quorate, wanted) in [("0", false), ("1", true), ("not read again", true)] {
+            let text = TWO_NODES.replace("QUORATE", quorate).replace("ME", "1");
+            std::fs::write(root.path(MEMBERS_FILE), text).unwrap();
+            assert_eq!(has_quorum(), wanted, "{quorate}");
+        }
+
+        std::fs::remove_file(root.path("/etc/pve/local")).unwrap();
+        assert!(!has_quorum());
     }
 }

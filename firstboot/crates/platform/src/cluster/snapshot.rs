@@ -38,6 +38,7 @@ impl PmxcfsSnapshot {
             {
                 let entry = entry?;
                 let path = format!("{directory}{}", entry.file_name().to_string_lossy());
+                // Skipped by name: even a `stat` of a synthetic file needs their lock.
                 if path.starts_with('.') || path.contains(".tmp.") {
                     continue;
                 }

@@ -14,6 +14,7 @@ use super::members::Members;
 use super::processes;
 use crate::init::{self, ServiceAction};
 use crate::pmxcfs::MOUNT_POINT;
+use crate::pmxcfs::synthetic::LOCK_TIMEOUT;
 
 /// The service that runs pmxcfs.
 pub const PMXCFS_SERVICE: &str = "pve-cluster";
@@ -43,7 +44,7 @@ pub fn stop_pmxcfs(system: &System) -> Result<String> {
 fn wait_for_mount(system: &System) -> Result<()> {
     // `.members` cannot be read while the file system is being mounted.
     let is_mounted = Wait::new(system.runner, MOUNT_TIMEOUT)
-        .until(|| Ok(matches!(Members::read(&system.root), Ok(Some(_)))))?;
+        .until(|| Ok(Members::read_unless_down(&system.root, LOCK_TIMEOUT)?.is_some()))?;
     if !is_mounted {
         return Err(ErrorClass::TryLater.error(format!(
             "the cluster's file system is not mounted at /etc/pve: {} and {} show why",

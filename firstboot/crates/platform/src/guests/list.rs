@@ -7,7 +7,7 @@ use cias_host::system::Sysroot;
 use serde::Deserialize;
 
 use super::GuestKind;
-use crate::pmxcfs::GUEST_LIST_FILE;
+use crate::pmxcfs::{GUEST_LIST_FILE, synthetic};
 
 #[derive(Debug, Deserialize)]
 pub struct GuestList {
@@ -28,8 +28,8 @@ pub struct ListedGuest {
 
 impl GuestList {
     pub fn read(root: &Sysroot) -> Result<Self> {
-        serde_json::from_str(&root.read_text(GUEST_LIST_FILE)?)
-            .with_context(|| format!("reading {GUEST_LIST_FILE}"))
+        let text = synthetic::read(root, GUEST_LIST_FILE, synthetic::LOCK_TIMEOUT)?;
+        serde_json::from_str(&text).with_context(|| format!("reading {GUEST_LIST_FILE}"))
     }
 }
 

@@ -13,6 +13,7 @@ use cias_host::{files, logging};
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::size::{ClusterCapacity, capacity_for};
 use cias_platform::cluster::{self, conf, durability, liveness, pvecm, votes};
+use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
 use cias_platform::{init, pmxcfs, programs};
 
 use super::connection::{NodeConnection, Received};
@@ -324,7 +325,8 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
     fn roll_back(&self, entry: &LedgerEntry, key: &PublicKey) -> Result<()> {
         let root = &self.system.root;
         let name = &entry.identity.name;
-        if self.is_online(name) {
+        let members = Members::read_unless_down(root, LOCK_TIMEOUT)?;
+        if members.is_some_and(|members| members.is_online(name)) {
             log::debug!("enrol: {name} is online, so nothing is taken back");
             return Ok(());
         }
