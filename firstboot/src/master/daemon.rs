@@ -158,7 +158,7 @@ pub(super) fn pid(root: &Sysroot, name: &str) -> Option<Pid> {
     // Another process may have the number by now.
     let arguments = root.read_trimmed(&format!("/proc/{pid}/cmdline"))?;
     let is_daemon = arguments.split('\0').any(|argument| argument == name);
-    is_daemon.then_some(Pid::from_raw(pid))
+    (is_daemon && !root.is_in_container(pid)).then_some(Pid::from_raw(pid))
 }
 
 /// Runs the `work` of the daemon `name` as soon as the node can vote. After an error it retries in

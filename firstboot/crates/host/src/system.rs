@@ -101,21 +101,38 @@ impl Sysroot {
             .map(|name| name.to_string_lossy().into_owned())
     }
 
-    /// Whether the process in `pid_file` is running and is called `name`.
+    /// Whether the process in `pid_file` is running outside any container, and is called `name`.
     pub fn is_process_running(&self, pid_file: &str, name: &str) -> bool {
         let pid = self
             .read_trimmed(pid_file)
-            .and_then(|text| text.parse::<u32>().ok());
-        pid.and_then(|pid| self.read_trimmed(&format!("/proc/{pid}/stat")))
+            .and_then(|text| text.parse::<i32>().ok());
+        pid.filter(|pid| !self.is_in_container(*pid))
+            .and_then(|pid| self.read_trimmed(&format!("/proc/{pid}/stat")))
             .is_some_and(|stat| stat.contains(&format!(" ({name}) ")))
     }
 
-    /// The processes whose arguments satisfy `matches`.
+    /// Whether the process belongs to a container, whose processes the node's `/proc` lists too.
+    pub fn is_in_container(&self, pid: i32) -> bool {
+        let status = self.read_trimmed(&format!("/proc/{pid}/status"));
+        status
+            .unwrap_or_default()
+            .lines()
+            .any(|line| match line.split_once(':') {
+                // The process has an id in each PID namespace, from the node's down to its own.
+                Some(("NSpid", ids)) => ids.split_ascii_whitespace().count() > 1,
+                // Kernel 2.6.32 has no such line, but OpenVZ adds the container's number.
+                Some(("envID", container)) => container.trim() != "0",
+                _ => false,
+            })
+    }
+
+    /// The processes whose arguments satisfy `matches`, except those in containers.
     pub fn find_processes(&self, matches: impl Fn(&[&str]) -> bool) -> Vec<nix::unistd::Pid> {
         let matching_pid = |name: &String| {
             let id = name.parse().ok()?;
             let line = self.read_trimmed(&format!("/proc/{name}/cmdline"))?;
-            matches(&line.split('\0').collect::<Vec<_>>()).then_some(nix::unistd::Pid::from_raw(id))
+            let is_match = matches(&line.split('\0').collect::<Vec<_>>());
+            (is_match && !self.is_in_container(id)).then_some(nix::unistd::Pid::from_raw(id))
         };
         self.list_dir("/proc")
             .iter()
@@ -190,5 +207,25 @@ mod tests {
                 && part.list_dir("/etc/pve").is_empty()
         );
         assert_eq!(part.read_trimmed("/etc/pve-manager").as_deref(), Some("y"));
+    }
+
+    #[test]
+    fn a_process_in_a_container_is_not_the_nodes() {
+        let tree = Tree::from_text(
+            "/proc/7/cmdline = corosync\n/proc/7/stat = 7 (corosync) S\n/run/pid = 7\n",
+        );
+        let root = tree.root();
+        for (status, is_own) in [
+            ("Pid:\t7\nNSpid:\t7\n", true),
+            ("Pid:\t7\nNSpid:\t7\t2\n", false),
+            ("Pid:\t7\nenvID:\t0\nVPid:\t7\n", true),
+            ("Pid:\t7\nenvID:\t110\nVPid:\t2\n", false),
+            ("Pid:\t7\n", true),
+        ] {
+            std::fs::write(root.path("/proc/7/status"), status).unwrap();
+            let found = root.find_processes(|args| args[0] == "corosync");
+            assert_eq!(!found.is_empty(), is_own, "{status}");
+            assert_eq!(root.is_process_running("/run/pid", "corosync"), is_own);
+        }
     }
 }
