@@ -6,6 +6,7 @@
 //! one history.
 
 use std::fs::File;
+use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::files;
@@ -13,13 +14,18 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
 use cias_platform::cluster::{self, conf, daemon, liveness};
+use cias_platform::pmxcfs;
 use cias_site::Site;
 use nix::fcntl::Flock;
 
 use crate::cluster::enrol::serve::JOIN_LOCK_FILE;
+use crate::cluster::last_cluster;
 use crate::diagnostics::doctor::{self, Finding};
 use crate::operations::OPERATION_LOCK_FILE;
 use crate::state::{agent, journal, pause};
+
+/// For how long a node that has just come online may lack the quorum that the others see.
+const QUORUM_GRACE: Duration = Duration::from_secs(10);
 
 /// The locks of all work that may stop corosync on purpose, or that changes who is a member.
 const CONFLICTING_LOCKS: [(&str, &str); 3] = [
@@ -58,7 +64,9 @@ pub(crate) fn restart(system: &System, site: &Site) -> Result<()> {
 /// if this one has no quorum.
 pub(crate) fn update_outdated_conf(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
-    if conf::read_local(root).version.is_none() || liveness::is_writable(root) {
+    // A node that is still joining starts and stops corosync itself.
+    let is_member = last_cluster::read(root).is_some() && conf::read_local(root).version.is_some();
+    if !is_member || !pmxcfs::is_mounted(root) || liveness::is_writable(root) {
         return Ok(());
     }
     if check_not_stopped_on_purpose(system, site).is_err() {
@@ -67,16 +75,36 @@ pub(crate) fn update_outdated_conf(system: &System, site: &Site) -> Result<()> {
 
     let findings = doctor::examine(root, site)?;
     let me = journal::read_identity(root)?.name;
-    let Some(source) = Finding::source_of_newer_conf(&findings, &me) else {
+    if let Some(source) = Finding::source_of_newer_conf(&findings, &me) {
+        let _lock = lock_out_operations(root)?;
+        log::info!(
+            "agent: this node has missed a change of the cluster, and fetches it from {source}"
+        );
+        return doctor::fetch_conf(system, source);
+    }
+    if !Finding::needs_corosync_restart(&findings, &me) {
         return Ok(());
-    };
+    }
 
-    // The journal's lock is not taken: at a boot `cias run` holds it while it waits for quorum.
-    let _operation_lock = files::try_lock(&root.path(OPERATION_LOCK_FILE), || {
-        "the cluster's configuration is not fetched while an operation is under way".to_owned()
+    let has_quorum = liveness::wait_until(system.runner, QUORUM_GRACE, || {
+        pmxcfs::claims_writable(root)
     })?;
-    log::info!("agent: this node has missed a change of the cluster, and fetches it from {source}");
-    doctor::fetch_conf(system, source)
+    if has_quorum || check_not_stopped_on_purpose(system, site).is_err() {
+        return Ok(());
+    }
+    let _lock = lock_out_operations(root)?;
+    let name = cluster::of(root).daemon();
+    log::info!(
+        "agent: this node lacks the quorum that the others count it in, and restarts {name}"
+    );
+    daemon::restart_after_absence(system)
+}
+
+/// The journal's lock is not taken: at a boot `cias run` holds it while it waits for quorum.
+fn lock_out_operations(root: &Sysroot) -> Result<Flock<File>> {
+    files::try_lock(&root.path(OPERATION_LOCK_FILE), || {
+        "corosync is not restarted while an operation is under way".to_owned()
+    })
 }
 
 fn check_not_stopped_on_purpose(system: &System, site: &Site) -> Result<()> {

@@ -25,6 +25,7 @@ pub(super) enum Fix {
     Restart,
     #[serde(rename = "start-cman")]
     StartCorosync,
+    RestartCorosync,
     RestartOrFetchFrom(String),
     FetchFrom(String),
     FetchConfFrom(String),
@@ -41,6 +42,7 @@ impl Fix {
         match self {
             Self::Restart => "restart the cluster stack".to_owned(),
             Self::StartCorosync => "start the cluster stack".to_owned(),
+            Self::RestartCorosync => "restart corosync".to_owned(),
             Self::RestartOrFetchFrom(node) => {
                 format!(
                     "restart the cluster stack; if that fails, {}",
@@ -84,6 +86,7 @@ impl Fix {
                 log::info!("the restart failed, so the database of {node} is fetched: {error:#}");
                 fetch_database(system, site, node)
             }),
+            Self::RestartCorosync => daemon::restart_after_absence(system),
             Self::FetchFrom(node) => fetch_database(system, site, node),
             Self::FetchConfFrom(node) => fetch_conf(system, node),
             Self::ClusterConf if conf_recovery::is_conf_missing(root) => {

@@ -12,7 +12,7 @@ pub const QDEVICE_REMEDY: &str = "run `pvecm qdevice remove`, and `pvecm qdevice
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterConf {
     pub name: String,
-    /// The number of the last edit, on a stack whose daemon cannot rejoin with an older one.
+    /// The number of the last edit. A daemon that starts with an older one cannot rejoin.
     pub version: Option<u64>,
     /// All nodes, online or not.
     pub nodes: Vec<ConfiguredNode>,

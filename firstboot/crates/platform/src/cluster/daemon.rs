@@ -59,12 +59,20 @@ pub fn start_and_wait(system: &System) -> Result<()> {
 /// configuration again. pmxcfs keeps running.
 pub fn restart_after_absence(system: &System) -> Result<()> {
     let root = &system.root;
+    let stack = super::of(root);
+    stack.require_stoppable(root)?;
+
     // While pveproxy starts, `pvecm updatecerts` waits for quorum. pmxcfs reports that before it has
     // caught up, so the command would write the old list of root's keys over the cluster's.
     init::force(system, WEB_SERVICE, ServiceAction::Stop)?;
 
     let restarted = ha_fencing::while_disarmed(system, || {
-        init::force(system, super::of(root).daemon(), ServiceAction::Stop)?;
+        let daemon = stack.daemon();
+        let failure = init::force(system, daemon, ServiceAction::Stop)?;
+        ensure!(
+            failure.is_empty() || !processes::is_running(root, "corosync"),
+            "{daemon} does not stop ({failure}): restart this node"
+        );
         start_and_wait(system)?;
         liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
             liveness::is_writable(root)
@@ -125,5 +133,26 @@ mod tests {
             ErrorClass::TryLater,
             "takes no writes yet",
         );
+    }
+
+    #[test]
+    fn cman_is_stopped_and_started_after_an_absence_unless_rgmanager_runs() {
+        let tree = quorate_member();
+        run_corosync(&tree.root());
+        let fake = Fake::default();
+        restart_after_absence(&fake.on(tree.root())).unwrap();
+        assert_eq!(
+            fake.lines()[1..3],
+            ["service cman stop", "service cman start"]
+        );
+
+        put(&tree.root().path("/proc/8/cmdline"), "rgmanager\0");
+        let fake = Fake::default();
+        assert_fails(
+            restart_after_absence(&fake.on(tree.root())),
+            ErrorClass::Refused,
+            "rgmanager",
+        );
+        assert_eq!(fake.lines(), [""; 0]);
     }
 }

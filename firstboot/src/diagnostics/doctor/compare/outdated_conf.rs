@@ -1,6 +1,7 @@
 //! The finding about a node that was off while the cluster's configuration was edited, as by a join
 //! or a removal. corosync 3 does not let such a node back in, and only through corosync would
-//! pmxcfs get the new file. Does no I/O.
+//! pmxcfs get the new file. cman gets the file, but has by then discarded the other nodes'
+//! votes. Does no I/O.
 
 use cias_platform::cluster::ClusterStack;
 
@@ -9,12 +10,13 @@ use crate::diagnostics::doctor::finding::{Finding, FindingKind};
 use crate::diagnostics::doctor::fix::Fix;
 use crate::diagnostics::doctor::node_report::PmxcfsState;
 
-/// The finding about `node`, if it lacks quorum and another node has a newer configuration.
+/// The finding about `node`, if it lacks quorum because it has missed an edit.
 pub(super) fn outdated_conf_finding(
     stack: &dyn ClusterStack,
-    (examined, report): &ReportingNode,
+    node: &ReportingNode,
     all: &[ReportingNode],
 ) -> Option<Finding> {
+    let (examined, report) = node;
     if !matches!(
         report.pmxcfs,
         PmxcfsState::Outvoted | PmxcfsState::Unconnected
@@ -37,7 +39,10 @@ pub(super) fn outdated_conf_finding(
         .filter(|(_, other)| is_member(other.pmxcfs))
         .filter_map(|(node, other)| Some((&node.peer.name, other.conf_version?)))
         .max_by_key(|(_, version)| *version)?;
-    let own = report.conf_version.filter(|own| *own < newest)?;
+    let own = report.conf_version?;
+    if own >= newest {
+        return discarded_votes_finding(stack, node, all);
+    }
 
     let message = format!(
         "its {} has version {own}, and that of {source} has {newest}: it has missed a change, and cannot rejoin the cluster",
@@ -47,7 +52,41 @@ pub(super) fn outdated_conf_finding(
     Some(finding.with_fix(Fix::FetchConfFrom(source.clone())))
 }
 
+/// The finding about a node with the newest configuration, if it lacks the quorum that it is part
+/// of. Its pmxcfs has met the others' already, so a restart of corosync cannot lose a history.
+fn discarded_votes_finding(
+    stack: &dyn ClusterStack,
+    (examined, report): &ReportingNode,
+    all: &[ReportingNode],
+) -> Option<Finding> {
+    if report.has_corosync_ended || report.false_quorum.is_some() {
+        return None;
+    }
+
+    let name = &examined.peer.name;
+    let (observer, _) = all.iter().find(|(_, other)| {
+        other.pmxcfs == PmxcfsState::Quorate
+            && other.online.contains(name)
+            && other.corosync_key_checksum == report.corosync_key_checksum
+            // Releases before 0.3.0 report no version on Proxmox VE 3.2.
+            && (other.conf_version.is_none() || other.conf_version == report.conf_version)
+    })?;
+    let message = format!(
+        "it has no quorum, although {} has one and counts it: its {} ignores the other nodes' votes, as after a missed join or removal",
+        observer.peer.name,
+        stack.daemon()
+    );
+    Some(Finding::new(FindingKind::OutdatedConf, name, message).with_fix(Fix::RestartCorosync))
+}
+
 impl Finding {
+    /// Whether any of the `findings` says that only a restart of corosync gives the node `me` quorum.
+    pub(crate) fn needs_corosync_restart(findings: &[Self], me: &str) -> bool {
+        findings
+            .iter()
+            .any(|finding| finding.node == me && finding.fix == Some(Fix::RestartCorosync))
+    }
+
     /// The node from which the node `me` should fetch the cluster's configuration, if any of the
     /// `findings` says so.
     pub(crate) fn source_of_newer_conf<'a>(findings: &'a [Self], me: &str) -> Option<&'a str> {
@@ -86,6 +125,29 @@ mod tests {
             let findings = findings_for(nodes);
             assert_eq!(
                 Finding::source_of_newer_conf(&findings, "a"),
+                wanted,
+                "{nodes}: {findings:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn corosync_is_restarted_on_a_node_that_lacks_the_quorum_that_counts_it() {
+        for (nodes, wanted) in [
+            ("outvoted conf-4, quorate conf-4, off", true),
+            ("outvoted conf-4, quorate, off", true),
+            ("outvoted conf-4, quorate conf-4 sees=bc, off", false),
+            ("outvoted conf-4, outvoted conf-4, off", false),
+            ("outvoted conf-5, quorate conf-4, off", false),
+            ("outvoted conf-4, quorate conf-4 other-key, off", false),
+            ("outvoted conf-4, quorate conf-4 rebuilt, off", false),
+            ("unconnected hangs conf-4, quorate conf-4, off", false),
+            ("unconnected no-cman conf-4, quorate conf-4, off", false),
+            ("quorate conf-4, outvoted conf-4, off", false),
+        ] {
+            let findings = findings_for(nodes);
+            assert_eq!(
+                Finding::needs_corosync_restart(&findings, "a"),
                 wanted,
                 "{nodes}: {findings:?}"
             );

@@ -7,6 +7,8 @@ const CUSTOM_SETTINGS: [&str; 4] = ["<rm", "<fence", "<totem", "transport="];
 
 pub(super) fn parse(text: &str) -> ClusterConf {
     let name = elements(text, "cluster").find_map(|element| attribute_value(element, "name"));
+    let version = elements(text, "cluster")
+        .find_map(|element| attribute_value(element, "config_version")?.parse().ok());
     let rgmanager_guests = elements(text, "pvevm")
         .filter_map(|element| attribute_value(element, "vmid")?.parse().ok())
         .collect();
@@ -14,8 +16,7 @@ pub(super) fn parse(text: &str) -> ClusterConf {
 
     ClusterConf {
         name: name.unwrap_or_default().to_owned(),
-        // A node with an older file rejoins, and gets the new one from pmxcfs.
-        version: None,
+        version,
         nodes: elements(text, "clusternode").filter_map(node).collect(),
         qdevice_votes: 0,
         rgmanager_guests,
