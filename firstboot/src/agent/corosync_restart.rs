@@ -1,5 +1,6 @@
 //! Decides whether corosync may be restarted automatically, after it has ended or because it has an
-//! outdated configuration. On Proxmox VE 3.2 that means cman, which runs it.
+//! outdated configuration. On Proxmox VE 3.2 that means cman, which runs it. The same rules hold
+//! for a pmxcfs that has died.
 //!
 //! When corosync returns, pmxcfs compares its database with the cluster's and drops all changes of
 //! one side. So nothing restarts corosync by itself before the doctor has seen that the nodes have
@@ -8,12 +9,12 @@
 use std::fs::File;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
-use cias_platform::cluster::{self, conf, daemon, liveness};
+use cias_platform::cluster::{self, conf, daemon, liveness, pmxcfs_crash};
 use cias_platform::pmxcfs;
 use cias_site::Site;
 use nix::fcntl::Flock;
@@ -34,30 +35,56 @@ const CONFLICTING_LOCKS: [(&str, &str); 3] = [
     (JOIN_LOCK_FILE, "the join of another node"),
 ];
 
-/// Fails with the reason if the restart must be left to the administrator. Asks all nodes.
-fn check_restart(system: &System, site: &Site) -> Result<()> {
-    check_not_stopped_on_purpose(system, site)?;
+/// A daemon without which `/etc/pve` does not work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StackDaemon {
+    Corosync,
+    Pmxcfs,
+}
 
-    let root = &system.root;
-    let findings = doctor::examine(root, site)?;
-    match Finding::obstacle_to_corosync_start(&findings, &journal::read_identity(root)?.name) {
-        None => Ok(()),
-        Some(obstacle) => Err(left_stopped(
-            root,
-            &format!("{obstacle}; `cias doctor` shows all findings"),
-        )),
+impl StackDaemon {
+    pub(crate) fn name(self, root: &Sysroot) -> &'static str {
+        match self {
+            Self::Corosync => cluster::of(root).daemon(),
+            Self::Pmxcfs => "pmxcfs",
+        }
     }
 }
 
-/// Starts a corosync that has ended, unless that is unsafe or other work is under way.
-pub(crate) fn restart(system: &System, site: &Site) -> Result<()> {
+/// Starts a daemon that has ended, unless that is unsafe or other work is under way.
+pub(crate) fn restart(system: &System, site: &Site, ended: StackDaemon) -> Result<()> {
+    let name = ended.name(&system.root);
+    let _locks = prepare_restart(system, site, ended)
+        .with_context(|| format!("{name} has ended, and is not started again"))?;
+    match ended {
+        StackDaemon::Corosync => daemon::start_and_wait(system),
+        StackDaemon::Pmxcfs => pmxcfs_crash::restart(system),
+    }
+}
+
+/// Asks all nodes, and returns the locks for the restart. Fails with the reason if the restart must
+/// be left to the administrator.
+fn prepare_restart(system: &System, site: &Site, ended: StackDaemon) -> Result<Vec<Flock<File>>> {
+    let root = &system.root;
+    check_not_stopped_on_purpose(system, site)?;
+
     // Check before locking: asking the nodes takes seconds, in which a command that the
     // administrator types should not find the locks taken.
-    check_restart(system, site)?;
+    let findings = doctor::examine(root, site)?;
+    let me = journal::read_identity(root)?.name;
+    let obstacle = match ended {
+        StackDaemon::Corosync => Finding::obstacle_to_corosync_start(&findings, &me),
+        StackDaemon::Pmxcfs => Finding::obstacle_to_pmxcfs_start(&findings, &me),
+    };
+    if let Some(obstacle) = obstacle {
+        return Err(
+            ErrorClass::TryLater.error(format!("{obstacle}; `cias doctor` shows all findings"))
+        );
+    }
 
-    let _locks = lock_out_other_work(&system.root)?;
+    let locks = lock_out_other_work(root)?;
     check_not_stopped_on_purpose(system, site)?;
-    daemon::start_and_wait(system)
+    Ok(locks)
 }
 
 /// Brings a node back into its cluster that has missed an edit of the configuration. Asks all nodes
@@ -111,31 +138,22 @@ fn check_not_stopped_on_purpose(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     pause::ensure_not_paused(root)?;
     if root.exists(KEEP_STOPPED_MARKER) {
-        return Err(left_stopped(root, &format!("{KEEP_STOPPED_MARKER} exists")));
+        return Err(ErrorClass::TryLater.error(format!("{KEEP_STOPPED_MARKER} exists")));
     }
     if crate::services::moosefs::daemon::services_were_stopped(root) {
-        return Err(left_stopped(root, "this node is shutting down"));
+        return Err(ErrorClass::TryLater.error("this node is shutting down"));
     }
     match agent::read_stop_reason(system, &site.network.ports)? {
-        Some(stopped) => Err(left_stopped(root, &stopped.reason)),
+        Some(stopped) => Err(ErrorClass::TryLater.error(stopped.reason)),
         None => Ok(()),
     }
 }
 
 fn lock_out_other_work(root: &Sysroot) -> Result<Vec<Flock<File>>> {
     let lock = |(path, work): (&str, &str)| {
-        files::try_lock(&root.path(path), || {
-            left_stopped(root, &format!("{work} is under way")).to_string()
-        })
+        files::try_lock(&root.path(path), || format!("{work} is under way"))
     };
     CONFLICTING_LOCKS.into_iter().map(lock).collect()
-}
-
-fn left_stopped(root: &Sysroot, reason: &str) -> anyhow::Error {
-    ErrorClass::TryLater.error(format!(
-        "{} has ended, and is not started again: {reason}",
-        cluster::of(root).daemon()
-    ))
 }
 
 #[cfg(test)]
@@ -149,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cman_that_was_stopped_on_purpose_is_not_started() {
+    fn a_daemon_that_was_stopped_on_purpose_is_not_started() {
         for (marker, wanted) in [
             (pause::LEFT_MARKER, "has left"),
             (pause::REBUILDING_MARKER, "being rebuilt"),
@@ -160,11 +178,13 @@ mod tests {
             let tree = quorate_member();
             let fake = Fake::default();
             put(&tree.root().path(marker), "a");
-            assert_fails(
-                restart(&fake.on(tree.root()), &example_site()),
-                ErrorClass::TryLater,
-                wanted,
-            );
+            for ended in [StackDaemon::Corosync, StackDaemon::Pmxcfs] {
+                assert_fails(
+                    restart(&fake.on(tree.root()), &example_site(), ended),
+                    ErrorClass::TryLater,
+                    wanted,
+                );
+            }
             assert_eq!(fake.lines(), [""; 0], "{marker}");
         }
     }

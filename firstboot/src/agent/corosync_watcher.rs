@@ -1,15 +1,16 @@
-//! Restarts a corosync that has ended, without which `/etc/pve` takes no writes. Nothing in Proxmox
-//! VE does: systemd restarts only pmxcfs, and is left to do that.
+//! Restarts a corosync that has ended, without which `/etc/pve` takes no writes, and a pmxcfs that
+//! has died. Of these, Proxmox VE itself restarts only pmxcfs, and only on 9.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::{self, daemon, liveness};
+use cias_platform::cluster::pmxcfs_crash::PmxcfsMonitor;
+use cias_platform::cluster::{self, daemon, liveness, stack};
 use cias_platform::init;
 use cias_site::installed;
 
-use super::corosync_restart;
+use super::corosync_restart::{self, StackDaemon};
 use crate::cluster::last_cluster;
 use crate::notify::event::EventKind;
 use crate::notify::{self, Event};
@@ -20,40 +21,56 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// An extra pause, because each attempt asks all nodes.
 const PAUSE_AFTER_ATTEMPT: Duration = Duration::from_secs(20);
 
-/// Starts the thread, which ends with the process.
+/// Starts the threads, which end with the process.
 pub(crate) fn start(root: &Sysroot) {
-    let root = root.clone();
-    std::thread::spawn(move || watch(&System::new(root, &cias_platform::programs::runner())));
+    spawn_watcher(root, StackDaemon::Corosync, has_corosync_died);
+    let mut pmxcfs = PmxcfsMonitor::default();
+    spawn_watcher(root, StackDaemon::Pmxcfs, move |system| {
+        pmxcfs.has_died(&system.root)
+    });
 }
 
-fn watch(system: &System) {
+fn spawn_watcher(
+    root: &Sysroot,
+    watched: StackDaemon,
+    has_died: impl FnMut(&System) -> bool + Send + 'static,
+) {
+    let root = root.clone();
+    std::thread::spawn(move || {
+        let runner = cias_platform::programs::runner();
+        watch(&System::new(root, &runner), watched, has_died);
+    });
+}
+
+fn watch(system: &System, watched: StackDaemon, mut has_died: impl FnMut(&System) -> bool) {
+    let name = watched.name(&system.root);
     let mut was_dead = false;
     let mut errors = RepeatedError::default();
     loop {
         std::thread::sleep(CHECK_INTERVAL);
-        if !has_died_in_cluster(system) {
+        // A node that is still joining starts and stops the daemons itself.
+        let is_dead = last_cluster::read(&system.root).is_some() && has_died(system);
+        if !is_dead {
             was_dead = false;
             errors = RepeatedError::default();
             continue;
         }
         // Wait for a second check: this one may have fallen into somebody's restart.
         if !was_dead {
-            log::debug!("corosync has ended, and is restarted if the next check finds that, too");
+            log::debug!("{name} has ended, and is restarted if the next check finds that, too");
             was_dead = true;
             continue;
         }
 
-        errors.observe(&restart_and_notify(system));
+        errors.observe(&restart_and_notify(system, watched));
         std::thread::sleep(PAUSE_AFTER_ATTEMPT);
     }
 }
 
-/// A node that is still joining starts and stops corosync itself. The expensive tests come last.
-fn has_died_in_cluster(system: &System) -> bool {
+/// The expensive tests come last.
+fn has_corosync_died(system: &System) -> bool {
     let root = &system.root;
-    let has_exited = last_cluster::read(root).is_some()
-        && !liveness::is_writable(root)
-        && daemon::has_exited(root);
+    let has_exited = !liveness::is_writable(root) && daemon::has_exited(root);
     if !has_exited {
         return false;
     }
@@ -64,19 +81,22 @@ fn has_died_in_cluster(system: &System) -> bool {
     matches!(was_stopped, Ok(false))
 }
 
-fn restart_and_notify(system: &System) -> Result<()> {
+fn restart_and_notify(system: &System, ended: StackDaemon) -> Result<()> {
     let root = &system.root;
     // Loaded for each attempt, because this thread starts before the agent has a valid site file.
     let site = installed::load(root)?;
-    corosync_restart::restart(system, &site)?;
+    corosync_restart::restart(system, &site, ended)?;
 
-    let stack = cluster::of(root);
-    let name = stack.daemon();
+    let name = ended.name(root);
     let subject = format!("{name} had ended, and was started again");
     log::info!("agent: {subject}");
 
-    let system_log = init::log_advice(root, name);
-    let advice = match stack.log_file() {
+    let (service, log_file) = match ended {
+        StackDaemon::Corosync => (name, cluster::of(root).log_file()),
+        StackDaemon::Pmxcfs => (stack::PMXCFS_SERVICE, None),
+    };
+    let system_log = init::log_advice(root, service);
+    let advice = match log_file {
         Some(own_log) => format!("{own_log} and {system_log} on that node show why it ended"),
         None => format!("{system_log} on that node shows why it ended"),
     };

@@ -11,7 +11,8 @@ use super::members::Members;
 use super::{ha_fencing, processes};
 use crate::init::{self, ServiceAction};
 
-/// While this file exists, only an administrator starts the daemon. A reboot removes it.
+/// While this file exists, only an administrator starts the daemon, or a pmxcfs that has died. A
+/// reboot removes it.
 pub const KEEP_STOPPED_MARKER: &str = "/run/cias/keep-cman-stopped";
 
 /// How long pmxcfs may take to connect to a new daemon. It tries every few seconds.

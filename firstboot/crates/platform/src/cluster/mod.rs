@@ -12,6 +12,7 @@ pub mod durability;
 pub mod ha_fencing;
 pub mod liveness;
 pub mod members;
+pub mod pmxcfs_crash;
 mod processes;
 pub mod pvecm;
 pub mod size;

@@ -8,10 +8,10 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
-use cias_host::{logging, mounts};
+use cias_host::{files, logging, mounts};
 
 use super::members::Members;
-use super::processes;
+use super::{pmxcfs_crash, processes};
 use crate::init::{self, ServiceAction};
 use crate::pmxcfs::MOUNT_POINT;
 use crate::pmxcfs::synthetic::LOCK_TIMEOUT;
@@ -101,7 +101,12 @@ pub fn stop(system: &System) -> Result<()> {
 /// Ends every pmxcfs, even one that hangs, and unmounts what it leaves behind.
 pub(super) fn kill_pmxcfs(system: &System) -> Result<()> {
     processes::terminate(system, &["pmxcfs"])?;
+    // With this file the agent would take the end for a crash.
+    files::remove(&system.root.path(pmxcfs_crash::PID_FILE))?;
+    unmount_dead_pmxcfs(system)
+}
 
+pub(super) fn unmount_dead_pmxcfs(system: &System) -> Result<()> {
     let is_mounted = mounts::all(&system.root)
         .iter()
         .any(|mount| mount.point == MOUNT_POINT);

@@ -96,6 +96,21 @@ pub(super) fn contradicted_by<'a>(
 impl Finding {
     /// Why corosync must not be restarted automatically on the node `me`, given all `findings` there.
     pub(crate) fn obstacle_to_corosync_start(findings: &[Self], me: &str) -> Option<String> {
+        Self::obstacle_to_start(findings, me, |own| own.fix == Some(Fix::StartCorosync))
+    }
+
+    /// The same for a pmxcfs that has died.
+    pub(crate) fn obstacle_to_pmxcfs_start(findings: &[Self], me: &str) -> Option<String> {
+        Self::obstacle_to_start(findings, me, |own| {
+            own.kind == FindingKind::PmxcfsDown && own.fix.is_some()
+        })
+    }
+
+    fn obstacle_to_start(
+        findings: &[Self],
+        me: &str,
+        calls_for_start: fn(&Self) -> bool,
+    ) -> Option<String> {
         let needs_rebuild = |finding: &Self| finding.remedy.as_deref() == Some("cias rebuild");
         // A live node that cannot be asked may have a history of its own. A node that is off is
         // reported on `me`.
@@ -112,10 +127,7 @@ impl Finding {
             .iter()
             .filter(|finding| finding.node == me)
             .collect();
-        if own
-            .iter()
-            .any(|finding| finding.fix == Some(Fix::StartCorosync))
-        {
+        if own.iter().any(|finding| calls_for_start(finding)) {
             return None;
         }
         Some(match own.first() {
@@ -235,6 +247,23 @@ mod tests {
                     .contains(wanted.unwrap_or_default()),
                 "{nodes}"
             );
+        }
+    }
+
+    #[test]
+    fn pmxcfs_is_restarted_automatically_by_the_same_rules() {
+        for (nodes, is_restarted) in [
+            ("down", true),
+            ("down, down, off", true),
+            ("down, quorate sees=bc, quorate sees=bc", true),
+            ("down full, quorate sees=bc, quorate sees=bc", false),
+            ("down, quorate apart, alone apart", false),
+            ("down, empty rebuilt, quorate", false),
+            ("down, quorate sees=bc, heard", false),
+            ("quorate, quorate, down", false),
+        ] {
+            let obstacle = Finding::obstacle_to_pmxcfs_start(&findings_for(nodes), "a");
+            assert_eq!(obstacle.is_none(), is_restarted, "{nodes}: {obstacle:?}");
         }
     }
 }

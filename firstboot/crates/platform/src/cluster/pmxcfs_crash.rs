@@ -1,0 +1,112 @@
+//! Tells a pmxcfs that has died from one that was stopped, and starts it again.
+//!
+//! pmxcfs removes its pid file when it exits cleanly, so a file without a process is the sign of a
+//! crash. On Proxmox VE 9, systemd removes that file too, and does the restart itself.
+
+use anyhow::Result;
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+
+use super::{processes, stack};
+
+pub(super) const PID_FILE: &str = "/var/run/pve-cluster.pid";
+
+/// Watches the process, without touching `/etc/pve`.
+#[derive(Debug, Default)]
+pub struct PmxcfsMonitor {
+    /// The last pmxcfs that was seen ran as `pmxcfs -l`. Its database may have a history of its
+    /// own, which must not meet the cluster's.
+    was_in_local_mode: bool,
+}
+
+impl PmxcfsMonitor {
+    /// Whether pmxcfs has died while it served the cluster. Call this regularly.
+    pub fn has_died(&mut self, root: &Sysroot) -> bool {
+        let pid = root.read_trimmed(PID_FILE).unwrap_or_default();
+        let command_line = root
+            .read_trimmed(&format!("/proc/{pid}/cmdline"))
+            .unwrap_or_default();
+        let mut words = command_line.split('\0');
+        if words
+            .next()
+            .is_some_and(|program| program.ends_with("pmxcfs"))
+        {
+            self.was_in_local_mode =
+                words.any(|option| option.starts_with('-') && option.contains('l'));
+            return false;
+        }
+        !self.was_in_local_mode && has_left_pid_file(root)
+    }
+}
+
+fn has_left_pid_file(root: &Sysroot) -> bool {
+    root.exists(PID_FILE) && !processes::is_running(root, "pmxcfs")
+}
+
+/// Starts a pmxcfs that has died, with its present database. Does nothing if somebody else has
+/// started it meanwhile.
+pub fn restart(system: &System) -> Result<()> {
+    if !has_left_pid_file(&system.root) {
+        return Ok(());
+    }
+
+    // The init script would kill whichever process has the old number by now. The file itself
+    // stays, so that a start that fails is tried again.
+    files::write(&system.root.path(PID_FILE), "", 0o644)?;
+    stack::unmount_dead_pmxcfs(system)?;
+    // Unlike `start`, `restart` does not run `pvecm updatecerts`, which could write this node's
+    // old list of root's keys over the cluster's.
+    stack::restart_pmxcfs(system)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+
+    use super::*;
+    use crate::programs::Fake;
+
+    #[test]
+    fn only_a_pmxcfs_of_the_cluster_that_has_left_its_pid_file_has_died() {
+        for (command_line, exits_cleanly, wanted) in [
+            ("/usr/bin/pmxcfs\0", false, true),
+            ("/usr/bin/pmxcfs\0", true, false),
+            ("pmxcfs\0-l\0", false, false),
+        ] {
+            let tree = Tree::from_text(&format!("{PID_FILE} = 7\n"));
+            let root = tree.root();
+            put(&root.path("/proc/7/cmdline"), command_line);
+            let mut monitor = PmxcfsMonitor::default();
+            assert!(!monitor.has_died(&root));
+
+            files::remove_dir_all(&root.path("/proc/7")).unwrap();
+            if exits_cleanly {
+                files::remove(&root.path(PID_FILE)).unwrap();
+            }
+            assert_eq!(monitor.has_died(&root), wanted, "{command_line}");
+        }
+    }
+
+    #[test]
+    fn a_failed_start_is_tried_again_until_an_operation_stops_pmxcfs() {
+        let tree = Tree::from_text(&format!(
+            "{PID_FILE} = 7\n/proc/mounts = /dev/fuse /etc/pve fuse rw 0 0\n"
+        ));
+        let root = tree.root();
+        let fake = Fake::default();
+        restart(&fake.on(tree.root())).unwrap_err();
+        assert_eq!(
+            fake.lines(),
+            [
+                "umount --no-canonicalize -l /etc/pve",
+                "service pve-cluster restart"
+            ]
+        );
+        assert_eq!(root.read_text(PID_FILE).unwrap(), "");
+        assert!(PmxcfsMonitor::default().has_died(&root));
+
+        stack::kill_pmxcfs(&fake.on(tree.root())).unwrap();
+        assert!(!PmxcfsMonitor::default().has_died(&root));
+    }
+}
