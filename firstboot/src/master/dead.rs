@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf;
-use cias_platform::command;
+use cias_platform::{command, pmxcfs};
 use cias_site::{Site, installed};
 
 use super::elector::view::ElectorView;
@@ -17,6 +17,7 @@ use super::{MASTER_LOG, rpc};
 pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String> {
     command::logged(root, "cias dead", MASTER_LOG, |_| {
         let site = installed::load(root)?;
+        pmxcfs::require_mounted(root)?;
         let nodes = conf::configured_nodes(root);
         let name = nodes
             .iter()

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cias_election::master::defect::NodeDefect;
+use cias_election::master::state::ElectorPhase;
 use cias_election::master::wire::PeerStatus;
 
 use super::elector::view::ElectorView;
@@ -16,6 +17,10 @@ use super::elector::view::ElectorView;
 /// How long the cluster may be without a Master before a node that has stepped aside takes the role
 /// after all.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The longest wait for a second handover once another node has been the Master. It keeps a defect
+/// that comes and goes from passing the role around.
+const SHORT_COOLDOWN: Duration = Duration::from_mins(1);
 
 /// How long a better node must have been available before this one steps aside. `/etc/pve`
 /// disappears and returns on all nodes at slightly different times, for example when a node dies.
@@ -29,13 +34,13 @@ fn grace_period(defect: NodeDefect) -> Duration {
     }
 }
 
-/// How long a node waits before it hands over a second time. Without `/etc/pve` it still serves
-/// `MooseFS`, which each attempt interrupts.
+/// How long a node waits before it tries again after a handover that no node took up. Without
+/// `/etc/pve` it still serves `MooseFS`, which each attempt interrupts.
 fn cooldown_period(defect: NodeDefect) -> Duration {
     if defect == NodeDefect::NoEtcPve {
         Duration::from_hours(1)
     } else {
-        Duration::from_mins(1)
+        SHORT_COOLDOWN
     }
 }
 
@@ -86,6 +91,13 @@ impl HandoverPolicy {
     /// now.
     pub(crate) fn update(&mut self, view: &ElectorView, defect: Option<NodeDefect>) -> bool {
         let now = view.written_at;
+        let has_successor = view
+            .reachable()
+            .any(|(id, status)| id != view.me && status.phase == ElectorPhase::Master);
+        if has_successor && let Some((_, until)) = &mut self.cooldown {
+            *until = (*until).min(now + SHORT_COOLDOWN);
+        }
+
         let Some(defect) = defect.filter(|defect| has_better_node(view, *defect)) else {
             *self = Self {
                 cooldown: self.cooldown,

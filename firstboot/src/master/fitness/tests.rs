@@ -138,3 +138,17 @@ fn a_status_without_a_defect_is_encoded_as_before_and_an_unknown_defect_is_read(
     let status: PeerStatus = serde_json::from_str(r#"{"defect":"other"}"#).unwrap();
     assert_eq!(status.defect, Some(Unavailable));
 }
+
+#[test]
+fn a_master_whose_last_handover_succeeded_hands_over_again() {
+    let as_master = |second| view(second, ElectorPhase::Master, &[None, None]);
+    let mut handover = HandoverPolicy::default();
+    assert!((0..=30).any(|second| handover.update(&as_master(second), Some(NoEtcPve))));
+
+    let mut repaired = view(35, ElectorPhase::Voter, &[None, None]);
+    repaired.peers.values_mut().next().unwrap().status.phase = ElectorPhase::Master;
+    assert!(!handover.update(&repaired, None));
+
+    let again = (150..600).find(|second| handover.update(&as_master(*second), Some(NoEtcPve)));
+    assert_eq!(again, Some(180));
+}

@@ -281,3 +281,10 @@ fn authentication_is_required_only_once_every_chunkserver_has_the_code() {
     );
     assert_eq!(pve_snapshot(&node), before);
 }
+
+#[test]
+fn dead_says_that_etc_pve_is_missing() {
+    let node = master(&[Alive, Died], "");
+    std::fs::remove_dir_all(node.path("etc/pve")).unwrap();
+    assert_prints(&node, "dead c", 6, &["/etc/pve", "not mounted"]);
+}
