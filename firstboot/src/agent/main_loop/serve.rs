@@ -114,6 +114,10 @@ impl Agent<'_> {
             // this far.
             if role::is_voting(self.root) {
                 self.schedule_run_after_boot();
+                // The guests of a node whose quorum came late need not wait for the next retry.
+                if self.job.is_none() && self.journal_status()?.state == OverallState::Waiting {
+                    self.retry_at = Some(now);
+                }
             }
         }
 

@@ -16,7 +16,11 @@ use crate::cluster::ledger_store;
 /// On the Master: marks the nodes of `ledger` as members that have joined unnoticed, and returns
 /// their names.
 pub(crate) fn confirm_joined_nodes(root: &Sysroot, ledger: &Ledger) -> Result<Vec<String>> {
-    if joined_nodes(root, ledger)?.is_empty() {
+    // This runs every second, and reads `.members` only while a join is open.
+    let has_offer = ledger
+        .entries()
+        .any(|entry| entry.state == LedgerState::Offered);
+    if !has_offer || joined_nodes(root, ledger)?.is_empty() {
         return Ok(Vec::new());
     }
 
