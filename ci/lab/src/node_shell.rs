@@ -10,6 +10,22 @@ pub(crate) const FAILOVER_MANAGER_PID: &str = "$(cat /run/sendsigs.omit.d/cias-s
 pub(crate) const IS_REACHABLE_BY_SSH: &str =
     "[ -e /run/sshd.pid ] && ip address | grep 'inet 10.254.'";
 
+/// Prints `.members` under the node's lock, without which the pmxcfs of 3.2 may crash.
+pub(crate) const PRINT_MEMBERS: &str = "flock -w 30 /run/cias/pmxcfs.lock cat /etc/pve/.members";
+
+/// Succeeds if pmxcfs shows a cluster with quorum, or one without.
+pub(crate) fn quorum_is(has_quorum: bool) -> String {
+    format!(
+        "{PRINT_MEMBERS} | grep '\"quorate\": {}'",
+        u8::from(has_quorum)
+    )
+}
+
+/// Succeeds if pmxcfs shows so many nodes online.
+pub(crate) fn online_count_is(count: usize) -> String {
+    format!("[ $({PRINT_MEMBERS} | grep -c '\"online\": 1') = {count} ]")
+}
+
 /// Expands to the process id of a `MooseFS` daemon.
 pub(crate) fn moosefs_pid(daemon: &str) -> String {
     format!("$({daemon} test 2>&1 | sed -n 's/.* pid: //p')")

@@ -33,8 +33,8 @@ pub(crate) enum Daemon {
     Mount,
 }
 
-/// The daemons that the product starts again. Guests cannot survive the end of the mount, and
-/// pmxcfs needs a person.
+/// The daemons that the product starts again. Guests cannot survive the end of the mount, and the
+/// scenario `pmxcfs-dead` covers that of pmxcfs.
 const RESTARTED_DAEMONS: [Daemon; 7] = [
     Daemon::Elector,
     Daemon::FailoverManager,

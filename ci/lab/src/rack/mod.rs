@@ -252,7 +252,10 @@ impl<'n> Rack<'n> {
         self.wait_until_done()?;
         self.wait_on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
         let configured = self.shell().configured_nodes();
-        self.wait_on_each(&format!("[ $(grep -c '\"online\": 1' /etc/pve/.members) = {count} ] && [ {configured} = {count} ]"))
+        let are_online = crate::node_shell::online_count_is(count);
+        self.wait_on_each(&format!("{are_online} && [ {configured} = {count} ]"))?;
+        // The agent restarts a pmxcfs that has crashed, which would hide that we made it crash.
+        self.wait_on_each("! grep -s 'double free' /var/log/pve-standins.log")
     }
 
     /// Waits like [`Self::wait_until_joined`], and then until the doctor finds nothing.

@@ -6,7 +6,7 @@ use cias_platform::Platform;
 pub(crate) struct PlatformShell {
     /// Makes pmxcfs fail for good, by a database that is rubbish.
     pub(crate) damage_database: &'static str,
-    /// Ends pmxcfs so that nothing starts it again.
+    /// Ends pmxcfs so that the init system does not start it again.
     pub(crate) end_pmxcfs: &'static str,
     /// Makes the node write to an `/etc/pve` of its own.
     pub(crate) run_pmxcfs_alone: &'static str,
@@ -54,7 +54,8 @@ const PVE3_SHELL: PlatformShell = PlatformShell {
     end_pmxcfs: "kill -KILL $(cat /run/pve-cluster.pid)",
     run_pmxcfs_alone: "service cman stop; service pve-cluster stop; pmxcfs -l",
     end_corosync: "service cman stop",
-    has_pmxcfs_lost_corosync: "grep '\"quorate\": 1' /etc/pve/.members && touch /etc/pve/x 2>&1 | grep busy",
+    has_pmxcfs_lost_corosync: "flock -w 30 /run/cias/pmxcfs.lock grep '\"quorate\": 1' /etc/pve/.members \
+        && touch /etc/pve/x 2>&1 | grep busy",
     replace_corosync_key: "pvecm keygen /var/lib/pve-cluster/corosync.authkey",
     key_fetcher: "rsync",
     has_gateway_backup_job: "grep '^[^#].*vzdump 100 ' /etc/pve/vzdump.cron",

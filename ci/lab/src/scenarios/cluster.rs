@@ -18,7 +18,10 @@ pub(crate) fn cluster_of_one(lab: &Lab) -> Result<()> {
     guest.wait_until("quorum of a cluster of one", BOOT_TIMEOUT, |_| {
         let node = run.node();
         Ok(node
-            .run("cat /etc/pve/.members")?
+            .run(&format!(
+                "mkdir -p /run/cias && {}",
+                crate::node_shell::PRINT_MEMBERS
+            ))?
             .contains("\"quorate\": 1")
             .then_some(()))
     })?;

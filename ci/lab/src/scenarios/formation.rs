@@ -7,6 +7,7 @@ use toml_edit::value;
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
 use crate::net::LabNetwork;
+use crate::node_shell::{create_guest_command, online_count_is, quorum_is};
 use crate::rack::{NODE_NAMES, Rack};
 
 /// All scenarios of this module.
@@ -31,7 +32,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "without-moosefs",
-        description: "a site without MooseFS leaves its data disks untouched, and a new Master lets a server join",
+        description: "a site without MooseFS leaves its data disks untouched, a new Master lets a server join, and the old one returns",
         image: ImageVariant::Services,
         run: without_moosefs,
     },
@@ -40,8 +41,6 @@ pub(crate) const ALL: &[Scenario] = &[
 /// Prints the process ids of the daemons that ours have started.
 const SERVICE_PROCESSES: &str =
     "pgrep -x 'mfsmaster|mfschunkserver|mfsmetalogger|mfsmount|keepalived|corosync|pmxcfs'";
-
-const IS_QUORATE: &str = "grep '\"quorate\": 1' /etc/pve/.members";
 
 /// A rack whose site pins no founder.
 fn unpinned_rack<'n>(lab: &'n Lab, net: &'n LabNetwork, name: &'n str) -> Result<Rack<'n>> {
@@ -126,7 +125,7 @@ fn join_cut(lab: &Lab) -> Result<()> {
         (1, "hostname | grep ^pve-"),
         // The founder has lost its quorum here, until the second node comes or is removed again.
         (0, is_configured.as_str()),
-        (1, IS_QUORATE),
+        (1, quorum_is(true).as_str()),
     ] {
         rack.servers[1].power_on()?;
         rack.wait_on(index, &promptly(moment))?;
@@ -153,7 +152,7 @@ fn lose_session_of_join(rack: &mut Rack) -> Result<()> {
             "grep {name} {cluster_conf} && pkill -STOP -f '^[^ ]*cias-firstboot enrol serve'"
         )),
     )?;
-    rack.wait_on(2, &promptly(IS_QUORATE))?;
+    rack.wait_on(2, &promptly(&quorum_is(true)))?;
     rack.servers[2].power_off()?;
     rack.servers[master].run(&format!(
         "pkill -KILL -f '^[^ ]*cias-firstboot enrol serve' && cias status | grep '{name} .* offered'"
@@ -213,24 +212,22 @@ fn without_moosefs(lab: &Lab) -> Result<()> {
         server.run("! pgrep mfs && cmp -n 16M /dev/xvdb /dev/zero")?;
     }
 
+    rack.servers[0].run(&create_guest_command(101, "local", ""))?;
+    rack.servers[0].run("sync -f /var/lib/vz")?;
     rack.servers[0].power_off()?;
     let master = rack.wait_for_holder_of_vip()?;
     rack.note(&format!("server {master} has the VIP"));
 
-    // The stand-in for cman runs on corosync 3, which admits only the nodes in its own list. With
-    // it, a node that has missed a join cannot come back, so the former Master returns first.
-    if rack.platform == Platform::Pve3 {
-        rack.servers[0].power_on()?;
-        rack.wait_until_healthy(3)?;
-        ensure!(
-            rack.wait_for_holder_of_vip()? == master,
-            "the VIP has moved again"
-        );
-        rack.add_server()?.power_on()?;
-    } else {
-        rack.add_server()?.power_on()?;
-        rack.wait_on(3, "grep -c '\"online\": 1' /etc/pve/.members | grep 3")?;
-        rack.servers[0].power_on()?;
-    }
-    rack.wait_until_healthy(4)
+    rack.add_server()?.power_on()?;
+    rack.wait_on(3, &online_count_is(3))?;
+    rack.note("the former Master has missed a join, and returns");
+    rack.servers[0].power_on()?;
+    rack.wait_on(0, "pgrep -f ^guest-101/kvm")?;
+    rack.note("its guest runs");
+    rack.wait_until_healthy(4)?;
+    ensure!(
+        rack.wait_for_holder_of_vip()? == master,
+        "the VIP has moved again"
+    );
+    Ok(())
 }

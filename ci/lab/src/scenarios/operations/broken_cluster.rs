@@ -6,7 +6,7 @@ use cias_platform::cluster::daemon::KEEP_STOPPED_MARKER;
 
 use super::findings::{apply_remedy, wait_for_finding};
 use super::{assert_runs_on, start_guest};
-use crate::node_shell::IS_REACHABLE_BY_SSH;
+use crate::node_shell::{IS_REACHABLE_BY_SSH, quorum_is};
 use crate::rack::{NODE_NAMES, Rack, RackServer};
 
 /// A NAS with the only archive of guest 103. A directory stands in for the mount, as containers
@@ -105,7 +105,7 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
     rack.servers[1].run(&format!("service {corosync} stop; {damage_database}"))?;
     // systemd has started corosync along with pmxcfs.
     rack.servers[1].run(&format!("! pgrep -x corosync || service {corosync} stop"))?;
-    rack.wait_on(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
+    rack.wait_on(0, &quorum_is(false))?;
     rack.run_and_show(
         0,
         "cias doctor --fix",
@@ -175,6 +175,27 @@ pub(crate) fn two_histories(rack: &mut Rack) -> Result<()> {
         &[&rack.shell().cluster_conf.replace("/etc/pve", NODE_NAMES[2])],
     )?;
     rack.wait_for_mail(&["guest 101 differs between the nodes"])
+}
+
+/// One node's pmxcfs is stopped, and then the Master's dies. Only the second is started again.
+pub(crate) fn pmxcfs_dead(rack: &mut Rack) -> Result<()> {
+    start_guest(rack, 0, 101, "a_mfs")?;
+    let guest_pid = || rack.servers[0].run("pgrep -f ^guest-101/kvm");
+    let before = guest_pid()?;
+
+    rack.servers[2].run("service pve-cluster stop")?;
+    rack.servers[0].run(rack.shell().end_pmxcfs)?;
+    rack.wait_for_mail(&["pmxcfs had ended, and was started again"])?;
+    rack.wait_on(0, "touch /etc/pve/user.cfg")?;
+    rack.note("the Master has its /etc/pve again");
+
+    // An agent logs this at its first check, long before it restarts anything.
+    rack.servers[2]
+        .run("! grep 'pmxcfs has ended' /var/log/cias/agent.log && [ ! -e /etc/pve/local ]")?;
+    rack.servers[2].run("service pve-cluster start")?;
+    rack.wait_until_healthy(3)?;
+    ensure!(guest_pid()? == before, "guest 101 did not run on");
+    Ok(())
 }
 
 /// Makes a node freeze its local guests as soon as its lease ends.
@@ -251,7 +272,7 @@ fn fix_spares_the_only_live_database(rack: &Rack) -> Result<()> {
     for server in &rack.servers[1..] {
         server.run("kill -KILL $(pgrep -x corosync)")?;
     }
-    rack.wait_on(0, "grep '\"quorate\": 0' /etc/pve/.members")?;
+    rack.wait_on(0, &quorum_is(false))?;
     apply_remedy(rack, 0, "no-quorum", "")?;
     rack.wait_until_healthy(3)?;
     for server in &rack.servers {

@@ -232,7 +232,7 @@ pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
     )?;
     rack.wait_for_mail(&["NO BACKUP RUNS", "cias doctor --fix"])?;
 
-    // The agent must not restart a stopped corosync before the doctor has found it.
+    // The agent must not restart corosync or pmxcfs before the doctor has found it.
     rack.wait_on_each(&format!("touch {KEEP_STOPPED_MARKER}"))?;
     repair_each(rack, COMMON_FAULTS)?;
     repair_each(rack, &cluster_stack_faults(rack))?;

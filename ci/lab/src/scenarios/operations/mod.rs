@@ -146,6 +146,12 @@ pub(crate) const ALL: &[Scenario] = &[
         "nothing trusts the /etc/pve of a node whose corosync has ended, and corosync is started again"
     ),
     scenario!(
+        "pmxcfs-dead",
+        3,
+        broken_cluster::pmxcfs_dead,
+        "the agent starts a pmxcfs that has died, but not one that was stopped"
+    ),
+    scenario!(
         "doctor",
         3,
         findings::every_finding,
