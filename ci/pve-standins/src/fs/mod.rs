@@ -1,6 +1,7 @@
 //! A stand-in for pmxcfs's file system: FUSE over the group's database. Changes are answered from
 //! threads of their own, because they may have to wait for the other members.
 
+mod overlap;
 mod serve;
 mod synthetic;
 
@@ -12,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use fuser::{FileAttr, FileType, INodeNo};
 use nix::errno::Errno;
+use overlap::SyntheticReaders;
 use synthetic::SyntheticEntry;
 
 use crate::db::{Operation, ROOT_INODE, TreeEntry, is_private};
@@ -35,6 +37,7 @@ struct SharedState {
     started: SystemTime,
     /// By file handle: the text that a synthetic file had when it was opened.
     open_files: Mutex<HashMap<u64, Vec<u8>>>,
+    readers: Mutex<SyntheticReaders>,
     next_handle: AtomicU64,
 }
 
@@ -71,6 +74,7 @@ impl ClusterFs {
             gid: www.map_or(0, |group| group.gid.as_raw()),
             started: SystemTime::now(),
             open_files: Mutex::default(),
+            readers: Mutex::default(),
             next_handle: AtomicU64::new(1),
         }))
     }
@@ -313,6 +317,13 @@ impl ClusterFs {
     fn lock_open_files(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Vec<u8>>> {
         self.0
             .open_files
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn readers(&self) -> std::sync::MutexGuard<'_, SyntheticReaders> {
+        self.0
+            .readers
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }

@@ -62,8 +62,13 @@ impl Filesystem for ClusterFs {
         });
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        answer_entry(reply, Self::lookup(self, parent, name));
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let found = Self::lookup(self, parent, name);
+        if let Ok(attributes) = &found {
+            self.readers()
+                .abort_on_overlap(attributes.ino, request.pid());
+        }
+        answer_entry(reply, found);
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -196,10 +201,13 @@ impl Filesystem for ClusterFs {
         reply.error(fuser::Errno::EPERM);
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         match self.open_file(ino, flags.acc_mode() != OpenAccMode::O_RDONLY) {
             Ok(None) => reply.opened(FileHandle(0), FopenFlags::empty()),
-            Ok(Some(handle)) => reply.opened(FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO),
+            Ok(Some(handle)) => {
+                self.readers().open(handle, ino, request.pid());
+                reply.opened(FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
+            }
             Err(errno) => reply.error(to_fuse_errno(errno)),
         }
     }
@@ -243,7 +251,9 @@ impl Filesystem for ClusterFs {
         });
     }
 
-    fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+    fn flush(&self, _: &Request, _: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        // `close` waits for this call, but not for `release`.
+        self.readers().close(fh.0);
         reply.ok();
     }
 
@@ -257,6 +267,7 @@ impl Filesystem for ClusterFs {
         _: bool,
         reply: ReplyEmpty,
     ) {
+        self.readers().close(fh.0);
         self.lock_open_files().remove(&fh.0);
         reply.ok();
     }

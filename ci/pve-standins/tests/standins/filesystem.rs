@@ -391,3 +391,27 @@ fn create_pmxcfs_db_imports_the_installers_files() {
     assert_eq!(node.read("datacenter.cfg"), "keyboard: de\n");
     assert!(!node.pve_path("folder").exists());
 }
+
+#[test]
+fn a_lookup_of_a_synthetic_file_that_another_thread_reads_is_fatal() {
+    needs_fuse!();
+    let node = standalone();
+    let look_up_in_thread = |name: &str| {
+        let path = node.pve_path(name);
+        std::thread::spawn(move || fs::metadata(path))
+            .join()
+            .unwrap()
+    };
+    node.json(".members");
+    look_up_in_thread(".members").unwrap();
+
+    let _open = fs::File::open(node.pve_path(".members")).unwrap();
+    look_up_in_thread(".vmlist").unwrap();
+    look_up_in_thread(".members").unwrap_err();
+    assert_eq!(errno(look_up_in_thread("nodes")), Some(nix::libc::ENOTCONN));
+    assert!(
+        fs::read_to_string(node.path("log"))
+            .unwrap()
+            .contains("double free")
+    );
+}
