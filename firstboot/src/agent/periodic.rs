@@ -7,6 +7,7 @@ use anyhow::Result;
 use cias_gateway::serve;
 use cias_host::runner::{CancelToken, Command, Runner};
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::fencing;
@@ -17,6 +18,7 @@ use cias_site::gateway::GatewayKind;
 use super::corosync_restart;
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
+use crate::master::elector::view::ElectorView;
 use crate::master::guests::ha_resources;
 use crate::operations::watch::Watcher;
 use crate::services::backup;
@@ -28,6 +30,9 @@ use crate::state::{journal, pause};
 use crate::status::{NodeStatus, OverallState};
 
 const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+
+/// How often the list of members is checked for a node that has just joined.
+const NEW_PEER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often this node's guests are compared with the resources of ha-manager.
 const HA_CHECK_INTERVAL: Duration = Duration::from_secs(20);
@@ -53,7 +58,8 @@ const LISTENER_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts the threads that every site has. All threads end with the process.
 pub(crate) fn start(root: &Sysroot) {
-    spawn_periodic(root, PEER_REFRESH_INTERVAL, |root| {
+    let wait_for_refresh = |root: &Sysroot| wait_until_peer_refresh_is_due(root, &quiet_runner());
+    spawn_repeating(root, wait_for_refresh, |root| {
         peers::refresh(root, &journal::read_identity(root)?.name)?;
         Ok(())
     });
@@ -83,6 +89,35 @@ pub(crate) fn start(root: &Sysroot) {
             });
         }
     }
+}
+
+/// Waits for [`PEER_REFRESH_INTERVAL`], or only briefly while the election daemon hears a node whose
+/// keys are not in the list. Until they are, neither the doctor nor an operation can reach it.
+fn wait_until_peer_refresh_is_due(root: &Sysroot, runner: &dyn Runner) -> Result<()> {
+    runner.sleep(NEW_PEER_CHECK_INTERVAL)?;
+    Wait::new(
+        runner,
+        PEER_REFRESH_INTERVAL.saturating_sub(NEW_PEER_CHECK_INTERVAL),
+    )
+    .every(NEW_PEER_CHECK_INTERVAL)
+    .until(|| Ok(hears_node_without_keys(root)))?;
+    Ok(())
+}
+
+fn hears_node_without_keys(root: &Sysroot) -> bool {
+    let Some(view) = ElectorView::read_fresh(root) else {
+        return false;
+    };
+    let peers = peers::all(root);
+    let has_keys = |address| {
+        peers
+            .iter()
+            .any(|peer| peer.address == address && peer.keys.is_some())
+    };
+    !view
+        .reachable()
+        .filter_map(|(_, status)| status.address)
+        .all(has_keys)
 }
 
 fn update_ha_resources(root: &Sysroot) -> Result<()> {
@@ -162,14 +197,72 @@ fn spawn_periodic(
     interval: Duration,
     work: impl Fn(&Sysroot) -> Result<()> + Send + 'static,
 ) {
+    spawn_repeating(root, move |_| quiet_runner().sleep(interval), work);
+}
+
+/// Like [`spawn_periodic`], with a `wait` in the place of a fixed interval.
+fn spawn_repeating(
+    root: &Sysroot,
+    wait: impl Fn(&Sysroot) -> Result<()> + Send + 'static,
+    work: impl Fn(&Sysroot) -> Result<()> + Send + 'static,
+) {
     let root = root.clone();
     std::thread::spawn(move || {
         let mut errors = RepeatedError::default();
-        loop {
-            std::thread::sleep(interval);
+        // A wait fails only if its runner was told to stop.
+        while wait(&root).is_ok() {
             if last_cluster::read(&root).is_some() && pause::ensure_not_paused(&root).is_ok() {
                 errors.observe(&work(&root));
             }
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use cias_election::master::state::ElectorPhase;
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+
+    use super::*;
+    use crate::cluster::peers::{ClusterPeer, NodeSshKeys};
+    use crate::master::elector::view::{self, tests::single_voter_view};
+    use crate::state::role::ELECTOR_VIEW_FILE;
+
+    #[test]
+    fn the_list_of_members_is_refreshed_sooner_while_it_lacks_the_keys_of_a_node() {
+        let listed = Ipv4Addr::new(10, 254, 0, 1);
+        for (what, heard, has_keys, seconds) in [
+            ("a complete list", Some(listed), true, 15),
+            ("the witness", None, true, 15),
+            ("unpublished keys", Some(listed), false, 2),
+            ("a new node", Some(Ipv4Addr::new(10, 254, 1, 1)), true, 2),
+        ] {
+            let tree = Tree::from_text("/run/cias/\n/var/lib/cias/\n/root/\n");
+            let root = tree.root();
+            let keys = NodeSshKeys {
+                root: "ssh-rsa AAAA".to_owned(),
+                host: Vec::new(),
+            };
+            let peer = ClusterPeer {
+                name: "a".to_owned(),
+                address: listed,
+                keys: has_keys.then_some(keys),
+                in_maintenance: false,
+            };
+            peers::save(&root, &[peer]).unwrap();
+
+            let mut view = single_voter_view(ElectorPhase::Voter);
+            view.status.address = heard;
+            // The view must stay fresh on a busy machine.
+            view.written_at += Duration::from_hours(1);
+            view::publish(&root, ELECTOR_VIEW_FILE, &view).unwrap();
+
+            let fake = Fake::default();
+            wait_until_peer_refresh_is_due(&root, &fake).unwrap();
+            assert_eq!(fake.time_slept().as_secs(), seconds, "{what}");
+        }
+    }
 }

@@ -288,7 +288,7 @@ pub(crate) fn publish(root: &Sysroot, file: &str, state: &impl Serialize) -> Res
 }
 
 #[cfg(test)]
-pub(in crate::master) mod tests {
+pub(crate) mod tests {
     use cias_election::master::voters::VoteWeights;
 
     use super::*;
