@@ -261,13 +261,18 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
         }
         self.participant.count_answers_to(nonce, now);
 
+        for batch in self.participant.take_batches(now) {
+            self.environment
+                .send_lease_message(None, LeaseMessage::FreeVote(batch))?;
+        }
+
         let heartbeat = self.fencer.state.heartbeat.clone();
         self.environment
             .send_lease_message(None, LeaseMessage::Heartbeat(nonce, heartbeat))
     }
 
-    /// Handles a heartbeat or a grant. Peers without a recent election message are ignored, because
-    /// only election messages carry the cluster id.
+    /// Handles a heartbeat or an answer to one. Peers without a recent election message are
+    /// ignored, because heartbeats and grants carry no cluster id.
     pub(super) fn receive_lease_message(
         &mut self,
         from: MachineId,
@@ -285,6 +290,10 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
 
         match message {
             LeaseMessage::Grant(nonce) => self.fencer.state.lease.extend(nonce, now),
+            LeaseMessage::FreeVote(batch) => {
+                self.participant.count_batch(from, &batch, now);
+                self.extend_lease_if_leaderless();
+            }
             LeaseMessage::Heartbeat(nonce, heartbeat) => {
                 peer.heartbeat = Some((now, heartbeat));
                 if self.participant.elector.holds_lease(now) {
@@ -479,6 +488,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
             has_chunks: self.report.has_chunks,
             defect,
             is_leaving: self.report.is_leaving,
+            reads_batches: true,
             ..self.participant.status()
         }
     }

@@ -4,7 +4,7 @@
 mod leader;
 mod leaderless;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::timing::ElectorTiming;
 use super::voter_set::VoterSet;
 use super::votes_file::{PersistentState, SaveState, StateDisk, VotesFile};
 use super::wire::{CampaignObstacle, Envelope, PeerStatus, ShutdownScope};
-use crate::founder::{MachineId, NonceSource, random_nonces};
+use crate::founder::{MachineId, Nonce, NonceSource, random_nonces};
 use crate::master::guest_lease::Heartbeat;
 use crate::master::metadata::MetadataPosition;
 
@@ -96,7 +96,10 @@ pub struct Participant {
     refused_since: Option<Duration>,
     /// The earliest time for a new term because of such a node.
     next_new_term: Duration,
-    free_votes: Option<FreeVotes>,
+    /// The answers to this node's last heartbeats, the latest first.
+    free_votes: VecDeque<FreeVotes>,
+    /// The other nodes' heartbeats that the next batch echoes.
+    unanswered_heartbeats: Vec<Nonce>,
 }
 
 impl Participant {
@@ -180,7 +183,8 @@ impl Participant {
             leaving_since: BTreeMap::new(),
             refused_since: None,
             next_new_term: now,
-            free_votes: None,
+            free_votes: VecDeque::new(),
+            unanswered_heartbeats: Vec::new(),
         }
     }
 
@@ -223,7 +227,7 @@ impl Participant {
             }
             self.advance_position(status.position)?;
             self.elector.observe(from, status.phase, status.ballot);
-            self.count_free_vote(from, message, now);
+            self.count_single_answer(from, message, now);
             self.waits_for_peer = false;
         }
 
@@ -412,15 +416,18 @@ impl Participant {
         }
     }
 
+    /// Are this node's last vote and its voter set on disk?
+    fn is_vote_saved(&self) -> bool {
+        self.disk.saved().is_some_and(|saved| {
+            saved.ballot == self.elector.ballot()
+                && Some(&saved.voter_set) == self.voter_set.as_ref()
+        })
+    }
+
     /// Wraps a message with this node's `status` and voter set. A vote that is not on disk could be
     /// forgotten, so it is replaced by a hello.
     pub fn envelope(&self, status: PeerStatus, message: ElectionMessage) -> Envelope {
-        let is_saved = |saved: &PersistentState| {
-            saved.ballot == self.elector.ballot()
-                && Some(&saved.voter_set) == self.voter_set.as_ref()
-        };
-        let is_withheld = matches!(message, ElectionMessage::Vote { .. })
-            && !self.disk.saved().is_some_and(is_saved);
+        let is_withheld = matches!(message, ElectionMessage::Vote { .. }) && !self.is_vote_saved();
         Envelope {
             status,
             voter_set: self.voter_set.clone(),
@@ -436,7 +443,6 @@ impl Participant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::founder::Nonce;
     use crate::master::message::VoteRequest;
     use crate::master::voters::VoteWeights;
 

@@ -12,7 +12,7 @@ use anyhow::Result;
 use cias_site::region::keyed_hash;
 use serde::{Deserialize, Serialize};
 
-use super::message::{Ballot, ElectionMessage};
+use super::message::{Ballot, ElectionMessage, Term};
 use super::state::ElectorPhase;
 use super::timing::ElectorTiming;
 use super::voter_set::VoterSet;
@@ -35,6 +35,9 @@ pub const FRAME_KIND: u8 = 6;
 /// The most frames of one sender that may be lost in a row. A larger gap means that it has
 /// restarted.
 const MAX_SEQUENCE_GAP: u64 = 1 << 16;
+
+/// Limited, so that a [`FreeVoteBatch`] fits into one frame.
+pub(crate) const MAX_HEARTBEATS_PER_BATCH: usize = 50;
 
 /// Derives the key that signs these frames. It is all that a witness knows of the site.
 pub fn derive_key(site_key: &str) -> Result<String> {
@@ -73,6 +76,9 @@ pub struct PeerStatus {
     /// What keeps the node from becoming the Master. Earlier releases neither write nor read this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<CampaignObstacle>,
+    /// The node reads a [`FreeVoteBatch`]. Releases up to 0.2.0 ignore those frames.
+    #[serde(rename = "batch", skip_serializing_if = "std::ops::Not::not")]
+    pub reads_batches: bool,
 }
 
 /// What is shutting down.
@@ -131,6 +137,18 @@ pub enum LeaseMessage {
     /// The Master echoes that nonce, which extends the node's guest lease.
     #[serde(rename = "GoOn")]
     Grant(Nonce),
+    /// Without a Master, a majority of these extends the lease instead.
+    FreeVote(FreeVoteBatch),
+}
+
+/// A voter's answer to the heartbeats of many nodes: "My vote is free."
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FreeVoteBatch {
+    pub(crate) cluster_id: u32,
+    pub(crate) voter_set_version: (Term, u64),
+    /// For how long the vote had been free, at a time when all these heartbeats had arrived.
+    pub(crate) free_for: Duration,
+    pub(crate) heartbeats: Vec<Nonce>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -352,6 +370,18 @@ mod tests {
     }
 
     #[test]
+    fn the_longest_batch_fits_into_one_packet() {
+        let batch = LeaseMessage::FreeVote(FreeVoteBatch {
+            cluster_id: u32::MAX,
+            voter_set_version: (u64::MAX, u64::MAX),
+            free_for: Duration::MAX,
+            heartbeats: vec![Nonce(u64::MAX); MAX_HEARTBEATS_PER_BATCH],
+        });
+        let frame = wire(1, "a").encode_lease_message(None, batch).unwrap();
+        assert!(frame.len() <= 1472, "{}", frame.len());
+    }
+
+    #[test]
     fn the_longest_envelope_fits_into_one_packet() {
         let id = MachineId([0; 16]);
         let max = u64::MAX;
@@ -378,6 +408,7 @@ mod tests {
             shutdown: Some(ShutdownScope::Node),
             obstacle: Some(CampaignObstacle::CannotSave),
             defect: Some(NodeDefect::DiskFull),
+            reads_batches: true,
             ..PeerStatus::default()
         };
         let voter_set = Some(VoterSet {

@@ -109,16 +109,21 @@ impl<E: DaemonEnvironment> ElectionDaemon<'_, E> {
         )
     }
 
-    /// Tells the sender of a heartbeat that this node's vote is free, if it is.
+    /// Tells the sender of a heartbeat that this node's vote is free, if it is: in the next batch,
+    /// or at once if the sender reads none.
     pub(super) fn answer_heartbeat_if_leaderless(
         &mut self,
         from: MachineId,
         heartbeat: Nonce,
     ) -> Result<()> {
-        match self
-            .participant
-            .answer_heartbeat(from, heartbeat, self.environment.now())
-        {
+        let now = self.environment.now();
+        let sender = self.participant.peers.get(&from);
+        if sender.is_some_and(|sender| sender.status.reads_batches) {
+            self.participant.add_to_batch(heartbeat, now);
+            return Ok(());
+        }
+
+        match self.participant.answer_heartbeat(from, heartbeat, now) {
             Some(answer) => self.send(Some(from), answer),
             None => Ok(()),
         }

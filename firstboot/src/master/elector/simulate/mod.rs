@@ -13,6 +13,8 @@ mod report;
 mod server;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod traffic_tests;
 mod world;
 
 use anyhow::Result;

@@ -254,7 +254,7 @@ impl<'s> SimulatedServer<'s> {
                     LeaseMessage::Heartbeat(heartbeat, _) => {
                         witness::answer_heartbeat(participant, from, heartbeat, machine.now())
                     }
-                    LeaseMessage::Grant(_) => None,
+                    LeaseMessage::Grant(_) | LeaseMessage::FreeVote(_) => None,
                 },
                 SimulatedFrame::Challenge(_) | SimulatedFrame::Proof(_) => None,
             };

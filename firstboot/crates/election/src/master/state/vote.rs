@@ -25,9 +25,10 @@ impl Elector {
         }
     }
 
-    /// Has this node's vote been bound to nobody, not even to itself, for the last `period`?
-    pub(crate) fn has_been_free_for(&self, period: Duration, now: Duration) -> bool {
-        now >= self.vote_bound_until + period
+    /// For how long this node's vote has been bound to nobody, not even to itself; `None` while it
+    /// is bound.
+    pub(crate) fn vote_free_for(&self, now: Duration) -> Option<Duration> {
+        now.checked_sub(self.vote_bound_until)
     }
 
     /// Handles a message. The caller has made sure that it is not a replay.

@@ -374,6 +374,73 @@ fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when
     }
 }
 
+/// The heartbeat that node 1 holds confirmed after `voter` has answered `Nonce(77)` in a batch.
+/// The times are in milliseconds. A second heartbeat is sent before the batch arrives.
+fn confirmed_by_batch(
+    mut voter: Participant,
+    [sent, answered, arrived]: [u64; 3],
+) -> Option<Nonce> {
+    let millis = Duration::from_millis;
+    let mut sender = participant(1, votes_file(3), false);
+    sender.count_answers_to(Nonce(77), millis(sent));
+    sender.count_answers_to(Nonce(78), millis(arrived));
+
+    voter.add_to_batch(Nonce(77), millis(answered));
+    for batch in voter.take_batches(millis(answered)) {
+        sender.count_batch(voter.me, &batch, millis(arrived));
+    }
+    sender.leaderless_heartbeat()
+}
+
+#[test]
+fn a_batch_counts_only_if_the_vote_was_free_when_the_heartbeat_was_sent() {
+    // The voter's vote is bound until 7.5 s.
+    for (what, times, is_confirmed) in [
+        ("the vote was free", [8000, 9000, 9100], true),
+        ("the vote is still bound", [6000, 7000, 7100], false),
+        ("it became free later", [7400, 8400, 8400], false),
+        ("the clocks may differ", [7520, 8500, 8500], false),
+        ("the batch is late", [8000, 8100, 9100], false),
+    ] {
+        let mut voter = participant(2, votes_file(3), false);
+        reply(
+            &mut voter,
+            0,
+            envelope(&votes_file(3), request(1)),
+            SECONDS(4),
+        );
+
+        let confirmed = confirmed_by_batch(voter, times);
+        assert_eq!(confirmed, is_confirmed.then_some(Nonce(77)), "{what}");
+    }
+}
+
+#[test]
+fn a_batch_counts_only_under_the_same_voter_set() {
+    for (cluster_id, version, counts) in [(7, (1, 5), true), (7, (1, 6), false), (8, (1, 5), false)]
+    {
+        let mut state = votes_file(3);
+        state.voter_set.cluster_id = cluster_id;
+        state.voter_set.version = version;
+
+        let confirmed = confirmed_by_batch(participant(2, state, false), [8000, 8100, 8200]);
+        assert_eq!(confirmed.is_some(), counts, "{cluster_id} {version:?}");
+    }
+}
+
+#[test]
+fn a_voter_that_has_voted_since_the_heartbeat_sends_no_batch() {
+    let mut voter = participant(2, votes_file(3), false);
+    voter.add_to_batch(Nonce(77), SECONDS(5));
+    reply(
+        &mut voter,
+        0,
+        envelope(&votes_file(3), request(1)),
+        SECONDS(5),
+    );
+    assert_eq!(voter.take_batches(SECONDS(6)), []);
+}
+
 #[test]
 fn a_granted_pre_vote_is_no_answer_to_a_heartbeat() {
     let mut sender = participant(1, votes_file(3), false);
