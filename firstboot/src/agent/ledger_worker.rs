@@ -14,6 +14,7 @@ use cias_election::founder::frame::{IdentityOffer, IdentityRefusal, MAX_HOST_KEY
 use cias_election::founder::ledger::{ClaimStatus, Ledger, LedgerEntry, LedgerState};
 use cias_election::founder::output::PendingRequest;
 use cias_host::files::NO_QUORUM_MESSAGE;
+use cias_host::interfaces;
 use cias_host::logging::record_error;
 use cias_host::outcome::ErrorClass;
 use cias_host::ssh_keys::PublicKeyLine;
@@ -23,9 +24,10 @@ use cias_platform::cluster::{self, conf_recovery, liveness};
 use cias_platform::pmxcfs;
 use cias_site::{HardwareId, NodeIdentity, Site};
 
+use super::address_pool::ProbedPool;
 use super::other_platform;
 use crate::cluster::enrol::{late_confirmation, returning};
-use crate::cluster::{enrol, ledger_store, lone_quorum, nodes};
+use crate::cluster::{address_conflict, enrol, ledger_store, lone_quorum, nodes};
 use crate::notify::{self, Event};
 use crate::state::role::MasterRole;
 use crate::state::{journal, pause};
@@ -36,6 +38,10 @@ const MAX_PENDING_REQUESTS: usize = 4096;
 /// Each attempt to start the enrolment service fills the log, and delays the answers to servers
 /// that ask for an identity.
 const ENROLMENT_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// How long a device has to answer each probe for an address. All probes together must end well
+/// before the request is too old to be answered.
+const PROBE_REPLY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// This node's membership of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +105,8 @@ pub(crate) struct LedgerWorker {
     pub(crate) root: Sysroot,
     pub(crate) site: Site,
     pub(crate) machine_id: MachineId,
+    /// Divides all waits.
+    pub(crate) time_scale: u32,
     /// This server's serial number, which the ledger shows to the administrator.
     pub(crate) serial: Option<String>,
     /// This server's version of Proxmox VE.
@@ -410,9 +418,10 @@ impl LedgerWorker {
         }
 
         let decided = ledger_store::update(&self.root, |ledger| {
+            let pool = self.probe_pool(ledger, requests)?;
             Ok(requests
                 .iter()
-                .map(|pending| self.assign_identity(ledger, pending))
+                .map(|pending| self.assign_identity(ledger, &pool, pending))
                 .collect::<Vec<_>>())
         })
         .and_then(|decisions| {
@@ -451,10 +460,31 @@ impl LedgerWorker {
             .collect()
     }
 
+    fn probe_pool(&self, ledger: &Ledger, requests: &[PendingRequest]) -> Result<ProbedPool<'_>> {
+        let new_servers: Vec<_> = requests
+            .iter()
+            .filter(|pending| pending.request.held_address.is_none())
+            .filter(|pending| self.check_version(pending).is_ok())
+            .map(|pending| (pending.from, &pending.request.hardware))
+            .collect();
+        ProbedPool::probe(&self.site, ledger, &new_servers, |addresses| {
+            // The server probes its address too, before it takes it.
+            let Ok(interface) = interfaces::lan_interface(&self.root) else {
+                return Ok(address_conflict::AddressHolders::new());
+            };
+            address_conflict::find_holders(
+                interface,
+                addresses,
+                PROBE_REPLY_TIMEOUT / self.time_scale,
+            )
+        })
+    }
+
     /// Confirms the identity that a server holds already, or gives it a new one.
     fn assign_identity(
         &self,
         ledger: &mut Ledger,
+        pool: &ProbedPool,
         pending: &PendingRequest,
     ) -> Result<NodeIdentity, Denial> {
         let request = &pending.request;
@@ -463,7 +493,7 @@ impl LedgerWorker {
         }
 
         self.check_version(pending)?;
-        match ledger.assign(pending.from, &request.hardware, &self.site) {
+        match ledger.assign(pending.from, &request.hardware, pool) {
             Ok((identity, _)) => Ok(identity),
             Err(error) => Err(Denial::temporary(format!("{error:#}"))),
         }

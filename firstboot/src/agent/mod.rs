@@ -9,6 +9,7 @@
 //! Under init, standard error is the console. So failures that the agent retries by itself go only
 //! to its log file, by [`logging::record_error`].
 
+mod address_pool;
 mod backoff;
 mod corosync_restart;
 mod corosync_watcher;
@@ -171,6 +172,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
         root: root.clone(),
         site: site.clone(),
         machine_id: id,
+        time_scale: options.time_scale,
         serial: me.hardware.serial.clone(),
         release: me.release.clone(),
         enrolment_failure: std::sync::Mutex::default(),

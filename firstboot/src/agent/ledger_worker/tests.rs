@@ -29,6 +29,7 @@ fn worker_on_node(role: &str) -> (Tree, LedgerWorker) {
         root: tree.root(),
         site,
         machine_id: ME,
+        time_scale: 1,
         serial: None,
         release: "3.2".into(),
         enrolment_failure: Mutex::default(),
