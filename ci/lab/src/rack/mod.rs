@@ -170,6 +170,22 @@ impl<'n> Rack<'n> {
         let number = self.servers.len();
         let directory = self.lab.directory.join(format!("{}/{number}", self.name));
         let server = RackServer::new(self.net, number, platform, directory, disks)?;
+        self.add_unpacked_programs(&server)?;
+        self.servers.push(server);
+        Ok(&self.servers[number])
+    }
+
+    /// Cuts a server's power, and starts it with these `disks` as an installation leaves them.
+    pub(crate) fn reinstall(&self, index: usize, disks: &[&str]) -> Result<()> {
+        let server = &self.servers[index];
+        server.power_off()?;
+        server.replace_disks(&self.image, disks)?;
+        self.add_unpacked_programs(server)?;
+        server.write_file("/etc/cias/site.toml", 0o600, self.site.to_string())?;
+        server.power_on()
+    }
+
+    fn add_unpacked_programs(&self, server: &RackServer) -> Result<()> {
         if let Some(program) = &self.lab.unpacked {
             let read = |path: &Path| {
                 std::fs::read(path).with_context(|| format!("reading {}", path.display()))
@@ -179,8 +195,7 @@ impl<'n> Rack<'n> {
                 server.write_file("/usr/bin/pve-standins", 0o755, standins)?;
             }
         }
-        self.servers.push(server);
-        Ok(&self.servers[number])
+        Ok(())
     }
 
     /// Powers new servers on until there are so many, and waits until all are done. Each gets its

@@ -116,6 +116,16 @@ impl<'n> RackServer<'n> {
         Ok(())
     }
 
+    /// Replaces the `disks` by those in the directory `from`. The server must be off.
+    pub(super) fn replace_disks(&self, from: &Path, disks: &[&str]) -> Result<()> {
+        self.wait_until_disks_free()?;
+        for disk in disks {
+            cache::remove(&self.directory.join(disk))?;
+            install_run::copy_sparse(&from.join(disk), &self.directory.join(disk))?;
+        }
+        Ok(())
+    }
+
     /// Enlarges the data disk and its file system to `bytes`. The server must be off.
     pub(crate) fn grow_data_disk(&self, bytes: u64) -> Result<()> {
         self.wait_until_disks_free()?;

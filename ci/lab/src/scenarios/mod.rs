@@ -9,6 +9,7 @@ mod cluster;
 mod cold_boot;
 mod failover;
 mod formation;
+mod founder_reinstalled;
 mod gateway;
 mod join;
 mod manual_setup;
@@ -40,6 +41,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
     let in_containers = formation::ALL.iter().chain(operations::ALL);
     QEMU_SCENARIOS.iter().chain(in_containers).chain([
         &pve9_contract::SCENARIO,
+        &founder_reinstalled::SCENARIO,
         &readme::SCENARIO,
         &status_page::SCENARIO,
         &gateway::SCENARIO,
@@ -56,6 +58,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
 const ON_BOTH_PLATFORMS: &[&str] = &[
     "cluster-forms",
     "join-cut",
+    "founder-reinstalled",
     "mixed-platforms",
     "without-moosefs",
     "day-two",
