@@ -10,6 +10,7 @@ mod network;
 mod platform;
 mod saved;
 mod server;
+mod timeline;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

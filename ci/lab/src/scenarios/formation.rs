@@ -1,5 +1,7 @@
 //! Servers in containers become a cluster, on either platform.
 
+use std::time::SystemTime;
+
 use anyhow::{Result, ensure};
 use cias_platform::Platform;
 use toml_edit::value;
@@ -55,8 +57,15 @@ fn cluster_forms(lab: &Lab) -> Result<()> {
     let net = LabNetwork::new()?;
     let mut rack = unpinned_rack(lab, &net, "cluster-forms")?;
     for _ in 0..3 {
-        rack.add_server()?.power_on()?;
+        rack.add_server()?;
     }
+
+    let powered_on_at = SystemTime::now();
+    for server in &rack.servers {
+        server.power_on()?;
+    }
+    rack.wait_until_joined(3)?;
+    rack.print_timeline(powered_on_at)?;
     rack.wait_until_healthy(3)?;
 
     let mut names = Vec::new();
