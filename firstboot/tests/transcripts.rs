@@ -189,6 +189,7 @@ fn the_backup_schedule_matches_the_recorded_one() {
         backup: &backup,
         mail: "admin@example.com",
         gateway: schedule::GatewayPresence::Missing,
+        storages: schedule::BackupStorages::SHARED,
     };
     let written = schedule::corrected(None, &wanted).unwrap();
     assert_eq!(

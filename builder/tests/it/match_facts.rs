@@ -146,6 +146,25 @@ fn an_iso_of_proxmox_ve_9_changes_the_rules_for_disks() {
 }
 
 #[test]
+fn servers_without_a_data_disk_are_warned_of_having_no_shared_storage() {
+    let one = facts(&[disk("sda", 500 * GB)]);
+    let two = facts(&[disk("sda", 500 * GB), disk("sdb", 900 * GB)]);
+    for (site, files, is_warned) in [
+        ("", &["one"][..], true),
+        ("", &["one", "one"], true),
+        ("", &["two"], false),
+        ("", &["one", "two"], false),
+        ("[moosefs]\nenable = false\n", &["one"], false),
+    ] {
+        let dir = site_dir(&format!("{site}[install.disk]\nmax_gib = 600\n"));
+        fs::write(dir.path().join("one"), one.to_string()).unwrap();
+        fs::write(dir.path().join("two"), two.to_string()).unwrap();
+        let (_, text) = run_match(0, dir.path(), files, "");
+        assert_eq!(text.contains("no shared storage"), is_warned, "{text}");
+    }
+}
+
+#[test]
 fn the_forecast_covers_disks_nics_identity_and_role() {
     let ext4 = json!({"kind": "ext4", "offset": 1024, "label": "photos", "uuid": "u"});
     let disks = [

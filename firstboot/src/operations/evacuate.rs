@@ -24,6 +24,9 @@ use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
 use crate::master::guests::placement::ClusterCapacity;
 use crate::master::guests::{ha_resources, migration_target, move_steps};
 use crate::master::{failover, switch};
+use crate::services::backup::from_peer;
+use crate::services::moosefs::diskless::is_diskless;
+use crate::services::storage::schedule::BackupStorages;
 
 /// Records the running migration. After a crash, nothing else would restart a guest that was shut
 /// down for it.
@@ -318,8 +321,10 @@ fn objection_to_target(
 /// Backs the gateway VM up, and has each reachable node copy the archive to its own disk.
 fn refresh_gateway_archives(local_node: &LocalNode, gateway: u32) -> Result<()> {
     log::info!("the gateway is backed up, and each node takes the archive");
-    let backup = commands::back_up(gateway, "mfs-backup").timeout(DISK_COPY_TIMEOUT);
+    let storage = BackupStorages::new(is_diskless(local_node.root)).gateway;
+    let backup = commands::back_up(gateway, storage).timeout(DISK_COPY_TIMEOUT);
     local_node.system.runner.run(&backup)?;
+    from_peer::announce_own_archive(local_node.root)?;
 
     let view = local_node.wait_for_master()?;
     for peer in peers::all(local_node.root) {

@@ -31,6 +31,8 @@ pub(crate) struct ServerForecast {
     pub(crate) disks: Vec<String>,
     /// What happens to the other disks at the first boot.
     pub(crate) data: Vec<DataDiskForecast>,
+    /// The site uses `MooseFS`, and this server would be installed without a disk for it.
+    pub(crate) lacks_data_disk: bool,
     /// The NICs, those in the bond first.
     #[serde(rename = "ports")]
     pub(crate) nics: Vec<NicForecast>,
@@ -181,6 +183,9 @@ impl ServerForecast {
                 .map(|line| line.trim().to_owned())
                 .collect(),
             data: items.iter().filter_map(DataDiskForecast::of).collect(),
+            lacks_data_disk: site.moosefs.enable
+                && system.is_some()
+                && items.iter().all(|item| item.mount_point().is_none()),
             nics: forecast_nics(&server_facts),
             node,
             master: master.transpose()?,

@@ -107,6 +107,8 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
         output::print_text(&lines(&text::format_forecasts(&machines)))?;
     }
 
+    warn_of_missing_storage(&machines);
+
     let refused: Vec<&str> = machines
         .iter()
         .filter(|machine| machine.refusal.is_some())
@@ -120,4 +122,13 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
         "{}: the installer would refuse, for the reason that is marked REFUSED",
         refused.join(", ")
     )))
+}
+
+fn warn_of_missing_storage(machines: &[ServerForecast]) {
+    if machines.iter().all(|machine| machine.lacks_data_disk) {
+        log::warn!(
+            "no data disk: the cluster has no shared storage until a node has one, so guests \
+             cannot fail over, and backups stay on their node"
+        );
+    }
 }

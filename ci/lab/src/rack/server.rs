@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, Child, Stdio};
@@ -124,6 +125,14 @@ impl<'n> RackServer<'n> {
             install_run::copy_sparse(&from.join(disk), &self.directory.join(disk))?;
         }
         Ok(())
+    }
+
+    /// Writes foreign data to the start of the data disk, so that the node leaves the disk alone.
+    pub(crate) fn occupy_data_disk(&self) -> Result<()> {
+        let mut disk = File::options()
+            .write(true)
+            .open(self.directory.join("data"))?;
+        Ok(disk.write_all(&[b'x'; 4096])?)
     }
 
     /// Enlarges the data disk and its file system to `bytes`. The server must be off.

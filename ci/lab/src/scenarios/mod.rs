@@ -61,6 +61,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "founder-reinstalled",
     "mixed-platforms",
     "without-moosefs",
+    "no-data-disk",
     "day-two",
     "database-corrupt",
     "databases-of-two",

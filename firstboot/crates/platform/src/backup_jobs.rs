@@ -15,6 +15,9 @@ pub const JOBS_CFG: &str = "/etc/pve/jobs.cfg";
 /// The options that CIAS last gave to each of its own jobs.
 pub const APPLIED_JOBS_FILE: &str = "/etc/pve/priv/cias/backup-jobs.json";
 
+/// Names the gateway VM's newest archive and its node, in a cluster without shared storage.
+pub const GATEWAY_ARCHIVE: &str = "/etc/pve/priv/cias/gateway-archive.json";
+
 const API_PATH: &str = "/cluster/backup";
 
 /// The options of one job, by name.

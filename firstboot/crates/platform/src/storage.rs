@@ -11,6 +11,9 @@ use crate::Platform;
 /// Where CIAS mounts `MooseFS` on every node.
 pub const MOOSEFS_MOUNT_POINT: &str = "/mnt/mfs";
 
+/// Exists until the first node of the cluster has a data disk.
+pub const DISKLESS_MARKER: &str = "/etc/pve/priv/cias/diskless";
+
 /// The storage type of a NAS.
 pub const NFS_TYPE: &str = "nfs";
 

@@ -16,7 +16,7 @@ use crate::master::elector::view::ElectorView;
 use crate::services::disks;
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::MfsDaemon;
-use crate::services::moosefs::{detect, history, rival, soft_mount};
+use crate::services::moosefs::{detect, diskless, history, rival, soft_mount};
 use crate::state::role::is_voting;
 
 pub(crate) const STORAGE_CHECKS: [(&str, Check); 7] = [
@@ -220,6 +220,9 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     // A node that is off has a finding of its own.
     let view = ElectorView::read_fresh(root);
     let mut findings = Vec::new();
+    if usage.iter().all(|server| !server.is_connected) && diskless::is_diskless(root) {
+        findings.push(node.finding(FindingKind::Chunks, diskless::DISKLESS_WARNING));
+    }
     for peer in &disconnected {
         let is_off = view
             .as_ref()

@@ -5,6 +5,7 @@
 //! the background.
 
 pub mod archive_names;
+pub(crate) mod from_peer;
 pub mod step;
 
 use std::fs::File;
@@ -23,6 +24,7 @@ use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::{GuestKind, vma};
 use cias_platform::{command, pmxcfs};
 
+use super::moosefs::diskless::is_diskless;
 use super::moosefs::mount_point::is_moosefs_mounted;
 
 const BACKUP_LOG: &str = "/var/log/cias/backup-gateway.log";
@@ -67,6 +69,9 @@ pub fn run(root: &Sysroot, wait: Duration) -> Result<String> {
             CopyOutcome::UpToDate(name) => {
                 format!("{LOCAL_GATEWAY_ARCHIVE} is {name}, the newest one, already")
             }
+            CopyOutcome::NoArchive if is_diskless(root) => {
+                format!("no node has a finished archive of the guest {GATEWAY_VM_ID} yet")
+            }
             CopyOutcome::NoArchive => {
                 format!("{ARCHIVE_DIR} has no finished archive of the guest {GATEWAY_VM_ID} yet")
             }
@@ -104,6 +109,9 @@ pub(crate) fn is_local_copy_outdated(root: &Sysroot) -> bool {
         source_of_local_copy(root).as_deref() != Some(name)
             && root.read_trimmed(REJECTED_ARCHIVE_FILE).as_deref() != Some(name)
     };
+    if is_diskless(root) {
+        return from_peer::newer_archive(root).is_some_and(|name| is_new(&name));
+    }
     is_moosefs_mounted(root)
         && archive_names::newest_gateway_archive(&root.list_dir(ARCHIVE_DIR)).is_some_and(is_new)
 }
@@ -122,6 +130,10 @@ fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
             "a backup of the guest {GATEWAY_VM_ID} is being made (its configuration has a lock): \
              it is tried again"
         )));
+    }
+
+    if is_diskless(root) {
+        return from_peer::copy_newest_archive(system);
     }
 
     let names = root.list_dir(ARCHIVE_DIR);
@@ -143,8 +155,15 @@ fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
     }
 
     require_archive_header(system, &source)?;
+    copy_archive(&source, size, &root.path(UNVERIFIED_COPY))?;
+    replace_local_copy(system, name, size)
+}
+
+/// Verifies [`UNVERIFIED_COPY`], which was made from the archive `name`, and puts it in place.
+fn replace_local_copy(system: &System, name: &str, size: u64) -> Result<CopyOutcome> {
+    let root = &system.root;
+    let origin_file = root.path(&format!("{LOCAL_GATEWAY_ARCHIVE}.from"));
     let unverified = root.path(UNVERIFIED_COPY);
-    copy_archive(&source, size, &unverified)?;
     if let Err(error) = verify(system, name) {
         files::remove(&unverified)?;
         return Err(error);
@@ -152,8 +171,8 @@ fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
 
     // The origin file is absent during the swap, so that it never describes the wrong copy.
     files::remove(&origin_file)?;
-    files::rename(&unverified, &local_copy)?;
-    files::write(&origin_file, origin, 0o644)?;
+    files::rename(&unverified, &root.path(LOCAL_GATEWAY_ARCHIVE))?;
+    files::write(&origin_file, format!("{name} {size}\n"), 0o644)?;
     Ok(CopyOutcome::Copied(name.to_owned()))
 }
 
@@ -187,7 +206,7 @@ fn verify(system: &System, name: &str) -> Result<()> {
 
     files::write(&root.path(REJECTED_ARCHIVE_FILE), name, 0o644)?;
     Err(ErrorClass::Failed.error(format!(
-        "{ARCHIVE_DIR}/{name}: found a truncated or damaged archive ({}), wanted a whole one: the \
+        "{name}: found a truncated or damaged archive ({}), wanted a whole one: the \
          one that is kept stays; `vzdump {GATEWAY_VM_ID}` makes another",
         reason.trim_start_matches("; ")
     )))

@@ -17,8 +17,9 @@ use super::ssh::SshKeyPair;
 use super::vm::{GatewayVm, SetupRecord};
 use super::{dhcp, duties, ssh};
 use crate::services::moosefs::detect;
+use crate::services::moosefs::diskless::is_diskless;
 use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
-use crate::services::storage::schedule::GATEWAY_STORAGE;
+use crate::services::storage::schedule::BackupStorages;
 use crate::state::step::{Step, StepFinding};
 
 /// The key of [`SetupTask::Configure`] in the record.
@@ -69,13 +70,16 @@ impl SetupStep {
                 ("administrator", format!("{}:{hash}", gateway.admin))
             }
             SetupTask::ProbeServices if is_configured => ("services", String::new()),
-            SetupTask::Backup if detect::installed_dialect(root)?.is_some() => (
-                "backup",
-                format!(
-                    "{:?}",
-                    [CONFIGURED_KEY, "administrator"].map(|key| record.done.get(key))
-                ),
-            ),
+            SetupTask::Backup if detect::installed_dialect(root)?.is_some() => {
+                // With a key of its own, the backup is made again once there is shared storage.
+                let key = if is_diskless(root) {
+                    "local-backup"
+                } else {
+                    "backup"
+                };
+                let inputs = [CONFIGURED_KEY, "administrator"].map(|key| record.done.get(key));
+                (key, format!("{inputs:?}"))
+            }
             _ => return Ok(None),
         };
         Ok(Some((
@@ -238,9 +242,10 @@ fn back_up(system: &System) -> Result<()> {
             "found {MFS_MOUNT_POINT} not mounted, wanted it for the gateway's backup"
         )));
     }
+    let storage = BackupStorages::new(is_diskless(&system.root)).gateway;
     system
         .runner
-        .run(&commands::back_up(GATEWAY_VM_ID, GATEWAY_STORAGE).timeout(ARCHIVE_TIMEOUT))?;
+        .run(&commands::back_up(GATEWAY_VM_ID, storage).timeout(ARCHIVE_TIMEOUT))?;
     Ok(())
 }
 

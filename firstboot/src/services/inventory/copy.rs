@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_host::runner::Command;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::members;
 
 use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR};
@@ -43,6 +43,13 @@ pub(crate) fn copy_files(system: &System, direction: CopyDirection) -> Result<Ve
     Ok(copied)
 }
 
+/// The remote shell with which rsync reaches the node at `address`.
+pub(crate) fn ssh_command(root: &Sysroot, address: Ipv4Addr) -> String {
+    let mut words = vec![SSH_COMMAND.to_owned()];
+    words.extend(members::ssh_arguments(root, address));
+    words.join(" ")
+}
+
 fn rsync(system: &System, direction: CopyDirection, is_dry_run: bool) -> Result<Vec<String>> {
     let local_dir = system.root.path(LOCAL_INVENTORY_DIR).display().to_string();
     let (source_dir, target_dir) = match direction {
@@ -54,15 +61,13 @@ fn rsync(system: &System, direction: CopyDirection, is_dry_run: bool) -> Result<
     };
 
     let (CopyDirection::To(address) | CopyDirection::From(address)) = direction;
-    let mut ssh = vec![SSH_COMMAND.to_owned()];
-    ssh.extend(members::ssh_arguments(&system.root, address));
 
     let mut command = Command::new("rsync").args(["-a", "--checksum", "--itemize-changes"]);
     if is_dry_run {
         command = command.arg("--dry-run");
     }
     let command = command
-        .args(["-e", &ssh.join(" ")])
+        .args(["-e", &ssh_command(&system.root, address)])
         .args(
             INVENTORY_FILES
                 .iter()

@@ -13,6 +13,7 @@ use super::copy::{self, CopyDirection};
 use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR, aliases, guests, network};
 use crate::cluster::nodes;
 use crate::notify::{self, Event};
+use crate::services::moosefs::diskless::is_diskless;
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::services::storage::step::sync_gateway_backup_job;
 use crate::state::journal;
@@ -83,6 +84,12 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
     wanted.write(&system.root)?;
 
     let count = copy_to_other_nodes(system)?;
+    if is_diskless(&system.root) {
+        return Ok(format!(
+            "{} are up to date in {LOCAL_INVENTORY_DIR} and on {count} other nodes",
+            INVENTORY_FILES.join(" and ")
+        ));
+    }
     if !wanted.has_shared_dir {
         return Err(ErrorClass::TryLater.error(format!(
             "{SHARED_INVENTORY_DIR}: found MooseFS not mounted, wanted it there, too; \
@@ -136,7 +143,7 @@ pub(crate) struct InventoryFiles {
     network_conf: String,
     /// The text of [`guests::GUEST_LIST_NAME`].
     guest_list: String,
-    /// Whether `MooseFS` is mounted, so that the shared directory exists too.
+    /// Whether `MooseFS` is mounted and known to have a disk, so that the shared directory takes files.
     pub(crate) has_shared_dir: bool,
 }
 
@@ -160,7 +167,9 @@ impl InventoryFiles {
         Ok(Self {
             network_conf,
             guest_list,
-            has_shared_dir: is_moosefs_mounted(root),
+            has_shared_dir: is_moosefs_mounted(root)
+                && pmxcfs::is_mounted(root)
+                && !is_diskless(root),
         })
     }
 

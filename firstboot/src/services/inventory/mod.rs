@@ -6,7 +6,7 @@
 //! program, and to the node's keepalived configurations.
 
 pub mod aliases;
-mod copy;
+pub(crate) mod copy;
 pub(crate) mod export;
 pub mod guests;
 pub mod network;

@@ -57,6 +57,11 @@ impl ChunkMatrix {
             .sum()
     }
 
+    /// Whether the file system has no chunk at all, not even one without a copy.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.iter().all(|count| *count == 0)
+    }
+
     /// How many chunks have no copy at all.
     pub fn missing(&self) -> u64 {
         self.under_replicated(1)

@@ -17,6 +17,7 @@ pub mod decide;
 pub mod detect;
 pub mod dialect;
 pub(crate) mod direct_io;
+pub(crate) mod diskless;
 pub(crate) mod goal;
 pub mod history;
 #[cfg(test)]

@@ -10,6 +10,13 @@ use cias_site::Site;
 /// The directory that Proxmox VE has on every node.
 const LOCAL_STORAGE: &str = "local";
 
+/// The storage for all backups of a diskless cluster. `local` would keep every archive, and takes
+/// none on Proxmox VE 3.2.
+pub(crate) const LOCAL_BACKUP_STORAGE: &str = "cias-backup";
+
+/// The directory of [`LOCAL_BACKUP_STORAGE`], on each node's system disk.
+pub(crate) const LOCAL_BACKUP_DIR: &str = "/var/lib/vz/cias-backup";
+
 /// A storage that the site wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedStorage {
@@ -66,6 +73,17 @@ pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> 
         initial: Vec::new(),
     }));
     wanted
+}
+
+/// What a diskless cluster has instead of the storages on `MooseFS`.
+pub(super) fn local_backup_storage(api: &dyn StorageApi) -> WantedStorage {
+    WantedStorage {
+        id: LOCAL_BACKUP_STORAGE.to_owned(),
+        kind: "dir",
+        fixed: vec![("path", LOCAL_BACKUP_DIR.to_owned())],
+        changeable: vec![("content", "backup".to_owned())],
+        initial: api.initial_properties(1),
+    }
 }
 
 /// A change to `storage.cfg`.

@@ -12,7 +12,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::backup_jobs::{self, APPLIED_JOBS_FILE, BackupJobs, JobOptions};
 use cias_platform::pmxcfs;
 
-use super::schedule::{GATEWAY_STORAGE, GUESTS_STORAGE, GatewayPresence, ScheduleSettings};
+use super::schedule::{GatewayPresence, ScheduleSettings};
 
 const GUESTS_JOB: &str = "cias-guests";
 const GATEWAY_JOB: &str = "cias-gateway";
@@ -115,7 +115,7 @@ fn wanted_jobs(settings: &ScheduleSettings) -> BackupJobs {
 
     let mut guests = vec![
         ("all", "1"),
-        ("storage", GUESTS_STORAGE),
+        ("storage", settings.storages.guests),
         ("compress", "zstd"),
     ];
     if settings.gateway != GatewayPresence::None {
@@ -127,7 +127,7 @@ fn wanted_jobs(settings: &ScheduleSettings) -> BackupJobs {
     if settings.gateway == GatewayPresence::Present {
         let own = [
             ("vmid", gateway.as_str()),
-            ("storage", GATEWAY_STORAGE),
+            ("storage", settings.storages.gateway),
             ("compress", "0"),
         ];
         jobs.insert(GATEWAY_JOB.to_owned(), job(&settings.backup.gateway, &own));
@@ -185,6 +185,11 @@ fn changed_options(job: &JobOptions, applied: &JobOptions, wanted: &JobOptions) 
     let mut changes = JobOptions::new();
     for name in applied.keys().chain(wanted.keys()) {
         if applied.get(name) == wanted.get(name) {
+            continue;
+        }
+
+        // The site file does not name the storage, so an administrator's choice outranks ours.
+        if name == "storage" && job.get(name) != applied.get(name) {
             continue;
         }
 

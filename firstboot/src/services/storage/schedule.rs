@@ -11,11 +11,34 @@ use cias_host::crontab::LineMatch;
 use cias_platform::guests::BACKUP_PROGRAM;
 use cias_site::BackupConfig;
 
-/// The storage for the gateway's backups.
-pub(crate) const GATEWAY_STORAGE: &str = "mfs-backup";
+use super::config::LOCAL_BACKUP_STORAGE;
 
-/// The storage for the backups of all other guests.
-pub(super) const GUESTS_STORAGE: &str = "a_mfs";
+/// The storages to which the two jobs write.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupStorages {
+    pub(crate) gateway: &'static str,
+    pub(crate) guests: &'static str,
+}
+
+impl BackupStorages {
+    pub const SHARED: Self = Self {
+        gateway: "mfs-backup",
+        guests: "a_mfs",
+    };
+    pub(super) const LOCAL: Self = Self {
+        gateway: LOCAL_BACKUP_STORAGE,
+        guests: LOCAL_BACKUP_STORAGE,
+    };
+    const ALL: [Self; 2] = [Self::SHARED, Self::LOCAL];
+
+    pub(crate) fn new(is_diskless: bool) -> Self {
+        if is_diskless {
+            Self::LOCAL
+        } else {
+            Self::SHARED
+        }
+    }
+}
 
 /// The head of a new file, as Proxmox VE writes it.
 const FILE_HEADER: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\nPATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
@@ -91,6 +114,7 @@ pub struct ScheduleSettings<'a> {
     pub mail: &'a str,
     /// What VM 100 is.
     pub gateway: GatewayPresence,
+    pub storages: BackupStorages,
 }
 
 /// Whether the site has a gateway VM.
@@ -138,12 +162,12 @@ impl ScheduleSettings<'_> {
             OwnJob::GatewayVm => (
                 &self.backup.gateway,
                 format!("{GATEWAY_VM_ID} --quiet 1 --mode snapshot --compress 0"),
-                GATEWAY_STORAGE,
+                self.storages.gateway,
             ),
             OwnJob::OtherGuests => (
                 &self.backup.guests,
                 format!("--quiet 1 --mode snapshot --compress gzip --all 1{exclude}"),
-                GUESTS_STORAGE,
+                self.storages.guests,
             ),
         };
         format!(
@@ -168,8 +192,12 @@ fn pad_time(time: &str) -> String {
 /// administrator's.
 fn matching_own_job(job: &BackupJob, settings: &ScheduleSettings) -> Option<OwnJob> {
     let gateway = GATEWAY_VM_ID.to_string();
+    // A job follows when the cluster gets its first data disk.
+    let writes_to = |shared| {
+        job.has_option("storage", shared) || job.has_option("storage", LOCAL_BACKUP_STORAGE)
+    };
     let is_only_gateway = job.guests.len() == 1 && job.guests.contains(&gateway);
-    if is_only_gateway && job.has_option("storage", GATEWAY_STORAGE) {
+    if is_only_gateway && writes_to(BackupStorages::SHARED.gateway) {
         return Some(OwnJob::GatewayVm);
     }
 
@@ -178,7 +206,7 @@ fn matching_own_job(job: &BackupJob, settings: &ScheduleSettings) -> Option<OwnJ
     let is_other_guests = job.guests.is_empty()
         && job.has_option("all", "1")
         && (covers_all || job.has_option("exclude", &gateway));
-    if is_other_guests && job.has_option("storage", GUESTS_STORAGE) {
+    if is_other_guests && writes_to(BackupStorages::SHARED.guests) {
         return Some(OwnJob::OtherGuests);
     }
     None
@@ -206,13 +234,20 @@ pub(crate) fn correct_gateway_job(
         return correct_job(text, settings, OwnJob::GatewayVm);
     }
 
-    let ours = [true, false].map(|has_mail| {
-        let variant = LineVariant {
-            has_mail,
-            excludes_gateway: true,
+    let mut ours = Vec::new();
+    for storages in BackupStorages::ALL {
+        let settings = ScheduleSettings {
+            storages,
+            ..*settings
         };
-        parse_job(&settings.cron_line(OwnJob::GatewayVm, variant))
-    });
+        for has_mail in [true, false] {
+            let variant = LineVariant {
+                has_mail,
+                excludes_gateway: true,
+            };
+            ours.push(parse_job(&settings.cron_line(OwnJob::GatewayVm, variant)));
+        }
+    }
     let rest = crontab::without_lines(text?, |line| {
         parse_job(line).is_some_and(|found| ours.contains(&Some(found)))
     })?;
@@ -296,6 +331,7 @@ mod tests {
             backup,
             mail: MAIL,
             gateway,
+            storages: BackupStorages::SHARED,
         };
         super::corrected(text.map(str::as_bytes), &wanted)
             .map(|text| String::from_utf8(text).unwrap())
@@ -399,6 +435,7 @@ mod tests {
             backup: &backup(),
             mail: MAIL,
             gateway: GatewayPresence::None,
+            storages: BackupStorages::SHARED,
         };
         assert_eq!(
             correct_gateway_job(Some(released.as_bytes()), &wanted),

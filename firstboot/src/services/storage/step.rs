@@ -16,9 +16,10 @@ use cias_site::Site;
 use super::config;
 use super::config::StorageAction;
 use super::jobs::JobPlan;
-use super::schedule::{self, GatewayPresence, ScheduleSettings};
+use super::schedule::{self, BackupStorages, GatewayPresence, ScheduleSettings};
 use crate::notify::mail;
 use crate::services::moosefs::detect;
+use crate::services::moosefs::diskless::is_diskless;
 use crate::services::moosefs::mount_point::MFS_MOUNT_POINT;
 use crate::state::step::{Step, StepFinding};
 
@@ -43,7 +44,11 @@ impl DefineStorages {
         let api = storage::of(root);
         let found = defined_storages(root)?;
         let has_moosefs = detect::installed_dialect(root)?.is_some();
-        let wanted = config::wanted_storages(api, &self.site, has_moosefs);
+        let is_diskless = is_diskless(root);
+        let mut wanted = config::wanted_storages(api, &self.site, has_moosefs && !is_diskless);
+        if is_diskless {
+            wanted.push(config::local_backup_storage(api));
+        }
 
         let (mut actions, warnings) = config::plan_storage_actions(&found, wanted);
         if api.local_may_lack_images() {
@@ -64,7 +69,7 @@ enum JobChanges {
 impl JobChanges {
     /// `correct` says which lines of a crontab are corrected.
     fn plan(root: &Sysroot, site: &Site, correct: schedule::Correction) -> Result<Self> {
-        // All our jobs write to storages on `MooseFS`.
+        // A site without `MooseFS` defines its own jobs.
         if detect::installed_dialect(root)?.is_none() {
             return Ok(Self::None);
         }
@@ -73,6 +78,7 @@ impl JobChanges {
             backup: &site.backup,
             mail: mail::recipient(site),
             gateway: gateway_presence(root, site)?,
+            storages: BackupStorages::new(is_diskless(root)),
         };
         if storage::of(root).has_job_ids() {
             return Ok(Self::ById(JobPlan::read(root, &settings)?));
@@ -467,5 +473,30 @@ mod tests {
             ErrorClass::of(&storages().apply(&system).unwrap_err()),
             ErrorClass::TryLater
         );
+    }
+
+    #[test]
+    fn a_diskless_cluster_backs_up_locally_until_its_first_disk() {
+        let tree = node_with(&format!("{} = x\n", storage::DISKLESS_MARKER));
+        let root = tree.root();
+        let fake = pvesm(&tree);
+        let converge = || {
+            crate::state::step::tests::run_step_to_completion(&storages(), &fake.on(tree.root()))
+                .unwrap();
+            let jobs = root.read_text(BACKUP_SCHEDULE).unwrap();
+            ["cias-backup", "a_mfs", "mfs-backup"].map(|storage| jobs.matches(storage).count())
+        };
+
+        assert_eq!(converge(), [2, 0, 0]);
+        let found = defined_storages(&root).unwrap();
+        assert_eq!(
+            found.keys().collect::<Vec<_>>(),
+            ["cias-backup", "nas-1", "own"]
+        );
+        assert_eq!(found["cias-backup"].properties["maxfiles"], "1");
+
+        files::remove(&root.path(storage::DISKLESS_MARKER)).unwrap();
+        assert_eq!(converge(), [0, 1, 1]);
+        assert_eq!(defined_storages(&root).unwrap().len(), 5);
     }
 }

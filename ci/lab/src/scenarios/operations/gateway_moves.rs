@@ -36,7 +36,8 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     restore_after_fencing(rack, master)
 }
 
-fn import_and_back_up(rack: &Rack) -> Result<()> {
+/// Gives the site a gateway VM, and waits until that runs and has its backup job.
+pub(super) fn import(rack: &Rack) -> Result<()> {
     rack.create_guest(0, 199, GuestDisks::Local)?;
     rack.servers[0].run(MAKE_ARCHIVE)?;
 
@@ -52,7 +53,11 @@ fn import_and_back_up(rack: &Rack) -> Result<()> {
     rack.run_and_show(0, "cias site apply /root/new.toml --yes", &[])?;
 
     rack.wait_for_guest_writes(0, GATEWAY)?;
-    rack.wait_on(0, rack.shell().has_gateway_backup_job)?;
+    rack.wait_on(0, rack.shell().has_gateway_backup_job)
+}
+
+fn import_and_back_up(rack: &Rack) -> Result<()> {
+    import(rack)?;
     rack.wait_on_each(
         "cmp /var/lib/vz/dump/zentyal.tar.vma /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma",
     )?;

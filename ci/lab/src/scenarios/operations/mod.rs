@@ -9,6 +9,7 @@ mod interrupted;
 mod interrupted_departures;
 mod master_loss;
 mod mounts;
+mod no_data_disk;
 mod package_mismatch;
 mod power;
 mod refusals;
@@ -210,6 +211,12 @@ pub(crate) const ALL: &[Scenario] = &[
         description: "a server with another MooseFS joins without storage, and takes part once its packages match",
         image: ImageVariant::Services,
         run: package_mismatch::run,
+    },
+    Scenario {
+        name: "no-data-disk",
+        description: "three servers without a data disk form a cluster, back up and take over; a later disk completes the storage",
+        image: ImageVariant::Services,
+        run: no_data_disk::run,
     },
 ];
 

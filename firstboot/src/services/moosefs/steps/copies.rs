@@ -8,6 +8,8 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::System;
+use cias_platform::pmxcfs;
+use cias_platform::storage::DISKLESS_MARKER;
 
 use super::super::data_disks::{DataDisk, mounted_data_disks};
 use super::super::decide::{self, Chunkserver, round_trash_time};
@@ -16,7 +18,7 @@ use super::super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use super::super::{goal, metadata};
 use super::daemons::wants_chunkserver;
 use super::mount::{is_mount_dead, wait_for_metadata_server};
-use super::{MooseFsStep, StepContext, retry};
+use super::{MooseFsStep, StepContext, first_disk, retry};
 use crate::services::moosefs::protocol;
 use crate::state::role::MasterRole;
 use crate::state::step::StepFinding;
@@ -38,6 +40,8 @@ pub(super) struct SetCopies;
 
 enum Action {
     CreateDirectory(&'static str),
+    MarkDiskless,
+    UseFirstDisk,
     SetGoal(u8),
     SetTrashTime(u32),
     /// Wait until the metadata server knows this node's chunkserver.
@@ -48,6 +52,8 @@ impl Action {
     fn describe(&self) -> String {
         match self {
             Self::CreateDirectory(name) => format!("make {MFS_MOUNT_POINT}/{name}"),
+            Self::MarkDiskless => "record that no node has a data disk yet".to_owned(),
+            Self::UseFirstDisk => first_disk::USE_FIRST_DISK.to_owned(),
             Self::SetGoal(goal) => {
                 format!(
                     "have {goal} {} of each chunk",
@@ -104,6 +110,12 @@ fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Ve
         if current_trash_time(system.runner, &mount_point)? != wanted.to_string() {
             actions.push(Action::SetTrashTime(wanted));
         }
+    }
+
+    if first_disk::is_missing(node, dialect, system)? {
+        actions.push(Action::MarkDiskless);
+    } else if first_disk::has_arrived(node, dialect, system)? {
+        actions.push(Action::UseFirstDisk);
     }
 
     // There is no current goal if an administrator has set a custom storage class, which then
@@ -236,6 +248,8 @@ fn apply_action(action: &Action, dialect: &dyn Dialect, system: &System) -> Resu
             &system.root.path(&format!("{MFS_MOUNT_POINT}/{name}")),
             0o755,
         ),
+        Action::MarkDiskless => pmxcfs::write_shared(&system.root.path(DISKLESS_MARKER), ""),
+        Action::UseFirstDisk => files::remove(&system.root.path(DISKLESS_MARKER)),
         Action::SetGoal(copies) => goal::set(system.runner, dialect, &mount_point, *copies),
         Action::SetTrashTime(seconds) => {
             let command =

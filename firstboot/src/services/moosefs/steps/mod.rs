@@ -11,6 +11,7 @@ mod copies;
 mod creation_tests;
 mod daemons;
 mod files;
+mod first_disk;
 mod master;
 mod mount;
 mod protect;
@@ -36,6 +37,7 @@ use nix::errno::Errno;
 pub(crate) use protect::ProtectMountPoint;
 pub(crate) use stopped::needed_repairs;
 
+use super::chunks::MetadataClient;
 use super::decide::Chunkserver;
 use super::dialect::Dialect;
 use super::{MASTER_HOSTNAME, MFS_DATA_DIR, daemon, detect, protocol};
@@ -56,12 +58,20 @@ trait NodeProbe: Send + Sync {
 
     /// All chunkservers that the metadata server at `address` knows.
     fn chunkservers(&self, dialect: &dyn Dialect, address: Ipv4Addr) -> Result<Vec<Chunkserver>>;
+
+    /// Whether the metadata server knows of any chunk.
+    fn has_chunks(&self, root: &Sysroot, site: &Site) -> Result<bool>;
 }
 
 /// The real network and mount of this node.
 struct RealProbe;
 
 impl NodeProbe for RealProbe {
+    fn has_chunks(&self, root: &Sysroot, site: &Site) -> Result<bool> {
+        let chunks = MetadataClient::at_vip(root, site)?.chunk_matrix(true)?;
+        Ok(!chunks.is_empty())
+    }
+
     fn has_address(&self, address: Ipv4Addr) -> Result<bool> {
         interfaces::has_address(address)
     }

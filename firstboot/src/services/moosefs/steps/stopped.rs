@@ -5,7 +5,7 @@ use anyhow::Result;
 use cias_host::system::System;
 use cias_site::{NodeIdentity, Site};
 
-use super::{MooseFsStep, StepContext, daemons, mount};
+use super::{MooseFsStep, StepContext, daemons, first_disk, mount};
 use crate::services::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use crate::services::moosefs::{detect, protocol};
 use crate::state::role::MasterRole;
@@ -42,6 +42,10 @@ pub(super) fn repairs_for(node: &StepContext, system: &System) -> Result<Vec<Str
     }
     if node.probe.is_port_open(vip, protocol::MASTER_CLIENT_PORT) {
         repairs.extend(mount::MountMooseFs.check(node, dialect, system)?.todo);
+        // This reads `/etc/pve`, which must not hold up a repair.
+        if repairs.is_empty() && first_disk::has_arrived(node, dialect, system)? {
+            repairs.push(first_disk::USE_FIRST_DISK.to_owned());
+        }
     }
     Ok(repairs)
 }

@@ -45,6 +45,7 @@ pub(super) struct SimulatedState {
     pub(super) has_remote_master: bool,
     pub(super) is_remote_restorable: bool,
     pub(super) is_web_view_running: bool,
+    pub(super) has_chunks: bool,
     pub(super) changes: u64,
     pub(super) goal: u8,
     /// The storage classes that were added to those of a new file system of version 4.
@@ -300,6 +301,10 @@ impl FakeNode {
 }
 
 impl NodeProbe for FakeNode {
+    fn has_chunks(&self, _: &Sysroot, _: &Site) -> Result<bool> {
+        Ok(self.state.lock().unwrap().has_chunks)
+    }
+
     fn has_address(&self, address: Ipv4Addr) -> Result<bool> {
         Ok(address == VIP && self.state.lock().unwrap().has_vip)
     }

@@ -4,6 +4,7 @@ use cias_platform::programs::Pve9Fake;
 use cias_site::BackupConfig;
 
 use super::*;
+use crate::services::storage::schedule::BackupStorages;
 
 /// Our job for all guests after an edit in the web interface.
 const EDITED: &str = "vzdump: cias-guests\n\tschedule sat 23:00\n\tall 1\n\tcompress lzo\n\
@@ -34,6 +35,7 @@ impl Cluster {
             backup: &backup,
             mail: "root@example.com",
             gateway,
+            storages: BackupStorages::SHARED,
         };
 
         let runner = Pve9Fake::default();
@@ -130,4 +132,12 @@ fn cron_times_become_calendar_events() {
     ] {
         assert_eq!(calendar_event(time), event);
     }
+}
+
+#[test]
+fn the_first_data_disk_moves_a_job_unless_the_administrator_has_moved_it() {
+    let on = |storage: &str| JobOptions::from([("storage".to_owned(), storage.to_owned())]);
+    let changes = |found| changed_options(&on(found), &on("cias-backup"), &on("a_mfs"));
+    assert_eq!(changes("cias-backup"), on("a_mfs"));
+    assert_eq!(changes("nas"), JobOptions::new());
 }

@@ -1,0 +1,73 @@
+//! Three servers without a usable data disk become a cluster, and get their first disk later.
+
+use anyhow::Result;
+
+use super::gateway_moves;
+use crate::context::Lab;
+use crate::net::LabNetwork;
+use crate::rack::Rack;
+
+const NO_STORAGE: &str = "the cluster has no shared storage";
+
+/// Prints the backup jobs of either platform.
+const PRINT_JOBS: &str = "cat /etc/pve/vzdump.cron /etc/pve/jobs.cfg 2>/dev/null";
+
+pub(crate) fn run(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, "no-data-disk")?;
+    for index in 0..3 {
+        let server = rack.add_server()?;
+        server.occupy_data_disk()?;
+        server.power_on()?;
+        rack.wait_on(index, "[ -e /run/sshd.pid ] && hostname | grep ^pve-")?;
+    }
+    rack.wait_until_joined(3)?;
+    check_without_storage(&rack)?;
+
+    rack.servers[0].power_off()?;
+    let master = rack.wait_for_holder_of_vip()?;
+    rack.wait_on(
+        master,
+        "grep 'clients write again' /var/log/cias/master.log",
+    )?;
+    rack.wait_on(master, "timeout 60 cias export-vms")?;
+    rack.note("another node has taken over");
+
+    add_first_disk(&rack, master, 3 - master)
+}
+
+fn check_without_storage(rack: &Rack) -> Result<()> {
+    rack.run_and_show(1, "cias status", &[NO_STORAGE])?;
+    rack.wait_on(1, &format!("cias doctor --patient | grep '{NO_STORAGE}'"))?;
+
+    gateway_moves::import(rack)?;
+    rack.servers[0].run(&format!(
+        "! grep /mnt/mfs /etc/pve/storage.cfg && [ $({PRINT_JOBS} | grep -c 'storage cias-backup') = 2 ]"
+    ))?;
+    let checksum =
+        rack.servers[0].run("md5sum </var/lib/vz/cias-backup/dump/vzdump-qemu-100-*.vma")?;
+    rack.wait_on_each(&format!(
+        "md5sum </var/lib/vz/dump/zentyal.tar.vma | grep -F '{checksum}'"
+    ))?;
+    rack.wait_until_joined(3)?;
+    rack.wait_on_each("cias check-master")?;
+    rack.note("each node has the gateway VM's backup");
+    Ok(())
+}
+
+/// The server `other` gets a disk, and the Master completes the storage by itself.
+fn add_first_disk(rack: &Rack, master: usize, other: usize) -> Result<()> {
+    rack.servers[other].run("dd if=/dev/zero of=/dev/xvdb bs=1M count=1 conv=fsync")?;
+    rack.wait_on(other, "cias run")?;
+    rack.wait_on(
+        master,
+        &format!("{PRINT_JOBS} | grep 'storage a_mfs' && ! {PRINT_JOBS} | grep cias-backup"),
+    )?;
+    rack.wait_on(
+        master,
+        "grep /mnt/mfs/a /etc/pve/storage.cfg && cmp {/data,/mnt/mfs}/cias/cias-network.conf",
+    )?;
+    rack.wait_on_each(&format!(
+        "status=$(cias status) && ! grep '{NO_STORAGE}' <<<\"$status\""
+    ))
+}

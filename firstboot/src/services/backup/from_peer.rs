@@ -1,0 +1,130 @@
+//! The gateway VM's archive in a diskless cluster. It lies on the node that made it. That node
+//! announces it in `/etc/pve`, and the others fetch it from there.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_platform::backup_jobs::GATEWAY_ARCHIVE;
+use cias_platform::cluster::members::Members;
+use cias_platform::pmxcfs;
+use serde::{Deserialize, Serialize};
+
+use super::archive_names::newest_gateway_archive;
+use super::{CopyOutcome, LOCAL_GATEWAY_ARCHIVE, UNVERIFIED_COPY};
+use crate::cluster::peers;
+use crate::services::inventory::copy::ssh_command;
+use crate::services::storage::config::LOCAL_BACKUP_DIR;
+
+const FETCH_TIMEOUT: Duration = Duration::from_hours(6);
+
+/// An archive on a node's own disk.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct HeldArchive {
+    node: String,
+    name: String,
+    size: u64,
+}
+
+fn own_node(root: &Sysroot) -> Option<String> {
+    root.link_target_name(pmxcfs::LOCAL_NODE_LINK)
+}
+
+fn archive_path(name: &str) -> String {
+    format!("{LOCAL_BACKUP_DIR}/dump/{name}")
+}
+
+/// This node's newest archive, if it is newer than the announced one.
+fn unannounced_archive(root: &Sysroot) -> Option<HeldArchive> {
+    let names = root.list_dir(&archive_path(""));
+    let name = newest_gateway_archive(&names)?;
+    let announced: Option<HeldArchive> = root.read_json(GATEWAY_ARCHIVE);
+    if announced.is_some_and(|announced| announced.name.as_str() >= name) {
+        return None;
+    }
+    Some(HeldArchive {
+        node: own_node(root)?,
+        name: name.to_owned(),
+        size: root.path(&archive_path(name)).metadata().ok()?.len(),
+    })
+}
+
+/// Tells the other nodes of a new archive on this one.
+pub(crate) fn announce_own_archive(root: &Sysroot) -> Result<()> {
+    let Some(archive) = unannounced_archive(root) else {
+        return Ok(());
+    };
+    pmxcfs::write_shared(&root.path(GATEWAY_ARCHIVE), serde_json::to_vec(&archive)?)
+}
+
+/// The source of this node's copy, unless `archive` is newer. Names sort by their time.
+fn current_copy(root: &Sysroot, archive: &HeldArchive) -> Option<String> {
+    super::source_of_local_copy(root)
+        .filter(|name| *name >= archive.name && root.exists(LOCAL_GATEWAY_ARCHIVE))
+}
+
+/// The name of an archive that is newer than this node's copy, on a node that is online.
+pub(super) fn newer_archive(root: &Sysroot) -> Option<String> {
+    let archive = unannounced_archive(root).or_else(|| root.read_json(GATEWAY_ARCHIVE))?;
+    if current_copy(root, &archive).is_some() {
+        return None;
+    }
+    let members = Members::read(root).ok()??;
+    members.is_online(&archive.node).then_some(archive.name)
+}
+
+pub(super) fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
+    let root = &system.root;
+    announce_own_archive(root)?;
+    let Some(archive) = root.read_json::<HeldArchive>(GATEWAY_ARCHIVE) else {
+        return Ok(CopyOutcome::NoArchive);
+    };
+    if let Some(name) = current_copy(root, &archive) {
+        return Ok(CopyOutcome::UpToDate(name));
+    }
+
+    let path = archive_path(&archive.name);
+    let target = root.path(UNVERIFIED_COPY);
+    if own_node(root).as_ref() == Some(&archive.node) {
+        super::copy_archive(&root.path(&path), archive.size, &target)?;
+    } else {
+        let address = peers::find(root, &archive.node)?.address;
+        // `--inplace` leaves no temporary file behind after a power cut.
+        let fetch = Command::new("rsync")
+            .args(["-a", "--inplace", "--chmod=go-rwx"])
+            .args(["-e", &ssh_command(root, address)])
+            .arg(format!("root@{address}:{path}"))
+            .arg(target.display().to_string())
+            .env("HOME", "/root");
+        system.runner.run(&fetch.timeout(FETCH_TIMEOUT))?;
+        std::fs::File::open(&target)
+            .and_then(|file| file.sync_all())
+            .with_context(|| format!("flushing {UNVERIFIED_COPY}"))?;
+    }
+    super::replace_local_copy(system, &archive.name, archive.size)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+
+    use super::*;
+
+    #[test]
+    fn a_former_holder_neither_announces_nor_copies_its_older_archive() {
+        let old = "vzdump-qemu-100-2014_03_10-02_00_01.vma";
+        let new = "vzdump-qemu-100-2015_03_10-02_00_01.vma";
+        let tree = Tree::from_text(&format!(
+            "/etc/pve/local -> nodes/a\n{} = old\n{LOCAL_GATEWAY_ARCHIVE} = new\n\
+             {LOCAL_GATEWAY_ARCHIVE}.from = {new} 4\n\
+             {GATEWAY_ARCHIVE} = {{\"node\": \"b\", \"name\": \"{new}\", \"size\": 4}}\n",
+            archive_path(old)
+        ));
+        let root = tree.root();
+        let outcome = copy_newest_archive(&Fake::default().on(tree.root())).unwrap();
+        assert_eq!(outcome, CopyOutcome::UpToDate(new.to_owned()));
+        assert!(root.read_text(GATEWAY_ARCHIVE).unwrap().contains(new));
+    }
+}
