@@ -6,7 +6,7 @@ use crate::notify;
 
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-pub(crate) const MAX_RETRY_DELAY: Duration = Duration::from_mins(10);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(10);
 
 /// Exponential backoff: the delay doubles for as long as attempts fail for the same reason.
 #[derive(Debug, Default)]
@@ -25,11 +25,6 @@ impl Backoff {
             FIRST_RETRY_DELAY
         };
         self.reason = reason;
-        self.delay
-    }
-
-    /// Zero if there was no failure yet.
-    pub(crate) fn last_delay(&self) -> Duration {
         self.delay
     }
 }

@@ -1,6 +1,8 @@
 //! Sends messages to the administrator in a thread of its own, so that no mail or webhook holds up
 //! the agent. The thread also retries what any program of this node could not send.
 
+mod wait_monitor;
+
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 
 use cias_election::founder::MachineId;
@@ -28,8 +30,6 @@ pub(crate) enum AgentNotice {
     Stopped(String),
     /// Bringing the node up failed.
     Failed { reason: String, will_retry: bool },
-    /// `cias run` keeps asking to be tried later.
-    StillWaiting { reason: String, retry_seconds: u64 },
 }
 
 pub(crate) struct Notifier {
@@ -40,8 +40,9 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Starts the thread; it ends when the sender is gone.
+    /// Starts the [`wait_monitor`], and the thread that sends. That ends when the sender is gone.
     pub(crate) fn start(self) -> Sender<AgentNotice> {
+        wait_monitor::start(&self.root, self.time_scale);
         let (sender, receiver) = channel();
         std::thread::spawn(move || self.run(&receiver));
         sender
@@ -106,10 +107,6 @@ impl Notifier {
                 }
                 return notify::send_event_rate_limited(system, site, event);
             }
-            AgentNotice::StillWaiting {
-                reason,
-                retry_seconds,
-            } => Event::still_waits(site, &local_node, &reason, retry_seconds),
         };
         notify::send_event(system, site, event)
     }

@@ -19,6 +19,8 @@ use super::action_outcome::ActionOutcome;
 use super::services::{self, StopReason};
 use super::without_error_label;
 use crate::cluster::address_conflict;
+use crate::state::slow_step::StepObserver;
+use crate::state::step::EXPECTED_STEP_DURATION;
 use crate::state::{journal, pause};
 
 /// Enough to format many large disks.
@@ -122,6 +124,14 @@ fn start_network_and_services(system: &System, site: &Site, addresses: &[Ipv4Add
         "`cias run` is at work on this node, and the services are started after it".to_owned()
     })?;
 
+    StepObserver::new(system).observe(
+        "start the network and Proxmox VE",
+        EXPECTED_STEP_DURATION,
+        |system| start_under_lock(system, site, addresses),
+    )
+}
+
+fn start_under_lock(system: &System, site: &Site, addresses: &[Ipv4Addr]) -> Result<()> {
     let identity = journal::read(&system.root)?
         .and_then(|state| state.identity)
         .context("reading the node's address and name")?;

@@ -265,8 +265,8 @@ impl Event {
         }
     }
 
-    /// This node, `here`, still waits after several tries; the next one is in `pause` seconds.
-    pub(crate) fn still_waits(site: &Site, here: &LocalNode, reason: &str, pause: u64) -> Self {
+    /// This node, `here`, has been at `step` for longer than expected.
+    pub(crate) fn still_waits(site: &Site, here: &LocalNode, step: &str, reason: &str) -> Self {
         let subject = format!("{} still waits", here.node);
         let event = Self::new(
             EventKind::StillWaits,
@@ -277,7 +277,8 @@ impl Event {
         );
         let way_out = "nothing failed: it goes on by itself once what it waits for is there, `cias status` on that node shows it";
         Self {
-            next_try: Some(format!("in {pause} s")),
+            step: Some(step.to_owned()),
+            next_try: Some("the node keeps trying".to_owned()),
             remedy: way_out.to_owned(),
             ..event
         }

@@ -28,7 +28,7 @@ use super::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use crate::cluster::membership_steps;
 use crate::notify;
 use crate::notify::event::Event;
-use crate::state::step::{Step, StepFinding};
+use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 
 /// How long one guest may take to start.
 const START_TIMEOUT: Duration = Duration::from_mins(5);
@@ -227,6 +227,10 @@ impl StartLocalGuests {
 }
 
 impl Step for StartLocalGuests {
+    fn expected_duration(&self) -> Duration {
+        EXPECTED_LONG_STEP_DURATION
+    }
+
     fn name(&self) -> &'static str {
         "start guests that need no MooseFS"
     }
@@ -299,6 +303,10 @@ impl StartRemainingGuests {
 }
 
 impl Step for StartRemainingGuests {
+    fn expected_duration(&self) -> Duration {
+        EXPECTED_LONG_STEP_DURATION
+    }
+
     fn name(&self) -> &'static str {
         START_GUESTS_STEP
     }

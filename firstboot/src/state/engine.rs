@@ -9,6 +9,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 
 use super::journal::{self, Journal, ResumeCause, ResumePoint, WorkProgress};
+use super::slow_step::StepObserver;
 use super::step::{Step, StepFinding};
 
 /// A random id that the kernel generates at each boot.
@@ -68,7 +69,11 @@ pub(crate) fn run_stage(
             step_count: steps.len(),
             name: step.name().to_owned(),
         };
-        if let Err(error) = run_step(stage, step.as_ref(), &position, system, journal) {
+        let observer = StepObserver::new(system);
+        let result = observer.observe(step.name(), step.expected_duration(), |system| {
+            run_step(stage, step.as_ref(), &position, &observer, system, journal)
+        });
+        if let Err(error) = result {
             let error = error.context(position);
             if ErrorClass::of(&error) == ErrorClass::Interrupted {
                 // Somebody ended this run. Clear the boot id, or the next run would report a power
@@ -162,6 +167,7 @@ fn run_step(
     stage: &str,
     step: &dyn Step,
     position: &StepPosition,
+    observer: &StepObserver,
     system: &System,
     journal: &mut Journal,
 ) -> Result<()> {
@@ -181,6 +187,7 @@ fn run_step(
             record.steps[index].progress = WorkProgress::Working;
         })?;
 
+        observer.set_todo(&finding.todo);
         let warnings = step.apply(system)?;
         finding = verify_applied(step, system)?;
         finding.warnings.extend(warnings);

@@ -9,4 +9,6 @@ pub(crate) mod port_delay;
 pub(crate) mod repeated_error;
 pub mod role;
 pub mod runtime;
+pub(crate) mod slow_step;
 pub mod step;
+pub(crate) mod waits;

@@ -178,7 +178,7 @@ impl RuntimeStatus {
 
 /// When a process started, in ticks since the boot; `None` if there is no such process. Source:
 /// proc(5), field 22 of `stat`.
-fn process_start_time(pid: u32) -> Option<String> {
+pub(super) fn process_start_time(pid: u32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name, which comes first, may contain blanks and brackets.
     let (_, rest) = stat.rsplit_once(") ")?;

@@ -1,7 +1,15 @@
 //! The contract of a step: one thing that a stage does, safe to repeat.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use cias_host::system::System;
+
+/// How long most steps may take, with their retries, before they are reported as overdue.
+pub(crate) const EXPECTED_STEP_DURATION: Duration = Duration::from_mins(5);
+
+/// The same for a step whose work grows with the disks, guests or nodes.
+pub(crate) const EXPECTED_LONG_STEP_DURATION: Duration = Duration::from_mins(30);
 
 /// The result of checking a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +45,11 @@ pub trait Step {
     /// A few words for the journal, the log and the console, such as `format the data disks`; the
     /// same at each boot.
     fn name(&self) -> &str;
+
+    /// How long the step may run before it is reported as overdue. It is not stopped then.
+    fn expected_duration(&self) -> Duration {
+        EXPECTED_STEP_DURATION
+    }
 
     /// Checks whether the step is done. Changes nothing.
     fn check(&self, system: &System) -> Result<StepFinding>;

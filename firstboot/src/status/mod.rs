@@ -24,7 +24,10 @@ use crate::cluster::nodes::{self, NodeRow};
 use crate::master::guests::site_maintenance;
 use crate::master::{transitions, verdict};
 use crate::services::inventory::wan::{self, WanUrl};
+use crate::services::moosefs::diskless::{DISKLESS_WARNING, is_diskless};
 use crate::state::journal::{self, JournalState, StageRecord, WorkProgress};
+use crate::state::slow_step::SlowStep;
+use crate::state::waits::WaitRecord;
 use crate::state::{agent, runtime};
 
 /// What `cias status` shows.
@@ -50,6 +53,8 @@ pub struct NodeStatus {
     pub step: Option<CurrentStep>,
     /// Why that stage failed or waits, in one sentence.
     pub error: Option<String>,
+    /// The step that takes longer than expected, and what it waits for.
+    pub(crate) overdue: Option<String>,
     /// Problems that stopped nothing.
     pub warnings: Vec<String>,
     /// What the administrator should do now; `None` if all is well.
@@ -159,17 +164,17 @@ impl NodeStatus {
             &journal::read(root)?.unwrap_or_default(),
             is_journal_locked(root),
         );
-        let waiting_for = if status.state == OverallState::Working {
-            root.read_trimmed(runtime::WAITING_FOR_FILE)
-        } else {
-            None
-        };
+        let waiting_for = waiting_reason(root, status.state);
         let agent = runtime::read(root)?;
-        let status = status.with_stop_reason(
+        let mut status = status.with_stop_reason(
             agent
                 .as_ref()
                 .and_then(|agent| agent.published.stopped.as_deref()),
         );
+
+        if is_diskless(root) {
+            status.warnings.push(DISKLESS_WARNING.to_owned());
+        }
 
         let (mut nodes, nodes_error) = match nodes::read(root) {
             Ok(nodes) => (nodes, None),
@@ -204,6 +209,7 @@ impl NodeStatus {
             site_maintenance: site_maintenance::is_active(root),
             vip,
             error: status.error.clone().or(waiting_for),
+            overdue: WaitRecord::read(root).overdue,
             status_page_url: page::url(root, status.address),
             web_urls,
             wan_urls: wan::read_wan_urls(root, site.as_ref()),
@@ -245,6 +251,7 @@ impl NodeStatus {
             stage: unfinished.map(ToOwned::to_owned),
             step: stage.and_then(current_step),
             error: stage.and_then(|stage| stage.reason.clone()),
+            overdue: None,
             warnings: collect_warnings(journal),
             remedy: remedy_for(overall),
             stages: journal.stages.clone(),
@@ -343,6 +350,9 @@ impl fmt::Display for NodeStatus {
         if let Some(error) = &self.error {
             writeln!(out, "reason: {}", message(error))?;
         }
+        if let Some(overdue) = &self.overdue {
+            writeln!(out, "overdue: {}", message(overdue))?;
+        }
         if let Some(remedy) = &self.remedy {
             write_line(out, format_args!("way out: {remedy}"))?;
         }
@@ -397,6 +407,17 @@ impl fmt::Display for NodeStatus {
             write_line(out, format_args!("{wan}"))?;
         }
         Ok(())
+    }
+}
+
+/// What a setup in `state` waits for, where the journal has no reason.
+fn waiting_reason(root: &Sysroot, state: OverallState) -> Option<String> {
+    match state {
+        OverallState::Working => root
+            .read_trimmed(runtime::WAITING_FOR_FILE)
+            .or_else(|| Some(SlowStep::read(root)?.reason)),
+        OverallState::Pending | OverallState::Interrupted => WaitRecord::read(root).reason,
+        _ => None,
     }
 }
 

@@ -350,3 +350,45 @@ fn the_agent_sends_queued_mails_after_a_restart() {
     );
     assert!(mails.contains("write /etc/hostname failed\n"), "{mails}");
 }
+
+#[test]
+fn a_step_that_hangs_in_a_command_is_named_by_status_doctor_and_one_mail() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let mut server = Server::prepared(&mut lan, 1, "", |node| {
+        node.stub("sendmail", Some(ACCEPTING_SENDMAIL));
+        node.stub("date", Some("exec /bin/date \"$@\""));
+        node.prepend_to_stub("hostname", "until [ -e $ROOT/go ]; do /bin/sleep 0.5; done");
+    });
+    let node = &server.node;
+    let wanted = "it waits for the command `hostname ";
+    let printed = |command| String::from_utf8(node.cias(&[command], &[]).stdout).unwrap();
+
+    until("the slow step", || {
+        node.read("run/cias/slow-step.json").contains(wanted)
+    });
+    assert!(printed("status").contains(&format!("reason: {wanted}")));
+    until("the mail", || node.read("mails").contains(wanted));
+    assert!(printed("status").contains("overdue: \"name the running system\" is not done after"));
+
+    let doctor = format!(
+        "(/usr/bin/env -i {} >{})",
+        server.node.line(&["doctor", "--patient"]),
+        server.node.path("findings").display()
+    );
+    let doctor = server.namespace.start(&doctor);
+    assert_eq!(server.namespace.reap(doctor), 1);
+    let node = &server.node;
+    assert!(
+        node.read("findings").contains(wanted),
+        "{}",
+        node.read("findings")
+    );
+
+    node.put("go", "");
+    server.wait_until_settled();
+    until("the end of the wait", || {
+        node.json(&["status"])["overdue"].is_null()
+    });
+    assert_eq!(node.read("mails").matches(" still waits\n").count(), 1);
+}

@@ -11,7 +11,7 @@ use cias_host::{clock, interfaces};
 use cias_machine::eligibility::PINNED_PRIORITY;
 
 use super::Agent;
-use crate::agent::backoff::{Backoff, MAX_RETRY_DELAY};
+use crate::agent::backoff::Backoff;
 use crate::agent::job::{Job, JobKind};
 use crate::agent::notifier::AgentNotice;
 use crate::agent::other_platform;
@@ -464,17 +464,7 @@ impl Agent<'_> {
 
     /// Schedules another `cias run` after one that said "try later", and returns the announcement.
     fn retry_waiting_run(&mut self, reason: &str) -> String {
-        let previous_delay = self.backoff.last_delay();
-        let delay = self.schedule_retry(reason);
-        let retry_seconds = delay.as_secs();
-
-        // Notify once, when the delay reaches its maximum: a Master that is starting takes less.
-        if self.retry_at.is_some() && previous_delay < MAX_RETRY_DELAY && delay == MAX_RETRY_DELAY {
-            self.notify(AgentNotice::StillWaiting {
-                reason: reason.to_owned(),
-                retry_seconds,
-            });
-        }
+        let retry_seconds = self.schedule_retry(reason).as_secs();
         format!("`cias run` waits and is tried again in {retry_seconds} s: {reason}")
     }
 

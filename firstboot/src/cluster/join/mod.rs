@@ -26,7 +26,7 @@ use super::{enrol, last_cluster, ledger_store, membership_steps, mismatch, root_
 use crate::state::agent::{self, AgentStateFile};
 use crate::state::journal;
 use crate::state::runtime::WAITING_FOR_FILE;
-use crate::state::step::{Step, StepFinding};
+use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 
 /// How long `pvecm add` may take: by itself it waits for quorum for ever.
 pub(crate) const PVECM_ADD_TIMEOUT: Duration = Duration::from_mins(5);
@@ -259,6 +259,10 @@ impl JoinClusterStep {
 }
 
 impl Step for JoinClusterStep {
+    fn expected_duration(&self) -> Duration {
+        EXPECTED_LONG_STEP_DURATION
+    }
+
     fn name(&self) -> &'static str {
         "join the cluster"
     }

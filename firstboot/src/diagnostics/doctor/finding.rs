@@ -73,6 +73,9 @@ pub struct Finding {
     pub remedy: Option<String>,
     /// What `--fix` does about it.
     pub(super) fix: Option<Fix>,
+    /// The node has sent its own mail about this, so the Master sends none.
+    #[serde(default, rename = "mailed", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_mailed: bool,
 }
 
 impl Finding {
@@ -83,6 +86,7 @@ impl Finding {
             message: message.into(),
             remedy: None,
             fix: None,
+            is_mailed: false,
         }
     }
 

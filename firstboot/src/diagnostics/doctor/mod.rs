@@ -39,6 +39,7 @@ use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::probe::ProbeResponder;
 use crate::cluster::remote;
 use crate::master::elector::view::ElectorView;
+use crate::state::waits::WaitRecord;
 use crate::state::{journal, pause};
 
 const OPERATIONS_LOG: &str = "/var/log/cias/operations.log";
@@ -183,7 +184,12 @@ fn examine_at_pace(
     // The agent examines every few minutes, and those commands do not belong in the log.
     let runner = cias_platform::programs::quiet_runner();
     let system = &System::new(root.clone(), &runner);
-    let me = journal::read_identity(root)?;
+    // A server without an identity cannot be examined, but it may know what it waits for.
+    let me =
+        journal::read_identity(root).map_err(|error| match WaitRecord::read(root).overdue {
+            Some(sentence) => error.context(sentence),
+            None => error,
+        })?;
     let started_at_ms = readings::monotonic_ms();
 
     let mut responder = None;

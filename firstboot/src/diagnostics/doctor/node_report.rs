@@ -27,6 +27,7 @@ use crate::services::keepalived::BRIDGE;
 use crate::state::journal;
 use crate::state::pause::REBUILDING_MARKER;
 use crate::state::role::{MasterRole, is_voting};
+use crate::state::waits::WaitRecord;
 
 /// How long the doctor waits for what does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,6 +195,7 @@ impl NodeReport {
         };
 
         let mut checks: Vec<(_, Check)> = vec![
+            ("the setup", check_setup),
             ("the addresses", check_address_conflicts),
             ("the host name", check_host_name),
             ("the guests' VLANs", network::check_guest_vlans),
@@ -277,6 +279,17 @@ fn pmxcfs_state(
         Err(NotLive::ReadOnly) => (PmxcfsState::Outvoted, None),
         Err(reason) => (PmxcfsState::Unconnected, Some(reason)),
     }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
+fn check_setup(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let finding = |sentence| Finding {
+        is_mailed: true,
+        ..node.finding(FindingKind::Slow, sentence)
+    };
+    Ok(Vec::from_iter(
+        WaitRecord::read(&system.root).overdue.map(finding),
+    ))
 }
 
 /// Sends an ARP request for each of this node's addresses: whoever answers uses it, too.

@@ -128,7 +128,7 @@ fn each_event_has_a_remedy_and_says_whether_it_is_retried() {
             false,
         ),
         (
-            Event::still_waits(&site, &here, "why", 600),
+            Event::still_waits(&site, &here, "a step", "why"),
             "pve-a-1-1.example.com still waits",
             true,
         ),

@@ -40,6 +40,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
 
     let mut findings = doctor::examine(root, &local_node.site)?;
     findings.retain(|finding| is_master || finding.node == local_node.identity.name);
+    findings.retain(|finding| !finding.is_mailed);
 
     let key_of = |finding: &Finding| {
         format!(

@@ -13,6 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::files;
@@ -27,7 +28,7 @@ use cias_platform::Platform;
 use cias_site::Site;
 use fstab::Fstab;
 
-use crate::state::step::{Step, StepFinding};
+use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 
 /// Lists the disks being formatted. After a power cut they are neither blank nor ours.
 const UNFINISHED_FORMATS_FILE: &str = "/var/lib/cias/formatting.json";
@@ -189,6 +190,10 @@ fn write_unfinished_formats(system: &System, plan: &[&PlannedDisk]) -> Result<()
 }
 
 impl Step for DataDisks {
+    fn expected_duration(&self) -> Duration {
+        EXPECTED_LONG_STEP_DURATION
+    }
+
     fn name(&self) -> &'static str {
         "bring up the data disks"
     }

@@ -22,7 +22,7 @@ use super::ssh::SshKeyPair;
 use super::vm::{GatewayVm, LOCAL_IMAGES_DIR, SetupRecord};
 use super::{seed, ssh, vm};
 use crate::services::storage::step::sync_gateway_backup_job;
-use crate::state::step::{Step, StepFinding};
+use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 
 /// How long downloading, restoring or writing an archive may take.
 pub(crate) const ARCHIVE_TIMEOUT: Duration = Duration::from_hours(2);
@@ -49,6 +49,10 @@ fn warning(message: String) -> StepFinding {
 }
 
 impl Step for ImportGateway {
+    fn expected_duration(&self) -> Duration {
+        EXPECTED_LONG_STEP_DURATION
+    }
+
     fn name(&self) -> &'static str {
         "import the gateway"
     }

@@ -1,6 +1,8 @@
 //! The steps that configure the running gateway VM. Each is recorded when it is done, so that a
 //! later boot neither waits for the VM nor starts one that an administrator has stopped.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use cias_gateway::initial::InitialConfig;
 use cias_gateway::vm::GATEWAY_VM_ID;
@@ -20,7 +22,7 @@ use crate::services::moosefs::detect;
 use crate::services::moosefs::diskless::is_diskless;
 use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use crate::services::storage::schedule::BackupStorages;
-use crate::state::step::{Step, StepFinding};
+use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 
 /// The key of [`SetupTask::Configure`] in the record.
 pub(crate) const CONFIGURED_KEY: &str = "configuration";
@@ -250,6 +252,10 @@ fn back_up(system: &System) -> Result<()> {
 }
 
 impl Step for SetupStep {
+    fn expected_duration(&self) -> Duration {
+        EXPECTED_LONG_STEP_DURATION
+    }
+
     fn name(&self) -> &'static str {
         match self.task {
             SetupTask::Configure => "configure the gateway",

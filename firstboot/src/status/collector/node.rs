@@ -19,7 +19,7 @@ use crate::state::journal::{self, JournalState};
 use crate::state::role::MasterRole;
 use crate::state::runtime::{self, RuntimeStatus};
 use crate::status::announcement::{self, ANNOUNCEMENT_INTERVAL, Announcement};
-use crate::status::{NodeStatus, OverallState};
+use crate::status::{NodeStatus, OverallState, is_journal_locked, waiting_reason};
 
 #[derive(Default)]
 pub(super) struct ThisNode {
@@ -93,7 +93,8 @@ fn read_progress(root: &Sysroot, journal: &JournalState) -> Result<ServerProgres
     }
 
     if status.state != OverallState::Done {
-        let waiting_for = root.read_trimmed(runtime::WAITING_FOR_FILE);
+        let state = NodeStatus::from_journal(journal, is_journal_locked(root)).state;
+        let waiting_for = waiting_reason(root, state);
         progress.setup = Some(describe_setup(status, &agent, waiting_for));
     }
     Ok(progress)

@@ -105,6 +105,9 @@ pub trait InitSystem: Sync {
     /// started again. Empty where init does not know.
     fn failed_services(&self, system: &System) -> Result<Vec<String>>;
 
+    /// The services whose start has begun and not ended.
+    fn starting_services(&self, system: &System) -> Result<Vec<String>>;
+
     /// The command that prints the end of the system's log, if that is not a plain file.
     fn print_log(&self) -> Option<Command>;
 

@@ -156,20 +156,14 @@ impl InitSystem for Systemd {
     }
 
     fn failed_services(&self, system: &System) -> Result<Vec<String>> {
-        let command = Command::new("systemctl").args([
-            "list-units",
-            "--state=failed",
-            "--type=service",
-            "--plain",
-            "--no-legend",
-        ]);
-        let listing = system.runner.run(&command)?.stdout;
-        Ok(listing
-            .lines()
-            .filter_map(|line| line.split_whitespace().next()?.strip_suffix(".service"))
-            .filter(|name| name.starts_with("cias-") || NEEDED_SERVICES.contains(name))
-            .map(str::to_owned)
-            .collect())
+        let mut services = services_in_state(system, "failed")?;
+        services
+            .retain(|name| name.starts_with("cias-") || NEEDED_SERVICES.contains(&name.as_str()));
+        Ok(services)
+    }
+
+    fn starting_services(&self, system: &System) -> Result<Vec<String>> {
+        services_in_state(system, "activating")
     }
 
     /// About a megabyte, which may span several boots.
@@ -194,6 +188,22 @@ impl InitSystem for Systemd {
     fn command_advice(&self, service: &str, verb: &str) -> String {
         format!("`systemctl {verb} {service}`")
     }
+}
+
+fn services_in_state(system: &System, state: &str) -> Result<Vec<String>> {
+    let command = Command::new("systemctl").args([
+        "list-units",
+        &format!("--state={state}"),
+        "--type=service",
+        "--plain",
+        "--no-legend",
+    ]);
+    let listing = system.runner.run(&command)?.stdout;
+    Ok(listing
+        .lines()
+        .filter_map(|line| line.split_whitespace().next()?.strip_suffix(".service"))
+        .map(str::to_owned)
+        .collect())
 }
 
 fn systemctl(verb: &str, service: &str) -> Command {

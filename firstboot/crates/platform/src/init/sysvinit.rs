@@ -33,7 +33,31 @@ const RUN_LVL: [u8; 2] = 1_i16.to_le_bytes();
 
 pub(super) struct SysVInit;
 
+/// The service of `/etc/init.d/NAME`, or of a link such as `/etc/rc2.d/S20NAME`.
+fn service_of_script(path: &str) -> Option<&str> {
+    path.strip_prefix("/etc/init.d/")
+        .or_else(|| path.strip_prefix("/etc/rc")?.split_once(".d/S")?.1.get(2..))
+}
+
 impl InitSystem for SysVInit {
+    fn starting_services(&self, system: &System) -> Result<Vec<String>> {
+        let root = &system.root;
+        let mut services = Vec::new();
+        for pid in root.find_processes(|argv| argv.contains(&"start")) {
+            let line = root
+                .read_trimmed(&format!("/proc/{pid}/cmdline"))
+                .unwrap_or_default();
+            services.extend(
+                line.split('\0')
+                    .find_map(service_of_script)
+                    .map(str::to_owned),
+            );
+        }
+        services.sort();
+        services.dedup();
+        Ok(services)
+    }
+
     fn is_installed(&self, root: &Sysroot, service: &str) -> bool {
         root.exists(&script_path(service))
     }
