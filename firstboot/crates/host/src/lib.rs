@@ -23,6 +23,7 @@ pub mod modes;
 pub mod mounts;
 pub mod outcome;
 pub mod parallel;
+pub mod proc_link;
 pub mod quote;
 pub mod random;
 pub mod render;

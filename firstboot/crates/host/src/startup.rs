@@ -4,11 +4,13 @@
 //! closed standard streams from `/dev/null`. Without them it would panic with a message that names
 //! neither.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::Result;
 
 use super::outcome::ErrorClass;
+use super::proc_link;
 
 const REQUIRED_PATHS: [(&str, &str); 3] = [
     ("/proc/self", "mount it with `mount -t proc proc /proc`"),
@@ -37,9 +39,10 @@ pub fn is_executable_replaced() -> bool {
 
 /// Whether the target of this proc(5) link has been deleted or replaced.
 fn is_target_deleted(link: &Path) -> bool {
-    use std::os::unix::ffi::OsStrExt;
-    std::fs::read_link(link)
-        .is_ok_and(|target| target.as_os_str().as_bytes().ends_with(b" (deleted)"))
+    let has_no_name = std::fs::metadata(link).is_ok_and(|file| file.nlink() == 0);
+    // A hard link, as some backups make, keeps the count above 0.
+    let is_marked = std::fs::read_link(link).ok() != proc_link::target(link);
+    has_no_name || is_marked
 }
 
 #[cfg(test)]
@@ -65,5 +68,19 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!((before, after), (false, true));
+    }
+
+    #[test]
+    fn a_deleted_file_is_noticed_by_its_link_count_or_by_the_mark_of_openvz() {
+        use std::os::fd::AsRawFd;
+        let deleted = tempfile::tempfile().unwrap();
+        let unmarked = format!("/proc/self/fd/{}", deleted.as_raw_fd());
+
+        for text in [&unmarked, " (deleted)/usr/sbin/cias-firstboot"] {
+            let directory = tempfile::tempdir().unwrap();
+            let link = directory.path().join("exe");
+            crate::files::symlink(&link, text).unwrap();
+            assert!(is_target_deleted(&link), "{text:?}");
+        }
     }
 }

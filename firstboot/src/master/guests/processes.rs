@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cias_host::system::Sysroot;
-use cias_host::{files, syscalls};
+use cias_host::{files, proc_link, syscalls};
 use cias_platform::guests::local::VM_PID_DIR;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -61,7 +61,7 @@ pub(crate) fn was_started_paused(root: &Sysroot, process: Pid) -> bool {
 /// The files that a process has open below `/mnt`, where `MooseFS` and each NAS are mounted.
 pub(crate) fn mounted_files(root: &Sysroot, process: Pid) -> Vec<String> {
     let directory = format!("/proc/{process}/fd");
-    let target = |name: &String| std::fs::read_link(root.path(&format!("{directory}/{name}"))).ok();
+    let target = |name: &String| proc_link::target(&root.path(&format!("{directory}/{name}")));
 
     let names = root.list_dir(&directory);
     let files = names

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_host::system::Sysroot;
-use cias_host::{files, mounts};
+use cias_host::{files, mounts, proc_link};
 use cias_platform::guests::local::VM_PID_DIR;
 
 use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
@@ -70,8 +70,8 @@ pub(crate) fn warning(root: &Sysroot) -> Option<String> {
 fn mount_users(root: &Sysroot) -> BTreeSet<String> {
     let is_on_mount = |path: &str| std::path::Path::new(path).starts_with(MFS_MOUNT_POINT);
     let points_into_mount = |link: &str| {
-        std::fs::read_link(root.path(link))
-            .is_ok_and(|target| is_on_mount(&target.to_string_lossy()))
+        proc_link::target(&root.path(link))
+            .is_some_and(|target| is_on_mount(&target.to_string_lossy()))
     };
     let mut users = BTreeSet::new();
 
@@ -144,12 +144,13 @@ mod tests {
         )
         .unwrap();
         files::symlink(&root.path("/proc/8/cwd"), "/mnt/mfs").unwrap();
+        files::symlink(&root.path("/proc/9/fd/5"), " (deleted)/mnt/mfs/a/x").unwrap();
         let container = "/mnt/mfs/a/private/103 /var/lib/vz/root/103 simfs rw 0 0\n";
         put(&root.path("/proc/mounts"), format!("{MOUNTED}{container}"));
         assert!(!can_be_replaced(&root));
         let message = warning(&root).unwrap();
         assert!(
-            message.contains("I/O errors to VM 101, bash, container 103: "),
+            message.contains("I/O errors to VM 101, VM 102, bash, container 103: "),
             "{message}"
         );
 

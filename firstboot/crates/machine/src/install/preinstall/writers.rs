@@ -4,6 +4,7 @@
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
+use cias_host::proc_link;
 use cias_host::system::Sysroot;
 use nix::sys::stat::{major, minor};
 
@@ -56,7 +57,7 @@ fn name_and_parent(line: &str) -> Option<(String, u32)> {
 fn writes_to_device(root: &Sysroot, pid: &str, fd: &str, numbers: &[&str]) -> bool {
     let link = root.path(&format!("/proc/{pid}/fd/{fd}"));
     // Only files below /dev are examined: one on a file server that does not answer would block us.
-    if !std::fs::read_link(&link).is_ok_and(|target| target.starts_with("/dev")) {
+    if !proc_link::target(&link).is_some_and(|target| target.starts_with("/dev")) {
         return false;
     }
     if !block_device_number(&link).is_some_and(|found| numbers.contains(&found.as_str())) {
