@@ -57,6 +57,12 @@ impl InitFlavour {
                     package.add(&path, 0o755, FileContent::Bytes(text.into()));
                     package.conffiles.push(path);
                 }
+                let script = include_str!("../../../overlay/debian/end-old-daemons");
+                package.add(
+                    "/usr/share/cias-firstboot/end-old-daemons",
+                    0o755,
+                    FileContent::Bytes(script.into()),
+                );
             }
             Self::Systemd => {
                 for (path, text) in init::units::files() {

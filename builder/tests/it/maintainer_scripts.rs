@@ -1,13 +1,14 @@
 //! The package's maintainer scripts, run by dash in a temporary root with stand-ins for commands.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const HELD: &str = "pve-manager pve-cluster";
 
-/// Runs a script with its paths redirected below `root`, and returns its calls of `update-rc.d`.
-fn run(root: &Path, script: &str, args: &[&str]) -> String {
+/// Copies a script into `root`, with its paths redirected there.
+fn install(root: &Path, script: &str) -> PathBuf {
     let text = fs::read_to_string(
         Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../overlay/debian")
@@ -15,7 +16,7 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
     )
     .unwrap();
     let shown = root.display();
-    let mut inside = text;
+    let mut inside = text.replace("/usr/share/cias-firstboot/", "dash ./");
 
     for path in [
         "/etc/",
@@ -30,6 +31,13 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
 
     let path = root.join(script);
     fs::write(&path, inside).unwrap();
+    path
+}
+
+/// Runs a script below `root`, and returns its calls of `update-rc.d`.
+fn run(root: &Path, script: &str, args: &[&str]) -> String {
+    install(root, "end-old-daemons");
+    let path = install(root, script);
     let calls = root.join("calls");
     let _ = fs::remove_file(&calls);
     fs::create_dir_all(root.join("bin")).unwrap();
@@ -47,6 +55,7 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
     let output = Command::new("dash")
         .arg(&path)
         .args(args)
+        .current_dir(root)
         .env("PATH", search)
         .output()
         .unwrap();
@@ -151,6 +160,48 @@ fn an_upgrade_records_that_guests_were_started_unless_that_is_under_way() {
             root.path().join("run/cias/guests-started").exists(),
             is_noted,
             "{version:?} {is_under_way}"
+        );
+    }
+}
+
+#[test]
+fn an_upgrade_ends_only_the_daemons_that_do_not_notice_it() {
+    const PROGRAM: &str = "/usr/sbin/cias-firstboot";
+    const SIGTERM: i32 = 15;
+
+    for (version, command, parent, mark, is_ended) in [
+        ("0.1.0", "agent", 1, " (deleted)", true),
+        ("0.2.0", "guard", 1, " (deleted)", true),
+        ("0.2.0", "steward", 1, " (deleted)", true),
+        ("0.2.0", "status-collector", 1, " (deleted)", true),
+        ("0.2.0", "status-page", 1, " (deleted)", true),
+        ("0.2.0", "upgrade", 1, " (deleted)", false),
+        ("0.2.0", "guard", 17, " (deleted)", false),
+        ("0.2.0", "guard", 1, "", false),
+        ("0.3.0", "agent", 1, " (deleted)", false),
+    ] {
+        let root = root(None);
+        let mut daemon = Command::new("sleep").arg("600").spawn().unwrap();
+        let pid = daemon.id();
+        let process = root.path().join(format!("proc/{pid}"));
+        fs::create_dir(&process).unwrap();
+        fs::write(
+            process.join("stat"),
+            format!("{pid} (cias-firstboot) S {parent} 1 1\n"),
+        )
+        .unwrap();
+        fs::write(process.join("cmdline"), format!("{PROGRAM}\0{command}\0")).unwrap();
+        std::os::unix::fs::symlink(format!("{mark}{PROGRAM}"), process.join("exe")).unwrap();
+
+        run(root.path(), "postinst", &["configure", version]);
+
+        // The first fatal signal decides the exit status.
+        daemon.kill().unwrap();
+        let signal = daemon.wait().unwrap().signal();
+        assert_eq!(
+            signal == Some(SIGTERM),
+            is_ended,
+            "{version} {command} {parent} {mark:?}"
         );
     }
 }

@@ -9,7 +9,9 @@ use serde_json::Value;
 use super::drift::root;
 
 /// The commands that are built into dash.
-pub const DASH_BUILTINS: [&str; 8] = ["[", "echo", "exit", "read", "set", "true", "shift", "cd"];
+pub const DASH_BUILTINS: [&str; 10] = [
+    "[", "continue", "kill", "echo", "exit", "read", "set", "true", "shift", "cd",
+];
 
 /// The paths of the shell scripts that are installed on the target.
 pub fn target_scripts() -> Vec<String> {

@@ -22,12 +22,20 @@ pub const SCRIPT_PROGRAMS: &[ProgramSpec] = &[
         source: "POSIX",
     },
     ProgramSpec {
+        program: "dpkg",
+        package: "dpkg",
+        version: "1.16.18",
+        options: &["--compare-versions"],
+        values: &[],
+        source: "dpkg's manual, inferred",
+    },
+    ProgramSpec {
         program: "grep",
         package: "grep",
         version: "2.12",
-        options: &["-q"],
+        options: &["-q", "-ls", "-qszxE"],
         values: &[],
-        source: "POSIX",
+        source: "POSIX; `-z`: grep's manual since 2.4, inferred",
     },
     ProgramSpec {
         program: "ifup",
@@ -44,6 +52,14 @@ pub const SCRIPT_PROGRAMS: &[ProgramSpec] = &[
         options: &["-p"],
         values: &[],
         source: "POSIX",
+    },
+    ProgramSpec {
+        program: "readlink",
+        package: "coreutils",
+        version: "8.13",
+        options: &[],
+        values: &[],
+        source: "coreutils' manual, inferred",
     },
     ProgramSpec {
         program: "rm",
