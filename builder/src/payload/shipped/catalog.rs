@@ -131,7 +131,9 @@ const IPTABLES_SOURCE: UpstreamSource = UpstreamSource {
         sha256: "d87303d55ef8c92bcad4dd3f978b26d272013642b029425775f5bad1009fe7b2",
     },
     debian: None,
-    patches: &[],
+    patches: &[embedded!(
+        "patches/iptables/01-no-warning-about-older-revisions.patch"
+    )],
     recipe: embedded!("recipes/iptables.sh"),
     licence_files: &["COPYING"],
 };

@@ -141,3 +141,15 @@ fn iptables_has_the_matches_and_targets_of_our_rules_built_in() {
     "#,
     );
 }
+
+/// ENOPROTOOPT tells iptables that the kernel has only revision 0 of an extension.
+#[test]
+fn iptables_does_not_warn_about_a_match_of_which_the_kernel_has_an_older_revision() {
+    run_in_namespaces(
+        r#"
+        strace -o calls -e inject=getsockopt:error=ENOPROTOOPT "$tree/sbin/iptables" -m recent -m recent --help 2>warnings
+        grep INJECTED calls
+        diff /dev/null warnings
+    "#,
+    );
+}
