@@ -2,9 +2,9 @@
 
 use cias_host::system::Sysroot;
 
-use crate::Platform;
+use crate::{Platform, packages};
 
-/// The oldest keepalived that a node of a platform may have.
+/// The keywords that a node's keepalived knows.
 pub trait KeepalivedSyntax: Sync {
     /// Whether it knows `enable_script_security` and `script_user`.
     fn has_script_security(&self) -> bool;
@@ -19,7 +19,8 @@ impl KeepalivedSyntax for Keepalived1 {
     }
 }
 
-/// keepalived 2.3, whose `-t` rejects scripts without script security (docs/facts-pve-9.md 6.5).
+/// keepalived 2, which calls scripts without script security a violation
+/// (docs/facts-pve-9.md 6.5).
 pub struct Keepalived2;
 
 impl KeepalivedSyntax for Keepalived2 {
@@ -31,7 +32,48 @@ impl KeepalivedSyntax for Keepalived2 {
 /// The syntax for the node at `root`.
 pub fn of(root: &Sysroot) -> &'static dyn KeepalivedSyntax {
     match Platform::of(root) {
-        Platform::Pve3 => &Keepalived1,
-        Platform::Pve9 => &Keepalived2,
+        Platform::Pve3 if !has_version_2(root) => &Keepalived1,
+        Platform::Pve3 | Platform::Pve9 => &Keepalived2,
+    }
+}
+
+/// Whether dpkg lists keepalived 2, such as the shipped one.
+fn has_version_2(root: &Sysroot) -> bool {
+    let status = root
+        .read_trimmed(packages::DPKG_STATUS_FILE)
+        .unwrap_or_default();
+    packages::parse_status(&status).any(|package| {
+        // Debian's package has the epoch 1.
+        let version = package.version.trim_start_matches("1:");
+        ["cias-keepalived", "keepalived"].contains(&package.name)
+            && package.has_files()
+            && version.starts_with("2.")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn script_security_follows_the_installed_keepalived() {
+        for (name, version, state, wanted) in [
+            ("cias-keepalived", "2.2.7-1+cias1", "installed", true),
+            ("cias-keepalived", "2.2.7-1+cias1", "config-files", false),
+            ("keepalived", "1:2.2.7-1", "installed", true),
+            ("keepalived", "1:1.2.2-3", "installed", false),
+            ("mount", "2.20.1", "installed", false),
+        ] {
+            let tree = Tree::from_text(&format!(
+                "/var/lib/dpkg/status = Package: {name}\\nStatus: install ok {state}\\nVersion: {version}\n"
+            ));
+            assert_eq!(
+                of(&tree.root()).has_script_security(),
+                wanted,
+                "{name} {version} {state}"
+            );
+        }
     }
 }
