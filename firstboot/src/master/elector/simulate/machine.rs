@@ -51,6 +51,8 @@ pub(super) struct Timeline {
     pub(crate) now: Duration,
     pub(crate) effects: VecDeque<(Duration, DaemonEffect)>,
     pub(crate) longest_stall: Duration,
+    /// How long the disk takes to flush its cache after a write.
+    pub(crate) flush_time: Duration,
     /// The disk refuses writes.
     pub(crate) is_read_only: bool,
     pub(crate) rng: fastrand::Rng,
@@ -63,6 +65,7 @@ impl Default for Timeline {
             now: Duration::ZERO,
             effects: VecDeque::new(),
             longest_stall: Duration::ZERO,
+            flush_time: Duration::ZERO,
             is_read_only: false,
             rng,
         }
@@ -122,14 +125,15 @@ pub(super) struct SimulatedMachine {
 }
 
 impl SimulatedMachine {
-    /// Saves the daemon's state to the simulated disk. A write takes a few milliseconds.
+    /// Saves the daemon's state to the simulated disk. A write takes a few milliseconds, and a
+    /// flush.
     pub(crate) fn state_saver(&self) -> SaveState {
         let timeline = self.timeline.clone();
         Box::new(move |state| {
             let mut timeline = timeline.borrow_mut();
             ensure!(!timeline.is_read_only, "the disk is read-only");
 
-            let write_time = Duration::from_millis(timeline.rng.u64(5..50));
+            let write_time = Duration::from_millis(timeline.rng.u64(5..50)) + timeline.flush_time;
             timeline.now += write_time;
             timeline.add(DaemonEffect::Save(Box::new(state.clone())));
             Ok(())

@@ -168,6 +168,8 @@ pub struct ElectorRunPlan {
     /// The site's `guests.restore_minutes`.
     pub(super) restore: RestoreTime,
     pub(super) noise: BackgroundNoise,
+    /// How long every disk takes to flush its cache.
+    pub(super) flush_time: Duration,
     pub(super) steps: Vec<ScheduleStep>,
     /// Only the Master loses power, for good, to measure how long nobody can write.
     pub(super) is_measured: bool,
@@ -186,6 +188,7 @@ impl ElectorRunPlan {
             has_ha_manager: false,
             restore: RestoreTime::Auto,
             noise,
+            flush_time: Duration::ZERO,
             steps,
             is_measured: false,
             defect: None,

@@ -128,6 +128,40 @@ fn candidates_that_asked_in_vain_are_back_in_time_when_the_switch_is() {
     ));
 }
 
+/// With write barriers, each saved vote waits until the disk has emptied its cache.
+#[test]
+fn votes_keep_their_deadlines_on_disks_that_take_a_second_to_flush() {
+    let steps = [
+        fault(0, Fault::PowerCut, 30, None),
+        fault(0, Fault::Shutdown, 30, Some(90)),
+        fault(2, Fault::Shutdown, 30, Some(90)),
+        ScheduleStep::command(second(30), StepTarget::Server(1), AdminCommand::Switch),
+    ];
+    for milliseconds in [250, 500, 750, 1000] {
+        for step in steps {
+            let plan = ElectorRunPlan {
+                flush_time: Duration::from_millis(milliseconds),
+                ..ElectorRunPlan::scripted(3, vec![step])
+            };
+            let outcome = world::run(&plan, true);
+            let events = outcome.events.join("\n");
+            let context = format!("{milliseconds} ms, {step}:\n{events}");
+            assert_eq!(outcome.violation, None, "{context}");
+            assert!(!events.contains("is LeaseExpired"), "{context}");
+        }
+    }
+}
+
+#[test]
+fn disks_that_flush_for_longer_than_a_lease_leave_the_site_without_a_master() {
+    let plan = ElectorRunPlan {
+        flush_time: second(4),
+        ..ElectorRunPlan::scripted(3, vec![fault(0, Fault::PowerCut, 30, None)])
+    };
+    let violation = world::run(&plan, false).violation.unwrap();
+    assert!(violation.contains("no Master"), "{violation}");
+}
+
 /// The three nodes that return reach the Master, but are a majority of Proxmox VE without it, with
 /// its old files.
 #[test]

@@ -53,6 +53,7 @@ impl ClusterSimulation<'_> {
         }
         timeline.now = now;
         timeline.longest_stall = stall;
+        timeline.flush_time = self.plan.flush_time;
         timeline.is_read_only = is_read_only;
         drop(timeline);
 
