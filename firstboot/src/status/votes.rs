@@ -160,6 +160,18 @@ fn failover_warning(view: &ElectorView, report: &FailoverReport) -> Option<Strin
         ));
     }
 
+    if let Some((id, successor)) = view.leader() {
+        let name = &successor.name;
+        if id != view.me {
+            return Some(format!(
+                "{name} is taking over: if that lasts, `cias status` there shows why"
+            ));
+        }
+        if let Some(error) = &report.takeover_obstacle {
+            return Some(format!("{name} is taking over, and retries: {error}"));
+        }
+    }
+
     if let Some(obstacle) = view.status.obstacle {
         Some(format!(
             "this node cannot be the Master: {}",
@@ -336,6 +348,7 @@ mod tests {
 
     use super::*;
     use crate::master::elector::fencing::FencingState;
+    use crate::master::elector::view::tests::single_voter_view;
 
     fn id(number: u8) -> MachineId {
         MachineId([number; 16])
@@ -414,5 +427,19 @@ mod tests {
         ] {
             assert!(found.contains(wanted), "{found}");
         }
+    }
+
+    #[test]
+    fn a_takeover_that_is_held_up_shows_its_error() {
+        let view = single_voter_view(ElectorPhase::TakingOver);
+        let report = FailoverReport {
+            takeover_obstacle: Some("out of memory".to_owned()),
+            ..FailoverReport::default()
+        };
+        let found = ElectionStatus::from_view(&view, &report).lines().join("\n");
+        assert!(
+            found.contains("is taking over, and retries: out of memory"),
+            "{found}"
+        );
     }
 }

@@ -240,6 +240,9 @@ pub struct FailoverReport {
     /// Why the last takeover failed.
     #[serde(rename = "failure")]
     pub takeover_error: Option<String>,
+    /// The error of the step that the running takeover is repeating.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub takeover_obstacle: Option<String>,
     /// When all guests on this node were last known to be its own.
     #[serde(rename = "revived")]
     pub ownership_confirmed_at: Option<Duration>,

@@ -53,6 +53,10 @@ const MAIL_DELAY_FOR_GUESTS: Duration = Duration::from_mins(3);
 /// Where the file system is mounted while clients are still kept out.
 const TAKEOVER_MOUNT_POINT: &str = "/run/cias/takeover";
 
+/// The smallest write cache that `mfsmount` accepts. The takeover writes no data, and a node that is
+/// short of memory may be refused the default of 256 MiB.
+const WRITE_CACHE_MIB: u32 = 16;
+
 /// How many inode numbers are skipped.
 const SKIPPED_INODES: usize = 1000;
 
@@ -159,6 +163,7 @@ impl MasterTakeover<'_> {
         let manager = self.manager;
         let system = self.system;
         manager.report_takeover_stage(self.term, TakeoverStage::Begun)?;
+        manager.update_report(|report| report.takeover_obstacle = None)?;
         self.record_election(view);
 
         let Some(dialect) = manager.dialect else {
@@ -395,7 +400,7 @@ impl MasterTakeover<'_> {
         let mount_point = self.system.root.path(TAKEOVER_MOUNT_POINT);
         files::create_dir(&mount_point, 0o700)?;
         let options = format!(
-            "mfsmaster=127.0.0.1,mfsbind={},mfsioretries=3",
+            "mfsmaster=127.0.0.1,mfsbind={},mfsioretries=3,mfswritecachesize={WRITE_CACHE_MIB}",
             self.manager.node.identity.address
         );
         let command =
@@ -404,6 +409,11 @@ impl MasterTakeover<'_> {
         let mut last_error = None;
         self.wait_until(MOUNT_TIMEOUT, |_| {
             last_error = self.system.runner.run(&command).err();
+            let obstacle = last_error.as_ref().map(|error| format!("{error:#}"));
+            // This is only for `cias status`, and must not end the takeover.
+            let _ = self
+                .manager
+                .update_report(|report| report.takeover_obstacle = obstacle);
             last_error.is_none()
         })?;
         last_error.map_or(Ok(()), Err)
@@ -524,5 +534,32 @@ mod tests {
             assert_eq!(system.root.exists(history::INCOMING_DIR), begins, "{error}");
             assert_eq!(error.contains("lost its majority"), !begins, "{error}");
         }
+    }
+
+    #[test]
+    fn the_mount_asks_for_little_memory_and_reports_why_it_fails() {
+        let tree = Tree::from_text("/run/cias/\n");
+        let root = tree.root();
+        let view = single_voter_view(ElectorPhase::TakingOver);
+        let runner = Fake::default().fails("mfsmount", 1, "out of memory");
+        let manager = FailoverManager::new(
+            VotingNode::example(tree.root()),
+            Some(&V3_0),
+            FailoverReport::default(),
+        );
+        let takeover = MasterTakeover {
+            manager: &manager,
+            system: &runner.on(tree.root()),
+            term: 2,
+            timeline: Vec::new(),
+            event: TakeoverEvent::new("a", 2),
+        };
+
+        publish(&root, ELECTOR_VIEW_FILE, &view).unwrap();
+        takeover.mount().unwrap_err();
+        assert!(runner.lines()[0].contains("mfswritecachesize=16"));
+
+        let obstacle = FailoverReport::read_last(&root).takeover_obstacle.unwrap();
+        assert!(obstacle.contains("out of memory"), "{obstacle}");
     }
 }

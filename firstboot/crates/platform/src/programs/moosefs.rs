@@ -97,6 +97,7 @@ pub(super) const MFSMOUNT: ProgramSpec = ProgramSpec {
             "mfsport",
             "mfsbind",
             "mfsioretries",
+            "mfswritecachesize",
             "mfsfsyncmintime",
             "mfserroronnospace",
             "direct_enable",
