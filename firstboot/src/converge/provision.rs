@@ -14,6 +14,7 @@ use crate::cluster::join::JoinClusterStep;
 use crate::notify::relay::MailRelayStep;
 use crate::services::backup::step::KeepGatewayArchive;
 use crate::services::disks::DataDisks;
+use crate::services::disks::barriers::WriteBarriersStep;
 use crate::services::guests::{StartLocalGuests, StartRemainingGuests};
 use crate::services::inventory::step::MaintainInventory;
 use crate::services::keepalived::step::ConfigureKeepalived;
@@ -39,6 +40,8 @@ pub(crate) fn steps(
     }
     steps.push(Box::new(HardwareCheckStep));
     steps.push(Box::new(DataDisks::new(site)));
+    // Before anything is stored on a new data disk.
+    steps.push(Box::new(WriteBarriersStep::default()));
 
     let Some(identity) = &state.identity else {
         return steps;

@@ -7,6 +7,9 @@ pub trait DataDiskSupport: Sync {
     /// Whether ext4 may be larger than the 16 TiB at which ext3 ends.
     fn has_large_ext4(&self) -> bool;
 
+    /// Whether ext3 flushes the disk's cache without the mount option `barrier=1`.
+    fn has_ext3_barriers_by_default(&self) -> bool;
+
     /// The options of a data disk's line in fstab. With them a missing disk does not stop the boot.
     fn fstab_options(&self) -> &'static str;
 }
@@ -26,6 +29,11 @@ impl DataDiskSupport for Debian7 {
         false
     }
 
+    /// Proxmox's kernel turns them off (docs/facts.md 1.4).
+    fn has_ext3_barriers_by_default(&self) -> bool {
+        false
+    }
+
     /// `mount -a` of util-linux 2.20, which mountall.sh calls, silently skips a missing disk that
     /// has `nofail`.
     fn fstab_options(&self) -> &'static str {
@@ -37,6 +45,10 @@ struct Debian13;
 
 impl DataDiskSupport for Debian13 {
     fn has_large_ext4(&self) -> bool {
+        true
+    }
+
+    fn has_ext3_barriers_by_default(&self) -> bool {
         true
     }
 

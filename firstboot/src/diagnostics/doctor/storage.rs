@@ -61,6 +61,13 @@ fn check_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
         );
     }
 
+    for warning in disks::barriers::warnings(root)? {
+        findings.push(
+            node.finding(FindingKind::Disk, warning)
+                .with_remedy("cias run"),
+        );
+    }
+
     for point in &disks::data_mount_points(root)? {
         let Some(mount) = mounts.iter().rfind(|mount| mount.point == *point) else {
             let message = format!(

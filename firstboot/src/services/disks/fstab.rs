@@ -1,6 +1,8 @@
-//! Edits `/etc/fstab`. Our lines mount a UUID below `/data`; all others are kept byte for byte.
+//! Edits `/etc/fstab`. Our lines mount a UUID below `/data`; all others are kept byte for byte,
+//! unless an option is added to them.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use cias_host::files;
 use cias_machine::data_disks::DATA_DIR;
@@ -9,6 +11,15 @@ use cias_site::DataFilesystem;
 
 pub(crate) struct Fstab {
     text: String,
+}
+
+/// A line that mounts a file system.
+pub(crate) struct FstabEntry<'a> {
+    pub(crate) fs_type: &'a str,
+    /// Separated by commas.
+    pub(crate) options: &'a str,
+    /// The offset in the file at which the options end.
+    options_end: usize,
 }
 
 impl Fstab {
@@ -64,6 +75,34 @@ impl Fstab {
         let filesystem = filesystem.name();
         let line = format!("UUID={uuid} {DATA_DIR}/{name} {filesystem} {options} 0 0\n");
         self.text.push_str(&line);
+    }
+
+    /// The line for `mount_point`. Of several, the last one hides the others.
+    pub(crate) fn entry(&self, mount_point: &str) -> Option<FstabEntry<'_>> {
+        self.text.lines().rev().find_map(|line| {
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            let [device, point, fs_type, options, ..] = fields[..] else {
+                return None;
+            };
+            if device.starts_with('#') || Path::new(point) != Path::new(mount_point) {
+                return None;
+            }
+
+            let options_start = options.as_ptr().addr() - self.text.as_ptr().addr();
+            Some(FstabEntry {
+                fs_type,
+                options,
+                options_end: options_start + options.len(),
+            })
+        })
+    }
+
+    /// Appends an option to the line for `mount_point`.
+    pub(crate) fn add_option(&mut self, mount_point: &str, option: &str) {
+        if let Some(entry) = self.entry(mount_point) {
+            let end = entry.options_end;
+            self.text.insert_str(end, &format!(",{option}"));
+        }
     }
 
     pub(crate) fn text(&self) -> &str {

@@ -6,6 +6,7 @@
 //! its label. See docs/disks.md.
 
 mod apply;
+pub(crate) mod barriers;
 mod fstab;
 #[cfg(test)]
 mod tests;

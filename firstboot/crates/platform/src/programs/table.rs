@@ -241,7 +241,10 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         package: "mount",
         version: "2.20.1",
         options: &["-t", "-o", "--bind"],
-        values: &[("-t", &["ext3", "ext4", "vfat"]), ("-o", &["noatime"])],
+        values: &[
+            ("-t", &["ext3", "ext4", "vfat"]),
+            ("-o", &["noatime", "remount", "barrier"]),
+        ],
         source: "UL mount/mount.c, read",
     },
     ProgramSpec {

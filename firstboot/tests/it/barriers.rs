@@ -1,0 +1,97 @@
+//! ext3 gets write barriers, which the kernel of Proxmox VE 3.2 leaves off.
+
+use crate::drive_cache::stub_doctor_programs;
+use crate::support::node::{Node, PINNED_FOUNDER};
+use crate::support::pve9;
+
+/// A `+` stands where the option belongs.
+const FSTAB: &str = "/dev/pve/root\t/  ext3  errors=remount-ro+\t0 1
+#/dev/old / ext3 defaults 0 1
+/dev/pve/data /var/lib/vz/ ext3 defaults+ 0 1
+UUID=b /boot ext3 barrier=0 0 1
+UUID=1 /data/disk1 ext3 noatime,nofail+ 0 0
+UUID=2 /data/disk2 ext3 nobarrier,nofail 0 0
+UUID=3 /data/disk3 ext3 noatime,nofail+ 0 0
+UUID=4 /data/disk4 ext4 noatime,nofail 0 0
+/dev/sdz /srv ext3 defaults 0 0
+";
+
+/// A `?` stands where a remount changes 0 to 1.
+const MOUNTS: &str = "rootfs / rootfs rw 0 0
+/dev/a / ext3 rw,barrier=?,data=ordered 0 0
+/dev/b /var/lib/vz ext3 rw,barrier=? 0 0
+/dev/c /boot ext3 rw,barrier=0 0 0
+/dev/d /data/disk1 ext3 rw,barrier=? 0 0
+/dev/e /data/disk2 ext3 rw,barrier=0 0 0
+/dev/f /data/disk3 ext3 ro,barrier=0 0 0
+/dev/sdz /srv ext3 rw,barrier=0 0 0
+";
+
+/// A stand-in for `mount` that can only turn barriers on.
+const REMOUNT: &str = r#"test "$2" = remount,barrier=1 && /bin/sed -i "\, ${3#$ROOT} ,s/barrier=0/barrier=1/" $ROOT/proc/mounts"#;
+
+fn mount_without_barriers(node: &Node) {
+    node.put("etc/fstab", FSTAB.replace('+', ""));
+    node.put("proc/mounts", MOUNTS.replace('?', "0"));
+    node.stub("mount", Some(REMOUNT));
+}
+
+fn assert_has_barriers(node: &Node) {
+    assert_eq!(node.read("etc/fstab"), FSTAB.replace('+', ",barrier=1"));
+    assert_eq!(node.read("proc/mounts"), MOUNTS.replace('?', "1"));
+}
+
+fn count_doctors_findings(node: &Node) -> usize {
+    stub_doctor_programs(node);
+    let report = node.cias(&["doctor", "--patient"], &[]).stdout;
+    String::from_utf8_lossy(&report)
+        .matches("without write barriers")
+        .count()
+}
+
+#[test]
+fn a_new_server_has_barriers_even_while_it_waits_for_its_identity() {
+    let node = Node::new("fresh-node", "");
+    mount_without_barriers(&node);
+    node.assert_exit(6, &["run"]);
+    assert_has_barriers(&node);
+}
+
+#[test]
+fn an_installed_node_gets_barriers_unless_the_administrator_has_turned_them_off() {
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    node.assert_exit(0, &["run"]);
+    mount_without_barriers(&node);
+    assert_eq!(count_doctors_findings(&node), 3);
+
+    for _ in 0..2 {
+        node.assert_exit(0, &["run"]);
+        assert_has_barriers(&node);
+    }
+    assert_eq!(count_doctors_findings(&node), 0);
+}
+
+#[test]
+fn a_remount_that_fails_is_a_warning_and_is_tried_again() {
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    mount_without_barriers(&node);
+    node.stub("mount", Some("echo 'bad option' >&2; exit 32"));
+    let (_, printed) = node.assert_exit(0, &["run"]);
+    assert!(
+        printed.contains("/data/disk1 is mounted without") && printed.contains("bad option"),
+        "{printed}"
+    );
+
+    node.stub("mount", Some(REMOUNT));
+    node.assert_exit(0, &["run"]);
+    assert_has_barriers(&node);
+}
+
+#[test]
+fn the_fstab_of_proxmox_ve_9_needs_no_option() {
+    let node = pve9::fresh_node(PINNED_FOUNDER);
+    let fstab = FSTAB.replace('+', "");
+    node.put("etc/fstab", &fstab);
+    node.assert_exit(0, &["run"]);
+    assert_eq!(node.read("etc/fstab"), fstab);
+}
