@@ -9,6 +9,7 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
+use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::LEDGER_DIR;
 
@@ -50,6 +51,20 @@ pub fn read(root: &Sysroot) -> Result<Ledger> {
         ledger.load_file(&file, &text)?;
     }
     Ok(ledger)
+}
+
+/// The ledger in this node's saved copy of `/etc/pve`; `None` if that is missing or damaged.
+pub(crate) fn read_saved(root: &Sysroot) -> Option<Ledger> {
+    let mut ledger = Ledger::default();
+    for (path, file) in PmxcfsSnapshot::load_saved(root)?.0 {
+        let path = pmxcfs::path(&path);
+        if let Some((LEDGER_DIR, row)) = path.rsplit_once('/')
+            && row.parse::<u8>().is_ok()
+        {
+            ledger.load_file(&path, &file.text).ok()?;
+        }
+    }
+    Some(ledger)
 }
 
 /// The error for a user who is not root.

@@ -19,6 +19,7 @@ use super::{adopt, network, provision, rejoin};
 use crate::master::action_outcome::ActionOutcome;
 use crate::master::step_down::withdraw;
 use crate::notify::{self, Event};
+use crate::services::disks::barriers;
 use crate::state::agent::{self, StopReason};
 use crate::state::journal::{self, Journal, JournalState, WorkProgress};
 use crate::state::role::MasterRole;
@@ -108,10 +109,7 @@ fn run_stages(
         if request.stage.is_some_and(|only| only != stage) {
             continue;
         }
-        let result = match stage {
-            BootStage::Identity => run_identity_stage(request.again, system, site, journal),
-            BootStage::Provision => run_provision_stage(system, site, journal),
-        };
+        let result = run_stage(stage, request.again, system, site, journal);
         let Err(error) = result else { continue };
 
         let progress = match ErrorClass::of(&error) {
@@ -128,6 +126,27 @@ fn run_stages(
         return Err(error);
     }
     Ok(())
+}
+
+/// Runs a stage. A node whose journal was damaged or deleted first gets its identity back.
+fn run_stage(
+    stage: BootStage,
+    again: bool,
+    system: &System,
+    site: &LazySite,
+    journal: &mut Journal,
+) -> Result<()> {
+    let was_lost = identity::recovery::is_needed(&system.root, journal.state());
+    if was_lost {
+        wait_for_devices(system);
+        identity::recovery::recover(system, site.get(&system.root)?, journal, again)?;
+    }
+
+    match stage {
+        // After a loss, `--again` only confirms the recovery.
+        BootStage::Identity => run_identity_stage(again && !was_lost, system, site, journal),
+        BootStage::Provision => run_provision_stage(system, site, journal),
+    }
 }
 
 /// Notifies the administrator of a failure, unless the node only waits or was interrupted.
@@ -238,6 +257,7 @@ fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Re
     let site = site.get(&system.root)?;
     let nic_rules = &site.network.ports;
     identity::nic_names::repair_leftover_names(system, nic_rules);
+    barriers::turn_on_early(system);
     network::prepare_sshd(system, site);
     adopt::resume_setup(system, journal, site)?;
     if has_run {

@@ -161,6 +161,14 @@ impl AgentState {
         files::write(&path, text, 0o600)
     }
 
+    /// The server that the file was begun on.
+    pub(crate) fn hardware_id(&self) -> HardwareId {
+        HardwareId {
+            macs: self.macs.clone(),
+            serial: self.serial.clone(),
+        }
+    }
+
     /// A server with a new NIC or a new main board is still the same server, as in the journal.
     fn belongs_to(&self, hardware: &HardwareId) -> bool {
         self.macs.iter().any(|mac| hardware.macs.contains(mac))

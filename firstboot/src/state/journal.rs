@@ -299,8 +299,8 @@ pub(crate) fn read_identity(root: &Sysroot) -> Result<NodeIdentity> {
 }
 
 pub fn parse(bytes: &[u8]) -> Result<JournalState> {
-    let state: JournalState =
-        serde_json::from_slice(bytes).with_context(|| format!("reading {JOURNAL_FILE}"))?;
+    let state: JournalState = serde_json::from_slice(bytes)
+        .with_context(|| format!("{JOURNAL_FILE} is damaged, and `cias run` rebuilds it"))?;
     if state.schema != SCHEMA_VERSION {
         return Err(ErrorClass::BadInput.error(format!(
             "{JOURNAL_FILE}: schema: found {}, wanted {SCHEMA_VERSION}: it is another version's, use that version of cias-firstboot",

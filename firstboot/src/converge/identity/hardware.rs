@@ -13,7 +13,7 @@ use cias_host::{files, logging};
 use cias_machine::facts::ServerFacts;
 use cias_machine::facts::disks::{DiskSource, system_disk};
 use cias_platform::network;
-use cias_site::{Site, installed};
+use cias_site::{HardwareId, Site, installed};
 
 use super::interfaces::INTERFACES_FILE;
 use super::steps::{RELEASE_STEP_NAME, replace_with_backup};
@@ -48,18 +48,12 @@ pub(crate) struct ServerIds {
 impl ServerIds {
     /// Reads this server's ids. A system disk that cannot be identified counts as another disk.
     pub(crate) fn read(system: &System, facts: &ServerFacts) -> Self {
-        let hardware = facts.hardware_id();
         let unused_nics = facts
             .nics
             .iter()
             .filter(|nic| nic.unused_reason.is_some())
             .map(|nic| format!("{MAC_PREFIX}{}", nic.mac))
             .collect();
-        let serial = hardware
-            .serial
-            .iter()
-            .map(|serial| format!("{SERIAL_PREFIX}{serial}"));
-        let macs = hardware.macs.iter().map(|mac| format!("{MAC_PREFIX}{mac}"));
 
         let system_disk_ids = DiskSource::of_this_server(system.runner)
             .with_root(&system.root)
@@ -72,11 +66,21 @@ impl ServerIds {
             });
 
         Self {
-            hardware_ids: serial.chain(macs).collect(),
+            hardware_ids: journal_ids(&facts.hardware_id()),
             unused_nics,
             system_disk_ids,
         }
     }
+}
+
+/// Serial number and MAC addresses, as in [`JournalState::hardware_ids`].
+pub(super) fn journal_ids(hardware: &HardwareId) -> Vec<String> {
+    let serial = hardware
+        .serial
+        .iter()
+        .map(|serial| format!("{SERIAL_PREFIX}{serial}"));
+    let macs = hardware.macs.iter().map(|mac| format!("{MAC_PREFIX}{mac}"));
+    serial.chain(macs).collect()
 }
 
 /// Has this node run under its name and address? That stays true even if the node is refused later.

@@ -7,6 +7,7 @@ mod interfaces;
 mod merge;
 pub(crate) mod nic_names;
 mod plan;
+pub(crate) mod recovery;
 mod role;
 mod steps;
 

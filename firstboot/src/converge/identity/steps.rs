@@ -70,7 +70,7 @@ impl Step for WriteFileStep {
     }
 }
 
-const GENERATED_HEADER: &[u8] = b"# Written by cias-firstboot";
+pub(super) const GENERATED_HEADER: &[u8] = b"# Written by cias-firstboot";
 
 /// Writes a file. If it is one of [`FULLY_GENERATED_FILES`], the old one is kept beside it: as
 /// `.last` if we wrote it and an administrator may have changed it, otherwise as `.before`.
