@@ -78,6 +78,8 @@ pub(crate) struct Rack<'n> {
     pub(crate) site: DocumentMut,
     /// An earlier release has mounted `MooseFS`, which the doctor reports while a guest uses it.
     pub(crate) has_old_mounts: bool,
+    /// Empty files that new servers have from their first boot.
+    pub(crate) marker_files: Vec<&'static str>,
     lab: &'n Lab,
     name: &'n str,
     image: PathBuf,
@@ -117,6 +119,7 @@ impl<'n> Rack<'n> {
             platform: lab.platform(),
             site,
             has_old_mounts: false,
+            marker_files: Vec::new(),
             lab,
             name,
             image,
@@ -172,6 +175,9 @@ impl<'n> Rack<'n> {
         let directory = self.lab.directory.join(format!("{}/{number}", self.name));
         let server = RackServer::new(self.net, number, platform, directory, disks)?;
         self.add_unpacked_programs(&server)?;
+        for path in &self.marker_files {
+            server.write_file(path, 0o644, "")?;
+        }
         self.servers.push(server);
         Ok(&self.servers[number])
     }

@@ -63,6 +63,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "without-moosefs",
     "no-data-disk",
     "day-two",
+    "upgrade",
     "database-corrupt",
     "databases-of-two",
     "two-histories",

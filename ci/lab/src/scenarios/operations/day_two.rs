@@ -4,17 +4,11 @@ use anyhow::{Result, ensure};
 use cias_platform::Platform;
 
 use super::assert_runs_on;
-use crate::context::Lab;
-use crate::net::LabNetwork;
 use crate::node_shell::create_guest_command;
-use crate::rack::{NODE_NAMES, Rack, image};
-use crate::site::ProgramsUnderTest;
+use crate::rack::Rack;
 
 /// Succeeds on a node whose metadata server would refuse chunkservers without the code.
-const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";
-
-/// Where `ci/upgrade` puts the earlier programs.
-const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
+pub(super) const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";
 
 /// Writes `/root/new.toml`, with another priority.
 pub(crate) const WRITE_NEW_SITE: &str =
@@ -37,7 +31,7 @@ const APT_UPGRADE: &str = "dpkg-reconfigure -f noninteractive corosync keepalive
 
 /// Starts guest 101 on the third server. The guest notes each block in a file before it writes it
 /// to its disk.
-fn start_writer(rack: &Rack) -> Result<()> {
+pub(super) fn start_writer(rack: &Rack) -> Result<()> {
     rack.servers[2].run(&create_guest_command(
         101,
         "a_mfs",
@@ -47,7 +41,7 @@ fn start_writer(rack: &Rack) -> Result<()> {
 }
 
 /// Waits until guest 101 has written more, and checks that its disk has all earlier blocks.
-fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
+pub(super) fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
     let before = rack.servers[index].run("wc -l </root/guest-101")?;
     rack.wait_on(
         index,
@@ -204,120 +198,6 @@ fn upgrade_with_apt(rack: &Rack) -> Result<()> {
     for index in [rack.wait_for_holder_of_vip()?, 2] {
         rack.run_and_show(index, APT_UPGRADE, &[])?;
         rack.wait_until_healthy(4)?;
-    }
-    Ok(())
-}
-
-/// The founder stays the Master with the same metadata server, and hands over once all nodes vote.
-pub(crate) fn upgrade_from_earlier_release(lab: &Lab) -> Result<()> {
-    let earlier = std::path::absolute(EARLIER_RELEASE_DIR)?;
-    let programs = ProgramsUnderTest {
-        builder: earlier.join("cias-builder"),
-        firstboot: earlier.join("cias-firstboot"),
-    };
-    ensure!(
-        programs.builder.exists(),
-        "found no programs in {EARLIER_RELEASE_DIR}: run `ci/upgrade COMMIT`"
-    );
-    let earlier_lab = Lab {
-        directory: lab.directory.join("earlier"),
-        programs,
-        unpacked: None,
-        ..lab.clone()
-    };
-
-    let net = LabNetwork::new()?;
-    let package = std::fs::read(image::ensure(lab)?.join("cias.deb"))?;
-    let mut rack = Rack::new(&earlier_lab, &net, "upgrade")?;
-    rack.has_old_mounts = true;
-    rack.grow_to(3)?;
-
-    let founder = &rack.servers[0];
-    let print_mfsmaster_pid = "pgrep -xo mfsmaster";
-    let mut before = founder.run(print_mfsmaster_pid)?;
-    let has_elector = founder.run("cias guard --help").is_ok();
-    start_writer(&rack)?;
-
-    for index in [1, 0, 2] {
-        ensure!(
-            has_elector || founder.run("[ ! -e /var/lib/cias/votes ]").is_ok(),
-            "the nodes vote before all have an election daemon"
-        );
-        rack.servers[index].write_file("/root/cias.deb", 0o600, &package)?;
-        if let Some(program) = &lab.unpacked {
-            rack.servers[index].run("dpkg-deb -R /root/cias.deb /root/tree")?;
-            rack.servers[index].write_file(
-                "/root/tree/usr/sbin/cias-firstboot",
-                0o755,
-                std::fs::read(program)?,
-            )?;
-            rack.servers[index].run("dpkg-deb -Znone -b /root/tree /root/cias.deb")?;
-        }
-        rack.servers[index]
-            .run("dpkg -i /root/cias.deb && { grep -q '^\\[power]' /etc/cias/site.toml || printf '[power]\\ntargets = []\\n' >>/etc/cias/site.toml; }")?;
-        rack.wait_on(index, "[ -e /run/cias/guard.json ] && cias run")?;
-        check_guest_writes(&rack, 2)?;
-        rack.note(&format!("server {index} has today's package"));
-
-        if has_elector && index == 1 {
-            ensure!(
-                founder.run(print_mfsmaster_pid)? == before,
-                "the metadata server was restarted"
-            );
-            move_role_between_releases(&rack)?;
-            before = founder.run(print_mfsmaster_pid)?;
-        }
-    }
-
-    rack.wait_until_healthy(3)?;
-    rack.wait_on(
-        0,
-        concat!(
-            "[ $(cias status | grep -c ' version ",
-            env!("CARGO_PKG_VERSION"),
-            ",') = 3 ]"
-        ),
-    )?;
-    rack.wait_on_each(
-        "iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config",
-    )?;
-    rack.wait_on_each(&format!(
-        "busybox wget -qO- http://127.0.0.1:{}/status.json | grep -F '\"online\"'",
-        crate::rack::STATUS_PAGE_PORT
-    ))?;
-    ensure!(
-        founder.run(print_mfsmaster_pid)? == before,
-        "the metadata server was restarted"
-    );
-
-    // The upgrade locks nobody out. After the command all chunkservers must authenticate at the
-    // next Master.
-    rack.wait_on_each(&format!("! {REQUIRES_AUTH}"))?;
-    rack.run_and_show(
-        2,
-        "cias chunkserver-auth on --yes",
-        &["refuses chunkservers"],
-    )?;
-    rack.wait_on_each(REQUIRES_AUTH)?;
-    rack.run_and_show(0, "cias switch pve-rack-a-1-1", &[])?;
-    rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
-    check_guest_writes(&rack, 2)
-}
-
-/// The only upgraded node is elected by two of the earlier release, and then hands the role back to
-/// one of them.
-fn move_role_between_releases(rack: &Rack) -> Result<()> {
-    for index in [1, 0] {
-        rack.wait_on(index, "cias switch && cias release && pgrep -x mfsmaster")?;
-        rack.wait_on(
-            2,
-            &format!(
-                "cias status | grep '{} is the Master.*3 of 3 voters'",
-                NODE_NAMES[index]
-            ),
-        )?;
-        check_guest_writes(rack, 2)?;
-        rack.note(&format!("server {index} is the Master of a mixed cluster"));
     }
     Ok(())
 }

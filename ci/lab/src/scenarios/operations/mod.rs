@@ -14,6 +14,7 @@ mod package_mismatch;
 mod power;
 mod refusals;
 mod restores;
+mod upgrade;
 mod watchers;
 
 use anyhow::Result;
@@ -202,9 +203,9 @@ pub(crate) const ALL: &[Scenario] = &[
     ),
     Scenario {
         name: "upgrade",
-        description: "three nodes of an earlier release get today's package one by one; ci/upgrade runs it",
-        image: ImageVariant::OwnStorage,
-        run: day_two::upgrade_from_earlier_release,
+        description: "three nodes of an earlier release are upgraded, go back, and elect Masters as a mixed cluster; needs ci/upgrade",
+        image: ImageVariant::Services,
+        run: upgrade::run,
     },
     Scenario {
         name: "package-mismatch",

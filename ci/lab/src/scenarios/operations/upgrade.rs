@@ -1,0 +1,265 @@
+//! A cluster of an earlier release gets today's package, by that release's own `cias upgrade` and
+//! by `dpkg -i`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use cias_builder::payload::node_package::{self, InitFlavour};
+use cias_host::files;
+use cias_host::runner::{Command, HostRunner, Runner};
+use cias_platform::Platform;
+
+use super::day_two::{REQUIRES_AUTH, check_guest_writes, start_writer};
+use crate::base::ImageVariant;
+use crate::context::Lab;
+use crate::net::LabNetwork;
+use crate::rack::{NODE_NAMES, Rack, STATUS_PAGE_PORT};
+use crate::site::ProgramsUnderTest;
+
+/// Where `ci/upgrade` puts the earlier programs.
+const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
+
+/// This release ships no `MooseFS`, mounts it soft, and has no code for chunkservers.
+const FIRST_VERSION: &str = "0.1.0";
+
+const TODAYS_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Expands to the number of a node's daemons that run a replaced program.
+const OUTDATED_DAEMONS: &str = "$(for pid in $(pgrep -P 1 -x cias-firstboot); do readlink /proc/$pid/exe; done | grep -c deleted)";
+
+/// Keeps a node from pinging anything outside the lab. Early builds of 0.1.0 refuse this section.
+const ADD_POWER_SECTION: &str = r"grep -q '^\[power]' /etc/cias/site.toml || printf '[power]\ntargets = []\n' >>/etc/cias/site.toml";
+
+pub(crate) fn run(lab: &Lab) -> Result<()> {
+    let directory = std::path::absolute(EARLIER_RELEASE_DIR)?;
+    let version = earlier_version(&directory)?;
+    let earlier_lab = earlier_lab(lab, &directory, &version)?;
+    let package = todays_package(lab)?;
+
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(&earlier_lab, &net, "upgrade")?;
+    rack.has_old_mounts = version == FIRST_VERSION;
+    // Releases up to 0.2.0 read `.members` from several threads at once, at which pmxcfs aborts.
+    rack.marker_files
+        .push("/etc/pve-standins-tolerate-overlaps");
+    rack.grow_to(3)?;
+    for server in &rack.servers {
+        server.write_file("/root/new.deb", 0o600, &package)?;
+    }
+    start_writer(&rack)?;
+    rack.note(&format!("a cluster of {version}"));
+
+    rack.expect_no_reset(|| {
+        // Early builds of 0.1.0 have neither an election nor `cias upgrade`.
+        if rack.servers[0].run("cias guard --help").is_ok() {
+            upgrade_voting_cluster(&rack, &version)?;
+        } else {
+            keeping_metadata_server(&rack, || upgrade_cluster_without_votes(&rack))?;
+        }
+        if version == FIRST_VERSION {
+            require_chunkserver_auth(&rack)?;
+        }
+        Ok(())
+    })?;
+
+    rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
+    check_guest_writes(&rack, 2)
+}
+
+fn earlier_version(directory: &Path) -> Result<String> {
+    let command = Command::new(directory.join("cias-builder").display().to_string());
+    let output = HostRunner::unrestricted()
+        .run(&command.arg("--version"))
+        .with_context(|| {
+            format!("{EARLIER_RELEASE_DIR} has no programs: run `ci/upgrade COMMIT`")
+        })?;
+    let version = output.stdout.split_whitespace().nth(1);
+    Ok(version.context("the builder names no version")?.to_owned())
+}
+
+/// A lab whose servers are installed by the programs in `directory`.
+fn earlier_lab(lab: &Lab, directory: &Path, version: &str) -> Result<Lab> {
+    let is_pve3 = lab.platform() == Platform::Pve3;
+    let mut earlier = if version == FIRST_VERSION {
+        ensure!(is_pve3, "{version} does not run on Proxmox VE 9");
+        lab.with_image(ImageVariant::OwnStorage)?
+    } else {
+        lab.clone()
+    };
+    earlier.directory.push("earlier");
+    earlier.unpacked = None;
+
+    let mut firstboot = directory.join("cias-firstboot");
+    if misses_its_replacement(lab.platform(), version) {
+        firstboot = copy_as_on_openvz(&firstboot, &earlier.directory)?;
+    }
+    earlier.programs = ProgramsUnderTest {
+        builder: directory.join("cias-builder"),
+        firstboot,
+    };
+    Ok(earlier)
+}
+
+/// Whether the daemons of `version` keep running on the platform's real kernel when their program is
+/// replaced.
+fn misses_its_replacement(platform: Platform, version: &str) -> bool {
+    platform == Platform::Pve3 && [FIRST_VERSION, "0.2.0"].contains(&version)
+}
+
+/// A stand-in for `OpenVZ`'s kernel, on which no path ends in " (deleted)": the copy of `program`
+/// looks for a mark that the lab's kernel never shows.
+fn copy_as_on_openvz(program: &Path, directory: &Path) -> Result<PathBuf> {
+    // The compiler splits the mark into machine words.
+    const FIRST_WORD: &[u8] = b" (delete";
+
+    let mut bytes =
+        std::fs::read(program).with_context(|| format!("reading {}", program.display()))?;
+    for at in 0..bytes.len() {
+        if bytes[at..].starts_with(FIRST_WORD) {
+            bytes[at..at + FIRST_WORD.len()].make_ascii_uppercase();
+        }
+    }
+
+    let copy = directory.join("cias-firstboot");
+    files::create_dir(directory, 0o755)?;
+    files::write(&copy, bytes, 0o755)?;
+    Ok(copy)
+}
+
+fn todays_package(lab: &Lab) -> Result<Vec<u8>> {
+    let flavour = match lab.platform() {
+        Platform::Pve3 => InitFlavour::SysVinit,
+        Platform::Pve9 => InitFlavour::Systemd,
+    };
+    let program = lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot);
+    let bytes = std::fs::read(program).with_context(|| format!("reading {}", program.display()))?;
+    node_package::assemble_with(flavour, bytes, TODAYS_VERSION, 1)?.to_bytes()
+}
+
+fn upgrade_voting_cluster(rack: &Rack, version: &str) -> Result<()> {
+    rack.wait_until_joined(3)?;
+    if misses_its_replacement(rack.platform, version) {
+        check_replacement_is_missed(rack)?;
+    }
+
+    keeping_metadata_server(rack, || {
+        run_cias_upgrade(rack, "/root/new.deb", TODAYS_VERSION)?;
+        check_upgraded(rack)?;
+        run_cias_upgrade(rack, "--back", version)?;
+        install_by_hand(rack, 1)
+    })?;
+    move_role_between_releases(rack)?;
+
+    keeping_metadata_server(rack, || {
+        install_by_hand(rack, 0)?;
+        install_by_hand(rack, 2)?;
+        check_upgraded(rack)
+    })
+}
+
+fn upgrade_cluster_without_votes(rack: &Rack) -> Result<()> {
+    for index in [1, 0, 2] {
+        rack.servers[0]
+            .run("[ ! -e /var/lib/cias/votes ]")
+            .context("the nodes vote before all have an election daemon")?;
+        install_by_hand(rack, index)?;
+    }
+    check_upgraded(rack)
+}
+
+/// Proves that [`copy_as_on_openvz`] works: agent, election daemon and failover manager outlive their
+/// program by more than two of their checks.
+fn check_replacement_is_missed(rack: &Rack) -> Result<()> {
+    let server = &rack.servers[1];
+    server.run("cd /usr/sbin && cp cias-firstboot copy && mv copy cias-firstboot")?;
+    rack.wait_on(
+        1,
+        "(( $(date +%s) - $(stat -c %Z /usr/sbin/cias-firstboot) > 5 ))",
+    )?;
+    server.run(&format!("[ {OUTDATED_DAEMONS} -ge 3 ]"))?;
+    Ok(())
+}
+
+/// Runs `work`, during which the founder must stay the Master with the same metadata server.
+fn keeping_metadata_server(rack: &Rack, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let read_pid = || rack.servers[0].run("pgrep -xo mfsmaster");
+    let before = read_pid()?;
+    work()?;
+    ensure!(read_pid()? == before, "the metadata server was restarted");
+    Ok(())
+}
+
+fn run_cias_upgrade(rack: &Rack, argument: &str, wanted_version: &str) -> Result<()> {
+    let results = [0, 1, 2].map(|index| format!("{} has {wanted_version}", NODE_NAMES[index]));
+    rack.run_and_show(
+        1,
+        &format!("cias upgrade {argument} --yes"),
+        &results.each_ref().map(String::as_str),
+    )?;
+    rack.wait_on_each(&format!("[ {OUTDATED_DAEMONS} = 0 ]"))?;
+    check_guest_writes(rack, 2)
+}
+
+fn install_by_hand(rack: &Rack, index: usize) -> Result<()> {
+    rack.servers[index].run("dpkg -i /root/new.deb")?;
+    rack.servers[index].run(ADD_POWER_SECTION)?;
+    rack.wait_on(
+        index,
+        &format!("[ {OUTDATED_DAEMONS} = 0 ] && [ -e /run/cias/guard.json ] && cias run"),
+    )?;
+    rack.note(&format!("server {index} has today's package"));
+    check_guest_writes(rack, 2)
+}
+
+/// The nodes are healthy, and have what a new installation would have.
+fn check_upgraded(rack: &Rack) -> Result<()> {
+    rack.wait_until_healthy(3)?;
+    rack.wait_on(
+        0,
+        &format!("[ $(cias status | grep -c ' version {TODAYS_VERSION},') = 3 ]"),
+    )?;
+    rack.wait_on_each(&format!(
+        "{} http://127.0.0.1:{STATUS_PAGE_PORT}/status.json | grep -F '\"online\"'",
+        rack.shell().print_url
+    ))?;
+    rack.wait_on_each("grep enable_script_security /etc/keepalived/keepalived.conf")?;
+
+    if rack.platform == Platform::Pve3 {
+        rack.wait_on_each(
+            "iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config",
+        )?;
+        rack.wait_on_each("grep ' /data/disk1 ext3 .*,barrier=1 ' /etc/fstab")?;
+    }
+    Ok(())
+}
+
+/// The only upgraded node is elected by two of the earlier release, and then hands the role back to
+/// one of them.
+fn move_role_between_releases(rack: &Rack) -> Result<()> {
+    for index in [1, 0] {
+        rack.wait_on(index, "cias switch && cias release && pgrep -x mfsmaster")?;
+        rack.wait_on(
+            2,
+            &format!(
+                "cias status | grep '{} is the Master.*3 of 3 voters'",
+                NODE_NAMES[index]
+            ),
+        )?;
+        check_guest_writes(rack, 2)?;
+        rack.note(&format!("server {index} is the Master of a mixed cluster"));
+    }
+    Ok(())
+}
+
+/// The upgrade locks nobody out. After the command all chunkservers must authenticate at the next
+/// Master.
+fn require_chunkserver_auth(rack: &Rack) -> Result<()> {
+    rack.wait_on_each(&format!("! {REQUIRES_AUTH}"))?;
+    rack.run_and_show(
+        2,
+        "cias chunkserver-auth on --yes",
+        &["refuses chunkservers"],
+    )?;
+    rack.wait_on_each(REQUIRES_AUTH)?;
+    rack.run_and_show(0, "cias switch pve-rack-a-1-1", &[])
+}
