@@ -10,6 +10,11 @@ rm /tmp/{pve-kernel,proxmox-ve}-*
 dpkg --force-unsafe-io --force-confold -i /tmp/*.deb
 mv /tmp/cias-firstboot_* /root/cias.deb
 rm /proc/cmdline /usr/sbin/policy-rc.d /proxmox_install_mode /tmp/*.deb
+if [ -e /tmp/proxmox.tar ]; then
+    tar -C / -x --keep-directory-symlink --no-overwrite-dir -f /tmp/proxmox.tar
+    rm /tmp/proxmox.tar
+fi
+
 find /etc/init.d -name 'moosefs-*' -printf '%f\n' | xargs -I SERVICE update-rc.d SERVICE disable
 printf '%s\n' myhostname=base 'inet_interfaces = loopback-only' >/etc/postfix/main.cf
 echo '127.0.0.1 localhost' >/etc/hosts
