@@ -5,7 +5,7 @@ use cias_election::founder::ledger::Ledger;
 use cias_platform::cluster::members::Members;
 
 use super::fleet::{DiskTemplate, Fleet};
-use super::install_run::{self, BOOT_TIMEOUT, FOUNDER_ADDRESS, PHASES_FILE};
+use super::install_run::{BOOT_TIMEOUT, FOUNDER_ADDRESS};
 use crate::backends::qemu::guest;
 use crate::backends::qemu::guest::QemuGuest;
 use crate::context::Lab;
@@ -17,25 +17,6 @@ pub(crate) const CLUSTER_NAME: &str = "DLLL-CIAS";
 /// The addresses that the first nodes get, by the plan.
 pub(crate) const NODE_ADDRESSES: [&str; 3] = [FOUNDER_ADDRESS, "10.254.1.1", "10.254.1.2"];
 
-/// The directory of the saved cluster of three.
-const SAVED_THREE_NODES: &str = "saved-three";
-
-/// Two servers without a pinned founder, of which one was elected and has settled.
-pub(crate) fn saved_elected_pair(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::from_saved_state(
-        lab,
-        &DiskTemplate::unpinned(lab)?,
-        name,
-        ("saved-elected", 2),
-        |fleet, guests| {
-            wait_for_founder_ping(fleet, guests)?;
-            guest::wait_until_all(guests, "founder that is done", BOOT_TIMEOUT, |_| {
-                Ok(fleet.node(FOUNDER_ADDRESS).is_done()?.then_some(()))
-            })
-        },
-    )
-}
-
 /// One server that was elected, has created its cluster and serves.
 pub(crate) fn saved_founder(lab: &Lab, name: &str) -> Result<Fleet> {
     Fleet::from_saved_state(
@@ -46,23 +27,6 @@ pub(crate) fn saved_founder(lab: &Lab, name: &str) -> Result<Fleet> {
         |fleet, guests| {
             wait_for_founder_ping(fleet, guests)?;
             wait_until_founder_serves(fleet, guests)
-        },
-    )
-}
-
-/// Three servers that were powered on together and are one cluster.
-pub(crate) fn saved_three_nodes(lab: &Lab, name: &str) -> Result<Fleet> {
-    Fleet::from_saved_state(
-        lab,
-        &DiskTemplate::unpinned(lab)?,
-        name,
-        (SAVED_THREE_NODES, 3),
-        |fleet, guests| {
-            // The servers are copies of that installation, so the phases continue from it.
-            let mut phases =
-                PhaseTimes::resume_from(&install_run::ensure_installation(lab)?.join(PHASES_FILE))?;
-            wait_until_joined(fleet, guests, &NODE_ADDRESSES, &mut phases)?;
-            phases.print_and_save(&fleet.directory.join(PHASES_FILE))
         },
     )
 }
@@ -148,20 +112,8 @@ pub(crate) fn wait_for_condition(
     what: &str,
 ) -> Result<()> {
     // Each poll starts programs, which takes much of an emulated processor.
-    wait_for_condition_every(fleet, guests, address, condition, what, 2.0)
-}
-
-/// Like [`wait_for_condition`], with a poll every `seconds`.
-pub(crate) fn wait_for_condition_every(
-    fleet: &Fleet,
-    guests: &mut [QemuGuest],
-    address: &str,
-    condition: &str,
-    what: &str,
-    seconds: f32,
-) -> Result<()> {
     let poll_loop = format!(
-        "while [ $SECONDS -lt 60 ]; do if {condition}; then exit 0; fi; sleep {seconds}; done; exit 1"
+        "while [ $SECONDS -lt 60 ]; do if {condition}; then exit 0; fi; sleep 2; done; exit 1"
     );
     guest::wait_until_all(guests, what, BOOT_TIMEOUT, |_| {
         Ok(fleet.node(address).try_run(&poll_loop)?.map(drop))

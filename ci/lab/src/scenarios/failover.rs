@@ -1,5 +1,5 @@
-//! The Master of three nodes fails, and comes back. `lab soak` counts what is lost; here the whole
-//! node takes part, with its boot, its agent and the cluster of Proxmox VE.
+//! The machine of the Master of three nodes hangs, and comes back. Only an emulated server has a
+//! kernel that can hang, so the Master's other faults are tested in containers.
 
 use std::time::Instant;
 
@@ -30,34 +30,12 @@ const GUEST_DISK: &str = "/mnt/mfs/a/images/101/disk.raw";
 /// Prints that disk's blocks, one per line.
 const PRINT_GUEST_BLOCKS: &str = "tr -d '\\0' </mnt/mfs/a/images/101/disk.raw";
 
-/// What happens to the Master.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum MasterFault {
-    Killed,
-    Isolated,
-    Hung,
-}
-
-/// The Master loses power, and is powered on again.
-pub(crate) fn killed(lab: &Lab) -> Result<()> {
-    run(lab, "master-killed", MasterFault::Killed)
-}
-
-/// The Master's ports of the switch pass nothing for a while.
-pub(crate) fn isolated(lab: &Lab) -> Result<()> {
-    run(lab, "master-isolated", MasterFault::Isolated)
-}
-
 /// The Master's machine does nothing for a while.
 pub(crate) fn hung(lab: &Lab) -> Result<()> {
-    run(lab, "master-hung", MasterFault::Hung)
-}
-
-fn run(lab: &Lab, name: &str, fault: MasterFault) -> Result<()> {
-    let fleet = service_cluster::saved_three_nodes(lab, name)?;
+    let fleet = service_cluster::saved_three_nodes(lab, "master-hung")?;
     let environment = Surroundings::start(&fleet)?;
     let mut guests = fleet.start(0..3)?;
-    let result = fail_over(lab, &fleet, &environment, &mut guests, fault);
+    let result = fail_over(lab, &fleet, &environment, &mut guests);
     save_logs(&fleet);
     result.map_err(|error| {
         let decisions = last_decisions(&fleet);
@@ -103,16 +81,11 @@ fn save_logs(fleet: &Fleet) {
     }
 }
 
-/// Notes which guests a node freezes first. A guest's own writes cannot show that: its disk is
-/// served over the cable that is cut.
-const NOTE_FROZEN: &str = r#"until grep -o '"frozen":\[[0-9][0-9,]*]' /run/cias/guard.json >/root/frozen; do sleep 3; done; sync /root/frozen"#;
-
 fn fail_over<'f>(
     lab: &Lab,
     fleet: &'f Fleet,
     environment: &Surroundings,
     guests: &mut Vec<QemuGuest<'f>>,
-    fault: MasterFault,
 ) -> Result<()> {
     // The firewall lets only the nodes' network reach the metadata server, so the probe needs an
     // address in it.
@@ -137,27 +110,11 @@ fn fail_over<'f>(
     let local = create_guest(lab, fleet, 100, "local")?;
     let shared = create_guest(lab, fleet, 101, "a_mfs")?;
     wait_until_ready_for_fault(fleet, guests, [&local, &shared], &founder)?;
-    if fault == MasterFault::Isolated {
-        let master = fleet.node(NODE_ADDRESSES[0]);
-        master.run_with_stdin("cat >/root/note-frozen", NOTE_FROZEN)?;
-        master.run("setsid -f bash /root/note-frozen >/dev/null 2>&1 </dev/null")?;
-    }
 
     let index = fleet.index_of(NODE_ADDRESSES[0])?;
-    let mut old_master = Some(guests.remove(index));
-    if fault == MasterFault::Killed {
-        // Dropping a server cuts its power.
-        old_master = None;
-    }
+    let mut old_master = guests.remove(index);
     let begin = Instant::now();
-    let set_fault = |is_active: bool| match &old_master {
-        Some(old_master) if fault == MasterFault::Hung => old_master.set_hung(is_active),
-        _ => old_master
-            .iter()
-            .flat_map(QemuGuest::ports)
-            .try_for_each(|port| fleet.net.set_connected(port, !is_active)),
-    };
-    set_fault(true)?;
+    old_master.set_hung(true)?;
     let addresses = wait_for_new_master(fleet, environment, guests, begin)?;
 
     let other_node_name = fleet.node(addresses[1]).run("hostname")?;
@@ -169,9 +126,8 @@ fn fail_over<'f>(
     );
     fleet.node(addresses[1]).run("qm stop 101")?;
 
-    set_fault(false)?;
-    let mut old_master = old_master.map_or_else(|| fleet.boot(index), Ok)?;
-    // A Master that was isolated or hung must reset by itself.
+    old_master.set_hung(false)?;
+    // A Master that has hung must reset by itself.
     old_master.wait_for("GNU GRUB", BOOT_TIMEOUT)?;
     guests.push(old_master);
 
@@ -196,10 +152,8 @@ fn fail_over<'f>(
     );
     shared.verify_blocks(&fleet.node(NODE_ADDRESSES[0]).run(PRINT_GUEST_BLOCKS)?)?;
 
-    check_aftermath(fleet, environment, guests, addresses[0], fault)?;
-    if fault == MasterFault::Killed {
-        check_double_run_is_noticed(fleet, guests, &shared, &addresses)?;
-    }
+    check_aftermath(fleet, environment, guests, addresses[0])?;
+    check_double_run_is_noticed(fleet, guests, &shared, &addresses)?;
     probe.finish()
 }
 
@@ -299,14 +253,12 @@ fn wait_for_new_master(
     Ok(addresses)
 }
 
-/// The new Master has run a Master's steps, no failure was reported, and an isolated Master has
-/// frozen only its shared guest before it reset.
+/// The new Master has run a Master's steps, and no failure was reported.
 fn check_aftermath(
     fleet: &Fleet,
     environment: &Surroundings,
     guests: &mut [QemuGuest],
     new_master: &str,
-    fault: MasterFault,
 ) -> Result<()> {
     let has_run = "grep -q 'run the metadata server' /var/lib/cias/journal.json && cias status | grep -q '): done'";
     saved_clusters::wait_for_condition(
@@ -323,13 +275,6 @@ fn check_aftermath(
             !posts.iter().any(|post| is_post_of_event(post, event)),
             "found the event {event} in {posts:?}"
         );
-    }
-
-    if fault == MasterFault::Isolated {
-        let former_master = fleet.node(NODE_ADDRESSES[0]);
-        former_master
-            .assert_output_contains("cat /var/log/cias/master.log", "this machine restarts")?;
-        former_master.assert_output("cat /root/frozen", r#""frozen":[101]"#)?;
     }
     Ok(())
 }

@@ -5,8 +5,6 @@ mod boot_check;
 mod boot_menu;
 mod builder_install;
 mod busy_disks;
-mod cluster;
-mod cold_boot;
 mod failover;
 mod formation;
 mod founder_reinstalled;
@@ -26,7 +24,6 @@ mod pve9_media;
 mod pve9_pxe;
 mod pxe;
 pub(crate) mod readme;
-mod saved_state;
 mod segment;
 mod services;
 mod status_page;
@@ -74,6 +71,9 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "gateway-moves",
     "status-page",
     "whole-site-power-loss",
+    "site-power-cut",
+    "master-boots-last",
+    "join-master-cut",
     "power-flicker",
     "mount-hangs",
     "master-dies",
@@ -113,7 +113,7 @@ const NEMESIS: Scenario = Scenario {
 };
 
 /// The scenarios whose servers run in QEMU.
-const QEMU_SCENARIOS: &[Scenario] = &[
+pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "services",
         description: "three nodes: addresses, MooseFS with two copies, storages, schedules, the NAS and mail",
@@ -127,20 +127,8 @@ const QEMU_SCENARIOS: &[Scenario] = &[
         run: three_nodes::three_nodes,
     },
     Scenario {
-        name: "master-killed",
-        description: "the Master of three loses power: another node takes over, writers go on, and it returns as a node",
-        image: ImageVariant::Services,
-        run: failover::killed,
-    },
-    Scenario {
-        name: "master-isolated",
-        description: "the same with a Master that is cut off and runs on",
-        image: ImageVariant::Services,
-        run: failover::isolated,
-    },
-    Scenario {
         name: "master-hung",
-        description: "the same with a Master whose machine hangs and comes back: its watchdog restarts it",
+        description: "the Master's machine hangs, and another node takes over; when it comes back, its watchdog restarts it",
         image: ImageVariant::Services,
         run: failover::hung,
     },
@@ -149,12 +137,6 @@ const QEMU_SCENARIOS: &[Scenario] = &[
         description: "installed unattended without video, DHCP or keyboard onto the second BIOS disk, which was used before, and provisioned (probes 12 to 15)",
         image: ImageVariant::Plain,
         run: one_node::one_node,
-    },
-    Scenario {
-        name: "used-disk",
-        description: "a system disk with an old GPT, LVM and md signatures is cleared and installed (probe 14); one-node shows it, too",
-        image: ImageVariant::Plain,
-        run: one_node::used_disk,
     },
     Scenario {
         name: "medium-left-in",
@@ -205,28 +187,10 @@ const QEMU_SCENARIOS: &[Scenario] = &[
         run: nic_loss::nic_loss,
     },
     Scenario {
-        name: "cluster-of-one",
-        description: "the stand-ins of pmxcfs, pvecm and cman make a quorate cluster of one on real corosync",
-        image: ImageVariant::Plain,
-        run: cluster::cluster_of_one,
-    },
-    Scenario {
         name: "no-network",
         description: "installed without DHCP and without a cable in any NIC (probe 12)",
         image: ImageVariant::Plain,
         run: probes::no_network,
-    },
-    Scenario {
-        name: "no-video",
-        description: "installed without a video card (probe 13)",
-        image: ImageVariant::Plain,
-        run: probes::no_video,
-    },
-    Scenario {
-        name: "two-disks",
-        description: "the boot loader goes to the chosen disk, the second of the firmware (probe 15)",
-        image: ImageVariant::Plain,
-        run: probes::two_disks,
     },
     Scenario {
         name: "package",
@@ -247,28 +211,10 @@ const QEMU_SCENARIOS: &[Scenario] = &[
         run: one_node::not_founder,
     },
     Scenario {
-        name: "elected",
-        description: "where nobody is pinned, the agent of a lone server elects it, and it comes up under its name without a reboot",
-        image: ImageVariant::Plain,
-        run: one_node::elected,
-    },
-    Scenario {
-        name: "saved-fleet",
-        description: "two running servers are saved and go on from the same state twice",
-        image: ImageVariant::Plain,
-        run: saved_state::saved_fleet,
-    },
-    Scenario {
         name: "manual-setup",
         description: "of two servers that a person installed by the stock label, `cias setup` makes the founder and a node that joins it",
         image: ImageVariant::Plain,
         run: manual_setup::manual_setup,
-    },
-    Scenario {
-        name: "join-interrupted",
-        description: "the power of a joining node goes, then the Master's during a join: both recover, nobody is there twice",
-        image: ImageVariant::Plain,
-        run: join::join_interrupted,
     },
     Scenario {
         name: "attacker",
@@ -281,12 +227,6 @@ const QEMU_SCENARIOS: &[Scenario] = &[
         description: "servers whose clocks stand in 2000 and days ahead get the time and an address, and join",
         image: ImageVariant::Plain,
         run: join::late_joiner,
-    },
-    Scenario {
-        name: "rejoin",
-        description: "a server that is installed again gets its old address; after it was removed, another one",
-        image: ImageVariant::Plain,
-        run: join::rejoin,
     },
     Scenario {
         name: "two-sites",
@@ -311,12 +251,6 @@ const QEMU_SCENARIOS: &[Scenario] = &[
         description: "one founder alone has the addresses, keeps files in one copy, and serves",
         image: ImageVariant::Services,
         run: services::one_node,
-    },
-    Scenario {
-        name: "services-cold-boot",
-        description: "three nodes that were off, powered on in three orders, have the same files again with nobody's help",
-        image: ImageVariant::Services,
-        run: cold_boot::cold_boot,
     },
     Scenario {
         name: "vendor-label",

@@ -120,15 +120,6 @@ fn plant_old_signatures(run: &InstallRun) -> Result<()> {
     run.write_to_disk(SYSTEM_DISK_SERIAL, 4086, b"SWAPSPACE2")
 }
 
-/// Only installs onto the used disk and boots.
-pub(crate) fn used_disk(lab: &Lab) -> Result<()> {
-    let run = InstallRun::prepare(lab, "used-disk", FOUNDER_SERIAL, |_| ())?;
-    plant_old_signatures(&run)?;
-    run.install()?;
-    let mut guest = run.boot()?;
-    asserts::wait_until_done(&run, &mut guest)
-}
-
 /// A server that is not pinned as the founder waits, says so, and holds back what needs an
 /// identity.
 pub(crate) fn not_founder(lab: &Lab) -> Result<()> {
@@ -157,37 +148,4 @@ pub(crate) fn not_founder(lab: &Lab) -> Result<()> {
         "the console does not say what to change:\n{console}"
     );
     Ok(())
-}
-
-/// No founder is pinned: the agent hears no other server, elects its own, and brings it up under
-/// its name without a reboot. After a power cut it is still the founder.
-pub(crate) fn elected(lab: &Lab) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "elected", "LAB-OTHER", |site| {
-        if let Some(role) = site["role"].as_table_like_mut() {
-            role.remove("founder");
-        }
-    })?;
-    run.machine
-        .disks
-        .retain(|disk| disk.is_bootable || disk.serial == "DATA1");
-    run.install()?;
-    let mut guest = run.boot()?;
-    asserts::wait_until_done(&run, &mut guest)?;
-
-    let check_is_founder = || -> Result<()> {
-        let node = run.node();
-        node.assert_output("hostname", "pve-rack-a-0-1")?;
-        node.assert_output_contains("cat /run/cias/agent.json", "\"phase\": \"founder\"")?;
-        node.assert_output_contains("cat /var/lib/cias/agent.json", "\"elected\": true")?;
-        node.assert_output("sort -u /var/lib/pve-cluster/started-as", "pve-rack-a-0-1")?;
-        node.assert_output("readlink /etc/pve/local", "nodes/pve-rack-a-0-1")
-    };
-    check_is_founder()?;
-
-    drop(guest);
-    let mut guest = run.boot()?;
-    asserts::wait_until_done(&run, &mut guest)?;
-    guest.wait_until("the founder's phase", BOOT_TIMEOUT, |_| {
-        Ok(check_is_founder().is_ok().then_some(()))
-    })
 }

@@ -1,5 +1,4 @@
-//! Questions about an image that only a boot answers (docs/facts.md 7.2), each with its own
-//! installation.
+//! The question about an image (docs/facts.md 7.2) that `one-node` does not answer.
 
 use anyhow::Result;
 
@@ -11,24 +10,6 @@ use crate::site::FOUNDER_SERIAL;
 pub(crate) fn no_network(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "no-network", FOUNDER_SERIAL, |_| ())?;
     run.machine.has_link = false;
-    install_and_boot(&run)
-}
-
-/// No video card at all.
-pub(crate) fn no_video(lab: &Lab) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "no-video", FOUNDER_SERIAL, |_| ())?;
-    run.machine.has_video = false;
-    install_and_boot(&run)
-}
-
-/// The chosen disk is not the first that the firmware knows.
-pub(crate) fn two_disks(lab: &Lab) -> Result<()> {
-    let mut run = InstallRun::prepare(lab, "two-disks", FOUNDER_SERIAL, |_| ())?;
-    run.machine.disks.truncate(2);
-    install_and_boot(&run)
-}
-
-fn install_and_boot(run: &InstallRun) -> Result<()> {
     run.install()?;
     run.boot()?;
     Ok(())

@@ -12,6 +12,7 @@ mod mounts;
 mod no_data_disk;
 mod package_mismatch;
 mod power;
+mod power_cuts;
 mod refusals;
 mod restores;
 mod upgrade;
@@ -170,6 +171,24 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         power::loss,
         "guests, nodes and Master end in this order, and all is back with the power"
+    ),
+    scenario!(
+        "site-power-cut",
+        3,
+        power_cuts::master_boots_first,
+        "all nodes lose power without warning; the Master boots first and waits, and all guests come back"
+    ),
+    scenario!(
+        "master-boots-last",
+        3,
+        power_cuts::master_boots_last,
+        "the same, but the other two boot first, and go on without the Master"
+    ),
+    scenario!(
+        "join-master-cut",
+        2,
+        power_cuts::master_during_join,
+        "the Master loses power during a join: both recover, and nobody is there twice"
     ),
     scenario!(
         "mount-hangs",
