@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What ci/test and ci/demo share: phases with their times, one of them in the background, and the log target/ci-NAME.log.
+# What ci/test, ci/quick and ci/demo share: phases with their times, one of them in the background, and the log target/ci-NAME.log.
 log=target/ci-${0##*/}.log
 mkdir -p target
 # Ctrl-C must not end tee, or whatever cleans up would die at its next line of output.
@@ -7,7 +7,6 @@ exec > >(tee --ignore-interrupts "$log") 2>&1
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 # What is compiled once needs no cache for the next time.
 export CARGO_INCREMENTAL=0
-passed=0
 
 phase() {
     local name=$1 start=$SECONDS
@@ -15,10 +14,9 @@ phase() {
     echo "== $name"
     if ! "$@"; then
         echo "== $name FAILED after $((SECONDS - start)) s; the log is $log"
-        echo "$passed passed, 1 failed"
+        print_totals 1
         exit 1
     fi
-    passed=$((passed + 1))
     echo "== $name: $((SECONDS - start)) s"
 }
 
@@ -37,4 +35,11 @@ finish() {
     trap - EXIT
     cat "$log.beside"
     return "$code"
+}
+
+# Adds up the tests and jobs in the log, with at least $1 failed. The marker shows that tee has written all before it.
+print_totals() {
+    echo "== totals"
+    timeout 10 sh -c "until grep -qx '== totals' $log; do sleep 0.1; done"
+    awk -v least="$1" -f ci/totals.awk "$log"
 }

@@ -13,7 +13,7 @@ pub mod nemesis; // random faults and commands on a rack
 
 pub mod soak; // failovers under load, on minimal nodes in containers
 
-mod rack; // whole servers in containers
+pub mod rack; // whole servers in containers
 
 pub mod harness; // installed servers, saved clusters and checks that scenarios share
 

@@ -2,19 +2,17 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cias_host::outcome::{ErrorClass, report_and_exit_code};
 use clap::{Parser, Subcommand};
 use lab::base::{self, ImageVariant};
-use lab::ci::list::CI_JOBS;
 use lab::context::{Lab, Scenario, ensure_image, run_directory};
 use lab::demo::DemoRequest;
 use lab::harness::install_run;
 use lab::scenarios::all;
 use lab::site::ProgramsUnderTest;
-use lab::wait::{DeadlineMissed, TimeIsUp, TimeLimits};
+use lab::wait::{DeadlineMissed, scale_deadlines};
 
 /// Builds a stand-in for the stock image and installs servers from it in QEMU
 #[derive(Debug, Parser)]
@@ -54,6 +52,9 @@ enum Command {
         /// For the scenarios with the services
         #[arg(long)]
         services: bool,
+        /// For the scenarios in containers, on both platforms
+        #[arg(long, conflicts_with = "services")]
+        containers: bool,
         #[command(flatten)]
         program_args: ProgramArgs,
     },
@@ -84,14 +85,17 @@ enum Command {
         /// Limit each server of a cluster to this percentage of a processor
         #[arg(long, value_parser = clap::value_parser!(u8).range(5..))]
         processor: Option<u8>,
-        /// Exit with 6 after this many seconds
-        #[arg(long)]
-        seconds: Option<u64>,
         #[command(flatten)]
         program_args: ProgramArgs,
     },
     /// Has the Master of a cluster in namespaces fail under load, round after round
-    Soak(lab::soak::SoakOptions),
+    Soak {
+        #[command(flatten)]
+        options: lab::soak::SoakOptions,
+        /// How many times slower than a quick machine this one is; deadlines grow by this factor
+        #[arg(long, default_value_t = 1.0)]
+        slower: f64,
+    },
     /// The same with one cluster of whole nodes in containers
     SoakNodes {
         #[command(flatten)]
@@ -119,13 +123,8 @@ enum Command {
         #[command(flatten)]
         program_args: ProgramArgs,
     },
-    /// Runs CI's scenarios and long checks, the most valuable first, and names those that it had no
-    /// time for
-    Ci {
-        /// The time budget, in seconds
-        #[arg(long)]
-        seconds: u64,
-    },
+    /// Runs scenarios, soak faults and long checks, several at a time, and prints a table
+    Ci(lab::ci::CiOptions),
 }
 
 #[derive(Debug, clap::Args)]
@@ -146,7 +145,7 @@ struct ProgramArgs {
     /// feature `failpoints`
     #[arg(long, value_name = "PROGRAM")]
     unpacked: Option<PathBuf>,
-    /// A tar archive of Proxmox VE 9's real programs, which servers in containers get instead of
+    /// A tar archive of Proxmox VE's real programs, which servers in containers get instead of
     /// the stand-ins
     #[arg(long, value_name = "ARCHIVE")]
     proxmox: Option<PathBuf>,
@@ -183,8 +182,14 @@ fn run(cli: Cli) -> Result<()> {
             Ok(())
         }
         Command::Prepare {
+            containers: true,
+            program_args,
+            ..
+        } => prepare_containers(&factory(program_args)?),
+        Command::Prepare {
             services,
             program_args,
+            ..
         } => {
             // This installation is what measures the machine's speed, so assume the worst.
             scale_deadlines(MAX_SLOWDOWN);
@@ -214,15 +219,9 @@ fn run(cli: Cli) -> Result<()> {
             pve9,
             slower,
             processor,
-            seconds,
             program_args,
         } => {
-            let end = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
-            TimeLimits {
-                slowdown: slower,
-                end,
-            }
-            .set();
+            scale_deadlines(slower);
             let scenarios = select_scenarios(&names, pve9)?;
             run_scenarios(
                 &LabFactory {
@@ -232,7 +231,10 @@ fn run(cli: Cli) -> Result<()> {
                 &scenarios,
             )
         }
-        Command::Soak(options) => lab::soak::run(&options, &cli.work),
+        Command::Soak { options, slower } => {
+            scale_deadlines(slower);
+            lab::soak::run(&options, &cli.work)
+        }
         Command::SoakNodes {
             options,
             pve9,
@@ -258,24 +260,22 @@ fn run(cli: Cli) -> Result<()> {
             let lab = factory(program_args)?.lab(rack_image(pve9))?;
             lab::nemesis::run(&lab, &options, &lab_options)
         }
-        Command::Ci { seconds } => lab::ci::run(Duration::from_secs(seconds)),
+        Command::Ci(options) => lab::ci::run(&options, &cli.work),
     }
 }
 
-fn scale_deadlines(slowdown: f64) {
-    TimeLimits {
-        slowdown,
-        end: None,
+fn prepare_containers(factory: &LabFactory) -> Result<()> {
+    scale_deadlines(MAX_SLOWDOWN);
+    for variant in [ImageVariant::Services, ImageVariant::Pve9] {
+        let disks = lab::rack::image::ensure(&factory.lab(variant)?)?;
+        println!("{}", disks.display());
     }
-    .set();
+    Ok(())
 }
 
 fn list_scenarios() {
     for scenario in all() {
-        let in_ci =
-            scenario.name == "one-node" || CI_JOBS.iter().any(|job| job.name == scenario.name);
-        let mark = if in_ci { " (CI)" } else { "" };
-        println!("{:14} {}{mark}", scenario.name, scenario.description);
+        println!("{:22} {}", scenario.name, scenario.description);
     }
 }
 
@@ -419,9 +419,6 @@ fn run_scenarios(factory: &LabFactory, list: &[Scenario]) -> Result<()> {
         }
 
         if let Err(error) = result {
-            if error.is::<TimeIsUp>() {
-                return Err(ErrorClass::TryLater.error(format!("{}: {TimeIsUp}", scenario.name)));
-            }
             eprintln!("lab: {}: FAILED: {error:#}", scenario.name);
             failed.push(scenario.name);
         }

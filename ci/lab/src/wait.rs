@@ -1,7 +1,6 @@
 //! Waiting for a condition with a deadline.
 //!
-//! Deadlines are written for a quick machine, and are multiplied on a slower one. None reaches past
-//! the end of the time that the lab was given.
+//! Deadlines are written for a quick machine, and are multiplied on a slower one.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -20,50 +19,17 @@ impl std::fmt::Display for DeadlineMissed {
 
 impl std::error::Error for DeadlineMissed {}
 
-/// The time that the lab was given is over, which says nothing about the program under test.
-#[derive(Debug)]
-pub struct TimeIsUp;
+static SLOWDOWN: OnceLock<f64> = OnceLock::new();
 
-impl std::fmt::Display for TimeIsUp {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("the time that the lab was given is over")
-    }
+/// Tells the whole process how many times slower this machine is than a quick one. Only the first
+/// call counts.
+pub fn scale_deadlines(slowdown: f64) {
+    SLOWDOWN.get_or_init(|| slowdown);
 }
-
-impl std::error::Error for TimeIsUp {}
-
-/// The time limits of this process.
-#[derive(Clone, Copy, Debug)]
-pub struct TimeLimits {
-    /// How many times slower this machine is than a quick one.
-    pub slowdown: f64,
-    /// When the lab's time is over.
-    pub end: Option<Instant>,
-}
-
-impl TimeLimits {
-    /// On a quick machine, without an end.
-    const DEFAULT: Self = Self {
-        slowdown: 1.0,
-        end: None,
-    };
-
-    /// Sets this for the whole process; only the first call counts.
-    pub fn set(self) {
-        // A later call is ignored on purpose.
-        let _ = TIME_LIMITS.set(self);
-    }
-
-    fn current() -> Self {
-        TIME_LIMITS.get().copied().unwrap_or(Self::DEFAULT)
-    }
-}
-
-static TIME_LIMITS: OnceLock<TimeLimits> = OnceLock::new();
 
 /// Scales a deadline for a quick machine to this one.
 pub(crate) fn scaled(limit: Duration) -> Duration {
-    limit.mul_f64(TimeLimits::current().slowdown)
+    limit.mul_f64(SLOWDOWN.get().copied().unwrap_or(1.0))
 }
 
 /// The shortest and the longest pause between two polls of a condition.
@@ -74,27 +40,15 @@ const POLL_PAUSE_RANGE: std::ops::RangeInclusive<Duration> =
 /// machine.
 pub(crate) fn until<T>(
     limit: Duration,
-    condition: impl FnMut() -> Result<Option<T>>,
-) -> Result<Option<T>> {
-    until_with(TimeLimits::current(), limit, condition)
-}
-
-fn until_with<T>(
-    time_limits: TimeLimits,
-    limit: Duration,
     mut condition: impl FnMut() -> Result<Option<T>>,
 ) -> Result<Option<T>> {
-    let end = Instant::now() + limit.mul_f64(time_limits.slowdown);
+    let end = Instant::now() + scaled(limit);
     loop {
         let start = Instant::now();
         if let Some(value) = condition()? {
             return Ok(Some(value));
         }
-        let now = Instant::now();
-        if time_limits.end.is_some_and(|end| now >= end) {
-            return Err(TimeIsUp.into());
-        }
-        if now >= end {
+        if Instant::now() >= end {
             return Ok(None);
         }
         // The conditions are files and answers of other processes, which can only be polled.
@@ -124,29 +78,11 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_scale_but_never_pass_the_end() {
-        let never = || Ok(None::<()>);
+    fn a_wait_ends_with_its_condition_or_its_deadline() {
         let limit = Duration::from_millis(50);
         let start = Instant::now();
-        let slow = TimeLimits {
-            slowdown: 8.0,
-            end: None,
-        };
-        assert!(until_with(slow, limit, never).unwrap().is_none());
-        assert!(start.elapsed() >= limit * 8);
-        let over = TimeLimits {
-            slowdown: 1.0,
-            end: Some(Instant::now()),
-        };
-        assert!(
-            until_with(over, Duration::from_hours(1), never)
-                .unwrap_err()
-                .is::<TimeIsUp>()
-        );
-        assert_eq!(
-            until_with(over, limit, || Ok(Some(7))).unwrap(),
-            Some(7),
-            "what is there already counts"
-        );
+        assert_eq!(until(limit, || Ok(None::<()>)).unwrap(), None);
+        assert!(start.elapsed() >= limit);
+        assert_eq!(until(Duration::ZERO, || Ok(Some(7))).unwrap(), Some(7));
     }
 }

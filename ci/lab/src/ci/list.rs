@@ -1,229 +1,190 @@
-//! What CI runs once the programs are built, the most valuable first.
+//! All jobs of CI: each scenario and soak fault on each of its platforms, and the long checks.
 
-/// What a job does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobKind {
-    /// The scenario of the job's name.
-    Scenario,
-    /// A scenario of both platforms, on Proxmox VE 9.
-    ScenarioOnPve9(&'static str),
-    /// A command, from the repository's directory.
-    Command(&'static [&'static str]),
-}
+use super::job::CiJob;
+use super::job::JobSize::{self, Containers, OneProcessor, Soak, WholeMachine};
+use crate::base::ImageVariant;
+use crate::{scenarios, soak};
 
-/// One thing that CI runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CiJob {
-    /// The job's name; for a scenario, the scenario's.
-    pub name: &'static str,
-    /// What is done.
-    pub kind: JobKind,
-    /// The job's duration in seconds, on a quick machine that also runs another job.
-    pub seconds: u32,
-    /// No other job may run at the same time.
-    pub(crate) runs_alone: bool,
-    /// The job that makes what this one begins with.
-    pub after: Option<&'static str>,
-}
+/// The jobs that every run completes, the longest first. `ci/test` has installed a server before.
+pub(super) const CORE: &[&str] = &[
+    "day-two@9",     // `cias site apply`, and a further node
+    "restores",      // guests come back from their backups
+    "maintenance@9", // `cias maintenance`, and the Master is switched by hand
+    "upgrade",       // from the last release
+    "leave",
+    "remove-dead@9",
+    "master-dies",
+    "site-power-cut",
+    "cluster-forms@9",
+];
 
-const fn scenario(name: &'static str, seconds: u32) -> CiJob {
-    CiJob {
-        name,
-        kind: JobKind::Scenario,
-        seconds,
-        runs_alone: false,
-        after: None,
-    }
-}
-
-const fn on_pve9(name: &'static str, scenario_name: &'static str, seconds: u32) -> CiJob {
-    CiJob {
-        kind: JobKind::ScenarioOnPve9(scenario_name),
-        ..scenario(name, seconds)
-    }
-}
-
-/// Forms and saves a cluster of three servers with all services, which need the whole machine.
-const THREE_NODES_JOB: CiJob = CiJob {
-    runs_alone: true,
-    ..scenario("three-nodes", 520)
-};
-
-/// A scenario that starts from that cluster.
-const fn after_three_nodes(name: &'static str, seconds: u32) -> CiJob {
-    CiJob {
-        name,
-        seconds,
-        after: Some(THREE_NODES_JOB.name),
-        ..THREE_NODES_JOB
-    }
-}
-
-const fn command(name: &'static str, seconds: u32, words: &'static [&'static str]) -> CiJob {
-    CiJob {
-        kind: JobKind::Command(words),
-        ..scenario(name, seconds)
-    }
-}
-
-/// Tests TLS to old servers with the proxy and OpenSSL of the image that `gateway` has made.
-const IMAGE_TLS_JOB: CiJob = CiJob {
-    after: Some("gateway"),
-    ..command(
-        "TLS of the gateway's image",
-        20,
-        &[
-            "env",
-            // Tests run in the directory of their package.
-            "CIAS_GATEWAY_SYSTEM=../target/lab/run/with-services/gateway-image/system",
-            "cargo",
-            "test",
-            "--locked",
-            "--workspace",
-            "--all-features",
-            "-q",
-            "--test",
-            "it",
-            "--",
-            "--ignored",
-            "gateway::proxy::the_images_",
-        ],
-    )
-};
+/// The checks that follow the core in every run that has time for them.
+pub(super) const AFTER_CORE: &[&str] = &[
+    "simulated-masters",
+    "models",
+    "package",
+    "documents",
+    "old-target",
+];
 
 /// The node's program as it is released.
 const NODE_PROGRAM: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
 
-/// All jobs but the scenario `one-node`, which `ci/test` runs itself.
-/// If there is too little time for one, those after it may still be short enough.
-pub const CI_JOBS: &[CiJob] = &[
-    command(
-        "simulated guards",
-        20,
-        &[NODE_PROGRAM, "simulate", "guard", "--runs", "1000"],
-    ),
-    command("model of the guard", 30, &["ci/model/check"]),
-    // These tests take both processors.
+/// Where `ci/test` keeps a node program with failpoints.
+const FAILPOINT_PROGRAM: &str = "target/lab/failpoints/cias-firstboot";
+
+/// Runs the ignored black-box tests whose filter follows, from the build that `ci/test` has made.
+const IGNORED_TESTS: &str =
+    "cargo test --locked --workspace --all-features -q --test it -- --ignored";
+
+/// The size and the seconds of a scenario.
+fn scenario_cost(name: &str) -> (JobSize, u32) {
+    match name {
+        "package" | "refused" | "not-founder" => (OneProcessor, 30),
+        "busy-disks" | "media" | "nic-loss" | "vendor-label" | "pve9-media" => (OneProcessor, 120),
+        "attacker" | "medium-left-in" | "no-network" | "gateway-on-iso" => (OneProcessor, 240),
+        "multicast-dropped" | "power-cut-disks" | "power-cut-identity" | "power-cut-install"
+        | "pxe" | "services-one-node" | "tagged-lan" => (OneProcessor, 420),
+        "manual-setup" | "pve9-install" | "pve9-install-bios" | "pve9-pxe" | "tool" => {
+            (OneProcessor, 600)
+        }
+        "gateway" | "late-joiner" | "three-nodes" | "two-sites" => (WholeMachine, 520),
+        // These two form the cluster of `three-nodes` first, unless it is saved.
+        "master-hung" | "services" => (WholeMachine, 900),
+        "day-two"
+        | "doctor"
+        | "leave-cut"
+        | "maintenance"
+        | "maintenance-last-copy"
+        | "nemesis"
+        | "rebuild-cut"
+        | "restores" => (Containers, 400),
+        _ => (Containers, 220),
+    }
+}
+
+fn job(name: &str, size: JobSize, seconds: u32, command: String) -> CiJob {
     CiJob {
-        runs_alone: true,
-        ..command("old target", 300, &["ci/old-target"])
-    },
-    scenario("master-dies", 240),
-    on_pve9("cluster-forms on 9", "cluster-forms", 200),
-    scenario("pve9-install", 600),
-    scenario("master-cut-off", 200),
-    on_pve9("master-dies on 9", "master-dies", 200),
-    scenario("remove-dead", 300),
-    on_pve9("remove-dead on 9", "remove-dead", 200),
-    scenario("database-corrupt", 300),
-    THREE_NODES_JOB,
-    scenario("nemesis", 360),
-    scenario("status-page", 180),
-    scenario("readme", 300),
-    scenario("cman-dead", 300),
-    // Three nodes, an emulated VM and a browser take both processors.
-    CiJob {
-        runs_alone: true,
-        ..scenario("gateway", 480)
-    },
-    IMAGE_TLS_JOB,
-    scenario("watcher-restores", 240),
-    scenario("maintenance-refusals", 150),
-    scenario("package-mismatch", 240),
-    scenario("restores", 360),
-    scenario("busy-disks", 101),
-    scenario("refused", 27),
-    scenario("package", 11),
-    after_three_nodes("services", 420),
-    scenario("tool", 640),
-    scenario("pxe", 370),
-    scenario("media", 120),
-    command(
-        "documents",
-        10,
-        &[
-            "cargo",
-            "test",
-            "--locked",
-            "--workspace",
-            "--all-features",
-            "-q",
-            "--test",
-            "it",
-            "--",
-            "--ignored",
-            "documents::",
-            "--nocapture",
-        ],
-    ),
-    command(
-        "failovers in namespaces",
-        230,
-        &[
-            "target/debug/lab",
-            "soak",
-            "by-hand",
-            "hung",
-            "programs-hang",
-            "witness",
-            "last-node",
-        ],
-    ),
-    command(
-        "failover with MooseFS 3.0",
-        50,
-        &["target/debug/lab", "soak", "hung", "--host-moosefs"],
-    ),
-    command(
-        "faults that last, in namespaces",
-        400,
-        &[
-            "target/debug/lab",
-            "soak",
-            "master-deaf",
-            "founder-boots-alone",
-            "guests-cable-pulled",
-            "etc-pve-lost",
-        ],
-    ),
-    scenario("site-maintenance", 180),
-    scenario("maintenance-last-copy", 400),
-    scenario("doctor-guests", 180),
-    scenario("tagged-lan", 400),
-    scenario("medium-left-in", 240),
-    scenario("power-cut-disks", 380),
-    scenario("join-interrupted", 600),
-    command(
-        "simulated sites",
-        150,
-        &[NODE_PROGRAM, "simulate", "--runs", "2000"],
-    ),
-    scenario("power-cut-install", 474),
-    scenario("attacker", 168),
-    scenario("power-cut-identity", 357),
-    scenario("nic-loss", 80),
-    scenario("vendor-label", 71),
-    scenario("not-founder", 25),
-];
+        name: name.to_owned(),
+        command,
+        size,
+        seconds,
+        is_core: CORE.contains(&name),
+    }
+}
+
+/// A line that runs the lab. Its namespaces take all servers and networks with them if it is
+/// stopped.
+fn lab_command(arguments: &str) -> String {
+    format!("ci/in-memory \"$LAB\" {arguments} --slower $SLOWER")
+}
+
+fn on_pve9(original: &CiJob) -> CiJob {
+    job(
+        &format!("{}@9", original.name),
+        original.size,
+        original.seconds,
+        format!("{} --pve9", original.command),
+    )
+}
+
+fn scenario_job(name: &str) -> CiJob {
+    let test = lab_command(&format!("test {name}"));
+    let command = match name {
+        "leave-cut" | "rebuild-cut" => format!("{test} --unpacked {FAILPOINT_PROGRAM}"),
+        // The test of TLS needs the image that the scenario makes. It runs in `firstboot`.
+        "gateway" => format!(
+            "{test} && CIAS_GATEWAY_SYSTEM=../target/lab/run/with-services/gateway-image/system \
+             {IGNORED_TESTS} gateway::proxy::the_images_"
+        ),
+        _ => test,
+    };
+    let (size, seconds) = scenario_cost(name);
+    job(name, size, seconds, command)
+}
+
+/// All scenarios but `one-node`, which `ci/test` runs itself.
+fn scenario_jobs() -> Vec<CiJob> {
+    let mut jobs = Vec::new();
+    for scenario in scenarios::all().filter(|scenario| scenario.name != "one-node") {
+        let job = scenario_job(scenario.name);
+        let runs_on_pve9 = scenarios::on_pve9().any(|other| other.name == scenario.name);
+        if runs_on_pve9 && scenario.image != ImageVariant::Pve9 {
+            jobs.push(on_pve9(&job));
+        }
+        jobs.push(job);
+    }
+    jobs
+}
+
+fn soak_jobs() -> Vec<CiJob> {
+    let mut jobs = Vec::new();
+    for fault in soak::fault_names() {
+        let name = format!("soak-{fault}");
+        let command = lab_command(&format!("soak {fault}"));
+        jobs.push(match fault {
+            "takeover-cut" => {
+                let command = format!("{command} --firstboot {FAILPOINT_PROGRAM}");
+                job(&name, Soak, 900, command)
+            }
+            "million-files" => job(&name, OneProcessor, 200, command),
+            _ if fault.starts_with("guests-") => job(&name, Soak, 150, command),
+            _ => job(&name, Soak, 70, command),
+        });
+    }
+
+    // Another seed gives this round a directory of its own.
+    let with_moosefs_3 = lab_command("soak hung --seed 2 --host-moosefs");
+    jobs.push(job("soak-moosefs-3", Soak, 70, with_moosefs_3));
+
+    // These rounds limit the writers' pauses, which other jobs would lengthen.
+    let whole_nodes = job("soak-nodes", WholeMachine, 420, lab_command("soak-nodes"));
+    jobs.extend([on_pve9(&whole_nodes), whole_nodes]);
+    jobs
+}
+
+fn check_jobs() -> Vec<CiJob> {
+    let masters = format!("{NODE_PROGRAM} simulate guard --runs 1000");
+    let founders = format!("{NODE_PROGRAM} simulate --runs 2000");
+    let documents = format!("{IGNORED_TESTS} documents:: --nocapture");
+    vec![
+        job("simulated-masters", OneProcessor, 20, masters),
+        job("simulated-founders", OneProcessor, 150, founders),
+        job("models", OneProcessor, 30, "ci/model/check".into()),
+        job("documents", OneProcessor, 10, documents),
+        job("old-target", WholeMachine, 300, "ci/old-target".into()),
+    ]
+}
+
+pub(super) fn all_jobs() -> Vec<CiJob> {
+    [scenario_jobs(), soak_jobs(), check_jobs()].concat()
+}
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
-    use crate::scenarios;
 
     #[test]
-    fn every_scenario_of_the_list_is_there() {
-        for job in CI_JOBS.iter().filter(|job| job.kind == JobKind::Scenario) {
-            assert!(
-                scenarios::all().any(|each| each.name == job.name),
-                "{}",
-                job.name
-            );
+    fn names_are_unique_and_the_core_exists() {
+        let jobs = all_jobs();
+        let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
+        assert_eq!(names.len(), jobs.len());
+        for name in CORE.iter().chain(AFTER_CORE) {
+            assert!(names.contains(name), "{name}");
         }
-        for job in CI_JOBS {
-            if let JobKind::ScenarioOnPve9(name) = job.kind {
-                assert!(scenarios::on_pve9().any(|each| each.name == name), "{name}");
-            }
+    }
+
+    #[test]
+    fn no_emulated_server_is_planned_as_a_container() {
+        for scenario in scenarios::QEMU_SCENARIOS {
+            let (size, _) = scenario_cost(scenario.name);
+            assert!(
+                size != Containers || scenario.name == "one-node",
+                "add {} to scenario_cost",
+                scenario.name
+            );
         }
     }
 }

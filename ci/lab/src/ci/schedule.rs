@@ -1,202 +1,170 @@
-//! Chooses the next job by its value and by the time that is left. Pure.
+//! Puts the jobs in order, and chooses the next by the free processors and the time left. Pure.
 
 use std::time::Duration;
 
-use super::list::CiJob;
+use super::job::{CiJob, JobSize, MACHINE_CAPACITY};
+use super::list::{AFTER_CORE, CORE};
 
-/// How many jobs run at a time: one for each processor of CI's machines.
-const MAX_PARALLEL_JOBS: usize = 2;
+/// The groups of the rotation, and how many jobs of each a round has. Containers show the most for
+/// their cost. The long job comes first, because it would not fit later.
+const ROUND: [(&[JobSize], usize); 3] = [
+    (&[JobSize::WholeMachine, JobSize::OneProcessor], 1),
+    (&[JobSize::Soak], 4),
+    (&[JobSize::Containers], 16),
+];
 
-/// A job that is running.
+/// The order of a run: the core and its checks, and then the rounds. In each group, every `turn`
+/// begins one job further than the turn before, so each job comes first in its time.
+pub(super) fn order(mut jobs: Vec<CiJob>, turn: usize) -> Vec<CiJob> {
+    let mut ordered = Vec::new();
+    for name in CORE.iter().chain(AFTER_CORE) {
+        ordered.extend(jobs.extract_if(.., |job| job.name == *name));
+    }
+
+    let mut groups = Vec::new();
+    for (sizes, quota) in ROUND {
+        let mut group: Vec<CiJob> = jobs
+            .extract_if(.., |job| sizes.contains(&job.size))
+            .collect();
+        let first = turn.checked_rem(group.len()).unwrap_or(0);
+        group.rotate_left(first);
+        groups.push((group, quota));
+    }
+
+    while groups.iter().any(|(group, _)| !group.is_empty()) {
+        for (group, quota) in &mut groups {
+            ordered.extend(group.drain(..group.len().min(*quota)));
+        }
+    }
+    ordered
+}
+
+/// The part of the machine that a running job takes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RunningJob {
-    pub(crate) job: CiJob,
-    /// How long the job has been running.
-    pub(crate) elapsed: Duration,
+pub(super) struct Occupancy {
+    pub(super) size: JobSize,
+    /// How much longer the job is expected to run.
+    pub(super) remaining: Duration,
 }
 
-/// How long a job takes on a machine that is so many times slower than a quick one.
-pub(crate) fn expected_duration(job: &CiJob, slower: f64) -> Duration {
-    Duration::from_secs(job.seconds.into()).mul_f64(slower)
-}
-
-/// The index in `waiting` of the job to start now, if any: the first that fits into the time left.
-/// If that one needs the whole machine while another job still runs, a job that ends before the
-/// running one goes first.
-pub(crate) fn next_job(
+/// The index in `waiting` of the job to start now, if any: the first that is in the core or fits
+/// into the time left. While that one waits for processors, others may run that do not delay it.
+pub(super) fn next_job(
     waiting: &[CiJob],
-    running: &[RunningJob],
+    running: &[Occupancy],
     left: Duration,
-    slower: f64,
+    slowdown: f64,
 ) -> Option<usize> {
-    if running.len() >= MAX_PARALLEL_JOBS || running.iter().any(|running| running.job.runs_alone) {
-        return None;
-    }
-
-    let is_ready = |job: &CiJob| waiting.iter().all(|other| Some(other.name) != job.after);
-    let fits = |job: &CiJob| is_ready(job) && expected_duration(job, slower) <= left;
-    let first = waiting.iter().position(fits)?;
-    let Some(other) = running.first() else {
-        return Some(first);
+    let has_room_beside = |job: &CiJob, others: &[Occupancy]| {
+        let load: f64 = others.iter().map(|other| other.size.load(slowdown)).sum();
+        load + job.size.load(slowdown) <= MACHINE_CAPACITY
     };
-    if !waiting[first].runs_alone {
+
+    let first = waiting
+        .iter()
+        .position(|job| job.is_core || job.expected_duration(slowdown) <= left)?;
+    if has_room_beside(&waiting[first], running) {
         return Some(first);
     }
 
-    let meanwhile = expected_duration(&other.job, slower).saturating_sub(other.elapsed);
-    waiting
-        .iter()
-        .position(|job| !job.runs_alone && fits(job) && expected_duration(job, slower) <= meanwhile)
+    let mut staying = running.to_vec();
+    staying.sort_by_key(|other| other.remaining);
+    let mut delay = Duration::ZERO;
+    while !has_room_beside(&waiting[first], &staying) {
+        delay = staying.remove(0).remaining;
+    }
+    waiting.iter().position(|job| {
+        has_room_beside(job, running) && job.expected_duration(slowdown) <= delay.min(left)
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use super::JobSize::{Containers, OneProcessor, WholeMachine};
     use super::*;
-    use crate::ci::list::{CI_JOBS, JobKind};
-
-    fn job(name: &'static str, seconds: u32, alone: bool) -> CiJob {
-        CiJob {
-            name,
-            kind: JobKind::Scenario,
-            seconds,
-            runs_alone: alone,
-            after: None,
-        }
-    }
+    use crate::ci::list::all_jobs;
 
     #[test]
-    fn the_first_that_has_time_enough_comes_next() {
-        let waiting = [
-            job("long", 100, false),
-            job("whole", 50, true),
-            job("short", 10, false),
-        ];
-        let beside = |seconds, since, alone| RunningJob {
-            job: job("other", seconds, alone),
-            elapsed: Duration::from_secs(since),
+    fn the_first_job_with_enough_time_and_processors_comes_next() {
+        let waiting =
+            [(OneProcessor, 100), (WholeMachine, 50), (Containers, 10)].map(|(size, seconds)| {
+                CiJob {
+                    name: String::new(),
+                    command: String::new(),
+                    size,
+                    seconds,
+                    is_core: false,
+                }
+            });
+        let busy = |count, seconds| {
+            let remaining = Duration::from_secs(seconds);
+            let size = OneProcessor;
+            vec![Occupancy { size, remaining }; count]
         };
-        for (what, running, left, slower, wanted) in [
+
+        for (what, running, left, slowdown, wanted) in [
             ("time for all", vec![], 100, 1.0, Some(0)),
-            ("on a slower machine", vec![], 100, 2.0, Some(1)),
-            ("time for the last", vec![], 20, 2.0, Some(2)),
+            ("a slower machine", vec![], 100, 2.0, Some(1)),
             ("no time", vec![], 9, 1.0, None),
-            (
-                "beside another one",
-                vec![beside(20, 0, false)],
-                100,
-                1.0,
-                Some(0),
-            ),
-            (
-                "all lanes are taken",
-                vec![beside(20, 0, false); 2],
-                100,
-                1.0,
-                None,
-            ),
-            (
-                "beside one that needs the machine",
-                vec![beside(20, 0, true)],
-                100,
-                1.0,
-                None,
-            ),
-            (
-                "while the machine is awaited",
-                vec![beside(20, 5, false)],
-                60,
-                1.0,
-                Some(2),
-            ),
-            (
-                "while it is awaited for a moment",
-                vec![beside(20, 15, false)],
-                60,
-                1.0,
-                None,
-            ),
+            ("beside another job", busy(1, 20), 100, 1.0, Some(0)),
+            ("no free processor", busy(2, 20), 100, 1.0, None),
+            ("a gap is filled", busy(1, 15), 60, 1.0, Some(2)),
+            ("the gap is too short", busy(1, 5), 60, 1.0, None),
         ] {
-            assert_eq!(
-                next_job(&waiting, &running, Duration::from_secs(left), slower),
-                wanted,
-                "{what}"
-            );
+            let found = next_job(&waiting, &running, Duration::from_secs(left), slowdown);
+            assert_eq!(found, wanted, "{what}");
         }
     }
 
-    #[test]
-    fn a_job_is_not_begun_before_the_one_that_it_goes_on_from() {
-        let both = [
-            job("forms", 100, true),
-            CiJob {
-                after: Some("forms"),
-                ..job("goes on", 10, true)
-            },
-        ];
-        for (waiting, wanted) in [(&both[..], None), (&both[1..], Some(0))] {
-            assert_eq!(
-                next_job(waiting, &[], Duration::from_secs(50), 1.0),
-                wanted,
-                "{waiting:?}"
-            );
-        }
-    }
-
-    /// Simulates CI's own list with the expected times: which jobs run, and when the last one ends.
-    fn run(slower: f64, seconds: u64) -> (Vec<&'static str>, Duration) {
-        let budget = Duration::from_secs(seconds);
+    /// Simulates a run with the expected times: which jobs run, and when the last one ends.
+    fn simulate(turn: usize, slowdown: f64, budget: Duration) -> (Vec<String>, Duration) {
         let mut now = Duration::ZERO;
-        let mut waiting = CI_JOBS.to_vec();
-        let mut running = Vec::<RunningJob>::new();
-        let mut ran = Vec::new();
+        let mut waiting = order(all_jobs(), turn);
+        let mut running = Vec::new();
+        let mut started = Vec::new();
         loop {
-            while let Some(index) = next_job(&waiting, &running, budget.saturating_sub(now), slower)
-            {
+            let left = budget.saturating_sub(now);
+            while let Some(index) = next_job(&waiting, &running, left, slowdown) {
                 let job = waiting.remove(index);
-                ran.push(job.name);
-                running.push(RunningJob {
-                    job,
-                    elapsed: Duration::ZERO,
+                running.push(Occupancy {
+                    size: job.size,
+                    remaining: job.expected_duration(slowdown),
                 });
+                started.push(job.name);
             }
-            let rest = |running: &RunningJob| {
-                expected_duration(&running.job, slower).saturating_sub(running.elapsed)
-            };
-            let Some(step) = running.iter().map(rest).min() else {
-                return (ran, now);
+
+            let Some(step) = running.iter().map(|job| job.remaining).min() else {
+                return (started, now);
             };
             now += step;
-            for running in &mut running {
-                running.elapsed += step;
+            for job in &mut running {
+                job.remaining -= step;
             }
-            running.retain(|running| !rest(running).is_zero());
+            running.retain(|job| !job.remaining.is_zero());
         }
     }
 
     #[test]
-    fn a_quick_machine_runs_all_and_a_slow_one_what_is_worth_most() {
-        // Of CI's 70 minutes, builds and tests take about 15 on a quick machine, and half of that on
-        // one that is twice as quick.
-        assert_eq!(run(0.5, 62 * 60).0.len(), CI_JOBS.len());
-        let most = [
-            "old target",
-            "master-dies",
-            "cluster-forms on 9",
-            "pve9-install",
-            "master-cut-off",
-            "master-dies on 9",
-            "remove-dead",
-            "remove-dead on 9",
-            "database-corrupt",
-            "three-nodes",
-        ];
-        for (slower, minutes, first) in [(1.0, 55, 10), (1.4, 47, 9), (2.0, 35, 2), (3.0, 20, 1)] {
-            let (some, end) = run(slower, minutes * 60);
-            assert!(
-                some.len() < CI_JOBS.len() && most[..first].iter().all(|name| some.contains(name)),
-                "{some:?}"
-            );
-            assert!(end <= Duration::from_mins(minutes), "{end:?}");
+    fn the_core_runs_without_any_budget() {
+        assert_eq!(simulate(7, 3.0, Duration::ZERO).0, CORE);
+    }
+
+    #[test]
+    fn a_full_run_has_every_job_once() {
+        assert_eq!(simulate(7, 1.0, Duration::MAX).0.len(), all_jobs().len());
+    }
+
+    #[test]
+    fn the_rotation_keeps_the_budget_and_reaches_every_job() {
+        let budget = Duration::from_mins(45);
+        let mut never_run: BTreeSet<String> = all_jobs().into_iter().map(|job| job.name).collect();
+        for turn in 0..100 {
+            let (started, end) = simulate(turn, 1.0, budget);
+            assert!(end <= budget, "turn {turn} took {end:?}");
+            never_run.retain(|name| !started.contains(name));
         }
+        assert_eq!(never_run, BTreeSet::new());
     }
 }

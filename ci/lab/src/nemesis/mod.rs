@@ -21,7 +21,6 @@ use self::schedule::Round;
 use crate::context::Lab;
 use crate::net::LabNetwork;
 use crate::rack::{GuestDisks, Rack};
-use crate::wait::TimeIsUp;
 
 /// The guests of each node. One node has only a local guest, so it never has a reason to reset.
 const GUESTS_BY_NODE: [&[GuestDisks]; 5] = [
@@ -165,9 +164,6 @@ impl RunPlan {
         let directory = lab.directory.join(&name);
 
         self.run_rounds(lab, &name, &directory).map_err(|error| {
-            if error.is::<TimeIsUp>() {
-                return error;
-            }
             anyhow::anyhow!(
                 "{error:#}\n{}The timeline and the nodes' logs are in {}. To repeat the run:\n  \
                  ci/soak --nemesis --runs 1 --seed {seed} --nodes {nodes} --minutes {minutes} --from-round {from_round}{lab_options}",

@@ -40,7 +40,7 @@ const WARM_UP_MILLIS: std::ops::Range<u64> = 5000..7000;
 #[derive(Debug, clap::Args)]
 pub struct SoakOptions {
     /// The faults, in rotation; by default all but takeover-cut
-    #[arg(value_parser = PossibleValuesParser::new(ALL_FAULTS.iter().map(|fault| fault.name)))]
+    #[arg(value_parser = PossibleValuesParser::new(fault_names()))]
     faults: Vec<String>,
     /// How many rounds; by default one for each fault
     #[arg(long)]
@@ -67,6 +67,11 @@ pub struct SoakOptions {
         default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
     )]
     firstboot: PathBuf,
+}
+
+/// The names of all faults.
+pub(crate) fn fault_names() -> impl Iterator<Item = &'static str> {
+    ALL_FAULTS.iter().map(|fault| fault.name)
 }
 
 /// Runs the rounds below `work`, up to the first that fails, and prints a table of all results.
@@ -107,7 +112,7 @@ pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
         );
         results.add(fault.name, seed, figures)?;
     }
-    results.print_table(ALL_FAULTS.iter().map(|fault| fault.name));
+    results.print_table(fault_names());
     Ok(())
 }
 
