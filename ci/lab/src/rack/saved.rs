@@ -9,11 +9,16 @@ impl Rack<'_> {
     /// Makes this empty rack a cluster of so many with all services, whose first server is the
     /// Master.
     ///
-    /// The disks are cached beside the image, for each site file. A new program of `--unpacked`
-    /// does not invalidate them.
+    /// The disks are cached beside the image, for each site file. Those with a program of
+    /// `--unpacked` are kept apart, and a new such program does not invalidate them.
     pub(crate) fn form_cluster(&mut self, count: usize) -> Result<()> {
+        let program = if self.lab.unpacked.is_some() {
+            "unpacked"
+        } else {
+            "packaged"
+        };
         let directory = self.image.join(format!(
-            "formed-{count}-{}",
+            "formed-{count}-{program}-{}",
             cache::key(&[self.site.to_string().as_bytes()])
         ));
         let recipe = [include_str!("boot.sh"), include_str!("saved.rs")].map(Vec::from);
