@@ -92,6 +92,8 @@ pub struct Participant {
     is_overruled: bool,
     /// Since when each leaving node has been saying so.
     leaving_since: BTreeMap<MachineId, Duration>,
+    /// Since when this Master has been waiting for a fresh lease, to change the voter set.
+    stale_lease_since: Option<Duration>,
     /// Since when some node has been refusing this Master its vote.
     refused_since: Option<Duration>,
     /// The earliest time for a new term because of such a node.
@@ -181,6 +183,7 @@ impl Participant {
             waits_for_peer,
             is_overruled: false,
             leaving_since: BTreeMap::new(),
+            stale_lease_since: None,
             refused_since: None,
             next_new_term: now,
             free_votes: VecDeque::new(),

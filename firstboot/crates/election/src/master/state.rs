@@ -233,6 +233,13 @@ impl Elector {
         self.phase == ElectorPhase::Master && self.rounds.iter().any(|round| round.is_won)
     }
 
+    /// Was the lease renewed by a request of the last tick, so that most of it is left?
+    pub(crate) fn has_fresh_lease(&self, now: Duration) -> bool {
+        let timing = self.setup.timing;
+        let renewed_at = self.lease_expires.saturating_sub(timing.lease);
+        now.saturating_sub(renewed_at) < timing.request_interval * 3 / 2
+    }
+
     /// Adopts `ballot` without an election: on the founder when voting begins, and for
     /// `cias promote --alone`.
     pub fn force_ballot(&mut self, ballot: Ballot, serving_term: Option<Term>) {

@@ -152,16 +152,6 @@ fn votes_keep_their_deadlines_on_disks_that_take_a_second_to_flush() {
     }
 }
 
-#[test]
-fn disks_that_flush_for_longer_than_a_lease_leave_the_site_without_a_master() {
-    let plan = ElectorRunPlan {
-        flush_time: second(4),
-        ..ElectorRunPlan::scripted(3, vec![fault(0, Fault::PowerCut, 30, None)])
-    };
-    let violation = world::run(&plan, false).violation.unwrap();
-    assert!(violation.contains("no Master"), "{violation}");
-}
-
 /// The three nodes that return reach the Master, but are a majority of Proxmox VE without it, with
 /// its old files.
 #[test]

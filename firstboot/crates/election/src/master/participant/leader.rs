@@ -40,8 +40,21 @@ impl Participant {
         let Some(state) = self.persistent_state() else {
             return;
         };
+        if !self.elector.holds_lease(now) {
+            self.stale_lease_since = None;
+        }
         if !self.elector.may_change_voters() || self.disk.error().is_some() {
             return;
+        }
+        // No vote counts until this node and then the voters have flushed the new set, which on slow
+        // disks takes most of a lease. A Master that is too busy to have a fresh one goes on anyway.
+        if self.elector.has_fresh_lease(now) {
+            self.stale_lease_since = None;
+        } else {
+            let since = *self.stale_lease_since.get_or_insert(now);
+            if now < since + self.elector.timing().lease {
+                return;
+            }
         }
 
         let keeps_voters = membership.is_site_shutdown && !is_left_out(Precaution::KeepVoters);
