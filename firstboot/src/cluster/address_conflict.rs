@@ -112,15 +112,13 @@ fn format_mac(mac: MacOctets) -> String {
 /// Checks whether another machine on the LAN of `interface` has `address`, and returns a message
 /// for the administrator if one has.
 ///
-/// A switch port may block at first, and then silence proves nothing. With `wait_for_forwarding`,
-/// silence counts only once another machine's packet has arrived, or once the forwarding delay must
-/// be over.
+/// A switch port may block at first, and then silence proves nothing. So silence counts only once
+/// another machine's packet has arrived, or once the forwarding delay must be over.
 pub(crate) fn find_conflict(
     system: &System,
     site: &Site,
     interface: &str,
     address: Ipv4Addr,
-    wait_for_forwarding: bool,
 ) -> Result<Option<String>> {
     let Some(link) = EthernetLink::open_with_ethertype(interface, ETHERTYPE_ARP)? else {
         return Ok(None);
@@ -130,11 +128,7 @@ pub(crate) fn find_conflict(
     // A reply from any of these proves that the switch port forwards.
     let mut neighbours = vec![site.network.gateway, site.network.vip, site.network.founder];
     neighbours.retain(|neighbour| *neighbour != address);
-    let forwards_at = if wait_for_forwarding {
-        port_delay::forwarding_deadline(&system.root)
-    } else {
-        Duration::ZERO
-    };
+    let forwards_at = port_delay::forwarding_deadline(&system.root);
 
     let mut progress = ProbeProgress {
         is_forwarding: false,
@@ -322,8 +316,8 @@ impl AddressConflictStep {
         Self { site: site.clone() }
     }
 
-    /// Looks for another machine with the address. If this step was done before, the search does
-    /// not wait for the switch port's forwarding delay.
+    /// Looks for another machine with the address. If this step was done before, the search is
+    /// brief: it can only lead to a warning, and each boot and each repair waits for it.
     fn detect(&self, system: &System) -> Result<Option<String>> {
         let state = journal::read(&system.root)?.unwrap_or_default();
         let Some(identity) = state.identity else {
@@ -333,8 +327,11 @@ impl AddressConflictStep {
             return Ok(None);
         }
 
-        let is_first_time = !Self::was_done(system)?;
-        find_conflict(system, &self.site, BRIDGE, identity.address, is_first_time)
+        if Self::was_done(system)? {
+            let holder = find_holder_quickly(identity.address)?;
+            return Ok(holder.map(|holder| conflict_message(identity.address, &holder, &self.site)));
+        }
+        find_conflict(system, &self.site, BRIDGE, identity.address)
     }
 
     fn was_done(system: &System) -> Result<bool> {

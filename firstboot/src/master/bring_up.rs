@@ -136,10 +136,14 @@ fn start_under_lock(system: &System, site: &Site, addresses: &[Ipv4Addr]) -> Res
         .and_then(|state| state.identity)
         .context("reading the node's address and name")?;
     if !addresses.contains(&identity.address) {
+        log::info!(
+            "agent: probes {}, and takes it if it is free",
+            identity.address
+        );
         // Checked before the address is up: a second holder would disturb the first one at once.
         if let Ok(interface) = interfaces::lan_interface(&system.root)
             && let Some(conflict) =
-                address_conflict::find_conflict(system, site, interface, identity.address, true)?
+                address_conflict::find_conflict(system, site, interface, identity.address)?
         {
             return Err(ErrorClass::Refused.error(conflict));
         }
@@ -147,6 +151,7 @@ fn start_under_lock(system: &System, site: &Site, addresses: &[Ipv4Addr]) -> Res
         network::of(&system.root).apply_address(system, identity.address)?;
     }
 
+    log::info!("agent: starts the services of Proxmox VE");
     for name in init::installed_proxmox_services(&system.root) {
         if let Some(stderr) = init::control(system, name, ServiceAction::Start)? {
             // A boot would go on, too: cman has nothing to do before there is a cluster.
