@@ -20,6 +20,10 @@ const PID_FILE: &str = "/var/run/corosync.pid";
 const DEFAULT_TOKEN_MS: u32 = 10_000;
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// knet uses a link only after three pings, by default a quarter of the token apart. The real cman
+/// has no such wait, but its init script sleeps for 2 s. With this interval the pings take 2 to 3 s.
+const KNET_PING_INTERVAL_MS: u32 = 1000;
+
 /// Where a member's daemons listen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct PeerAddresses {
@@ -146,10 +150,14 @@ fn render_corosync_conf(conf: &ClusterConf) -> Result<String> {
     let name = &conf.name;
     let version = conf.version;
     let token = conf.token_ms.unwrap_or(DEFAULT_TOKEN_MS);
+    let ping_interval = KNET_PING_INTERVAL_MS.min(token / 4);
+    // This is the default, which corosync wants spelt out beside an interval.
+    let ping_timeout = token / 2;
     let mut text = format!(
         "# Written by a stand-in for cman from cluster.conf.\ntotem {{\n    version: 2\n    cluster_name: {name}\n    \
          config_version: {version}\n    transport: knet\n    token: {token}\n    crypto_cipher: aes256\n    \
-         crypto_hash: sha256\n    keyfile: {AUTHKEY_PATH}\n}}\nnodelist {{\n"
+         crypto_hash: sha256\n    keyfile: {AUTHKEY_PATH}\n    interface {{\n        linknumber: 0\n        \
+         knet_ping_interval: {ping_interval}\n        knet_ping_timeout: {ping_timeout}\n    }}\n}}\nnodelist {{\n"
     );
 
     for node in &conf.nodes {
