@@ -24,6 +24,7 @@ use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::{duties, expiry};
 use crate::services::mismatch::ComparePackages;
+use crate::services::storage::reserve::{RESERVE_CHECK_INTERVAL, keep_reserve_free};
 use crate::state::repeated_error::RepeatedError;
 use crate::state::step::Step;
 use crate::state::{journal, pause};
@@ -76,6 +77,7 @@ pub(crate) fn start(root: &Sysroot) {
     });
     spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
+    spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);
 
     if !fencing::of(root).fences_guests() {
         spawn_periodic(root, HA_CHECK_INTERVAL, update_ha_resources);

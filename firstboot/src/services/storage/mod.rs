@@ -5,5 +5,6 @@
 
 pub mod config;
 mod jobs;
+pub(crate) mod reserve;
 pub mod schedule;
 pub mod step;

@@ -12,6 +12,13 @@ const NO_STORAGE: &str = "the cluster has no shared storage";
 /// Prints the backup jobs of either platform.
 const PRINT_JOBS: &str = "cat /etc/pve/vzdump.cron /etc/pve/jobs.cfg 2>/dev/null";
 
+/// A stand-in for a task of vzdump whose archive leaves a twentieth of the file system free.
+const OVERSIZED_BACKUP: &str = r#"mkdir -p /var/lib/vz/cias-backup/dump && cd /var/lib/vz/cias-backup/dump
+    export started=$(date -d '-1 min' +%s)
+    fallocate -l $(( $(stat -f -c '(%a - %b / 20) * %S' .) )) large.dat
+    setsid -w bash -c 'exec -a "$(printf "task UPID:n:%X:1:%X:vzdump::root@pam:" $$ $started)" sleep 90'
+    code=$?; rm large.dat; exit $code"#;
+
 pub(crate) fn run(lab: &Lab) -> Result<()> {
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "no-data-disk")?;
@@ -39,6 +46,9 @@ pub(crate) fn run(lab: &Lab) -> Result<()> {
 fn check_without_storage(rack: &Rack) -> Result<()> {
     rack.run_and_show(1, "cias status", &[NO_STORAGE])?;
     rack.wait_on(1, &format!("cias doctor --patient | grep '{NO_STORAGE}'"))?;
+
+    rack.servers[1].run_expecting(OVERSIZED_BACKUP, 128 + 15, &[])?;
+    rack.wait_for_mail(&["stopped before it filled the system disk"])?;
 
     gateway_moves::import(rack)?;
     rack.servers[0].run(&format!(

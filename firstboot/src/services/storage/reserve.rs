@@ -1,0 +1,127 @@
+//! Stops a backup to the local backup storage before it fills the system disk, which guests,
+//! pmxcfs and the election need. The size of an archive cannot be known beforehand.
+
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_platform::guests::BACKUP_PROGRAM;
+use cias_platform::programs::quiet_runner;
+use nix::sys::signal::{Signal, killpg};
+use nix::sys::statvfs::statvfs;
+use nix::unistd::Pid;
+
+use super::config::{LOCAL_BACKUP_DIR, LOCAL_BACKUP_STORAGE};
+use crate::notify::{self, Event, event::EventKind};
+
+/// Short enough that a fast disk cannot use up the reserve between two checks.
+pub(crate) const RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The reserve is a tenth of the file system, up to this many bytes.
+const MAX_RESERVE_BYTES: u64 = 16 << 30;
+
+/// Names the backup that was stopped last. A second signal would interrupt its cleanup.
+const STOPPED_BACKUP_FILE: &str = "/run/cias/stopped-backup";
+
+pub(crate) fn keep_reserve_free(root: &Sysroot) -> Result<()> {
+    if !root.exists(LOCAL_BACKUP_DIR) {
+        return Ok(());
+    }
+    let space = statvfs(&root.path(LOCAL_BACKUP_DIR))
+        .with_context(|| format!("measuring {LOCAL_BACKUP_DIR}"))?;
+    let reserve = (space.blocks() * space.fragment_size() / 10).min(MAX_RESERVE_BYTES);
+    if space.blocks_available() * space.fragment_size() >= reserve {
+        return Ok(());
+    }
+    let Some((task, name)) = backup_to_stop(root) else {
+        return Ok(());
+    };
+
+    // A task leads its own process group, which includes the compressor but no guest.
+    killpg(task, Signal::SIGTERM).with_context(|| format!("stopping the backup {name}"))?;
+    files::write(&root.path(STOPPED_BACKUP_FILE), &name, 0o644)?;
+
+    let site = cias_site::installed::load(root)?;
+    let subject =
+        format!("a backup to {LOCAL_BACKUP_STORAGE} was stopped before it filled the system disk");
+    log::warn!("{subject}: {name}");
+    let remedy = "add a data disk, back up to a NAS, or free some space";
+    let event = Event::report(
+        EventKind::Findings,
+        &site,
+        &notify::local_node(root),
+        &subject,
+        remedy,
+        &[name],
+    );
+    // A slow webhook must not delay the next check.
+    let root = root.clone();
+    std::thread::spawn(move || {
+        notify::send_event_rate_limited(&System::new(root, &quiet_runner()), &site, event)
+    });
+    Ok(())
+}
+
+/// The task that writes to the storage now, and its backup's name. Files from before the task's
+/// start are the remains of a power cut, and the task then writes to another storage.
+fn backup_to_stop(root: &Sysroot) -> Option<(Pid, String)> {
+    let directory = format!("{LOCAL_BACKUP_DIR}/dump");
+    let unfinished = root.list_dir(&directory).into_iter().filter_map(|file| {
+        let stem = file.strip_suffix(".dat").or(file.strip_suffix(".tmp"))?;
+        let metadata = root.path(&directory).join(&file).metadata().ok()?;
+        Some((metadata.mtime(), stem.split('.').next()?.to_owned()))
+    });
+    let (written_at, name) = unfinished.max()?;
+    if root.read_trimmed(STOPPED_BACKUP_FILE).as_ref() == Some(&name) {
+        return None;
+    }
+
+    // A node runs one backup at a time, and later tasks wait for the oldest.
+    let tasks = root.find_processes(|argv| parse_backup_task(argv[0]).is_some());
+    let with_start = tasks.into_iter().filter_map(|pid| {
+        let title = root.read_trimmed(&format!("/proc/{pid}/cmdline"))?;
+        // A forked child has its parent's title.
+        parse_backup_task(&title).filter(|(_, task)| *task == pid)
+    });
+    let (started_at, task) = with_start.min()?;
+    (written_at >= started_at).then_some((task, name))
+}
+
+/// The Unix time and the process in the title `task UPID:NODE:PID:START:TIME:NAME:ID:USER:`.
+fn parse_backup_task(title: &str) -> Option<(i64, Pid)> {
+    let fields: Vec<&str> = title.split(':').collect();
+    let ["task UPID", _, pid, _, time, BACKUP_PROGRAM, ..] = fields[..] else {
+        return None;
+    };
+    let pid = Pid::from_raw(i32::from_str_radix(pid, 16).ok()?);
+    Some((i64::from_str_radix(time, 16).ok()?, pid))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn only_the_task_that_writes_to_the_storage_is_stopped_and_only_once() {
+        for (file, task, stopped, is_stopped) in [
+            ("b.vma.dat", "4D:1:531D8F00:vzdump", "a", true),
+            ("b.tmp", "4D:1:531D8F00:vzdump", "a", true),
+            ("b.vma.dat", "4D:1:531D8F00:vzdump", "b", false),
+            ("b.vma.gz", "4D:1:531D8F00:vzdump", "a", false),
+            ("b.vma.dat", "4D:1:FFFFFFFF:vzdump", "a", false),
+            ("b.vma.dat", "4C:1:531D8F00:vzdump", "a", false),
+            ("b.vma.dat", "4D:1:531D8F00:qmstart", "a", false),
+        ] {
+            let tree = Tree::from_text(&format!(
+                "{LOCAL_BACKUP_DIR}/dump/{file} = x\n{STOPPED_BACKUP_FILE} = {stopped}\n\
+                 /proc/77/cmdline = task UPID:me:{task}::root@pam:\n"
+            ));
+            let wanted = is_stopped.then(|| (Pid::from_raw(77), "b".to_owned()));
+            assert_eq!(backup_to_stop(&tree.root()), wanted, "{file} {task}");
+        }
+    }
+}
