@@ -8,6 +8,7 @@ use cias_host::system::{Sysroot, System};
 
 use super::liveness::{self, NotLive};
 use super::members::Members;
+use super::stack::restart_pmxcfs;
 use super::{ha_fencing, processes};
 use crate::init::{self, ServiceAction};
 
@@ -17,6 +18,9 @@ pub const KEEP_STOPPED_MARKER: &str = "/run/cias/keep-cman-stopped";
 
 /// How long pmxcfs may take to connect to a new daemon. It tries every few seconds.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Long enough for one of those attempts.
+const RECONNECT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const WEB_SERVICE: &str = "pveproxy";
 
@@ -45,6 +49,9 @@ pub fn start_and_wait(system: &System) -> Result<()> {
         stack.log_advice()
     );
 
+    if !stack.pmxcfs_always_reconnects() {
+        restart_pmxcfs_unless_writable(system)?;
+    }
     let has_reconnected = liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
         matches!(liveness::poll(root), Ok(()) | Err(NotLive::ReadOnly))
     })?;
@@ -56,8 +63,21 @@ pub fn start_and_wait(system: &System) -> Result<()> {
     Ok(())
 }
 
+/// A pmxcfs that has given up keeps its last state, so a read-only one may be stuck as well. Where
+/// it only lacks quorum, the restart loses nothing.
+fn restart_pmxcfs_unless_writable(system: &System) -> Result<()> {
+    let is_writable = liveness::wait_until(system.runner, RECONNECT_ATTEMPT_TIMEOUT, || {
+        liveness::is_writable(&system.root)
+    })?;
+    if is_writable {
+        return Ok(());
+    }
+    log::info!("/etc/pve still takes no writes, so pmxcfs is restarted too");
+    restart_pmxcfs(system)
+}
+
 /// Restarts the daemon of a node that has missed changes of the cluster, so that it reads the local
-/// configuration again. pmxcfs keeps running.
+/// configuration again. pmxcfs keeps its database.
 pub fn restart_after_absence(system: &System) -> Result<()> {
     let root = &system.root;
     let stack = super::of(root);
@@ -87,7 +107,7 @@ pub fn restart_after_absence(system: &System) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use cias_host::testing::assert_fails;
-    use cias_host::testing::cluster::put;
+    use cias_host::testing::cluster::{join, put};
 
     use super::*;
     use crate::cluster::liveness::testing::{freeze, quorate_member};
@@ -134,6 +154,37 @@ mod tests {
             ErrorClass::TryLater,
             "takes no writes yet",
         );
+    }
+
+    #[test]
+    fn a_pmxcfs_that_does_not_connect_to_the_new_cman_is_restarted() {
+        let tree = quorate_member();
+        let root = tree.root();
+        run_corosync(&root);
+        freeze(&root);
+        let fake = Fake::default().does("service pve-cluster restart", move || {
+            std::fs::remove_file(root.path(liveness::PROBE_DIR)).unwrap();
+            liveness::prove(&root, RECONNECT_TIMEOUT).unwrap();
+        });
+        start_and_wait(&fake.on(tree.root())).unwrap();
+        assert_eq!(
+            fake.lines(),
+            ["service cman start", "service pve-cluster restart"]
+        );
+    }
+
+    #[test]
+    fn a_pmxcfs_that_stays_read_only_after_an_absence_is_restarted() {
+        let tree = quorate_member();
+        run_corosync(&tree.root());
+        // A link in a plain directory cannot lose its write permission.
+        std::fs::remove_file(tree.root().path("/etc/pve/local")).unwrap();
+        let path = tree.path().to_owned();
+        let fake = Fake::default().does("service pve-cluster restart", move || {
+            join(&path, "a", 1, &[("a", 1), ("b", 1)]);
+        });
+        restart_after_absence(&fake.on(tree.root())).unwrap();
+        assert!(liveness::is_writable(&tree.root()));
     }
 
     #[test]

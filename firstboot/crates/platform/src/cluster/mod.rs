@@ -87,6 +87,9 @@ pub trait ClusterStack: Sync {
     /// Starts the daemon. Returns the error text, which is empty after a success.
     fn start_daemon(&self, system: &System) -> Result<String>;
 
+    /// Whether a pmxcfs that has lost the daemon can be relied on to connect to a new one.
+    fn pmxcfs_always_reconnects(&self) -> bool;
+
     /// Stops the daemon on a node that will not come back. Returns the error text.
     fn withdraw(&self, system: &System) -> Result<String>;
 

@@ -69,6 +69,11 @@ impl ClusterStack for Cman {
         init::force(system, SERVICE, ServiceAction::Start)
     }
 
+    /// The loss can stop the timer by which it would try (docs/facts.md 15).
+    fn pmxcfs_always_reconnects(&self) -> bool {
+        false
+    }
+
     fn withdraw(&self, system: &System) -> Result<String> {
         init::run_script(system, &[SERVICE, "stop", "remove"])
     }

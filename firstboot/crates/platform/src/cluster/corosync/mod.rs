@@ -98,6 +98,10 @@ impl ClusterStack for Corosync {
         false
     }
 
+    fn pmxcfs_always_reconnects(&self) -> bool {
+        true
+    }
+
     /// The unit of corosync has no `Restart=`, so after a crash it stays in the state `failed`.
     fn was_stopped_cleanly(&self, system: &System) -> Result<bool> {
         let state = Command::new("systemctl").args(["is-active", SERVICE]);
