@@ -123,9 +123,10 @@ pub(crate) fn wait_for_condition(
 /// The cluster's members as the node at `address` sees them; `None` while the node or its cluster
 /// file system does not answer.
 pub(crate) fn read_members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
-    let text = fleet
-        .node(address)
-        .try_run("test -L /etc/pve/local && cat /etc/pve/.members")?;
+    let text = fleet.node(address).try_run(&format!(
+        "test -L /etc/pve/local && {}",
+        crate::node_shell::PRINT_MEMBERS
+    ))?;
     text.map(|text| serde_json::from_str(&text).with_context(|| format!("reading {text:?}")))
         .transpose()
 }
