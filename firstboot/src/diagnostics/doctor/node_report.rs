@@ -212,15 +212,15 @@ impl NodeReport {
         let mut running: Vec<_> = checks.into_iter().map(start).collect();
 
         let guests = RunningGuests::read(root);
-        let members = if pmxcfs::is_responsive(system, pace.response_timeout()) {
-            // No report is better than "down", whose fix replaces the database.
-            Members::read_unless_down(root, pace.response_timeout())?
-        } else {
-            None
+        let (members, members_error) = match read_members(system, pace) {
+            Ok(members) => (members, None),
+            Err(error) => (None, Some(format!("{error:#}"))),
         };
         let has_corosync_ended = members.is_some() && daemon::has_exited(root);
         let (pmxcfs, false_quorum) = match &members {
             Some(members) => pmxcfs_state(system, members, has_corosync_ended, pace),
+            // Not `Down`, whose fix replaces the database.
+            None if members_error.is_some() => (PmxcfsState::Unconnected, Some(NotLive::Hangs)),
             None => (PmxcfsState::Down, None),
         };
         if pmxcfs == PmxcfsState::Quorate {
@@ -230,6 +230,7 @@ impl NodeReport {
         let findings = running
             .into_iter()
             .flat_map(|check| check.finish(&node, deadline))
+            .chain(members_error.map(|message| node.finding(FindingKind::Slow, message)))
             .collect();
         let corosync_key =
             std::fs::read(root.path(cluster::of(root).key_file())).unwrap_or_default();
@@ -253,6 +254,20 @@ impl NodeReport {
             is_master,
         })
     }
+}
+
+/// `None` if pmxcfs is down. An error if it answers, but `.members` cannot be read in time.
+fn read_members(system: &System, pace: Pace) -> Result<Option<Members>> {
+    let timeout = pace.response_timeout();
+    if !pmxcfs::is_responsive(system, timeout) {
+        return Ok(None);
+    }
+
+    let root = system.root.clone();
+    cias_host::wait::within(timeout, move || {
+        Members::read_unless_down(&root, timeout / 2)
+    })
+    .with_context(|| format!("reading {} hangs: restart pmxcfs", pmxcfs::MEMBERS_FILE))?
 }
 
 /// The state of a pmxcfs that answers, and what speaks against the quorum that it claims.

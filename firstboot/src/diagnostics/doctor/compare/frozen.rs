@@ -206,6 +206,10 @@ mod tests {
                 "a Silent cias remove c | a Slow - | b Slow -",
             ),
             ("quorate, quorate, unconnected hangs", "c Slow -"),
+            (
+                "unconnected hangs sees=, unconnected hangs sees=",
+                "a Slow - | b Slow -",
+            ),
         ] {
             assert_eq!(summary_for(nodes), wanted, "{nodes}");
         }
