@@ -19,8 +19,8 @@ use cias_platform::pmxcfs;
 use cias_site::Site;
 use nix::fcntl::Flock;
 
+use super::backoff::Backoff;
 use crate::cluster::enrol::serve::JOIN_LOCK_FILE;
-use crate::cluster::last_cluster;
 use crate::diagnostics::doctor::{self, Finding};
 use crate::operations::OPERATION_LOCK_FILE;
 use crate::state::{agent, journal, pause};
@@ -89,11 +89,17 @@ fn prepare_restart(system: &System, site: &Site, ended: StackDaemon) -> Result<V
 
 /// Brings a node back into its cluster that has missed an edit of the configuration. Asks all nodes
 /// if this one has no quorum.
-pub(crate) fn update_outdated_conf(system: &System, site: &Site) -> Result<()> {
+pub(crate) fn update_outdated_conf(
+    system: &System,
+    site: &Site,
+    backoff: &mut Backoff,
+) -> Result<()> {
     let root = &system.root;
-    // A node that is still joining starts and stops corosync itself.
-    let is_member = last_cluster::read(root).is_some() && conf::read_local(root).version.is_some();
-    if !is_member || !pmxcfs::is_mounted(root) || liveness::is_writable(root) {
+    if liveness::is_writable(root) {
+        *backoff = Backoff::default();
+        return Ok(());
+    }
+    if conf::read_local(root).version.is_none() || !pmxcfs::is_mounted(root) {
         return Ok(());
     }
     if check_not_stopped_on_purpose(system, site).is_err() {
@@ -103,6 +109,12 @@ pub(crate) fn update_outdated_conf(system: &System, site: &Site) -> Result<()> {
     let findings = doctor::examine(root, site)?;
     let me = journal::read_identity(root)?.name;
     if let Some(source) = Finding::source_of_newer_conf(&findings, &me) {
+        if daemon::has_exited(root)
+            && let Some(doubt) = Finding::doubt_about_history(&findings, &me)
+        {
+            return Err(ErrorClass::TryLater
+                .error(format!("the newer configuration is not fetched: {doubt}")));
+        }
         let _lock = lock_out_operations(root)?;
         log::info!(
             "agent: this node has missed a change of the cluster, and fetches it from {source}"
@@ -119,12 +131,24 @@ pub(crate) fn update_outdated_conf(system: &System, site: &Site) -> Result<()> {
     if has_quorum || check_not_stopped_on_purpose(system, site).is_err() {
         return Ok(());
     }
-    let _lock = lock_out_operations(root)?;
+    let lock = lock_out_operations(root)?;
     let name = cluster::of(root).daemon();
     log::info!(
         "agent: this node lacks the quorum that the others count it in, and restarts {name}"
     );
-    daemon::restart_after_absence(system)
+    if let Err(error) = daemon::restart_after_absence(system) {
+        log::warn!("agent: {error:#}");
+    }
+    drop(lock);
+
+    // Each restart disturbs all nodes, so one that does not help is repeated ever more rarely.
+    let delay = backoff.next_delay("no quorum");
+    let has_helped = liveness::wait_until(system.runner, delay, || liveness::is_writable(root))?;
+    anyhow::ensure!(
+        has_helped,
+        "a restart of {name} has not brought quorum back: `cias doctor` shows why"
+    );
+    Ok(())
 }
 
 /// The journal's lock is not taken: at a boot `cias run` holds it while it waits for quorum.

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::pmxcfs_crash::PmxcfsMonitor;
-use cias_platform::cluster::{self, daemon, liveness, stack};
+use cias_platform::cluster::{self, daemon, liveness, pmxcfs_crash, stack};
 use cias_platform::init;
 use cias_site::installed;
 
@@ -24,9 +23,10 @@ const PAUSE_AFTER_ATTEMPT: Duration = Duration::from_secs(20);
 /// Starts the threads, which end with the process.
 pub(crate) fn start(root: &Sysroot) {
     spawn_watcher(root, StackDaemon::Corosync, has_corosync_died);
-    let mut pmxcfs = PmxcfsMonitor::default();
+    let mut errors = RepeatedError::default();
     spawn_watcher(root, StackDaemon::Pmxcfs, move |system| {
-        pmxcfs.has_died(&system.root)
+        errors.observe(&pmxcfs_crash::record_mode(&system.root));
+        pmxcfs_crash::has_died(&system.root)
     });
 }
 

@@ -1,6 +1,7 @@
 //! A node's periodic work: it refreshes its copies of `/etc/pve`, and runs the watchers. Each task
 //! has its own thread, because a file system may block it.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -15,6 +16,7 @@ use cias_platform::programs::quiet_runner;
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 
+use super::backoff::Backoff;
 use super::corosync_restart;
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
@@ -70,10 +72,12 @@ pub(crate) fn start(root: &Sysroot) {
         }
         Ok(())
     });
-    spawn_periodic(root, CONF_CHECK_INTERVAL, |root| {
+    let backoff = RefCell::new(Backoff::default());
+    spawn_periodic(root, CONF_CHECK_INTERVAL, move |root| {
         let runner = cias_platform::programs::runner();
         let site = cias_site::installed::load(root)?;
-        corosync_restart::update_outdated_conf(&System::new(root.clone(), &runner), &site)
+        let system = System::new(root.clone(), &runner);
+        corosync_restart::update_outdated_conf(&system, &site, &mut backoff.borrow_mut())
     });
     spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);

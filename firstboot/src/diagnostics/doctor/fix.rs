@@ -148,6 +148,8 @@ impl Fix {
 /// Replaces this node's outdated copy of the cluster's configuration with that of `node`.
 pub(crate) fn fetch_conf(system: &System, node: &str) -> Result<()> {
     let root = &system.root;
+    // A running cman would never reload a file that we have put there.
+    stack::require_stoppable(root)?;
     let membership = super::request_local_membership(system, &peers::find(root, node)?)?;
     membership.install_newer_conf(root, &journal::read_identity(root)?.name)?;
     daemon::restart_after_absence(system)

@@ -22,6 +22,9 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Long enough for one of those attempts.
 const RECONNECT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// cman does not stop while this service uses it.
+const CLVM_SERVICE: &str = "clvm";
+
 const WEB_SERVICE: &str = "pveproxy";
 
 /// Has the daemon exited since pmxcfs was started? Before its first start, `.members` shows no
@@ -87,7 +90,11 @@ pub fn restart_after_absence(system: &System) -> Result<()> {
     // caught up, so the command would write the old list of root's keys over the cluster's.
     init::force(system, WEB_SERVICE, ServiceAction::Stop)?;
 
+    let has_clvm = processes::is_running(root, "clvmd");
     let restarted = ha_fencing::while_disarmed(system, || {
+        if has_clvm {
+            init::force(system, CLVM_SERVICE, ServiceAction::Stop)?;
+        }
         let daemon = stack.daemon();
         let failure = init::force(system, daemon, ServiceAction::Stop)?;
         ensure!(
@@ -101,6 +108,9 @@ pub fn restart_after_absence(system: &System) -> Result<()> {
     });
 
     init::control(system, WEB_SERVICE, ServiceAction::Start)?;
+    if has_clvm {
+        init::force(system, CLVM_SERVICE, ServiceAction::Start)?;
+    }
     restarted.map(drop)
 }
 
@@ -197,6 +207,12 @@ mod tests {
             fake.lines()[1..3],
             ["service cman stop", "service cman start"]
         );
+
+        put(&tree.root().path("/proc/8/cmdline"), "clvmd\0");
+        let fake = Fake::default();
+        restart_after_absence(&fake.on(tree.root())).unwrap();
+        assert_eq!(fake.lines()[1], "service clvm stop");
+        assert_eq!(fake.lines()[5], "service clvm start");
 
         put(&tree.root().path("/proc/8/cmdline"), "rgmanager\0");
         let fake = Fake::default();

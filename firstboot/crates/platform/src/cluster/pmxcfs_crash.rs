@@ -11,32 +11,33 @@ use super::{processes, stack};
 
 pub(super) const PID_FILE: &str = "/var/run/pve-cluster.pid";
 
-/// Watches the process, without touching `/etc/pve`.
-#[derive(Debug, Default)]
-pub struct PmxcfsMonitor {
-    /// The last pmxcfs that was seen ran as `pmxcfs -l`. Its database may have a history of its
-    /// own, which must not meet the cluster's.
-    was_in_local_mode: bool,
+/// Exists if the last pmxcfs that was seen ran as `pmxcfs -l`. Its database may have a history of
+/// its own, which must not meet the cluster's.
+const LOCAL_MODE_MARKER: &str = "/run/cias/pmxcfs-ran-alone";
+
+/// Records whether the running pmxcfs, if there is one, is in local mode. Call this regularly.
+pub fn record_mode(root: &Sysroot) -> Result<()> {
+    let pid = root.read_trimmed(PID_FILE).unwrap_or_default();
+    let command_line = root
+        .read_trimmed(&format!("/proc/{pid}/cmdline"))
+        .unwrap_or_default();
+    let mut words = command_line.split('\0');
+    if !words.next().unwrap_or_default().ends_with("pmxcfs") {
+        return Ok(());
+    }
+
+    let marker = root.path(LOCAL_MODE_MARKER);
+    let is_local = words.any(|option| option.starts_with('-') && option.contains('l'));
+    match (is_local, marker.exists()) {
+        (true, false) => files::write(&marker, "", 0o644),
+        (false, true) => files::remove(&marker),
+        _ => Ok(()),
+    }
 }
 
-impl PmxcfsMonitor {
-    /// Whether pmxcfs has died while it served the cluster. Call this regularly.
-    pub fn has_died(&mut self, root: &Sysroot) -> bool {
-        let pid = root.read_trimmed(PID_FILE).unwrap_or_default();
-        let command_line = root
-            .read_trimmed(&format!("/proc/{pid}/cmdline"))
-            .unwrap_or_default();
-        let mut words = command_line.split('\0');
-        if words
-            .next()
-            .is_some_and(|program| program.ends_with("pmxcfs"))
-        {
-            self.was_in_local_mode =
-                words.any(|option| option.starts_with('-') && option.contains('l'));
-            return false;
-        }
-        !self.was_in_local_mode && has_left_pid_file(root)
-    }
+/// Whether pmxcfs has died while it served the cluster. This does not touch `/etc/pve`.
+pub fn has_died(root: &Sysroot) -> bool {
+    !root.exists(LOCAL_MODE_MARKER) && has_left_pid_file(root)
 }
 
 fn has_left_pid_file(root: &Sysroot) -> bool {
@@ -74,17 +75,18 @@ mod tests {
             ("/usr/bin/pmxcfs\0", true, false),
             ("pmxcfs\0-l\0", false, false),
         ] {
-            let tree = Tree::from_text(&format!("{PID_FILE} = 7\n"));
+            let tree = Tree::from_text(&format!("{PID_FILE} = 7\n/run/cias/\n"));
             let root = tree.root();
             put(&root.path("/proc/7/cmdline"), command_line);
-            let mut monitor = PmxcfsMonitor::default();
-            assert!(!monitor.has_died(&root));
+            record_mode(&root).unwrap();
+            assert!(!has_died(&root));
 
             files::remove_dir_all(&root.path("/proc/7")).unwrap();
             if exits_cleanly {
                 files::remove(&root.path(PID_FILE)).unwrap();
             }
-            assert_eq!(monitor.has_died(&root), wanted, "{command_line}");
+            record_mode(&root).unwrap();
+            assert_eq!(has_died(&root), wanted, "{command_line}");
         }
     }
 
@@ -104,9 +106,9 @@ mod tests {
             ]
         );
         assert_eq!(root.read_text(PID_FILE).unwrap(), "");
-        assert!(PmxcfsMonitor::default().has_died(&root));
+        assert!(has_died(&root));
 
         stack::kill_pmxcfs(&fake.on(tree.root())).unwrap();
-        assert!(!PmxcfsMonitor::default().has_died(&root));
+        assert!(!has_died(&root));
     }
 }

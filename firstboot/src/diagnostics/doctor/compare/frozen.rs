@@ -106,21 +106,26 @@ impl Finding {
         })
     }
 
-    fn obstacle_to_start(
-        findings: &[Self],
-        me: &str,
-        calls_for_start: fn(&Self) -> bool,
-    ) -> Option<String> {
+    /// Why the nodes may not share one history of `/etc/pve`.
+    pub(crate) fn doubt_about_history(findings: &[Self], me: &str) -> Option<String> {
         let needs_rebuild = |finding: &Self| finding.remedy.as_deref() == Some("cias rebuild");
         // A live node that cannot be asked may have a history of its own. A node that is off is
         // reported on `me`.
         let is_unexamined =
             |finding: &Self| finding.kind == FindingKind::Silent && finding.node != me;
-        if let Some(finding) = findings
+        let finding = findings
             .iter()
-            .find(|finding| needs_rebuild(finding) || is_unexamined(finding))
-        {
-            return Some(format!("{}: {}", finding.node, finding.message));
+            .find(|finding| needs_rebuild(finding) || is_unexamined(finding))?;
+        Some(format!("{}: {}", finding.node, finding.message))
+    }
+
+    fn obstacle_to_start(
+        findings: &[Self],
+        me: &str,
+        calls_for_start: fn(&Self) -> bool,
+    ) -> Option<String> {
+        if let Some(doubt) = Self::doubt_about_history(findings, me) {
+            return Some(doubt);
         }
 
         let own: Vec<&Self> = findings
