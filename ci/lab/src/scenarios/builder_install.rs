@@ -26,10 +26,11 @@ const CLONE_SCRIPT: &str = "\
     git -c user.name=lab -c user.email=lab@example.com commit --quiet --message 'the files of today'\n";
 
 /// `cargo install` from a directory where the toolchain and the settings of this repository don't
-/// count.
+/// count. The builder compiles sooner without link-time optimization. That setting must not reach
+/// the build of the node's program.
 const CARGO_INSTALL_SCRIPT: &str = "\
     toolchain=$(rustup show active-toolchain | cut -d ' ' -f 1)\n\
-    export CARGO_TARGET_DIR=$1\n\
+    export CARGO_TARGET_DIR=$1 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16\n\
     shift && cd / && cargo \"+$toolchain\" install --locked --no-track \"$@\"\n";
 
 /// Each way to install, with a build after it.
