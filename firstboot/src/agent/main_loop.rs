@@ -276,6 +276,7 @@ impl<'a> Agent<'a> {
     /// Checks the link, due retries and lost services, and whether any server may create a cluster.
     fn periodic_check(&mut self, now: Duration) -> Result<()> {
         self.check_link(now)?;
+        self.remember_existing_cluster();
         self.check_forwarding(now);
 
         if self.save_error.is_some() {

@@ -247,3 +247,25 @@ fn a_pinned_founder_listens_first_and_joins_a_cluster_that_exists() {
         server.node.read("etc/hostname") == "pve-rack-a-1-1\n"
     });
 }
+
+#[test]
+fn a_pinned_founder_that_has_heard_its_cluster_creates_none_even_after_a_restart() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let master = Server::new(&mut lan, 2, "");
+    master.wait_for_phase("serving");
+    // With a damaged ledger the Master assigns no address.
+    master.node.put("etc/pve/priv/cias/ledger/9", "{");
+
+    let mut server = Server::new(&mut lan, 1, "[role]\nfounder = { serial = \"LAB-1\" }\n");
+    until("the marker", || {
+        server.node.path("var/lib/cias/cluster-heard").exists()
+    });
+    drop(master);
+    server.kill(Signal::SIGKILL);
+    server.start();
+    let published = server.wait_for("the end of its listening", |published| {
+        published.to_string().contains("has heard a cluster")
+    });
+    assert_eq!(published["phase"], "candidate");
+}

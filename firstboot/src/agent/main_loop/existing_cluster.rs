@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_election::founder::rank::DiscoveryPhase;
+use cias_host::files;
 use cias_host::logging::record_error;
 
 use super::Agent;
@@ -16,6 +17,9 @@ use crate::state::role;
 
 /// The main loop waits for the gateway's reply, so this is short. The next check asks again.
 const GATEWAY_REPLY_TIMEOUT: Duration = Duration::from_millis(30);
+
+/// Marks a pinned server that has heard a cluster of its site, and so must not create one.
+const CLUSTER_HEARD_MARKER: &str = "/var/lib/cias/cluster-heard";
 
 /// How often a lone founder that is in use checks whether it still is.
 const EXAMINATION_INTERVAL: Duration = Duration::from_secs(15);
@@ -29,7 +33,7 @@ pub(super) struct LoneExamination {
 }
 
 impl Agent<'_> {
-    /// Shortens a pinned founder's listening once the default gateway answers. A nearer host would
+    /// Shortens a pinned founder's listening once a router answers. A nearer host would
     /// prove less, because the uplink of its switch may still block.
     pub(super) fn check_forwarding(&mut self, now: Duration) {
         let Some(link) = &self.link else { return };
@@ -37,15 +41,36 @@ impl Agent<'_> {
             return;
         }
 
-        let gateway = [self.site.network.gateway];
+        // The default gateway may be the gateway VM, which does not exist yet.
+        let mut routers = vec![self.site.network.gateway];
+        routers.extend(self.site.network.wan_gateway);
         match address_conflict::find_holders(
             link.name(),
-            &gateway,
+            &routers,
             GATEWAY_REPLY_TIMEOUT / self.time_scale,
         ) {
             Ok(holders) if holders.is_empty() => {}
             Ok(_) => self.election.set_forwarding(now),
             Err(error) => record_error(&format!("{error:#}")),
+        }
+    }
+
+    /// Keeps a pinned server that has heard its cluster from creating another, also after a reboot.
+    pub(super) fn remember_existing_cluster(&mut self) {
+        if !self.is_pinned || !self.obstacles.is_empty() {
+            return;
+        }
+
+        if self.root.exists(CLUSTER_HEARD_MARKER) {
+            self.election.forbid_cluster_creation();
+            self.obstacles.push(format!(
+                "it has heard a cluster of this site: power its nodes on, or if it is gone for good, remove {CLUSTER_HEARD_MARKER} and reboot"
+            ));
+        } else if !self.election.rank().may_create_cluster {
+            // The next check tries again.
+            if let Err(error) = files::write(&self.root.path(CLUSTER_HEARD_MARKER), "", 0o644) {
+                record_error(&format!("{error:#}"));
+            }
         }
     }
 

@@ -217,7 +217,9 @@ impl<'a> Simulation<'a> {
                 Some(DiscoveryPhase::Offered | DiscoveryPhase::Member)
             )
         });
-        let nobody_may_create = live().all(|other| other.priority == 0);
+        let nobody_may_create = live()
+            .filter_map(|other| other.election.as_ref())
+            .all(|election| !election.rank().may_create_cluster);
         let no_leader = !live().any(SimulatedNode::is_founder);
         let waits = matches!(node.phase(), Some(DiscoveryPhase::Candidate));
         !self.plan.is_quiet() && waits && no_leader && (cluster_exists || nobody_may_create)

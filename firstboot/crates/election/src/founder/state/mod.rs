@@ -473,6 +473,15 @@ impl FounderElection {
         self.listening = ListeningMode::Full;
         let has_begun = self.me.progress > FounderProgress::Nothing;
 
+        // A pinned server that has met its cluster waits for that, however long it is silent.
+        let is_node = matches!(
+            better.phase,
+            DiscoveryPhase::Member | DiscoveryPhase::Serving
+        );
+        if is_node && !has_begun && self.rank().is_pinned() {
+            self.forbid_cluster_creation();
+        }
+
         if has_begun && better.is_founder() && self.phase != DiscoveryPhase::Member {
             self.stop_for(better.id, events);
         } else if self.phase == DiscoveryPhase::Founder {

@@ -45,6 +45,14 @@ fn a_pinned_founder_creates_no_cluster_beside_a_member_without_a_master() {
     add_member(&mut network);
     network.run(300 * SECOND);
     assert_eq!(network.phases()[0], DiscoveryPhase::Candidate);
+
+    network.servers.pop();
+    network.run(900 * SECOND);
+    assert_eq!(
+        network.phases(),
+        [DiscoveryPhase::Candidate],
+        "nor while that is off"
+    );
 }
 
 #[test]
