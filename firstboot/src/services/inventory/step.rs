@@ -106,12 +106,14 @@ impl Step for MaintainInventory {
         files::create_dir(&root.path(LOCAL_INVENTORY_DIR), 0o755)?;
         aliases::create_links(root, LOCAL_INVENTORY_DIR)?;
         files::create_dir(&root.path("/etc/cron.d"), 0o755)?;
-        EXPORT_CRON.write(root)?;
 
         if self.role.is_master() {
             InventoryFiles::of(root, &self.site)?.write(root)?;
+            // Last, because cron may start the job at once, and that writes the same files.
+            EXPORT_CRON.write(root)?;
             return Ok(Vec::new());
         }
+        EXPORT_CRON.write(root)?;
 
         let direction = CopyDirection::From(self.master_address(root)?);
         // Only a warning, as in `check`: a missing copy must not stop the setup of a node.
