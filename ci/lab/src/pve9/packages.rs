@@ -132,6 +132,7 @@ const OTHER_PACKAGES: [StockPackage; 7] = [
             node_file!("spiceproxy.service"),
         ],
         files: &[
+            ("bin/pveupdate", node_file!("pveupdate").1),
             ("bin/pveversion", node_file!("pveversion").1),
             (
                 "lib/systemd/network/99-default.link.d/proxmox-mac-address-policy.conf",

@@ -108,6 +108,8 @@ fn check_units(rack: &Rack) -> Result<()> {
     for server in &rack.servers {
         let failed = server.run("systemctl list-units --failed --no-legend")?;
         ensure!(failed.is_empty(), "found failed units:\n{failed}");
+        let downloads = server.run("cat /var/log/pveam.log")?;
+        ensure!(downloads.is_empty(), "pveproxy has waited for pveupdate");
 
         let before = server.run(SERVICE_PROCESSES)?;
         server.run("systemctl restart cias-agent cias-failover cias-provision")?;
