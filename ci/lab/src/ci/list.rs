@@ -58,7 +58,10 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         | "maintenance-last-copy"
         | "nemesis"
         | "rebuild-cut"
-        | "restores" => (Containers, 400),
+        | "restores"
+        | "founder-reinstalled"
+        | "no-data-disk"
+        | "upgrade" => (Containers, 400),
         _ => (Containers, 220),
     }
 }
