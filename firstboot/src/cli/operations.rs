@@ -168,7 +168,7 @@ Examples:
     ///
     /// Goes node by node, the Master last, while guests run. A node that does not work with it gets
     /// its old version back, and the rest are left alone. Needs root.
-    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.2.0_amd64.deb", "cias upgrade --back"]))]
+    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.3.0_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
         #[arg(value_name = "DEB", required_unless_present = "back")]

@@ -29,7 +29,11 @@ fn the_built_iso_has_our_files_and_keeps_the_stock_ones() {
         "/cias/cias-firstboot",
         "/cias/perl/Gtk3.pm",
         "/cias/manifest.json",
-        "/proxmox/packages/cias-firstboot_0.2.0_amd64.deb",
+        concat!(
+            "/proxmox/packages/cias-firstboot_",
+            env!("CARGO_PKG_VERSION"),
+            "_amd64.deb"
+        ),
     ] {
         assert!(image.get(path).is_some(), "{path}");
     }
