@@ -89,33 +89,39 @@ pub(crate) fn warnings(root: &Sysroot) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Turns barriers on before a node writes its identity. The step repeats what fails here.
+/// Remounts with barriers before a node writes its identity. The step edits fstab, and repeats what
+/// fails here.
 pub(crate) fn turn_on_early(system: &System) {
-    let warnings =
-        turn_on(system).unwrap_or_else(|error| vec![format!("no write barriers yet: {error:#}")]);
+    let warnings = MissingBarriers::read(&system.root)
+        .and_then(|missing| remount(system, &missing.mounted))
+        .unwrap_or_else(|error| vec![format!("no write barriers yet: {error:#}")]);
     for warning in warnings {
         logging::record_warning(&warning);
     }
 }
 
 /// Returns a warning for each remount that fails, because one disk must not keep a node down.
-fn turn_on(system: &System) -> Result<Vec<String>> {
-    let root = &system.root;
-    let missing = MissingBarriers::read(root)?;
-
-    // The remounts come first, so that the new fstab is flushed too.
+fn remount(system: &System, points: &[String]) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
-    for point in &missing.mounted {
+    for point in points {
         let remount = Command::new("mount")
             .args(["-o", &format!("remount,{BARRIERS_ON}")])
-            .arg(root.path(point).display().to_string());
+            .arg(system.root.path(point).display().to_string());
         match system.runner.run(&remount) {
             Ok(_) => {}
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => warnings.push(format!("{point} could not be remounted: {error:#}")),
         }
     }
+    Ok(warnings)
+}
 
+fn turn_on(system: &System) -> Result<Vec<String>> {
+    let root = &system.root;
+    let missing = MissingBarriers::read(root)?;
+
+    // The remounts come first, so that the new fstab is flushed too.
+    let warnings = remount(system, &missing.mounted)?;
     if !missing.in_fstab.is_empty() {
         let mut fstab = Fstab::parse(&root.read_text(FSTAB_FILE)?);
         for point in &missing.in_fstab {
