@@ -161,13 +161,16 @@ fn an_identity_that_nothing_confirms_is_refused_until_it_is_corrected() {
 
 #[test]
 fn a_disk_in_another_server_is_still_refused() {
-    let node = settled_node(&offer());
-    node.put("sys/class/dmi/id/product_serial", "LAB-0002");
-    node.put("sys/class/net/eth0/address", "52:54:00:00:09:01");
-    node.put("sys/class/net/eth1/address", "52:54:00:00:09:02");
-    node.put(JOURNAL, "");
+    // Servers in one chassis may share their serial number.
+    for serial in ["LAB-0002", "LAB-0001"] {
+        let node = settled_node(&offer());
+        node.put("sys/class/dmi/id/product_serial", serial);
+        node.put("sys/class/net/eth0/address", "52:54:00:00:09:01");
+        node.put("sys/class/net/eth1/address", "52:54:00:00:09:02");
+        node.put(JOURNAL, "");
 
-    let (_, printed) = node.assert_exit(5, &IDENTITY_STAGE);
-    assert!(printed.contains("is another machine's"), "{printed}");
-    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
+        let (_, printed) = node.assert_exit(5, &IDENTITY_STAGE);
+        assert!(printed.contains("is another machine's"), "{printed}");
+        node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
+    }
 }

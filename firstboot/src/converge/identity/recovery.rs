@@ -80,7 +80,14 @@ pub(crate) fn recover(
              server runs a copy of this disk, `cias run --again` recovers the identity, else reinstall this server"
         )));
     }
-    let system_disk_ids = ServerIds::read(system, &facts).system_disk_ids;
+
+    // Without a known NIC, this disk may be a copy in a server with the same serial number.
+    let present_macs = facts.hardware_id().macs;
+    let system_disk_ids = if hardware.macs.iter().any(|mac| present_macs.contains(mac)) {
+        ServerIds::read(system, &facts).system_disk_ids
+    } else {
+        Vec::new()
+    };
 
     log::warn!(
         "{JOURNAL_FILE} had lost this node's identity: recovered as {} with {}",
