@@ -8,7 +8,8 @@ use clap::error::ErrorKind;
 use super::Cli;
 
 /// The actions that the init scripts support (docs/facts.md 16, 17), of the services in messages.
-const INIT_SCRIPT_ACTIONS: [(&str, &[&str]); 6] = [
+const INIT_SCRIPT_ACTIONS: [(&str, &[&str]); 7] = [
+    ("clvm", &["start", "stop"]),
     ("cman", &["start", "stop"]),
     ("keepalived", &["start", "stop", "restart", "reload"]),
     ("postfix", &["start", "stop", "restart", "reload", "status"]),

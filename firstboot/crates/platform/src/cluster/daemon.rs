@@ -107,10 +107,13 @@ pub fn restart_after_absence(system: &System) -> Result<()> {
         })
     });
 
-    init::control(system, WEB_SERVICE, ServiceAction::Start)?;
     if has_clvm {
-        init::force(system, CLVM_SERVICE, ServiceAction::Start)?;
+        let failure = init::force(system, CLVM_SERVICE, ServiceAction::Start)?;
+        if !failure.is_empty() {
+            log::warn!("clvm does not start ({failure}): run `service clvm start` once cman runs");
+        }
     }
+    init::control(system, WEB_SERVICE, ServiceAction::Start)?;
     restarted.map(drop)
 }
 
@@ -212,7 +215,7 @@ mod tests {
         let fake = Fake::default();
         restart_after_absence(&fake.on(tree.root())).unwrap();
         assert_eq!(fake.lines()[1], "service clvm stop");
-        assert_eq!(fake.lines()[5], "service clvm start");
+        assert_eq!(fake.lines()[4], "service clvm start");
 
         put(&tree.root().path("/proc/8/cmdline"), "rgmanager\0");
         let fake = Fake::default();
