@@ -22,7 +22,7 @@ pub(crate) const RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The reserve is a tenth of the file system, up to this many bytes.
 const MAX_RESERVE_BYTES: u64 = 16 << 30;
 
-/// Names the backup that was stopped last. A second signal would interrupt its cleanup.
+/// Names the backup and the task that were stopped last. A second signal would interrupt its cleanup.
 const STOPPED_BACKUP_FILE: &str = "/run/cias/stopped-backup";
 
 pub(crate) fn keep_reserve_free(root: &Sysroot) -> Result<()> {
@@ -41,7 +41,11 @@ pub(crate) fn keep_reserve_free(root: &Sysroot) -> Result<()> {
 
     // A task leads its own process group, which includes the compressor but no guest.
     killpg(task, Signal::SIGTERM).with_context(|| format!("stopping the backup {name}"))?;
-    files::write(&root.path(STOPPED_BACKUP_FILE), &name, 0o644)?;
+    files::write(
+        &root.path(STOPPED_BACKUP_FILE),
+        format!("{name} {task}"),
+        0o644,
+    )?;
 
     let site = cias_site::installed::load(root)?;
     let subject =
@@ -74,9 +78,6 @@ fn backup_to_stop(root: &Sysroot) -> Option<(Pid, String)> {
         Some((metadata.mtime(), stem.split('.').next()?.to_owned()))
     });
     let (written_at, name) = unfinished.max()?;
-    if root.read_trimmed(STOPPED_BACKUP_FILE).as_ref() == Some(&name) {
-        return None;
-    }
 
     // A node runs one backup at a time, and later tasks wait for the oldest.
     let tasks = root.find_processes(|argv| parse_backup_task(argv[0]).is_some());
@@ -86,7 +87,8 @@ fn backup_to_stop(root: &Sysroot) -> Option<(Pid, String)> {
         parse_backup_task(&title).filter(|(_, task)| *task == pid)
     });
     let (started_at, task) = with_start.min()?;
-    (written_at >= started_at).then_some((task, name))
+    let was_stopped = root.read_trimmed(STOPPED_BACKUP_FILE) == Some(format!("{name} {task}"));
+    (written_at >= started_at && !was_stopped).then_some((task, name))
 }
 
 /// The Unix time and the process in the title `task UPID:NODE:PID:START:TIME:NAME:ID:USER:`.
@@ -110,7 +112,8 @@ mod tests {
         for (file, task, stopped, is_stopped) in [
             ("b.vma.dat", "4D:1:531D8F00:vzdump", "a", true),
             ("b.tmp", "4D:1:531D8F00:vzdump", "a", true),
-            ("b.vma.dat", "4D:1:531D8F00:vzdump", "b", false),
+            ("b.vma.dat", "4D:1:531D8F00:vzdump", "b 77", false),
+            ("b.vma.dat", "4D:1:531D8F00:vzdump", "b 76", true),
             ("b.vma.gz", "4D:1:531D8F00:vzdump", "a", false),
             ("b.vma.dat", "4D:1:FFFFFFFF:vzdump", "a", false),
             ("b.vma.dat", "4C:1:531D8F00:vzdump", "a", false),
