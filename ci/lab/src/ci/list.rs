@@ -42,12 +42,13 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
     match name {
         "package" | "refused" | "not-founder" => (OneProcessor, 30),
         "busy-disks" | "media" | "nic-loss" | "vendor-label" | "pve9-media" => (OneProcessor, 120),
-        "attacker" | "medium-left-in" | "no-network" | "gateway-on-iso" => (OneProcessor, 240),
-        "multicast-dropped" | "power-cut-disks" | "power-cut-identity" | "power-cut-install"
-        | "pxe" | "services-one-node" | "tagged-lan" => (OneProcessor, 420),
-        "manual-setup" | "pve9-install" | "pve9-install-bios" | "pve9-pxe" | "tool" => {
-            (OneProcessor, 600)
+        "gateway-on-iso" | "medium-left-in" | "no-network" => (OneProcessor, 240),
+        "power-cut-disks" | "power-cut-identity" | "power-cut-install" | "services-one-node" => {
+            (OneProcessor, 420)
         }
+        "pve9-install" | "pve9-install-bios" | "pve9-pxe" => (OneProcessor, 600),
+        "attacker" | "multicast-dropped" | "pxe" | "tagged-lan" => (WholeMachine, 350),
+        "manual-setup" | "tool" => (WholeMachine, 640),
         "gateway" | "late-joiner" | "three-nodes" | "two-sites" => (WholeMachine, 520),
         // These two form the cluster of `three-nodes` first, unless it is saved.
         "master-hung" | "services" => (WholeMachine, 900),

@@ -31,7 +31,7 @@ const AIMED_CUTS: u32 = 3;
 /// pve-cluster does not sync `started-as`, so a cut may leave zeroes in it.
 const PRINT_STATE: &str = "cd /etc; md5sum hostname hosts network/interfaces udev/rules.d/70-persistent-net.rules resolv.conf mailname postfix/main.cf; \
     sed 's/UUID=[^ ]*/UUID/' fstab; mount | grep ' on /data/' | sort; blkid -s TYPE -s LABEL /dev/vd[a-z] | sort; ls -A /data/*; \
-    ls -I look -I agent.json -I notify -I peers.json -I peers.lock -I known_hosts -I etc-pve.json /var/lib/cias; \
+    ls -I look -I agent.json -I notify -I peers.json -I peers.lock -I known_hosts -I etc-pve.json -I events.json /var/lib/cias; \
     tr -d '\\0' </var/lib/pve-cluster/started-as | sort -u; cat /sys/class/net/bond0/bonding/slaves; ls /sys/class/net/vmbr0/brif";
 
 /// A stage of the first boot, found by its lines on the console.
@@ -58,8 +58,8 @@ enum StageStart {
 /// How the console's line for each step of a stage begins.
 const STEP_PREFIX: &str = "cias: step ";
 
-/// The line for the first step of a first boot.
-const FIRST_STEP: &str = "cias: step 1 of 10";
+/// The line for the first step after a pinned founder has listened.
+const FIRST_STEP: &str = "cias: step 2 of 10";
 
 /// What a pinned founder says at a boot before which it had recorded no identity.
 const STILL_LISTENING: &str = "first listens for a cluster";
@@ -202,8 +202,9 @@ fn cut_once(
     );
 
     let is_resumed = console.contains(&format!("{}: resumed", stage.name));
+    let had_work = console.contains(STEP_PREFIX) || console.contains(STILL_LISTENING);
     // The console may lag behind, so the stage may have ended without its last line.
-    if had_ended || (!is_resumed && !console.contains(STEP_PREFIX)) {
+    if had_ended || (!is_resumed && !had_work) {
         Ok(CutTiming::After)
     } else if status.contains("after power loss") && console.contains("after power loss") {
         Ok(CutTiming::Inside)

@@ -119,7 +119,8 @@ fn under_bios(lab: &Lab) -> Result<()> {
         address,
         ..run.node()
     };
-    guest.wait_until("status done over ssh", BOOT_TIMEOUT, |_| {
+    // No router answers in this VLAN, so the founder first listens for a whole election.
+    guest.wait_until("status done over ssh", BOOT_TIMEOUT * 2, |_| {
         Ok(node.is_done()?.then_some(()))
     })?;
 

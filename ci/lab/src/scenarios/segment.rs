@@ -87,7 +87,7 @@ fn with_equal_addresses(lab: &Lab) -> Result<()> {
     fleet.add(&other_site_template(lab, "equal-site", |_| ())?)?;
     let mut guests = fleet.start(0..2)?;
     guests[1].wait_for(
-        "answers for it: another site on this wire may use the same addresses",
+        "answers for it: give that device another address",
         BOOT_TIMEOUT,
     )?;
     // The first one's address did not move.
