@@ -156,8 +156,8 @@ fn unfinished_rebuild(answered: &[ReportingNode]) -> Option<Finding> {
 fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Finding> {
     let has_written = |report: &NodeReport| {
         matches!(report.pmxcfs, PmxcfsState::Quorate | PmxcfsState::Alone)
-// A node that could not read its members does not even list itself.
-|| (report.false_quorum.is_some() && !report.online.is_empty())
+            // A node that could not read its members does not even list itself.
+            || (report.false_quorum.is_some() && !report.online.is_empty())
     };
     let writers = || answered.iter().filter(|(_, report)| has_written(report));
     let is_apart = |(one, report): &ReportingNode, (other, other_report): &ReportingNode| {

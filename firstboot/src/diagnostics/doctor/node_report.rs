@@ -230,7 +230,8 @@ impl NodeReport {
         let findings = running
             .into_iter()
             .flat_map(|check| check.finish(&node, deadline))
-            .chain(members_error.map(|message| node.finding(FindingKind::Slow, message)))
+            // Like a node that does not answer, this one may have a history of its own.
+            .chain(members_error.map(|message| node.finding(FindingKind::Silent, message)))
             .collect();
         let corosync_key =
             std::fs::read(root.path(cluster::of(root).key_file())).unwrap_or_default();

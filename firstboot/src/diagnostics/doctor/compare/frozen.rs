@@ -55,7 +55,9 @@ pub(super) fn frozen_pmxcfs_finding(
     }
 
     // All writes hang for some seconds after a node has died, and a restart would make that worse.
-    let is_left_behind = quorate.is_some_and(|(_, other)| !other.online.contains(name));
+    // A node that could not read its members lists nobody, and its history is unknown.
+    let is_left_behind =
+        !report.online.is_empty() && quorate.is_some_and(|(_, other)| !other.online.contains(name));
     let symptom = match report.false_quorum.as_ref()? {
         NotLive::Frozen(error) => format!("fail with \"{error}\""),
         _ if is_left_behind => "hang".to_owned(),
@@ -211,6 +213,10 @@ mod tests {
                 "a Silent cias remove c | a Slow - | b Slow -",
             ),
             ("quorate, quorate, unconnected hangs", "c Slow -"),
+            (
+                "quorate sees=ab, quorate sees=ab, unconnected hangs sees=",
+                "c Slow -",
+            ),
             (
                 "unconnected hangs sees=, unconnected hangs sees=",
                 "a Slow - | b Slow -",
