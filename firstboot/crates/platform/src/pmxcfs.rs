@@ -5,20 +5,21 @@
     reason = "the one place that writes to pmxcfs"
 )]
 
+mod probe;
 pub mod synthetic;
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::failpoint;
 pub(crate) use cias_host::files::NO_QUORUM_MESSAGE;
 use cias_host::files::classify_write_error;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
-use cias_host::system::{Sysroot, System};
+use cias_host::system::Sysroot;
+
+pub use self::probe::is_responsive;
 
 pub const MOUNT_POINT: &str = "/etc/pve";
 
@@ -141,20 +142,6 @@ pub fn node_names(root: &Sysroot) -> Vec<String> {
 /// system.
 pub fn is_mounted(root: &Sysroot) -> bool {
     root.link_target_name(LOCAL_NODE_LINK).is_some()
-}
-
-/// Whether pmxcfs is mounted, and answers within `timeout`.
-pub fn is_responsive(system: &System, timeout: Duration) -> bool {
-    // A child process asks, because one that hangs there cannot exit. `statfs` is never cached, and
-    // the link needs a lookup, which can hang by itself. Its target may be missing, so any exit code will do.
-    let paths =
-        [MOUNT_POINT, LOCAL_NODE_LINK].map(|path| system.root.path(path).display().to_string());
-    let stat = Command::new("stat")
-        .arg("-f")
-        .args(paths)
-        .timeout(timeout)
-        .kill_grace(Duration::from_millis(100));
-    system.runner.output(&stat).is_ok() && is_mounted(&system.root)
 }
 
 /// Fails with [`ErrorClass::TryLater`] while pmxcfs is not mounted.
