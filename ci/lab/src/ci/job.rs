@@ -22,9 +22,11 @@ impl JobSize {
     /// The load in percent of one processor. A cluster's timers run at the same pace everywhere, so
     /// it takes a larger share of a slow machine.
     pub(super) fn load(self, slowdown: f64) -> f64 {
+        // Only the timers' part of the load grows: the rest takes longer instead.
+        let growth = slowdown.sqrt();
         match self {
-            Self::Containers => (33.0 * slowdown).min(100.0),
-            Self::Soak => (66.0 * slowdown).min(100.0),
+            Self::Containers => (45.0 * growth).min(100.0),
+            Self::Soak => (66.0 * growth).min(100.0),
             Self::OneProcessor => 100.0,
             Self::WholeMachine => MACHINE_CAPACITY,
         }

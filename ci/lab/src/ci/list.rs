@@ -7,11 +7,11 @@ use crate::{scenarios, soak};
 
 /// The jobs that every run completes, the longest first. `ci/test` has installed a server before.
 pub(super) const CORE: &[&str] = &[
-    "day-two@9",     // `cias site apply`, and a further node
+    "leave",
+    "day-two",       // `cias site apply`, and a further node
     "restores",      // guests come back from their backups
     "maintenance@9", // `cias maintenance`, and the Master is switched by hand
     "upgrade",       // from the last release
-    "leave",
     "remove-dead@9",
     "master-dies",
     "site-power-cut",
@@ -54,6 +54,7 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         "master-hung" | "services" => (WholeMachine, 900),
         "day-two"
         | "doctor"
+        | "leave"
         | "leave-cut"
         | "maintenance"
         | "maintenance-last-copy"
@@ -84,9 +85,15 @@ fn lab_command(arguments: &str) -> String {
 }
 
 fn on_pve9(original: &CiJob) -> CiJob {
+    let size = match original.name.as_str() {
+        // An upgraded Master keeps its role only if systemd reloads its units and restarts the
+        // election daemon within a lease, which needs a free processor.
+        "day-two" | "upgrade" => WholeMachine,
+        _ => original.size,
+    };
     job(
         &format!("{}@9", original.name),
-        original.size,
+        size,
         original.seconds,
         format!("{} --pve9", original.command),
     )
