@@ -54,8 +54,6 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         "master-hung" | "services" => (WholeMachine, 900),
         "day-two"
         | "doctor"
-        | "leave"
-        | "leave-cut"
         | "maintenance"
         | "maintenance-last-copy"
         | "nemesis"
@@ -64,6 +62,8 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         | "founder-reinstalled"
         | "no-data-disk"
         | "upgrade" => (Containers, 400),
+        // Each drain waits up to five minutes for MooseFS.
+        "leave" | "leave-cut" => (Containers, 750),
         _ => (Containers, 220),
     }
 }
