@@ -16,6 +16,10 @@ use crate::storage;
 /// The memory of a guest whose configuration does not say, in MiB.
 const DEFAULT_MEMORY_MIB: u64 = 512;
 
+/// What Proxmox VE assumes without a `storage.cfg`, which 3.2 lacks until somebody adds a storage.
+const DEFAULT_STORAGE_CFG: &str =
+    "dir: local\n\tpath /var/lib/vz\n\tcontent images,iso,vztmpl,rootdir\n";
+
 /// The configuration file of a VM while it belongs to `node`.
 pub fn vm_config_file(node: &str, id: u32) -> String {
     GuestKind::Vm.config_file(node, id)
@@ -110,8 +114,15 @@ pub fn containers_of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
 
 /// The storages of the cluster.
 pub fn read_storages(root: &Sysroot) -> Result<Storages> {
-    root.read_text(STORAGE_CFG)
-        .map(|text| storage::parse_storage_cfg(&text))
+    // Without pmxcfs every file is missing, which says nothing about the storages. It may start
+    // or stop at any time, so it must be there before and after.
+    let is_absent = pmxcfs::is_mounted(root)
+        && matches!(root.path(STORAGE_CFG).try_exists(), Ok(false))
+        && pmxcfs::is_mounted(root);
+    if is_absent {
+        return Ok(storage::parse_storage_cfg(DEFAULT_STORAGE_CFG));
+    }
+    Ok(storage::parse_storage_cfg(&root.read_text(STORAGE_CFG)?))
 }
 
 /// Where the attached disks of a guest are.
@@ -361,4 +372,20 @@ fn mac_addresses(options: &str) -> impl Iterator<Item = String> {
             word.matches(':').count() == 5 && word.split(':').all(|part| part.len() == 2)
         })
         .map(str::to_uppercase)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn a_missing_storage_cfg_means_the_local_storage_only_while_pmxcfs_is_mounted() {
+        let mounted = Tree::from_text("/etc/pve/local -> nodes/a\n");
+        let storages = read_storages(&mounted.root()).unwrap();
+        assert_eq!(storages.keys().collect::<Vec<_>>(), ["local"]);
+
+        assert!(read_storages(&Tree::from_text("/etc/pve/\n").root()).is_err());
+    }
 }
