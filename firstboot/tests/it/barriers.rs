@@ -54,7 +54,9 @@ fn a_new_server_has_barriers_even_while_it_waits_for_its_identity() {
     let node = Node::new("fresh-node", "");
     mount_without_barriers(&node);
     node.assert_exit(6, &["run"]);
-    assert_has_barriers(&node);
+    assert_eq!(node.read("proc/mounts"), MOUNTS.replace('?', "1"));
+    // Each boot remounts, until the step of the stage provision has edited fstab.
+    assert_eq!(node.read("etc/fstab"), FSTAB.replace('+', ""));
 }
 
 #[test]
