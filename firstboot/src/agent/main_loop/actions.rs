@@ -464,6 +464,11 @@ impl Agent<'_> {
 
     /// Schedules another `cias run` after one that said "try later", and returns the announcement.
     fn retry_waiting_run(&mut self, reason: &str) -> String {
+        // A join fails if the Master has moved since its offer, and the answer names the new one.
+        if self.election.rank().phase == DiscoveryPhase::Offered {
+            self.election.recheck_identity(self.started.elapsed());
+        }
+
         let retry_seconds = self.schedule_retry(reason).as_secs();
         format!("`cias run` waits and is tried again in {retry_seconds} s: {reason}")
     }
