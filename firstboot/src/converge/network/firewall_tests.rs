@@ -86,6 +86,7 @@ fn on_client(test: impl FnOnce() + Send) {
 
 #[test]
 fn only_nodes_reach_the_storage_and_the_wan_address_offers_nothing() {
+    cias_host::needs_root!();
     on_master(|system| {
         let site = example_with("");
         let address = NODE_BY_HAND.parse().unwrap();
@@ -121,6 +122,7 @@ fn only_nodes_reach_the_storage_and_the_wan_address_offers_nothing() {
 
 #[test]
 fn the_rules_follow_the_site_file_and_come_back_after_a_flush() {
+    cias_host::needs_root!();
     on_master(|system| {
         let foreign = "-A INPUT -p udp -m udp --dport 7 -j DROP";
         shell(&format!("iptables {foreign}"));

@@ -38,6 +38,7 @@ fn source_for(destination: &str) -> String {
 
 #[test]
 fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarded_clients_do_not() {
+    cias_host::needs_root!();
     in_new_network(|| {
         let tree = Tree::from_text("/etc/\n");
         let site = site_with_gateway();

@@ -348,6 +348,7 @@ mod tests {
     }
     #[test]
     fn the_kernel_keeps_all_nodes_of_the_largest_cluster() {
+        cias_host::needs_root!();
         in_new_network(|| {
             // `/proc/net` shows the network namespace of the process, but this thread has its own.
             let tree = Tree::from_text("/proc/\n");

@@ -172,6 +172,7 @@ mod tests {
 
     #[test]
     fn a_router_that_knows_the_former_master_learns_the_new_one_for_both_addresses() {
+        cias_host::needs_root!();
         in_new_network(|| {
             shell(
                 "ip link add vmbr0 address 52:54:00:00:00:02 up type veth peer name router
