@@ -3,12 +3,14 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsRawFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use nix::sys::socket::{Shutdown, shutdown};
 
 use super::corosync::{Corosync, FakeEngine, MembershipEngine};
 use super::peers::Cman;
@@ -114,7 +116,7 @@ fn serve(
         node,
         ChannelKey::new(key, "cman"),
     ));
-    cman.listen(listener);
+    cman.listen(listener.try_clone().context("copying a socket")?);
     cman.update_members(&members);
 
     let for_clients = Arc::clone(&cman);
@@ -138,6 +140,9 @@ fn serve(
 
     let result = cman.follow_engine(engine.as_mut(), poll_interval);
     engine.stop();
+    // The init script starts the next daemon as soon as the clients' socket is gone, so the port has
+    // to be free before that.
+    shutdown(listener.as_raw_fd(), Shutdown::Both).context("closing the peers' port")?;
     result
 }
 
