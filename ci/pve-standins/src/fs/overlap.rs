@@ -30,6 +30,17 @@ impl SyntheticReaders {
         self.0.remove(&handle);
     }
 
+    /// A child process that closes its copy of the descriptor does not end its parent's access.
+    pub(super) fn close_if_opened_by(&mut self, handle: u64, thread: u32) {
+        if self
+            .0
+            .get(&handle)
+            .is_some_and(|&(_, reader)| reader == thread)
+        {
+            self.close(handle);
+        }
+    }
+
     pub(super) fn abort_on_overlap(&self, file: INodeNo, thread: u32) {
         for &(open_file, reader) in self.0.values() {
             if open_file == file

@@ -251,9 +251,16 @@ impl Filesystem for ClusterFs {
         });
     }
 
-    fn flush(&self, _: &Request, _: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+    fn flush(
+        &self,
+        request: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        _: LockOwner,
+        reply: ReplyEmpty,
+    ) {
         // `close` waits for this call, but not for `release`.
-        self.readers().close(fh.0);
+        self.readers().close_if_opened_by(fh.0, request.pid());
         reply.ok();
     }
 

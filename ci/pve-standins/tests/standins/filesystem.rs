@@ -406,6 +406,8 @@ fn a_lookup_of_a_synthetic_file_that_another_thread_reads_is_fatal() {
     look_up_in_thread(".members").unwrap();
 
     let _open = fs::File::open(node.pve_path(".members")).unwrap();
+    // A child inherits the descriptor, and closes it when it starts its program.
+    std::process::Command::new("true").status().unwrap();
     look_up_in_thread(".vmlist").unwrap();
     look_up_in_thread(".members").unwrap_err();
     assert_eq!(errno(look_up_in_thread("nodes")), Some(nix::libc::ENOTCONN));
