@@ -40,6 +40,15 @@ const POLL_PAUSE_RANGE: std::ops::RangeInclusive<Duration> =
 /// machine.
 pub(crate) fn until<T>(
     limit: Duration,
+    condition: impl FnMut() -> Result<Option<T>>,
+) -> Result<Option<T>> {
+    until_with_pause(limit, Duration::ZERO, condition)
+}
+
+/// Like [`until`], with at least `shortest_pause` between two polls.
+pub(crate) fn until_with_pause<T>(
+    limit: Duration,
+    shortest_pause: Duration,
     mut condition: impl FnMut() -> Result<Option<T>>,
 ) -> Result<Option<T>> {
     let end = Instant::now() + scaled(limit);
@@ -52,7 +61,7 @@ pub(crate) fn until<T>(
             return Ok(None);
         }
         // The conditions are files and answers of other processes, which can only be polled.
-        std::thread::sleep(pause_after_poll(start.elapsed()));
+        std::thread::sleep(pause_after_poll(start.elapsed()).max(shortest_pause));
     }
 }
 

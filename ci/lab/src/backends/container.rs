@@ -69,7 +69,23 @@ impl ContainerKind {
     }
 }
 
-/// A container that has been started. Killing its first process cuts its power.
+/// A process and its descendants. For a container's first process, that leaves out the commands that
+/// have entered it. These must not get SIGSTOP: `nsenter` would stop too, and never reap them.
+pub(crate) fn process_tree(process: Pid) -> Vec<Pid> {
+    let mut tree = vec![process];
+    let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else {
+        return tree;
+    };
+    for thread in threads.flatten() {
+        let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        for child in children.split_whitespace().flat_map(str::parse) {
+            tree.extend(process_tree(Pid::from_raw(child)));
+        }
+    }
+    tree
+}
+
+/// A container that has been started. It ends with its first process.
 pub(crate) struct Container {
     /// The parent of the first process, which ends with it.
     unshare: Child,

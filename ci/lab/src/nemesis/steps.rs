@@ -142,11 +142,7 @@ impl RunningStep {
 
         match action {
             Action::PowerCut(node) | Action::DeclareDead(node) => rack.servers[node].power_off()?,
-            Action::SitePowerCut => {
-                for server in &rack.servers {
-                    server.power_off()?;
-                }
-            }
+            Action::SitePowerCut => rack.cut_site_power()?,
             Action::Reboot(node) | Action::Shutdown(node) => {
                 self.ending_boot = Some(rack.servers[node].boot_count());
             }

@@ -10,7 +10,7 @@ system=$(losetup --show -f system) data=$(losetup --show -P -f data)
 exec 8<"$system" 9<"$data"
 losetup -d "$system" "$data" # They are released when the last process of the server has ended.
 mount -o barrier=0 "$system" root
-tar -C changes -c . | tar -C root -x --no-overwrite-dir
+tar -C changes -c . | tar -C root -x --no-overwrite-dir && sync --file-system root
 rm -rf changes/*
 cd root
 # A private /dev, /sys and /run that show only this server's hardware.

@@ -64,7 +64,8 @@ impl Rack<'_> {
         )?;
         self.servers[index].run(&format!("qm start {id}"))?;
         self.wait_for_guest_writes(index, id)?;
-        self.wait_until_guest_known(id)
+        self.wait_until_guest_known(id)?;
+        self.sync_disks()
     }
 
     /// The name that Proxmox VE gives to a guest's first disk on a storage.

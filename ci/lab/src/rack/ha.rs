@@ -15,7 +15,7 @@ impl Rack<'_> {
     /// Gives the HA manager's stand-in the real times, so that a busy machine gets no node reset.
     /// A watchdog that is armed already keeps its shorter time.
     pub(crate) fn slow_ha_manager_down(&self) -> Result<()> {
-        self.wait_on_each("rm -f /etc/pve-standins-speed")
+        self.wait_on_each("rm -f /etc/pve-standins-speed && sync")
     }
 
     /// Waits until the HA manager on this server runs the guest, and has armed its watchdog.
@@ -32,6 +32,7 @@ impl Rack<'_> {
     ) -> Result<()> {
         let server = &self.servers[index];
         let boots = server.boot_count();
+        server.sync_disks()?;
         fault()?;
         self.retry(|| {
             ensure!(server.boot_count() > boots, "server {index} was not reset");

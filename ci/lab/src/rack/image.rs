@@ -20,12 +20,22 @@ const INSTALL_SCRIPT: &str = include_str!("install.sh");
 
 const PVE9_INSTALL_SCRIPT: &str = include_str!("install-pve9.sh");
 
+const SYNC_SCRIPT: &str = include_str!("sync.sh");
+
 /// The directory with the disk `system`, a blank disk `data`, the site file and our package
 /// `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
     let directory = lab.directory.join("container");
     let mut parts = install_run::installation_inputs(lab)?;
-    parts.extend([INSTALL_SCRIPT, PVE9_INSTALL_SCRIPT, WATCHDOG_SCRIPT].map(Vec::from));
+    parts.extend(
+        [
+            INSTALL_SCRIPT,
+            PVE9_INSTALL_SCRIPT,
+            WATCHDOG_SCRIPT,
+            SYNC_SCRIPT,
+        ]
+        .map(Vec::from),
+    );
     parts.push(include_str!("image.rs").into());
     if let Some(archive) = &lab.real_programs {
         parts.push(
@@ -77,6 +87,7 @@ pub(crate) fn install(lab: &Lab, iso: &Path, directory: &Path) -> Result<()> {
         "-c",
         install_script,
     ]))?;
+    add_syncs(&root, lab.platform())?;
     std::fs::copy(root.join("root/cias.deb"), directory.join("cias.deb"))?;
 
     run(Command::new("mkfs.ext4").args([
@@ -88,4 +99,26 @@ pub(crate) fn install(lab: &Lab, iso: &Path, directory: &Path) -> Result<()> {
     ]))?;
     std::fs::File::create(directory.join("data"))?.set_len(8 << 30)?;
     cache::remove(&root)
+}
+
+/// Makes a server sync its disks where a real one does.
+fn add_syncs(root: &Path, platform: Platform) -> Result<()> {
+    write_file(root, "/usr/sbin/sync", 0o755, SYNC_SCRIPT)?;
+    if platform == Platform::Pve9 {
+        // In a container, systemd leaves the last sync of a shutdown to the host.
+        write_file(
+            root,
+            "/usr/lib/systemd/system-shutdown/sync",
+            0o755,
+            SYNC_SCRIPT,
+        )?;
+        // A real server's host keys are on its disk since the installation.
+        write_file(
+            root,
+            "/etc/systemd/system/lab-ssh-keys.service.d/sync.conf",
+            0o644,
+            "[Service]\nExecStart=/usr/sbin/sync\n",
+        )?;
+    }
+    Ok(())
 }

@@ -31,7 +31,7 @@ create_pmxcfs_db /tmp/pve /var/lib/pve-cluster/config.db
 echo 4 >/etc/pve-standins-speed
 
 # The kernel is the lab's own: nothing may set it up, or take it down.
-for program in /usr/bin/udevadm /usr/sbin/modprobe /usr/sbin/hwclock /usr/bin/sync; do
+for program in /usr/bin/udevadm /usr/sbin/modprobe /usr/sbin/hwclock; do
     ln -sf /bin/true "$program"
 done
 systemctl mask --quiet console-getty.service getty.target systemd-remount-fs.service systemd-binfmt.service \

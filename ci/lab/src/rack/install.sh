@@ -20,11 +20,13 @@ printf '%s\n' myhostname=base 'inet_interfaces = loopback-only' >/etc/postfix/ma
 echo '127.0.0.1 localhost' >/etc/hosts
 mkdir -p /var/lib/vz/dump
 ln -sf /proc/mounts /etc/mtab
+# A real server's host keys are on its disk since the installation.
+echo /usr/sbin/sync >>/etc/init.d/lab-ssh-keys
 
 # The kernel is the lab's own: nothing may set it up, or take it down.
 cd /etc/init.d
 sed -i '1a exit 0' udev hwclock.sh check*.sh mount* umount* kmod procps brightness mdadm* acpid rpcbind nfs-common bootlogs urandom
-for program in /usr/bin/udevadm /usr/sbin/modprobe /usr/sbin/hwclock /usr/bin/sync /etc/network/if-*.d/ifenslave; do
+for program in /usr/bin/udevadm /usr/sbin/modprobe /usr/sbin/hwclock /etc/network/if-*.d/ifenslave; do
     ln -sf /bin/true "$program"
 done
 sed -i '/getty/d' /etc/inittab

@@ -3,6 +3,7 @@
 //! bond.
 
 mod containers;
+mod file_systems;
 mod guests;
 mod ha;
 pub mod image;
@@ -35,9 +36,9 @@ use crate::{cache, wait};
 /// The longest that anything may take.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(4);
 
-/// The bounds of the pause after a failed attempt, which grows with the attempt's cost.
+/// The shortest pause after a failed attempt. Each starts programs, and the servers need the
+/// processors.
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(500);
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(4);
 
 /// The lab's own address in the LAN, where the mail relay is.
 pub(crate) const MAIL_RELAY: &str = crate::net::LAB_ADDRESS;
@@ -182,6 +183,31 @@ impl<'n> Rack<'n> {
         Ok(&self.servers[number])
     }
 
+    /// Cuts the power of these servers at one instant. Whatever they have not synced is lost.
+    pub(crate) fn cut_power(&self, indices: &[usize]) -> Result<()> {
+        let servers: Vec<_> = indices.iter().map(|index| &self.servers[*index]).collect();
+        RackServer::power_off_together(&servers)
+    }
+
+    /// The same for all servers.
+    pub(crate) fn cut_site_power(&self) -> Result<()> {
+        RackServer::power_off_together(&Vec::from_iter(&self.servers))
+    }
+
+    /// Ends all servers at one instant, and keeps all that they have written. In a shutdown, the
+    /// Master would hand its role over.
+    pub(crate) fn stop_without_loss(&self) -> Result<()> {
+        RackServer::halt_together(&Vec::from_iter(&self.servers));
+        self.sync_disks()?;
+        self.cut_site_power()
+    }
+
+    /// Stands for half a minute between a scenario's preparations and its power cut, in which the
+    /// kernels write everything to the disks.
+    pub(crate) fn sync_disks(&self) -> Result<()> {
+        self.servers.iter().try_for_each(RackServer::sync_disks)
+    }
+
     /// Cuts a server's power, and starts it with these `disks` as an installation leaves them.
     pub(crate) fn reinstall(&self, index: usize, disks: &[&str]) -> Result<()> {
         let server = &self.servers[index];
@@ -253,6 +279,7 @@ impl<'n> Rack<'n> {
         for server in &self.servers {
             daemons.push(server.run(&format!("echo {ELECTOR_PID}"))?);
             server.run(line)?;
+            server.sync_disks()?;
         }
         for (index, old) in daemons.iter().enumerate() {
             self.wait_on(index, &format!("[ {ELECTOR_PID} != {old} ]"))?;
@@ -313,20 +340,12 @@ impl<'n> Rack<'n> {
 
     /// Waits until `attempt` succeeds. After the timeout its last error is returned.
     pub(crate) fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-        let found = wait::until(WAIT_TIMEOUT, || {
+        let found = wait::until_with_pause(WAIT_TIMEOUT, MIN_RETRY_PAUSE, || {
             // This also boots the servers that have asked for a reboot.
             for server in &self.servers {
                 server.is_on()?;
             }
-
-            let begin = Instant::now();
-            let result = attempt();
-            if result.is_err() {
-                // Each attempt starts programs, and the servers need the processors.
-                let pause = begin.elapsed() * 3;
-                std::thread::sleep(pause.clamp(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE));
-            }
-            Ok(result.ok())
+            Ok(attempt().ok())
         })?;
         found.map_or_else(attempt, Ok)
     }

@@ -49,7 +49,7 @@ pub(crate) struct PlatformShell {
 }
 
 const PVE3_SHELL: PlatformShell = PlatformShell {
-    damage_database: "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db \
+    damage_database: "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && sync \
         && ! service pve-cluster start",
     end_pmxcfs: "kill -KILL $(cat /run/pve-cluster.pid)",
     run_pmxcfs_alone: "service cman stop; service pve-cluster stop; pmxcfs -l",
@@ -76,7 +76,7 @@ const PVE3_SHELL: PlatformShell = PlatformShell {
 };
 
 const PVE9_SHELL: PlatformShell = PlatformShell {
-    damage_database: "systemctl stop pve-cluster && echo rubbish >/var/lib/pve-cluster/config.db \
+    damage_database: "systemctl stop pve-cluster && echo rubbish >/var/lib/pve-cluster/config.db && sync \
         && ! systemctl start pve-cluster && until systemctl is-failed pve-cluster; do sleep 0.2; done",
     end_pmxcfs: "systemctl stop pve-cluster",
     // An HA manager would take all other nodes for dead, and start their guests a second time.

@@ -38,11 +38,7 @@ impl Rack<'_> {
             )?;
 
             self.note("formed");
-            // In an orderly shutdown the Master would hand its role over.
-            self.servers
-                .iter()
-                .rev()
-                .try_for_each(RackServer::power_off)?;
+            self.stop_without_loss()?;
             self.servers
                 .iter()
                 .zip(NODE_NAMES)
@@ -59,6 +55,7 @@ impl Rack<'_> {
             &format!("cias status | grep '{} is the Master'", NODE_NAMES[0]),
         )?;
         self.wait_on_each(self.shell().check_boot_finished)?;
+        self.sync_disks()?;
         self.note(&format!("a cluster of {count}"));
         Ok(())
     }

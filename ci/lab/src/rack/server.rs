@@ -14,8 +14,9 @@ use cias_platform::Platform;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::file_systems::FileSystems;
 use crate::backends::cgroup::ControlGroup;
-use crate::backends::container::{Container, ContainerKind};
+use crate::backends::container::{self, Container, ContainerKind};
 use crate::backends::fuse::FuseConnections;
 use crate::harness::install_run;
 use crate::net::LabNetwork;
@@ -73,6 +74,8 @@ pub(crate) struct RackServer<'n> {
     directory: PathBuf,
     /// `None` while the server is off.
     running: RefCell<Option<Container>>,
+    /// `None` while the server is off.
+    file_systems: RefCell<Option<FileSystems>>,
     /// The control group of the last boot, if init is systemd.
     control_group: RefCell<Option<ControlGroup>>,
     is_cable_pulled: Cell<bool>,
@@ -101,6 +104,7 @@ impl<'n> RackServer<'n> {
             platform,
             directory,
             running: RefCell::default(),
+            file_systems: RefCell::default(),
             control_group: RefCell::default(),
             is_cable_pulled: Cell::new(false),
             boots: Cell::new(0),
@@ -170,7 +174,7 @@ impl<'n> RackServer<'n> {
         format!("port{}", self.number)
     }
 
-    /// Writes a file on the server: at once if it is on, otherwise at its next boot.
+    /// Writes and syncs a file on the server: at once if it is on, otherwise at its next boot.
     pub(crate) fn write_file(
         &self,
         path: &str,
@@ -182,11 +186,22 @@ impl<'n> RackServer<'n> {
             .map_or(self.directory.join("changes"), |init| {
                 format!("/proc/{init}/root").into()
             });
-        base::write_file(&root, path, mode, content)
+        base::write_file(&root, path, mode, content)?;
+        if let Some(file) = self.path(path) {
+            File::open(file)?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    /// Writes everything to the disks, as the kernel does within half a minute.
+    pub(crate) fn sync_disks(&self) -> Result<()> {
+        let file_systems = self.file_systems.borrow();
+        file_systems.as_ref().map_or(Ok(()), FileSystems::sync)
     }
 
     /// Boots the server, and waits until init runs.
     pub(crate) fn power_on(&self) -> Result<()> {
+        self.drop_unsynced()?;
         self.wait_until_disks_free()?;
         // The port of the last boot may be gone already, so an error is expected.
         let _ = self.net.remove_port(&self.port());
@@ -200,8 +215,9 @@ impl<'n> RackServer<'n> {
             .replace(Some(Container::start(&mut boot_command)?));
         self.boots.set(self.boots.get() + 1);
 
-        wait::until(Duration::from_mins(1), || Ok(self.init_process()))?
+        let init = wait::until(Duration::from_mins(1), || Ok(self.init_process()))?
             .with_context(|| format!("it does not boot: {}", self.console()))?;
+        self.file_systems.replace(Some(FileSystems::of(init)?));
         if self.is_cable_pulled.get() {
             self.pull_cable()
         } else {
@@ -274,13 +290,67 @@ impl<'n> RackServer<'n> {
         })
     }
 
-    /// Cuts the server's power. Unlike on a real disk, even unsynced writes survive.
+    /// Cuts the server's power. Whatever it has not synced is lost.
     pub(crate) fn power_off(&self) -> Result<()> {
+        Self::power_off_together(&[self])
+    }
+
+    /// Cuts the power of several servers at one instant.
+    pub(super) fn power_off_together(servers: &[&Self]) -> Result<()> {
+        Self::halt_together(servers);
+        for server in servers {
+            server.drop_unsynced()?;
+        }
+        servers.iter().try_for_each(|server| server.kill())
+    }
+
+    /// Stops the servers' processes and removes their ports. So none reacts to the errors of its
+    /// disks, and no FIN or RST tells the other servers of its end.
+    pub(super) fn halt_together(servers: &[&Self]) {
+        let processes: Vec<Pid> = servers
+            .iter()
+            .filter_map(|server| server.first_process())
+            .flat_map(container::process_tree)
+            .collect();
+
+        // A process or a port may be gone already.
+        for process in processes {
+            let _ = kill(process, Signal::SIGSTOP);
+        }
+        for server in servers {
+            let _ = server.net.remove_port(&server.port());
+        }
+    }
+
+    /// Discards the unsynced writes of a server that has halted or ended. The last lines of its logs
+    /// are among them, so the logs are copied first.
+    fn drop_unsynced(&self) -> Result<()> {
+        let Some(file_systems) = self.file_systems.take() else {
+            return Ok(());
+        };
+
+        let copies = self
+            .directory
+            .join(format!("log-of-boot-{}", self.boots.get()));
+        fs::create_dir_all(&copies)?;
+        for log in [
+            "cias/agent.log",
+            "cias/firstboot.log",
+            "cias/master.log",
+            "syslog",
+        ] {
+            // A server need not have each log.
+            let _ = fs::copy(
+                file_systems.path(&format!("/var/log/{log}")),
+                copies.join(log.trim_start_matches("cias/")),
+            );
+        }
+        file_systems.drop_unsynced()
+    }
+
+    fn kill(&self) -> Result<()> {
         let fuse_connections = self.init_process().map(FuseConnections::of);
         if let Some(first) = self.first_process() {
-            // The port goes first, so that the other servers hear nothing more. It may be gone
-            // already.
-            let _ = self.net.remove_port(&self.port());
             kill(first, Signal::SIGKILL)?;
         }
 
@@ -307,6 +377,8 @@ impl<'n> RackServer<'n> {
             .flatten();
         if let Some(status) = ended {
             self.running.take();
+            // A shutdown has synced the disks, and a reset has not.
+            self.drop_unsynced()?;
             if status.signal() == Some(Signal::SIGHUP as i32) {
                 self.power_on()?;
             }
@@ -361,6 +433,16 @@ impl<'n> RackServer<'n> {
             .args(["bash", "-c", line]))
     }
 
+    /// The words before a program of the host that make it end with the server. It sees the host's
+    /// files, and the server's at [`Self::path`].
+    pub(crate) fn host_program_prefix(&self) -> Result<Vec<String>> {
+        let init = self
+            .init_process()
+            .with_context(|| format!("server {} is off", self.number))?;
+        let words = ["nsenter", "--target", &init.to_string(), "--net", "--pid"];
+        Ok(words.map(str::to_owned).into())
+    }
+
     /// Runs a line that must end with `code` and print each of `parts`. Returns all that it
     /// printed.
     pub(crate) fn run_expecting(&self, line: &str, code: i32, parts: &[&str]) -> Result<String> {
@@ -388,8 +470,11 @@ impl Drop for RackServer<'_> {
         let copy = Command::new("debugfs")
             .args(["-c", "-R", &logs])
             .arg(self.directory.join("system").display().to_string());
+        // Without the lab's hold on them, the file systems are unmounted cleanly.
+        self.file_systems.take();
         let ended = self
             .power_off()
+            .and_then(|()| self.wait_until_disks_free())
             .and_then(|()| HostRunner::unrestricted().run(&copy));
         if let Err(error) = ended.and_then(|_| {
             DISK_FILES

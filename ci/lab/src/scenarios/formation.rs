@@ -197,8 +197,7 @@ fn mixed_platforms(lab: &Lab) -> Result<()> {
     )?;
 
     // Without its cluster in sight, the server must still not create one of its own.
-    rack.servers[0].power_off()?;
-    rack.servers[1].power_off()?;
+    rack.cut_site_power()?;
     rack.servers[1].power_on()?;
     rack.wait_on(
         1,
@@ -224,7 +223,7 @@ fn without_moosefs(lab: &Lab) -> Result<()> {
     }
 
     rack.servers[0].run(&create_guest_command(101, "local", ""))?;
-    rack.servers[0].run("sync -f /var/lib/vz")?;
+    rack.servers[0].sync_disks()?;
     rack.servers[0].power_off()?;
     let master = rack.wait_for_holder_of_vip()?;
     rack.note(&format!("server {master} has the VIP"));

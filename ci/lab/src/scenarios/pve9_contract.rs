@@ -160,6 +160,7 @@ impl Replay<'_> {
         self.rack.servers[0].run(
             "cd /etc/pve/nodes && touch node1/qemu-server/10{1,3}.conf node2/qemu-server/102.conf",
         )?;
+        self.rack.sync_disks()?;
         self.rack.servers[2].power_off()?;
         self.records(4, &[5, 19, 26, 30, 34, 39])?;
 

@@ -116,7 +116,7 @@ pub(crate) fn databases_of_two(rack: &mut Rack) -> Result<()> {
     for server in &rack.servers {
         server.run(damage_database)?;
     }
-    rack.servers.iter().try_for_each(RackServer::power_off)?;
+    rack.cut_site_power()?;
     rack.servers.iter().try_for_each(RackServer::power_on)?;
     rack.wait_on_each(IS_REACHABLE_BY_SSH)?;
     rack.servers[1].run_expecting(
@@ -322,7 +322,7 @@ pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
         start_guest(rack, index, id, "a_mfs")?;
     }
     (101..104).try_for_each(|id| rack.wait_until_guest_protected(id))?;
-    let lose_two = || rack.servers[..2].iter().try_for_each(RackServer::power_off);
+    let lose_two = || rack.cut_power(&[0, 1]);
     if rack.has_ha_manager() {
         rack.expect_reset(2, lose_two)?;
     } else {
@@ -373,9 +373,9 @@ pub(crate) fn half_joined(rack: &mut Rack) -> Result<()> {
     third.power_on()?;
     rack.wait_on(2, &format!("[ ! -e {wrapper} ]"))?;
 
-    for index in [0, 2] {
-        rack.servers[index].power_off()?;
-    }
+    // The cut must take back neither the new configuration nor the removal of the wrapper.
+    rack.sync_disks()?;
+    rack.cut_power(&[0, 2])?;
     rack.servers[0].power_on()?;
     apply_remedy(rack, 1, "half-joined", NODE_NAMES[2])?;
     rack.wait_until_healthy(2)?;

@@ -139,6 +139,7 @@ pub(crate) fn remove_dead(rack: &mut Rack) -> Result<()> {
         rack.shell().list_pmxcfs_starts
     );
     let before = rack.servers[0].run(count_starts)?;
+    rack.sync_disks()?;
     rack.servers[0].power_off()?;
 
     rack.wait_on(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;

@@ -266,7 +266,8 @@ fn start_guest(rack: &Rack, index: usize, id: u32, storage: &str) -> Result<()> 
         storage,
         &format!("-journal /root/guest-{id}"),
     ))?;
-    rack.wait_until_guest_known(id)
+    rack.wait_until_guest_known(id)?;
+    rack.sync_disks()
 }
 
 /// Succeeds if a thread of `$process` can run. One that waits for storage is frozen once it has a

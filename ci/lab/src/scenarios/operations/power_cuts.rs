@@ -48,11 +48,7 @@ fn cut_site_power(rack: &Rack, power_on: impl FnOnce() -> Result<()>) -> Result<
     }
     let storage_identity = rack.servers[1].run(PRINT_STORAGE_IDENTITY)?;
 
-    // The Master goes last, so that nobody has the time to take over.
-    rack.servers
-        .iter()
-        .rev()
-        .try_for_each(RackServer::power_off)?;
+    rack.cut_site_power()?;
     rack.note("the power is cut");
     power_on()?;
 

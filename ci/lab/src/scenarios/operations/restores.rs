@@ -225,6 +225,7 @@ fn dead_node_with_mixed_disks_and_a_container(rack: &Rack) -> Result<()> {
     }
     rack.wait_until_guest_known(114)?;
 
+    isolated.sync_disks()?;
     isolated.power_off()?;
     declare_dead(rack)?;
     rack.wait_for_mail(&[

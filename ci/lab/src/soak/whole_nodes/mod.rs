@@ -92,7 +92,7 @@ pub fn run(lab: &Lab, options: &NodeSoakOptions) -> Result<()> {
 }
 
 fn grow_data_disks(rack: &Rack) -> Result<()> {
-    rack.servers.iter().try_for_each(RackServer::power_off)?;
+    rack.stop_without_loss()?;
     for server in &rack.servers {
         server.grow_data_disk(DATA_DISK_BYTES)?;
     }
