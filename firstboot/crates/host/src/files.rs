@@ -225,7 +225,7 @@ pub fn create_dir(path: &Path, mode: u32) -> Result<()> {
     Ok(())
 }
 
-/// Removes a file. A missing one is not an error.
+/// Removes a file, so that a power cut does not bring it back. A missing one is not an error.
 pub fn remove(path: &Path) -> Result<()> {
     let shown = path.display();
     failpoint::hit(&format!("remove {shown} before"));
@@ -234,7 +234,8 @@ pub fn remove(path: &Path) -> Result<()> {
             return Err(classify_write_error(path, error))
                 .with_context(|| format!("removing {shown}"));
         }
-        _ => {}
+        Err(_) => {}
+        Ok(()) => sync_removal(path),
     }
     failpoint::hit(&format!("remove {shown} after"));
     Ok(())
@@ -261,7 +262,8 @@ pub fn remove_dir_all(path: &Path) -> Result<()> {
             return Err(classify_write_error(path, error))
                 .with_context(|| format!("removing {shown}"));
         }
-        _ => {}
+        Err(_) => {}
+        Ok(()) => sync_removal(path),
     }
     failpoint::hit(&format!("remove {shown} after"));
     Ok(())
@@ -363,6 +365,22 @@ pub fn parse_flock_holder(locks: &str, file: &Metadata) -> Option<u32> {
         // `kill 0` would signal ourselves.
         pid.parse().ok().filter(|pid| *pid > 1)
     })
+}
+
+/// A failure is only logged: the file is gone, so the caller could not repeat the removal. Another
+/// process may also have removed the directory by now.
+fn sync_removal(path: &Path) {
+    if let Err(error) = sync_parent_dir(path) {
+        log::debug!("{error:#}");
+    }
+}
+
+/// Makes a file durable that another program has written, with its name.
+pub fn sync(path: &Path) -> Result<()> {
+    File::open(path)
+        .and_then(|file| file.sync_all())
+        .with_context(|| format!("syncing {}", path.display()))?;
+    sync_parent_dir(path)
 }
 
 /// Makes the entries of the directory that contains `path` durable.

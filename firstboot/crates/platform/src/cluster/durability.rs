@@ -37,8 +37,7 @@ pub fn sync_pmxcfs(root: &Sysroot) -> Result<()> {
 /// `pvecm` copies without a sync.
 pub fn sync_membership(root: &Sysroot) -> Result<()> {
     for path in membership_paths(root) {
-        sync_file(root, path).with_context(|| format!("syncing {path}"))?;
-        files::sync_parent_dir(&root.path(path))?;
+        files::sync(&root.path(path))?;
     }
     sync_pmxcfs(root)
 }
