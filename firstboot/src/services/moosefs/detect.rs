@@ -7,9 +7,12 @@ use cias_platform::packages;
 use cias_platform::packages::{DpkgPackage, parse_status};
 use cias_site::{Site, installed};
 
-use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect};
+use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect, FIRST_SHIPPED_V4};
 use super::{MFS_DATA_DIR, metadata};
 use crate::cluster::mismatch;
+
+/// The only released version of `cias-moosefs` that lacks the durability patches.
+const FIRST_SHIPPED_VERSION: &str = "4.57.5-1+cias1";
 
 /// The installed dialect, if any. Several at once, an incomplete one or an unknown version is an
 /// error. A node whose `MooseFS` differs from the cluster's counts as having none, so that nothing
@@ -87,7 +90,17 @@ fn dialect_in_dpkg_status(status: &str) -> Result<Option<&'static dyn Dialect>> 
         .iter()
         .find_map(|package| version(package))
         .is_some_and(|found| is_version_of(found, &DEBIAN_V4));
-    let dialect: &dyn Dialect = if is_debian_4 { &DEBIAN_V4 } else { dialect };
+    let is_first_shipped = FIRST_SHIPPED_V4
+        .packages()
+        .iter()
+        .any(|package| version(package) == Some(FIRST_SHIPPED_VERSION));
+    let dialect: &dyn Dialect = if is_debian_4 {
+        &DEBIAN_V4
+    } else if is_first_shipped {
+        &FIRST_SHIPPED_V4
+    } else {
+        dialect
+    };
 
     for package in dialect.packages() {
         match version(package) {
@@ -165,6 +178,26 @@ pub(crate) mod tests {
 
         write("/var/lib/mfs/changelog_ml.0.mfs", "");
         assert!(found().is_some());
+    }
+
+    #[test]
+    fn only_the_shipped_package_is_durable_and_not_its_first_version() {
+        let [old, debian, shipped] = ALL_DIALECTS;
+        for (packages, version, is_durable) in [
+            (old, "1.6.27-5", false),
+            (debian, "3.0.117-1", false),
+            (debian, "4.57.5-1", false),
+            (shipped, "4.57.5-1+cias1", false),
+            (shipped, "4.57.5-1+cias2", true),
+            (shipped, "4.57.5-1+cias10", true),
+        ] {
+            let found = dialect_in_dpkg_status(&dpkg_status(packages, version));
+            assert_eq!(
+                found.unwrap().unwrap().is_durable(),
+                is_durable,
+                "{version}"
+            );
+        }
     }
 
     #[test]

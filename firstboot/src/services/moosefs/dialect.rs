@@ -81,6 +81,12 @@ pub trait Dialect: Debug + Sync {
         false
     }
 
+    /// Whether the installed programs have our durability patches, so that a flushed write survives
+    /// a power cut. A daemon or mount that began before an upgrade may still lack them.
+    fn is_durable(&self) -> bool {
+        false
+    }
+
     /// Whether the web view looks for the metadata server under our name for it by default.
     fn knows_master_hostname(&self) -> bool {
         false
@@ -99,13 +105,26 @@ pub(crate) struct V3_0;
 #[derive(Debug)]
 pub struct Version4 {
     is_shipped: bool,
+    is_durable: bool,
 }
 
 /// 4, as the package `cias-moosefs` has it.
-pub const V4: Version4 = Version4 { is_shipped: true };
+pub const V4: Version4 = Version4 {
+    is_shipped: true,
+    is_durable: true,
+};
+
+/// 4, as `cias-moosefs` had it in release 0.2.0.
+pub(crate) const FIRST_SHIPPED_V4: Version4 = Version4 {
+    is_shipped: true,
+    is_durable: false,
+};
 
 /// 4, as Debian 13 has it: in packages with the names of 3.0's.
-pub(crate) const DEBIAN_V4: Version4 = Version4 { is_shipped: false };
+pub(crate) const DEBIAN_V4: Version4 = Version4 {
+    is_shipped: false,
+    is_durable: false,
+};
 
 /// The dialects that their packages' names tell apart, oldest first.
 pub(crate) const ALL_DIALECTS: [&dyn Dialect; 3] = [&V1_6, &V3_0, &V4];
@@ -335,6 +354,10 @@ impl Dialect for Version4 {
 
     fn bypasses_leaving_chunkservers(&self) -> bool {
         !self.is_shipped
+    }
+
+    fn is_durable(&self) -> bool {
+        self.is_durable
     }
 
     fn knows_master_hostname(&self) -> bool {
