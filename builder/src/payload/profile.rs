@@ -39,15 +39,10 @@ const PVE_3_2_PACKAGES: [ProfilePackage; 8] = [
 ];
 
 /// Debian 13: what `build` fetches by itself.
-const PVE_9_PACKAGES: [ProfilePackage; 8] = [
+const PVE_9_PACKAGES: [ProfilePackage; 3] = [
     any_version("iptables"),
     any_version("keepalived"),
-    any_version("moosefs-master"),
-    any_version("moosefs-metalogger"),
-    any_version("moosefs-chunkserver"),
-    any_version("moosefs-client"),
-    any_version("moosefs-cgi"),
-    any_version("moosefs-cgiserv"),
+    any_version("python3"),
 ];
 
 /// Debian 12.

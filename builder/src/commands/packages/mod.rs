@@ -19,6 +19,7 @@ use crate::formats::iso9660::IsoImage;
 use crate::image::plan::AddedFile;
 use crate::io::output;
 use crate::io::progress::Progress;
+use crate::payload::base_system::BaseSystem;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::mirrors;
 use crate::payload::shipped::{MirrorArgs, PackageSelection, obtain_packages};
@@ -32,28 +33,35 @@ pub(crate) fn obtain_selected(
     country: &str,
     interrupt: &Interrupt,
 ) -> Result<Vec<AddedFile>> {
-    match selection.debian_suite {
-        Some(suite) if !selection.from_debian.is_empty() => {
-            let request = debian::DebianRequest {
-                image,
-                given,
-                suite,
-                packages: &selection.from_debian,
-                mirror: mirror.mirror.as_deref(),
-            };
-            debian::obtain(&request, interrupt)
-        }
-        _ => {
-            let mirror = MirrorArgs {
-                of_iso: mirrors::of_country(image, country)?,
-                ..mirror.clone()
-            };
-            let shipped = obtain_packages(&selection.shipped, &mirror, interrupt)?.into_iter();
-            Ok(shipped
-                .map(|(file_name, bytes)| AddedFile::package(&file_name, bytes))
-                .collect())
-        }
+    let mut files = Vec::new();
+    if let Some(suite) = selection.debian_suite
+        && !selection.from_debian.is_empty()
+    {
+        let request = debian::DebianRequest {
+            image,
+            given,
+            suite,
+            packages: &selection.from_debian,
+            mirror: mirror.mirror.as_deref(),
+        };
+        files = debian::obtain(&request, interrupt)?;
     }
+    if selection.shipped.is_empty() {
+        return Ok(files);
+    }
+
+    let of_iso = match selection.debian_suite {
+        Some(suite) => BaseSystem::open(image)?.debian_mirror(suite)?,
+        None => mirrors::of_country(image, country)?,
+    };
+    let mirror = MirrorArgs {
+        of_iso,
+        ..mirror.clone()
+    };
+    for (file_name, bytes) in obtain_packages(&selection.shipped, &mirror, interrupt)? {
+        files.push(AddedFile::package(&file_name, bytes));
+    }
+    Ok(files)
 }
 
 /// Runs a command of `cias-builder packages`.

@@ -30,7 +30,7 @@ pub enum OmittedProgram {
 pub struct PackageSelection {
     /// The shipped packages that are added.
     pub(crate) shipped: Vec<ShippedPackage>,
-    /// The suite of Debian whose packages take the place of the shipped ones.
+    /// The suite of Debian whose keepalived and iptables take the place of the shipped ones.
     pub(crate) debian_suite: Option<&'static str>,
     /// The packages that are fetched from that suite, without their dependencies.
     pub(crate) from_debian: Vec<&'static str>,
@@ -91,6 +91,10 @@ impl PackageSelection {
             && !without.contains(&OmittedProgram::Moosefs)
         {
             selection.add(ShippedPackage::MooseFs);
+            // The web view needs it.
+            if debian_suite.is_some() && !selection.has("python3") {
+                selection.add_from_debian("python3");
+            }
         }
         // With Debian's packages the Master also fails over without MooseFS, and is fenced then too.
         let fences =
@@ -121,21 +125,19 @@ impl PackageSelection {
     }
 
     fn add(&mut self, package: ShippedPackage) {
-        if self.debian_suite.is_none() {
-            self.shipped.push(package);
-            self.installed.insert(package.name().to_owned());
-            return;
+        match (package, self.debian_suite) {
+            (ShippedPackage::Keepalived, Some(_)) => self.add_from_debian("keepalived"),
+            (ShippedPackage::Iptables, Some(_)) => self.add_from_debian("iptables"),
+            _ => {
+                self.shipped.push(package);
+                self.installed.insert(package.name().to_owned());
+            }
         }
+    }
 
-        let names: &[&str] = match package {
-            ShippedPackage::Keepalived => &["keepalived"],
-            ShippedPackage::Iptables => &["iptables"],
-            // Debian has kept these names for MooseFS 4.
-            ShippedPackage::MooseFs => MOOSEFS_3_0_PACKAGES,
-        };
-        self.from_debian.extend(names);
-        self.installed
-            .extend(names.iter().map(|&name| name.to_owned()));
+    fn add_from_debian(&mut self, name: &'static str) {
+        self.from_debian.push(name);
+        self.installed.insert(name.to_owned());
     }
 
     fn has(&self, package: &str) -> bool {
@@ -161,7 +163,7 @@ impl PackageSelection {
     /// One sentence for each thing that the cluster will not do.
     pub(crate) fn limitations(&self) -> Vec<String> {
         let is_debians = self.debian_suite.is_some();
-        // Debian's web view depends on Python.
+        // With a suite, Python is fetched or is a dependency of the user's web view.
         let has_python = is_debians || self.installed.iter().any(|name| name.starts_with("python"));
         let sentence = match (self.has_keepalived(), self.has_moosefs()) {
             (true, _) if self.is_moosefs_turned_off => return Vec::new(),
@@ -277,19 +279,26 @@ mod tests {
     }
 
     #[test]
-    fn with_a_suite_debians_packages_take_the_place_of_the_shipped_ones() {
-        let all = [&["keepalived"], MOOSEFS_3_0_PACKAGES, &["iptables"]].concat();
+    fn with_a_suite_only_moosefs_is_the_shipped_one() {
+        let own = [&["keepalived"], MOOSEFS_3_0_PACKAGES, &["iptables"]].concat();
         for (present, without, wanted) in [
-            (&[][..], &[][..], &all[..]),
-            (&["iptables", "keepalived"], &[], MOOSEFS_3_0_PACKAGES),
+            (
+                &[][..],
+                &[][..],
+                &["cias-moosefs", "keepalived", "python3", "iptables"][..],
+            ),
+            (
+                &["iptables", "keepalived", "python3"],
+                &[],
+                &["cias-moosefs"],
+            ),
             (&[], &[OmittedProgram::Moosefs], &["keepalived", "iptables"]),
             (&[], &[OmittedProgram::Keepalived], &[]),
-            (&all, &[], &[]),
+            (&own, &[], &[]),
         ] {
             let names = present.iter().map(|&name| name.to_owned()).collect();
             let selection = PackageSelection::new(names, without, Some("trixie")).unwrap();
             assert_eq!(selection.shipped_names(), wanted, "{present:?} {without:?}");
-            assert!(selection.shipped.is_empty());
             assert_eq!(selection.limitations().is_empty(), without.is_empty());
         }
     }

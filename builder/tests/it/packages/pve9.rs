@@ -10,6 +10,7 @@ use std::process::{Command, Output};
 
 use cias_builder::formats::deb::{DebPackage, FileContent};
 use cias_builder::formats::iso9660::IsoImage;
+use cias_builder::payload::shipped::ShippedPackage;
 use cias_machine::packages::MOOSEFS_3_0_PACKAGES;
 
 use crate::bench::{ARGS_WITH_STORAGE, TestBench, read};
@@ -37,6 +38,30 @@ fn deb(name: &str, fields: &[(&str, &str)], files: &[&str]) -> Vec<u8> {
         package.add(path, 0o644, FileContent::Bytes(b"x".to_vec()));
     }
     package.to_bytes().unwrap()
+}
+
+/// A stand-in for the compiled MooseFS, with `size` bytes of content, in the cache of `bench`.
+fn cache_shipped_moosefs(bench: &TestBench, size: usize) {
+    let shipped = ShippedPackage::MooseFs;
+    let recipe = shipped.recipe_id();
+    let fields = [
+        ("Package", shipped.name()),
+        ("Version", "4"),
+        ("Architecture", "amd64"),
+        ("Cias-Recipe", &recipe),
+    ];
+    let mut package = DebPackage::new(0, &fields);
+    package.gzip_level = 0;
+    package.add(
+        "/usr/sbin/mfsmaster",
+        0o755,
+        FileContent::Bytes(vec![1; size]),
+    );
+    let path = format!(
+        "cache/cias-builder/storage/{recipe}/{}",
+        shipped.file_name()
+    );
+    put(bench.path(), &path, 0o644, &package.to_bytes().unwrap());
 }
 
 fn write_tree(directory: &Path, signer: &Signer) -> Pve9Tree {
@@ -93,6 +118,7 @@ impl Fixture {
         // This host's apt knows no mirror.
         let no_sources = "Dir::Etc::sourcelist \"none\";\nDir::Etc::sourceparts \"none\";\n";
         fs::write(bench.path().join("host.conf"), no_sources).unwrap();
+        cache_shipped_moosefs(&bench, 1);
 
         let mut mirror = Mirror::new(&bench.path().join("mirror"));
         mirror.suite = "trixie";
@@ -168,6 +194,11 @@ impl Fixture {
             .collect()
     }
 
+    fn has_shipped_moosefs(&self, iso: &str) -> bool {
+        let path = format!("/proxmox/packages/{}", ShippedPackage::MooseFs.file_name());
+        self.open(iso).get(&path).is_some()
+    }
+
     /// Builds with one package of the user's, and with none of Debian's.
     fn build_with(&self, file: &str, deb: &[u8]) -> Output {
         let directory = tempfile::tempdir().unwrap();
@@ -186,10 +217,10 @@ fn build_fetches_what_the_iso_lacks_once_and_then_gives_the_same_iso_offline() {
     assert_success(&fixture.build("first.iso", &[]));
     let added = fixture.added("first.iso");
     assert_eq!(
-        added[..2],
+        added,
         ["keepalived_2.3.3-1_amd64.deb", "libnl_3.7_amd64.deb"]
     );
-    assert_eq!(added.len(), 2 + MOOSEFS_3_0_PACKAGES.len(), "{added:?}");
+    assert!(fixture.has_shipped_moosefs("first.iso"));
     let first = fixture.bench.bytes("first.iso");
 
     // A damaged file in the cache is fetched again, in the locked version.
@@ -208,8 +239,8 @@ fn build_fetches_what_the_iso_lacks_once_and_then_gives_the_same_iso_offline() {
     assert_success(&fixture.build("offline.iso", &[]));
     assert!(fixture.bench.bytes("offline.iso") == first);
 
-    // A built ISO passes its packages on, so it needs not even the cache.
-    fs::remove_dir_all(fixture.bench.path().join("cache")).unwrap();
+    // A built ISO passes Debian's packages on, so it needs not even their cache.
+    fs::remove_dir_all(fixture.bench.path().join("cache/cias-builder/packages")).unwrap();
     fs::write(fixture.bench.path().join("in.iso"), &first).unwrap();
     assert_success(&fixture.build("again.iso", &[]));
     assert!(fixture.bench.bytes("again.iso") == first);
@@ -238,6 +269,7 @@ fn no_package_of_debians_or_of_proxmoxs_is_held_in_memory() {
         make_large(package, "/usr/share/debian");
     });
     fixture.publish();
+    cache_shipped_moosefs(&fixture.bench, 11 << 20);
 
     for out in ["fetched.iso", "cached.iso"] {
         let mut limited = Command::new("prlimit");
@@ -264,12 +296,39 @@ fn resolve_and_fetch_with_the_profile_give_the_iso_that_build_alone_gives() {
     let request = text(&fixture.bench.bytes("packages.toml"))
         .replace("uri = \"\"", &uri)
         .replace("/usr/share/keyrings/debian-archive-keyring.gpg", "key.asc");
-    fs::write(fixture.bench.path().join("packages.toml"), request).unwrap();
+    fs::write(fixture.bench.path().join("packages.toml"), &request).unwrap();
     assert_success(&fixture.run(&["packages", "resolve", "--iso", "in.iso", "packages.toml"]));
     assert_success(&fixture.run(&["packages", "fetch", "packages.toml"]));
 
     assert_success(&fixture.build("locked.iso", &["--packages", "packages"]));
     assert!(fixture.bench.bytes("locked.iso") == fixture.bench.bytes("alone.iso"));
+
+    // A lock of release 0.2.0 names Debian's MooseFS, which then is the user's own.
+    let write_request = |text: &str| fs::write(fixture.bench.path().join("packages.toml"), text);
+    let id_line = |lock: &str| {
+        lock.lines()
+            .find(|line| line.starts_with("request"))
+            .unwrap()
+            .to_owned()
+    };
+    let id = id_line(&text(&fixture.bench.bytes("packages.lock")));
+    write_request(&format!("packages = {MOOSEFS_3_0_PACKAGES:?}\n{request}")).unwrap();
+    assert_success(&fixture.run(&["packages", "resolve", "--iso", "in.iso", "packages.toml"]));
+    let lock = text(&fixture.bench.bytes("packages.lock"));
+    fs::write(
+        fixture.bench.path().join("packages.lock"),
+        lock.replace(&id_line(&lock), &id),
+    )
+    .unwrap();
+    write_request(&request).unwrap();
+
+    assert_success(&fixture.run(&["packages", "fetch", "packages.toml"]));
+    assert_success(&fixture.build("own.iso", &["--packages", "packages"]));
+    assert_eq!(
+        fixture.added("own.iso").len(),
+        2 + MOOSEFS_3_0_PACKAGES.len()
+    );
+    assert!(!fixture.has_shipped_moosefs("own.iso"));
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn the_plan_is_that_of_the_platform() {
     for wanted in [
         "\nsystem    ext4 on the disk: ",
         "\nHA        with three votes, ha-manager restarts ",
-        "\npackages  `build` adds keepalived, moosefs-master, ",
+        "\npackages  `build` adds cias-moosefs, keepalived",
     ] {
         assert!(plan.contains(wanted), "{wanted} is not in {plan}");
     }

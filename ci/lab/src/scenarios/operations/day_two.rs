@@ -26,7 +26,7 @@ const BUILD_PACKAGES: &str = "cd /root && dpkg-deb -R cias.deb tree && cp /usr/s
 
 /// A stand-in for `apt upgrade`: the scripts of Debian's packages run as after an upgrade, and
 /// Proxmox's services restart as its packages make them.
-const APT_UPGRADE: &str = "dpkg-reconfigure -f noninteractive corosync keepalived moosefs-master moosefs-chunkserver \
+const APT_UPGRADE: &str = "dpkg-reconfigure -f noninteractive corosync keepalived cias-moosefs \
     && systemctl try-restart pve-cluster && systemctl reload-or-try-restart pveproxy pve-ha-lrm pve-ha-crm";
 
 /// Starts guest 101 on the third server. The guest notes each block in a file before it writes it
