@@ -1,14 +1,16 @@
 //! A node's periodic work: it refreshes its copies of `/etc/pve`, and runs the watchers. Each task
 //! has its own thread, because a file system may block it.
 
-use std::cell::RefCell;
-use std::time::Duration;
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use cias_gateway::serve;
+use cias_host::files;
 use cias_host::runner::{CancelToken, Command, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_platform::cluster::database::DATABASE_WAL;
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::fencing;
@@ -44,6 +46,10 @@ const HA_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// With an outdated one it disturbs them, so this is short.
 const CONF_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often this node's copy of `/etc/pve` is synced. A writer syncs only its own node's copy, and
+/// after a power cut of the site the others may go on without that node.
+const PMXCFS_SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How often `/etc/pve` is copied.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -72,6 +78,10 @@ pub(crate) fn start(root: &Sysroot) {
         }
         Ok(())
     });
+    let synced_change = Cell::new(None);
+    spawn_periodic(root, PMXCFS_SYNC_INTERVAL, move |root| {
+        sync_changed_pmxcfs(root, &synced_change)
+    });
     let backoff = RefCell::new(Backoff::default());
     spawn_periodic(root, CONF_CHECK_INTERVAL, move |root| {
         let runner = cias_platform::programs::runner();
@@ -95,6 +105,25 @@ pub(crate) fn start(root: &Sysroot) {
             });
         }
     }
+}
+
+/// Syncs the database's log unless its last change is the `synced_change`. An idle disk gets no
+/// flush.
+fn sync_changed_pmxcfs(root: &Sysroot, synced_change: &Cell<Option<SystemTime>>) -> Result<()> {
+    // Without a log, all is synced.
+    let Ok(log) = std::fs::metadata(root.path(DATABASE_WAL)) else {
+        return Ok(());
+    };
+    let changed = log.modified()?;
+    if synced_change.get() == Some(changed) {
+        return Ok(());
+    }
+
+    // ext3 may keep whole seconds, so another change within this one would not show.
+    let is_final = changed.elapsed().is_ok_and(|age| age.as_secs() > 0);
+    files::sync(&root.path(DATABASE_WAL))?;
+    synced_change.set(is_final.then_some(changed));
+    Ok(())
 }
 
 /// Waits for [`PEER_REFRESH_INTERVAL`], or only briefly while the election daemon hears a node whose

@@ -15,7 +15,7 @@ use crate::pmxcfs::{self, MOUNT_POINT};
 
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
 pub const DATABASE_FILE: &str = "/var/lib/pve-cluster/config.db";
-pub(super) const DATABASE_WAL: &str = "/var/lib/pve-cluster/config.db-wal";
+pub const DATABASE_WAL: &str = "/var/lib/pve-cluster/config.db-wal";
 const DATABASE_SHM: &str = "/var/lib/pve-cluster/config.db-shm";
 
 /// The write-ahead log comes first: one that is left beside a new database would be replayed into
