@@ -10,6 +10,7 @@ use cias_host::system::System;
 use cias_platform::cluster::{self, daemon, database, pvecm, stack};
 use cias_site::{NodeIdentity, Site};
 
+use super::join::trust;
 use super::membership::{self, ClusterObservation, MembershipState};
 use super::{membership_steps, root_keys};
 use crate::state::step::{Step, StepFinding};
@@ -34,6 +35,7 @@ impl CreateClusterStep {
     fn create(&self, system: &System) -> Result<()> {
         hosts::require_entry(&system.root, &self.identity.name, self.identity.address)?;
         root_keys::back_up(&system.root)?;
+        trust::keep_root_key(system)?;
 
         database::set_aside_stale_key(&system.root)?;
 
@@ -47,6 +49,7 @@ impl CreateClusterStep {
     /// Completes a `pvecm create` that was interrupted.
     fn resume_creation(&self, system: &System) -> Result<()> {
         root_keys::back_up(&system.root)?;
+        trust::keep_root_key(system)?;
         cluster::of(&system.root).repair_creation(&system.root)?;
         // A file system that was mounted before there was a cluster does not know of it.
         stack::restart_pmxcfs(system)?;

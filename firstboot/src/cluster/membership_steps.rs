@@ -12,6 +12,7 @@ use cias_platform::cluster::{
 };
 use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
 
+use super::join::trust;
 use super::membership::{self, ClusterObservation, MembershipState};
 use super::{enrol, last_cluster, root_keys};
 
@@ -131,6 +132,7 @@ pub(crate) fn finish_membership(system: &System, name: &str) -> Result<()> {
     credentials::create_missing(system)?;
 
     // From here on this node relies on the cluster to remember it.
+    trust::keep_root_key(system)?;
     durability::sync_membership(&system.root)?;
     last_cluster::record(&system.root, name)?;
     enrol::remove_join_key(system)?;

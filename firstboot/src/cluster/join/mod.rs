@@ -15,7 +15,7 @@ use cias_host::runner::CancelToken;
 use cias_host::system::System;
 use cias_host::{files, hosts};
 use cias_machine::facts::ServerFacts;
-use cias_platform::cluster::{self, daemon, database, liveness, pvecm};
+use cias_platform::cluster::{self, daemon, database, durability, liveness, pvecm};
 use cias_site::{NodeIdentity, Site};
 
 use self::session::JoinSession;
@@ -168,7 +168,8 @@ impl JoinClusterStep {
             Duration::ZERO
         };
         if membership_steps::wait_for_members(system, self.cluster_name(), &others, timeout)? {
-            return Ok(());
+            // Once the Master has confirmed the join, its quorum may depend on this node's return.
+            return durability::sync_membership(&system.root);
         }
 
         let output = if failure.is_empty() {
@@ -218,6 +219,12 @@ impl JoinClusterStep {
     /// Continues a join that was interrupted. First waits for quorum, since the other nodes may
     /// just be starting, and then joins again.
     fn resume_join(&self, system: &System) -> Result<()> {
+        // `pvecm` does not sync corosync's key, and without that no quorum can come.
+        let key = system.root.path(cluster::of(&system.root).key_file());
+        if std::fs::metadata(key).is_ok_and(|key| key.len() == 0) {
+            return self.join(system);
+        }
+
         daemon::start(system)?;
         if membership_steps::wait_for_members(
             system,

@@ -543,3 +543,15 @@ fn a_join_of_proxmox_ve_9_without_quorum_is_rolled_back_and_works_the_next_time(
     join().unwrap();
     node.assert_member("the second try");
 }
+
+#[test]
+fn a_key_of_root_that_a_power_cut_has_left_empty_is_generated_again() {
+    let node = TestNode::new();
+    for path in [trust::ROOT_PRIVATE_KEY, "/root/.ssh/id_rsa.pub"] {
+        cias_host::testing::cluster::put(&node.root().path(path), "");
+    }
+
+    assert_joins(&node, "with an empty key");
+    let key = node.root().read_text(trust::ROOT_PRIVATE_KEY).unwrap();
+    assert_eq!(key, "private");
+}

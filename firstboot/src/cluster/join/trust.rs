@@ -22,12 +22,22 @@ const ROOT_KNOWN_HOSTS: &str = "/root/.ssh/known_hosts";
 /// Where a new key is generated, so that a power cut leaves no partial key under the final name.
 const PARTIAL_KEY: &str = "/root/.ssh/.id_rsa.cias-new";
 
+/// Makes root's key pair durable, if there is one. Proxmox VE generates it at its first start and
+/// does not sync it. A power cut then leaves empty files, which it never replaces.
+pub(crate) fn keep_root_key(system: &System) -> Result<()> {
+    if system.root.exists(ROOT_PRIVATE_KEY) {
+        ensure_root_key(system)?;
+    }
+    Ok(())
+}
+
 /// The public key of this node's root, generated if there is none. `pvecm` expects it under this
-/// name.
+/// name. The pair is on disk when this returns.
 pub(crate) fn ensure_root_key(system: &System) -> Result<String> {
     let root = &system.root;
     let shown = |path: &str| root.path(path).display().to_string();
-    if !root.exists(ROOT_PRIVATE_KEY) {
+    let is_empty = std::fs::metadata(root.path(ROOT_PRIVATE_KEY)).is_ok_and(|key| key.len() == 0);
+    if is_empty || !root.exists(ROOT_PRIVATE_KEY) {
         files::create_dir(&root.path(ROOT_SSH_DIR), 0o700)?;
         let partial_public = format!("{PARTIAL_KEY}.pub");
         files::remove(&root.path(PARTIAL_KEY))?;
@@ -35,15 +45,19 @@ pub(crate) fn ensure_root_key(system: &System) -> Result<String> {
         let generate =
             Command::new("ssh-keygen").args(["-q", "-t", "rsa", "-b", "2048", "-N", "", "-f"]);
         system.runner.run(&generate.arg(shown(PARTIAL_KEY)))?;
+        files::sync(&root.path(PARTIAL_KEY))?;
         // The private key last: once it is there, the pair counts as complete.
         files::rename(&root.path(&partial_public), &root.path(ROOT_PUBLIC_KEY))?;
         files::rename(&root.path(PARTIAL_KEY), &root.path(ROOT_PRIVATE_KEY))?;
     }
 
+    files::sync(&root.path(ROOT_PRIVATE_KEY))?;
+
     let stored = root
         .read_trimmed(ROOT_PUBLIC_KEY)
         .filter(|key| PublicKeyLine::parse(key).is_some() && !key.contains('\n'));
     if let Some(key) = stored {
+        files::sync(&root.path(ROOT_PUBLIC_KEY))?;
         return Ok(key);
     }
 

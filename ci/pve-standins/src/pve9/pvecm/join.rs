@@ -14,7 +14,6 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::node_list::{link_address, new_node};
 use super::{AUTHKEY_PATH, files, write_conf};
-use crate::db::store;
 use crate::host::Host;
 use crate::pve9::corosync_conf::{CorosyncConf, LOCAL_PATH, SHARED_PATH};
 use crate::pve9::nodes;
@@ -210,8 +209,9 @@ fn register_at_peer(host: &Host, address: &str, options: &Options) -> Result<()>
 
 fn finish_join(host: &Host, key: &[u8], conf: &[u8]) -> Result<()> {
     fs::create_dir_all(host.path("/etc/corosync"))?;
-    store::write_atomically(&host.path(AUTHKEY_PATH), key, 0o644)?;
-    store::write_atomically(&host.path(LOCAL_PATH), conf, 0o644)?;
+    // Like the real program, this syncs neither file.
+    etc_pve::write(&host.path(AUTHKEY_PATH), key)?;
+    etc_pve::write(&host.path(LOCAL_PATH), conf)?;
 
     println!("stopping pve-cluster service");
     host.run("systemctl", &["stop", "pve-cluster"])
