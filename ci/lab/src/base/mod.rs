@@ -123,10 +123,9 @@ pub(crate) fn minimal_debian_tar(base: &BaseImage) -> Result<PathBuf> {
     roots::ensure(&BuildWorkspace::for_image(base)?, "debian", &["apt"])
 }
 
-/// A directory beside the image with the `vmlinuz` and `initrd.img` that the nodes' guests boot.
-pub(crate) fn guest_boot_files(base: &BaseImage) -> Result<PathBuf> {
+/// A directory beside the image with the `vmlinuz` and `initrd.img` of a guest with this `init`.
+pub(crate) fn guest_boot_files(base: &BaseImage, init: &str) -> Result<PathBuf> {
     let workspace = BuildWorkspace::for_image(base)?;
-    let init = include_str!("../../standins/sibling");
     let kernel = kernel::ensure(
         &workspace,
         ImageVariant::Services.kernel(),
@@ -145,7 +144,7 @@ pub(crate) fn guest_boot_files(base: &BaseImage) -> Result<PathBuf> {
         image::write_initrd(
             &workspace,
             &kernel,
-            &["virtio_pci", "virtio_blk"],
+            &["virtio_pci", "virtio_blk", "crc32c_generic", "ext4"],
             init,
             &part.join("initrd.img"),
         )

@@ -81,7 +81,7 @@ pub(crate) struct Rack<'n> {
     pub(crate) has_old_mounts: bool,
     /// Empty files that new servers have from their first boot.
     pub(crate) marker_files: Vec<&'static str>,
-    lab: &'n Lab,
+    pub(crate) lab: &'n Lab,
     name: &'n str,
     image: PathBuf,
     mail_sink: MessageSink<Mail>,
@@ -131,6 +131,11 @@ impl<'n> Rack<'n> {
         Ok(rack)
     }
 
+    /// Where the servers have their disks and logs, each below its number.
+    pub(crate) fn directory(&self) -> PathBuf {
+        self.lab.directory.join(self.name)
+    }
+
     /// The commands that differ between the platforms.
     pub(crate) fn shell(&self) -> &'static PlatformShell {
         PlatformShell::of(self.platform)
@@ -173,7 +178,7 @@ impl<'n> Rack<'n> {
         platform: Platform,
     ) -> Result<&RackServer<'n>> {
         let number = self.servers.len();
-        let directory = self.lab.directory.join(format!("{}/{number}", self.name));
+        let directory = self.directory().join(number.to_string());
         let server = RackServer::new(self.net, number, platform, directory, disks)?;
         self.add_unpacked_programs(&server)?;
         for path in &self.marker_files {

@@ -54,7 +54,7 @@ impl SiblingGuest {
             starts: Arc::default(),
         };
 
-        let boot_files = base::guest_boot_files(base)?;
+        let boot_files = base::guest_boot_files(base, include_str!("../../../standins/sibling"))?;
         let directory = directory.to_owned();
         let starts = Arc::downgrade(&sibling.starts);
         std::thread::spawn(move || {

@@ -1,6 +1,7 @@
 //! Operations on a running cluster, on servers in containers (docs/operations.md).
 
 mod broken_cluster;
+mod database_guest;
 mod day_two;
 mod departures;
 mod findings;
@@ -183,6 +184,12 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         power_cuts::master_boots_last,
         "the same, but the other two boot first, and go on without the Master"
+    ),
+    scenario!(
+        "database-guest",
+        3,
+        database_guest::run,
+        "a Linux guest with ext4 and SQLite has every committed transaction after a power cut of the site"
     ),
     scenario!(
         "join-master-cut",
