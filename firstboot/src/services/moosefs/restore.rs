@@ -3,8 +3,8 @@
 //!
 //! The restore runs in a staging directory, because every dialect uses whatever other files it
 //! finds. They also silently skip what they cannot read, so the result must be checked to contain
-//! every change (docs/facts.md 18). Until the result is in place, the originals lose nothing but a
-//! truncated last line.
+//! every change (docs/facts.md 18). Until the result is in place, the originals lose nothing but the
+//! end that a power cut has torn.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
@@ -23,6 +23,9 @@ use super::metadata::{self, file_version};
 use super::{MFS_DATA_DIR, MFS_USER};
 
 const STAGING_DIR: &str = "/var/lib/mfs/restore";
+
+/// The last log that had changes after a hole.
+const TORN_LOG: &str = "/var/lib/mfs/torn-changelog";
 
 /// How long the restore tool may take.
 const RESTORE_TIMEOUT: Duration = Duration::from_mins(30);
@@ -56,6 +59,15 @@ fn split_log(bytes: &[u8], base: u64) -> SplitLog<'_> {
         complete_lines,
         after_base,
         last_change: lines().next_back().and_then(change_number),
+    }
+}
+
+/// A power cut can leave a hole of zeros in the current log, with later blocks behind it. No sync
+/// has covered the hole, so nothing from there on was confirmed. Older logs were synced whole.
+fn without_unsynced_end<'a>(name: &str, bytes: &'a [u8]) -> &'a [u8] {
+    match bytes.iter().position(|byte| *byte == 0) {
+        Some(hole) if name == "changelog.0.mfs" => &bytes[..hole],
+        _ => bytes,
     }
 }
 
@@ -105,7 +117,12 @@ pub(crate) fn restore_after_crash(
     for name in server_log_names(&names) {
         let bytes =
             fs::read(data_path(name)).with_context(|| format!("reading {MFS_DATA_DIR}/{name}"))?;
-        let log = split_log(&bytes, base);
+        let synced = without_unsynced_end(name, &bytes);
+        if bytes[synced.len()..].contains(&b'\n') {
+            log::warn!("MooseFS: {MFS_DATA_DIR}/{name} has a hole, and is kept as {TORN_LOG}");
+            files::write(&root.path(TORN_LOG), &bytes, 0o640)?;
+        }
+        let log = split_log(synced, base);
         final_version = final_version.max(log.last_change.map_or(0, |last| last + 1));
 
         if log.complete_lines.len() < bytes.len() {
@@ -374,6 +391,19 @@ mod tests {
             // The remains of an attempt do not disturb the next one.
             restore_with_fake_tool(&tree, dialect, 9).0.unwrap();
         }
+    }
+
+    #[test]
+    fn the_current_log_ends_at_a_hole_and_is_kept() {
+        let log = "5: 1|A\n6: 1|\0\0\0B\n9: 1|C\n\0\0";
+        let tree = crashed_node(&[("changelog.0.mfs", log)]);
+        restore_with_fake_tool(&tree, &V4, 6).0.unwrap();
+        let read = |path| tree.root().read_text(path).unwrap();
+        assert_eq!(read("/var/lib/mfs/changelog.0.mfs"), "5: 1|A\n");
+        assert_eq!(read(TORN_LOG), log);
+
+        let tree = crashed_node(&[("changelog.1.mfs", log)]);
+        restore_with_fake_tool(&tree, &V4, 6).0.unwrap_err();
     }
 
     #[test]
