@@ -45,8 +45,9 @@ fn stop_steps(reason: StopReason) -> &'static [StopStep] {
         ],
         StopReason::Removed => &[stop_cluster_services],
         StopReason::Shutdown => &[
-            moosefs::shutdown::stop_all,
+            moosefs::shutdown::stop_storage,
             shutdown::give_vote_back,
+            moosefs::shutdown::stop_metalogger,
             shutdown::wait_for_final_copy,
         ],
     }

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use cias_election::founder::MachineId;
+use cias_election::master::metadata::QuorumState;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::voter_set;
 use cias_election::master::voters::WITNESS_ID;
@@ -132,6 +133,36 @@ fn missing_vote(view: &ElectorView, id: MachineId) -> Option<MissingVote> {
     })
 }
 
+/// Why a confirmed change of the metadata may not reach the Master's successor.
+fn metadata_warnings(view: &ElectorView, report: &FailoverReport) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(term) = view.voter_set.as_ref().and_then(|set| set.sole_copy) {
+        warnings.push(format!(
+            "the Master of term {term} confirms changes alone, and no takeover is possible without \
+             it: too few metaloggers keep up, and `cias doctor` shows which"
+        ));
+    }
+    if view.is_master {
+        for address in &report.unpatched_nodes {
+            warnings.push(format!(
+                "a takeover can lose the last changes: the MooseFS that runs on {address} does not \
+                 confirm them, and `cias doctor` shows why"
+            ));
+        }
+    }
+    let is_old_witness = |(id, status): (MachineId, &PeerStatus)| {
+        id == WITNESS_ID && view.is_voter(id) && !status.keeps_sole_copy
+    };
+    if report.quorum != QuorumState::Unused && view.reachable().any(is_old_witness) {
+        warnings.push(
+            "a takeover can lose the last changes: the witness runs an earlier release, so copy \
+             /usr/sbin/cias-firstboot to it again"
+                .to_owned(),
+        );
+    }
+    warnings
+}
+
 /// Why there is no Master, or why the present one would have no successor.
 fn failover_warning(view: &ElectorView, report: &FailoverReport) -> Option<String> {
     let voters = &view.voter_set.as_ref()?.voters;
@@ -242,6 +273,7 @@ impl ElectionStatus {
 
         let mut warnings = Vec::new();
         warnings.extend(failover_warning(view, report));
+        warnings.extend(metadata_warnings(view, report));
         if let Some(why) = &view.fencing.watchdog_error {
             warnings.push(format!(
                 "if this node dies, its guests wait for `cias dead`: {why}"
@@ -382,7 +414,7 @@ mod tests {
             "card": PeerStatus { phase: ElectorPhase::Master, ..peer_status(0) },
             "is_master": true,
             "rests": false,
-            "roster": VoterSet { cluster_id: 1, version: (1, 1), founder: id(0), voters, is_forced: false },
+            "roster": VoterSet { cluster_id: 1, version: (1, 1), founder: id(0), voters, is_forced: false, sole_copy: None },
             "peers": BTreeMap::from([(id(1), peer(1)), (id(2), last)]),
             "guests": FencingState::default(),
         });
@@ -425,6 +457,30 @@ mod tests {
                 "no node takes over: the others have the priority 0",
             ),
         ] {
+            assert!(found.contains(wanted), "{found}");
+        }
+    }
+
+    #[test]
+    fn each_reason_why_a_successor_may_lack_changes_is_shown() {
+        let mut view = single_voter_view(ElectorPhase::Master);
+        let voter_set = view.voter_set.as_mut().unwrap();
+        voter_set.sole_copy = Some(2);
+        voter_set.voters = VoteWeights::new([view.me, WITNESS_ID], view.me);
+        let witness = ElectionPeer {
+            status: PeerStatus::default(),
+            last_heard: view.written_at,
+            heartbeat: None,
+        };
+        view.peers.insert(WITNESS_ID, witness);
+        let report = FailoverReport {
+            quorum: QuorumState::Pending,
+            unpatched_nodes: vec![Ipv4Addr::new(10, 0, 0, 7)],
+            ..FailoverReport::default()
+        };
+
+        let found = ElectionStatus::from_view(&view, &report).lines().join("\n");
+        for wanted in ["confirms changes alone", "10.0.0.7", "earlier release"] {
             assert!(found.contains(wanted), "{found}");
         }
     }

@@ -269,8 +269,10 @@ pub fn publish_elector_view() -> Result<()> {
             founder: master.machine(),
             voters: VoteWeights::new(BenchNode::all().map(BenchNode::machine), master.machine()),
             is_forced: false,
+            sole_copy: None,
         }),
         peers,
+        is_voter_set_confirmed: true,
         leading_since: Some(now),
         fencing: FencingState {
             heartbeat: master.heartbeat(),

@@ -531,6 +531,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
                 || must_hand_vip_over,
             witness: self.site.network.witness,
             voter_set: self.participant.voter_set.clone(),
+            is_voter_set_confirmed: elector.is_voter_set_confirmed(),
             peers: self.participant.peers.clone(),
             leading_since,
             fencing: self.fencer.state.clone(),

@@ -12,7 +12,7 @@ use cias_election::master::defect::NodeDefect;
 use cias_election::master::fencing_policy::HostedGuests;
 use cias_election::master::guest_lease::Heartbeat;
 use cias_election::master::message::Term;
-use cias_election::master::metadata::MetadataPosition;
+use cias_election::master::metadata::{MetadataPosition, QuorumState};
 use cias_election::master::participant::ElectionPeer;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::voter_set::VoterSet;
@@ -73,6 +73,9 @@ pub struct ElectorView {
     /// `None` until the nodes begin to vote.
     #[serde(rename = "roster")]
     pub voter_set: Option<VoterSet>,
+    /// A majority has stored that set, and voted for this node under it.
+    #[serde(default)]
+    pub is_voter_set_confirmed: bool,
     pub peers: BTreeMap<MachineId, ElectionPeer>,
     /// Since when this node has had a majority without a gap.
     #[serde(rename = "leads")]
@@ -166,7 +169,15 @@ impl ElectorView {
                     && status.phase == ElectorPhase::Voter)
         };
 
-        has_master && !self.reachable().any(|(_, status)| wants_role(status))
+        // Writers wait until the voters have recorded that the Master goes on alone.
+        let awaits_record = self.is_master
+            && !self.is_voter_set_confirmed
+            && self
+                .voter_set
+                .as_ref()
+                .is_some_and(|set| set.sole_copy.is_some());
+
+        has_master && !awaits_record && !self.reachable().any(|(_, status)| wants_role(status))
     }
 
     /// The term for which this node is taking the Master's role over, if it is.
@@ -229,6 +240,12 @@ pub struct FailoverReport {
     /// The position of this node's metadata server a few seconds ago.
     #[serde(rename = "mark")]
     pub position: MetadataPosition,
+    /// On the Master: which nodes have the changes that it has confirmed.
+    #[serde(default)]
+    pub quorum: QuorumState,
+    /// On the Master: the voters whose running `MooseFS` cannot take part in that.
+    #[serde(default)]
+    pub unpatched_nodes: Vec<Ipv4Addr>,
     /// The nodes of the cluster, once they could be read.
     pub members: Option<BTreeSet<MachineId>>,
     /// This node is the founder and serves, and nothing else is working on its metadata server.
@@ -321,8 +338,10 @@ pub(crate) mod tests {
                 founder: me,
                 voters,
                 is_forced: false,
+                sole_copy: None,
             }),
             peers: BTreeMap::new(),
+            is_voter_set_confirmed: true,
             leading_since: None,
             fencing: FencingState::default(),
         }

@@ -141,6 +141,7 @@ fn witness_envelope(participant: &Participant, message: ElectionMessage) -> Enve
     participant.envelope(
         PeerStatus {
             name: "the witness".to_owned(),
+            keeps_sole_copy: true,
             ..participant.status()
         },
         message,

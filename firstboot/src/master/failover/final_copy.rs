@@ -1,6 +1,5 @@
 //! When the whole site shuts down, each node fetches the final metadata before it powers off. Its
-//! metalogger has stopped before the metadata server, and any majority must be able to start the
-//! site again.
+//! metalogger may lack the last changes, and any majority must be able to start the site again.
 
 use std::sync::Arc;
 
@@ -49,7 +48,7 @@ pub(super) fn serve_request(
         }
     }
 
-    // The metalogger does not sync its log.
+    // An unpatched metalogger does not sync its log.
     history::sync_files(&system.root)?;
     files::remove(&system.root.path(FINAL_COPY_REQUEST))
 }

@@ -140,6 +140,25 @@ pub(super) fn ask_majority<'v>(
     Ok(sources)
 }
 
+/// Fails if the Master of the term `sole_copy` has gone on alone, and the `sources` have neither its
+/// files nor a later history.
+pub(super) fn require_sole_copy(sources: &[MetadataSource], sole_copy: Option<u64>) -> Result<()> {
+    let Some(term) = sole_copy else {
+        return Ok(());
+    };
+    let has_all_changes = |summary: &MetadataSummary| {
+        summary.label.term > term || (summary.label.term == term && summary.is_origin)
+    };
+    ensure!(
+        sources
+            .iter()
+            .any(|source| has_all_changes(&source.summary)),
+        "the Master of term {term} has confirmed changes alone, and is unreachable now: power it \
+         on, or give those changes up with `cias promote --alone`"
+    );
+    Ok(())
+}
+
 /// The sources that may be restored from: those with the freshest metadata, complete ones first.
 ///
 /// The metadata is known to have reached the position `known`. Less than that is accepted only if
@@ -208,11 +227,14 @@ pub(super) fn link_own(manager: &FailoverManager, base: &Path) -> Result<Fetched
 
     let LocalMetadata {
         summary,
+        base: file,
         base_name,
         changes,
         sessions,
-        ..
     } = history::read_local_metadata(root)?;
+    // An unpatched metadata server does not sync the file that it saves.
+    file.sync_all()
+        .with_context(|| format!("syncing {base_name}"))?;
     files::hard_link(&history::data_path(root, base_name), base)?;
     Ok(FetchedMetadata {
         summary,
@@ -225,6 +247,30 @@ pub(super) fn link_own(manager: &FailoverManager, base: &Path) -> Result<Fetched
 mod tests {
     use super::*;
     use crate::services::moosefs::history::HistoryLabel;
+
+    #[test]
+    fn a_master_that_went_on_alone_is_needed_until_a_later_history_exists() {
+        let status = PeerStatus::default();
+        for (term, is_origin, suffices) in [
+            (3, false, false),
+            (2, true, false),
+            (3, true, true),
+            (4, false, true),
+        ] {
+            let mut summary = MetadataSummary {
+                is_origin,
+                ..MetadataSummary::default()
+            };
+            summary.label.term = term;
+            let sources = [MetadataSource {
+                id: MachineId([0; 16]),
+                status: &status,
+                summary,
+            }];
+            assert_eq!(require_sole_copy(&sources, Some(3)).is_ok(), suffices);
+            require_sole_copy(&sources, None).unwrap();
+        }
+    }
 
     #[test]
     fn the_freshest_of_the_newest_history_is_taken_unless_more_is_known() {

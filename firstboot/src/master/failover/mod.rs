@@ -19,6 +19,7 @@ mod hosting;
 mod metadata_sources;
 mod old_copies;
 mod quarantine;
+mod quorum;
 mod reconnect;
 mod report;
 mod role_only;
@@ -34,6 +35,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_election::master::message::Term;
+use cias_election::master::metadata::QuorumState;
 use cias_election::master::state::ElectorPhase;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
@@ -79,6 +81,7 @@ struct FailoverManager {
     report: Mutex<FailoverReport>,
     /// Held while the metadata files are read or replaced.
     metadata_lock: Mutex<()>,
+    quorum: Mutex<quorum::QuorumPolicy>,
     /// Held while a guest is taken from a node, or a node is told which guests it owns.
     ownership_lock: Mutex<()>,
     absences: Mutex<AbsenceTracker>,
@@ -128,6 +131,9 @@ pub fn run(root: &Sysroot) -> Result<()> {
         {
             *stage = TakeoverStage::Lost;
         }
+        if quorum::is_possible(dialect) && report.quorum == QuorumState::Unused {
+            report.quorum = QuorumState::Pending;
+        }
 
         let manager = FailoverManager::new(node.clone(), dialect, report);
         if history::is_unfinished(root) || root.exists(&MfsDaemon::Metalogger.hold_marker()) {
@@ -157,6 +163,9 @@ fn spawn_workers(manager: &Arc<FailoverManager>, listener: TcpListener) {
         manager.spawn(|manager| quarantine::run(manager));
         manager.spawn(|manager| cleanup::run(manager));
     }
+    if quorum::is_possible(manager.dialect) {
+        manager.spawn(|manager| quorum::run(manager));
+    }
     if !fencing::of(&manager.node.root).fences_guests() {
         manager.spawn(|manager| stalled_elector::run(manager));
         manager.spawn(fenced_gateway::run);
@@ -184,6 +193,7 @@ impl FailoverManager {
             dialect,
             report: report.into(),
             metadata_lock: Mutex::default(),
+            quorum: Mutex::default(),
             ownership_lock: Mutex::default(),
             absences: Mutex::default(),
             recent_members: RecentMembers::default(),
@@ -418,6 +428,8 @@ impl FailoverManager {
 
         let hold_marker = root.path(&MfsDaemon::Metalogger.hold_marker());
         files::write(&hold_marker, "", 0o644)?;
+        // The metalogger of a node that shuts down runs for as long as the node votes.
+        let was_running = MfsDaemon::Metalogger.pid(root).is_some();
         // Killing the metalogger loses nothing: it flushes every second, and its Master has been
         // gone for longer.
         MfsDaemon::Metalogger.stop_with_signal(system, Signal::SIGKILL, Duration::from_mins(1))?;
@@ -438,7 +450,7 @@ impl FailoverManager {
         let history = history::HistoryLabel::read(root)?.term;
         self.update_report(|report| report.history = history)?;
         files::remove(&hold_marker)?;
-        if !services_were_stopped(root) {
+        if was_running || !services_were_stopped(root) {
             MfsDaemon::Metalogger.start(system)?;
         }
         result

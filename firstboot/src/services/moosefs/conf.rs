@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::config_file::{ConfigFile, MFS_CONFIG_DIR};
 use super::data_disks::{DataDisk, DiskAccess};
 use super::dialect::Dialect;
-use super::{MASTER_HOSTNAME, MFS_DATA_DIR, MFS_USER, auth, retention};
+use super::{MASTER_HOSTNAME, MFS_DATA_DIR, MFS_USER, auth, quorum, retention};
 
 /// While this file exists, the chunks of all disks of this node are copied to other nodes.
 pub(crate) const DRAIN_MARKER: &str = "/var/lib/cias/draining";
@@ -85,6 +85,9 @@ pub fn render_config(
         .iter()
         .map(|(key, value)| json!({"key": key, "value": value}))
         .collect();
+    if file == ConfigFile::Master && dialect.is_durable() {
+        settings.push(json!({"key": quorum::RULE_FILE_KEY, "value": quorum::RULE_FILE}));
+    }
     let has_code = file == ConfigFile::Chunkserver || (file == ConfigFile::Master && requires_auth);
     if has_code && dialect.can_authenticate() {
         settings.push(json!({"key": auth::AUTH_CODE_KEY, "value": auth::site_auth_code(site)?}));

@@ -72,6 +72,11 @@ pub(crate) const KNOWN_SETTINGS: &[KnownSetting] = &[
     all_versions(ConfigFile::Master, "MATOCL_LISTEN_HOST", "as above"),
     since_v3(
         ConfigFile::Master,
+        "CHANGELOG_QUORUM_FILE",
+        "only the shipped server has it: the metaloggers that it waits for",
+    ),
+    since_v3(
+        ConfigFile::Master,
         "ATIME_MODE",
         "4: reading a file is no change, which every metalogger would have to take",
     ),

@@ -27,6 +27,7 @@ pub mod mount_point;
 pub mod parse;
 pub mod protocol;
 mod quiet_stop;
+pub(crate) mod quorum;
 pub(crate) mod restore;
 pub(crate) mod resume;
 pub(crate) mod retention;

@@ -38,8 +38,13 @@ pub(crate) fn stop_metadata_server(system: &System) -> Result<()> {
     stop_if_running(system, MfsDaemon::Master)
 }
 
-/// Stops all of `MooseFS` when the node shuts down.
-pub(crate) fn stop_all(system: &System) -> Result<()> {
+/// Stops the metalogger. The Master may need its confirmations for as long as this node votes.
+pub(crate) fn stop_metalogger(system: &System) -> Result<()> {
+    stop_if_running(system, MfsDaemon::Metalogger)
+}
+
+/// Stops all of `MooseFS` but the metalogger when the node shuts down.
+pub(crate) fn stop_storage(system: &System) -> Result<()> {
     // The marker comes first, so that the agent does not restart what is being stopped.
     daemon::mark_services_stopped(&system.root)?;
 
@@ -60,7 +65,6 @@ fn stop_in_order(system: &System, is_master_reachable: impl Fn() -> bool) -> Res
         mount_point::unmount_for_shutdown(system, is_master_reachable),
         stop_if_running(system, MfsDaemon::Chunkserver),
         stop_master_services(system),
-        stop_if_running(system, MfsDaemon::Metalogger),
     ])
 }
 

@@ -160,8 +160,10 @@ fn set_peers(node: &Node, others: &[PeerState]) {
             founder: id(0),
             voters,
             is_forced: false,
+            sole_copy: None,
         }),
         peers,
+        is_voter_set_confirmed: true,
         leading_since: None,
         fencing: FencingState {
             heartbeat,

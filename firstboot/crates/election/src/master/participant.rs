@@ -470,6 +470,7 @@ mod tests {
                 founder,
                 voters,
                 is_forced: false,
+                sole_copy: None,
             });
             let message = ElectionMessage::RequestVote(VoteRequest {
                 term: 1,

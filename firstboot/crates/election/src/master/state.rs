@@ -230,7 +230,13 @@ impl Elector {
     /// Is this the Master, and has a majority of the current voters voted for it since they were
     /// set?
     pub(crate) fn may_change_voters(&self) -> bool {
-        self.phase == ElectorPhase::Master && self.rounds.iter().any(|round| round.is_won)
+        self.phase == ElectorPhase::Master && self.is_voter_set_confirmed()
+    }
+
+    /// Has a majority of the current voters voted for this node since they were set? Each of them
+    /// has that set on disk.
+    pub fn is_voter_set_confirmed(&self) -> bool {
+        self.rounds.iter().any(|round| round.is_won)
     }
 
     /// Was the lease renewed by a request of the last tick, so that most of it is left?

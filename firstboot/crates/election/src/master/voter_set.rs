@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::message::Term;
+use super::metadata::QuorumState;
 use super::voters::VoteWeights;
 use crate::founder::MachineId;
 
@@ -46,6 +47,10 @@ pub struct VoterSet {
     pub voters: VoteWeights,
     /// The administrator has told the only voter to continue alone, with whatever metadata it has.
     pub is_forced: bool,
+    /// The Master of this term may have confirmed changes of the metadata that no other node has.
+    /// Releases up to 0.2.0 drop this.
+    #[serde(rename = "sole", default, skip_serializing_if = "Option::is_none")]
+    pub sole_copy: Option<Term>,
 }
 
 /// What the Master knows about the other nodes when it changes the voter set.
@@ -62,6 +67,22 @@ pub struct ClusterCensus {
 }
 
 impl VoterSet {
+    /// The set that the Master of `term` should adopt next, if its `quorum` calls for another
+    /// `sole_copy`. The voters stay the same.
+    pub(crate) fn with_sole_copy_for(&self, term: Term, quorum: QuorumState) -> Option<Self> {
+        let sole_copy = match quorum {
+            QuorumState::Alone(version) if version == self.version => Some(term),
+            QuorumState::Shared(version) if version == self.version => None,
+            _ => return None,
+        };
+        (sole_copy != self.sole_copy).then(|| Self {
+            version: (term.max(self.version.0), self.version.1 + 1),
+            is_forced: false,
+            sole_copy,
+            ..self.clone()
+        })
+    }
+
     /// The set that the Master `me` should adopt next in `term`; `None` if this one stays.
     ///
     /// Without a `census` the set is only confirmed for a new term.
@@ -118,6 +139,7 @@ impl VoterSet {
             version: (term, 1),
             voters: VoteWeights::new([me], me),
             is_forced: true,
+            sole_copy: None,
             ..*self
         }
     }
@@ -284,6 +306,7 @@ mod tests {
                 founder: id(0),
                 voters,
                 is_forced: false,
+                sole_copy: None,
             };
             let census = ClusterCensus {
                 members: ids(members),

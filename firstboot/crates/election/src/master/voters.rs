@@ -70,6 +70,14 @@ impl VoteWeights {
         held * 2 > total
     }
 
+    /// The weight of the other voters that make a majority with `me`. The founder of two needs the
+    /// other node all the same, because that one may be promoted.
+    pub fn weight_needed_beside(&self, me: MachineId) -> u32 {
+        let total: u32 = self.0.values().copied().map(u32::from).sum();
+        let missing = (total / 2 + 1).saturating_sub(self.weight(me).into());
+        missing.max(u32::from(self.count() > 1))
+    }
+
     /// Is this voter a majority by itself? That is true of the founder of two, and of an only
     /// voter.
     pub(crate) fn is_majority_alone(&self, id: MachineId) -> bool {

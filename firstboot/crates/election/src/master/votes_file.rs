@@ -175,6 +175,7 @@ mod tests {
             founder,
             voters,
             is_forced: false,
+            sole_copy: None,
         };
 
         for number in 1..=3 {

@@ -48,6 +48,10 @@ pub fn derive_key(site_key: &str) -> Result<String> {
 /// What every election message says about its sender.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent fields of a frame"
+)]
 pub struct PeerStatus {
     /// The host name.
     pub name: String,
@@ -79,6 +83,9 @@ pub struct PeerStatus {
     /// The node reads a [`FreeVoteBatch`]. Releases up to 0.2.0 ignore those frames.
     #[serde(rename = "batch", skip_serializing_if = "std::ops::Not::not")]
     pub reads_batches: bool,
+    /// Only a witness says this: it keeps [`VoterSet::sole_copy`].
+    #[serde(rename = "sole", skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_sole_copy: bool,
 }
 
 /// What is shutting down.
@@ -417,6 +424,7 @@ mod tests {
             founder: id,
             voters,
             is_forced: false,
+            sole_copy: Some(max),
         });
         let message = ElectionMessage::RequestVote(VoteRequest {
             term: max,

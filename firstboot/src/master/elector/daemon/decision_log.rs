@@ -262,7 +262,11 @@ fn describe_voter_set(voter_set: &VoterSet, view: &ElectorView) -> String {
     } else {
         "set by the Master"
     };
-    format!("the voters are {voters}: {origin} in term {term}, change {change}")
+    let sole_copy = match voter_set.sole_copy {
+        Some(term) => format!("; the Master of term {term} confirms changes alone"),
+        None => String::new(),
+    };
+    format!("the voters are {voters}: {origin} in term {term}, change {change}{sole_copy}")
 }
 
 fn describe_fencing(

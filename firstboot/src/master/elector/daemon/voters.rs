@@ -42,6 +42,7 @@ impl<E: DaemonEnvironment> ElectionDaemon<'_, E> {
             members: self.report.members.as_ref(),
             has_witness: self.site.network.witness.is_some(),
             is_site_shutdown: self.is_site_shutdown(now),
+            quorum: self.report.quorum,
         };
         self.participant.update_voters(membership, now);
 
@@ -88,6 +89,7 @@ impl<E: DaemonEnvironment> ElectionDaemon<'_, E> {
             founder: me,
             voters,
             is_forced: false,
+            sole_copy: None,
         })
     }
 

@@ -45,6 +45,7 @@ impl<'s> TestNode<'s> {
             founder: id_of(0),
             voters: VoteWeights::new((0..count).map(id_of).take(MAX_VOTERS), id_of(0)),
             is_forced: false,
+            sole_copy: None,
         };
         participant.adopt_voter_set(voter_set).unwrap();
 

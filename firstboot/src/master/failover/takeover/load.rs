@@ -15,7 +15,7 @@ use nix::sys::signal::Signal;
 use super::MasterTakeover;
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::metadata_sources::MetadataSource;
-use crate::master::failover::{follow, metadata_sources, quarantine};
+use crate::master::failover::{follow, metadata_sources, quarantine, quorum};
 use crate::master::rpc::FetchedMetadata;
 use crate::services::moosefs::account::daemon_account;
 use crate::services::moosefs::daemon::{MfsDaemon, lock_metadata_server};
@@ -56,6 +56,8 @@ impl MasterTakeover<'_> {
         } else {
             view.status.position
         };
+        let sole_copy = view.voter_set.as_ref().and_then(|set| set.sole_copy);
+        metadata_sources::require_sole_copy(sources, sole_copy)?;
         let freshest = metadata_sources::choose_freshest(sources, required_position)?;
         let next_label = |summary: &MetadataSummary| {
             quarantine::next_label(&system.root, view, sources, summary, term)
@@ -150,6 +152,7 @@ impl MasterTakeover<'_> {
     fn start_server(&mut self, arguments: &[&str]) -> Result<()> {
         let _server_lock = lock_metadata_server(&self.system.root)?;
         self.ensure_still_elected()?;
+        quorum::reconcile(self.manager)?;
         MfsDaemon::Master.control_with_args(self.system, arguments, true)?;
         self.add_to_timeline("the metadata server runs");
         Ok(())

@@ -80,12 +80,7 @@ fn shut_down(tree: &Tree, fake: &Fake, is_master_reachable: bool) -> (Result<()>
     )
 }
 
-const DAEMON_STOP_COMMANDS: [&str; 4] = [
-    "mfschunkserver stop",
-    "mfsmaster stop",
-    "kill 77",
-    "mfsmetalogger stop",
-];
+const DAEMON_STOP_COMMANDS: [&str; 3] = ["mfschunkserver stop", "mfsmaster stop", "kill 77"];
 
 #[test]
 fn unmounts_before_stopping_the_daemons() {

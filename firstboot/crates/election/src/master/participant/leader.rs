@@ -10,6 +10,7 @@ use cias_host::failpoint::{Precaution, is_left_out};
 use super::Participant;
 use crate::founder::MachineId;
 use crate::master::message::Ballot;
+use crate::master::metadata::QuorumState;
 use crate::master::voter_set::ClusterCensus;
 use crate::master::voters::WITNESS_ID;
 use crate::master::votes_file::PersistentState;
@@ -32,6 +33,7 @@ pub struct Membership<'a> {
     /// The site file names a witness.
     pub has_witness: bool,
     pub is_site_shutdown: bool,
+    pub quorum: QuorumState,
 }
 
 impl Participant {
@@ -43,7 +45,13 @@ impl Participant {
         if !self.elector.holds_lease(now) {
             self.stale_lease_since = None;
         }
-        if !self.elector.may_change_voters() || self.disk.error().is_some() {
+        let term = state.ballot.term;
+        let record = state.voter_set.with_sole_copy_for(term, membership.quorum);
+        // The record does not wait for the end of a takeover, because the clients wait for it.
+        let may_record = record.is_some()
+            && self.elector.holds_lease(now)
+            && self.elector.is_voter_set_confirmed();
+        if !(may_record || self.elector.may_change_voters()) || self.disk.error().is_some() {
             return;
         }
         // No vote counts until this node and then the voters have flushed the new set, which on slow
@@ -71,9 +79,13 @@ impl Participant {
             witness: membership.has_witness.then_some(WITNESS_ID),
             followers: followers.map(|(id, _)| *id).chain([self.me]).collect(),
         });
-        let Some(next) = state
-            .voter_set
-            .next_step(self.me, state.ballot.term, census.as_ref())
+        let census = census.filter(|_| {
+            membership
+                .quorum
+                .lets_voters_change(state.voter_set.version)
+        });
+        let Some(next) =
+            record.or_else(|| state.voter_set.next_step(self.me, term, census.as_ref()))
         else {
             return;
         };

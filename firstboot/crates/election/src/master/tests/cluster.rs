@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{SECONDS, counting_nonces, envelope, id, participant, released, votes_file};
 use crate::founder::MachineId;
 use crate::master::message::{Ballot, ElectionMessage, Term};
+use crate::master::metadata::QuorumState;
 use crate::master::participant::{Membership, Participant};
 use crate::master::state::{ElectorAction, ElectorPhase, ElectorSetup};
 use crate::master::timing::ElectorTiming;
@@ -198,6 +199,7 @@ impl MixedCluster {
                 members: Some(&members),
                 has_witness: false,
                 is_site_shutdown: false,
+                quorum: QuorumState::Unused,
             };
             if participant.poll_new_term(membership, now) {
                 let actions = participant.elector.resign("a new term is due", now);

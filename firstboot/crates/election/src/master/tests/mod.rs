@@ -48,6 +48,7 @@ fn votes_file(voters: u8) -> PersistentState {
             founder: id(0),
             voters,
             is_forced: false,
+            sole_copy: None,
         },
         position: MetadataPosition::default(),
         has_peers: false,

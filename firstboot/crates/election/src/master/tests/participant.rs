@@ -10,6 +10,7 @@ use anyhow::ensure;
 use super::{SECONDS, counting_nonces, envelope, id, participant, votes_file};
 use crate::founder::Nonce;
 use crate::master::message::{Ballot, ElectionMessage, NO_TERM, VoteRequest};
+use crate::master::metadata::QuorumState;
 use crate::master::participant::{Membership, Participant};
 use crate::master::state::{ElectorAction, ElectorPhase};
 use crate::master::voter_set::{ClusterCensus, VoterSet, is_forced_between};
@@ -461,9 +462,19 @@ fn a_granted_pre_vote_is_no_answer_to_a_heartbeat() {
 }
 
 #[test]
-fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
+fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down_or_the_metadata_lags() {
     let members: BTreeSet<_> = (0..3).map(id).collect();
-    for (is_site_shutdown, seconds, voters) in [(false, 1, 3), (false, 3, 2), (true, 30, 3)] {
+    let version = votes_file(3).voter_set.version;
+    for (is_site_shutdown, quorum, seconds, wanted) in [
+        (false, QuorumState::Unused, 1, (3, None)),
+        (false, QuorumState::Unused, 3, (2, None)),
+        (true, QuorumState::Unused, 30, (3, None)),
+        (false, QuorumState::Pending, 30, (3, None)),
+        (false, QuorumState::Shared((0, 0)), 30, (3, None)),
+        (false, QuorumState::Shared(version), 3, (2, None)),
+        (false, QuorumState::Alone((0, 0)), 30, (3, None)),
+        (false, QuorumState::Alone(version), 30, (3, Some(1))),
+    ] {
         let mut master = participant(0, votes_file(3), false);
         for now in (1..=seconds).map(SECONDS) {
             master.elector.tick(now, true);
@@ -491,14 +502,16 @@ fn the_master_takes_a_leaving_nodes_vote_back_unless_the_site_shuts_down() {
                     members: Some(&members),
                     has_witness: false,
                     is_site_shutdown,
+                    quorum,
                 },
                 now,
             );
         }
+        let voter_set = master.voter_set.unwrap();
         assert_eq!(
-            master.voter_set.unwrap().voters.count(),
-            voters,
-            "{is_site_shutdown}, {seconds} s"
+            (voter_set.voters.count(), voter_set.sole_copy),
+            wanted,
+            "{is_site_shutdown}, {quorum:?}, {seconds} s"
         );
     }
 }
