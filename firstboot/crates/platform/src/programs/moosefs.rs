@@ -2,6 +2,15 @@
 
 use cias_host::runner::table::ProgramSpec;
 
+pub(super) const MFSCHECKFILE: ProgramSpec = ProgramSpec {
+    program: "mfscheckfile",
+    package: "cias-moosefs",
+    version: "4.57.5",
+    options: &[],
+    values: &[],
+    source: "run with 4.57.5",
+};
+
 pub(super) const MFSCHUNKSERVER: ProgramSpec = ProgramSpec {
     program: "mfschunkserver",
     package: "mfs-chunkserver",
@@ -18,6 +27,15 @@ pub(super) const MFSCREATESCLASS: ProgramSpec = ProgramSpec {
     options: &["-M", "-K"],
     values: &[],
     source: "run; only version 4 is given this call (facts.md 18)",
+};
+
+pub(super) const MFSFILEINFO: ProgramSpec = ProgramSpec {
+    program: "mfsfileinfo",
+    package: "cias-moosefs",
+    version: "4.57.5",
+    options: &["-c"],
+    values: &[],
+    source: "run with 4.57.5; 1.6.27 is not given this call",
 };
 
 pub(super) const MFSGETGOAL: ProgramSpec = ProgramSpec {
