@@ -1,0 +1,241 @@
+//! A stand-in for a server's hardware: a network port, a system disk and a data disk.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context, Result};
+use nix::sched::{CloneFlags, setns};
+use nix::sys::stat::{major, minor};
+use nix::unistd::{Pid, syncfs};
+
+use super::sandbox::Sandbox;
+use super::{Daemon, Plan, Programs};
+use crate::host::{Host, PATIENCE, output_of, wait_until};
+
+const SYSTEM_MIB: u64 = 1024;
+const DISKS: [&str; 2] = ["system", "data"];
+
+/// The journal is committed only on demand, so that a missing sync does not go unnoticed by luck.
+const MOUNT_OPTIONS: &str = "loop,noatime,noinit_itable,barrier=1,commit=600";
+
+/// The column of `/sys/block/*/stat` that counts flush requests.
+const FLUSH_COLUMN: usize = 15;
+
+/// The paths that a node returns are valid in the test and in the node's programs alike.
+pub struct Node {
+    number: u8,
+    pub(super) name: String,
+    pub(super) sandbox: Arc<Sandbox>,
+    pub(super) programs: Programs,
+    pub(super) other_programs: Mutex<HashMap<Daemon, Programs>>,
+}
+
+impl Host for Node {
+    fn command(&self, program: &str) -> Command {
+        let mut command = self.sandbox.enter();
+        command.arg(format!("--net={}", self.network().display()));
+        command.arg(
+            self.programs
+                .find(program)
+                .unwrap_or_else(|| program.into()),
+        );
+        command
+    }
+}
+
+impl Host for &Node {
+    fn command(&self, program: &str) -> Command {
+        (*self).command(program)
+    }
+}
+
+impl Node {
+    pub(super) fn create(sandbox: &Arc<Sandbox>, plan: &Plan, number: usize) -> Result<Self> {
+        let name = format!("node{number}");
+        for (disk, mib) in DISKS.into_iter().zip([SYSTEM_MIB, plan.data_mib]) {
+            sandbox.shell(&format!(
+                r#"mkdir -p /run/{name}/{disk} /run/{name}/mount
+                mkfs.{} -q -b 4096 -m 0 -N 16384 -E lazy_journal_init "$images/{name}-{disk}" {mib}M"#,
+                plan.file_system
+            ))?;
+        }
+        let node = Self {
+            number: number.try_into()?,
+            name,
+            sandbox: Arc::clone(sandbox),
+            programs: plan.programs.clone(),
+            other_programs: Mutex::default(),
+        };
+        node.attach()?;
+        node.restore_link()?;
+        node.configure(plan)?;
+        node.sync()?;
+        Ok(node)
+    }
+
+    /// Mounts the disks, and makes a network port whose link is cut.
+    pub(super) fn attach(&self) -> Result<()> {
+        let Self { name, number, .. } = self;
+        self.sandbox.shell(&format!(
+            r#"for disk in system data; do mount -o {MOUNT_OPTIONS} "$images/{name}-$disk" /run/{name}/$disk; done
+            ip netns add {name}
+            ip link add {name} up type veth peer name eth0 address 52:54:00:00:00:{number:02x} netns {name}
+            printf '%s\n' 'link set lo up' 'link set eth0 up' 'address add {}/24 dev eth0' |
+                nsenter --net=/run/netns/{name} ip -batch -"#,
+            self.address()
+        ))
+    }
+
+    /// Drops the page cache and the state of all connections.
+    pub(super) fn detach(&self) -> Result<()> {
+        let name = &self.name;
+        for disk in DISKS {
+            wait_until(
+                &format!("the last open file on the {disk} disk of {name}"),
+                || {
+                    self.sandbox
+                        .shell(&format!("umount /run/{name}/{disk}"))
+                        .is_ok()
+                },
+            )?;
+        }
+        self.sandbox
+            .shell(&format!("ip link delete {name}; ip netns delete {name}"))
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.sandbox.path(&self.name).join(name)
+    }
+
+    fn network(&self) -> PathBuf {
+        self.sandbox.path("netns").join(&self.name)
+    }
+
+    /// The node's processes. `nsenter` is not among them: it has to collect its child.
+    pub fn processes(&self) -> Result<Vec<Pid>> {
+        let network = fs::metadata(self.network())?.ino();
+        let outside = fs::metadata("/proc/self/ns/pid")?.ino();
+        let namespace = |path: PathBuf| fs::metadata(path).ok().map(|file| file.ino());
+        Ok(entries_of(Path::new("/proc"))
+            .filter(|path| namespace(path.join("ns/net")) == Some(network))
+            .filter(|path| namespace(path.join("ns/pid")) != Some(outside))
+            .filter_map(|path| path.file_name()?.to_str()?.parse().ok())
+            .map(Pid::from_raw)
+            .collect())
+    }
+
+    /// The output of a program that must succeed. MooseFS's tools come from the plan's build.
+    pub fn run(&self, program: &str, args: &[&dyn AsRef<OsStr>]) -> Result<String> {
+        output_of(self.command(program).args(args))
+    }
+
+    /// Applies [`crate::check_copies`] to a file below this node's mount.
+    pub fn check_copies(&self, file: &Path) -> Result<()> {
+        crate::check_copies(&self.run("mfsfileinfo", &[&"-c", &file])?)
+            .with_context(|| format!("checking {}", file.display()))
+    }
+
+    pub fn address(&self) -> Ipv4Addr {
+        Ipv4Addr::new(192, 0, 2, self.number + 1)
+    }
+
+    /// Opens a connection from this node.
+    pub fn connect(&self, address: Ipv4Addr, port: u16) -> Result<TcpStream> {
+        let network = File::open(self.network())?;
+        let inside = std::thread::spawn(move || {
+            setns(network, CloneFlags::CLONE_NEWNET)?;
+            let stream = TcpStream::connect((address, port))?;
+            stream.set_read_timeout(Some(PATIENCE))?;
+            Ok(stream)
+        });
+        inside
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// Drops all packets from and to the other nodes, without telling either side.
+    pub fn cut_link(&self) -> Result<()> {
+        self.sandbox
+            .shell(&format!("ip link set {} nomaster", self.name))
+    }
+
+    pub fn restore_link(&self) -> Result<()> {
+        self.sandbox
+            .shell(&format!("ip link set {} master lan", self.name))
+    }
+
+    /// Where MooseFS is mounted.
+    pub fn mount(&self) -> PathBuf {
+        self.path("mount")
+    }
+
+    /// Where the data disk is mounted.
+    pub fn data(&self) -> PathBuf {
+        self.path("data")
+    }
+
+    /// The chunks on the data disk, in the order of their ids.
+    pub fn chunk_files(&self) -> Vec<PathBuf> {
+        let mut files: Vec<PathBuf> = entries_of(&self.data())
+            .flat_map(|directory| entries_of(&directory))
+            .filter(|file| file.extension().is_some_and(|extension| extension == "mfs"))
+            .collect();
+        files.sort_by(|one, other| one.file_name().cmp(&other.file_name()));
+        files
+    }
+
+    /// Writes the page cache of both disks back.
+    pub fn sync(&self) -> Result<()> {
+        for disk in DISKS {
+            syncfs(File::open(self.path(disk))?)?;
+        }
+        Ok(())
+    }
+
+    /// A counter of the cache flushes that the data disk has received. A power cut changes its base.
+    pub fn data_flushes(&self) -> Result<u64> {
+        let device = fs::metadata(self.data())?.dev();
+        let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+        let counters = fs::read_to_string(&path)?;
+        let flushes = counters.split_whitespace().nth(FLUSH_COLUMN);
+        Ok(flushes
+            .with_context(|| format!("{path} counts no flushes"))?
+            .parse()?)
+    }
+
+    /// Makes the data disk answer with I/O errors until the next power cut.
+    pub fn fail_data_disk(&self) -> Result<()> {
+        self.sandbox
+            .shell(&format!("xfs_io -x -c shutdown /run/{}/data", self.name))
+    }
+
+    /// Stops both file systems without writing their journals or their data.
+    pub(super) fn shut_disks_down(&self) -> Result<()> {
+        self.sandbox.shell(&format!(
+            "cd /run/{}; for disk in data system; do xfs_io -x -c shutdown $disk; done
+            fsfreeze --unfreeze data || true",
+            self.name
+        ))
+    }
+
+    /// Syncs the data disk, and then makes each write to it hang.
+    pub fn freeze_data_disk(&self) -> Result<()> {
+        self.run("fsfreeze", &[&"--freeze", &self.data()]).map(drop)
+    }
+
+    pub fn thaw_data_disk(&self) -> Result<()> {
+        self.run("fsfreeze", &[&"--unfreeze", &self.data()])
+            .map(drop)
+    }
+}
+
+fn entries_of(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = directory.read_dir().into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}

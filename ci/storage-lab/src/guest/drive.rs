@@ -1,0 +1,155 @@
+//! An image that `qemu-nbd` has open, and a client that sends it one request at a time.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use crate::host::{Host, PATIENCE, output_of, wait_until};
+
+const REQUEST_MAGIC: u32 = 0x2560_9513;
+
+/// The client's flags (fixed newstyle, no zeros), and the option that asks for the nameless export.
+const HANDSHAKE: &[u8] = b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0";
+const GREETING_BYTES: usize = 18;
+const EXPORT_BYTES: usize = 10;
+
+#[derive(Clone, Copy)]
+enum Request {
+    Read = 0,
+    Write = 1,
+    Flush = 3,
+}
+
+/// A guest's disk with Proxmox VE's default cache mode. QEMU ends when this is dropped.
+pub struct Drive {
+    link: UnixStream,
+}
+
+pub(super) fn format_of(image: &Path) -> &'static str {
+    match image.extension() {
+        Some(extension) if extension == "qcow2" => "qcow2",
+        _ => "raw",
+    }
+}
+
+/// The value for `--image-opts`. It takes no file locks, which would outlive a dead node.
+pub(super) fn image_options(image: &Path) -> String {
+    format!(
+        "driver={},file.locking=off,file.filename={}",
+        format_of(image),
+        image.display()
+    )
+}
+
+impl Drive {
+    /// Creates a sparse image in the format that its extension names, and opens it.
+    pub fn create(host: &impl Host, image: &Path, bytes: u64) -> Result<Self> {
+        let mut create = host.command("qemu-img");
+        create.args(["create", "-q", "-f", format_of(image)]);
+        output_of(create.arg(image).arg(bytes.to_string()))?;
+        Self::open(host, image)
+    }
+
+    pub fn open(host: &impl Host, image: &Path) -> Result<Self> {
+        Self::serve(host, image, &[])
+    }
+
+    pub fn open_read_only(host: &impl Host, image: &Path) -> Result<Self> {
+        Self::serve(host, image, &["--read-only"])
+    }
+
+    fn serve(host: &impl Host, image: &Path, options: &[&str]) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let socket = directory.path().join("nbd");
+        let log = directory.path().join("log");
+        let mut server = host
+            .command("qemu-nbd")
+            .args(options)
+            .args(["--cache=none", "--socket"])
+            .arg(&socket)
+            .args(["--image-opts", &image_options(image)])
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(File::create(&log)?)
+            .spawn()
+            .context("starting qemu-nbd")?;
+        // QEMU cannot end while its storage hangs, so only this thread waits for it.
+        let reaper = std::thread::spawn(move || server.wait());
+
+        let mut link = UnixStream::connect(&socket);
+        wait_until("the socket of qemu-nbd", || {
+            if link.is_err() {
+                link = UnixStream::connect(&socket);
+            }
+            link.is_ok() || reaper.is_finished()
+        })?;
+        link.and_then(Self::shake_hands).with_context(|| {
+            let said = fs::read_to_string(&log).unwrap_or_default();
+            format!("QEMU cannot open {}: {}", image.display(), said.trim())
+        })
+    }
+
+    fn shake_hands(link: UnixStream) -> io::Result<Self> {
+        let mut drive = Self { link };
+        drive.set_patience(PATIENCE)?;
+        drive.receive(GREETING_BYTES)?;
+        drive.link.write_all(HANDSHAKE)?;
+        drive.receive(EXPORT_BYTES)?;
+        Ok(drive)
+    }
+
+    /// A request that takes longer fails with `TimedOut`, and leaves the drive unusable.
+    pub fn set_patience(&mut self, patience: Duration) -> io::Result<()> {
+        self.link.set_read_timeout(Some(patience))?;
+        self.link.set_write_timeout(Some(patience))
+    }
+
+    pub fn read(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        self.ask(Request::Read, offset, length, &[])?;
+        self.receive(length)
+    }
+
+    pub fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.ask(Request::Write, offset, data.len(), data)
+    }
+
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.ask(Request::Flush, 0, 0, &[])
+    }
+
+    fn ask(&mut self, request: Request, offset: u64, length: usize, data: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(length).map_err(io::Error::other)?;
+        let cookie = [0; 8];
+        let packet: [&[u8]; 6] = [
+            &REQUEST_MAGIC.to_be_bytes(),
+            &(request as u32).to_be_bytes(),
+            &cookie,
+            &offset.to_be_bytes(),
+            &length.to_be_bytes(),
+            data,
+        ];
+        self.link.write_all(&packet.concat())?;
+
+        let reply = self.receive(16)?;
+        match i32::from_be_bytes([reply[4], reply[5], reply[6], reply[7]]) {
+            0 => Ok(()),
+            errno => Err(io::Error::from_raw_os_error(errno)),
+        }
+    }
+
+    fn receive(&mut self, length: usize) -> io::Result<Vec<u8>> {
+        let mut data = vec![0; length];
+        match self.link.read_exact(&mut data) {
+            Ok(()) => Ok(data),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, "the disk hangs"))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,1 @@
+//! A confirmed change of the metadata survives.

@@ -1,0 +1,1 @@
+//! Full, hung and failed disks damage nothing.

@@ -1,0 +1,1 @@
+//! A chunkserver syncs before it acknowledges.
