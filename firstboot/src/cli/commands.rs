@@ -54,7 +54,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
         Command::Gateway(command) => cli::gateway::dispatch(&root, command),
         Command::TestCrash { logged } => test_crash(&root, logged),
-        Command::Guard => daemon::run(&root),
+        Command::Guard { .. } => daemon::run(&root),
         Command::Steward => failover::run(&root),
         Command::Witness(cli::WitnessArgs {
             key: Some(key),

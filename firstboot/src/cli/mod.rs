@@ -150,12 +150,15 @@ Examples:
     /// two and each runs this daemon. init keeps it running. `cias status` shows the votes, and the
     /// log is /var/log/cias/master.log. Needs root.
     #[command(after_long_help = "\
-Exit codes: 0 its program or the site file was replaced; 1 not root; 6 the
-daemon runs already.
+Exit codes: 0 the site file was replaced; 1 not root; 6 the daemon runs already.
 
 Examples:
   cias guard --help")]
-    Guard,
+    Guard {
+        /// The previous program has started this one in its own process
+        #[arg(long, hide = true)]
+        in_place: bool,
+    },
     /// Run the failover manager, which acts on the election's result; init keeps it running
     #[command(hide = true)]
     Steward,

@@ -1,5 +1,5 @@
 //! The life cycle of the election daemon and the failover manager. init starts them on every node.
-//! They wait until the node can vote, and exit when their program or the site file is replaced.
+//! They wait until the node can vote, and restart when their program or the site file is replaced.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -25,6 +25,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// When a shutdown kills all processes, it spares those whose ids are in this directory. init would
 /// only start our daemons again.
 const SENDSIGS_OMIT_DIRECTORY: &str = "/run/sendsigs.omit.d";
+
+/// Releases before 0.3.0 refuse this option, and so are started by init. They need that: when their
+/// `cias upgrade` rolls back, it waits for a new process.
+const IN_PLACE_OPTION: &str = "--in-place";
 
 /// A node that can vote.
 #[derive(Clone)]
@@ -153,7 +157,7 @@ fn pid_file(name: &str) -> String {
 }
 
 /// The process of the daemon `name`, if it is running.
-pub(super) fn pid(root: &Sysroot, name: &str) -> Option<Pid> {
+pub(crate) fn pid(root: &Sysroot, name: &str) -> Option<Pid> {
     let pid: i32 = root.read_trimmed(&pid_file(name))?.parse().ok()?;
     // Another process may have the number by now.
     let arguments = root.read_trimmed(&format!("/proc/{pid}/cmdline"))?;
@@ -196,5 +200,21 @@ pub fn run(root: &Sysroot, name: &str, work: impl Fn(&VotingNode) -> Result<()>)
         files::write_if_changed(&runtime_file("-trouble"), format!("{error:#}\n"), 0o644)?;
         std::thread::sleep(POLL_INTERVAL);
     }
+
+    if name == "guard"
+        && startup::is_executable_replaced()
+        && !is_terminated.load(Ordering::Relaxed)
+    {
+        return continue_with_new_program();
+    }
     Ok(())
+}
+
+/// A Master loses its role unless its election daemon is back within a lease, and during an upgrade
+/// systemd may be busy for longer than that. So the daemon does not wait for init.
+fn continue_with_new_program() -> Result<()> {
+    let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    arguments.retain(|argument| argument != IN_PLACE_OPTION);
+    arguments.push(IN_PLACE_OPTION.into());
+    match startup::execute_replacement(&arguments)? {}
 }

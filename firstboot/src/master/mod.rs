@@ -3,7 +3,7 @@
 pub(crate) mod action_outcome;
 pub(crate) mod bring_up;
 pub(crate) mod channel;
-mod daemon;
+pub(crate) mod daemon;
 pub(crate) mod dead;
 pub(crate) mod default_route;
 pub mod elector;

@@ -1,6 +1,7 @@
 //! The node on which an operation runs, and what all operations have in common.
 
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -13,6 +14,7 @@ use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_site::{NodeIdentity, Site};
 use nix::fcntl::Flock;
+use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::report::OperationReport;
@@ -229,12 +231,12 @@ impl LocalNode<'_> {
     }
 
     /// Makes a `change` to the program or the site file, which returns whether anything changed.
-    /// If so, waits until init has restarted the elector and the failover manager.
+    /// If so, waits until the elector and the failover manager have restarted.
     pub(super) fn restart_daemons_after(
         &self,
         change: impl FnOnce() -> Result<bool>,
     ) -> Result<()> {
-        let old_daemons = self.root.find_processes(is_elector_or_failover_manager);
+        let old_daemons = running_daemons(self.root);
         let has_changed = change()?;
         if !has_changed || !is_voting(self.root) {
             return Ok(());
@@ -242,8 +244,8 @@ impl LocalNode<'_> {
 
         let restarted_at =
             self.wait_for("a new election daemon", Duration::from_secs(40), || {
-                let mut daemons = self.root.find_processes(is_elector_or_failover_manager);
-                daemons.retain(|pid| !old_daemons.contains(pid));
+                let mut daemons = running_daemons(self.root);
+                daemons.retain(|daemon| !old_daemons.contains(daemon));
                 (daemons.len() >= 2).then(clock::monotonic)
             })?;
         self.wait_for("its first status", Duration::from_secs(20), || {
@@ -277,6 +279,17 @@ impl LocalNode<'_> {
             self.event(kind, subject, remedy, lines),
         );
     }
+}
+
+/// The processes of the elector and the failover manager, each with the inode of its program. The
+/// elector keeps its process when it changes to a new program.
+fn running_daemons(root: &Sysroot) -> Vec<(Pid, u64)> {
+    let with_program = |pid: Pid| {
+        let program = root.path(&format!("/proc/{pid}/exe")).metadata().ok()?;
+        Some((pid, program.ino()))
+    };
+    let processes = root.find_processes(is_elector_or_failover_manager);
+    processes.into_iter().filter_map(with_program).collect()
 }
 
 fn is_elector_or_failover_manager(argv: &[&str]) -> bool {

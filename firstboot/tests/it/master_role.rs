@@ -4,6 +4,7 @@
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::symlink;
+use std::path::PathBuf;
 
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
@@ -153,6 +154,37 @@ impl Drop for RunningNode {
             let _ = kill(process, Signal::SIGKILL);
         }
     }
+}
+
+#[test]
+fn the_election_daemon_changes_to_a_new_program_without_init() {
+    needs_root!();
+    let node = Node::new("fresh-node", "");
+    let program = PathBuf::from(node.command(&[], &[]).get_program());
+    let directory = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+    let [installed, next] = ["cias-firstboot", "next"].map(|name| directory.path().join(name));
+    std::fs::hard_link(&program, &installed).unwrap();
+
+    let mut namespace = Namespace::new();
+    let line = node.line(&["guard"]);
+    let line = line.replace(program.to_str().unwrap(), installed.to_str().unwrap());
+    let elector = namespace.start(&format!("/usr/bin/env -i {line}"));
+    let trouble = node.path("run/cias/guard-trouble");
+    wait_or_report(|| "its start".to_owned(), || trouble.exists().then_some(()));
+
+    symlink(&program, &next).unwrap();
+    std::fs::rename(next, installed).unwrap();
+    let is_new = || {
+        std::fs::read_link(format!("/proc/{elector}/exe"))
+            .unwrap()
+            .exists()
+    };
+    wait_or_report(|| "the change".to_owned(), || is_new().then_some(()));
+    std::fs::remove_file(&trouble).unwrap();
+    wait_or_report(|| "its work".to_owned(), || trouble.exists().then_some(()));
+
+    kill(elector, Signal::SIGTERM).unwrap();
+    assert_eq!(namespace.reap(elector), 0);
 }
 
 #[test]

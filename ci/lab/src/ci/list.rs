@@ -86,9 +86,9 @@ fn lab_command(arguments: &str) -> String {
 
 fn on_pve9(original: &CiJob) -> CiJob {
     let size = match original.name.as_str() {
-        // An upgraded Master keeps its role only if systemd reloads its units and restarts the
-        // election daemon within a lease, which needs a free processor.
-        "day-two" | "upgrade" => WholeMachine,
+        // A Master of 0.2.0 keeps its role only if systemd restarts its election daemon within a
+        // lease, which needs a free processor.
+        "upgrade" => WholeMachine,
         _ => original.size,
     };
     job(

@@ -4,10 +4,13 @@
 //! closed standard streams from `/dev/null`. Without them it would panic with a message that names
 //! neither.
 
+use std::convert::Infallible;
+use std::ffi::{CString, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::outcome::ErrorClass;
 use super::proc_link;
@@ -37,8 +40,19 @@ pub fn is_executable_replaced() -> bool {
     is_target_deleted(Path::new("/proc/self/exe"))
 }
 
+/// Runs the program that has replaced this one, in this process and with these `arguments`. Returns
+/// only if that fails.
+pub fn execute_replacement(arguments: &[OsString]) -> Result<Infallible> {
+    let program = proc_link::target(Path::new("/proc/self/exe")).context("finding this program")?;
+    let mut line = vec![CString::new(program.as_os_str().as_bytes())?];
+    for argument in arguments {
+        line.push(CString::new(argument.as_bytes())?);
+    }
+    nix::unistd::execv(&line[0], &line).with_context(|| format!("running {}", program.display()))
+}
+
 /// Whether the target of this proc(5) link has been deleted or replaced.
-fn is_target_deleted(link: &Path) -> bool {
+pub fn is_target_deleted(link: &Path) -> bool {
     let has_no_name = std::fs::metadata(link).is_ok_and(|file| file.nlink() == 0);
     // A hard link, as some backups make, keeps the count above 0.
     let is_marked = std::fs::read_link(link).ok() != proc_link::target(link);
