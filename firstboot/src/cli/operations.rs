@@ -164,16 +164,18 @@ Examples:
         #[command(flatten)]
         confirm: ConfirmArgs,
     },
-    /// Install another version of this program on all nodes
+    /// Install another version of this program or of MooseFS on all nodes
     ///
     /// Goes node by node, the Master last, while guests run. A node that does not work with it gets
-    /// its old version back, and the rest are left alone. Needs root.
-    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.3.0_amd64.deb", "cias upgrade --back"]))]
+    /// its old version back, and the rest are left alone. With the package cias-moosefs, it restarts
+    /// one daemon of MooseFS after another, and continues where an earlier run has stopped. Needs
+    /// root.
+    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.3.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias2_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
         #[arg(value_name = "DEB", required_unless_present = "back")]
         package: Option<PathBuf>,
-        /// Install what each node had before its last upgrade
+        /// Install the cias-firstboot that each node had before its last upgrade
         #[arg(long, conflicts_with = "package")]
         back: bool,
         #[command(flatten)]

@@ -14,6 +14,7 @@ pub(crate) mod leave;
 mod local_node;
 pub(crate) mod maintenance;
 mod migration;
+mod moosefs_upgrade;
 pub(crate) mod rebuild;
 pub mod remove;
 mod report;

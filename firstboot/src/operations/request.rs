@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::report::OperationReport;
 use crate::cluster::peers::ClusterPeer;
+use crate::services::moosefs::detect::MooseFsOrigin;
 
 /// Ties a request to the type of its reply, for the sender and the receiver alike.
 pub(super) trait Request: Into<AnyRequest> {
@@ -112,6 +113,8 @@ requests! {
     "version" => GetVersions -> NodeVersions;
     /// Install this package, which is in base64, or roll back. The reply is the installed version.
     "upgrade" => InstallPackage(package: Option<String>) -> String;
+    "moosefs-state" => GetMooseFsState -> MooseFsState;
+    "upgrade-moosefs" => UpgradeMooseFs(step: MooseFsUpgradeStep) -> ();
 }
 
 impl AnyRequest {
@@ -122,6 +125,7 @@ impl AnyRequest {
             | Self::CanReadMount(_)
             | Self::IsOnMains
             | Self::PowerOff
+            | Self::GetMooseFsState
             | Self::GetVersions => Duration::from_mins(1),
             Self::IsInSiteMaintenance | Self::SetSiteMaintenance(_) => Duration::from_mins(2),
             Self::StopGuests
@@ -146,6 +150,7 @@ impl AnyRequest {
                 | Self::InstallSiteFile(_)
                 | Self::InstallSecrets(_)
                 | Self::InstallPackage(_)
+                | Self::UpgradeMooseFs(_)
                 | Self::AdoptGuest(_)
                 | Self::Revert(_)
         )
@@ -277,6 +282,27 @@ pub(super) struct NodeVersions {
     /// The version before the last upgrade, if that upgrade has reached the node.
     #[serde(rename = "before")]
     pub(crate) previous: Option<String>,
+}
+
+/// The MooseFS that one node has, and what of it still runs a previous version.
+#[derive(Serialize, Deserialize)]
+pub(super) struct MooseFsState {
+    pub(crate) origin: MooseFsOrigin,
+    pub(crate) old_daemons: Vec<String>,
+    pub(crate) mount_warning: Option<String>,
+}
+
+/// What one node does for an upgrade of MooseFS. A daemon that runs the installed program already
+/// is not restarted.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum MooseFsUpgradeStep {
+    /// Install this package, which is in base64.
+    Install(String),
+    /// Write the new version's settings, and restart the metalogger.
+    Configure,
+    RestartMetadataServer,
+    RestartChunkserver,
 }
 
 #[cfg(test)]

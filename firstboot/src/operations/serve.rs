@@ -14,8 +14,8 @@ use super::local_node::{Confirmation, LocalNode, OPERATIONS_LOG};
 use super::request::{self, AnyRequest, Request};
 use super::watch::{mounts, power};
 use super::{
-    adopt, apply, chunkserver_auth, disarm, evacuate, forget, leave, rebuild, remove, revert,
-    rotate, site_maintenance, ticket_key, upgrade,
+    adopt, apply, chunkserver_auth, disarm, evacuate, forget, leave, moosefs_upgrade, rebuild,
+    remove, revert, rotate, site_maintenance, ticket_key, upgrade,
 };
 use crate::cluster::remote;
 use crate::master::guests;
@@ -146,6 +146,12 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         ),
         AnyRequest::CanAuthenticate => {
             reply::<request::CanAuthenticate>(chunkserver_auth::can_authenticate(local_node))
+        }
+        AnyRequest::GetMooseFsState => {
+            reply::<request::GetMooseFsState>(moosefs_upgrade::local_state(local_node))
+        }
+        AnyRequest::UpgradeMooseFs(step) => {
+            reply::<request::UpgradeMooseFs>(moosefs_upgrade::execute_step(local_node, &step))
         }
         AnyRequest::GetVersions => reply::<request::GetVersions>(Ok(upgrade::versions(local_node))),
         AnyRequest::InstallPackage(package) => reply::<request::InstallPackage>(

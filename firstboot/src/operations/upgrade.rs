@@ -8,12 +8,14 @@ use base64::engine::general_purpose::STANDARD;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
+use cias_machine::packages::MOOSEFS_4_PACKAGES;
 use cias_platform::cluster::durability;
 use cias_platform::pmxcfs::cias::LAST_UPGRADE;
 use cias_platform::{Platform, packages, pmxcfs};
 use sha2::{Digest, Sha256};
 
 use super::local_node::{Confirmation, LocalNode, confirm};
+use super::moosefs_upgrade;
 use super::report::OperationReport;
 use super::request::{self, NodeVersions};
 use crate::state::role::is_voting;
@@ -32,16 +34,28 @@ const PREVIOUS_PACKAGE: &str = "/var/lib/cias/previous.deb";
 /// No package of ours is nearly as large.
 const MAX_PACKAGE_SIZE: u64 = 64 << 20;
 
-/// Installs the package at `path` on all nodes. Without a path, rolls the last upgrade back.
+/// Installs the package at `path` on all nodes. Without a path, rolls the last upgrade of this
+/// program back.
 pub fn run(
     local_node: &LocalNode,
     path: Option<&Path>,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
-    let (new_version, package) = path
+    let package = path
         .map(|path| read_package(local_node, path))
-        .transpose()?
-        .unzip();
+        .transpose()?;
+    let (new_version, package) = match package {
+        Some(package) if package.is_moosefs => {
+            return moosefs_upgrade::run(
+                local_node,
+                &package.version,
+                &package.bytes,
+                confirmation,
+            );
+        }
+        Some(package) => (Some(package.version), Some(package.bytes)),
+        None => (None, None),
+    };
     let _lock = local_node.lock_operations()?;
     let members = local_node.refresh_peers()?;
 
@@ -65,6 +79,9 @@ pub fn run(
     }
     if to_update.is_empty() {
         return Ok(plan);
+    }
+    if package.is_none() {
+        plan.steps.push("MooseFS keeps its version".to_owned());
     }
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
@@ -113,12 +130,18 @@ fn control_field(local_node: &LocalNode, path: &Path, name: &str) -> Result<Stri
         .to_owned())
 }
 
-/// The version of a package, and its bytes.
-fn read_package(local_node: &LocalNode, path: &Path) -> Result<(String, Vec<u8>)> {
+/// A package of this program or of MooseFS.
+struct UpgradePackage {
+    is_moosefs: bool,
+    version: String,
+    bytes: Vec<u8>,
+}
+
+fn read_package(local_node: &LocalNode, path: &Path) -> Result<UpgradePackage> {
     let path = std::path::absolute(path)?;
     let bad = |found: String| {
         ErrorClass::BadInput.error(format!(
-            "{}: found {found}, wanted the package {PACKAGE_NAME}, as it lies in /proxmox/packages of a built ISO",
+            "{}: found {found}, wanted the package {PACKAGE_NAME} or cias-moosefs, as it lies in /proxmox/packages of a built ISO",
             path.display()
         ))
     };
@@ -134,16 +157,17 @@ fn read_package(local_node: &LocalNode, path: &Path) -> Result<(String, Vec<u8>)
     }
 
     let field = |name| control_field(local_node, &path, name);
-    match field("Package") {
-        Ok(name) if name == PACKAGE_NAME => {}
+    let is_moosefs = match field("Package") {
+        Ok(name) if name == PACKAGE_NAME => false,
+        Ok(name) if MOOSEFS_4_PACKAGES.contains(&name.as_str()) => true,
         Ok(name) => return Err(bad(format!("the package {name:?}"))),
         Err(_) => return Err(bad("no Debian package".to_owned())),
-    }
+    };
 
     // dpkg would replace the boot scripts before it notices the missing dependencies.
     let built_for = packages::platform_of_package(&field("Depends")?);
     let platform = Platform::of(local_node.root);
-    if built_for != platform {
+    if !is_moosefs && built_for != platform {
         return Err(ErrorClass::BadInput.error(format!(
             "{}: found the package for {}, wanted the one for {}: take it from an ISO that was built from that release",
             path.display(),
@@ -151,7 +175,11 @@ fn read_package(local_node: &LocalNode, path: &Path) -> Result<(String, Vec<u8>)
             platform.name()
         )));
     }
-    Ok((field("Version")?, std::fs::read(&path)?))
+    Ok(UpgradePackage {
+        is_moosefs,
+        version: field("Version")?,
+        bytes: std::fs::read(&path)?,
+    })
 }
 
 /// This package's paragraph in dpkg's status file.

@@ -21,7 +21,7 @@ const MASTER: &str = "pve-rack-a-0-1";
 const PUBLISHED_MISMATCH: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-package-mismatch.json";
 
 const SHIPPED_MOOSEFS: &str =
-    "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias1\n\n";
+    "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias2\n\n";
 const OLD_MOOSEFS: &str =
     "Package: mfs-master\nStatus: install ok installed\nVersion: 1.6.27-5\n\n";
 

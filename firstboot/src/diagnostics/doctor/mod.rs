@@ -9,6 +9,7 @@ mod finding;
 mod fix;
 mod free_space;
 mod guests;
+mod moosefs_version;
 mod network;
 mod node_report;
 mod platform;

@@ -19,8 +19,12 @@ use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::{detect, diskless, history, rival, soft_mount};
 use crate::state::role::is_voting;
 
-pub(crate) const STORAGE_CHECKS: [(&str, Check); 7] = [
+pub(crate) const STORAGE_CHECKS: [(&str, Check); 8] = [
     ("the packages", check_packages),
+    (
+        "the version of MooseFS",
+        super::moosefs_version::check_version,
+    ),
     ("the disks", check_disks),
     ("the free space", super::free_space::check_free_space),
     ("the mounts", check_mounts),

@@ -151,6 +151,13 @@ impl MetadataClient {
         }
     }
 
+    /// Whether a chunkserver is arriving or leaving, so that the counts of chunks are not final.
+    /// Only version 4 tells.
+    pub(crate) fn is_counting_chunks(&self) -> Result<bool> {
+        let reply = protocol::send_request(self.address, GET_CHUNK_MATRIX, &[])?;
+        Ok(reply.first() != Some(&0))
+    }
+
     /// Counts the chunks. Copies on disks that are being drained count only with `counts_drained`.
     pub fn chunk_matrix(&self, counts_drained: bool) -> Result<ChunkMatrix> {
         let index = u8::from(!counts_drained);

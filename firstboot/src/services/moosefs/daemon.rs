@@ -5,11 +5,11 @@ use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_host::{files, startup};
 use cias_platform::init;
 use nix::fcntl::Flock;
 use nix::sys::signal::{Signal, kill};
@@ -104,6 +104,21 @@ impl MfsDaemon {
     /// The process that holds the daemon's lock file. Runs no program.
     pub(crate) fn pid(self, root: &Sysroot) -> Option<Pid> {
         files::lock_holder(&root.path(&format!("{MFS_DATA_DIR}/.{}.lock", self.name())))
+    }
+
+    /// Whether the daemon runs a program that has been replaced since.
+    pub(crate) fn is_outdated(self, root: &Sysroot) -> bool {
+        self.pid(root)
+            .is_some_and(|pid| startup::is_target_deleted(&root.path(&format!("/proc/{pid}/exe"))))
+    }
+
+    /// The names of this node's outdated daemons.
+    pub(crate) fn outdated_names(root: &Sysroot) -> Vec<&'static str> {
+        [Self::Master, Self::Metalogger, Self::Chunkserver]
+            .into_iter()
+            .filter(|daemon| daemon.is_outdated(root))
+            .map(Self::name)
+            .collect()
     }
 
     /// Sends `signal` to the daemon and returns as soon as it has exited. The daemon's own `stop`

@@ -6,6 +6,7 @@ use cias_host::system::Sysroot;
 use cias_platform::packages;
 use cias_platform::packages::{DpkgPackage, parse_status};
 use cias_site::{Site, installed};
+use serde::{Deserialize, Serialize};
 
 use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect, FIRST_SHIPPED_V4};
 use super::{MFS_DATA_DIR, metadata};
@@ -13,6 +14,9 @@ use crate::cluster::mismatch;
 
 /// The only released version of `cias-moosefs` that lacks the durability patches.
 const FIRST_SHIPPED_VERSION: &str = "4.57.5-1+cias1";
+
+/// How the version of Debian 13's packages begins.
+const DEBIAN_13_VERSION: &str = "4.57.5-";
 
 /// The installed dialect, if any. Several at once, an incomplete one or an unknown version is an
 /// error. A node whose `MooseFS` differs from the cluster's counts as having none, so that nothing
@@ -26,6 +30,45 @@ pub fn installed_dialect(root: &Sysroot) -> Result<Option<&'static dyn Dialect>>
             .read_trimmed(packages::DPKG_STATUS_FILE)
             .unwrap_or_default(),
     )
+}
+
+/// Where a node's `MooseFS` comes from, with its version. Only the builder's is upgraded.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum MooseFsOrigin {
+    /// The node has none, or may not run it.
+    Absent,
+    /// `cias-moosefs`, or the packages of Debian 13 that release 0.2.0 added to Proxmox VE 9.
+    Builder(String),
+    /// dpkg has not finished installing `cias-moosefs`.
+    Interrupted,
+    Own(String),
+}
+
+pub(crate) fn origin(root: &Sysroot) -> Result<MooseFsOrigin> {
+    if mismatch::excludes_storage(root)
+        || is_turned_off(root)
+        || !root.exists(packages::DPKG_STATUS_FILE)
+    {
+        return Ok(MooseFsOrigin::Absent);
+    }
+
+    let status = root.read_text(packages::DPKG_STATUS_FILE)?;
+    let [old, debian, shipped] = ALL_DIALECTS.map(|dialect| {
+        parse_status(&status)
+            .find(|package| package.has_files() && dialect.packages().contains(&package.name))
+    });
+    Ok(match (old.or(debian), shipped) {
+        (None, None) => MooseFsOrigin::Absent,
+        (Some(own), _) if !own.version.starts_with(DEBIAN_13_VERSION) => {
+            MooseFsOrigin::Own(own.version.to_owned())
+        }
+        (Some(debian), None) => MooseFsOrigin::Builder(debian.version.to_owned()),
+        (None, Some(shipped)) if shipped.state.ends_with(" ok installed") => {
+            MooseFsOrigin::Builder(shipped.version.to_owned())
+        }
+        (_, Some(_)) => MooseFsOrigin::Interrupted,
+    })
 }
 
 /// Whether this node does without `MooseFS`, by its installed site file.

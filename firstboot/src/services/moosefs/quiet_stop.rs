@@ -21,7 +21,9 @@ const SILENCE: Duration = Duration::from_secs(1);
 pub(super) fn request_if_needed(system: &System) -> Result<()> {
     // Packages that are in disorder must not keep a daemon from stopping.
     let dialect = detect::installed_dialect(&system.root).ok().flatten();
-    if !dialect.is_some_and(Dialect::bypasses_leaving_chunkservers) {
+    // In the middle of an upgrade, Debian's metadata server may still run.
+    let is_upgrading = MfsDaemon::Chunkserver.is_outdated(&system.root);
+    if !is_upgrading && !dialect.is_some_and(Dialect::bypasses_leaving_chunkservers) {
         return Ok(());
     }
     let Some(process) = MfsDaemon::Chunkserver.pid(&system.root) else {

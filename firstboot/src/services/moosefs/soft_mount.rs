@@ -1,5 +1,5 @@
-//! Soft mounts. Earlier releases mounted `MooseFS` so that a read or write fails after about three
-//! minutes without a metadata server. That can only be changed by mounting again.
+//! Mounts that were made before an upgrade. Their options and their program can only be changed by
+//! mounting again, which is never done under a guest.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,8 @@ use cias_host::system::Sysroot;
 use cias_host::{files, mounts, proc_link};
 use cias_platform::guests::local::VM_PID_DIR;
 
+use super::detect;
+use super::dialect::Dialect;
 use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
 use crate::state::runtime;
 
@@ -16,39 +18,64 @@ use crate::state::runtime;
 pub const RETRY_FOREVER: &str = "mfsioretries=1000000000";
 
 /// This file exists if `MooseFS` was mounted with [`RETRY_FOREVER`] in this boot. The kernel does
-/// not list that option, and the mount itself cannot be asked while it waits.
+/// not list that option, and the mount itself cannot be asked while it waits. It holds the
+/// [`program_label`], except that release 0.2.0 left it empty.
 const HARD_MOUNT_MARKER: &str = "/run/cias/mount-is-hard";
 
-/// This file exists once the kernel has refused to unmount a soft mount that seemed unused.
+/// This file exists once the kernel has refused to unmount an old mount that seemed unused.
 const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
 
-fn is_soft(root: &Sysroot) -> bool {
-    !root.exists(HARD_MOUNT_MARKER) && mount_state(root) == MountState::MooseFs
+fn program_label(dialect: &dyn Dialect) -> &'static str {
+    if dialect.is_durable() {
+        "patched"
+    } else {
+        "stock"
+    }
 }
 
-fn write_marker(root: &Sysroot, file: &str) -> Result<()> {
+/// What the mount does to its users that a new one would not.
+fn flaw(root: &Sysroot) -> Option<&'static str> {
+    if mount_state(root) != MountState::MooseFs {
+        return None;
+    }
+    if !root.exists(HARD_MOUNT_MARKER) {
+        return Some("three minutes without a Master give I/O errors to");
+    }
+
+    let label = root.read_trimmed(HARD_MOUNT_MARKER).unwrap_or_default();
+    let dialect = detect::installed_dialect(root).ok()??;
+    if label.is_empty() {
+        // Release 0.2.0 gave `mfserroronnospace` to every dialect that takes options.
+        return (!dialect.mount_options().is_empty()).then_some("full storage gives I/O errors to");
+    }
+    (label != program_label(dialect)).then_some("the previous mfsmount still serves")
+}
+
+fn write_marker(root: &Sysroot, file: &str, text: &str) -> Result<()> {
     files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-    files::write(&root.path(file), "", 0o644)
+    files::write(&root.path(file), text, 0o644)
 }
 
-/// Records that the next mount uses [`RETRY_FOREVER`]. Call this while nothing is mounted.
-pub(super) fn mark_hard(root: &Sysroot) -> Result<()> {
-    write_marker(root, HARD_MOUNT_MARKER)
+/// Records that the next mount is of this release. Call this while nothing is mounted.
+pub(super) fn mark_current(root: &Sysroot, dialect: &dyn Dialect) -> Result<()> {
+    files::remove(&root.path(BUSY_MOUNT_MARKER))?;
+    write_marker(root, HARD_MOUNT_MARKER, program_label(dialect))
 }
 
-/// Records that the soft mount is in use by something that has no open file there.
+/// Records that the old mount is in use by something that has no open file there.
 pub(super) fn mark_busy(root: &Sysroot) -> Result<()> {
-    write_marker(root, BUSY_MOUNT_MARKER)
+    write_marker(root, BUSY_MOUNT_MARKER, "")
 }
 
-/// Whether the mount is soft and can be replaced without disturbing anybody.
+/// Whether the mount is old and can be replaced without disturbing anybody.
 pub(super) fn can_be_replaced(root: &Sysroot) -> bool {
-    is_soft(root) && !root.exists(BUSY_MOUNT_MARKER) && mount_users(root).is_empty()
+    flaw(root).is_some() && !root.exists(BUSY_MOUNT_MARKER) && mount_users(root).is_empty()
 }
 
-/// A warning that names the guests at risk, if the mount is soft and cannot be replaced now.
+/// A warning that names the guests at risk, if the mount is old and cannot be replaced now.
 pub(crate) fn warning(root: &Sysroot) -> Option<String> {
-    if !is_soft(root) || can_be_replaced(root) {
+    let flaw = flaw(root)?;
+    if can_be_replaced(root) {
         return None;
     }
 
@@ -60,8 +87,7 @@ pub(crate) fn warning(root: &Sysroot) -> Option<String> {
         "it is mounted again by itself once nothing uses it, as after `cias maintenance on`"
     };
     Some(format!(
-        "{MFS_MOUNT_POINT} was mounted by an earlier release, so three minutes without a Master \
-         give I/O errors to {}: {remedy}",
+        "{MFS_MOUNT_POINT} was mounted by an earlier release, so {flaw} {}: {remedy}",
         users.join(", ")
     ))
 }
@@ -124,6 +150,7 @@ mod tests {
     use cias_host::testing::Tree;
     use cias_host::testing::cluster::put;
 
+    use super::super::dialect::{DEBIAN_V4, V4};
     use super::*;
 
     const MOUNTED: &str = "mfs#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n";
@@ -154,7 +181,22 @@ mod tests {
             "{message}"
         );
 
-        mark_hard(&root).unwrap();
+        let status = detect::tests::dpkg_status(&V4, "4.57.5-1+cias2");
+        put(&root.path("/var/lib/dpkg/status"), status);
+        put(&root.path(HARD_MOUNT_MARKER), "");
+        assert!(
+            warning(&root)
+                .unwrap()
+                .contains("full storage gives I/O errors to VM 101")
+        );
+        mark_current(&root, &DEBIAN_V4).unwrap();
+        assert!(
+            warning(&root)
+                .unwrap()
+                .contains("previous mfsmount still serves VM 101")
+        );
+
+        mark_current(&root, &V4).unwrap();
         assert_eq!((can_be_replaced(&root), warning(&root)), (false, None));
     }
 

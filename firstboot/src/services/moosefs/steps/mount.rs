@@ -35,7 +35,7 @@ pub(super) fn is_mount_dead(node: &StepContext, system: &System) -> bool {
         && node.probe.is_mount_dead(&system.root.path(MFS_MOUNT_POINT))
 }
 
-/// Whether a soft mount of an earlier release can be replaced now. Without a metadata server it
+/// Whether a mount of an earlier release can be replaced now. Without a metadata server it
 /// could not be mounted again.
 fn can_replace_soft_mount(node: &StepContext, system: &System) -> bool {
     soft_mount::can_be_replaced(&system.root)
@@ -79,7 +79,7 @@ fn mount(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<(
     options.extend(direct_io::mount_option(&system.root, dialect));
     let options = options.join(",");
 
-    soft_mount::mark_hard(&system.root)?;
+    soft_mount::mark_current(&system.root, dialect)?;
     let path = system.root.path(MFS_MOUNT_POINT).display().to_string();
     let command = Command::new("mfsmount").args([&path, "-o", &options]);
     let command = init::detached(&system.root, "mfsmount", command);
@@ -116,8 +116,8 @@ impl MooseFsStep for MountMooseFs {
             }
             MountState::MooseFs if can_replace_soft_mount(node, system) => {
                 return Ok(StepFinding::todo(format!(
-                    "mount {MFS_MOUNT_POINT} again, which nothing uses now, so that it waits for \
-                     a Master instead of failing"
+                    "mount {MFS_MOUNT_POINT} again, which nothing uses now, because an earlier \
+                     release has mounted it"
                 )));
             }
             MountState::MooseFs => {

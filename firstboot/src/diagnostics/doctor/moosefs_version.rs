@@ -1,0 +1,88 @@
+//! Finds an upgrade of MooseFS that has not begun or not finished.
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+
+use super::finding::{Finding, FindingKind};
+use super::node_report::CheckContext;
+use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::detect::{self, MooseFsOrigin};
+use crate::services::moosefs::dialect::Dialect;
+
+/// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
+pub(super) fn check_version(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let Some(problem) = describe_problem(&system.root)? else {
+        return Ok(Vec::new());
+    };
+    let message = format!(
+        "{problem}: run `cias upgrade cias-moosefs_*.deb` on one node, with the package from /proxmox/packages of a newly built ISO"
+    );
+    Ok(vec![node.finding(FindingKind::Mount, message)])
+}
+
+fn describe_problem(root: &Sysroot) -> Result<Option<String>> {
+    let version = match detect::origin(root)? {
+        MooseFsOrigin::Absent | MooseFsOrigin::Own(_) => return Ok(None),
+        MooseFsOrigin::Interrupted => {
+            return Ok(Some("dpkg has not finished installing MooseFS".to_owned()));
+        }
+        MooseFsOrigin::Builder(version) => version,
+    };
+    if !detect::installed_dialect(root)?.is_some_and(Dialect::is_durable) {
+        return Ok(Some(format!(
+            "its MooseFS {version} loses flushed writes in a power cut"
+        )));
+    }
+
+    let old_daemons = MfsDaemon::outdated_names(root);
+    Ok((!old_daemons.is_empty()).then(|| {
+        format!(
+            "it has MooseFS {version}, but still runs the previous {}",
+            old_daemons.join(", ")
+        )
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+    use cias_platform::packages::DPKG_STATUS_FILE;
+
+    use super::*;
+    use crate::services::moosefs::detect::tests::dpkg_status;
+    use crate::services::moosefs::dialect::{DEBIAN_V4, V1_6, V4};
+
+    #[test]
+    fn only_a_moosefs_that_the_builder_has_added_is_to_be_upgraded() {
+        let current = dpkg_status(&V4, "4.57.5-1+cias2");
+        let debian = dpkg_status(&DEBIAN_V4, "4.57.5-1");
+        for (status, wanted) in [
+            (dpkg_status(&V4, "4.57.5-1+cias1"), "loses flushed"),
+            (debian.clone(), "loses flushed"),
+            (dpkg_status(&DEBIAN_V4, "4.57.5-1+deb13u1"), "loses flushed"),
+            (
+                current.replace("ok installed", "ok unpacked"),
+                "not finished",
+            ),
+            (debian.clone() + &current, "not finished"),
+            (
+                debian.replace("ok installed", "ok config-files") + &current,
+                "",
+            ),
+            (current.replace("install ok", "hold ok"), ""),
+            (dpkg_status(&DEBIAN_V4, "4.58.0-1"), ""),
+            (dpkg_status(&DEBIAN_V4, "3.0.117-1"), ""),
+            (dpkg_status(&V1_6, "1.6.27-5"), ""),
+            (String::new(), ""),
+        ] {
+            let tree = Tree::from_text("");
+            put(&tree.root().path(DPKG_STATUS_FILE), &status);
+            let found = describe_problem(&tree.root()).unwrap().unwrap_or_default();
+            assert!(
+                found.contains(wanted) && found.is_empty() == wanted.is_empty(),
+                "{found:?} of {status}"
+            );
+        }
+    }
+}
