@@ -229,9 +229,15 @@ pub(crate) const ALL: &[Scenario] = &[
     ),
     Scenario {
         name: "upgrade",
-        description: "three nodes of an earlier release are upgraded, go back, and elect Masters as a mixed cluster; needs ci/upgrade",
+        description: "three nodes of an earlier release are upgraded with their MooseFS, go back, and elect Masters as a mixed cluster; needs ci/upgrade",
         image: ImageVariant::Services,
         run: upgrade::run,
+    },
+    Scenario {
+        name: "upgrade-alone",
+        description: "a single node of an earlier release gets today's MooseFS while its guests write; needs ci/upgrade",
+        image: ImageVariant::Services,
+        run: upgrade::run_alone,
     },
     Scenario {
         name: "package-mismatch",

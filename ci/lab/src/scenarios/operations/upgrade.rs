@@ -1,11 +1,13 @@
 //! A cluster of an earlier release gets today's package, by that release's own `cias upgrade` and
-//! by `dpkg -i`.
+//! by `dpkg -i`, and then today's `MooseFS`. Guests write throughout.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cias_builder::payload::node_package::{self, InitFlavour};
+use cias_builder::payload::shipped::{MirrorArgs, ShippedPackage, obtain_packages};
 use cias_host::files;
+use cias_host::interrupt::Interrupt;
 use cias_host::runner::{Command, HostRunner, Runner};
 use cias_platform::Platform;
 
@@ -30,40 +32,77 @@ const OUTDATED_DAEMONS: &str = "$(for pid in $(pgrep -P 1 -x cias-firstboot); do
 /// Keeps a node from pinging anything outside the lab. Early builds of 0.1.0 refuse this section.
 const ADD_POWER_SECTION: &str = r"grep -q '^\[power]' /etc/cias/site.toml || printf '[power]\ntargets = []\n' >>/etc/cias/site.toml";
 
+const UPGRADE_MOOSEFS: &str = "cias upgrade /root/moosefs.deb --yes";
+
+/// Succeeds on a node whose daemons of `MooseFS` all run the installed programs.
+const RUNS_INSTALLED_MOOSEFS: &str = "pgrep -x mfschunkserver && ! for pid in $(pgrep -x 'mfsmaster|mfsmetalogger|mfschunkserver'); do readlink /proc/$pid/exe; done | grep deleted";
+
 pub(crate) fn run(lab: &Lab) -> Result<()> {
+    with_earlier_cluster(lab, "upgrade", 3, upgrade_three_nodes)
+}
+
+/// A single node has no election, and no other chunkserver that serves meanwhile.
+pub(crate) fn run_alone(lab: &Lab) -> Result<()> {
+    with_earlier_cluster(lab, "upgrade-alone", 1, |rack, _| {
+        let server = &rack.servers[0];
+        server.run("cias upgrade /root/new.deb --yes")?;
+        rack.run_and_show(0, UPGRADE_MOOSEFS, &["runs MooseFS"])?;
+        server.run(RUNS_INSTALLED_MOOSEFS)?;
+        Ok(())
+    })
+}
+
+/// Runs `upgrade` on `count` nodes of the earlier release, and gives it that release's version.
+fn with_earlier_cluster(
+    lab: &Lab,
+    name: &'static str,
+    count: usize,
+    upgrade: impl FnOnce(&Rack, &str) -> Result<()>,
+) -> Result<()> {
     let directory = std::path::absolute(EARLIER_RELEASE_DIR)?;
     let version = earlier_version(&directory)?;
     let earlier_lab = earlier_lab(lab, &directory, &version)?;
     let package = todays_package(lab)?;
+    let (_, moosefs) = obtain_packages(
+        &[ShippedPackage::MooseFs],
+        &MirrorArgs::default(),
+        &Interrupt::default(),
+    )?
+    .remove(0);
 
     let net = LabNetwork::new()?;
-    let mut rack = Rack::new(&earlier_lab, &net, "upgrade")?;
-    rack.has_old_mounts = version == FIRST_VERSION;
+    let mut rack = Rack::new(&earlier_lab, &net, name)?;
+    rack.has_old_mounts = true;
     // Releases up to 0.2.0 read `.members` from several threads at once, at which pmxcfs aborts.
     rack.marker_files
         .push("/etc/pve-standins-tolerate-overlaps");
-    rack.grow_to(3)?;
+    rack.grow_to(count)?;
     for server in &rack.servers {
         server.write_file("/root/new.deb", 0o600, &package)?;
+        server.write_file("/root/moosefs.deb", 0o600, &moosefs)?;
     }
-    start_writer(&rack)?;
     rack.note(&format!("a cluster of {version}"));
+    upgrade(&rack, &version)
+}
+
+fn upgrade_three_nodes(rack: &Rack, version: &str) -> Result<()> {
+    start_writer(rack)?;
 
     rack.expect_no_reset(|| {
         // Early builds of 0.1.0 have neither an election nor `cias upgrade`.
         if rack.servers[0].run("cias guard --help").is_ok() {
-            upgrade_voting_cluster(&rack, &version)?;
+            upgrade_voting_cluster(rack, version)?;
         } else {
-            keeping_metadata_server(&rack, || upgrade_cluster_without_votes(&rack))?;
+            keeping_metadata_server(rack, || upgrade_cluster_without_votes(rack))?;
         }
         if version == FIRST_VERSION {
-            require_chunkserver_auth(&rack)?;
+            require_chunkserver_auth(rack)?;
         }
         Ok(())
     })?;
 
     rack.servers[2].run("! grep 'frozen were {1' /var/log/cias/master.log")?;
-    check_guest_writes(&rack, 2)
+    check_guest_writes(rack, 2)
 }
 
 fn earlier_version(directory: &Path) -> Result<String> {
@@ -143,7 +182,17 @@ fn upgrade_voting_cluster(rack: &Rack, version: &str) -> Result<()> {
     }
 
     keeping_metadata_server(rack, || {
-        run_cias_upgrade(rack, "/root/new.deb", TODAYS_VERSION)?;
+        run_cias_upgrade(rack, "/root/new.deb", TODAYS_VERSION)
+    })?;
+    if version == FIRST_VERSION {
+        rack.servers[1].run_expecting(UPGRADE_MOOSEFS, 5, &["the site's own MooseFS 3.0"])?;
+    } else if version == "0.2.0" {
+        upgrade_moosefs(rack)?;
+    } else {
+        rack.run_and_show(1, UPGRADE_MOOSEFS, &["runs MooseFS"])?;
+    }
+
+    keeping_metadata_server(rack, || {
         check_upgraded(rack)?;
         run_cias_upgrade(rack, "--back", version)?;
         install_by_hand(rack, 1)
@@ -155,6 +204,42 @@ fn upgrade_voting_cluster(rack: &Rack, version: &str) -> Result<()> {
         install_by_hand(rack, 2)?;
         check_upgraded(rack)
     })
+}
+
+/// The doctor asks for the upgrade until it is complete, and a command that was killed is continued.
+fn upgrade_moosefs(rack: &Rack) -> Result<()> {
+    let wait_for_findings = |text: &str, count: usize| {
+        rack.wait_on(1, &format!("said=$(cias doctor --patient); echo \"$said\"; [ $(grep -c '{text}' <<<\"$said\") -ge {count} ]"))
+    };
+    let read_mount = || rack.servers[2].run("pgrep -xo mfsmount");
+    let mount = read_mount()?;
+    wait_for_findings("loses flushed writes.*cias upgrade", 3)?;
+
+    let command = rack.servers[1].run(&format!(
+        "{UPGRADE_MOOSEFS} </dev/null >/root/upgrade.log 2>&1 & echo $!"
+    ))?;
+    rack.wait_on(1, &format!("cat /root/upgrade.log; grep 'restarts an old chunkserver' /root/upgrade.log && kill -KILL {command}"))?;
+    wait_for_findings("still runs the previous mfschunkserver", 1)?;
+
+    let results = [
+        "pve-rack-a-0-1 runs MooseFS",
+        "full storage gives I/O errors to VM 101",
+    ];
+    rack.run_and_show(1, UPGRADE_MOOSEFS, &results)?;
+    for server in &rack.servers {
+        if rack.platform == Platform::Pve9 {
+            server.run(
+                "dpkg --purge moosefs-{master,metalogger,chunkserver,client,cgiserv,cgi,common}",
+            )?;
+        }
+        server.run(RUNS_INSTALLED_MOOSEFS)?;
+        server.run("id mfs && ls /sbin/mount.moosefs /etc/mfs/mfshdd.cfg")?;
+    }
+    ensure!(read_mount()? == mount, "a guest's mount was replaced");
+
+    // Another node may have won the new term.
+    rack.wait_on(0, "cias switch && cias release")?;
+    check_guest_writes(rack, 2)
 }
 
 fn upgrade_cluster_without_votes(rack: &Rack) -> Result<()> {
