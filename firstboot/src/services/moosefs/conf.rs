@@ -72,7 +72,7 @@ pub fn render_config(
     let common_reserve = if dialect.has_reserve_per_disk() {
         None
     } else {
-        // 1.6.27 has one reserve for all disks, which must fit the smallest.
+        // One reserve for all disks must fit the smallest.
         disks.iter().map(|disk| reserve_mib(disk.size)).min()
     };
 
@@ -115,7 +115,7 @@ mod tests {
     use cias_site::testing::{example, example_site};
 
     use super::super::config_file::GENERATED_HEADER;
-    use super::super::dialect::ALL_DIALECTS;
+    use super::super::dialect::{ALL_DIALECTS, DEBIAN_V4};
     use super::super::parse::{normalized_lines, split_setting};
     use super::*;
     use crate::services::moosefs::known_settings::KNOWN_SETTINGS;
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn every_setting_is_one_of_its_dialects_and_each_is_used() {
         let mut used = Vec::new();
-        for dialect in ALL_DIALECTS {
+        for dialect in ALL_DIALECTS.into_iter().chain([&DEBIAN_V4 as &dyn Dialect]) {
             for file in [
                 ConfigFile::Master,
                 ConfigFile::Metalogger,

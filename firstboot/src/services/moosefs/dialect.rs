@@ -7,6 +7,10 @@ use cias_machine::packages::{MOOSEFS_1_6_PACKAGES, MOOSEFS_3_0_PACKAGES, MOOSEFS
 
 use super::config_file::ConfigFile;
 
+const NO_ACCESS_TIMES: (&str, &str) = ("ATIME_MODE", "4");
+const FSYNC_BEFORE_CLOSE: (&str, &str) = ("HDD_FSYNC_BEFORE_CLOSE", "1");
+const START_WITH_INVALID_DISKS: (&str, &str) = ("ALLOW_STARTING_WITH_INVALID_DISKS", "1");
+
 /// What differs between the dialects.
 pub trait Dialect: Debug + Sync {
     /// The prefix of the dialect's version numbers.
@@ -23,7 +27,7 @@ pub trait Dialect: Debug + Sync {
     fn specific_settings(&self, file: ConfigFile) -> &'static [(&'static str, &'static str)];
 
     /// Whether a disk can have its own reserve in `mfshdd.cfg`. 1.6.27 reads it as part of the
-    /// path.
+    /// path, and 4 would then estimate the disk's size or free space instead of measuring it.
     fn has_reserve_per_disk(&self) -> bool;
 
     /// The export options under which a client's root user keeps its rights.
@@ -222,11 +226,8 @@ impl Dialect for V3_0 {
 
     fn specific_settings(&self, file: ConfigFile) -> &'static [(&'static str, &'static str)] {
         match file {
-            ConfigFile::Master => &[("ATIME_MODE", "4")],
-            ConfigFile::Chunkserver => &[
-                ("HDD_FSYNC_BEFORE_CLOSE", "1"),
-                ("ALLOW_STARTING_WITH_INVALID_DISKS", "1"),
-            ],
+            ConfigFile::Master => &[NO_ACCESS_TIMES],
+            ConfigFile::Chunkserver => &[FSYNC_BEFORE_CLOSE, START_WITH_INVALID_DISKS],
             ConfigFile::Metalogger | ConfigFile::Disks | ConfigFile::Exports => &[],
         }
     }
@@ -240,10 +241,9 @@ impl Dialect for V3_0 {
     }
 
     fn mount_options(&self) -> &'static [&'static str] {
-        // The first option flushes every file to the chunkservers on close, however briefly it was
-        // open. That is the default, but another version may change it. The second reports a full
-        // file system at once, as 1.6.27 does, instead of retrying forever.
-        &["mfsfsyncmintime=0", "mfserroronnospace"]
+        // This flushes every file to the chunkservers on close, however briefly it was open. That is
+        // the default, but another version may change it.
+        &["mfsfsyncmintime=0"]
     }
 
     fn chunkserver_record_size(&self) -> usize {
@@ -297,11 +297,29 @@ impl Dialect for Version4 {
     }
 
     fn specific_settings(&self, file: ConfigFile) -> &'static [(&'static str, &'static str)] {
-        V3_0.specific_settings(file)
+        match file {
+            ConfigFile::Chunkserver if self.is_durable => &[
+                FSYNC_BEFORE_CLOSE,
+                START_WITH_INVALID_DISKS,
+                ("HDD_TEST_SPEED", "4"),
+            ],
+            ConfigFile::Chunkserver => &[
+                FSYNC_BEFORE_CLOSE,
+                START_WITH_INVALID_DISKS,
+                ("HDD_MIN_TEST_INTERVAL", "0"),
+            ],
+            ConfigFile::Master if self.is_durable => &[
+                NO_ACCESS_TIMES,
+                ("WRITES_DELAY_INIT", "0"),
+                ("REPLICATIONS_DELAY_INIT", "10"),
+                ("CHUNKS_LOOP_MIN_TIME", "60"),
+            ],
+            _ => V3_0.specific_settings(file),
+        }
     }
 
     fn has_reserve_per_disk(&self) -> bool {
-        true
+        false
     }
 
     fn export_options(&self) -> &'static str {

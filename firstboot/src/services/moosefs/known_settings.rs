@@ -77,6 +77,21 @@ pub(crate) const KNOWN_SETTINGS: &[KnownSetting] = &[
     ),
     since_v3(
         ConfigFile::Master,
+        "WRITES_DELAY_INIT",
+        "patched only: a takeover admits clients after the chunkservers, so writes need not wait",
+    ),
+    since_v3(
+        ConfigFile::Master,
+        "REPLICATIONS_DELAY_INIT",
+        "missing copies are replaced 10 s after a takeover instead of 60 s",
+    ),
+    since_v3(
+        ConfigFile::Master,
+        "CHUNKS_LOOP_MIN_TIME",
+        "a drain, a higher goal or a deleted file is noticed in one minute instead of five",
+    ),
+    since_v3(
+        ConfigFile::Master,
         "ATIME_MODE",
         "4: reading a file is no change, which every metalogger would have to take",
     ),
@@ -173,7 +188,7 @@ pub(crate) const KNOWN_SETTINGS: &[KnownSetting] = &[
     all_versions(
         ConfigFile::Chunkserver,
         "HDD_LEAVE_SPACE_DEFAULT",
-        "1.6.27 has no limit for each disk",
+        "only 3.0 measures a reserve for each disk",
     ),
     since_v3(
         ConfigFile::Chunkserver,
@@ -183,7 +198,17 @@ pub(crate) const KNOWN_SETTINGS: &[KnownSetting] = &[
     since_v3(
         ConfigFile::Chunkserver,
         "HDD_FSYNC_BEFORE_CLOSE",
-        "what was written outlives a power cut of all nodes",
+        "without our patches, a power cut then loses less",
+    ),
+    since_v3(
+        ConfigFile::Chunkserver,
+        "HDD_TEST_SPEED",
+        "4 MiB/s reads a terabyte in three days",
+    ),
+    since_v3(
+        ConfigFile::Chunkserver,
+        "HDD_MIN_TEST_INTERVAL",
+        "with any other value, the background test of an unpatched 4.57.5 reads nothing",
     ),
     since_v3(
         ConfigFile::Chunkserver,

@@ -117,11 +117,10 @@ pub(super) const MFSMOUNT: ProgramSpec = ProgramSpec {
             "mfsioretries",
             "mfswritecachesize",
             "mfsfsyncmintime",
-            "mfserroronnospace",
             "direct_enable",
         ],
     )],
-    source: "MF mfsmount/main.c, read; `mfsfsyncmintime`, `mfserroronnospace`: 3.0 and 4; `direct_enable`: the shipped 4 (facts.md 18)",
+    source: "MF mfsmount/main.c, read; `mfsfsyncmintime`: 3.0 and 4; `direct_enable`: the shipped 4 (facts.md 18)",
 };
 
 pub(super) const MFSSETGOAL: ProgramSpec = ProgramSpec {

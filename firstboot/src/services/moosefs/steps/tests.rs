@@ -22,7 +22,7 @@ use crate::services::moosefs::creation;
 
 const MOUNT_COMMAND_V1_6: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000";
 /// 3.0 and 4 have an option for when files are written back.
-const MOUNT_COMMAND_V3: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000,mfsfsyncmintime=0,mfserroronnospace";
+const MOUNT_COMMAND_V3: &str = "mfsmount /mnt/mfs -o mfsmaster=cias-pve-master,mfsport=9421,mfsbind=10.254.0.1,mfsioretries=1000000000,mfsfsyncmintime=0";
 
 #[test]
 fn without_moosefs_there_is_one_warning_and_no_action() {
@@ -87,9 +87,9 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
 
         let root = world.tree.root();
         assert!(root.exists(MOOSEFS_CREATED) && !root.exists(creation::CREATION_MARKER));
-        // Both disks are listed. 1.6.27 has its limit, one for all disks, in another file.
+        // Both disks are listed. 1.6.27 and 4 have their limit, one for all disks, in another file.
         let disks = root.read_text("/etc/mfs/mfshdd.cfg").unwrap();
-        let wanted = if is_new {
+        let wanted = if dialect.version() == "3.0." {
             ["/data/disk1 -5120MiB", "/data/disk2 -2560MiB"]
         } else {
             ["/data/disk1", "/data/disk2"]
