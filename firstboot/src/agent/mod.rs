@@ -13,6 +13,7 @@ mod address_pool;
 mod backoff;
 mod corosync_restart;
 mod corosync_watcher;
+mod disk_watcher;
 mod job;
 mod ledger_worker;
 mod main_loop;

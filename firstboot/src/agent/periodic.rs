@@ -20,6 +20,7 @@ use cias_site::gateway::GatewayKind;
 
 use super::backoff::Backoff;
 use super::corosync_restart;
+use super::disk_watcher::{DISK_CHECK_INTERVAL, DiskWatcher};
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
 use crate::master::elector::view::ElectorView;
@@ -28,7 +29,10 @@ use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::{duties, expiry};
 use crate::services::mismatch::ComparePackages;
-use crate::services::storage::reserve::{RESERVE_CHECK_INTERVAL, keep_reserve_free};
+use crate::services::storage::reserve::{
+    RESERVE_CHECK_INTERVAL, SHARED_RESERVE_CHECK_INTERVAL, keep_reserve_free,
+    keep_shared_reserve_free,
+};
 use crate::state::repeated_error::RepeatedError;
 use crate::state::step::Step;
 use crate::state::{journal, pause};
@@ -92,6 +96,15 @@ pub(crate) fn start(root: &Sysroot) {
     spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
     spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);
+    spawn_periodic(
+        root,
+        SHARED_RESERVE_CHECK_INTERVAL,
+        keep_shared_reserve_free,
+    );
+    let disk_watcher = RefCell::new(DiskWatcher::default());
+    spawn_periodic(root, DISK_CHECK_INTERVAL, move |root| {
+        disk_watcher.borrow_mut().check(root)
+    });
 
     if !fencing::of(root).fences_guests() {
         spawn_periodic(root, HA_CHECK_INTERVAL, update_ha_resources);

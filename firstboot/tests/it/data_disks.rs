@@ -13,7 +13,7 @@ use cias_machine::facts::disks::Disk;
 use cias_machine::facts::signatures::SignatureKind;
 use cias_site::Site;
 
-use crate::support::loop_devices::{Machine, put, put_signature, put_table};
+use crate::support::loop_devices::{Machine, put, put_signature, put_table, run};
 use crate::support::node::site_with;
 
 const GIB: u64 = 1 << 30;
@@ -85,6 +85,69 @@ fn ext4_is_an_option_that_changes_no_existing_disk_and_large_sectors_work() {
         assert_eq!(found.mounts, [point]);
         assert!(fstab(&machine).contains(&format!(" {point} {kind} noatime,nofail 0 0\n")));
     }
+}
+
+/// A node whose data disk has the file `chunk`, and on which debugfs has run `damage`.
+fn node_with_damaged_disk(damage: &[&str]) -> Machine {
+    let mut machine = node();
+    std::os::unix::fs::symlink("/proc/self/mounts", machine.root().join("proc/mounts")).unwrap();
+    machine.add("eda", GIB, |_| ());
+    boot(&machine, &site_with(""));
+    fs::write(machine.root().join("data/disk1/chunk"), "data").unwrap();
+    machine.unmount_all();
+
+    let device = machine.root().join("dev/eda");
+    for request in damage {
+        run("debugfs", &["-w", "-R", request, device.to_str().unwrap()]);
+    }
+    machine
+}
+
+fn count_checks(machine: &Machine) -> usize {
+    let calls = machine.calls.lock().unwrap();
+    calls
+        .iter()
+        .filter(|call| call.starts_with("e2fsck"))
+        .count()
+}
+
+#[test]
+fn a_file_system_with_errors_is_repaired_if_that_is_safe_and_else_only_read() {
+    needs_root!();
+    for (damage, is_repaired) in [
+        ("sif chunk links_count 5", true),
+        ("ln lost+found twin", false),
+    ] {
+        let machine = node_with_damaged_disk(&[damage, "ssv state 3"]);
+        let (_, warnings) = boot(&machine, &site_with(""));
+        assert_eq!(count_checks(&machine), 1);
+        assert_eq!(warnings.is_empty(), is_repaired, "{warnings:?}");
+        assert!(
+            warnings
+                .iter()
+                .all(|text| text.contains("e2fsck -f /dev/eda"))
+        );
+
+        let chunk = machine.root().join("data/disk1/chunk");
+        assert_eq!(fs::read_to_string(&chunk).unwrap(), "data");
+        assert_eq!(fs::write(&chunk, "more").is_ok(), is_repaired);
+    }
+}
+
+#[test]
+fn the_first_error_stops_all_writes_until_the_disk_is_checked() {
+    needs_root!();
+    let machine = node_with_damaged_disk(&["clri chunk"]);
+    boot(&machine, &site_with(""));
+    assert_eq!(count_checks(&machine), 0);
+
+    let point = machine.root().join("data/disk1");
+    fs::read(point.join("chunk")).unwrap_err();
+    fs::write(point.join("new"), "data").unwrap_err();
+
+    let (_, warnings) = boot(&machine, &site_with(""));
+    assert_eq!((count_checks(&machine), warnings), (1, Vec::new()));
+    fs::write(point.join("new"), "data").unwrap();
 }
 
 #[test]

@@ -22,7 +22,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::{Whence, lseek};
 use sha2::{Digest, Sha256};
 
-fn run(program: &str, args: &[&str]) -> String {
+pub fn run(program: &str, args: &[&str]) -> String {
     let output = std::process::Command::new(program)
         .args(args)
         .output()

@@ -31,7 +31,10 @@ pub fn all(root: &Sysroot) -> Vec<Mount> {
             .split(',')
             .map(str::to_owned)
             .collect();
-        let is_read_only = options.iter().any(|option| option == "ro");
+        // After errors, current kernels keep `rw` and add one of the other two.
+        let is_read_only = options
+            .iter()
+            .any(|option| ["ro", "emergency_ro", "shutdown"].contains(&option.as_str()));
         Some(Mount {
             source,
             point,

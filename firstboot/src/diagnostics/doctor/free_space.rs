@@ -1,13 +1,14 @@
-//! Findings about a system disk that is full, or nearly so.
+//! Findings about a system disk or a data disk that is full, or nearly so.
 
 use anyhow::{Context, Result};
 use cias_host::mounts;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_machine::facts::disks::format_gigabytes;
 use nix::sys::statvfs::statvfs;
 
 use super::finding::{Finding, FindingKind};
 use super::node_report::CheckContext;
+use crate::services::disks;
 
 /// The file systems that Proxmox VE puts on the system disk, and what fails when each is full.
 const FILE_SYSTEMS: [(&str, &str); 2] = [
@@ -37,6 +38,16 @@ struct SpaceUsage {
 }
 
 impl SpaceUsage {
+    fn measure(root: &Sysroot, point: &str) -> Result<Self> {
+        let stat = statvfs(&root.path(point)).with_context(|| format!("measuring {point}"))?;
+        Ok(Self {
+            used_bytes: stat.blocks().saturating_sub(stat.blocks_free()) * stat.fragment_size(),
+            free_bytes: stat.blocks_available() * stat.fragment_size(),
+            used_inodes: stat.files().saturating_sub(stat.files_free()),
+            free_inodes: stat.files_free(),
+        })
+    }
+
     /// The kind and the wording of the finding, if space is short.
     fn shortage(self) -> Option<(FindingKind, String)> {
         let percent = |used: u64, free: u64| (used * 100).div_ceil((used + free).max(1));
@@ -77,14 +88,7 @@ pub(crate) fn check_free_space(system: &System, node: &CheckContext) -> Result<V
             continue;
         }
 
-        let stat =
-            statvfs(&system.root.path(point)).with_context(|| format!("measuring {point}"))?;
-        let space = SpaceUsage {
-            used_bytes: stat.blocks().saturating_sub(stat.blocks_free()) * stat.fragment_size(),
-            free_bytes: stat.blocks_available() * stat.fragment_size(),
-            used_inodes: stat.files().saturating_sub(stat.files_free()),
-            free_inodes: stat.files_free(),
-        };
+        let space = SpaceUsage::measure(&system.root, point)?;
         if let Some((kind, shortage)) = space.shortage() {
             let message = format!(
                 "{point} on its system disk {shortage}: when it is full, {effect}. \
@@ -94,6 +98,20 @@ pub(crate) fn check_free_space(system: &System, node: &CheckContext) -> Result<V
                 node.finding(kind, message)
                     .with_remedy(format!("du -xm {point} | sort -n | tail -20")),
             );
+        }
+    }
+
+    // Another check reports a data disk that is not mounted or cannot be read.
+    for point in disks::data_mount_points(&system.root)? {
+        if mounts.iter().any(|mount| mount.point == point)
+            && let Ok(space) = SpaceUsage::measure(&system.root, &point)
+            && let Some((_, shortage)) = space.shortage()
+        {
+            let message = format!(
+                "the data disk {point} {shortage}: when it is full, guests' writes wait. Add a disk \
+                 or a node, or delete files in /mnt/mfs and empty the trash"
+            );
+            findings.push(node.finding(FindingKind::Disk, message));
         }
     }
     Ok(findings)

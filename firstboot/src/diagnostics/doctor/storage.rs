@@ -4,7 +4,7 @@ use anyhow::Result;
 use cias_host::mounts::Mount;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::within;
-use cias_host::{mounts, parallel, quote};
+use cias_host::{mounts, parallel};
 use cias_platform::guests::volume::NAS_MOUNT_DIR;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 
@@ -16,15 +16,16 @@ use crate::master::elector::view::ElectorView;
 use crate::services::disks;
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::MfsDaemon;
-use crate::services::moosefs::{detect, diskless, history, rival, soft_mount};
+use crate::services::moosefs::{detect, disk_faults, diskless, history, rival, soft_mount};
 use crate::state::role::is_voting;
 
-pub(crate) const STORAGE_CHECKS: [(&str, Check); 8] = [
+pub(crate) const STORAGE_CHECKS: [(&str, Check); 9] = [
     ("the packages", check_packages),
     (
         "the version of MooseFS",
         super::moosefs_version::check_version,
     ),
+    ("the chunkserver's disks", check_disk_faults),
     ("the disks", check_disks),
     ("the free space", super::free_space::check_free_space),
     ("the mounts", check_mounts),
@@ -83,19 +84,32 @@ fn check_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
             );
             continue;
         };
-        if mount.is_read_only || std::fs::read_dir(root.path(point)).is_err() {
+        if disks::errors::has_errors(root, &mount.source, mount)
+            || std::fs::read_dir(root.path(point)).is_err()
+        {
             let message = format!(
-                "the data disk {point} has had errors, and takes no more chunks: replace it if `dmesg` blames the hardware"
+                "the file system of the data disk {point} has had errors: the command checks it, and says what to do if it cannot repair them"
             );
-            let remedy = format!(
-                "mfschunkserver stop; umount {} && e2fsck -p {}; cias run",
-                quote::argument(point),
-                quote::argument(&mount.source)
+            findings.push(
+                node.finding(FindingKind::Disk, message)
+                    .with_remedy(disk_faults::check_command(root)),
             );
-            findings.push(node.finding(FindingKind::Disk, message).with_remedy(remedy));
         }
     }
     Ok(findings)
+}
+
+/// This check touches no disk, so it answers while one hangs.
+fn check_disk_faults(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let root = &system.root;
+    let faults = disk_faults::query(root, node.identity.address)?;
+    Ok(faults
+        .iter()
+        .map(|fault| {
+            node.finding(FindingKind::Disk, fault.describe())
+                .with_remedy(fault.remedy(root))
+        })
+        .collect())
 }
 
 /// The file systems of the system disk that the kernel has made read-only.

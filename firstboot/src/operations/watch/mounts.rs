@@ -18,6 +18,7 @@ use crate::notify::event::EventKind;
 use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
 use crate::operations::request;
+use crate::services::moosefs::full::may_writes_wait;
 
 /// How long a mount may take to answer: before another node is asked, and once more afterwards.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -57,6 +58,13 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
             )));
             continue;
         };
+        // Ten writes that wait take all threads of an unpatched mount, which recovers by itself.
+        if point == MOOSEFS_MOUNT_POINT && may_writes_wait(local_node.root, &local_node.site) {
+            done.follow_ups.push(pass.log_decision(format!(
+                "{point} hangs while a data disk is full: delete files from {reader}, or add a disk"
+            )));
+            continue;
+        }
         // The storage's server may have come back just now.
         if can_read(local_node, point) {
             log::debug!("watch mounts: {point} answers again");

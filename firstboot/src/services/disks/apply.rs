@@ -14,6 +14,7 @@ use cias_machine::install::preinstall::clear;
 use cias_platform::Platform;
 use cias_site::DataFilesystem;
 
+use super::errors::ErrorTask;
 use super::fstab::Fstab;
 
 /// How long one mkfs may take: a large, slow disk needs minutes even with few inodes.
@@ -147,14 +148,38 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
         let Some(mount_point) = planned.mount_point() else {
             continue;
         };
-        let command = Command::new("mount")
-            .args(["-t", planned.filesystem.name(), "-o", "noatime"])
-            .args([
-                planned.disk.path.to_string_lossy(),
-                system.root.path(&mount_point).to_string_lossy(),
-            ]);
+        let command = mount_command(system, planned, &mount_point, "noatime");
         if let Err(error) = system.runner.run(&command) {
             outcome.record_failure(planned, &format!("mounted at {mount_point}"), error);
+        }
+    }
+    Ok(outcome)
+}
+
+pub(super) fn mount_command(
+    system: &System,
+    planned: &PlannedDisk,
+    mount_point: &str,
+    options: &str,
+) -> Command {
+    Command::new("mount")
+        .args(["-t", planned.filesystem.name(), "-o", options])
+        .args([
+            planned.disk.path.to_string_lossy(),
+            system.root.path(mount_point).to_string_lossy(),
+        ])
+}
+
+/// Runs the [`ErrorTask`] of each disk of `plan` that has one.
+pub(crate) fn handle_errors(system: &System, plan: &[PlannedDisk]) -> Result<BatchOutcome> {
+    let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?);
+    let mut outcome = BatchOutcome::default();
+    for planned in plan {
+        let Some(task) = ErrorTask::of(&system.root, &fstab, planned) else {
+            continue;
+        };
+        if let Err(error) = task.run(system, planned) {
+            outcome.record_failure(planned, task.attempt(), error);
         }
     }
     Ok(outcome)

@@ -7,6 +7,7 @@
 
 mod apply;
 pub(crate) mod barriers;
+pub(crate) mod errors;
 mod fstab;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ use cias_machine::install::preinstall::disk_lock::DiskLock;
 use cias_machine::install::preinstall::{disk_lock, inspect};
 use cias_platform::Platform;
 use cias_site::Site;
+use errors::ErrorTask;
 use fstab::Fstab;
 
 use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
@@ -200,7 +202,8 @@ impl Step for DataDisks {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let names_in_fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?).data_disk_names();
+        let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?);
+        let names_in_fstab = fstab.data_disk_names();
         let failures = self.failures().clone();
         let lock = Self::lock_disks(system)?;
 
@@ -229,7 +232,13 @@ impl Step for DataDisks {
                 DiskVerdict::Refuse(reason) => finding
                     .warnings
                     .push(format!("{description} is not used: {reason}")),
-                DiskVerdict::Reuse { .. } | DiskVerdict::System => {}
+                DiskVerdict::Reuse { .. } => {
+                    let task = ErrorTask::of(&system.root, &fstab, &planned);
+                    finding
+                        .todo
+                        .extend(task.map(|task| task.describe(&mount_point)));
+                }
+                DiskVerdict::System => {}
             }
         }
         Ok(finding)
@@ -250,6 +259,8 @@ impl Step for DataDisks {
         let mut plan = self.inspect(system, &lock)?;
         plan.retain(|planned| !self.failures().contains_key(&planned.disk.path));
         self.record_outcome(apply::mount_disks(system, &plan)?)?;
+        // Only the mount replays the journal, in which the kernel may have noted an error.
+        self.record_outcome(apply::handle_errors(system, &plan)?)?;
 
         // The check that follows reports the failures.
         Ok(Vec::new())

@@ -20,6 +20,7 @@ use super::vm::{GatewayVm, SetupRecord};
 use super::{dhcp, duties, ssh};
 use crate::services::moosefs::detect;
 use crate::services::moosefs::diskless::is_diskless;
+use crate::services::moosefs::full::may_writes_wait;
 use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use crate::services::storage::schedule::BackupStorages;
 use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
@@ -111,6 +112,11 @@ impl SetupStep {
     fn run_task(&self, system: &System) -> Result<Result<(), String>> {
         let GatewayVm { gateway, site } = &self.vm;
         if self.task == SetupTask::Backup {
+            if may_writes_wait(&system.root, site) {
+                let warning = "the gateway is not backed up while a data disk is full: free some \
+                               space, and run `cias run`";
+                return Ok(Err(warning.to_owned()));
+            }
             return back_up(system).map(Ok);
         }
 

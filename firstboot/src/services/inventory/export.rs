@@ -14,6 +14,7 @@ use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR, aliases,
 use crate::cluster::nodes;
 use crate::notify::{self, Event};
 use crate::services::moosefs::diskless::is_diskless;
+use crate::services::moosefs::full::may_writes_wait;
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::services::storage::step::sync_gateway_backup_job;
 use crate::state::journal;
@@ -90,6 +91,12 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
             INVENTORY_FILES.join(" and ")
         ));
     }
+    if !wanted.has_shared_dir && is_moosefs_mounted(&system.root) {
+        return Err(ErrorClass::TryLater.error(format!(
+            "{SHARED_INVENTORY_DIR} is not updated while a data disk is full or /etc/pve is down: \
+             `cias doctor` shows which"
+        )));
+    }
     if !wanted.has_shared_dir {
         return Err(ErrorClass::TryLater.error(format!(
             "{SHARED_INVENTORY_DIR}: found MooseFS not mounted, wanted it there, too; \
@@ -143,7 +150,7 @@ pub(crate) struct InventoryFiles {
     network_conf: String,
     /// The text of [`guests::GUEST_LIST_NAME`].
     guest_list: String,
-    /// Whether `MooseFS` is mounted and known to have a disk, so that the shared directory takes files.
+    /// Whether `MooseFS` is mounted, with a disk and free space, so that the shared directory takes files.
     pub(crate) has_shared_dir: bool,
 }
 
@@ -169,7 +176,8 @@ impl InventoryFiles {
             guest_list,
             has_shared_dir: is_moosefs_mounted(root)
                 && pmxcfs::is_mounted(root)
-                && !is_diskless(root),
+                && !is_diskless(root)
+                && !may_writes_wait(root, &site),
         })
     }
 

@@ -17,7 +17,9 @@ pub mod decide;
 pub mod detect;
 pub mod dialect;
 pub(crate) mod direct_io;
+pub(crate) mod disk_faults;
 pub(crate) mod diskless;
+pub(crate) mod full;
 pub(crate) mod goal;
 pub mod history;
 #[cfg(test)]

@@ -78,7 +78,7 @@ fn read_u32(stream: &mut impl Read) -> Result<u32> {
 }
 
 /// Reads the body of the next message, which must be of the `wanted` type. Skips keep-alives.
-fn read_reply(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
+pub(super) fn read_reply(wanted: u32, stream: &mut impl Read) -> Result<Vec<u8>> {
     let length = loop {
         let kind = read_u32(stream)?;
         let length = usize::try_from(read_u32(stream)?)?;

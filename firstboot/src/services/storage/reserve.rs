@@ -1,5 +1,5 @@
-//! Stops a backup to the local backup storage before it fills the system disk, which guests,
-//! pmxcfs and the election need. The size of an archive cannot be known beforehand.
+//! Stops a backup before it fills the system disk, which guests, pmxcfs and the election need, or
+//! `MooseFS`, where guests would wait with it. The size of an archive cannot be known beforehand.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
@@ -15,9 +15,16 @@ use nix::unistd::Pid;
 
 use super::config::{LOCAL_BACKUP_DIR, LOCAL_BACKUP_STORAGE};
 use crate::notify::{self, Event, event::EventKind};
+use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 
 /// Short enough that a fast disk cannot use up the reserve between two checks.
 pub(crate) const RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The network is slower than a disk, and this check lists the processes.
+pub(crate) const SHARED_RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The directories of our storages on `MooseFS`.
+const SHARED_STORAGE_DIRS: [&str; 2] = ["/mnt/mfs/a", "/mnt/mfs/backup"];
 
 /// The reserve is a tenth of the file system, up to this many bytes.
 const MAX_RESERVE_BYTES: u64 = 16 << 30;
@@ -26,19 +33,43 @@ const MAX_RESERVE_BYTES: u64 = 16 << 30;
 const STOPPED_BACKUP_FILE: &str = "/run/cias/stopped-backup";
 
 pub(crate) fn keep_reserve_free(root: &Sysroot) -> Result<()> {
-    if !root.exists(LOCAL_BACKUP_DIR) {
+    if !root.exists(LOCAL_BACKUP_DIR) || has_reserve(root, LOCAL_BACKUP_DIR)? {
         return Ok(());
     }
-    let space = statvfs(&root.path(LOCAL_BACKUP_DIR))
-        .with_context(|| format!("measuring {LOCAL_BACKUP_DIR}"))?;
-    let reserve = (space.blocks() * space.fragment_size() / 10).min(MAX_RESERVE_BYTES);
-    if space.blocks_available() * space.fragment_size() >= reserve {
-        return Ok(());
-    }
-    let Some((task, name)) = backup_to_stop(root) else {
+    let Some((task, name)) = backup_to_stop(root, LOCAL_BACKUP_DIR, |_| true) else {
         return Ok(());
     };
+    let subject =
+        format!("a backup to {LOCAL_BACKUP_STORAGE} was stopped before it filled the system disk");
+    stop_backup(root, task, name, &subject)
+}
 
+/// Touches the mount only during a backup, because it may hang.
+pub(crate) fn keep_shared_reserve_free(root: &Sysroot) -> Result<()> {
+    if !is_moosefs_mounted(root)
+        || running_backup(root).is_none()
+        || has_reserve(root, MFS_MOUNT_POINT)?
+    {
+        return Ok(());
+    }
+    let Some((task, name)) = shared_backup_to_stop(root) else {
+        return Ok(());
+    };
+    stop_backup(
+        root,
+        task,
+        name,
+        "a backup was stopped before it filled MooseFS",
+    )
+}
+
+fn has_reserve(root: &Sysroot, directory: &str) -> Result<bool> {
+    let space = statvfs(&root.path(directory)).with_context(|| format!("measuring {directory}"))?;
+    let reserve = (space.blocks() * space.fragment_size() / 10).min(MAX_RESERVE_BYTES);
+    Ok(space.blocks_available() * space.fragment_size() >= reserve)
+}
+
+fn stop_backup(root: &Sysroot, task: Pid, name: String, subject: &str) -> Result<()> {
     // A task leads its own process group, which includes the compressor but no guest.
     killpg(task, Signal::SIGTERM).with_context(|| format!("stopping the backup {name}"))?;
     files::write(
@@ -48,15 +79,13 @@ pub(crate) fn keep_reserve_free(root: &Sysroot) -> Result<()> {
     )?;
 
     let site = cias_site::installed::load(root)?;
-    let subject =
-        format!("a backup to {LOCAL_BACKUP_STORAGE} was stopped before it filled the system disk");
     log::warn!("{subject}: {name}");
     let remedy = "add a data disk, back up to a NAS, or free some space";
     let event = Event::report(
         EventKind::Findings,
         &site,
         &notify::local_node(root),
-        &subject,
+        subject,
         remedy,
         &[name],
     );
@@ -68,17 +97,41 @@ pub(crate) fn keep_reserve_free(root: &Sysroot) -> Result<()> {
     Ok(())
 }
 
+/// Other nodes' backups lie in the same directories. A name begins like `vzdump-qemu-101-`.
+fn shared_backup_to_stop(root: &Sysroot) -> Option<(Pid, String)> {
+    let is_of_local_guest = |name: &str| {
+        let id = name.split('-').nth(2).unwrap_or_default();
+        ["qemu-server", "openvz", "lxc"]
+            .iter()
+            .any(|kind| root.exists(&format!("/etc/pve/local/{kind}/{id}.conf")))
+    };
+    SHARED_STORAGE_DIRS
+        .iter()
+        .find_map(|storage| backup_to_stop(root, storage, is_of_local_guest))
+}
+
 /// The task that writes to the storage now, and its backup's name. Files from before the task's
 /// start are the remains of a power cut, and the task then writes to another storage.
-fn backup_to_stop(root: &Sysroot) -> Option<(Pid, String)> {
-    let directory = format!("{LOCAL_BACKUP_DIR}/dump");
+fn backup_to_stop(
+    root: &Sysroot,
+    storage_dir: &str,
+    is_ours: impl Fn(&str) -> bool,
+) -> Option<(Pid, String)> {
+    let directory = format!("{storage_dir}/dump");
     let unfinished = root.list_dir(&directory).into_iter().filter_map(|file| {
         let stem = file.strip_suffix(".dat").or(file.strip_suffix(".tmp"))?;
         let metadata = root.path(&directory).join(&file).metadata().ok()?;
         Some((metadata.mtime(), stem.split('.').next()?.to_owned()))
     });
-    let (written_at, name) = unfinished.max()?;
+    let (written_at, name) = unfinished.filter(|(_, name)| is_ours(name)).max()?;
 
+    let (started_at, task) = running_backup(root)?;
+    let was_stopped = root.read_trimmed(STOPPED_BACKUP_FILE) == Some(format!("{name} {task}"));
+    (written_at >= started_at && !was_stopped).then_some((task, name))
+}
+
+/// The Unix time at which this node's backup task began, and its process.
+fn running_backup(root: &Sysroot) -> Option<(i64, Pid)> {
     // A node runs one backup at a time, and later tasks wait for the oldest.
     let tasks = root.find_processes(|argv| parse_backup_task(argv[0]).is_some());
     let with_start = tasks.into_iter().filter_map(|pid| {
@@ -86,9 +139,7 @@ fn backup_to_stop(root: &Sysroot) -> Option<(Pid, String)> {
         // A forked child has its parent's title.
         parse_backup_task(&title).filter(|(_, task)| *task == pid)
     });
-    let (started_at, task) = with_start.min()?;
-    let was_stopped = root.read_trimmed(STOPPED_BACKUP_FILE) == Some(format!("{name} {task}"));
-    (written_at >= started_at && !was_stopped).then_some((task, name))
+    with_start.min()
 }
 
 /// The Unix time and the process in the title `task UPID:NODE:PID:START:TIME:NAME:ID:USER:`.
@@ -108,6 +159,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn another_nodes_backup_to_moosefs_stops_no_task_here() {
+        for (guest, is_stopped) in [(101, true), (102, false)] {
+            let tree = Tree::from_text(&format!(
+                "/mnt/mfs/a/dump/vzdump-qemu-{guest}-2014.vma.dat = x\n\
+                 /etc/pve/local/qemu-server/101.conf = x\n\
+                 /proc/77/cmdline = task UPID:me:4D:1:531D8F00:vzdump::root@pam:\n"
+            ));
+            assert_eq!(shared_backup_to_stop(&tree.root()).is_some(), is_stopped);
+        }
+    }
+
+    #[test]
     fn only_the_task_that_writes_to_the_storage_is_stopped_and_only_once() {
         for (file, task, stopped, is_stopped) in [
             ("b.vma.dat", "4D:1:531D8F00:vzdump", "a", true),
@@ -124,7 +187,11 @@ mod tests {
                  /proc/77/cmdline = task UPID:me:{task}::root@pam:\n"
             ));
             let wanted = is_stopped.then(|| (Pid::from_raw(77), "b".to_owned()));
-            assert_eq!(backup_to_stop(&tree.root()), wanted, "{file} {task}");
+            assert_eq!(
+                backup_to_stop(&tree.root(), LOCAL_BACKUP_DIR, |_| true),
+                wanted,
+                "{file} {task}"
+            );
         }
     }
 }

@@ -28,7 +28,7 @@ const COMMON_FAULTS: &[Fault<&str>] = &[
     (
         "disk",
         2,
-        "until mfschunkserver stop; mount -o remount,ro /dev/xvdb; do :; done",
+        "mount -o remount,abort /data/disk1; ! touch /data/disk1",
     ),
     ("metadata-server", 0, "kill -STOP $(pgrep -x mfsmaster)"),
     (

@@ -112,6 +112,14 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         source: "dpkg's manual since 1.14, inferred",
     },
     ProgramSpec {
+        program: "e2fsck",
+        package: "e2fsprogs",
+        version: "1.42.5",
+        options: &["-f", "-p"],
+        values: &[],
+        source: "run with 1.47; inferred for 1.42.5",
+    },
+    ProgramSpec {
         program: "ethtool",
         package: "ethtool",
         version: "3.4.2",
@@ -245,7 +253,7 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         options: &["-t", "-o", "--bind"],
         values: &[
             ("-t", &["ext3", "ext4", "vfat"]),
-            ("-o", &["noatime", "remount", "barrier"]),
+            ("-o", &["noatime", "remount", "barrier", "errors", "ro"]),
         ],
         source: "UL mount/mount.c, read",
     },

@@ -1,0 +1,115 @@
+//! Asks this node's chunkserver which data disks it has taken out of service.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use anyhow::{Context, Result};
+use cias_host::system::Sysroot;
+
+use super::daemon::MfsDaemon;
+use super::dialect::Dialect;
+use super::{CHUNKSERVER_PORT, detect, protocol};
+
+/// The message type that requests a chunkserver's disks, in every dialect.
+const LIST_DISKS: u32 = 600;
+
+const DAMAGED_FLAG: u8 = 0x02;
+
+/// Only the shipped chunkserver sets this flag.
+const HANGS_FLAG: u8 = 0x80;
+
+/// A data disk that is out of service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DiskFault {
+    pub(crate) mount_point: String,
+    /// Otherwise the disk has returned errors.
+    pub(crate) hangs: bool,
+}
+
+impl DiskFault {
+    pub(crate) fn describe(&self) -> String {
+        let point = &self.mount_point;
+        if self.hangs {
+            format!(
+                "the data disk {point} hangs, so this node's chunkserver is out of service and \
+                 guests use the other copies: it returns by itself when the disk answers or fails; \
+                 if that does not happen, pull the disk or reboot"
+            )
+        } else {
+            format!(
+                "the data disk {point} has had errors, and is out of service: replace it if \
+                 `dmesg` blames the hardware; else the command checks it and takes it back"
+            )
+        }
+    }
+
+    pub(crate) fn remedy(&self, root: &Sysroot) -> &'static str {
+        if self.hangs {
+            "dmesg | tail -30"
+        } else {
+            check_command(root)
+        }
+    }
+}
+
+/// The command that has the data disks checked and used again.
+pub(crate) fn check_command(root: &Sysroot) -> &'static str {
+    let dialect = detect::installed_dialect(root).ok().flatten();
+    if dialect.is_some_and(Dialect::bypasses_leaving_chunkservers) {
+        // Stopping this chunkserver by hand can leave a stale copy.
+        "reboot"
+    } else {
+        "mfschunkserver stop; cias run"
+    }
+}
+
+/// The faults that the chunkserver at this node's `address` reports, if one runs.
+pub(crate) fn query(root: &Sysroot, address: Ipv4Addr) -> Result<Vec<DiskFault>> {
+    if MfsDaemon::Chunkserver.pid(root).is_none() {
+        return Ok(Vec::new());
+    }
+    let server = SocketAddrV4::new(address, CHUNKSERVER_PORT);
+    protocol::send_message(server, LIST_DISKS, &[])
+        .and_then(|mut stream| protocol::read_reply(LIST_DISKS + 1, &mut stream))
+        .and_then(|reply| parse(&reply).context("its list is cut short"))
+        .with_context(|| format!("asking mfschunkserver at {server} for its disks"))
+}
+
+/// Each record has its size, the path with its length, the flags, and statistics.
+fn parse(mut reply: &[u8]) -> Option<Vec<DiskFault>> {
+    let mut faults = Vec::new();
+    while !reply.is_empty() {
+        let (size, rest) = reply.split_first_chunk()?;
+        let (record, rest) = rest.split_at_checked(u16::from_be_bytes(*size).into())?;
+        reply = rest;
+
+        let (length, record) = record.split_first()?;
+        let (path, record) = record.split_at_checked((*length).into())?;
+        let flags = record.first()?;
+        if flags & DAMAGED_FLAG != 0 {
+            faults.push(DiskFault {
+                mount_point: String::from_utf8_lossy(path).trim_end_matches('/').into(),
+                hangs: flags & HANGS_FLAG != 0,
+            });
+        }
+    }
+    Some(faults)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_is_drained_or_scanned_has_no_fault_and_a_short_list_is_an_error() {
+        let reply = b"\0\x06\x03/a/\x05.\0\x06\x03/b/\x02.\0\x06\x03/c/\x82.";
+        let fault = |point: &str, hangs| DiskFault {
+            mount_point: point.into(),
+            hangs,
+        };
+        assert_eq!(
+            parse(reply),
+            Some(vec![fault("/b", false), fault("/c", true)])
+        );
+        assert_eq!(parse(&reply[..reply.len() - 1]), None);
+    }
+}
