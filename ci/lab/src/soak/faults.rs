@@ -110,7 +110,12 @@ pub(crate) const ALL_FAULTS: &[SoakFault] = &[
     SoakFault {
         name: "witness",
         nodes: 2,
-        run: witness,
+        run: |round| with_witness(round, master_of_two_killed),
+    },
+    SoakFault {
+        name: "sole-copy",
+        nodes: 2,
+        run: |round| with_witness(round, metadata::sole_copy),
     },
     SoakFault {
         name: "last-node",
@@ -344,8 +349,16 @@ fn killed(round: &mut SoakRound) -> Result<()> {
 
 fn isolated(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
-    round.nodes[0].run("mkdir /mnt/mfs/too-late")?;
+    round.nodes[0].run("(mkdir /mnt/mfs/cut-off && : >/run/confirmed) >/dev/null 2>&1 &")?;
+    round.nodes[0].run(&format!(
+        "{} && mkdir too-late",
+        metadata::ENTER_LOOPBACK_MOUNT
+    ))?;
     round.wait_for_successor(0)?;
+    ensure!(
+        round.workload.is_lossy || !round.nodes[0].root()?.exists("/run/confirmed"),
+        "the Master has confirmed a change while it was cut off"
+    );
     round.nodes[0]
         .run("! timeout 1 bash -c ': </dev/tcp/10.254.0.1/9421'")
         .context("the former Master still answers")?;
@@ -549,7 +562,15 @@ fn site_off(round: &mut SoakRound) -> Result<()> {
     round.start_writers_on(1)
 }
 
-fn witness(round: &mut SoakRound) -> Result<()> {
+fn master_of_two_killed(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    round.wait_for_successor(0)?;
+    round.wait_for_writers()?;
+    round.boot(0)?;
+    check_former_master(round, 0, 3)
+}
+
+fn with_witness(round: &mut SoakRound, fault: fn(&mut SoakRound) -> Result<()>) -> Result<()> {
     let founder = &round.nodes[0];
     founder.run(
         "cias status | grep 'witness .* is unreachable, and has no vote' && cias witness --print-key >/mnt/key",
@@ -564,15 +585,7 @@ fn witness(round: &mut SoakRound) -> Result<()> {
         .stderr(Stdio::null())
         .spawn()?;
 
-    let mut fail_over = || {
-        round.wait_until_healthy(3)?;
-        round.inject_lossy_fault(|round| round.power_off(0))?;
-        round.wait_for_successor(0)?;
-        round.wait_for_writers()?;
-        round.boot(0)?;
-        check_former_master(round, 0, 3)
-    };
-    let result = fail_over();
+    let result = round.wait_until_healthy(3).and_then(|()| fault(round));
     witness.kill()?;
     witness.wait()?;
     result

@@ -86,11 +86,16 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
     for node in &round.nodes[1..] {
         node.run("(cias end-services; : >/run/ended) >/dev/null 2>&1 &")?;
     }
-    round.wait_until("the end of the other metaloggers", |round| {
+    round.wait_until("the end of the other chunkservers", |round| {
         round.nodes[1..]
             .iter()
-            .all(|node| node.run("mfsmetalogger test 2>&1 | grep pid:").is_err())
+            .all(|node| node.run(CHUNKSERVER_RUNS).is_err())
     })?;
+    // The shipped Master needs one of the two metaloggers.
+    let first_stopped = if round.workload.is_lossy { 1 } else { 2 };
+    for node in &round.nodes[first_stopped..] {
+        node.run("mfsmetalogger stop")?;
+    }
 
     round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services")?;
     round.power_off(0)?;
@@ -100,6 +105,13 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
         })?;
         round.power_off(index)?;
     }
+    let last_copy = round.nodes[2]
+        .directory
+        .join("var/lib/mfs/metadata_ml.mfs.back");
+    ensure!(
+        String::from_utf8_lossy(&std::fs::read(last_copy)?).contains("last-change"),
+        "the node without a metalogger lacks the final metadata"
+    );
 
     round.boot(1)?;
     round.boot(2)?;

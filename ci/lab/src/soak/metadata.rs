@@ -11,6 +11,30 @@ use crate::node_shell::{FAILOVER_MANAGER_PID, moosefs_pid};
 /// Keeps the Master's further changes from its metaloggers.
 const BLOCK_METALOGGERS: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP";
 
+/// A mount over loopback waits for no metalogger, and is not stopped by the end of the lease.
+pub(crate) const ENTER_LOOPBACK_MOUNT: &str =
+    "mfsmount /mnt/guests -o mfsmaster=127.0.0.1,mfsbind=10.254.0.1 && cd /mnt/guests";
+
+/// The Master of two nodes goes on without the other one's metalogger, and dies. The other node gets
+/// the witness's vote, and must not take over with what it has.
+pub(crate) fn sole_copy(round: &mut SoakRound) -> Result<()> {
+    round.nodes[0].run(BLOCK_METALOGGERS)?;
+    round.wait_for_writers()?;
+    let refusal = if round.workload.is_lossy {
+        // Without the patches, only changes that are older than 5 s are known to be missing.
+        round.let_time_pass(Duration::from_secs(10))?;
+        "which a node has that is unreachable now"
+    } else {
+        round.nodes[0].run("cias status | grep 'confirms changes alone'")?;
+        "has confirmed changes alone"
+    };
+
+    round.inject_lossy_fault(|round| round.power_off(0))?;
+    round.wait_for_mail(1, refusal)?;
+    round.boot(0)?;
+    round.wait_until_healthy(3)
+}
+
 /// The end of a write reaches no metalogger, so that its chunk is locked in their copies.
 pub(crate) fn write_unfinished(round: &mut SoakRound) -> Result<()> {
     const WRITE: &str = "echo line | timeout -s KILL 60 dd of=/mnt/mfs/locked conv=fsync,notrunc";
@@ -54,15 +78,23 @@ pub(crate) fn switch_unanswered(round: &mut SoakRound) -> Result<()> {
     round.wait_until_healthy(3)
 }
 
-/// A client goes on writing to a file whose creation no metalogger has got.
+/// No metalogger gets the creation of a file. An unpatched Master confirms it all the same, and the
+/// client goes on writing to that file.
 pub(crate) fn file_unlogged(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
         round.workload.are_metaloggers_blocked = true;
         round.nodes[0].run(BLOCK_METALOGGERS)?;
         round.nodes[1].run(
-            "mkfifo /run/opened /run/go; (exec 3>/mnt/mfs/one 4>/mnt/mfs/two 5>/mnt/mfs/three; : >/run/opened; cat /run/go; \
-             for file in 3 4 5; do echo rubbish | dd conv=fsync >&$file; done; : >/run/written) >/dev/null 2>&1 & cat /run/opened",
+            "mkfifo /run/go; (exec 3>/mnt/mfs/one 4>/mnt/mfs/two 5>/mnt/mfs/three; : >/run/opened; cat /run/go; \
+             for file in 3 4 5; do echo rubbish | dd conv=fsync >&$file; done; : >/run/written) >/dev/null 2>&1 &",
         )?;
+        let is_opened = |round: &SoakRound| round.nodes[1].run("[ -e /run/opened ]").is_ok();
+        if round.workload.is_lossy {
+            round.wait_until("the open files", is_opened)?;
+        } else {
+            round.let_time_pass(Duration::from_secs(1))?;
+            ensure!(!is_opened(round), "a file is confirmed that no metalogger has");
+        }
         round.power_off(0)
     })?;
     round.wait_for_successor(0)?;
@@ -86,7 +118,9 @@ pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| {
         round.workload.are_metaloggers_blocked = true;
         round.nodes[0].run(BLOCK_METALOGGERS)?;
-        round.wait_for_writers()?;
+        if round.workload.is_lossy {
+            round.wait_for_writers()?;
+        }
         round.power_off(0)
     })?;
 
@@ -99,18 +133,21 @@ pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
         round.nodes[2]
             .run("ss -Htn state established '( dport = :9420 )' | grep .")
             .is_ok()
-    })
+    })?;
+
+    // The former Master brings those single copies back.
+    round.boot(0)?;
+    round.wait_until_healthy(3)
 }
 
 /// A Master that is cut off makes more changes than its successor, and is back when that one has
 /// died.
 pub(crate) fn old_history_longer(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
-    // A mount over loopback is not stopped by the end of the lease. That stands in for a machine
-    // that is quick enough to make all these changes within its lease.
-    round.nodes[0].run(
-        "mfsmount /mnt/guests -o mfsmaster=127.0.0.1,mfsbind=10.254.0.1 && cd /mnt/guests && seq 30000 | xargs -P 4 -n 2500 mkdir",
-    )?;
+    // This stands in for a machine that is quick enough to log all these changes within its lease.
+    round.nodes[0].run(&format!(
+        "{ENTER_LOOPBACK_MOUNT} && seq 30000 | xargs -P 4 -n 2500 mkdir"
+    ))?;
     round.power_off(0)?;
 
     let second = round.wait_for_successor(0)?;

@@ -11,6 +11,7 @@ use cias_site::installed;
 
 use super::members;
 use super::node::{NodeRecipe, SoakNode};
+use super::storage::StoragePrograms;
 use super::workload::{RoundFigures, Workload};
 use crate::net::LabNetwork;
 use crate::node_shell::set_copies_command;
@@ -44,10 +45,9 @@ pub(super) fn is_settled(view: &ElectorView, voters: usize) -> bool {
         .leader()
         .is_some_and(|(_, leader)| leader.history == view.status.history);
     let is_fit = view.vip_refusal.is_none() || voters == 2;
-    let has_all_voters = view
-        .voter_set
-        .as_ref()
-        .is_some_and(|voter_set| voter_set.voters.count() == voters);
+    let has_all_voters = view.voter_set.as_ref().is_some_and(|voter_set| {
+        voter_set.voters.count() == voters && voter_set.sole_copy.is_none()
+    });
     follows && is_fit && has_all_voters
 }
 
@@ -66,6 +66,7 @@ impl<'n> SoakRound<'n> {
             workload: Workload::default(),
             measured_from: None,
         };
+        round.workload.is_lossy = !matches!(recipe.storage, StoragePrograms::Shipped(_));
 
         let founder = &round.nodes[0];
         founder.run("mkdir -p /run/cias")?;
@@ -230,7 +231,8 @@ impl<'n> SoakRound<'n> {
         })
     }
 
-    /// Runs a `fault` that may lose the Master's last changes, and records its start and end.
+    /// Runs a `fault` in which an unpatched Master may lose its last changes, and records its start
+    /// and end.
     pub(crate) fn inject_lossy_fault(
         &mut self,
         fault: impl FnOnce(&mut Self) -> Result<()>,

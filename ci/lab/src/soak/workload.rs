@@ -10,7 +10,7 @@ use super::load::{FileWriter, WrittenFile};
 
 const WRITERS_PER_NODE: usize = 2;
 
-/// What was acknowledged within this time before a fault may be lost.
+/// An unpatched `MooseFS` may lose what it has acknowledged within this time before a fault.
 const LAST_SECOND: Duration = Duration::from_secs(1);
 
 /// How many of those files may be lost: the ones still on their way to the metaloggers.
@@ -34,6 +34,8 @@ pub(crate) struct RoundFigures {
 /// All writers of a round, and what they have written.
 #[derive(Default)]
 pub(crate) struct Workload {
+    /// The nodes run an unpatched `MooseFS`. The shipped one may lose nothing, whatever the fault.
+    pub(crate) is_lossy: bool,
     /// The fault cuts the metaloggers off, so that [`MAX_LOST_FILES`] does not apply.
     pub(crate) are_metaloggers_blocked: bool,
     /// The running writers, each with its node.
@@ -105,7 +107,7 @@ impl Workload {
                 continue;
             }
             ensure!(
-                is_excused(file),
+                self.is_lossy && is_excused(file),
                 "the file {} is lost or damaged",
                 file.name
             );

@@ -14,8 +14,6 @@ const PAUSE_LIMIT: Duration = Duration::from_secs(8);
 pub(super) struct MasterFault {
     /// The name on the command line.
     pub(super) name: &'static str,
-    /// The Master hands its role over, so no file may be lost.
-    pub(super) is_orderly: bool,
     /// No writer may pause for longer.
     pub(super) pause_limit: Duration,
     /// Causes the fault.
@@ -28,28 +26,24 @@ pub(super) struct MasterFault {
 pub(super) const ALL_FAULTS: &[MasterFault] = &[
     MasterFault {
         name: "killed",
-        is_orderly: false,
         pause_limit: PAUSE_LIMIT,
         inject: |rack, master| rack.servers[master].power_off(),
         repair: |rack, master| rack.servers[master].power_on(),
     },
     MasterFault {
         name: "isolated",
-        is_orderly: false,
         pause_limit: PAUSE_LIMIT,
         inject: |rack, master| rack.servers[master].pull_cable(),
         repair: |rack, master| rack.servers[master].plug_cable(),
     },
     MasterFault {
         name: "by-hand",
-        is_orderly: true,
         pause_limit: PAUSE_LIMIT,
         inject: |rack, master| run(rack, (master + 1) % NODES, "cias switch"),
         repair: |rack, master| run(rack, master, "cias release"),
     },
     MasterFault {
         name: "shutdown",
-        is_orderly: true,
         pause_limit: PAUSE_LIMIT,
         inject: |rack, master| run(rack, master, "poweroff"),
         repair: |rack, master| {
@@ -59,7 +53,6 @@ pub(super) const ALL_FAULTS: &[MasterFault] = &[
     },
     MasterFault {
         name: "server-killed",
-        is_orderly: false,
         pause_limit: PAUSE_LIMIT,
         inject: |rack, master| run(rack, master, "kill -KILL $(pgrep -x mfsmaster)"),
         repair: |_, _| Ok(()),
@@ -67,7 +60,6 @@ pub(super) const ALL_FAULTS: &[MasterFault] = &[
     // Only the kernel's rules keep clients from the metadata server, which goes on listening.
     MasterFault {
         name: "programs-hang",
-        is_orderly: false,
         // keepalived keeps the VIP until its check has failed three times, 2 s apart.
         pause_limit: PAUSE_LIMIT.saturating_add(Duration::from_secs(6)),
         inject: |rack, master| {

@@ -59,9 +59,6 @@ pub(super) fn run(
     rack.note(&format!("{}: server {master} at {now}", fault.name));
     let begin = Instant::now();
     (fault.inject)(rack, master)?;
-    if !fault.is_orderly {
-        workload.record_lossy_fault(begin);
-    }
     let successor = wait_for_term_after(rack, term)?;
     wait_for_writers(rack, &workload)?;
     let steps = rack.servers[successor].run(SHOW_TAKEOVER)?;
