@@ -409,7 +409,11 @@ impl Event {
             here.node
         );
         let subject = "the last changes of a former Master are lost".to_owned();
-        let way_out = format!("{file} on that node lists them: check the files that it names");
+        let way_out = format!(
+            "{file} on that node lists them: check the files that it names. The shipped MooseFS \
+             has confirmed none of them to a guest, unless `cias promote --alone` was run or an \
+             upgrade was under way"
+        );
         Self {
             remedy: way_out,
             ..Self::new(
