@@ -11,6 +11,8 @@ pub mod scenarios; // what servers go through, and what must be true afterwards
 
 pub mod nemesis; // random faults and commands on a rack
 
+pub mod power_cuts; // seeded power cuts of a rack, under guests that write
+
 pub mod soak; // failovers under load, on minimal nodes in containers
 
 pub mod rack; // whole servers in containers

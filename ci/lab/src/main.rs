@@ -109,6 +109,19 @@ enum Command {
         #[command(flatten)]
         program_args: ProgramArgs,
     },
+    /// Cuts the power of whole nodes in containers, and checks that no flushed write is lost
+    PowerCuts {
+        #[command(flatten)]
+        options: lab::power_cuts::PowerCutOptions,
+        /// Run on Proxmox VE 9
+        #[arg(long)]
+        pve9: bool,
+        /// How many times slower than a quick machine this one is; deadlines grow by this factor
+        #[arg(long, default_value_t = 1.0)]
+        slower: f64,
+        #[command(flatten)]
+        program_args: ProgramArgs,
+    },
     /// Runs whole nodes in containers under random faults and operator commands, and checks that no
     /// guest is harmed
     Nemesis {
@@ -223,13 +236,9 @@ fn run(cli: Cli) -> Result<()> {
         } => {
             scale_deadlines(slower);
             let scenarios = select_scenarios(&names, pve9)?;
-            run_scenarios(
-                &LabFactory {
-                    processor,
-                    ..factory(program_args)?
-                },
-                &scenarios,
-            )
+            let mut factory = factory(program_args)?;
+            factory.processor = processor;
+            run_scenarios(&factory, &scenarios)
         }
         Command::Soak { options, slower } => {
             scale_deadlines(slower);
@@ -240,11 +249,13 @@ fn run(cli: Cli) -> Result<()> {
             pve9,
             slower,
             program_args,
-        } => {
-            scale_deadlines(slower);
-            let lab = factory(program_args)?.lab(rack_image(pve9))?;
-            lab::soak::whole_nodes::run(&lab, &options)
-        }
+        } => lab::soak::whole_nodes::run(&factory(program_args)?.rack_lab(pve9, slower)?, &options),
+        Command::PowerCuts {
+            options,
+            pve9,
+            slower,
+            program_args,
+        } => lab::power_cuts::run(&factory(program_args)?.rack_lab(pve9, slower)?, &options),
         Command::Nemesis { options, .. } if options.dry_run => {
             print!("{}", options.schedules());
             Ok(())
@@ -255,9 +266,8 @@ fn run(cli: Cli) -> Result<()> {
             slower,
             program_args,
         } => {
-            scale_deadlines(slower);
             let lab_options = repeated_options(pve9, slower, &program_args);
-            let lab = factory(program_args)?.lab(rack_image(pve9))?;
+            let lab = factory(program_args)?.rack_lab(pve9, slower)?;
             lab::nemesis::run(&lab, &options, &lab_options)
         }
         Command::Ci(options) => lab::ci::run(&options, &cli.work),
@@ -284,15 +294,6 @@ fn variant(services: bool) -> ImageVariant {
         ImageVariant::Services
     } else {
         ImageVariant::Plain
-    }
-}
-
-/// The image of whole nodes in containers.
-fn rack_image(pve9: bool) -> ImageVariant {
-    if pve9 {
-        ImageVariant::Pve9
-    } else {
-        ImageVariant::Services
     }
 }
 
@@ -354,6 +355,16 @@ impl LabFactory {
 
     fn directory(&self) -> PathBuf {
         self.options.work.join("run")
+    }
+
+    /// The lab for whole nodes in containers, on a machine that is so much `slower`.
+    fn rack_lab(&self, pve9: bool, slower: f64) -> Result<Lab> {
+        scale_deadlines(slower);
+        self.lab(if pve9 {
+            ImageVariant::Pve9
+        } else {
+            ImageVariant::Services
+        })
     }
 
     fn lab(&self, variant: ImageVariant) -> Result<Lab> {

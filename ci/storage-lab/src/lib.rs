@@ -8,5 +8,5 @@ mod guest;
 mod host;
 
 pub use cluster::{Cluster, Daemon, MASTER_ADDRESS, Node, Plan, Programs};
-pub use guest::{DISKS, Drive, Guest, Record, Workload, check_copies};
+pub use guest::{DISKS, Drive, Guest, Pace, Record, Workload, check_copies};
 pub use host::{Host, output_of, wait_until};

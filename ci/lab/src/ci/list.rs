@@ -154,6 +154,17 @@ fn soak_jobs() -> Vec<CiJob> {
     jobs
 }
 
+/// A cut of the site, of the Master and of another node, as far as the site has those.
+fn power_cut_jobs() -> Vec<CiJob> {
+    let mut jobs = Vec::new();
+    for (nodes, cuts, seconds) in [(1, 2, 120), (2, 3, 220), (3, 3, 220)] {
+        let command = lab_command(&format!("power-cuts --nodes {nodes} --cuts {cuts}"));
+        let job = job(&format!("power-cuts-{nodes}"), Containers, seconds, command);
+        jobs.extend([on_pve9(&job), job]);
+    }
+    jobs
+}
+
 fn check_jobs() -> Vec<CiJob> {
     let masters = format!("{NODE_PROGRAM} simulate guard --runs 1000");
     let founders = format!("{NODE_PROGRAM} simulate --runs 2000");
@@ -168,7 +179,7 @@ fn check_jobs() -> Vec<CiJob> {
 }
 
 pub(super) fn all_jobs() -> Vec<CiJob> {
-    [scenario_jobs(), soak_jobs(), check_jobs()].concat()
+    [scenario_jobs(), soak_jobs(), power_cut_jobs(), check_jobs()].concat()
 }
 
 #[cfg(test)]

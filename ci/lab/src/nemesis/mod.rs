@@ -14,13 +14,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use storage_lab::Pace;
 
 use self::observer::Observer;
 use self::rules::Fencing;
 use self::schedule::Round;
 use crate::context::Lab;
 use crate::net::LabNetwork;
-use crate::rack::{GuestDisks, Rack};
+use crate::rack::{DiskWriters, GuestDisks, Rack};
 
 /// The guests of each node. One node has only a local guest, so it never has a reason to reset.
 const GUESTS_BY_NODE: [&[GuestDisks]; 5] = [
@@ -235,11 +236,29 @@ fn run_observed(observer: &mut Observer, rounds: &[Round]) -> Result<()> {
     for round in rounds {
         observer.rack.note(&round.to_string());
         observer.log(&round.to_string());
-        master = steps::run(observer, round, master)
-            .and_then(|may_unlock| recovery::wait_for_recovery(observer, may_unlock))
+        master = run_round(observer, round, master)
             .map_err(|error| error.context(format!("round {}", round.number)))?;
     }
     Ok(())
+}
+
+/// Runs a round with QEMU's writers on the Master and on the next node. Returns the new Master.
+fn run_round(observer: &mut Observer, round: &Round, master: usize) -> Result<usize> {
+    let rack = observer.rack;
+    let hosts = [master, (master + 1) % rack.servers.len()];
+    // This host may keep unsynced writes for much longer than a real node does.
+    rack.sync_disks()?;
+    let writers = DiskWriters::start(rack, &hosts, Pace::Slow, round.number.into())?;
+
+    let may_unlock = steps::run(observer, round, master)?;
+    let master = recovery::wait_for_recovery(observer, may_unlock)?;
+
+    writers.wait_for_flushes(rack)?;
+    let flushes = writers.stop_and_check(rack)?.flushes;
+    observer.log(&format!(
+        "QEMU's images have the blocks of {flushes} flushes"
+    ));
+    Ok(master)
 }
 
 /// Saves what the logs do not have: the state of each node that is on, and the mails.

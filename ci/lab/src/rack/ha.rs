@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cias_platform::Platform;
 
-use super::{Rack, RackServer};
+use super::Rack;
 use crate::node_shell::IS_REACHABLE_BY_SSH;
 
 impl Rack<'_> {
@@ -44,13 +44,11 @@ impl Rack<'_> {
 
     /// Runs `work`, and fails if any server is reset meanwhile.
     pub(crate) fn expect_no_reset(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
-        let boot_counts =
-            || -> Vec<u32> { self.servers.iter().map(RackServer::boot_count).collect() };
-        let before = boot_counts();
+        let before = self.boot_counts();
         work()?;
 
         self.wait_on_each("true")?;
-        let after = boot_counts();
+        let after = self.boot_counts();
         ensure!(
             after == before,
             "found {after:?} boots of the servers, wanted {before:?}"

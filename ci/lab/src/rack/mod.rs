@@ -3,6 +3,7 @@
 //! bond.
 
 mod containers;
+mod disk_writers;
 mod file_systems;
 mod guests;
 mod ha;
@@ -21,6 +22,7 @@ use cias_host::runner::Command;
 use cias_platform::Platform;
 use toml_edit::{DocumentMut, value};
 
+pub(crate) use self::disk_writers::{DiskWriters, WriterFigures};
 pub(crate) use self::guests::{GUEST_TRACE, GuestDisks};
 pub(crate) use self::network::Traffic;
 use self::platform::PlatformShell;
@@ -359,6 +361,10 @@ impl<'n> Rack<'n> {
     pub(crate) fn wait_on(&self, index: usize, line: &str) -> Result<()> {
         self.retry(|| self.servers[index].run(line))?;
         Ok(())
+    }
+
+    fn boot_counts(&self) -> Vec<u32> {
+        self.servers.iter().map(RackServer::boot_count).collect()
     }
 
     /// The running servers that have the VIP.

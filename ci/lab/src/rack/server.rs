@@ -433,14 +433,17 @@ impl<'n> RackServer<'n> {
             .args(["bash", "-c", line]))
     }
 
-    /// The words before a program of the host that make it end with the server. It sees the host's
-    /// files, and the server's at [`Self::path`].
-    pub(crate) fn host_program_prefix(&self) -> Result<Vec<String>> {
+    /// Makes commands for programs of the host, which end with the server. They see the host's files,
+    /// and the server's at [`Self::path`].
+    pub(crate) fn host_programs(&self) -> Result<impl Fn(&str) -> process::Command> {
         let init = self
             .init_process()
             .with_context(|| format!("server {} is off", self.number))?;
-        let words = ["nsenter", "--target", &init.to_string(), "--net", "--pid"];
-        Ok(words.map(str::to_owned).into())
+        Ok(move |program: &str| {
+            let mut command = process::Command::new("nsenter");
+            command.args(["--target", &init.to_string(), "--net", "--pid", program]);
+            command
+        })
     }
 
     /// Runs a line that must end with `code` and print each of `parts`. Returns all that it

@@ -21,7 +21,7 @@ pub use self::drive::Drive;
 use self::history::{BLOCK_BYTES, History};
 pub use self::workload::{DISKS, Workload};
 use self::workload::{IMAGE_BYTES, Step};
-use crate::host::{Host, wait_until};
+use crate::host::{Host, PATIENCE, wait_until};
 
 /// What a guest has seen.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +59,24 @@ impl Record {
     }
 }
 
+/// How fast a guest writes, and how long it waits for its disk.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Pace {
+    /// As its [`Workload`] says.
+    Busy,
+    /// A tenth of that, for runs and faults that last minutes.
+    Slow,
+}
+
+impl Pace {
+    fn stretch(self, time: Duration) -> Duration {
+        match self {
+            Self::Busy => time,
+            Self::Slow => time * 10,
+        }
+    }
+}
+
 /// Writes until it is stopped or dropped, or until a request fails.
 pub struct Guest {
     /// The writer stops when this is dropped.
@@ -70,7 +88,18 @@ pub struct Guest {
 impl Guest {
     /// Creates `image`, and returns once its first data is flushed.
     pub fn start(host: &impl Host, image: &Path, workload: Workload, seed: u64) -> Result<Self> {
+        Self::start_at(Pace::Busy, host, image, workload, seed)
+    }
+
+    pub fn start_at(
+        pace: Pace,
+        host: &impl Host,
+        image: &Path,
+        workload: Workload,
+        seed: u64,
+    ) -> Result<Self> {
         let mut drive = Drive::create(host, image, IMAGE_BYTES)?;
+        drive.set_patience(pace.stretch(PATIENCE))?;
         let mut record = Record {
             history: History::new(seed),
             ..Record::default()
@@ -97,7 +126,8 @@ impl Guest {
                 if is_last {
                     break;
                 }
-                is_last = stop.recv_timeout(step.rest) != Err(RecvTimeoutError::Timeout);
+                is_last =
+                    stop.recv_timeout(pace.stretch(step.rest)) != Err(RecvTimeoutError::Timeout);
             }
             record
         });

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{self, Child, Stdio};
+use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 use cias_host::runner::{Command, HostRunner, Runner};
@@ -74,10 +74,9 @@ impl DatabaseGuest {
         let server = &rack.servers[index];
         let console = rack.directory().join(format!("{index}/guest-console"));
         let log = File::create(&console)?;
-        let prefix = server.host_program_prefix()?;
-        let qemu = process::Command::new(&prefix[0])
-            .args(&prefix[1..])
-            .args("qemu-system-x86_64 -nodefaults -display none -no-reboot -m 160".split(' '))
+        let command = server.host_programs()?;
+        let qemu = command("qemu-system-x86_64")
+            .args("-nodefaults -display none -no-reboot -m 160".split(' '))
             .args("-kernel vmlinuz -initrd initrd.img -serial stdio -drive".split(' '))
             .arg(format!(
                 "if=virtio,format=qcow2,cache=none,file.locking=off,file={}",

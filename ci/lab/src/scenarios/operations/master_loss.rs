@@ -1,12 +1,13 @@
 //! The Master of three nodes in containers fails, and comes back as an ordinary node.
 
 use anyhow::{Result, ensure};
-use cias_host::runner::Command;
 use cias_platform::Platform;
+use storage_lab::Pace;
 
 use crate::harness::saved_clusters::NODE_ADDRESSES;
-use crate::rack::{GuestDisks, Rack, Traffic};
+use crate::rack::{DiskWriters, GuestDisks, Rack, Traffic};
 use crate::soak::load::SplitBrainProbe;
+use crate::soak::whole_nodes::reach_metadata_server;
 
 const LOCAL_GUEST: u32 = 100;
 const SHARED_GUEST: u32 = 101;
@@ -21,11 +22,13 @@ const SURVIVORS: [usize; 2] = [1, 2];
 /// The Master loses power, and is powered on again.
 pub(crate) fn dies(rack: &mut Rack) -> Result<()> {
     let probe = prepare(rack)?;
+    let disk_writers = DiskWriters::start(rack, &[0, 1], Pace::Slow, 1)?;
     rack.servers[0].power_off()?;
     wait_for_takeover(rack)?;
 
     rack.servers[0].power_on()?;
     check_return(rack)?;
+    disk_writers.stop_and_check(rack)?;
     probe.finish()
 }
 
@@ -33,6 +36,7 @@ pub(crate) fn dies(rack: &mut Rack) -> Result<()> {
 /// because its shared guest runs elsewhere by then.
 pub(crate) fn is_cut_off(rack: &mut Rack) -> Result<()> {
     let probe = prepare(rack)?;
+    let disk_writers = DiskWriters::start(rack, &[0, 1], Pace::Slow, 1)?;
     let master = &rack.servers[0];
     let boots = master.boot_count();
     rack.drop_traffic(Traffic::Port(0))?;
@@ -47,6 +51,7 @@ pub(crate) fn is_cut_off(rack: &mut Rack) -> Result<()> {
         Ok(())
     })?;
     check_return(rack)?;
+    disk_writers.stop_and_check(rack)?;
     probe.finish()
 }
 
@@ -68,9 +73,7 @@ fn prepare(rack: &Rack) -> Result<SplitBrainProbe> {
     }
     wait_for_writers(rack)?;
 
-    // The firewall lets only the nodes' network reach the metadata server.
-    let add_address = ["address", "replace", "10.254.255.254/16", "dev", "lan"];
-    rack.net.run(&Command::new("ip").args(add_address))?;
+    reach_metadata_server(rack.net)?;
     let addresses = NODE_ADDRESSES.iter().map(|address| address.parse());
     SplitBrainProbe::start(rack.net, addresses.collect::<Result<_, _>>()?)
 }
@@ -139,14 +142,7 @@ fn check_return(rack: &Rack) -> Result<()> {
     for index in SURVIVORS {
         let written = rack.servers[index].run("cat /root/written")?;
         former_master.write_file("/root/checksums", 0o644, format!("{written}\n"))?;
-        let intact: usize = former_master
-            .run("md5sum -c /root/checksums 2>/dev/null | grep -c ': OK$'")?
-            .parse()?;
-        // Files of the Master's last second may be lost, and each writer has at most one of those.
-        ensure!(
-            intact + 1 >= written.lines().count(),
-            "found {intact} of these files whole:\n{written}"
-        );
+        former_master.run("md5sum --quiet -c /root/checksums")?;
     }
     Ok(())
 }

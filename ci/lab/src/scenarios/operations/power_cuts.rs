@@ -1,9 +1,10 @@
 //! Nodes lose power without warning, and come back with nobody's help.
 
 use anyhow::{Result, ensure};
+use storage_lab::Pace;
 
 use super::{start_guest, wait_for_guest_host};
-use crate::rack::{NODE_NAMES, Rack, RackServer};
+use crate::rack::{DiskWriters, NODE_NAMES, Rack, RackServer};
 
 /// Prints the chunks of the scenario's file, and when the file system was created.
 const PRINT_STORAGE_IDENTITY: &str =
@@ -39,7 +40,7 @@ pub(crate) fn master_boots_last(rack: &mut Rack) -> Result<()> {
 }
 
 /// Cuts the power of three nodes with a guest each. After `power_on`, each guest must run once, on
-/// the same storage as before.
+/// the same storage as before, and every flushed block must be there.
 fn cut_site_power(rack: &Rack, power_on: impl FnOnce() -> Result<()>) -> Result<()> {
     let guests = [(101, "a_mfs"), (102, "a_mfs"), (103, "local")];
     rack.slow_ha_manager_down()?;
@@ -48,10 +49,14 @@ fn cut_site_power(rack: &Rack, power_on: impl FnOnce() -> Result<()>) -> Result<
     }
     let storage_identity = rack.servers[1].run(PRINT_STORAGE_IDENTITY)?;
 
+    let writers = DiskWriters::start(rack, &[0, 1], Pace::Busy, 1)?;
+    writers.wait_for_flushes(rack)?;
     rack.cut_site_power()?;
     rack.note("the power is cut");
     power_on()?;
 
+    rack.wait_until_joined(3)?;
+    writers.stop_and_check(rack)?;
     rack.wait_until_healthy(3)?;
     for (id, _) in guests {
         wait_for_guest_host(rack, id)?;

@@ -12,6 +12,7 @@ use cias_host::runner::Command;
 use clap::builder::PossibleValuesParser;
 
 use self::faults::{ALL_FAULTS, MasterFault};
+pub(crate) use self::round::wait_until_settled;
 use super::results::SoakResults;
 use crate::context::Lab;
 use crate::net::LabNetwork;
@@ -56,8 +57,7 @@ pub fn run(lab: &Lab, options: &NodeSoakOptions) -> Result<()> {
     let mut rack = Rack::new(lab, &net, "soak")?;
     rack.form_cluster(NODES)?;
     grow_data_disks(&rack)?;
-    // The firewall lets only the nodes' network reach the metadata server.
-    net.run(&Command::new("ip").args(["address", "replace", "10.254.255.254/16", "dev", "lan"]))?;
+    reach_metadata_server(&net)?;
 
     let mut slow_rounds = Vec::new();
     for (seed, fault) in (options.seed..)
@@ -88,6 +88,12 @@ pub fn run(lab: &Lab, options: &NodeSoakOptions) -> Result<()> {
 
     results.print_table(ALL_FAULTS.iter().map(|fault| fault.name));
     ensure!(slow_rounds.is_empty(), "{}", slow_rounds.join("\n"));
+    Ok(())
+}
+
+/// Gives the lab an address in the nodes' network, the only one that the firewall lets through.
+pub(crate) fn reach_metadata_server(net: &LabNetwork) -> Result<()> {
+    net.run(&Command::new("ip").args(["address", "replace", "10.254.255.254/16", "dev", "lan"]))?;
     Ok(())
 }
 

@@ -93,7 +93,7 @@ fn elector_view(rack: &Rack, node: usize) -> Option<ElectorView> {
 
 /// The node that is the Master, and its term.
 fn current_master(rack: &Rack) -> Result<(usize, u64)> {
-    (0..NODES)
+    (0..rack.servers.len())
         .find_map(|node| {
             let view = elector_view(rack, node).filter(|view| view.is_master)?;
             Some((node, view.serving_term?))
@@ -112,10 +112,11 @@ fn wait_for_term_after(rack: &Rack, old_term: u64) -> Result<usize> {
 
 /// Waits until each node could succeed the Master, and has its chunkserver and its mount. Returns
 /// the Master and its term.
-fn wait_until_settled(rack: &Rack) -> Result<(usize, u64)> {
+pub(crate) fn wait_until_settled(rack: &Rack) -> Result<(usize, u64)> {
+    let nodes = rack.servers.len();
     rack.retry(|| {
-        for node in 0..NODES {
-            let is_ready = elector_view(rack, node).is_some_and(|view| is_settled(&view, NODES));
+        for node in 0..nodes {
+            let is_ready = elector_view(rack, node).is_some_and(|view| is_settled(&view, nodes));
             ensure!(is_ready, "server {node} could not succeed the Master");
             let mounts = std::fs::read_to_string(path_on(rack, node, "/proc/1/mounts")?)?;
             ensure!(mounts.contains(" /mnt/mfs "), "server {node} has no mount");
@@ -127,8 +128,8 @@ fn wait_until_settled(rack: &Rack) -> Result<(usize, u64)> {
         let usage = rack.net.enter(|| server.usage())?;
         let connected = usage.iter().filter(|server| server.is_connected).count();
         ensure!(
-            connected == NODES,
-            "found the chunkservers {usage:?}, wanted {NODES} that are connected"
+            connected == nodes,
+            "found the chunkservers {usage:?}, wanted {nodes} that are connected"
         );
         Ok((master, term))
     })
