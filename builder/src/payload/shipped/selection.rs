@@ -162,12 +162,27 @@ impl PackageSelection {
 
     /// One sentence for each thing that the cluster will not do.
     pub(crate) fn limitations(&self) -> Vec<String> {
+        let mut sentences = Vec::from_iter(self.missing_feature());
+        let uses_moosefs =
+            self.has_moosefs() && self.has_keepalived() && !self.is_moosefs_turned_off;
+        if uses_moosefs && !self.has(ShippedPackage::MooseFs.name()) {
+            sentences.push(
+                "your own MooseFS lacks our patches: a power cut or a takeover can lose writes that a \
+                 guest has flushed, copies can differ unnoticed, a full disk can damage chunks, and a \
+                 disk that hangs stops guests; leave it out of --packages to get the shipped one",
+            );
+        }
+        sentences.into_iter().map(str::to_owned).collect()
+    }
+
+    /// What the cluster will not do for lack of a package.
+    fn missing_feature(&self) -> Option<&'static str> {
         let is_debians = self.debian_suite.is_some();
         // With a suite, Python is fetched or is a dependency of the user's web view.
         let has_python = is_debians || self.installed.iter().any(|name| name.starts_with("python"));
         let sentence = match (self.has_keepalived(), self.has_moosefs()) {
-            (true, _) if self.is_moosefs_turned_off => return Vec::new(),
-            (true, true) if has_python => return Vec::new(),
+            (true, _) if self.is_moosefs_turned_off => return None,
+            (true, true) if has_python => return None,
             (true, true) => {
                 "the ISO has no Python, so MooseFS will have no web view on port 9425; add it \
                  with --packages"
@@ -189,7 +204,7 @@ impl PackageSelection {
                  shared storage, no backups on it, and no failover of the Master or of guests"
             }
         };
-        vec![sentence.to_owned()]
+        Some(sentence)
     }
 
     /// Refuses a site that cannot work with this selection.
@@ -299,7 +314,10 @@ mod tests {
             let names = present.iter().map(|&name| name.to_owned()).collect();
             let selection = PackageSelection::new(names, without, Some("trixie")).unwrap();
             assert_eq!(selection.shipped_names(), wanted, "{present:?} {without:?}");
-            assert_eq!(selection.limitations().is_empty(), without.is_empty());
+            assert_eq!(
+                selection.limitations().is_empty(),
+                without.is_empty() && present != own
+            );
         }
     }
 
@@ -317,8 +335,13 @@ mod tests {
                 &[],
                 "",
             ),
-            (&own_moosefs, &[], &[Keepalived], ""),
-            (&own_moosefs, &[OmittedProgram::Moosefs], &[Keepalived], ""),
+            (&own_moosefs, &[], &[Keepalived], "can lose writes"),
+            (
+                &own_moosefs,
+                &[OmittedProgram::Moosefs],
+                &[Keepalived],
+                "can lose writes",
+            ),
             (
                 &own_moosefs,
                 &[OmittedProgram::Keepalived],
