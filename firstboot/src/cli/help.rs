@@ -30,6 +30,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "dead",
             "promote",
             "thaw",
+            "repair",
             "revert",
             "rival-chunks",
             "rebuild",

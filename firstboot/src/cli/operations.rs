@@ -15,7 +15,7 @@ use crate::diagnostics::doctor;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
     Confirmation, LocalNode, OperationReport, apply, chunkserver_auth, leave, maintenance, rebuild,
-    remove, revert, rotate, run_operation, serve_request, site_maintenance, upgrade,
+    remove, repair, revert, rotate, run_operation, serve_request, site_maintenance, upgrade,
 };
 
 /// The exit codes that most operations share, followed by `examples`.
@@ -108,6 +108,20 @@ Examples:
         #[command(flatten)]
         confirm: ConfirmArgs,
     },
+    /// Repair damaged files on the shared storage
+    ///
+    /// Puts each chunk that has no valid copy together from the good blocks of its damaged copies,
+    /// and keeps the originals. Names the byte ranges that are in doubt, and leaves their chunks
+    /// alone unless you accept that. Guests may run. Works on any node. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 done or shown; 1 failed, or damage or a difference is left;
+3 a name or a path is wrong; 5 refused; 6 a node, a disk or the mount is missing.
+
+Examples:
+  cias repair --dry-run
+  cias repair /mnt/mfs/a/images/101 --accept wrong-checksum
+  cias repair --compare")]
+    Repair(RepairArgs),
     /// Create the cluster again, if it cannot be repaired
     ///
     /// Saves each node's database, creates the cluster on this node from the freshest files, and
@@ -228,6 +242,30 @@ pub struct ConfirmArgs {
     output: OutputArgs,
 }
 
+#[derive(Debug, Args)]
+pub struct RepairArgs {
+    /// Only these files or directories below /mnt/mfs
+    #[arg(value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Also use such data; separate several with commas
+    #[arg(long, value_name = "DOUBT", value_delimiter = ',', requires = "paths")]
+    accept: Vec<repair::Doubt>,
+    /// Instead, look for copies that count as valid and yet differ
+    #[arg(long, conflicts_with = "accept")]
+    compare: bool,
+    /// Where copies differ, set those of this node aside
+    #[arg(
+        long,
+        value_name = "NODE",
+        requires = "compare",
+        requires = "paths",
+        conflicts_with = "accept"
+    )]
+    distrust: Option<String>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
 impl ConfirmArgs {
     fn confirmation(self) -> Confirmation {
         match (self.dry_run, self.yes) {
@@ -333,10 +371,33 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         } => run("upgrade", confirm.output, &|local_node| {
             upgrade::run(local_node, package.as_deref(), confirm.confirmation())
         }),
+        OperationCommand::Repair(args) => run_repair(root, &args),
         OperationCommand::Obey => serve_request(root),
         OperationCommand::Consult => doctor::serve_request(root),
         OperationCommand::AwaitVerdict => rejoin::wait_for_membership_verdict(root),
     }
+}
+
+fn run_repair(root: &Sysroot, args: &RepairArgs) -> Result<()> {
+    let confirmation = args.confirm.confirmation();
+    let report = run_operation(root, "cias repair", |local_node| {
+        if args.compare {
+            repair::compare_copies(
+                local_node,
+                &args.paths,
+                args.distrust.as_deref(),
+                confirmation,
+            )
+        } else {
+            repair::run(local_node, &args.paths, &args.accept, confirmation)
+        }
+    })?;
+    print_report(args.confirm.output, &report)?;
+    anyhow::ensure!(
+        args.confirm.dry_run || report.follow_ups.is_empty(),
+        "not everything is repaired: the report says what is left to you"
+    );
+    Ok(())
 }
 
 fn print_report(output: OutputArgs, report: &OperationReport) -> Result<()> {
@@ -358,7 +419,9 @@ fn print_diagnosis(output: OutputArgs, report: &doctor::Diagnosis) -> Result<()>
         report,
         || report.to_text(),
         |palette, line| {
-            if is_healthy {
+            if line.starts_with("note: ") {
+                palette.warning(line)
+            } else if is_healthy {
                 palette.ok(line)
             } else if line.starts_with(' ') {
                 line.to_owned()

@@ -17,6 +17,7 @@ mod migration;
 mod moosefs_upgrade;
 pub(crate) mod rebuild;
 pub mod remove;
+pub(crate) mod repair;
 mod report;
 mod request;
 pub(crate) mod revert;

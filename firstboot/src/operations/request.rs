@@ -3,7 +3,7 @@
 //! Nodes of different versions exchange them as JSON, so neither a request nor a reply may change
 //! its form. [`super::serve`] has the receiving side.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cias_platform::cluster::ha_fencing::HaDaemon;
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::report::OperationReport;
 use crate::cluster::peers::ClusterPeer;
+use crate::services::moosefs::chunk_file::BlockChecksums;
 use crate::services::moosefs::detect::MooseFsOrigin;
 
 /// Ties a request to the type of its reply, for the sender and the receiver alike.
@@ -109,6 +110,15 @@ requests! {
     /// Would the node's chunkserver be accepted if authentication were required?
     "can-authenticate" => CanAuthenticate -> bool;
 
+    // `cias repair`
+    /// Read all copies of the chunks with these ids.
+    "inspect-chunks" => InspectChunks(ids: BTreeSet<u64>) -> ChunkInventory;
+    "keep-originals" => KeepOriginals(ids: BTreeSet<u64>) -> ();
+    /// The reply has each block in base64.
+    "read-blocks" => ReadBlocks(source: BlockSource) -> Vec<String>;
+    "stage-chunk" => StageChunk(recipe: ChunkRecipe) -> ();
+    "exchange-chunks" => ExchangeChunks(exchange: ChunkExchange) -> ();
+
     // `cias upgrade`
     "version" => GetVersions -> NodeVersions;
     /// Install this package, which is in base64, or roll back. The reply is the installed version.
@@ -131,6 +141,7 @@ impl AnyRequest {
             Self::StopGuests
             | Self::CompareSiteFile(_)
             | Self::CanAuthenticate
+            | Self::KeepOriginals(_)
             | Self::DisarmHa(_)
             | Self::FreezeHaResources
             | Self::ArmHa(_) => Duration::from_mins(5),
@@ -153,6 +164,8 @@ impl AnyRequest {
                 | Self::UpgradeMooseFs(_)
                 | Self::AdoptGuest(_)
                 | Self::Revert(_)
+                | Self::StageChunk(_)
+                | Self::ExchangeChunks(_)
         )
     }
 }
@@ -303,6 +316,70 @@ pub(super) enum MooseFsUpgradeStep {
     Configure,
     RestartMetadataServer,
     RestartChunkserver,
+}
+
+/// What one node has of some chunks.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ChunkInventory {
+    pub(crate) copies: Vec<ChunkCopy>,
+    /// For each data disk that takes new chunks, by its mount point.
+    pub(crate) free_bytes: BTreeMap<String, u64>,
+    pub(crate) unreadable_disks: Vec<String>,
+}
+
+/// Where the file of a [`ChunkCopy`] is.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct CopyLocation {
+    pub(crate) node: String,
+    pub(crate) disk: String,
+    pub(crate) path: String,
+    pub(crate) inode: u64,
+}
+
+/// One copy of a chunk, as it is on a data disk.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ChunkCopy {
+    pub(crate) location: CopyLocation,
+    pub(crate) id: u64,
+    pub(crate) version: u32,
+    /// Unix time, in seconds and nanoseconds.
+    pub(crate) modified: (i64, i64),
+    /// The copy is only among the originals, where the chunkserver does not see it.
+    pub(crate) is_set_aside: bool,
+    pub(crate) is_read_only: bool,
+    pub(crate) blocks: Vec<BlockChecksums>,
+}
+
+impl ChunkCopy {
+    /// Whether the copy is in service, and can be set aside.
+    pub(crate) fn is_movable(&self) -> bool {
+        !self.is_set_aside && !self.is_read_only
+    }
+}
+
+/// The blocks that one copy contributes to a repaired chunk.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct BlockSource {
+    pub(crate) copy: CopyLocation,
+    /// The index and the checksum of each.
+    pub(crate) blocks: Vec<(usize, u32)>,
+}
+
+/// How to put a chunk together, and on which disk. Blocks without a source are zeros.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ChunkRecipe {
+    pub(crate) id: u64,
+    pub(crate) version: u32,
+    pub(crate) disk: String,
+    pub(crate) sources: Vec<BlockSource>,
+}
+
+/// What a node changes while its chunkserver is stopped.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ChunkExchange {
+    pub(crate) set_aside: Vec<CopyLocation>,
+    /// These have been staged.
+    pub(crate) install: Vec<ChunkRecipe>,
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use cias_site::installed;
 use serde_json::Value;
 
 use super::local_node::{Confirmation, LocalNode, OPERATIONS_LOG};
+use super::repair::participant as repair;
 use super::request::{self, AnyRequest, Request};
 use super::watch::{mounts, power};
 use super::{
@@ -152,6 +153,21 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         }
         AnyRequest::UpgradeMooseFs(step) => {
             reply::<request::UpgradeMooseFs>(moosefs_upgrade::execute_step(local_node, &step))
+        }
+        AnyRequest::InspectChunks(ids) => {
+            reply::<request::InspectChunks>(repair::inspect(local_node, &ids))
+        }
+        AnyRequest::KeepOriginals(ids) => {
+            reply::<request::KeepOriginals>(repair::keep_originals(local_node, &ids))
+        }
+        AnyRequest::ReadBlocks(source) => {
+            reply::<request::ReadBlocks>(repair::read_blocks(local_node.root, &source))
+        }
+        AnyRequest::StageChunk(recipe) => {
+            reply::<request::StageChunk>(repair::stage(local_node, &recipe))
+        }
+        AnyRequest::ExchangeChunks(exchange) => {
+            reply::<request::ExchangeChunks>(repair::exchange(local_node, &exchange))
         }
         AnyRequest::GetVersions => reply::<request::GetVersions>(Ok(upgrade::versions(local_node))),
         AnyRequest::InstallPackage(package) => reply::<request::InstallPackage>(

@@ -38,6 +38,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("cias maintenance", "needs a cluster"),
     ("cias rebuild", "needs a cluster"),
     ("cias remove", "needs a cluster"),
+    ("cias repair", "needs a cluster"),
     ("cias revert", "needs a cluster"),
     ("cias rotate", "needs a cluster"),
     ("cias site", "needs a cluster"),

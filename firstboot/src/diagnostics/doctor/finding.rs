@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::fix::Fix;
 
+/// The remedy for a damaged file begins with this.
+pub(super) const REPAIR_COMMAND: &str = "cias repair";
+
 /// What a finding is about. The order matters: findings are sorted by it, causes before their
 /// effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -110,6 +113,14 @@ impl Finding {
             fix: None,
             ..self
         }
+    }
+
+    /// Whether this names a damaged file. It has no kind of its own, because doctors of earlier
+    /// releases could not read one.
+    pub(crate) fn is_damaged_file(&self) -> bool {
+        self.remedy
+            .as_ref()
+            .is_some_and(|remedy| remedy.starts_with(REPAIR_COMMAND))
     }
 
     /// The finding as it is printed and mailed.

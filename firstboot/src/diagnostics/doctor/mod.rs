@@ -3,6 +3,7 @@
 
 mod compare;
 mod configuration;
+mod damage;
 mod drive_cache;
 mod failover;
 mod finding;
@@ -12,6 +13,7 @@ mod guests;
 mod moosefs_version;
 mod network;
 mod node_report;
+mod notes;
 mod platform;
 mod publish;
 mod storage;
@@ -282,6 +284,9 @@ pub struct Diagnosis {
     pub(crate) fixed: Vec<String>,
     /// What is wrong now.
     pub findings: Vec<Finding>,
+    /// What the administrator's own choices leave unprotected.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<String>,
 }
 
 impl Diagnosis {
@@ -294,6 +299,9 @@ impl Diagnosis {
         lines.extend(self.findings.iter().flat_map(Finding::lines));
         if self.findings.is_empty() {
             lines.push("nothing is wrong".to_owned());
+        }
+        for note in &self.notes {
+            lines.push(format!("note: {}", cias_host::text::line(note)));
         }
         lines.join("\n") + "\n"
     }
@@ -323,6 +331,7 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
         let mut diagnosis = Diagnosis {
             fixed: Vec::new(),
             findings: examine_at_pace(root, &site, pace, true)?,
+            notes: notes::collect(root, pace),
         };
         if should_fix {
             fix_all(system, &site, pace, &mut diagnosis)?;

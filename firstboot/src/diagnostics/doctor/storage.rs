@@ -216,11 +216,11 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
 
     let server = MetadataClient::at_vip(root, &node.site)?;
     let query = move || {
-        server
-            .usage()
-            .and_then(|usage| Ok((usage, server.chunk_matrix(true)?)))
+        let usage = server.usage()?;
+        let is_counting = server.is_counting_chunks()?;
+        anyhow::Ok((usage, is_counting, server.chunk_matrix(true)?))
     };
-    let Some(Ok((usage, matrix))) = within(node.pace.response_timeout(), query) else {
+    let Some(Ok((usage, is_counting, matrix))) = within(node.pace.response_timeout(), query) else {
         let message = "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log";
         let remedy = match MfsDaemon::Master.pid(root) {
             Some(pid) => format!("kill -KILL {pid}"),
@@ -261,9 +261,18 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     }
 
     let is_explained = !findings.is_empty() || disconnected.iter().any(|peer| peer.in_maintenance);
-    if missing > 0 || (undergoal > 0 && !is_explained) {
+    if missing > 0 {
+        let excuse = super::damage::excuse(&disconnected, is_counting);
+        findings.extend(super::damage::findings(
+            root,
+            node,
+            missing,
+            excuse.as_deref(),
+        ));
+    }
+    if undergoal > missing && !is_explained {
         let message = format!(
-            "{counts}: MooseFS makes copies by itself if a node has one and another has free space; else add a node, or restore the files"
+            "{counts}: MooseFS makes copies by itself if a node has one and another has free space; else add a node"
         );
         findings.push(node.finding(FindingKind::Chunks, message));
     }

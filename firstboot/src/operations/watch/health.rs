@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use cias_host::files;
 
 use super::{SITE_MAINTENANCE_MESSAGE, WatchPass};
 use crate::diagnostics::doctor::{self, Finding};
@@ -12,6 +13,7 @@ use crate::master::elector::view::ElectorView;
 use crate::master::guests::site_maintenance;
 use crate::notify::deduplication_key;
 use crate::notify::event::EventKind;
+use crate::operations::repair;
 use crate::operations::report::OperationReport;
 use crate::state::journal;
 use crate::state::role::{MasterRole, is_voting};
@@ -22,6 +24,9 @@ const CHECKS_UNTIL_MAIL: u32 = 2;
 
 /// After so many checks, which are 12 hours, one mail says that the site is still in maintenance.
 const CHECKS_UNTIL_REMINDER: u32 = 144;
+
+/// The findings for which the nodes last kept the originals of damaged chunks.
+const KEPT_DAMAGE_FILE: &str = "/run/cias/kept-damage";
 
 pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     let local_node = pass.local_node;
@@ -52,9 +57,15 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     };
     let previous_counts: BTreeMap<String, u32> = pass.load_state();
     let count_of = |finding: &Finding| {
+        // Damage does not pass by itself, and a guest may hang on it.
+        let first = if finding.is_damaged_file() {
+            CHECKS_UNTIL_MAIL
+        } else {
+            1
+        };
         previous_counts
             .get(&key_of(finding))
-            .map_or(1, |count| count.saturating_add(1))
+            .map_or(first, |count| count.saturating_add(1))
     };
     let new_findings: Vec<String> = findings
         .iter()
@@ -92,11 +103,29 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
         .map(|finding| (key_of(finding), count_of(finding)))
         .collect();
     pass.save_state(&counts)?;
+    if let Err(error) = keep_damaged_copies(pass, &findings) {
+        log::warn!("watch health: the damaged copies could not be kept: {error:#}");
+    }
     Ok(if new_findings.is_empty() {
         pass.idle("nothing new is to be mailed")
     } else {
         OperationReport::from_steps(new_findings)
     })
+}
+
+/// Has the nodes keep the originals, whenever the damage has changed.
+fn keep_damaged_copies(pass: &WatchPass, findings: &[Finding]) -> Result<()> {
+    let damaged = findings.iter().filter(|finding| finding.is_damaged_file());
+    let damage: String = damaged.flat_map(Finding::lines).collect();
+    let record = pass.local_node.root.path(KEPT_DAMAGE_FILE);
+    if !pass.may_act || files::has_content(&record, &damage, 0o644) {
+        return Ok(());
+    }
+    if damage.is_empty() {
+        return files::remove(&record);
+    }
+    repair::keep_originals(pass.local_node)?;
+    files::write(&record, damage, 0o644)
 }
 
 /// Mails no findings, and keeps their counts so that old ones are not mailed again afterwards.

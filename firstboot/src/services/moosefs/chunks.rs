@@ -151,13 +151,6 @@ impl MetadataClient {
         }
     }
 
-    /// Whether a chunkserver is arriving or leaving, so that the counts of chunks are not final.
-    /// Only version 4 tells.
-    pub(crate) fn is_counting_chunks(&self) -> Result<bool> {
-        let reply = protocol::send_request(self.address, GET_CHUNK_MATRIX, &[])?;
-        Ok(reply.first() != Some(&0))
-    }
-
     /// Counts the chunks. Copies on disks that are being drained count only with `counts_drained`.
     pub fn chunk_matrix(&self, counts_drained: bool) -> Result<ChunkMatrix> {
         let index = u8::from(!counts_drained);
@@ -185,6 +178,16 @@ impl MetadataClient {
                 .map(big_endian)
                 .collect(),
         ))
+    }
+
+    /// Whether a chunkserver is coming or going, so that the counts are not final. Only version 4
+    /// is asked.
+    pub(crate) fn is_counting_chunks(&self) -> Result<bool> {
+        if !self.dialect.needs_all_chunk_tables() {
+            return Ok(false);
+        }
+        let reply = protocol::send_request(self.address, GET_CHUNK_MATRIX, &[])?;
+        Ok(reply.first() != Some(&0))
     }
 
     /// Removes a disconnected chunkserver from the list, so that 3.0 and 4 stop waiting for it

@@ -7,6 +7,7 @@
 pub(crate) mod account;
 pub mod auth;
 pub(crate) mod changelog;
+pub(crate) mod chunk_file;
 pub mod chunks;
 pub mod conf;
 pub mod config_file;
@@ -19,6 +20,8 @@ pub mod dialect;
 pub(crate) mod direct_io;
 pub(crate) mod disk_faults;
 pub(crate) mod diskless;
+pub(crate) mod file_health;
+pub(crate) mod file_users;
 pub(crate) mod full;
 pub(crate) mod goal;
 pub mod history;

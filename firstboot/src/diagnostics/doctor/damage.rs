@@ -1,0 +1,93 @@
+//! Names the files, and their guests, that have chunks without a valid copy.
+
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_host::{logging, quote};
+use cias_platform::programs::quiet_runner;
+
+use super::finding::{Finding, FindingKind, REPAIR_COMMAND};
+use super::node_report::CheckContext;
+use crate::cluster::peers::ClusterPeer;
+use crate::services::moosefs::file_health::{self, FileSearch};
+use crate::services::moosefs::file_users;
+
+const MAX_NAMED_FILES: usize = 20;
+
+/// Why missing chunks may still turn up, if they may.
+pub(super) fn excuse(disconnected: &[ClusterPeer], is_counting: bool) -> Option<String> {
+    let names: Vec<&str> = disconnected.iter().map(|peer| peer.name.as_str()).collect();
+    if names.is_empty() {
+        return is_counting.then(|| "a chunkserver is still reporting its chunks".to_owned());
+    }
+    Some(format!("they may return with {}", names.join(" or ")))
+}
+
+/// The findings for `missing` chunks. Without an [`excuse`], their files count as damaged.
+pub(super) fn findings(
+    root: &Sysroot,
+    node: &CheckContext,
+    missing: u64,
+    excuse: Option<&str>,
+) -> Vec<Finding> {
+    let timeout = node.pace.response_timeout();
+    let files = affected_files(root, timeout * 3 / 4);
+    let guests = file_users::readable_guests(root, timeout / 4);
+
+    let mut findings = Vec::new();
+    for (file, count) in &files {
+        let label = file_users::file_label(file, &guests);
+        findings.push(if let Some(excuse) = excuse {
+            let message = format!("{label} waits for {count} of its chunks: {excuse}");
+            node.finding(FindingKind::Chunks, message)
+        } else {
+            let message = format!(
+                "{label} is damaged: there is no valid copy of {count} of its chunks, and whatever uses those hangs"
+            );
+            node.finding(FindingKind::Chunks, message)
+                .with_remedy(format!("{REPAIR_COMMAND} {}", quote::argument(file)))
+        });
+    }
+
+    let unnamed = missing.saturating_sub(files.iter().map(|(_, count)| count).sum());
+    if unnamed > 0 {
+        let message = format!(
+            "{unnamed} chunks without a valid copy belong to files in the trash, or to files that are not named here: {}",
+            excuse.unwrap_or("`cias repair --dry-run` searches without a limit")
+        );
+        findings.push(node.finding(FindingKind::Chunks, message));
+    }
+    findings
+}
+
+/// The files that are found in time, each with its number of missing chunks. The search has a
+/// thread of its own, because the mount may hang.
+fn affected_files(root: &Sysroot, timeout: Duration) -> Vec<(String, u64)> {
+    let deadline = Instant::now() + timeout;
+    let (sender, receiver) = channel();
+    let root = root.clone();
+    std::thread::spawn(move || -> Result<()> {
+        let _muted = logging::mute();
+        let runner = quiet_runner();
+        let system = System::new(root.clone(), &runner);
+        let mut search = FileSearch::new(&root, &[]);
+        while let Some(batch) = search.next_batch()? {
+            // Sending fails once the doctor has stopped listening.
+            sender.send(file_health::count_missing(&system, &batch, timeout)?)?;
+        }
+        Ok(())
+    });
+
+    let mut files = Vec::new();
+    while files.len() < MAX_NAMED_FILES
+        && let Some(left) = deadline.checked_duration_since(Instant::now())
+        && let Ok(found) = receiver.recv_timeout(left)
+    {
+        files.extend(found);
+    }
+    files.sort();
+    files.truncate(MAX_NAMED_FILES);
+    files
+}

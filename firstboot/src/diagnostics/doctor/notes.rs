@@ -1,0 +1,83 @@
+//! Says where the administrator's own choices leave flushed writes unprotected (docs/storage.md).
+//! These are no faults, so they cause no mail and leave the exit code alone.
+
+use std::path::Path;
+
+use cias_host::system::Sysroot;
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::storage::MOOSEFS_MOUNT_POINT;
+
+use super::node_report::Pace;
+use crate::services::moosefs::detect::{self, MooseFsOrigin};
+use crate::services::moosefs::file_users;
+
+pub(super) fn collect(root: &Sysroot, pace: Pace) -> Vec<String> {
+    // Packages that are in disorder are a finding.
+    let Ok(origin) = detect::origin(root) else {
+        return Vec::new();
+    };
+    let guests = file_users::readable_guests(root, pace.response_timeout() / 5);
+    own_moosefs(&origin)
+        .into_iter()
+        .chain(guests.iter().filter_map(ignored_flushes))
+        .collect()
+}
+
+/// The `MooseFS` of an earlier release is a finding instead, because `cias upgrade` can replace it.
+fn own_moosefs(origin: &MooseFsOrigin) -> Option<String> {
+    let MooseFsOrigin::Own(version) = origin else {
+        return None;
+    };
+    Some(format!(
+        "your own MooseFS {version} lacks our patches: a power cut or a takeover can lose writes that a \
+             guest has flushed, copies can differ unnoticed, a full disk can damage chunks, and a \
+             disk that hangs stops guests"
+    ))
+}
+
+fn ignored_flushes(guest: &GuestConfig) -> Option<String> {
+    let is_on_moosefs = |path: &String| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT);
+    let drives: Vec<&str> = guest
+        .volumes
+        .iter()
+        .filter(|volume| volume.path.as_ref().is_some_and(is_on_moosefs))
+        .filter(|volume| volume.options.iter().any(|option| option == "cache=unsafe"))
+        .map(|volume| volume.key.as_str())
+        .collect();
+    (!drives.is_empty()).then(|| {
+        format!(
+            "{} has cache=unsafe on {}, which ignores flushes: a power cut can lose its writes",
+            file_users::guest_label(guest),
+            drives.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_platform::guests::GuestKind;
+    use cias_platform::storage::parse_storage_cfg;
+
+    use super::*;
+
+    #[test]
+    fn only_a_users_own_moosefs_gets_a_note() {
+        assert!(
+            own_moosefs(&MooseFsOrigin::Own("3.0".into()))
+                .unwrap()
+                .contains("MooseFS 3.0 lacks")
+        );
+        assert_eq!(own_moosefs(&MooseFsOrigin::Builder("4.57.5".into())), None);
+    }
+
+    #[test]
+    fn only_unsafe_drives_on_moosefs_get_a_note() {
+        let storages = parse_storage_cfg("dir: a_mfs\n\tpath /mnt/mfs/a\n");
+        let note = |text| ignored_flushes(&GuestConfig::parse(GuestKind::Vm, 101, text, &storages));
+
+        assert_eq!(note("ide0: local:101/a.raw,cache=unsafe\n"), None);
+        assert_eq!(note("ide0: a_mfs:101/a.raw,cache=writeback\n"), None);
+        let found = note("name: mail\nide0: a_mfs:101/a.raw,cache=unsafe\n").unwrap();
+        assert!(found.starts_with("VM 101 (mail) has cache=unsafe on ide0,"));
+    }
+}

@@ -1,0 +1,221 @@
+//! `cias repair`: makes damaged files on `MooseFS` readable again (docs/storage.md).
+//!
+//! A new copy of each chunk is put together from what the data disks still have. The metadata is
+//! not touched, and no old copy is changed or deleted.
+
+mod compare;
+mod merge;
+pub(super) mod participant;
+mod plan;
+mod ranges;
+mod survey;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cias_host::mounts;
+use cias_host::outcome::ErrorClass;
+use cias_platform::storage::MOOSEFS_MOUNT_POINT;
+
+pub use self::merge::Doubt;
+use self::participant::ORIGINALS_DIR;
+use self::plan::RepairPlan;
+use self::survey::StorageNodes;
+use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
+use super::report::OperationReport;
+use super::request;
+use crate::cluster::peers;
+use crate::services::moosefs::detect;
+use crate::services::moosefs::dialect::{Dialect, V1_6};
+use crate::services::moosefs::file_health::{self, FileChunk};
+
+/// Repairs the chunks without a valid copy in the files below `paths`, or in all files.
+pub(crate) fn run(
+    local_node: &LocalNode,
+    paths: &[PathBuf],
+    accepted: &[Doubt],
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let _lock = local_node.lock_operations()?;
+    require_moosefs(local_node)?;
+    let paths = resolve(paths)?;
+    let nodes = StorageNodes::when_settled(local_node, &[])?;
+
+    // Whatever `paths` says, because a chunkserver's restart affects all of its damaged copies.
+    let missing = all_missing_chunks(local_node, &nodes)?;
+    let files = ranges::affected_files(local_node.root, &missing)?;
+    let survey = nodes.survey(local_node, &missing)?;
+    let mut plan = plan::plan(&missing, &files, &survey, &paths, accepted)?;
+
+    let unnamed = nodes
+        .missing_count
+        .saturating_sub(survey::chunk_ids(&missing).len() as u64);
+    if unnamed > 0 && paths.is_empty() {
+        plan.report.follow_ups.push(format!(
+            "{unnamed} chunks without a valid copy were found in no file: those of deleted files vanish with the trash"
+        ));
+    }
+    if plan.report.lines().is_empty() {
+        return Ok(OperationReport::from_steps(["no chunk lacks a valid copy"]));
+    }
+    execute(local_node, &nodes, plan, &missing, confirmation)
+}
+
+/// Reports valid copies that differ, and drops those of the `distrusted` node.
+pub(crate) fn compare_copies(
+    local_node: &LocalNode,
+    paths: &[PathBuf],
+    distrusted: Option<&str>,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let _lock = local_node.lock_operations()?;
+    require_moosefs(local_node)?;
+    let paths = resolve(paths)?;
+    let distrusted = match distrusted {
+        Some(node) => Some(peers::find(local_node.root, node)?.name),
+        None => None,
+    };
+    let nodes = StorageNodes::when_settled(local_node, &[])?;
+    if distrusted.is_some() && !all_missing_chunks(local_node, &nodes)?.is_empty() {
+        return Err(refused(
+            "some chunks have no valid copy at all: run `cias repair` first",
+        ));
+    }
+
+    let plan = compare::plan(local_node, &nodes, &paths, distrusted.as_deref())?;
+    if plan.report.lines().is_empty() {
+        return Ok(OperationReport::from_steps(["no copies differ"]));
+    }
+    execute(local_node, &nodes, plan, &[], confirmation)
+}
+
+/// Protects what is left of all damaged chunks until somebody repairs them. After a chunkserver's
+/// restart its damaged copy passes for valid, and `MooseFS` may then delete the others.
+pub(super) fn keep_originals(local_node: &LocalNode) -> Result<()> {
+    require_moosefs(local_node)?;
+    let nodes = StorageNodes::when_settled(local_node, &[])?;
+    nodes.keep_originals(local_node, &all_missing_chunks(local_node, &nodes)?)
+}
+
+fn all_missing_chunks(local_node: &LocalNode, nodes: &StorageNodes) -> Result<Vec<FileChunk>> {
+    if nodes.missing_count == 0 {
+        return Ok(Vec::new());
+    }
+    survey::missing_chunks(local_node.system)
+}
+
+fn require_moosefs(local_node: &LocalNode) -> Result<()> {
+    let Some(dialect) = detect::installed_dialect(local_node.root)? else {
+        return Err(refused("this node has no MooseFS"));
+    };
+    if dialect.version() == V1_6.version() {
+        return Err(refused(
+            "found MooseFS 1.6, wanted 3.0 or 4: restore damaged files from a backup",
+        ));
+    }
+
+    let is_mounted = mounts::all(local_node.root)
+        .iter()
+        .any(|mount| mount.point == MOOSEFS_MOUNT_POINT);
+    if !is_mounted
+        || !mounts::is_responsive(
+            local_node.system,
+            MOOSEFS_MOUNT_POINT,
+            Duration::from_secs(30),
+        )
+    {
+        return Err(ErrorClass::TryLater.error(format!(
+            "{MOOSEFS_MOUNT_POINT} is not mounted or does not answer: `cias doctor` shows why"
+        )));
+    }
+    Ok(())
+}
+
+fn resolve(paths: &[PathBuf]) -> Result<Vec<String>> {
+    let resolve_one = |path: &PathBuf| {
+        let problem = match path.canonicalize() {
+            Ok(real) if real.starts_with(MOOSEFS_MOUNT_POINT) => match real.to_str() {
+                Some(text) if !text.contains('\n') => return Ok(text.to_owned()),
+                _ => "its name is not one line of UTF-8: rename it".to_owned(),
+            },
+            Ok(_) => format!("it is not below {MOOSEFS_MOUNT_POINT}"),
+            Err(error) => error.to_string(),
+        };
+        Err(ErrorClass::BadInput.error(format!("{}: {problem}", path.display())))
+    };
+    paths.iter().map(resolve_one).collect()
+}
+
+/// Carries a plan out once it is confirmed. All copies of the `missing` chunks are kept.
+fn execute(
+    local_node: &LocalNode,
+    nodes: &StorageNodes,
+    mut plan: RepairPlan,
+    missing: &[FileChunk],
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    for (node, exchange) in &plan.exchanges {
+        let steps = &mut plan.report.steps;
+        steps.push(format!("{node} restarts its chunkserver"));
+        let disks: BTreeSet<_> = exchange.set_aside.iter().map(|copy| &copy.disk).collect();
+        for disk in disks {
+            steps.push(format!(
+                "{node} sets its old copies aside in {disk}/{ORIGINALS_DIR}"
+            ));
+        }
+    }
+    if plan.exchanges.is_empty() || !confirm(confirmation, &plan.report, "repair")? {
+        return Ok(plan.report);
+    }
+
+    if !missing.is_empty() {
+        nodes.keep_originals(local_node, missing)?;
+    }
+    for (node, exchange) in &plan.exchanges {
+        let peer = peers::find(local_node.root, node)?;
+        for recipe in &exchange.install {
+            log::info!("{node} puts chunk {:016X} together", recipe.id);
+            local_node.request(&peer, request::StageChunk(recipe.clone()))?;
+        }
+    }
+    ensure!(
+        current_state(local_node, &plan.repaired)? == plan.repaired,
+        "the chunks have changed since the plan was made, and nothing was replaced: run the command again"
+    );
+
+    for (node, exchange) in plan.exchanges {
+        log::info!("{node} restarts its chunkserver");
+        let peer = peers::find(local_node.root, &node)?;
+        local_node.request(&peer, request::ExchangeChunks(exchange))?;
+        StorageNodes::when_settled(local_node, &nodes.connected)?;
+    }
+    local_node.wait_for(
+        "MooseFS to accept the repaired chunks",
+        SETTLE_TIMEOUT,
+        || {
+            let chunks = current_state(local_node, &plan.repaired).ok()?;
+            let is_whole = |chunk: &FileChunk| !chunk.is_missing() && !chunk.has_different_copies;
+            chunks.iter().all(is_whole).then_some(())
+        },
+    )?;
+    Ok(plan.report)
+}
+
+/// What the metadata server now has in the places of `chunks`, which are grouped by file.
+fn current_state(local_node: &LocalNode, chunks: &[FileChunk]) -> Result<Vec<FileChunk>> {
+    let mut current = Vec::new();
+    for group in chunks.chunk_by(|one, other| one.file == other.file) {
+        let file = std::slice::from_ref(&group[0].file);
+        let all = file_health::list_chunks(local_node.system, file, group[0].has_different_copies)?;
+        let by_index: BTreeMap<_, _> = all.iter().map(|chunk| (chunk.index, chunk)).collect();
+        current.extend(
+            group
+                .iter()
+                .filter_map(|chunk| by_index.get(&chunk.index).copied())
+                .cloned(),
+        );
+    }
+    Ok(current)
+}
