@@ -15,6 +15,7 @@ mod package_mismatch;
 mod power;
 mod power_cuts;
 mod refusals;
+mod repair;
 mod restores;
 mod upgrade;
 mod watchers;
@@ -70,6 +71,12 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         restores::run,
         "restores refuse another guest's archive and keep shared disks; the old node keeps its disks, and `cias revert` goes back"
+    ),
+    scenario!(
+        "repair",
+        2,
+        repair::run,
+        "the doctor and a mail name damaged files; `cias repair` merges their copies, and asks before any loss"
     ),
     scenario!(
         "remove-living",

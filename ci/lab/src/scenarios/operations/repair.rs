@@ -1,0 +1,173 @@
+//! Chunks are damaged on the data disks of two nodes, and `cias repair` makes the best of the rest.
+
+use anyhow::{Result, ensure};
+
+use crate::node_shell::set_copies_command;
+use crate::rack::Rack;
+
+const IMAGES: &str = "/mnt/mfs/a/images/101";
+
+/// Each is a file of one chunk, named after what happens to it.
+const FILES: &str = "decayed torn outdated lost stale";
+
+/// Writes one byte to this node's copy of `stale` alone, like a client that loses its power. The
+/// three messages begin a write, carry the byte with its checksum, and end the write.
+const WRITE_TO_ONE_COPY: &str = r#"perl -MIO::Socket::INET -e '
+    my $chunk = pack "H*", join "", $ARGV[0] =~ /chunk_(\w+)_(\w+)/;
+    my $server = IO::Socket::INET->new("$ARGV[1]:9422") or die;
+    sub message { print $server pack "N N/a", @_ }
+    sub reply { my $length; do { read $server, $_, 8 or die } until $length = unpack "x4 N"; read $server, $_, $length }
+    message 210, $chunk; reply;
+    message 212, pack "a8 N n n N N a", $chunk, 1, 0, 0, 1, 0xB7B2364B, "X"; reply;
+    message 213, $chunk' $stale $(hostname)"#;
+
+/// Defines `poke FILE OFFSET`, which changes one byte, and sets a variable for each of [`FILES`] to
+/// the path of this node's copy.
+fn with_copies(line: &str) -> String {
+    format!(
+        "set -e; cd {IMAGES}; poke() {{ printf X | dd of=$1 bs=1 seek=$2 conv=notrunc; }}; for file in {FILES}; do \
+         eval $file=$(echo /data/*/??/chunk_$(mfsfileinfo $file | grep -oE '[0-9A-F]{{16}}_')*); done; {line}"
+    )
+}
+
+/// Reads `file` on the second node, which has never cached it, and compares it with `wanted`.
+fn assert_content(rack: &Rack, file: &str, wanted: &str) -> Result<()> {
+    rack.servers[1].run(&format!("cmp {IMAGES}/{file} {wanted}"))?;
+    Ok(())
+}
+
+fn repair(rack: &Rack, arguments: &str, code: i32, parts: &[&str]) -> Result<()> {
+    let line = format!("cd {IMAGES} && cias repair {arguments}");
+    let output = rack.servers[1].run_expecting(&line, code, parts)?;
+    rack.note(&format!("cias repair {arguments}\n{output}"));
+    Ok(())
+}
+
+pub(super) fn run(rack: &mut Rack) -> Result<()> {
+    create_files(rack)?;
+    damage_copies(rack)?;
+    report_damage(rack)?;
+    repair_without_loss(rack)?;
+    accept_losses(rack)?;
+    drop_stale_copy(rack)
+}
+
+fn create_files(rack: &Rack) -> Result<()> {
+    rack.wait_on_each("seq 99999 | head -c 300000 >/root/data")?;
+    let two_copies = set_copies_command(2, IMAGES);
+    rack.wait_on(0, &format!(
+        "mkdir -p {IMAGES} && {two_copies} && cd {IMAGES} && for file in {FILES}; do \
+         dd if=/root/data of=$file bs=1M conv=fsync && mfsfileinfo $file | grep 'copy 2' || exit; done"
+    ))?;
+    rack.wait_on(0, "printf 'name: mail\\nide0: a_mfs:101/decayed,cache=unsafe\\n' >/etc/pve/local/qemu-server/101.conf")?;
+    repair(rack, "", 0, &["no chunk lacks a valid copy"])?;
+    repair(rack, "/etc", 3, &["not below /mnt/mfs"])
+}
+
+/// The data of a copy begins at byte 8192.
+fn damage_copies(rack: &Rack) -> Result<()> {
+    // A wrong header makes a copy invalid as soon as it is opened, so that no reader has to hang.
+    let on_both = ": >/run/cias/services-ended; mfschunkserver stop; rm -f /data/*/.chunkdb $lost; \
+                   poke $decayed 0; poke $torn 0; poke $torn 78192";
+    let first = "poke $decayed 9000; mv $outdated ${outdated%_*}_00000063.mfs";
+    let second = "poke $decayed 150000; rm $outdated";
+    for (server, own) in rack.servers.iter().zip([first, second]) {
+        server.run(&with_copies(&format!("{on_both}; {own}")))?;
+    }
+
+    // So far the chunks may only be away.
+    rack.wait_on(
+        1,
+        "cias doctor --patient | grep 'decayed of VM 101 (mail) waits for 1 of its chunks'",
+    )?;
+    repair(
+        rack,
+        "--dry-run",
+        0,
+        &["a good copy may be with the chunkserver"],
+    )?;
+
+    rack.wait_on_each("cias run")?;
+    rack.wait_on(0, &format!("mfsfileinfo {IMAGES}/stale | grep 'copy 2'"))?;
+    rack.wait_on(0, &format!("cd {IMAGES}; mfsfileinfo -c decayed torn; [ $(mfscheckfile decayed torn | grep -c 'no copies') = 2 ]"))
+}
+
+fn report_damage(rack: &Rack) -> Result<()> {
+    let finding = "decayed of VM 101 (mail) is damaged";
+    let parts = [
+        finding,
+        "cias repair /mnt/mfs/a/images/101/lost",
+        "note: VM 101 (mail) has cache=unsafe",
+    ];
+    rack.retry(|| rack.servers[1].run_expecting("cias doctor --patient", 1, &parts))?;
+
+    let master = &rack.servers[rack.wait_for_holder_of_vip()?];
+    master.run("cias watch health")?;
+    rack.wait_for_mail(&[finding])?;
+    let again = master.run("cias watch health")?;
+    ensure!(!again.contains(finding), "the damage was mailed twice");
+
+    // The repair needs this copy, which the watcher must have kept.
+    rack.servers[0].run(&with_copies("rm $decayed"))?;
+    Ok(())
+}
+
+fn repair_without_loss(rack: &Rack) -> Result<()> {
+    let plan = [
+        "decayed of VM 101 (mail) gets 1 of its chunks back",
+        "torn: bytes 65536-131071 match no checksum",
+        "outdated: bytes 0-299999 come from another version",
+        "lost: bytes 0-299999 are lost",
+    ];
+    repair(rack, "--dry-run --json", 0, &plan)?;
+    repair(rack, "</dev/null", 5, &["wanted repair"])?;
+
+    rack.servers[1].run(&format!(
+        "(cmp {IMAGES}/decayed /root/data && : >/root/was-read) >/dev/null 2>&1 &"
+    ))?;
+    repair(rack, "--yes", 1, &plan)?;
+    rack.wait_on(1, "test -e /root/was-read")
+}
+
+fn accept_losses(rack: &Rack) -> Result<()> {
+    // Release 0.2.0 advised this, which makes the whole chunk read as zeros.
+    rack.servers[0].run(&format!("mfsfilerepair {IMAGES}/torn"))?;
+    repair(
+        rack,
+        ". --yes --accept wrong-checksum,other-version",
+        1,
+        &["--accept zeros`"],
+    )?;
+    rack.servers[1].run(&with_copies(
+        "cp /root/data /root/torn; poke /root/torn 70000; head -c 300000 /dev/zero >/root/zeros",
+    ))?;
+    assert_content(rack, "torn", "/root/torn")?;
+    assert_content(rack, "outdated", "/root/data")?;
+
+    repair(rack, "lost --yes --accept zeros", 0, &["accepted: "])?;
+    assert_content(rack, "lost", "/root/zeros")?;
+    rack.servers[1].run(&format!(
+        "dd if=/root/data of={IMAGES}/lost bs=1M conv=notrunc,fsync"
+    ))?;
+    rack.servers[0].run("[ $(ls /data/*/cias-originals/* | wc -l) = 3 ]")?;
+    Ok(())
+}
+
+fn drop_stale_copy(rack: &Rack) -> Result<()> {
+    // The Master compares the copies of a chunkserver that has connected, at the latest for a reader.
+    rack.servers[0].run(&format!(
+        "dd if={IMAGES}/stale of=/dev/null bs=64K iflag=direct"
+    ))?;
+    rack.servers[1].run(&with_copies(WRITE_TO_ONE_COPY))?;
+
+    let difference = ["stale: bytes 0-65535 differ between"];
+    repair(rack, "--compare", 1, &difference)?;
+    repair(
+        rack,
+        "stale --compare --yes --distrust $(hostname)",
+        0,
+        &difference,
+    )?;
+    assert_content(rack, "stale", "/root/data")?;
+    repair(rack, "stale --compare", 0, &["no copies differ"])
+}
