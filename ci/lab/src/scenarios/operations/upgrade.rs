@@ -10,12 +10,13 @@ use cias_host::files;
 use cias_host::interrupt::Interrupt;
 use cias_host::runner::{Command, HostRunner, Runner};
 use cias_platform::Platform;
+use storage_lab::Pace;
 
 use super::day_two::{REQUIRES_AUTH, check_guest_writes, start_writer};
 use crate::base::ImageVariant;
 use crate::context::Lab;
 use crate::net::LabNetwork;
-use crate::rack::{NODE_NAMES, Rack, STATUS_PAGE_PORT};
+use crate::rack::{DiskWriters, NODE_NAMES, Rack, STATUS_PAGE_PORT};
 use crate::site::ProgramsUnderTest;
 
 /// Where `ci/upgrade` puts the earlier programs.
@@ -37,6 +38,10 @@ const UPGRADE_MOOSEFS: &str = "cias upgrade /root/moosefs.deb --yes";
 /// Succeeds on a node whose daemons of `MooseFS` all run the installed programs.
 const RUNS_INSTALLED_MOOSEFS: &str = "pgrep -x mfschunkserver && ! for pid in $(pgrep -x 'mfsmaster|mfsmetalogger|mfschunkserver'); do readlink /proc/$pid/exe; done | grep deleted";
 
+/// Creates chunks until a write fails, and prints its process id. An old mount fails at once if the
+/// metadata server takes a restarting chunkserver for a full one.
+const CREATE_CHUNKS: &str = "while dd if=/dev/zero of=/mnt/mfs/a/new count=1 conv=fsync 2>/root/creator.log; do sleep 0.2; done </dev/null &>/dev/null & echo $!";
+
 pub(crate) fn run(lab: &Lab) -> Result<()> {
     with_earlier_cluster(lab, "upgrade", 3, upgrade_three_nodes)
 }
@@ -46,7 +51,9 @@ pub(crate) fn run_alone(lab: &Lab) -> Result<()> {
     with_earlier_cluster(lab, "upgrade-alone", 1, |rack, _| {
         let server = &rack.servers[0];
         server.run("cias upgrade /root/new.deb --yes")?;
+        let creator = server.run(CREATE_CHUNKS)?;
         rack.run_and_show(0, UPGRADE_MOOSEFS, &["runs MooseFS"])?;
+        server.run(&format!("cat /root/creator.log && kill {creator}"))?;
         server.run(RUNS_INSTALLED_MOOSEFS)?;
         Ok(())
     })
@@ -82,7 +89,14 @@ fn with_earlier_cluster(
         server.write_file("/root/moosefs.deb", 0o600, &moosefs)?;
     }
     rack.note(&format!("a cluster of {version}"));
-    upgrade(&rack, &version)
+
+    let writers = DiskWriters::start(&rack, &[0], Pace::Slow, 1)?;
+    writers.wait_for_flushes(&rack)?;
+    upgrade(&rack, &version)?;
+    writers.wait_for_flushes(&rack)?;
+    let figures = writers.stop_and_check(&rack)?;
+    rack.note(&format!("no flushed write is lost: {figures:?}"));
+    Ok(())
 }
 
 fn upgrade_three_nodes(rack: &Rack, version: &str) -> Result<()> {
