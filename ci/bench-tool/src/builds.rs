@@ -36,7 +36,7 @@ enum BuildWorkload {
         known: bool,
         on: CpuFeatures,
     },
-    /// `cias-builder build` with an empty cache, so that it fetches Debian's packages.
+    /// `cias-builder build` without Debian's packages in the cache, so that it fetches them.
     FirstBuild,
     /// A full rewrite by xorriso.
     Rewrite,
@@ -115,7 +115,7 @@ impl BuildBench<'_> {
                 (cpu, build)
             }
             BuildWorkload::FirstBuild => {
-                files::remove_dir_all(&self.cache)?;
+                files::remove_dir_all(&self.cache.join("cias-builder/packages"))?;
                 (CpuFeatures::All, build)
             }
             BuildWorkload::Rewrite => {
