@@ -1,1 +1,268 @@
-//! A confirmed change of the metadata survives.
+//! The metadata server answers only after a change is synced, on its own disk and by metaloggers.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::FileExt;
+
+use anyhow::Result;
+use storage_lab::Daemon::{Chunkserver, Master, Metalogger, Mount};
+use storage_lab::{Cluster, Host, MASTER_ADDRESS, Node, Plan, wait_until};
+
+const METALOGGER_PORT: u16 = 9419;
+const CLIENT_PORT: u16 = 9421;
+
+const KEEP_ALIVE: u32 = 0;
+const REGISTER_METALOGGER: u32 = 50;
+const GET_SETTING: u32 = 80;
+const REGISTER_CLIENT: u32 = 400;
+const STATFS: u32 = 402;
+
+/// A connection to the metadata server. Unlike a mount, it shows which packets arrive.
+struct Connection(TcpStream);
+
+impl Connection {
+    fn open(node: &Node, port: u16) -> Result<Self> {
+        node.connect(MASTER_ADDRESS, port).map(Self)
+    }
+
+    /// Opens a session, which is a change with this `name` in it, and then asks a question.
+    fn change_and_ask(cluster: &Cluster, name: &str) -> Result<Self> {
+        const NEW_SESSION: &[u8] =
+            b"DjI1GAQDULI5d2YjA26ypc3ovkhjvhciTQVx3CS4nYgtBoUcsljiVpsErJENHaw0\x02\0\x04\x39\x0a";
+        let mut client = Self::open(cluster.node(0), CLIENT_PORT)?;
+        let length = u32::try_from(name.len() + 1)?.to_be_bytes();
+        let body = [NEW_SESSION, &length, name.as_bytes(), b"\0\0\0\0\x02/\0"];
+        client.send(REGISTER_CLIENT, &body.concat())?;
+        client.answer_to(REGISTER_CLIENT)?;
+        client.send(STATFS, &[0, 0, 0, 1])?;
+        Ok(client)
+    }
+
+    fn send(&mut self, kind: u32, body: &[u8]) -> Result<()> {
+        let length = u32::try_from(body.len())?;
+        Ok(self
+            .0
+            .write_all(&[&kind.to_be_bytes(), &length.to_be_bytes(), body].concat())?)
+    }
+
+    fn receive(&mut self) -> Result<(u32, Vec<u8>)> {
+        let mut header = [[0; 4]; 2];
+        self.0.read_exact(header.as_flattened_mut())?;
+        let [kind, length] = header.map(u32::from_be_bytes);
+        let mut body = vec![0; length.try_into()?];
+        self.0.read_exact(&mut body)?;
+        self.send(KEEP_ALIVE, &[])?;
+        Ok((kind, body))
+    }
+
+    fn answer_to(&mut self, request: u32) -> Result<Vec<u8>> {
+        for _ in 0..120 {
+            let (kind, body) = self.receive()?;
+            if kind == request + 1 {
+                return Ok(body);
+            }
+        }
+        anyhow::bail!("request {request} gets no answer")
+    }
+
+    /// The server sends a keep-alive only after a second with nothing else to send.
+    fn assert_held(&mut self) -> Result<()> {
+        assert_eq!(self.receive()?.0, KEEP_ALIVE);
+        Ok(())
+    }
+}
+
+fn confirm_change(cluster: &Cluster, name: &str) -> Result<()> {
+    Connection::change_and_ask(cluster, name)?.answer_to(STATFS)?;
+    Ok(())
+}
+
+/// The id, whether the quorum is settled, the needed version, and the version of each member.
+fn quorum_status(cluster: &Cluster) -> Result<Vec<String>> {
+    let mut query = Connection::open(cluster.node(0), CLIENT_PORT)?;
+    query.send(GET_SETTING, b"\0\0\0\x01\x17CHANGELOG_QUORUM_STATUS")?;
+    let answer = query.answer_to(GET_SETTING)?;
+    let words = std::str::from_utf8(&answer[5..])?.split(' ');
+    Ok(words.map(str::to_owned).collect())
+}
+
+/// Makes the server wait for so many of the other nodes.
+fn require(cluster: &Cluster, count: usize) -> Result<()> {
+    let mut lines = vec![format!("7 {count} 0.0.0.0")];
+    lines.extend(
+        cluster.nodes()[1..]
+            .iter()
+            .map(|node| format!("{} 1", node.address())),
+    );
+    let directory = cluster.node(0).state(Master);
+    fs::write(directory.join("quorum.new"), lines.join("\n"))?;
+    fs::rename(directory.join("quorum.new"), directory.join("quorum"))?;
+    assert_eq!(quorum_status(cluster)?[0], "7");
+    Ok(())
+}
+
+/// Starts only the metadata server, from a file that a metalogger can restore from.
+fn start_master(plan: Plan) -> Result<Cluster> {
+    let cluster = plan
+        .setting(Master, "CHANGELOG_QUORUM_FILE = quorum")
+        .create()?;
+    cluster.node(0).start(Master)?;
+    confirm_change(&cluster, "first")?;
+    restart_master(&cluster)?;
+    Ok(cluster)
+}
+
+/// The server saves its metadata, and forgets the changes that it could send again.
+fn restart_master(cluster: &Cluster) -> Result<()> {
+    cluster.node(0).stop(Master)?;
+    cluster.node(0).start(Master)
+}
+
+fn text_of(node: &Node, daemon: storage_lab::Daemon, file: &str) -> String {
+    let bytes = fs::read(node.state(daemon).join(file)).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[test]
+fn saved_metadata_survives_a_power_cut() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = plan.daemons(0, &[Master]).start()?;
+    confirm_change(&cluster, "saved-change")?;
+    cluster.node(0).stop(Master)?;
+    cluster.cut_power(&[0])?;
+
+    let saved = text_of(cluster.node(0), Master, "metadata.mfs");
+    assert!(saved.contains("saved-change") && saved.ends_with("[MFS EOF MARKER]"));
+    Ok(())
+}
+
+#[test]
+fn a_confirmed_change_survives_the_masters_power_cut() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = plan.daemons(0, &[Master, Mount]).start()?;
+    fs::create_dir(cluster.node(0).mount().join("confirmed"))?;
+    cluster.cut_power(&[0])?;
+    assert!(text_of(cluster.node(0), Master, "changelog.0.mfs").contains("confirmed"));
+    Ok(())
+}
+
+#[test]
+fn answers_wait_for_enough_metaloggers() -> Result<()> {
+    let Some(plan) = crate::plan(3) else {
+        return Ok(());
+    };
+    let cluster = start_master(plan)?;
+    cluster.node(1).start(Metalogger)?;
+    require(&cluster, 1)?;
+    let mut other_client = Connection::change_and_ask(&cluster, "one is enough")?;
+    other_client.answer_to(STATFS)?;
+    assert_eq!(quorum_status(&cluster)?[1], "1");
+
+    require(&cluster, 2)?;
+    assert_eq!(quorum_status(&cluster)?[1], "0");
+    let mut client = Connection::change_and_ask(&cluster, "two are needed")?;
+    other_client.send(STATFS, &[0, 0, 0, 2])?;
+    client.assert_held()?;
+    other_client.assert_held()?;
+
+    // A stand-in for an unpatched metalogger, which nobody waits for.
+    let mut unpatched = Connection::open(cluster.node(2), METALOGGER_PORT)?;
+    unpatched.send(REGISTER_METALOGGER, b"\x01\0\x04\x39\x0a\0\xff")?;
+    client.answer_to(STATFS)?;
+    assert_eq!(quorum_status(&cluster)?[4], "?");
+    Ok(())
+}
+
+#[test]
+fn a_metalogger_has_on_disk_what_it_confirms() -> Result<()> {
+    let Some(plan) = crate::plan(2) else {
+        return Ok(());
+    };
+    let cluster = start_master(plan)?;
+    let node = cluster.node(1);
+    let log = || text_of(node, Metalogger, "changelog_ml.0.mfs");
+    node.start(Metalogger)?;
+    require(&cluster, 1)?;
+    confirm_change(&cluster, "downloaded")?;
+    confirm_change(&cluster, "logged")?;
+    cluster.cut_power(&[1])?;
+    assert!(log().contains("logged"));
+
+    // The metalogger returns with a torn line and a gap, and cannot store a download.
+    let directory = node.state(Metalogger);
+    fs::write(directory.join("changelog_ml.0.mfs"), log() + "99: torn\0\0")?;
+    fs::create_dir(directory.join("metadata_ml.tmp"))?;
+    require(&cluster, 0)?;
+    confirm_change(&cluster, "missed")?;
+    restart_master(&cluster)?;
+    require(&cluster, 1)?;
+    node.restore_link()?;
+    node.start(Metalogger)?;
+    wait_until("the failed download", || {
+        node.log(Metalogger).contains("error opening metafile")
+    })?;
+    let mut client = Connection::change_and_ask(&cluster, "behind-the-gap")?;
+    client.assert_held()?;
+
+    fs::remove_dir(directory.join("metadata_ml.tmp"))?;
+    client.answer_to(STATFS)?;
+    cluster.cut_power(&[1])?;
+    assert!(text_of(node, Metalogger, "metadata_ml.mfs.back").contains("missed"));
+    assert!(log().contains("behind-the-gap") && !log().contains("torn"));
+    Ok(())
+}
+
+#[test]
+fn an_overwrite_needs_no_sync_and_a_new_chunk_waits_for_one() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let plan = plan.setting(Master, "CHANGELOG_QUORUM_FILE = quorum");
+    let cluster = plan.daemons(0, &[Master, Chunkserver, Mount]).start()?;
+    let node = cluster.node(0);
+    let path = node.mount().join("disk");
+    let write_at = |offset| -> Result<()> {
+        let file = File::options().write(true).open(&path)?;
+        file.write_all_at(b"data", offset)?;
+        Ok(file.sync_all()?)
+    };
+    fs::write(&path, "data")?;
+
+    // The server's own housekeeping may log a change during one of the attempts.
+    wait_until("an overwrite without a sync", || {
+        let before = quorum_status(&cluster).unwrap();
+        write_at(0).unwrap();
+        quorum_status(&cluster).unwrap()[2] == before[2]
+    })?;
+
+    let mut client = Connection::change_and_ask(&cluster, "observer")?;
+    client.answer_to(STATFS)?;
+    require(&cluster, 1)?;
+    let needed = quorum_status(&cluster)?.remove(2);
+    let mut writer = node.command("dd");
+    writer.args([
+        "if=/dev/zero",
+        "bs=1M",
+        "count=1",
+        "seek=64",
+        "conv=notrunc,fsync",
+        "status=none",
+    ]);
+    let mut writer = writer.arg(format!("of={}", path.display())).spawn()?;
+    wait_until("the change", || {
+        quorum_status(&cluster).unwrap()[2] != needed
+    })?;
+    client.send(STATFS, &[0, 0, 0, 2])?;
+    client.assert_held()?;
+    assert_eq!(node.chunk_files().len(), 1);
+
+    require(&cluster, 0)?;
+    assert!(writer.wait()?.success());
+    assert_eq!(node.chunk_files().len(), 2);
+    Ok(())
+}
