@@ -16,6 +16,7 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Output, Runner};
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use cias_machine::facts::disks::DiskSource;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -43,6 +44,15 @@ pub fn wwn(name: &str) -> String {
     name.bytes().fold("0x5000c5".to_owned(), |text, byte| {
         format!("{text}{byte:02x}")
     })
+}
+
+/// Whether the device is mounted nowhere, not even in another test's mount namespace.
+fn is_released(device: &str) -> bool {
+    let opened = File::options()
+        .read(true)
+        .custom_flags(OFlag::O_EXCL.bits())
+        .open(device);
+    opened.err().and_then(|error| error.raw_os_error()) != Some(Errno::EBUSY as i32)
 }
 
 struct LoopDevice {
@@ -354,14 +364,7 @@ impl Machine {
                     .status()
                     .is_ok_and(|status| status.success())
             };
-            let is_released = || {
-                let opened = File::options()
-                    .read(true)
-                    .custom_flags(OFlag::O_EXCL.bits())
-                    .open(device);
-                opened.err().and_then(|error| error.raw_os_error()) != Some(Errno::EBUSY as i32)
-            };
-            until(&unmount) && until(&is_released)
+            until(&unmount) && until(&|| is_released(device))
         })
     }
 }
@@ -485,7 +488,13 @@ impl Runner for Machine {
             None => arg.clone(),
         };
         let args: Vec<String> = call.arguments().iter().map(translate).collect();
-        cias_platform::programs::quiet_runner().output(&Command::new(call.program()).args(args))
+        let runner = cias_platform::programs::quiet_runner();
+        if call.program() == "e2fsck"
+            && let Some(device) = args.last()
+        {
+            Wait::fast(&runner, Duration::from_mins(2)).until(|| Ok(is_released(device)))?;
+        }
+        runner.output(&Command::new(call.program()).args(args))
     }
 }
 
