@@ -148,7 +148,7 @@ pub(crate) fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
         log::debug!("the chunks of the rival history are let in");
         end_quarantine(system, quarantine)?;
         Ok(
-            "the chunkserver runs: `mfsfileinfo -c FILE` shows whether the copies of a file differ"
+            "the chunkserver runs: `cias repair --compare` shows whether the copies of a file differ"
                 .to_owned(),
         )
     })

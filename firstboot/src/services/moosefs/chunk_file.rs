@@ -23,7 +23,7 @@ pub(crate) fn name(id: u64, version: u32) -> String {
     format!("chunk_{id:016X}_{version:08X}.mfs")
 }
 
-/// The id and the version in a file's name.
+/// The id and the version in a file's name. Version 0 marks a file that was never finished.
 pub(crate) fn parse_name(name: &str) -> Option<(u64, u32)> {
     let (id, version) = name
         .strip_prefix("chunk_")?
@@ -31,7 +31,9 @@ pub(crate) fn parse_name(name: &str) -> Option<(u64, u32)> {
         .split_once('_')?;
     Some((
         u64::from_str_radix(id, 16).ok()?,
-        u32::from_str_radix(version, 16).ok()?,
+        u32::from_str_radix(version, 16)
+            .ok()
+            .filter(|version| *version > 0)?,
     ))
 }
 
