@@ -49,7 +49,8 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     report_damage(rack)?;
     repair_without_loss(rack)?;
     accept_losses(rack)?;
-    drop_stale_copy(rack)
+    drop_stale_copy(rack)?;
+    empty_trash(rack)
 }
 
 fn create_files(rack: &Rack) -> Result<()> {
@@ -150,6 +151,17 @@ fn accept_losses(rack: &Rack) -> Result<()> {
         "dd if=/root/data of={IMAGES}/lost bs=1M conv=notrunc,fsync"
     ))?;
     rack.servers[0].run("[ $(ls /data/*/cias-originals/* | wc -l) = 3 ]")?;
+    Ok(())
+}
+
+/// As docs/storage.md describes it.
+fn empty_trash(rack: &Rack) -> Result<()> {
+    let node = &rack.servers[1];
+    let find = "find /mnt/mfsmeta/trash -type f";
+    node.run(&format!("rm {IMAGES}/torn"))?;
+    node.run("mkdir -p /mnt/mfsmeta && mfsmount -m -H cias-pve-master /mnt/mfsmeta")?;
+    node.run_expecting(&format!("{find} -delete -print"), 0, &["torn"])?;
+    node.run(&format!("! {find} | grep torn && umount /mnt/mfsmeta"))?;
     Ok(())
 }
 
