@@ -74,9 +74,10 @@ pub(crate) fn change_time(line: &[u8]) -> Option<u64> {
     parse_change(line).map(|change| change.time)
 }
 
-/// Whether the line begins a write to a chunk.
+/// Whether the line begins a write to a chunk. The shipped `MooseFS` logs a truncate as a new version.
 pub(crate) fn is_chunk_write(line: &[u8]) -> bool {
-    parse_change(line).is_some_and(|change| matches!(change.operation, "WRITE" | "TRUNC"))
+    parse_change(line)
+        .is_some_and(|change| matches!(change.operation, "WRITE" | "TRUNC" | "SETVERSION"))
 }
 
 /// The changes that several logs together add to a metadata file.

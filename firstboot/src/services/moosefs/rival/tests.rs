@@ -29,6 +29,7 @@ fn only_a_node_whose_history_continued_after_the_fork_is_quarantined() {
     let last_moment = "49: 1000|WRITE(1,0,1):7\n50: 1001|WRITE(1,0,1):7\n51: 1004|WRITE(1,0,1):7\n";
     let idle = format!("{last_moment}52: 1900|SESDISCONNECTED(2)\n");
     let written = format!("{last_moment}52: 1020|WRITE(1,0,1):7\n");
+    let truncated = format!("{last_moment}52: 1020|SETVERSION(7,1073741826)\n");
     for (case, own_term, log, text, wanted) in [
         (
             "a Master that lost power",
@@ -51,6 +52,7 @@ fn only_a_node_whose_history_continued_after_the_fork_is_quarantined() {
             &written,
             true,
         ),
+        ("a truncate", 3, "changelog.0.mfs", &truncated, true),
         (
             "another node on its side",
             3,
