@@ -192,6 +192,9 @@ Examples:
         /// Install the cias-firstboot that each node had before its last upgrade
         #[arg(long, conflicts_with = "package")]
         back: bool,
+        /// Upgrade MooseFS without comparing the copies of all files first
+        #[arg(long, conflicts_with = "back")]
+        force: bool,
         #[command(flatten)]
         confirm: ConfirmArgs,
     },
@@ -367,9 +370,17 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             })
         }
         OperationCommand::Upgrade {
-            package, confirm, ..
+            package,
+            force,
+            confirm,
+            ..
         } => run("upgrade", confirm.output, &|local_node| {
-            upgrade::run(local_node, package.as_deref(), confirm.confirmation())
+            upgrade::run(
+                local_node,
+                package.as_deref(),
+                force,
+                confirm.confirmation(),
+            )
         }),
         OperationCommand::Repair(args) => run_repair(root, &args),
         OperationCommand::Obey => serve_request(root),

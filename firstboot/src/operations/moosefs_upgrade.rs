@@ -18,6 +18,7 @@ use cias_platform::packages;
 use nix::sys::signal::{Signal, kill};
 
 use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
+use super::repair;
 use super::report::OperationReport;
 use super::request::{self, MooseFsState, MooseFsUpgradeStep};
 use crate::cluster::peers::ClusterPeer;
@@ -35,11 +36,15 @@ const PENDING_PACKAGE: &str = "/var/lib/cias/next-moosefs.deb";
 /// How long the metadata server may take to save or load, and MooseFS to restore missing copies.
 const STORAGE_TIMEOUT: Duration = Duration::from_mins(15);
 
+/// A chunk that gets a new version just then cannot be compared.
+const COMPARISON_ATTEMPTS: usize = 3;
+
 /// Brings all nodes to `package`, which has this `version`.
 pub(super) fn run(
     local_node: &LocalNode,
     version: &str,
     package: &[u8],
+    is_forced: bool,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
@@ -62,11 +67,13 @@ pub(super) fn run(
              some seconds each time, and the Master may change"
                 .to_owned(),
         );
-        plan.follow_ups.push(
-            "run `cias repair --compare` first if a node has lost power under release 0.2.0, which \
-             may have left copies that differ"
-                .to_owned(),
-        );
+        let installs = to_update
+            .iter()
+            .any(|(_, work)| *work == NodeWork::InstallAndRestart);
+        if installs && !is_forced {
+            require_equal_copies(local_node)
+                .context("comparing the copies, which --force skips")?;
+        }
         if !confirm(confirmation, &plan, "yes")? {
             return Ok(plan);
         }
@@ -90,6 +97,24 @@ pub(super) fn run(
         }
     }
     Ok(done)
+}
+
+/// A power cut under an unpatched MooseFS leaves copies that differ. The patched one would keep one
+/// of them, and cannot tell which has the flushed writes.
+fn require_equal_copies(local_node: &LocalNode) -> Result<()> {
+    let mut doubts = Vec::new();
+    for _ in 0..COMPARISON_ATTEMPTS {
+        log::info!("comparing the copies of all files");
+        doubts = repair::doubts_about_copies(local_node)?;
+        if doubts.is_empty() {
+            return Ok(());
+        }
+    }
+    Err(refused(format!(
+        "the upgrade could destroy the better copy of a damaged file, so run `cias repair` and \
+         `cias repair --compare` first: {}",
+        doubts[0]
+    )))
 }
 
 fn state_of(local_node: &LocalNode, peer: &ClusterPeer) -> Result<MooseFsState> {

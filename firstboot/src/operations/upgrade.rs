@@ -39,6 +39,7 @@ const MAX_PACKAGE_SIZE: u64 = 64 << 20;
 pub fn run(
     local_node: &LocalNode,
     path: Option<&Path>,
+    is_forced: bool,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let package = path
@@ -50,6 +51,7 @@ pub fn run(
                 local_node,
                 &package.version,
                 &package.bytes,
+                is_forced,
                 confirmation,
             );
         }

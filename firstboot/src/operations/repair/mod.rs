@@ -91,6 +91,15 @@ pub(crate) fn compare_copies(
     execute(local_node, &nodes, plan, &[], confirmation)
 }
 
+/// One line for each file whose copies differ, are missing or cannot be compared.
+pub(super) fn doubts_about_copies(local_node: &LocalNode) -> Result<Vec<String>> {
+    require_moosefs(local_node)?;
+    let nodes = StorageNodes::when_settled(local_node, &[])?;
+    Ok(compare::plan(local_node, &nodes, &[], None)?
+        .report
+        .follow_ups)
+}
+
 /// Protects what is left of all damaged chunks until somebody repairs them. After a chunkserver's
 /// restart its damaged copy passes for valid, and `MooseFS` may then delete the others.
 pub(super) fn keep_originals(local_node: &LocalNode) -> Result<()> {

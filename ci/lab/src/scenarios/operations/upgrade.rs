@@ -42,17 +42,27 @@ const RUNS_INSTALLED_MOOSEFS: &str = "pgrep -x mfschunkserver && ! for pid in $(
 /// metadata server takes a restarting chunkserver for a full one.
 const CREATE_CHUNKS: &str = "while dd if=/dev/zero of=/mnt/mfs/a/new count=1 conv=fsync 2>/root/creator.log; do sleep 0.2; done </dev/null &>/dev/null & echo $!";
 
+/// Writes a file, removes its only chunk, and stops the chunkserver so that it forgets the chunk.
+const LOSE_CHUNK: &str = "echo text >/mnt/mfs/a/damaged && id=$(mfsfileinfo /mnt/mfs/a/damaged | grep -oE '[0-9A-F]{16}_') \
+    && rm /data/*/*/chunk_$id* && mfschunkserver stop && rm -f /data/*/.chunkdb";
+
 pub(crate) fn run(lab: &Lab) -> Result<()> {
     with_earlier_cluster(lab, "upgrade", 3, upgrade_three_nodes)
 }
 
 /// A single node has no election, and no other chunkserver that serves meanwhile.
 pub(crate) fn run_alone(lab: &Lab) -> Result<()> {
-    with_earlier_cluster(lab, "upgrade-alone", 1, |rack, _| {
+    with_earlier_cluster(lab, "upgrade-alone", 1, |rack, version| {
         let server = &rack.servers[0];
         server.run("cias upgrade /root/new.deb --yes")?;
+        if version == "0.2.0" {
+            server.run(LOSE_CHUNK)?;
+            rack.wait_on(0, "cias run")?;
+            server.run_expecting(UPGRADE_MOOSEFS, 5, &["`cias repair`", "/mnt/mfs/a/damaged"])?;
+        }
+
         let creator = server.run(CREATE_CHUNKS)?;
-        rack.run_and_show(0, UPGRADE_MOOSEFS, &["runs MooseFS"])?;
+        rack.run_and_show(0, &format!("{UPGRADE_MOOSEFS} --force"), &["runs MooseFS"])?;
         server.run(&format!("cat /root/creator.log && kill {creator}"))?;
         server.run(RUNS_INSTALLED_MOOSEFS)?;
         Ok(())
