@@ -25,11 +25,7 @@ const COMMON_FAULTS: &[Fault<&str>] = &[
         2,
         ": >/run/cias/services-ended; mfschunkserver stop",
     ),
-    (
-        "disk",
-        2,
-        "mount -o remount,abort /data/disk1; ! touch /data/disk1",
-    ),
+    ("disk", 2, super::failing_disk::FAIL_DISK),
     ("metadata-server", 0, "kill -STOP $(pgrep -x mfsmaster)"),
     (
         "cron",

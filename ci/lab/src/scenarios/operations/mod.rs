@@ -4,6 +4,7 @@ mod broken_cluster;
 mod database_guest;
 mod day_two;
 mod departures;
+mod failing_disk;
 mod findings;
 mod gateway_moves;
 mod interrupted;
@@ -167,6 +168,12 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         findings::every_finding,
         "each fault is found, and the printed command fixes it"
+    ),
+    scenario!(
+        "failing-disk",
+        1,
+        failing_disk::run,
+        "a data disk that hangs or fails is reported, checked and used again"
     ),
     scenario!(
         "power-flicker",
