@@ -59,8 +59,8 @@ fn start_with_chunks(node: &Node, count: usize) -> Result<Master> {
 fn restart_with_fault(node: &Node, fault: &str, files: &[PathBuf]) -> Result<Master> {
     node.stop(Chunkserver)?;
     node.sync()?;
-    let injection = format!("--inject=fdatasync:{fault}");
-    let mut wrapper = vec!["strace", "-Dfqq", "--trace=fdatasync", &injection];
+    let injection = format!("--inject=fsync,fdatasync:{fault}");
+    let mut wrapper = vec!["strace", "-Dfqq", "--trace=fsync,fdatasync", &injection];
     for file in files {
         // strace compares the names that the node's own processes see.
         let name = file.to_str().and_then(|name| name.split_once("/root"));
@@ -105,7 +105,7 @@ fn writes_that_arrive_during_a_sync_share_the_next() -> Result<()> {
 
     Writer::send(&[node], 1, &[(0, &b"again"[..]); 60])?.acknowledged()?;
 
-    let syncs = node.log(Chunkserver).matches("fdatasync(").count();
+    let syncs = node.log(Chunkserver).matches("sync(").count();
     assert!((1..20).contains(&syncs), "{syncs} syncs");
     Ok(())
 }

@@ -197,13 +197,13 @@ impl Writer {
             .collect();
         connection.send(WRITE, &[(1, 1), (chunk, 8), (1, 4)], &others)?;
         connection.wait_for_success(WRITE)?;
-        let mut writer = Self {
+        let mut open = Self {
             connection,
             chunk,
             sent: 0,
         };
-        writer.send_more(writes)?;
-        Ok(writer)
+        open.send_more(writes)?;
+        Ok(open)
     }
 
     pub fn send_more(&mut self, writes: &[(usize, &[u8])]) -> Result<()> {

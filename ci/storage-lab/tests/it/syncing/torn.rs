@@ -74,7 +74,7 @@ impl Stored {
 
 fn wait_for_syncs(node: &Node, count: usize) -> Result<()> {
     wait_until(&format!("sync number {count}"), || {
-        node.log(Chunkserver).matches("fdatasync(").count() >= count
+        node.log(Chunkserver).matches("sync(").count() >= count
     })
 }
 
@@ -260,4 +260,58 @@ fn neither_a_finished_write_nor_a_truncation_covers_up_decay() -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[test]
+fn a_torn_write_into_a_hole_is_repaired() -> Result<()> {
+    let Some(cluster) = quiet_nodes(1, "ext4")? else {
+        return Ok(());
+    };
+    let node = cluster.node(0);
+    start_with_chunks(node, 1)?.change(1, 1, None, 4 * BLOCK)?;
+    let file = file_of(node, 1, 1);
+    let old = fs::read(&file)?;
+    let _master = restart_with_fault(node, NEVER_ENDS, &node.chunk_files())?;
+
+    let _open = Writer::send(&[node], 1, &[(2 * BLOCK + 600, &noise(1, 5000))])?;
+    wait_for_syncs(node, 1)?;
+    let torn = Stored::OddSectors.file(&old, &fs::read(&file)?);
+    cluster.cut_power(&[0])?;
+    fs::write(&file, &torn)?;
+
+    Master::start(node, &[])?;
+    assert!(read(node, 1, 1, 4 * BLOCK)? == torn[DATA..]);
+    Ok(())
+}
+
+#[test]
+fn a_disk_without_space_for_the_intent_log_serves_reads_and_takes_writes_later() -> Result<()> {
+    const NO_SPACE: &str = "status 21";
+
+    let Some(cluster) = quiet_nodes(1, "ext4")? else {
+        return Ok(());
+    };
+    let node = cluster.node(0);
+    start_with_chunks(node, 1)?;
+    cluster.cut_power(&[0])?;
+    fs::remove_file(node.data().join(".intents"))?;
+    node.sync()?;
+    let filler = node.data().join("filler");
+    assert!(node.run("fallocate", &[&"--length=1T", &filler]).is_err());
+
+    node.start(Chunkserver)?;
+    wait_until("a read", || read(node, 1, 1, BLOCK).is_ok())?;
+    let write = || {
+        Writer::send(&[node], 1, &[(0, b"new")])?
+            .acknowledged()
+            .map(drop)
+    };
+    assert_eq!(
+        write().map_err(|error| error.to_string()),
+        Err(NO_SPACE.to_owned())
+    );
+
+    fs::remove_file(filler)?;
+    node.sync()?;
+    write()
 }
