@@ -17,7 +17,9 @@ fn start(chunkservers: usize) -> Result<Option<Cluster>> {
     let Some(plan) = crate::plan(chunkservers + 1) else {
         return Ok(None);
     };
+    // The Master sets space aside for every write in progress.
     plan.daemons(0, &[Master, Mount])
+        .data_mib(8192)
         .setting(Master, "WRITES_DELAY_INIT = 0")
         .setting(Master, "REPLICATIONS_DELAY_INIT = 0")
         .start()
