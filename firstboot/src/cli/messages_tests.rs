@@ -69,7 +69,7 @@ fn a_command_that_does_not_exist_is_detected() {
         ("see `cias status`, or `cias enrol approve {name}`", ""),
         ("`cias run --stage identity --again` and `cias enrol`", ""),
         (
-            "run `cias repair` on the Master",
+            "run `cias defragment` on the Master",
             "unrecognized subcommand 'repair'",
         ),
         ("`cias run --now`", "unexpected argument '--now'"),

@@ -217,7 +217,7 @@ impl RepairPlan {
             report.follow_ups.push(advice);
         } else if !needed.is_empty() {
             report.follow_ups.push(format!(
-                "restore from a backup, or run `cias repair FILE --accept {}` and check the guest's file systems",
+                "restore from a backup, or run `cias repair FILE` with `--accept {}`, and check the guest's file systems",
                 Vec::from_iter(needed).join(",")
             ));
         }
