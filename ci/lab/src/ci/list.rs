@@ -56,6 +56,7 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         | "doctor"
         | "maintenance"
         | "maintenance-last-copy"
+        | "join-cut"
         | "nemesis"
         | "rebuild-cut"
         | "restores"

@@ -20,6 +20,8 @@ const INSTALL_SCRIPT: &str = include_str!("install.sh");
 
 const PVE9_INSTALL_SCRIPT: &str = include_str!("install-pve9.sh");
 
+const MOUNT_SCRIPT: &str = include_str!("mount.sh");
+
 const SYNC_SCRIPT: &str = include_str!("sync.sh");
 
 /// The directory with the disk `system`, a blank disk `data`, the site file and our package
@@ -32,6 +34,7 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
             INSTALL_SCRIPT,
             PVE9_INSTALL_SCRIPT,
             WATCHDOG_SCRIPT,
+            MOUNT_SCRIPT,
             SYNC_SCRIPT,
         ]
         .map(Vec::from),
@@ -87,6 +90,7 @@ pub(crate) fn install(lab: &Lab, iso: &Path, directory: &Path) -> Result<()> {
         "-c",
         install_script,
     ]))?;
+    write_file(&root, "/usr/sbin/mount", 0o755, MOUNT_SCRIPT)?;
     add_syncs(&root, lab.platform())?;
     std::fs::copy(root.join("root/cias.deb"), directory.join("cias.deb"))?;
 
