@@ -17,9 +17,7 @@ fn start(chunkservers: usize) -> Result<Option<Cluster>> {
     let Some(plan) = crate::plan(chunkservers + 1) else {
         return Ok(None);
     };
-    // The Master sets space aside for every write in progress.
     plan.daemons(0, &[Master, Mount])
-        .data_mib(8192)
         .setting(Master, "WRITES_DELAY_INIT = 0")
         .setting(Master, "REPLICATIONS_DELAY_INIT = 0")
         .start()
@@ -213,11 +211,12 @@ fn operations_that_no_chunkserver_carried_out_lose_nothing() -> Result<()> {
 
     cluster.node(1).pause(Chunkserver)?;
     let writers = [
+        // The new chunk comes first, because the Master sets space aside for each write in progress.
+        begin(&cluster, 0, &write("hole", "cut"))?,
         begin(&cluster, 0, &write("raised", "cut"))?,
         begin(&cluster, 0, "truncate -s 1 truncated")?,
         begin(&cluster, 0, &write("shared", "cut"))?,
         begin(&cluster, 0, "truncate -s 1 shared-truncated")?,
-        begin(&cluster, 0, &write("hole", "cut"))?,
     ];
     // The Master must not see the writers die, or it would undo their operations itself.
     master.kill(Master)?;
