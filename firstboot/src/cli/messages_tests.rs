@@ -70,7 +70,7 @@ fn a_command_that_does_not_exist_is_detected() {
         ("`cias run --stage identity --again` and `cias enrol`", ""),
         (
             "run `cias defragment` on the Master",
-            "unrecognized subcommand 'repair'",
+            "unrecognized subcommand 'defragment'",
         ),
         ("`cias run --now`", "unexpected argument '--now'"),
         ("`service pve-cluster status` shows why", ""),
