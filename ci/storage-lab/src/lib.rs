@@ -7,6 +7,6 @@ mod cluster;
 mod guest;
 mod host;
 
-pub use cluster::{Cluster, Daemon, MASTER_ADDRESS, Node, Plan, Programs};
+pub use cluster::{Cluster, Daemon, MASTER_ADDRESS, Node, Plan, Programs, flushes_of};
 pub use guest::{DISKS, Drive, Guest, Pace, Record, Workload, check_copies};
 pub use host::{Host, output_of, wait_until};

@@ -252,6 +252,9 @@ impl Node {
 
     fn end(&self, daemon: Daemon, signal: Signal) -> Result<()> {
         let pid = self.signal(daemon, signal)?;
+        if signal == Signal::SIGKILL {
+            self.clean_up_after(daemon)?;
+        }
         wait_until(
             &format!("the end of {} on {}", daemon.program(), self.name),
             || kill(pid, None).is_err(),
@@ -259,10 +262,12 @@ impl Node {
         self.clean_up_after(daemon)
     }
 
+    /// A thread of `mfsmount` asks its own mount. If that is waiting, only a forced unmount lets a
+    /// killed `mfsmount` end.
     pub(super) fn clean_up_after(&self, daemon: Daemon) -> Result<()> {
         if daemon == Daemon::Mount {
             self.sandbox.shell(&format!(
-                "umount --lazy --no-canonicalize /run/{}/mount || true",
+                "umount --force --lazy --no-canonicalize /run/{}/mount || true",
                 self.name
             ))?;
         }

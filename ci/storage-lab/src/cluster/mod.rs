@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 
 pub use self::daemon::{Daemon, MASTER_ADDRESS};
-pub use self::node::Node;
+pub use self::node::{Node, flushes_of};
 pub use self::plan::Plan;
 pub use self::programs::Programs;
 use self::sandbox::Sandbox;
@@ -24,11 +24,13 @@ use crate::host::wait_until;
 pub struct Cluster {
     nodes: Vec<Node>,
     planned: Vec<Vec<Daemon>>,
+    is_measured: bool,
 }
 
 impl Cluster {
     fn create(plan: Plan) -> Result<Self> {
-        let sandbox = Arc::new(Sandbox::create()?);
+        let parent = plan.allocated_in.clone().unwrap_or_else(std::env::temp_dir);
+        let sandbox = Arc::new(Sandbox::create(&parent)?);
         let nodes = (0..plan.daemons.len())
             .map(|number| Node::create(&sandbox, &plan, number))
             .collect::<Result<Vec<_>>>()?;
@@ -38,6 +40,7 @@ impl Cluster {
         Ok(Self {
             nodes,
             planned: plan.daemons,
+            is_measured: plan.allocated_in.is_some(),
         })
     }
 
@@ -151,9 +154,13 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Prints the end of each log, which the test harness shows only after a failure.
+    /// Prints the end of each log, which the test harness shows only after a failure. A measured cluster
+    /// is no test, and stays quiet.
     fn drop(&mut self) {
         const LINES: usize = 12;
+        if self.is_measured {
+            return;
+        }
         for node in &self.nodes {
             for daemon in Daemon::ALL {
                 let log = node.log(daemon);

@@ -18,7 +18,7 @@ use super::sandbox::Sandbox;
 use super::{Daemon, Plan, Programs};
 use crate::host::{Host, PATIENCE, output_of, wait_until};
 
-const SYSTEM_MIB: u64 = 1024;
+const SYSTEM_MIB: u64 = 256;
 const DISKS: [&str; 2] = ["system", "data"];
 
 /// The journal is committed only on demand, so that a missing sync does not go unnoticed by luck.
@@ -59,9 +59,14 @@ impl Node {
     pub(super) fn create(sandbox: &Arc<Sandbox>, plan: &Plan, number: usize) -> Result<Self> {
         let name = format!("node{number}");
         for (disk, mib) in DISKS.into_iter().zip([SYSTEM_MIB, plan.data_mib]) {
+            if plan.allocated_in.is_some() {
+                sandbox.shell(&format!(
+                    r#"dd if=/dev/zero of="$images/{name}-{disk}" bs=1M count={mib} oflag=direct"#
+                ))?;
+            }
             sandbox.shell(&format!(
                 r#"mkdir -p /run/{name}/{disk} /run/{name}/mount
-                mkfs.{} -q -b 4096 -m 0 -N 16384 -E lazy_journal_init "$images/{name}-{disk}" {mib}M"#,
+                mkfs.{} -q -b 4096 -m 0 -N 16384 -E lazy_journal_init,nodiscard "$images/{name}-{disk}" {mib}M"#,
                 plan.file_system
             ))?;
         }
@@ -73,6 +78,11 @@ impl Node {
             other_programs: Mutex::default(),
         };
         node.attach()?;
+        if plan.allocated_in.is_some() {
+            for disk in DISKS {
+                node.run("losetup", &[&"--direct-io=on", &node.device(disk)?])?;
+            }
+        }
         node.restore_link()?;
         node.configure(plan)?;
         node.sync()?;
@@ -180,6 +190,26 @@ impl Node {
         self.path("data")
     }
 
+    /// Where the system disk is mounted.
+    pub fn system(&self) -> PathBuf {
+        self.path("system")
+    }
+
+    /// The loop device of the data disk. It is released when it is neither mounted nor open.
+    pub fn data_device(&self) -> Result<PathBuf> {
+        self.device("data")
+    }
+
+    fn device(&self, disk: &str) -> Result<PathBuf> {
+        let number = fs::metadata(self.path(disk))?.dev();
+        let entry = fs::read_link(format!(
+            "/sys/dev/block/{}:{}",
+            major(number),
+            minor(number)
+        ))?;
+        Ok(Path::new("/dev").join(entry.file_name().unwrap_or_default()))
+    }
+
     /// The chunks on the data disk, in the order of their ids.
     pub fn chunk_files(&self) -> Vec<PathBuf> {
         let mut files: Vec<PathBuf> = entries_of(&self.data())
@@ -200,13 +230,7 @@ impl Node {
 
     /// A counter of the cache flushes that the data disk has received. A power cut changes its base.
     pub fn data_flushes(&self) -> Result<u64> {
-        let device = fs::metadata(self.data())?.dev();
-        let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
-        let counters = fs::read_to_string(&path)?;
-        let flushes = counters.split_whitespace().nth(FLUSH_COLUMN);
-        Ok(flushes
-            .with_context(|| format!("{path} counts no flushes"))?
-            .parse()?)
+        flushes_of(&self.data_device()?)
     }
 
     /// Makes the data disk answer with I/O errors until the next power cut.
@@ -233,6 +257,17 @@ impl Node {
         self.run("fsfreeze", &[&"--unfreeze", &self.data()])
             .map(drop)
     }
+}
+
+/// The number of cache flushes that a block device has received.
+pub fn flushes_of(device: &Path) -> Result<u64> {
+    let number = fs::metadata(device)?.rdev();
+    let path = format!("/sys/dev/block/{}:{}/stat", major(number), minor(number));
+    let counters = fs::read_to_string(&path)?;
+    let flushes = counters.split_whitespace().nth(FLUSH_COLUMN);
+    Ok(flushes
+        .with_context(|| format!("{path} counts no flushes"))?
+        .parse()?)
 }
 
 fn entries_of(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -1,5 +1,7 @@
 //! What a cluster consists of.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::Result;
 
 use super::{Cluster, Daemon, Programs};
@@ -14,6 +16,7 @@ pub struct Plan {
     pub(super) data_mib: u64,
     pub(super) file_system: &'static str,
     pub(super) disk_suffix: String,
+    pub(super) allocated_in: Option<PathBuf>,
 }
 
 impl Plan {
@@ -30,6 +33,7 @@ impl Plan {
             data_mib: 16 * 1024,
             file_system: "ext4",
             disk_suffix: String::new(),
+            allocated_in: None,
         }
     }
 
@@ -65,6 +69,13 @@ impl Plan {
     /// What follows the path in `mfshdd.cfg`.
     pub fn disk_suffix(mut self, suffix: &str) -> Self {
         suffix.clone_into(&mut self.disk_suffix);
+        self
+    }
+
+    /// Makes disks for measuring: their files are in `directory`, have no holes, and bypass this
+    /// machine's page cache.
+    pub fn allocated_in(mut self, directory: &Path) -> Self {
+        self.allocated_in = Some(directory.to_owned());
         self
     }
 

@@ -12,14 +12,15 @@ use tempfile::TempDir;
 
 use crate::host::output_of;
 
-/// `/proc` stays the caller's, so that process ids and paths mean the same inside and outside. A
-/// frozen disk is thawed at the end, because its writers could not be killed.
+/// `/proc` stays the caller's, so that process ids and paths mean the same inside and outside. At the
+/// end, mounts are aborted and disks are thawed, because what waits for them could not be killed.
 const FIRST_PROCESS: &str = r#"
 trap '' INT TERM HUP
 mount -t tmpfs tmpfs /run && ip link add lan up type bridge || exit
 read -r pid _ </proc/self/stat
 echo "$pid"
 read -r _
+for node in /run/node*; do umount --force --lazy --no-canonicalize "$node/mount" 2>/dev/null; done
 for disk in /run/node*/data; do fsfreeze --unfreeze "$disk" 2>/dev/null; done
 "#;
 
@@ -30,8 +31,8 @@ pub(super) struct Sandbox {
 }
 
 impl Sandbox {
-    pub fn create() -> Result<Self> {
-        let images = tempfile::tempdir()?;
+    pub fn create(parent: &Path) -> Result<Self> {
+        let images = tempfile::tempdir_in(parent)?;
         let mut holder = Command::new("unshare")
             .args([
                 "--net",

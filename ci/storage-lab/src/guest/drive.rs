@@ -56,14 +56,20 @@ impl Drive {
     }
 
     pub fn open(host: &impl Host, image: &Path) -> Result<Self> {
-        Self::serve(host, image, &[])
+        Ok(Self::serve(host, &image_options(image), 1, &[])?.remove(0))
     }
 
     pub fn open_read_only(host: &impl Host, image: &Path) -> Result<Self> {
-        Self::serve(host, image, &["--read-only"])
+        Ok(Self::serve(host, &image_options(image), 1, &["--read-only"])?.remove(0))
     }
 
-    fn serve(host: &impl Host, image: &Path, options: &[&str]) -> Result<Self> {
+    /// Connects `depth` times to one QEMU, so that as many requests can be under way. `image` is a
+    /// value for `--image-opts`.
+    pub fn open_queue(host: &impl Host, image: &str, depth: usize) -> Result<Vec<Self>> {
+        Self::serve(host, image, depth, &[&format!("--shared={depth}")])
+    }
+
+    fn serve(host: &impl Host, image: &str, depth: usize, options: &[&str]) -> Result<Vec<Self>> {
         let directory = tempfile::tempdir()?;
         let socket = directory.path().join("nbd");
         let log = directory.path().join("log");
@@ -72,7 +78,7 @@ impl Drive {
             .args(options)
             .args(["--cache=none", "--socket"])
             .arg(&socket)
-            .args(["--image-opts", &image_options(image)])
+            .args(["--image-opts", image])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(&log)?)
@@ -88,9 +94,11 @@ impl Drive {
             }
             link.is_ok() || reaper.is_finished()
         })?;
-        link.and_then(Self::shake_hands).with_context(|| {
+        let links = std::iter::once(link).chain((1..depth).map(|_| UnixStream::connect(&socket)));
+        let drives: io::Result<_> = links.map(|link| Self::shake_hands(link?)).collect();
+        drives.with_context(|| {
             let said = fs::read_to_string(&log).unwrap_or_default();
-            format!("QEMU cannot open {}: {}", image.display(), said.trim())
+            format!("QEMU cannot open {image}: {}", said.trim())
         })
     }
 
