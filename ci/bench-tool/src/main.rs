@@ -49,7 +49,7 @@ struct Cli {
     /// Measure the MooseFS that is unpacked in this directory, in place of the shipped one
     #[arg(long, value_name = "DIR")]
     moosefs: Option<PathBuf>,
-    /// Counted rounds of copy and build, and of MooseFS
+    /// Counted rounds of copy and build, and of storage, which has at most 5
     #[arg(long, default_value_t = 9)]
     rounds: usize,
     /// Measure these parts only
@@ -58,7 +58,7 @@ struct Cli {
     /// Print the results as JSON; they are also saved in bench.json next to the work directory
     #[arg(long)]
     json: bool,
-    /// Write docs/benchmarks.md
+    /// Write docs/benchmarks.md; with --only, keep its other tables
     #[arg(long)]
     write_docs: bool,
     #[command(subcommand)]
@@ -82,9 +82,6 @@ enum HiddenCommand {
     /// Read an image's tree and family
     #[command(hide = true)]
     Open { iso: PathBuf },
-    /// Run one round of the storage workloads and print what each took
-    #[command(hide = true)]
-    StorageRound { programs: PathBuf },
     /// Run the status page of a large cluster and print what it took
     #[command(hide = true)]
     StatusPageRound { firstboot: PathBuf, site: PathBuf },
@@ -110,7 +107,7 @@ enum BenchPart {
     Gateway,
     /// The status page of 128 nodes and 5,000 guests
     StatusPage,
-    /// The shipped MooseFS against Debian 13's
+    /// The shipped MooseFS against Debian 13's MooseFS and Ceph
     Storage,
 }
 
@@ -119,7 +116,6 @@ fn main() -> ExitCode {
     report_and_exit_code(match &cli.command {
         Some(HiddenCommand::Measure { command }) => measure::run_as_only_child(command),
         Some(HiddenCommand::Open { iso }) => quick::open_image(iso),
-        Some(HiddenCommand::StorageRound { programs }) => storage::round::run_and_print(programs),
         Some(HiddenCommand::StatusPageRound { firstboot, site }) => {
             status_page::round::run_and_print(firstboot, site)
         }
@@ -174,7 +170,7 @@ fn run_benchmarks(cli: &Cli) -> Result<()> {
         print!("{json}");
     }
     if cli.write_docs {
-        report.write_docs(Path::new("docs/benchmarks.md"))?;
+        report.write_docs(Path::new("docs/benchmarks.md"), !cli.only.is_empty())?;
     }
     Ok(())
 }

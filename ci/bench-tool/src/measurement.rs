@@ -10,6 +10,9 @@ use serde::Serialize;
 pub enum Unit {
     Seconds,
     Bytes,
+    BytesPerSecond,
+    /// Operations in a second.
+    PerSecond,
     /// CPU time divided by wall time.
     Cores,
 }
@@ -34,7 +37,7 @@ pub struct Measurement {
     /// `None` if it could not be measured; `note` then says why.
     pub figure: Option<f64>,
     pub unit: Unit,
-    /// The figure divided by that of the baseline; the inverse for a comparison of speeds.
+    /// The figure divided by that of the baseline.
     pub ratio: Option<f64>,
     /// What the ratio is relative to.
     #[serde(skip)]
@@ -83,18 +86,6 @@ impl Measurement {
         baseline.clone_into(&mut self.baseline);
         if base > 0.0 {
             self.ratio = self.figure.map(|figure| figure / base);
-        }
-        self.with_verdict()
-    }
-
-    /// Compares the speed with that of a run that took `base`: a longer time gives a smaller ratio.
-    #[must_use]
-    pub fn speed_relative_to(mut self, baseline: &str, base: f64) -> Self {
-        baseline.clone_into(&mut self.baseline);
-        if let Some(figure) = self.figure
-            && figure > 0.0
-        {
-            self.ratio = Some(base / figure);
         }
         self.with_verdict()
     }
@@ -151,6 +142,8 @@ pub fn format_figure(figure: f64, unit: Unit) -> String {
         Unit::Bytes if figure < KIB * KIB => format!("{:.1} KiB", figure / KIB),
         Unit::Bytes if figure < KIB * KIB * KIB => format!("{:.1} MiB", figure / KIB / KIB),
         Unit::Bytes => format!("{:.2} GiB", figure / KIB / KIB / KIB),
+        Unit::BytesPerSecond => format!("{}/s", format_figure(figure, Unit::Bytes)),
+        Unit::PerSecond => format!("{figure:.0}/s"),
         Unit::Cores => format!("{:.2} %", figure * 100.0),
     }
 }

@@ -27,7 +27,7 @@ const SECTIONS: [(&str, &str); 11] = [
     ("scale", "Ten times the usual size"),
     ("gateway", "Gateway"),
     ("status-page", "Status page"),
-    ("storage", "MooseFS"),
+    ("storage", "Storage"),
 ];
 
 const INTRODUCTION: &str = "\
@@ -135,18 +135,23 @@ impl BenchReport {
         Ok(serde_json::to_string_pretty(self).context("writing JSON")? + "\n")
     }
 
-    /// Writes docs/benchmarks.md.
-    pub fn write_docs(&self, path: &Path) -> Result<()> {
-        files::write(path, self.to_markdown(), 0o644)
+    /// Writes docs/benchmarks.md. A run of some parts replaces only the tables that it has figures for.
+    pub fn write_docs(&self, path: &Path, is_partial: bool) -> Result<()> {
+        let earlier = is_partial
+            .then(|| read_file(&path.to_string_lossy()))
+            .transpose()?;
+        files::write(path, self.to_markdown(earlier.as_deref()), 0o644)
     }
 
-    fn to_markdown(&self) -> String {
+    fn to_markdown(&self, earlier: Option<&str>) -> String {
+        let kept = |heading| section_of(earlier?, heading);
         let mut text = INTRODUCTION.to_owned();
         // Writing to a string cannot fail.
         for (part, heading) in SECTIONS {
             let lines: Vec<&Measurement> =
                 self.lines.iter().filter(|line| line.part == part).collect();
             if lines.is_empty() {
+                text.push_str(kept(heading).unwrap_or_default());
                 continue;
             }
             let _ = writeln!(text, "\n## {heading}\n");
@@ -159,11 +164,27 @@ impl BenchReport {
                     line.what, line.note
                 );
             }
+            if earlier.is_some() {
+                let facts: Vec<String> = self
+                    .machine
+                    .iter()
+                    .map(|(name, value)| format!("{name}: {value}"))
+                    .collect();
+                let _ = writeln!(
+                    text,
+                    "\nThis table is from a separate run ({}).",
+                    facts.join("; ")
+                );
+            }
         }
 
-        text.push_str("\n## Machine\n\n| | |\n|---|---|\n");
-        for (name, value) in &self.machine {
-            let _ = writeln!(text, "| {name} | {value} |");
+        if let Some(machine) = kept("Machine") {
+            text.push_str(machine);
+        } else {
+            text.push_str("\n## Machine\n\n| | |\n|---|---|\n");
+            for (name, value) in &self.machine {
+                let _ = writeln!(text, "| {name} | {value} |");
+            }
         }
 
         let _ = writeln!(text, "\n{}", METHOD.trim_end());
@@ -171,9 +192,40 @@ impl BenchReport {
     }
 }
 
+/// The section `heading` of `page`, from the blank line before it to that before the next section.
+fn section_of<'a>(page: &'a str, heading: &str) -> Option<&'a str> {
+    let rest = &page[page.find(&format!("\n## {heading}\n"))?..];
+    Some(&rest[..=rest.find("\n\n## ")?])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::measurement::Unit;
+
+    #[test]
+    fn a_partial_run_keeps_the_other_tables_and_their_machine() {
+        let report = |name: &str, parts: &[&'static str]| BenchReport {
+            machine: vec![("kernel", name.to_owned())],
+            lines: parts
+                .iter()
+                .map(|part| Measurement::new(part, format!("{name} {part}"), 1.0, Unit::Seconds))
+                .collect(),
+        };
+        let old = report("old", &["build", "storage"]).to_markdown(None);
+        assert_eq!(report("new", &[]).to_markdown(Some(&old)), old);
+
+        let new = report("new", &["storage"]).to_markdown(Some(&old));
+        for text in [
+            "old build",
+            "| kernel | old |",
+            "new storage",
+            "(kernel: new)",
+        ] {
+            assert!(new.contains(text), "{text}");
+        }
+        assert!(!new.contains("old storage"));
+    }
 
     #[test]
     fn the_page_has_the_current_introduction_and_method() {

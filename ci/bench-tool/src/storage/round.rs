@@ -1,126 +1,161 @@
-//! One round: each workload once, on a new file system.
+//! One round: each workload once, on a new image.
 
-use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use serde::{Deserialize, Serialize};
+use storage_lab::Drive;
 
-use super::daemons::{COLD_MOUNT, MooseFsDaemons, WARM_MOUNT};
+use super::contender::Contender;
+use crate::measure::{cpu_seconds_of, peak_memory_of};
 
-const MIB: u32 = 1 << 20;
-const LARGE_FILE_MIB: usize = 1024;
-const SMALL_WRITE_BYTES: usize = 4096;
-const SMALL_WRITES: usize = 2000;
-const EMPTY_FILES: usize = 3000;
+pub const IMAGE_MIB: u32 = 256;
+pub const MIB: u32 = 1 << 20;
+const BLOCK: u32 = 4096;
+const MAX_DEPTH: usize = 16;
+
+/// Neither node has the metadata server, and the reader's caches know nothing of the image.
+const WRITING_NODE: usize = 1;
+const READING_NODE: usize = 2;
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Request {
+    WriteMib,
+    ReadMib,
+    WriteBlockAndFlush,
+}
 
 pub struct StorageWorkload {
     pub name: &'static str,
-    /// Runs the workload, with one MiB of data to write or to expect.
-    run: fn(&[u8]) -> Result<()>,
+    pub request: Request,
+    pub count: u32,
+    /// The number of requests that are under way at a time.
+    depth: usize,
 }
 
-/// All workloads, in the order in which they run: the read needs the file of the write.
+/// All workloads, in the order in which they run: the read expects the data of the first.
 pub const WORKLOADS: [StorageWorkload; 4] = [
     StorageWorkload {
         name: "sequential write",
-        run: write_sequentially,
+        request: Request::WriteMib,
+        count: IMAGE_MIB,
+        depth: MAX_DEPTH,
     },
     StorageWorkload {
         name: "sequential read",
-        run: read_sequentially,
+        request: Request::ReadMib,
+        count: IMAGE_MIB,
+        depth: MAX_DEPTH,
     },
     StorageWorkload {
-        name: "4 KiB writes with fsync",
-        run: write_small_blocks,
+        name: "4 KiB with flush, depth 1",
+        request: Request::WriteBlockAndFlush,
+        count: 400,
+        depth: 1,
     },
     StorageWorkload {
-        name: "metadata",
-        run: change_metadata,
+        name: "4 KiB with flush, depth 16",
+        request: Request::WriteBlockAndFlush,
+        count: 1600,
+        depth: MAX_DEPTH,
     },
 ];
 
 /// What one workload took.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub struct WorkloadSample {
-    /// Wall time.
+#[derive(Clone, Copy)]
+pub struct Sample {
     pub seconds: f64,
-    /// The CPU time of metadata server, chunkserver and mounts together, in seconds.
-    pub daemon_cpu: f64,
+    pub cpu_seconds: f64,
+    pub disk_flushes: f64,
 }
 
-/// Measures the build that is unpacked in `programs`, and prints the samples as JSON.
-pub fn run_and_print(programs: &Path) -> Result<()> {
-    let daemons = MooseFsDaemons::start(programs)?;
-    let data: Vec<u8> = (0..MIB / 4)
-        .flat_map(|index| index.wrapping_mul(2_654_435_761).to_le_bytes())
-        .collect();
+pub struct Round {
+    /// One for each workload.
+    pub samples: Vec<Sample>,
+    pub peak_memory: f64,
+}
+
+pub fn measure_round(contender: &Contender, number: usize) -> Result<Round> {
+    let mut data = vec![0; MIB as usize];
+    fastrand::Rng::with_seed(number as u64).fill(&mut data);
+
+    let image = format!("round-{number}");
+    contender.create_image(WRITING_NODE, &image, IMAGE_MIB)?;
+    let mut writer = contender.open_image(WRITING_NODE, &image, MAX_DEPTH)?;
+    // The reader opens the image once it is written. It stays, so that no process ends in a sample.
+    let mut reader = None;
 
     let mut samples = Vec::new();
     for workload in &WORKLOADS {
-        let cpu_before = daemons.cpu_seconds()?;
-        let start = Instant::now();
-        (workload.run)(&data).context(workload.name)?;
-        let seconds = start.elapsed().as_secs_f64();
-        samples.push(WorkloadSample {
-            seconds,
-            daemon_cpu: daemons.cpu_seconds()? - cpu_before,
-        });
-    }
-
-    println!("{}", serde_json::to_string(&samples)?);
-    Ok(())
-}
-
-fn write_sequentially(data: &[u8]) -> Result<()> {
-    let mut file = File::create(format!("{WARM_MOUNT}/large"))?;
-    for _ in 0..LARGE_FILE_MIB {
-        file.write_all(data)?;
-    }
-    Ok(file.sync_all()?)
-}
-
-fn read_sequentially(expected: &[u8]) -> Result<()> {
-    let mut file = File::open(format!("{COLD_MOUNT}/large"))?;
-    let mut found = vec![0; expected.len()];
-    for number in 0..LARGE_FILE_MIB {
-        file.read_exact(&mut found)?;
-        ensure!(
-            found == expected,
-            "MiB {number} differs from what was written"
+        let queue = match workload.request {
+            Request::ReadMib => {
+                contender.require_two_copies()?;
+                contender.drop_caches()?;
+                reader.insert(contender.open_image(READING_NODE, &image, MAX_DEPTH)?)
+            }
+            Request::WriteMib | Request::WriteBlockAndFlush => &mut writer,
+        };
+        samples.push(
+            workload
+                .measure(contender, queue, &data)
+                .context(workload.name)?,
         );
+        // What is left in the page cache must not be written back in another's time.
+        contender.sync()?;
     }
-    Ok(())
+    Ok(Round {
+        samples,
+        peak_memory: contender.sum_over_processes(peak_memory_of)?,
+    })
 }
 
-/// Overwrites blocks all over the large file, as a database in a VM does.
-fn write_small_blocks(data: &[u8]) -> Result<()> {
-    /// A prime number of blocks between one write and the next.
-    const STRIDE: usize = 7919;
-    let blocks = LARGE_FILE_MIB * data.len() / SMALL_WRITE_BYTES;
+impl StorageWorkload {
+    fn measure(&self, contender: &Contender, queue: &mut [Drive], data: &[u8]) -> Result<Sample> {
+        let cpu_before = contender.sum_over_processes(cpu_seconds_of)?;
+        let flushes_before = contender.disk_flushes()?;
+        let start = Instant::now();
 
-    let file = File::options()
-        .write(true)
-        .open(format!("{WARM_MOUNT}/large"))?;
-    for number in 0..SMALL_WRITES {
-        let offset = (number * STRIDE % blocks) * SMALL_WRITE_BYTES;
-        file.write_all_at(&data[..SMALL_WRITE_BYTES], u64::try_from(offset)?)?;
-        file.sync_all()?;
+        let next = AtomicU32::new(0);
+        super::in_parallel(&mut queue[..self.depth], |drive| {
+            std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
+                .take_while(|&index| index < self.count)
+                .try_for_each(|index| self.request.send(drive, index, data))
+        })?;
+        if self.request == Request::WriteMib {
+            queue[0].flush()?;
+            contender.sync()?;
+        }
+
+        let seconds = start.elapsed().as_secs_f64();
+        let flushes = u32::try_from(contender.disk_flushes()? - flushes_before)?;
+        ensure!(
+            flushes > 0 || self.request != Request::WriteMib,
+            "the loop devices received no flush"
+        );
+        Ok(Sample {
+            seconds,
+            cpu_seconds: contender.sum_over_processes(cpu_seconds_of)? - cpu_before,
+            disk_flushes: flushes.into(),
+        })
     }
-    Ok(())
 }
 
-fn change_metadata(_data: &[u8]) -> Result<()> {
-    for number in 0..EMPTY_FILES {
-        let first = format!("{WARM_MOUNT}/new-{number}");
-        let second = format!("{WARM_MOUNT}/renamed-{number}");
-        File::create(&first)?;
-        fs::rename(&first, &second)?;
-        fs::metadata(&second)?;
-        fs::remove_file(&second)?;
+impl Request {
+    fn send(self, drive: &mut Drive, index: u32, data: &[u8]) -> Result<()> {
+        /// A prime number of blocks between one small write and the next.
+        const STRIDE: u32 = 25_031;
+        match self {
+            Self::WriteMib => drive.write((index * MIB).into(), data)?,
+            Self::ReadMib => {
+                let found = drive.read((index * MIB).into(), data.len())?;
+                ensure!(found == data, "MiB {index} differs from what was written");
+            }
+            Self::WriteBlockAndFlush => {
+                let block = index * STRIDE % (IMAGE_MIB * MIB / BLOCK);
+                drive.write((block * BLOCK).into(), &data[..BLOCK as usize])?;
+                drive.flush()?;
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
