@@ -27,7 +27,7 @@ use crate::master::elector::view::ElectorView;
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::{MfsDaemon, lock_metadata_server};
 use crate::services::moosefs::detect::{self, MooseFsOrigin};
-use crate::services::moosefs::soft_mount;
+use crate::services::moosefs::old_mount;
 use crate::state::role::is_voting;
 
 /// The package while it is being installed.
@@ -279,7 +279,7 @@ pub(super) fn local_state(local_node: &LocalNode) -> Result<MooseFsState> {
     Ok(MooseFsState {
         origin: detect::origin(root)?,
         old_daemons: old_daemons.into_iter().map(str::to_owned).collect(),
-        mount_warning: soft_mount::warning(root),
+        mount_warning: old_mount::warning(root),
     })
 }
 

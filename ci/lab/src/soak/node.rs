@@ -16,7 +16,7 @@ use cias_firstboot::master::elector::view::ElectorView;
 use cias_firstboot::services::keepalived::conf::{self as keepalived, VrrpMode};
 use cias_firstboot::services::moosefs::config_file::ConfigFile;
 use cias_firstboot::services::moosefs::data_disks::{DataDisk, DiskAccess};
-use cias_firstboot::services::moosefs::soft_mount::RETRY_FOREVER;
+use cias_firstboot::services::moosefs::old_mount::RETRY_FOREVER;
 use cias_firstboot::services::moosefs::{conf as moosefs, detect};
 use cias_firstboot::state::journal::{self, Journal, NodeRole, StageRecord, WorkProgress};
 use cias_host::files;

@@ -16,7 +16,7 @@ use crate::master::elector::view::ElectorView;
 use crate::services::disks;
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::MfsDaemon;
-use crate::services::moosefs::{detect, disk_faults, diskless, history, rival, soft_mount};
+use crate::services::moosefs::{detect, disk_faults, diskless, history, old_mount, rival};
 use crate::state::role::is_voting;
 
 pub(crate) const STORAGE_CHECKS: [(&str, Check); 9] = [
@@ -142,7 +142,7 @@ fn check_mounts(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
             );
         }
     }
-    if let Some(warning) = soft_mount::warning(&system.root) {
+    if let Some(warning) = old_mount::warning(&system.root) {
         findings.push(node.finding(FindingKind::Mount, warning));
     }
 

@@ -12,7 +12,7 @@ use cias_platform::init;
 
 use super::super::dialect::Dialect;
 use super::super::mount_point::{self, MFS_MOUNT_POINT, MountState, mount_state};
-use super::super::{MASTER_HOSTNAME, direct_io, soft_mount};
+use super::super::{MASTER_HOSTNAME, direct_io, old_mount};
 use super::{MooseFsStep, StepContext, protect, require_master_hostname, retry};
 use crate::services::moosefs::protocol;
 use crate::state::step::StepFinding;
@@ -37,8 +37,8 @@ pub(super) fn is_mount_dead(node: &StepContext, system: &System) -> bool {
 
 /// Whether a mount of an earlier release can be replaced now. Without a metadata server it
 /// could not be mounted again.
-fn can_replace_soft_mount(node: &StepContext, system: &System) -> bool {
-    soft_mount::can_be_replaced(&system.root)
+fn can_replace_old_mount(node: &StepContext, system: &System) -> bool {
+    old_mount::can_be_replaced(&system.root)
         && node
             .probe
             .is_port_open(node.site.network.vip, protocol::MASTER_CLIENT_PORT)
@@ -74,12 +74,12 @@ fn mount(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<(
         protocol::MASTER_CLIENT_PORT,
         node.identity.address
     );
-    let mut options = vec![common.as_str(), soft_mount::RETRY_FOREVER];
+    let mut options = vec![common.as_str(), old_mount::RETRY_FOREVER];
     options.extend(dialect.mount_options());
     options.extend(direct_io::mount_option(&system.root, dialect));
     let options = options.join(",");
 
-    soft_mount::mark_current(&system.root, dialect)?;
+    old_mount::mark_current(&system.root, dialect)?;
     let path = system.root.path(MFS_MOUNT_POINT).display().to_string();
     let command = Command::new("mfsmount").args([&path, "-o", &options]);
     let command = init::detached(&system.root, "mfsmount", command);
@@ -114,14 +114,14 @@ impl MooseFsStep for MountMooseFs {
                      again"
                 )));
             }
-            MountState::MooseFs if can_replace_soft_mount(node, system) => {
+            MountState::MooseFs if can_replace_old_mount(node, system) => {
                 return Ok(StepFinding::todo(format!(
                     "mount {MFS_MOUNT_POINT} again, which nothing uses now, because an earlier \
                      release has mounted it"
                 )));
             }
             MountState::MooseFs => {
-                let warnings = Vec::from_iter(soft_mount::warning(&system.root));
+                let warnings = Vec::from_iter(old_mount::warning(&system.root));
                 return Ok(StepFinding {
                     todo: Vec::new(),
                     warnings,
@@ -151,11 +151,11 @@ impl MooseFsStep for MountMooseFs {
         if mount_state(&system.root) == MountState::MooseFs {
             if is_mount_dead(node, system) {
                 mount_point::detach(system)?;
-            } else if can_replace_soft_mount(node, system) {
+            } else if can_replace_old_mount(node, system) {
                 let is_unmounted = mount_point::unmount_if_unused(system)?;
                 if !is_unmounted {
-                    soft_mount::mark_busy(&system.root)?;
-                    return Ok(Vec::from_iter(soft_mount::warning(&system.root)));
+                    old_mount::mark_busy(&system.root)?;
+                    return Ok(Vec::from_iter(old_mount::warning(&system.root)));
                 }
             } else {
                 return Ok(Vec::new());

@@ -4,12 +4,12 @@
 use std::fs;
 
 use super::super::dialect::ALL_DIALECTS;
+use super::super::old_mount::{self, RETRY_FOREVER};
 use super::super::rival::ChunkQuarantine;
-use super::super::soft_mount::{self, RETRY_FOREVER};
 use super::testing::{fake_node, provision};
 
 #[test]
-fn a_soft_mount_is_replaced_but_never_under_a_guest() {
+fn an_old_mount_is_replaced_but_never_under_a_guest() {
     for dialect in ALL_DIALECTS {
         let world = fake_node(dialect);
         let root = world.tree.root();
@@ -23,7 +23,7 @@ fn a_soft_mount_is_replaced_but_never_under_a_guest() {
         .unwrap();
 
         assert_eq!(provision(&world, true), [""; 0]);
-        assert!(soft_mount::warning(&root).is_some());
+        assert!(old_mount::warning(&root).is_some());
 
         fs::remove_dir_all(root.path("/proc/4711")).unwrap();
         // The stand-in of the mount keeps its files in the directory below it.

@@ -156,7 +156,7 @@ mod tests {
     const MOUNTED: &str = "mfs#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n";
 
     #[test]
-    fn a_soft_mount_is_replaced_only_while_nothing_uses_it_and_its_users_are_named() {
+    fn an_old_mount_is_replaced_only_while_nothing_uses_it_and_its_users_are_named() {
         let tree = Tree::from_text(
             "/proc/7/fd/\n/proc/8/comm = bash\n/proc/9/fd/\n/var/run/qemu-server/101.pid = 7\n/var/run/qemu-server/102.pid = 9\n",
         );
