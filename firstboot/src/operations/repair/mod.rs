@@ -88,7 +88,9 @@ pub(crate) fn compare_copies(
     if plan.report.lines().is_empty() {
         return Ok(OperationReport::from_steps(["no copies differ"]));
     }
-    execute(local_node, &nodes, plan, &[], confirmation)
+    // With only the dropped copy among the originals, a later repair would not know to doubt it.
+    let differing = plan.repaired.clone();
+    execute(local_node, &nodes, plan, &differing, confirmation)
 }
 
 /// One line for each file whose copies differ, are missing or cannot be compared.
@@ -157,12 +159,12 @@ fn resolve(paths: &[PathBuf]) -> Result<Vec<String>> {
     paths.iter().map(resolve_one).collect()
 }
 
-/// Carries a plan out once it is confirmed. All copies of the `missing` chunks are kept.
+/// Carries a plan out once it is confirmed. All copies of the `affected` chunks are kept.
 fn execute(
     local_node: &LocalNode,
     nodes: &StorageNodes,
     mut plan: RepairPlan,
-    missing: &[FileChunk],
+    affected: &[FileChunk],
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     for (node, exchange) in &plan.exchanges {
@@ -179,9 +181,7 @@ fn execute(
         return Ok(plan.report);
     }
 
-    if !missing.is_empty() {
-        nodes.keep_originals(local_node, missing)?;
-    }
+    nodes.keep_originals(local_node, affected)?;
     for (node, exchange) in &plan.exchanges {
         let peer = peers::find(local_node.root, node)?;
         for recipe in &exchange.install {
