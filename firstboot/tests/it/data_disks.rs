@@ -151,6 +151,15 @@ fn the_first_error_stops_all_writes_until_the_disk_is_checked() {
 }
 
 #[test]
+fn a_remount_without_effect_is_only_a_warning() {
+    needs_root!();
+    let mut machine = node_with_damaged_disk(&[]);
+    machine.answers = vec![("mount -o remount".into(), 0, String::new())];
+    let (_, warnings) = boot(&machine, &site_with(""));
+    assert!(warnings[0].contains("had no effect"), "{warnings:?}");
+}
+
+#[test]
 fn a_missing_disk_does_not_stop_systemd() {
     needs_root!();
     let mut machine = node();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::System;
@@ -133,7 +133,10 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
         if let (DiskVerdict::Reuse { uuid, .. }, Some(name), Some(mount_point)) =
             (&planned.verdict, &planned.name, planned.mount_point())
         {
-            files::create_dir(&system.root.path(&mount_point), 0o755)?;
+            // This also sets the mode, which fails on a disk that has had errors.
+            if !planned.is_mounted() {
+                files::create_dir(&system.root.path(&mount_point), 0o755)?;
+            }
             fstab.add(uuid, name, planned.filesystem, options);
         }
     }
@@ -179,6 +182,10 @@ pub(crate) fn handle_errors(system: &System, plan: &[PlannedDisk]) -> Result<Bat
             continue;
         };
         if let Err(error) = task.run(system, planned) {
+            outcome.record_failure(planned, task.attempt(), error);
+        } else if ErrorTask::of(&system.root, &fstab, planned).is_some() {
+            // One disk must not fail the step, and keep the chunkserver down.
+            let error = anyhow!("that had no effect; `dmesg` may show why");
             outcome.record_failure(planned, task.attempt(), error);
         }
     }

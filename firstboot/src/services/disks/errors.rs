@@ -140,8 +140,8 @@ fn check_and_mount(system: &System, planned: &PlannedDisk, point: &str) -> Resul
     ensure!(
         is_clean,
         "{point} stays read-only, because e2fsck said: {}; once its chunks are copied, replace the \
-         disk, or move the guests away and run `cias end-services; umount {point}; e2fsck -f \
-         {device}; cias run`",
+         disk, or move the guests away and run `cias end-services`, `umount {point}`, \
+         `e2fsck -f {device}` and `cias run`",
         output.failure()
     );
     Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
-use cias_platform::guests::BACKUP_PROGRAM;
+use cias_platform::guests::{BACKUP_PROGRAM, GuestKind};
 use cias_platform::programs::quiet_runner;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::statvfs::statvfs;
@@ -101,9 +101,11 @@ fn stop_backup(root: &Sysroot, task: Pid, name: String, subject: &str) -> Result
 fn shared_backup_to_stop(root: &Sysroot) -> Option<(Pid, String)> {
     let is_of_local_guest = |name: &str| {
         let id = name.split('-').nth(2).unwrap_or_default();
-        ["qemu-server", "openvz", "lxc"]
-            .iter()
-            .any(|kind| root.exists(&format!("/etc/pve/local/{kind}/{id}.conf")))
+        id.parse().is_ok_and(|id| {
+            GuestKind::ALL
+                .iter()
+                .any(|kind| root.exists(&kind.local_config_file(id)))
+        })
     };
     SHARED_STORAGE_DIRS
         .iter()
