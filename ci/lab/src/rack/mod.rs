@@ -81,6 +81,8 @@ pub(crate) struct Rack<'n> {
     pub(crate) site: DocumentMut,
     /// An earlier release has mounted `MooseFS`, which the doctor reports while a guest uses it.
     pub(crate) has_old_mounts: bool,
+    /// The size of a new server's blank data disk, if it is not the image's.
+    pub(crate) data_disk_size: Option<u64>,
     /// Empty files that new servers have from their first boot.
     pub(crate) marker_files: Vec<&'static str>,
     pub(crate) lab: &'n Lab,
@@ -122,6 +124,7 @@ impl<'n> Rack<'n> {
             platform: lab.platform(),
             site,
             has_old_mounts: false,
+            data_disk_size: None,
             marker_files: Vec::new(),
             lab,
             name,
@@ -181,7 +184,12 @@ impl<'n> Rack<'n> {
     ) -> Result<&RackServer<'n>> {
         let number = self.servers.len();
         let directory = self.directory().join(number.to_string());
+        let data_disk = directory.join("data");
         let server = RackServer::new(self.net, number, platform, directory, disks)?;
+        if let Some(bytes) = self.data_disk_size {
+            let disk = std::fs::File::options().write(true).open(data_disk)?;
+            disk.set_len(bytes)?;
+        }
         self.add_unpacked_programs(&server)?;
         for path in &self.marker_files {
             server.write_file(path, 0o644, "")?;
