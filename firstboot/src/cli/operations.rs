@@ -279,6 +279,7 @@ impl ConfirmArgs {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()> {
     let run = |name: &str,
                output: OutputArgs,

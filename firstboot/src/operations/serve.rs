@@ -56,6 +56,7 @@ fn reply<R: Request>(value: Result<R::Reply>) -> Result<Value> {
     Ok(serde_json::to_value(value?)?)
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each request")]
 fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> {
     let _lock = if request.needs_lock() {
         Some(files::lock_blocking(&local_node.root.path(REQUEST_LOCK))?)
