@@ -178,11 +178,11 @@ Examples:
         #[command(flatten)]
         confirm: ConfirmArgs,
     },
-    /// Install another version of this program or of MooseFS on all nodes
+    /// Install another version of this program or of the storage on all nodes
     ///
     /// Goes node by node, the Master last, while guests run. A node that does not work with it gets
     /// its old version back, and the rest are left alone. With the package cias-moosefs, it restarts
-    /// one daemon of MooseFS after another, and continues where an earlier run has stopped. Needs
+    /// one storage daemon after another, and continues where an earlier run has stopped. Needs
     /// root.
     #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.3.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias2_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
@@ -192,7 +192,7 @@ Examples:
         /// Install the cias-firstboot that each node had before its last upgrade
         #[arg(long, conflicts_with = "package")]
         back: bool,
-        /// Upgrade MooseFS without comparing the copies of all files first
+        /// Install cias-moosefs without comparing the copies of all files first
         #[arg(long, conflicts_with = "back")]
         force: bool,
         #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `cias upgrade` with the package `cias-moosefs`: replaces MooseFS under running guests.
+//! `cias upgrade` with the package `cias-moosefs`: replaces `MooseFS` under running guests.
 //!
 //! All nodes get the package first, so that whichever is elected next runs the new metadata server.
 //! That server is restarted before any chunkserver, because Debian's may take the stale copy of a
@@ -33,7 +33,7 @@ use crate::state::role::is_voting;
 /// The package while it is being installed.
 const PENDING_PACKAGE: &str = "/var/lib/cias/next-moosefs.deb";
 
-/// How long the metadata server may take to save or load, and MooseFS to restore missing copies.
+/// How long the metadata server may take to save or load, and `MooseFS` to restore missing copies.
 const STORAGE_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// A chunk that gets a new version just then cannot be compared.
@@ -99,7 +99,7 @@ pub(super) fn run(
     Ok(done)
 }
 
-/// A power cut under an unpatched MooseFS leaves copies that differ. The patched one would keep one
+/// A power cut under an unpatched `MooseFS` leaves copies that differ. The patched one would keep one
 /// of them, and cannot tell which has the flushed writes.
 fn require_equal_copies(local_node: &LocalNode) -> Result<()> {
     let mut doubts = Vec::new();

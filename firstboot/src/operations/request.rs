@@ -297,7 +297,7 @@ pub(super) struct NodeVersions {
     pub(crate) previous: Option<String>,
 }
 
-/// The MooseFS that one node has, and what of it still runs a previous version.
+/// The `MooseFS` that one node has, and what of it still runs a previous version.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MooseFsState {
     pub(crate) origin: MooseFsOrigin,
@@ -305,7 +305,7 @@ pub(super) struct MooseFsState {
     pub(crate) mount_warning: Option<String>,
 }
 
-/// What one node does for an upgrade of MooseFS. A daemon that runs the installed program already
+/// What one node does for an upgrade of `MooseFS`. A daemon that runs the installed program already
 /// is not restarted.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

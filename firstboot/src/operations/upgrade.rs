@@ -132,7 +132,7 @@ fn control_field(local_node: &LocalNode, path: &Path, name: &str) -> Result<Stri
         .to_owned())
 }
 
-/// A package of this program or of MooseFS.
+/// A package of this program or of `MooseFS`.
 struct UpgradePackage {
     is_moosefs: bool,
     version: String,

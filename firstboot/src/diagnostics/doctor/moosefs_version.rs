@@ -1,4 +1,4 @@
-//! Finds an upgrade of MooseFS that has not begun or not finished.
+//! Finds an upgrade of `MooseFS` that has not begun or not finished.
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
