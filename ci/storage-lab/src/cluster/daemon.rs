@@ -17,8 +17,10 @@ use crate::host::{Host, output_of, wait_until};
 /// This address moves to the node that starts a metadata server.
 pub const MASTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 
-/// Runs its arguments in the background with the log `$0`, and prints their process id.
-const DETACH: &str = r#"(read -r pid _ </proc/self/stat; echo "$pid"; exec "$@" >>"$0" 2>&1) &"#;
+/// Runs its arguments in the background with the log `$0`, and prints their process id. They get a
+/// session of their own as a real daemon does, because Linux shares the processors among sessions.
+const DETACH: &str =
+    r#"(read -r pid _ </proc/self/stat; echo "$pid"; exec setsid "$@" >>"$0" 2>&1) &"#;
 
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Daemon {
