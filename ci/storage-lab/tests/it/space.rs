@@ -302,3 +302,20 @@ fn the_background_test_finds_a_decayed_copy_of_a_busy_chunk() -> Result<()> {
     assert!(fs::read(cluster.node(1).mount().join("file"))? == vec![b'o'; 2 * BLOCK]);
     Ok(())
 }
+
+#[test]
+fn a_writer_goes_on_without_a_copy_whose_disk_refuses_changes() -> Result<()> {
+    let Some(plan) = crate::plan(2) else {
+        return Ok(());
+    };
+    let cluster = plan.start()?;
+    let (node, refusing) = (cluster.node(0), cluster.node(1));
+    write_flushed(&node.mount().join("file"), &[b'o'; PAGE])?;
+
+    // Like a read-only disk that is being drained, this one stays in service.
+    refusing.run("chattr", &[&"+i", &refusing.data().join(".intents")])?;
+    let drained = format!("*{}\n", refusing.data().display());
+    fs::write(refusing.disks_file(), drained)?;
+    refusing.reload(Chunkserver)?;
+    wait_for_success(start_writer(node, "file", 1)?)
+}
