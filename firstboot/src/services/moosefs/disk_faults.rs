@@ -64,7 +64,10 @@ pub(crate) fn check_command(root: &Sysroot) -> &'static str {
 
 /// The faults that the chunkserver at this node's `address` reports, if one runs.
 pub(crate) fn query(root: &Sysroot, address: Ipv4Addr) -> Result<Vec<DiskFault>> {
-    if MfsDaemon::Chunkserver.pid(root).is_none() {
+    // One that starts or stops does not listen. The Master reports it if that lasts.
+    if MfsDaemon::Chunkserver.pid(root).is_none()
+        || !protocol::is_port_open(address, CHUNKSERVER_PORT)
+    {
         return Ok(Vec::new());
     }
     let server = SocketAddrV4::new(address, CHUNKSERVER_PORT);
