@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use cias_host::mounts::{self, Mount};
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
@@ -127,8 +127,10 @@ impl ErrorTask {
 fn check_and_mount(system: &System, planned: &PlannedDisk, point: &str) -> Result<()> {
     let device = planned.disk.path.display().to_string();
     let check = Command::new("e2fsck").args(["-f", "-p", &device]);
-    let output = system.runner.output(&check.timeout(CHECK_TIMEOUT))?;
-    let is_clean = (0..ERRORS_LEFT).contains(&output.code);
+    let output = system.runner.output(&check.timeout(CHECK_TIMEOUT));
+    let is_clean = output
+        .as_ref()
+        .is_ok_and(|output| (0..ERRORS_LEFT).contains(&output.code));
 
     let options = if is_clean {
         format!("noatime,{STOP_AT_ERRORS}")
@@ -137,6 +139,7 @@ fn check_and_mount(system: &System, planned: &PlannedDisk, point: &str) -> Resul
     };
     let mount = mount_command(system, planned, point, &options);
     system.runner.run(&mount)?;
+    let output = output.with_context(|| format!("{point} stays read-only and unchecked"))?;
     ensure!(
         is_clean,
         "{point} stays read-only, because e2fsck said: {}; once its chunks are copied, replace the \
