@@ -123,6 +123,13 @@ impl Finding {
             .is_some_and(|remedy| remedy.starts_with(REPAIR_COMMAND))
     }
 
+    /// Whether this is about chunks without a valid copy, which may also be on a node that is away.
+    pub(crate) fn is_about_missing_chunks(&self) -> bool {
+        let phrases = [" of its chunks", " without a valid copy"];
+        self.kind == FindingKind::Chunks
+            && phrases.iter().any(|phrase| self.message.contains(phrase))
+    }
+
     /// The finding as it is printed and mailed.
     pub fn lines(&self) -> Vec<String> {
         let mut lines = vec![format!("{}: {}", self.node, self.message)];

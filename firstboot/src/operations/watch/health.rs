@@ -115,7 +115,9 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
 
 /// Has the nodes keep the originals, whenever the damage has changed.
 fn keep_damaged_copies(pass: &WatchPass, findings: &[Finding]) -> Result<()> {
-    let damaged = findings.iter().filter(|finding| finding.is_damaged_file());
+    let damaged = findings
+        .iter()
+        .filter(|finding| finding.is_about_missing_chunks());
     let damage: String = damaged.flat_map(Finding::lines).collect();
     let record = pass.local_node.root.path(KEPT_DAMAGE_FILE);
     if !pass.may_act || files::has_content(&record, &damage, 0o644) {
