@@ -266,3 +266,18 @@ fn an_overwrite_needs_no_sync_and_a_new_chunk_waits_for_one() -> Result<()> {
     assert_eq!(node.chunk_files().len(), 2);
     Ok(())
 }
+
+#[test]
+fn the_takeovers_mount_waits_for_nobody() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = start_master(plan.setting(Mount, "mfsmaster=127.0.0.1,mfstimeout=100"))?;
+    let node = cluster.node(0);
+    fs::write(node.state(Master).join("quorum"), "7 1 127.0.0.1\n")?;
+    assert_eq!(quorum_status(&cluster)?[0], "7");
+
+    node.start(Mount)?;
+    fs::create_dir(node.mount().join("unconfirmed"))?;
+    Connection::change_and_ask(&cluster, "other address")?.assert_held()
+}
