@@ -298,6 +298,18 @@ fn an_upgrade_adds_the_status_page_to_inittab_and_a_downgrade_removes_it() {
     }
 }
 
+#[test]
+fn only_a_release_without_the_metadata_quorum_removes_its_file() {
+    let root = root(None);
+    let rule = root.path().join("run/mfsmaster-quorum");
+    fs::create_dir_all(root.path().join("run")).unwrap();
+    for (version, stays) in [("0.3.1", true), ("0.20.0", true), ("0.2.0", false)] {
+        fs::write(&rule, "").unwrap();
+        run(root.path(), "postrm", &["upgrade", version]);
+        assert_eq!(rule.exists(), stays, "{version}");
+    }
+}
+
 /// The held services' init scripts must be installed and configured before our package is.
 #[test]
 fn the_package_depends_on_every_package_whose_service_it_holds_back() {

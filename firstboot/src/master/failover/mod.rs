@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_election::master::message::Term;
-use cias_election::master::metadata::QuorumState;
+use cias_election::master::metadata::{MetadataPosition, QuorumState};
 use cias_election::master::state::ElectorPhase;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
@@ -82,6 +82,8 @@ struct FailoverManager {
     /// Held while the metadata files are read or replaced.
     metadata_lock: Mutex<()>,
     quorum: Mutex<quorum::QuorumPolicy>,
+    /// How far a patched metadata server has its changes synced. No data depends on later ones.
+    needed_position: Mutex<MetadataPosition>,
     /// Held while a guest is taken from a node, or a node is told which guests it owns.
     ownership_lock: Mutex<()>,
     absences: Mutex<AbsenceTracker>,
@@ -194,6 +196,7 @@ impl FailoverManager {
             report: report.into(),
             metadata_lock: Mutex::default(),
             quorum: Mutex::default(),
+            needed_position: Mutex::default(),
             ownership_lock: Mutex::default(),
             absences: Mutex::default(),
             recent_members: RecentMembers::default(),

@@ -4,9 +4,9 @@
 mod policy;
 
 use anyhow::Result;
-use cias_election::master::metadata::QuorumState;
+use cias_election::master::metadata::{MetadataPosition, QuorumState};
 use cias_election::master::state::ElectorPhase;
-use cias_host::files;
+use cias_host::{files, startup};
 
 pub(super) use self::policy::QuorumPolicy;
 use super::{FailoverManager, lock};
@@ -23,7 +23,13 @@ pub(super) fn is_possible(dialect: Option<&dyn Dialect>) -> bool {
 
 /// Runs until the process must exit.
 pub(super) fn run(manager: &FailoverManager) {
-    manager.poll_election("quorum", |_| reconcile(manager));
+    manager.poll_election("quorum", |_| {
+        // A downgrade removes the rule, and this process must not bring it back before it exits.
+        if startup::is_executable_replaced() {
+            return Ok(());
+        }
+        reconcile(manager)
+    });
 }
 
 /// Writes the rule for the current term. A takeover calls this before it starts the server, which
@@ -78,6 +84,12 @@ fn update(manager: &FailoverManager, view: &ElectorView, policy: &mut QuorumPoli
         _ => None,
     };
     let status = answer.as_ref().and_then(Option::as_ref);
+    if let Some(status) = status {
+        *lock(&manager.needed_position) = MetadataPosition {
+            history: policy.term,
+            version: status.needed_version,
+        };
+    }
     if !are_metaloggers_admitted {
         policy.forget_progress();
     } else if let Some(status) = status {

@@ -71,7 +71,12 @@ fn refresh(manager: &FailoverManager, recent_versions: &mut RecentVersions) -> R
     // old enough to count.
     if !ElectorView::read_fresh(root).is_some_and(|view| view.is_master) {
         recent_versions.0.clear();
-    } else if let Some(version) = history::server_version(root) {
+    } else if let Some(mut version) = history::server_version(root) {
+        // A takeover must not insist on changes that nobody was asked to sync.
+        let needed = *lock(&manager.needed_position);
+        if needed.history == history {
+            version = version.min(needed.version);
+        }
         recent_versions
             .0
             .push_back((clock::monotonic(), MetadataPosition { history, version }));
