@@ -90,8 +90,8 @@ fn with_earlier_cluster(
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(&earlier_lab, &net, name)?;
     rack.has_old_mounts = true;
-    // The MooseFS of 0.2.0 sees 7 % of a new disk, and wants 640 MiB free for each write under way.
-    rack.data_disk_size = Some(120 << 30);
+    // The MooseFS of 0.2.0 sees 2 % of a new disk, and wants 640 MiB free for each write under way.
+    rack.data_disk_size = Some(480 << 30);
     // Releases up to 0.2.0 read `.members` from several threads at once, at which pmxcfs aborts.
     rack.marker_files
         .push("/etc/pve-standins-tolerate-overlaps");

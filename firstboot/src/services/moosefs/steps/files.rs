@@ -10,7 +10,7 @@ use nix::unistd::geteuid;
 
 use super::super::account::{daemon_account, is_owned_by};
 use super::super::auth;
-use super::super::conf::{DRAIN_MARKER, render_config};
+use super::super::conf::{DRAIN_MARKER, keep_disks_limited, render_config};
 use super::super::config_file::{ConfigFile, GENERATED_HEADER, MFS_CONFIG_DIR};
 use super::super::daemon::MfsDaemon;
 use super::super::data_disks::{DiskAccess, mounted_data_disks};
@@ -112,7 +112,7 @@ fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Ve
 
     let requires_auth = auth::is_required(&system.root);
     for file in ConfigFile::ALL {
-        let wanted = render_config(
+        let mut wanted = render_config(
             dialect,
             file,
             &node.site,
@@ -129,6 +129,14 @@ fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Ve
         let is_ours = existing
             .as_ref()
             .is_some_and(|existing| existing.starts_with(GENERATED_HEADER));
+        if file == ConfigFile::Disks
+            && is_ours
+            && MfsDaemon::Chunkserver.pid(&system.root).is_some()
+            && let Some(existing) = &existing
+        {
+            wanted = keep_disks_limited(&wanted, existing);
+        }
+
         let is_current =
             is_ours && existing.as_deref().map(normalized_lines) == Some(normalized_lines(&wanted));
         if is_current && has_right_access(&system.root, file, &wanted)? {
