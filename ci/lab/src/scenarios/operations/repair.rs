@@ -16,7 +16,13 @@ const WRITE_TO_ONE_COPY: &str = r#"perl -MIO::Socket::INET -e '
     my $chunk = pack "H*", join "", $ARGV[0] =~ /chunk_(\w+)_(\w+)/;
     my $server = IO::Socket::INET->new("$ARGV[1]:9422") or die;
     sub message { print $server pack "N N/a", @_ }
-    sub reply { my $length; do { read $server, $_, 8 or die } until $length = unpack "x4 N"; read $server, $_, $length }
+    sub reply {
+        my $length;
+        do { read $server, $_, 8 or die } until $length = unpack "x4 N";
+        read $server, $_, $length;
+        my $status = unpack "x12 C";
+        die "the write to @ARGV got the status $status" if $status;
+    }
     message 210, $chunk; reply;
     message 212, pack "a8 N n n N N a", $chunk, 1, 0, 0, 1, 0xB7B2364B, "X"; reply;
     message 213, $chunk' $stale $(hostname)"#;
@@ -170,7 +176,8 @@ fn drop_stale_copy(rack: &Rack) -> Result<()> {
     rack.servers[0].run(&format!(
         "dd if={IMAGES}/stale of=/dev/null bs=64K iflag=direct"
     ))?;
-    rack.servers[1].run(&with_copies(WRITE_TO_ONE_COPY))?;
+    let write = with_copies(&format!("{WRITE_TO_ONE_COPY}; mfsfileinfo -c stale"));
+    rack.servers[1].run_expecting(&write, 0, &["different checksums"])?;
 
     let difference = ["stale: bytes 0-65535 differ between"];
     repair(rack, "--compare", 1, &difference)?;
