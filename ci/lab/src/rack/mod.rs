@@ -314,12 +314,22 @@ impl<'n> Rack<'n> {
     /// each other's keys.
     pub(crate) fn wait_until_joined(&self, count: usize) -> Result<()> {
         self.wait_until_done()?;
-        self.wait_on_each(&format!("said=$(cias status); echo \"$said\"; grep -q 'is the Master.*; {count} of {count} voter' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
+        let votes = if self.has_votes() {
+            format!("is the Master.*; {count} of {count} voter")
+        } else {
+            "the founder is the Master".to_owned()
+        };
+        self.wait_on_each(&format!("said=$(cias status); echo \"$said\"; grep -q '{votes}' <<<\"$said\" && [ $(grep -c cias-member /root/.ssh/authorized_keys2) = {count} ]"))?;
         let configured = self.shell().configured_nodes();
         let are_online = crate::node_shell::online_count_is(count);
         self.wait_on_each(&format!("{are_online} && [ {configured} = {count} ]"))?;
         // The agent restarts a pmxcfs that has crashed, which would hide that we made it crash.
         self.wait_on_each("! grep -s 'double free' /var/log/pve-standins.log")
+    }
+
+    /// A founder that has always been alone does not vote.
+    pub(crate) fn has_votes(&self) -> bool {
+        self.servers.len() > 1
     }
 
     /// Waits like [`Self::wait_until_joined`], and then until the doctor finds nothing.

@@ -50,10 +50,12 @@ impl Rack<'_> {
         }
         self.servers.iter().try_for_each(RackServer::power_on)?;
         self.wait_until_joined(count)?;
-        self.wait_on(
-            0,
-            &format!("cias status | grep '{} is the Master'", NODE_NAMES[0]),
-        )?;
+        let master = if self.has_votes() {
+            NODE_NAMES[0]
+        } else {
+            "the founder"
+        };
+        self.wait_on(0, &format!("cias status | grep '{master} is the Master'"))?;
         self.wait_on_each(self.shell().check_boot_finished)?;
         self.sync_disks()?;
         self.note(&format!("a cluster of {count}"));

@@ -117,12 +117,19 @@ pub(crate) fn wait_until_settled(rack: &Rack) -> Result<(usize, u64)> {
     rack.retry(|| {
         for node in 0..nodes {
             let is_ready = elector_view(rack, node).is_some_and(|view| is_settled(&view, nodes));
-            ensure!(is_ready, "server {node} could not succeed the Master");
+            ensure!(
+                is_ready || !rack.has_votes(),
+                "server {node} could not succeed the Master"
+            );
             let mounts = std::fs::read_to_string(path_on(rack, node, "/proc/1/mounts")?)?;
             ensure!(mounts.contains(" /mnt/mfs "), "server {node} has no mount");
         }
 
-        let (master, term) = current_master(rack)?;
+        let (master, term) = if rack.has_votes() {
+            current_master(rack)?
+        } else {
+            (0, 0)
+        };
         let root = Sysroot::new(path_on(rack, master, "")?);
         let server = MetadataClient::at_vip(&root, &installed::load(&root)?)?;
         let usage = rack.net.enter(|| server.usage())?;
