@@ -207,9 +207,10 @@ fn a_chunk_that_moved_between_disks_survives_a_power_cut() -> Result<()> {
     let second = node.state(Chunkserver).join("disk");
     fs::create_dir(&second)?;
 
+    // The default reserve would take the whole system disk.
     fs::write(
         node.disks_file(),
-        format!("<{}\n{}\n", node.data().display(), second.display()),
+        format!("<{}\n{} =-1MiB\n", node.data().display(), second.display()),
     )?;
     node.reload(Chunkserver)?;
     wait_until("the move", || node.chunk_files().is_empty())?;
