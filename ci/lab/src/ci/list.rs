@@ -7,11 +7,11 @@ use crate::{scenarios, soak};
 
 /// The jobs that every run completes, the longest first. `ci/test` has installed a server before.
 pub(super) const CORE: &[&str] = &[
-    "leave",
-    "day-two",       // `cias site apply`, and a further node
-    "restores",      // guests come back from their backups
-    "maintenance@9", // `cias maintenance`, and the Master is switched by hand
     "upgrade",       // from the last release
+    "maintenance@9", // `cias maintenance`, and the Master is switched by hand
+    "restores",      // guests come back from their backups
+    "day-two",       // `cias site apply`, and a further node
+    "leave",
     "remove-dead@9",
     "master-dies",
     "site-power-cut",
@@ -57,14 +57,13 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         | "maintenance"
         | "maintenance-last-copy"
         | "join-cut"
+        | "leave-cut"
         | "nemesis"
         | "rebuild-cut"
         | "restores"
         | "founder-reinstalled"
         | "no-data-disk"
         | "upgrade" => (Containers, 400),
-        // Each drain waits up to five minutes for MooseFS.
-        "leave" | "leave-cut" => (Containers, 750),
         _ => (Containers, 220),
     }
 }
