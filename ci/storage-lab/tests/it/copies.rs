@@ -1,7 +1,7 @@
 //! Every node reads the same bytes, whatever was interrupted.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
@@ -125,6 +125,31 @@ fn a_returning_copy_that_differs_is_replaced() -> Result<()> {
 
     assert_eq!(shell(cluster.node(2), "cat file")?, "new");
     wait_for_both_copies(&cluster, "new")
+}
+
+#[test]
+fn a_returning_chunkserver_costs_no_copy() -> Result<()> {
+    let Some(cluster) = start(2)? else {
+        return Ok(());
+    };
+    let write_all = format!("for n in $(seq 20); do {}; done", write("$n", "old"));
+    shell(cluster.node(0), &write_all)?;
+    // The open files show a deletion even after MooseFS has made the copy again.
+    let paths = cluster.node(1).chunk_files();
+    let copies: Vec<File> = paths.iter().map(File::open).collect::<Result<_, _>>()?;
+    assert_eq!(copies.len(), 20);
+
+    for _ in 0..3 {
+        cluster.node(2).stop(Chunkserver)?;
+        fs::remove_file(cluster.node(2).data().join(".chunkdb"))?;
+        cluster.node(2).start(Chunkserver)?;
+        cluster.wait_for_chunkservers(2)?;
+        assert_eq!(shell(cluster.node(2), "cat *")?, "old".repeat(20));
+    }
+    for copy in copies {
+        assert_eq!(copy.metadata()?.nlink(), 1, "a good copy was deleted");
+    }
+    Ok(())
 }
 
 #[test]
