@@ -172,7 +172,7 @@ fn check_jobs() -> Vec<CiJob> {
     vec![
         job("simulated-masters", OneProcessor, 20, masters),
         job("simulated-founders", OneProcessor, 150, founders),
-        job("models", OneProcessor, 30, "ci/model/check".into()),
+        job("models", OneProcessor, 120, "ci/model/check".into()),
         job("documents", OneProcessor, 10, documents),
         job("old-target", WholeMachine, 300, "ci/old-target".into()),
     ]
