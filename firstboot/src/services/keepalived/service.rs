@@ -43,13 +43,23 @@ pub(crate) enum KeepalivedState {
 }
 
 pub(crate) fn keepalived_state(root: &Sysroot) -> KeepalivedState {
+    // This is read first, because a starting keepalived may write its PID at any moment.
+    let was_started = has_pid(root, PID_FILE);
     if root.is_process_running(PID_FILE, KEEPALIVED_SERVICE) {
         KeepalivedState::Running
-    } else if root.exists(PID_FILE) || running_child_pid_files(root).next().is_some() {
+    } else if (was_started && root.exists(PID_FILE))
+        || running_child_pid_files(root).next().is_some()
+    {
         KeepalivedState::Crashed
     } else {
         KeepalivedState::Stopped
     }
+}
+
+/// A starting keepalived creates its PID files empty, and fills them later. If we removed one of
+/// those, that keepalived would run for ever without our seeing it.
+fn has_pid(root: &Sysroot, file: &str) -> bool {
+    root.read_trimmed(file).is_some_and(|pid| !pid.is_empty())
 }
 
 fn running_child_pid_files(root: &Sysroot) -> impl Iterator<Item = &'static str> {
@@ -117,8 +127,9 @@ fn signal_processes(system: &System, schedule: &str) -> Result<()> {
         files::write(&root.path(PID_FILE), format!("{parent}\n"), 0o644)?;
     }
 
-    let pid_files = [PID_FILE, CHILD_PID_FILES[0], CHILD_PID_FILES[1]];
-    for file in pid_files {
+    let mut pid_files = vec![PID_FILE, CHILD_PID_FILES[0], CHILD_PID_FILES[1]];
+    pid_files.retain(|file| has_pid(root, file));
+    for &file in &pid_files {
         if root.is_process_running(file, KEEPALIVED_SERVICE) {
             let command = Command::new("start-stop-daemon")
                 .args(["--stop", "--oknodo", "--retry", schedule])
@@ -210,6 +221,20 @@ mod tests {
                 "{tree}"
             );
         }
+    }
+
+    #[test]
+    fn a_starting_keepalived_keeps_its_empty_pid_files() {
+        let tree = Tree::from_text("/run/\n");
+        let root = tree.root();
+        let pid_files = [PID_FILE, CHILD_PID_FILES[0]];
+        for file in pid_files {
+            std::fs::write(root.path(file), "").unwrap();
+        }
+
+        assert_eq!(keepalived_state(&root), KeepalivedState::Stopped);
+        signal_processes(&Fake::default().on(tree.root()), "KILL/5").unwrap();
+        assert!(pid_files.iter().all(|file| root.exists(file)));
     }
 
     /// The commands that `operation` runs on a node with these files and a working init script.
