@@ -32,7 +32,8 @@ fn founder_reinstalled(lab: &Lab) -> Result<()> {
 
     rack.servers[0].power_off()?;
     rack.wait_on(1, "cias status | grep 'pve-rack-a-1-. is the Master'")?;
-    rack.servers[1].run(&format!("cias remove {} --yes", NODE_NAMES[0]))?;
+    // For some seconds the server still counts as alive, and the command says to try again.
+    rack.wait_on(1, &format!("cias remove {} --yes", NODE_NAMES[0]))?;
     rack.reinstall(0, &["system", "data"])?;
     rack.wait_until_joined(3)?;
     rack.servers[0].run_expecting("hostname", 0, &[NODE_NAMES[4]])?;
