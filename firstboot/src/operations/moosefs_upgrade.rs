@@ -330,7 +330,7 @@ fn restart_if_outdated(local_node: &LocalNode, daemon: MfsDaemon) -> Result<()> 
     let restarted = daemon
         .stop_with_signal(system, Signal::SIGTERM, SETTLE_TIMEOUT)
         .and_then(|()| match daemon.pending_action(system)? {
-            Some(action) => daemon.control(system, action, true),
+            Some(action) => daemon.control_unless_held(system, action),
             None => Ok(()),
         });
     // The agent starts a stopped daemon too, and then either of these calls may have failed.

@@ -139,7 +139,7 @@ impl Fix {
                     Signal::SIGKILL,
                     Duration::from_mins(1),
                 )?;
-                MfsDaemon::Metalogger.start(system)
+                MfsDaemon::Metalogger.control_unless_held(system, "start")
             }
         }
     }

@@ -429,8 +429,7 @@ impl FailoverManager {
         let root = &system.root;
         let _metadata_lock = lock(&self.metadata_lock);
 
-        let hold_marker = root.path(&MfsDaemon::Metalogger.hold_marker());
-        files::write(&hold_marker, "", 0o644)?;
+        MfsDaemon::Metalogger.hold(root)?;
         // The metalogger of a node that shuts down runs for as long as the node votes.
         let was_running = MfsDaemon::Metalogger.pid(root).is_some();
         // Killing the metalogger loses nothing: it flushes every second, and its Master has been
@@ -452,11 +451,14 @@ impl FailoverManager {
 
         let history = history::HistoryLabel::read(root)?.term;
         self.update_report(|report| report.history = history)?;
-        files::remove(&hold_marker)?;
-        if was_running || !services_were_stopped(root) {
-            MfsDaemon::Metalogger.start(system)?;
-        }
-        result
+        // The hold lasts until the metalogger runs, or a step would start it too.
+        let started = if was_running || !services_were_stopped(root) {
+            MfsDaemon::Metalogger.start(system)
+        } else {
+            Ok(())
+        };
+        files::remove(&root.path(&MfsDaemon::Metalogger.hold_marker()))?;
+        started.and(result)
     }
 }
 

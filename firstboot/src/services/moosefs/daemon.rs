@@ -25,9 +25,6 @@ const START_STOP_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long after a start or stop the daemon's `test` command may take to show the new state.
 const STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The lock for starting or stopping the metadata server. Hold it while deciding whether to do so.
-const MASTER_LOCK_FILE: &str = "/run/cias/mfsmaster.lock";
-
 /// This file exists while all services are stopped on purpose. A boot or the start of any daemon
 /// removes it.
 const SERVICES_STOPPED_MARKER: &str = "/run/cias/services-ended";
@@ -47,10 +44,10 @@ pub(crate) fn services_were_stopped(root: &Sysroot) -> bool {
     root.exists(SERVICES_STOPPED_MARKER)
 }
 
-/// Waits for the lock for starting or stopping the metadata server.
+/// Waits for the lock for starting or stopping the metadata server. Hold it while deciding whether
+/// to do so.
 pub(crate) fn lock_metadata_server(root: &Sysroot) -> Result<Flock<File>> {
-    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-    files::lock_blocking(&root.path(MASTER_LOCK_FILE))
+    MfsDaemon::Master.lock(root)
 }
 
 /// The process that writes the log of the metadata server; 1.6.27 has none.
@@ -154,7 +151,32 @@ impl MfsDaemon {
         format!("/run/cias/{}-held", self.name())
     }
 
-    /// Starts the daemon and waits until it is running.
+    /// Waits until no other process of ours starts this daemon. At boot, the steps and the failover
+    /// manager both do.
+    fn lock(self, root: &Sysroot) -> Result<Flock<File>> {
+        files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+        files::lock_blocking(&root.path(&format!("/run/cias/{}.lock", self.name())))
+    }
+
+    /// Creates the [`Self::hold_marker`], after any start that is under way.
+    pub(crate) fn hold(self, root: &Sysroot) -> Result<()> {
+        let _lock = self.lock(root)?;
+        files::write(&root.path(&self.hold_marker()), "", 0o644)
+    }
+
+    /// Runs `action`, which is `start`, `restart` or `reload`, unless another process has made it
+    /// pointless meanwhile by holding or starting the daemon.
+    pub(crate) fn control_unless_held(self, system: &System, action: &str) -> Result<()> {
+        let root = &system.root;
+        let _lock = self.lock(root)?;
+        match self.pid(root) {
+            None if root.exists(&self.hold_marker()) => Ok(()),
+            Some(_) if action == "start" => Ok(()),
+            _ => self.control(system, action, true),
+        }
+    }
+
+    /// Starts the daemon, even if it is held, and waits until it is running.
     pub(crate) fn start(self, system: &System) -> Result<()> {
         self.control(system, "start", true)
     }
@@ -234,10 +256,12 @@ impl MfsDaemon {
     /// configuration.
     pub(crate) fn pending_action(self, system: &System) -> Result<Option<&'static str>> {
         let root = &system.root;
+        // A hold may begin or end while the daemon's program answers.
+        let was_held = root.exists(&self.hold_marker());
         if self.is_running(system.runner)? {
             return Ok(root.exists(&self.reload_marker()).then_some("reload"));
         }
-        if root.exists(&self.hold_marker()) {
+        if was_held || root.exists(&self.hold_marker()) {
             return Ok(None);
         }
         Ok(Some("start"))
@@ -255,9 +279,27 @@ impl MfsDaemon {
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
-    use cias_platform::programs::Pve9Fake;
+    use cias_platform::programs::{Fake, Pve9Fake};
 
     use super::*;
+
+    #[test]
+    fn a_start_that_was_planned_before_a_hold_is_left_to_the_holder() {
+        let tree = Tree::from_text("/run/cias/\n");
+        let daemon = MfsDaemon::Metalogger;
+        for action in ["start", "restart", "reload"] {
+            let fake = Fake::default().prints("mfsmetalogger test", "mfsmetalogger pid: 7\n");
+            let system = fake.on(tree.root());
+
+            daemon.hold(&system.root).unwrap();
+            daemon.control_unless_held(&system, action).unwrap();
+            assert!(fake.lines().is_empty());
+
+            files::remove(&system.root.path(&daemon.hold_marker())).unwrap();
+            daemon.control_unless_held(&system, action).unwrap();
+            assert_eq!(fake.lines()[0], format!("mfsmetalogger {action}"));
+        }
+    }
 
     #[test]
     fn under_systemd_each_start_gets_a_unit_of_its_own() {

@@ -121,7 +121,7 @@ impl MooseFsStep for RunDaemons {
             files::set_owner(&system.root.path(directory), daemon_account(&system.root)?)?;
         }
         for (daemon, action) in pending.daemons {
-            daemon.control(system, action, true)?;
+            daemon.control_unless_held(system, action)?;
         }
         Ok(Vec::new())
     }

@@ -107,7 +107,7 @@ impl MooseFsStep for FetchMetadata {
 
     fn apply(&self, _: &StepContext, _: &dyn Dialect, system: &System) -> Result<Vec<String>> {
         // The metalogger fetches when it connects, and after that only once an hour.
-        MfsDaemon::Metalogger.control(system, "restart", true)?;
+        MfsDaemon::Metalogger.control_unless_held(system, "restart")?;
 
         // A file that the metalogger is still writing may be unreadable, so errors are retried.
         let has_fetched =
