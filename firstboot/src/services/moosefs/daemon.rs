@@ -25,8 +25,8 @@ const START_STOP_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long after a start or stop the daemon's `test` command may take to show the new state.
 const STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// This file exists while all services are stopped on purpose. A boot or the start of any daemon
-/// removes it.
+/// This file exists while all services are stopped on purpose. A boot or the start of a daemon
+/// that is not held removes it.
 const SERVICES_STOPPED_MARKER: &str = "/run/cias/services-ended";
 
 /// Records that all services are being stopped on purpose, so that nothing restarts them.
@@ -202,7 +202,8 @@ impl MfsDaemon {
         arguments: &[&str],
         should_run: bool,
     ) -> Result<()> {
-        if should_run {
+        // The failover manager holds and restarts the metalogger of a node that shuts down, too.
+        if should_run && !system.root.exists(&self.hold_marker()) {
             mark_services_resumed(&system.root)?;
         }
 
@@ -282,6 +283,22 @@ mod tests {
     use cias_platform::programs::{Fake, Pve9Fake};
 
     use super::*;
+
+    #[test]
+    fn the_restart_of_a_held_metalogger_does_not_call_off_a_shutdown() {
+        for is_held in [true, false] {
+            let tree = Tree::from_text("/run/cias/\n");
+            let fake = Fake::default().prints("mfsmetalogger test", "mfsmetalogger pid: 7\n");
+            let system = fake.on(tree.root());
+            mark_services_stopped(&system.root).unwrap();
+            if is_held {
+                MfsDaemon::Metalogger.hold(&system.root).unwrap();
+            }
+
+            MfsDaemon::Metalogger.start(&system).unwrap();
+            assert_eq!(services_were_stopped(&system.root), is_held);
+        }
+    }
 
     #[test]
     fn a_start_that_was_planned_before_a_hold_is_left_to_the_holder() {
