@@ -20,18 +20,26 @@ pub(super) const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Taking a disk back interrupts the node's other disks, and the disk may fail again at once.
 const TAKE_BACK_INTERVAL: Duration = Duration::from_hours(1);
 
+/// After a takeover, chunks are missing until their chunkservers have connected.
+const RECONNECT_TIME: Duration = Duration::from_secs(30);
+
 #[derive(Default)]
 pub(super) struct DiskWatcher {
     faults: Vec<DiskFault>,
     /// A monotonic time.
     taken_back_at: Option<Duration>,
+    /// A monotonic time: since then a take-back could have helped.
+    needed_since: Option<Duration>,
+    /// How many chunks were missing at the last take-back, as long as none of them has returned.
+    missing_at_take_back: u64,
 }
 
 impl DiskWatcher {
     pub(super) fn check(&mut self, root: &Sysroot) -> Result<()> {
         let faults = disk_faults::query(root, journal::read_identity(root)?.address)?;
-        if faults.is_empty() {
+        if faults.is_empty() && self.missing_at_take_back == 0 {
             self.faults.clear();
+            self.needed_since = None;
             return Ok(());
         }
 
@@ -43,26 +51,45 @@ impl DiskWatcher {
         }
         self.faults = faults;
 
-        let missing = MetadataClient::at_vip(root, &site)?
-            .chunk_matrix(true)?
-            .missing();
-        let now = clock::monotonic();
-        if self.should_take_back(missing, now) {
+        let missing = MetadataClient::at_vip(root, &site)
+            .and_then(|server| server.chunk_matrix(true))
+            .inspect_err(|error| log::debug!("counting the missing chunks: {error:#}"))
+            .map(|matrix| matrix.missing())
+            .ok();
+        let is_due = self.observe(missing, clock::monotonic());
+        if is_due {
+            let missing = self.missing_at_take_back;
             log::warn!("{missing} chunks have no copy, so the failed data disk is tried again");
-            self.taken_back_at = Some(now);
             // The agent then runs `cias run`, which checks the disk and starts the chunkserver.
             MfsDaemon::Chunkserver.stop(&system)?;
         }
         Ok(())
     }
 
-    /// A chunkserver with a disk that hangs cannot stop, and returns by itself.
-    fn should_take_back(&self, missing_chunks: u64, now: Duration) -> bool {
-        missing_chunks > 0
-            && self.faults.iter().all(|fault| !fault.hangs)
+    /// Records the number of `missing` chunks if it is known, and returns whether to take the disk back now.
+    fn observe(&mut self, missing: Option<u64>, now: Duration) -> bool {
+        if missing.is_some_and(|count| count < self.missing_at_take_back) {
+            self.missing_at_take_back = 0;
+        }
+
+        // A chunkserver with a disk that hangs cannot stop, and returns by itself.
+        let has_failed = !self.faults.is_empty() && self.faults.iter().all(|fault| !fault.hangs);
+        let missing = missing.unwrap_or(0);
+        if !has_failed || missing <= self.missing_at_take_back {
+            self.needed_since = None;
+            return false;
+        }
+
+        let needed_since = *self.needed_since.get_or_insert(now);
+        let is_due = now >= needed_since + RECONNECT_TIME
             && self
                 .taken_back_at
-                .is_none_or(|last| now >= last + TAKE_BACK_INTERVAL)
+                .is_none_or(|last| now >= last + TAKE_BACK_INTERVAL);
+        if is_due {
+            self.taken_back_at = Some(now);
+            self.missing_at_take_back = missing;
+        }
+        is_due
     }
 }
 
@@ -84,24 +111,51 @@ fn send_mail(system: &System, site: &Site, fault: &DiskFault) {
 mod tests {
     use super::*;
 
+    /// Each digit of `counts` is the number of missing chunks at one check, and `?` an unknown one.
+    /// Returns the checks at which the disk is taken back.
+    fn take_backs(hangs: bool, interval: Duration, counts: &str) -> Vec<u32> {
+        let mut watcher = DiskWatcher::default();
+        watcher.faults.push(DiskFault {
+            mount_point: "/data/disk1".into(),
+            hangs,
+        });
+
+        let mut checks = Vec::new();
+        for (check, count) in (0..).zip(counts.chars()) {
+            let is_due = watcher.observe(count.to_digit(10).map(u64::from), interval * check);
+            checks.extend(is_due.then_some(check));
+        }
+        checks
+    }
+
     #[test]
-    fn a_failed_disk_is_taken_back_only_for_missing_chunks_and_once_an_hour() {
-        for (hangs, missing, last_minute, wanted) in [
-            (false, 1, None, true),
-            (false, 0, None, false),
-            (true, 1, None, false),
-            (false, 1, Some(41), false),
-            (false, 1, Some(40), true),
+    fn a_failed_disk_is_taken_back_only_for_chunks_that_stay_missing_and_once_an_hour() {
+        for (hangs, counts, wanted) in [
+            (false, "111102222", &[3][..]),
+            (false, "0000", &[]),
+            (false, "999?9990", &[]),
+            (true, "1111", &[]),
         ] {
-            let watcher = DiskWatcher {
-                faults: vec![DiskFault {
-                    mount_point: "/data/disk1".into(),
-                    hangs,
-                }],
-                taken_back_at: last_minute.map(Duration::from_mins),
-            };
-            let found = watcher.should_take_back(missing, Duration::from_mins(100));
-            assert_eq!(found, wanted, "{hangs} {missing} {last_minute:?}");
+            assert_eq!(
+                take_backs(hangs, DISK_CHECK_INTERVAL, counts),
+                wanted,
+                "{counts}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_take_back_is_repeated_only_if_it_has_helped_or_more_chunks_are_missing() {
+        for (counts, wanted) in [
+            ("333?333", &[1][..]),
+            ("33033", &[1, 4]),
+            ("33344", &[1, 4]),
+        ] {
+            assert_eq!(
+                take_backs(false, TAKE_BACK_INTERVAL, counts),
+                wanted,
+                "{counts}"
+            );
         }
     }
 }
