@@ -96,11 +96,10 @@ pub(crate) fn start(root: &Sysroot) {
     spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
     spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);
-    spawn_periodic(
-        root,
-        SHARED_RESERVE_CHECK_INTERVAL,
-        keep_shared_reserve_free,
-    );
+    let was_short = Cell::new(false);
+    spawn_periodic(root, SHARED_RESERVE_CHECK_INTERVAL, move |root| {
+        keep_shared_reserve_free(root, &was_short)
+    });
     let disk_watcher = RefCell::new(DiskWatcher::default());
     spawn_periodic(root, DISK_CHECK_INTERVAL, move |root| {
         disk_watcher.borrow_mut().check(root)

@@ -1,6 +1,7 @@
 //! Stops a backup before it fills the system disk, which guests, pmxcfs and the election need, or
 //! `MooseFS`, where guests would wait with it. The size of an archive cannot be known beforehand.
 
+use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
@@ -44,12 +45,13 @@ pub(crate) fn keep_reserve_free(root: &Sysroot) -> Result<()> {
     stop_backup(root, task, name, &subject)
 }
 
-/// Touches the mount only during a backup, because it may hang.
-pub(crate) fn keep_shared_reserve_free(root: &Sysroot) -> Result<()> {
-    if !is_moosefs_mounted(root)
-        || running_backup(root).is_none()
-        || has_reserve(root, MFS_MOUNT_POINT)?
-    {
+/// Touches the mount only during a backup, because it may hang. `was_short` is the last result.
+pub(crate) fn keep_shared_reserve_free(root: &Sysroot, was_short: &Cell<bool>) -> Result<()> {
+    let is_short = is_moosefs_mounted(root)
+        && running_backup(root).is_some()
+        && !has_reserve(root, MFS_MOUNT_POINT)?;
+    let is_lasting = record_shortage(was_short, is_short);
+    if !is_lasting {
         return Ok(());
     }
     let Some((task, name)) = shared_backup_to_stop(root) else {
@@ -61,6 +63,12 @@ pub(crate) fn keep_shared_reserve_free(root: &Sysroot) -> Result<()> {
         name,
         "a backup was stopped before it filled MooseFS",
     )
+}
+
+/// Returns whether space was short twice in a row. One measurement proves nothing: it waits during a
+/// takeover, and then counts only the chunkservers that have connected first.
+fn record_shortage(was_short: &Cell<bool>, is_short: bool) -> bool {
+    was_short.replace(is_short) && is_short
 }
 
 fn has_reserve(root: &Sysroot, directory: &str) -> Result<bool> {
@@ -159,6 +167,13 @@ mod tests {
     use cias_host::testing::Tree;
 
     use super::*;
+
+    #[test]
+    fn a_passing_shortage_on_moosefs_stops_no_backup() {
+        let was_short = Cell::new(false);
+        let stops = [true, false, true, true].map(|is_short| record_shortage(&was_short, is_short));
+        assert_eq!(stops, [false, false, false, true]);
+    }
 
     #[test]
     fn another_nodes_backup_to_moosefs_stops_no_task_here() {
