@@ -39,6 +39,9 @@ const STORAGE_TIMEOUT: Duration = Duration::from_mins(15);
 /// A chunk that gets a new version just then cannot be compared.
 const COMPARISON_ATTEMPTS: usize = 3;
 
+const UNCOMPARED_WARNING: &str = "--force skips the comparison of copies, so MooseFS may keep the \
+    worse of two that differ: if a node has ever crashed or lost power, check the guests' disks";
+
 /// Brings all nodes to `package`, which has this `version`.
 pub(super) fn run(
     local_node: &LocalNode,
@@ -52,25 +55,28 @@ pub(super) fn run(
 
     let mut plan = OperationReport::default();
     let mut to_update = Vec::new();
+    let mut needs_comparison = false;
     for peer in &members {
         let state = state_of(local_node, peer)?;
         let (work, line) = plan_node(&peer.name, &state, version)?;
         plan.steps.push(line);
+        needs_comparison |= is_before_new_master(work, &state);
         if work != NodeWork::Nothing {
             to_update.push((peer, work));
         }
     }
 
+    let mut done = OperationReport::default();
     if !to_update.is_empty() {
         plan.steps.push(
             "the metadata server restarts, and then one chunkserver after another: guests wait for \
              some seconds each time, and the Master may change"
                 .to_owned(),
         );
-        let installs = to_update
-            .iter()
-            .any(|(_, work)| *work == NodeWork::InstallAndRestart);
-        if installs && !is_forced {
+        if needs_comparison && is_forced {
+            plan.follow_ups.push(UNCOMPARED_WARNING.to_owned());
+            done.follow_ups.push(UNCOMPARED_WARNING.to_owned());
+        } else if needs_comparison {
             require_equal_copies(local_node)
                 .context("comparing the copies, which --force skips")?;
         }
@@ -81,7 +87,6 @@ pub(super) fn run(
             .context("the upgrade of MooseFS is unfinished, and the same command continues it")?;
     }
 
-    let mut done = OperationReport::default();
     for peer in &members {
         let name = &peer.name;
         let state = state_of(local_node, peer)?;
@@ -97,6 +102,13 @@ pub(super) fn run(
         }
     }
     Ok(done)
+}
+
+/// Whether this node shows that the new metadata server is yet to start. After `dpkg -i` by hand,
+/// only the running one does.
+fn is_before_new_master(work: NodeWork, state: &MooseFsState) -> bool {
+    let master = MfsDaemon::Master.name();
+    work == NodeWork::InstallAndRestart || state.old_daemons.iter().any(|name| name == master)
 }
 
 /// A power cut under an unpatched `MooseFS` leaves copies that differ. The patched one would keep one
@@ -366,6 +378,23 @@ fn restart_metadata_server(local_node: &LocalNode) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copies_are_compared_after_an_installation_by_hand_too() {
+        for (version, old_daemon, wanted) in [
+            ("1", None, true),
+            ("2", Some("mfsmaster"), true),
+            ("2", Some("mfschunkserver"), false),
+        ] {
+            let state = MooseFsState {
+                origin: MooseFsOrigin::Builder(version.to_owned()),
+                old_daemons: old_daemon.into_iter().map(str::to_owned).collect(),
+                mount_warning: None,
+            };
+            let (work, _) = plan_node("a", &state, "2").unwrap();
+            assert_eq!(is_before_new_master(work, &state), wanted, "{old_daemon:?}");
+        }
+    }
 
     #[test]
     fn a_node_does_only_what_is_left_and_an_own_moosefs_is_refused() {

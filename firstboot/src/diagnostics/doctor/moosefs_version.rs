@@ -15,7 +15,7 @@ pub(super) fn check_version(system: &System, node: &CheckContext) -> Result<Vec<
         return Ok(Vec::new());
     };
     let message = format!(
-        "{problem}: run `cias upgrade cias-moosefs_*.deb` on one node, with the package from /proxmox/packages of a newly built ISO"
+        "{problem}: run `cias upgrade cias-moosefs_*.deb` on one node, with the package from /proxmox/packages of a newly built ISO; `dpkg -i` and a reboot would skip its comparison of copies"
     );
     Ok(vec![node.finding(FindingKind::Mount, message)])
 }
