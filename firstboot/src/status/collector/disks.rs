@@ -12,6 +12,8 @@ use nix::sys::statvfs::statvfs;
 
 use super::{Source, has_finished_setup};
 use crate::services::disks;
+use crate::services::moosefs::disk_faults::{self, DiskFault};
+use crate::state::journal;
 
 /// The file systems that Proxmox VE puts on the system disk.
 const SYSTEM_MOUNT_POINTS: [&str; 2] = ["/", "/var/lib/vz"];
@@ -23,11 +25,15 @@ impl Source for LocalDisks {
     const INTERVAL: Duration = Duration::from_secs(15);
 
     fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
-        Reading::now(DisksReading(measure_all(root)?)).publish(root)
+        // The doctor reports a chunkserver that does not answer.
+        let faults = journal::read_identity(root)
+            .and_then(|identity| disk_faults::query(root, identity.address))
+            .unwrap_or_default();
+        Reading::now(DisksReading(measure_all(root, &faults)?)).publish(root)
     }
 }
 
-fn measure_all(root: &Sysroot) -> Result<Vec<Disk>> {
+fn measure_all(root: &Sysroot, faults: &[DiskFault]) -> Result<Vec<Disk>> {
     let mounts = mounts::all(root);
     let mount_at = |point: &str| mounts.iter().rfind(|mount| mount.point == point);
 
@@ -41,6 +47,9 @@ fn measure_all(root: &Sysroot) -> Result<Vec<Disk>> {
     for point in disks::data_mount_points(root)? {
         let mount = mount_at(&point);
         if mount.is_some() || !is_booting {
+            // A disk that is out of service counts as missing: earlier releases know no other state.
+            let is_in_service = faults.iter().all(|fault| fault.mount_point != point);
+            let mount = mount.filter(|mount| is_in_service || mount.is_read_only);
             found.push(measure(root, &point, mount));
         }
     }
@@ -80,15 +89,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_mounted_disk_that_is_out_of_service_is_not_up() {
+        let tree = Tree::from_text(
+            "/data/disk1/\n/proc/mounts = /dev/sdb /data/disk1 ext3 rw 0 0\n\
+             /etc/fstab = UUID=0a1b2c3d-0000-4000-8000-000000000001 /data/disk1 ext3 noauto 0 0\n",
+        );
+        for (point, hangs, wanted) in [
+            ("/data/disk1", true, DiskState::Missing),
+            ("/data/disk1", false, DiskState::Missing),
+            ("/data/disk2", true, DiskState::Mounted),
+        ] {
+            let mount_point = point.to_owned();
+            let disks = measure_all(&tree.root(), &[DiskFault { mount_point, hangs }]).unwrap();
+            assert_eq!(disks[0].state, wanted, "{point} {hangs}");
+        }
+    }
+
+    #[test]
     fn a_data_disk_is_missing_only_once_the_boot_has_had_its_turn() {
         let tree = Tree::from_text(&format!("{READINGS_DIR}/\n/etc/\n"));
         let root = tree.root();
         let fstab = "UUID=0a1b2c3d-0000-4000-8000-000000000001 /data/disk1 ext3 noauto 0 0\n";
         std::fs::write(root.path("/etc/fstab"), fstab).unwrap();
 
-        assert!(measure_all(&root).unwrap().is_empty());
+        assert!(measure_all(&root, &[]).unwrap().is_empty());
 
         Reading::now(NodeReading::default()).publish(&root).unwrap();
-        assert_eq!(measure_all(&root).unwrap()[0].state, DiskState::Missing);
+        assert_eq!(
+            measure_all(&root, &[]).unwrap()[0].state,
+            DiskState::Missing
+        );
     }
 }

@@ -151,7 +151,7 @@ impl OwnFindings<'_> {
                 let trouble = match disk.state {
                     DiskState::Mounted => continue,
                     DiskState::ReadOnly => "is read-only",
-                    DiskState::Missing => "is not mounted",
+                    DiskState::Missing => "is not mounted, or out of service",
                 };
                 self.findings.push(Finding {
                     level: Level::Warning,
