@@ -13,11 +13,11 @@ use cias_platform::cluster::{conf, durability, ha_fencing};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, commands, config, ha, local};
 
-use super::ha_manager;
 use super::local_node::{LocalNode, refused};
 use super::migration::MigrationCheck;
 use super::report::OperationReport;
 use super::request::{self, GuestArrival, PlannedMigration};
+use super::{guest_sync, ha_manager};
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
 use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
@@ -423,10 +423,22 @@ pub(crate) fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) 
         root.exists(&kind.config_file(to, *id)),
         "guest {id} has not gone to {to}, and is here as before: {failure}"
     );
-    durability::sync_pmxcfs(root)
+    durability::sync_pmxcfs(root)?;
+
+    // The target has synced a running guest's disks before it started that guest.
+    if !is_running {
+        let arrival = GuestArrival {
+            id: *id,
+            kind: *kind,
+            archive: None,
+            should_start: false,
+        };
+        local_node.request(&peers::find(root, to)?, request::ReceiveGuest(arrival))?;
+    }
+    Ok(())
 }
 
-/// Restores or starts a guest on this node.
+/// Restores a guest on this node if need be, syncs its local disks, and starts it if asked to.
 pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<()> {
     let system = local_node.system;
     let me = &local_node.identity.name;
@@ -442,8 +454,15 @@ pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> R
         super::adopt::restore_for_older_master(local_node, *id, archive)?;
     }
 
-    if !should_start || local::running_guests(system, *kind)?.contains(id) {
+    if local::running_guests(system, *kind)?.contains(id) {
         return Ok(());
+    }
+
+    // A failed sync is reported, but must not keep the guest down.
+    let synced = guest_sync::sync_local_disks(local_node.root, &kind.config_file(me, *id))
+        .with_context(|| format!("guest {id} is on {me}, but its disks may be incomplete"));
+    if !should_start {
+        return synced;
     }
     let context = || format!("starting guest {id}");
     match kind {
@@ -457,5 +476,5 @@ pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> R
                 .with_context(context)?;
         }
     }
-    Ok(())
+    synced
 }

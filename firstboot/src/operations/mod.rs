@@ -8,6 +8,7 @@ mod disarm;
 mod drain;
 mod evacuate;
 mod forget;
+mod guest_sync;
 mod ha_manager;
 mod last_copies;
 pub(crate) mod leave;

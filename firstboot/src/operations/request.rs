@@ -51,7 +51,7 @@ macro_rules! requests {
 
 requests! {
     // Guests
-    /// Start a guest that has just arrived.
+    /// Sync and start a guest that has just arrived.
     "receive" => ReceiveGuest(arrival: GuestArrival) -> ();
     /// Migrate a guest to another node.
     "send" => SendGuest(migration: PlannedMigration) -> ();

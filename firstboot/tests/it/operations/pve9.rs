@@ -176,3 +176,24 @@ fn a_node_keeps_corosync_running_until_those_that_lose_quorum_with_it_are_disarm
         assert_eq!(node.read(DISARMED_MARKER), "`cias leave` on a\n");
     }
 }
+
+#[test]
+fn the_local_disk_of_a_guest_that_has_left_another_node_is_synced() {
+    let node = pve9_master(&[Alive], "");
+    node.stub("qm", Some("true"));
+    let disk = "var/lib/vz/images/101/vm-101-disk-1.raw";
+    node.put(disk, "data");
+    node.put(
+        "etc/pve/nodes/a/qemu-server/101.conf",
+        "virtio0: local:101/vm-101-disk-1.raw\n",
+    );
+    let request = json!({"receive": {"id": 101, "kind": "machine", "starts": false}});
+    let reply = obey(&node, &request);
+    assert!(!reply.contains("syncing"), "{reply}");
+
+    // This device can be opened, but not synced.
+    std::fs::remove_file(node.path(disk)).unwrap();
+    std::os::unix::fs::symlink("/dev/null", node.path(disk)).unwrap();
+    let reply = obey(&node, &request);
+    assert!(reply.contains(&format!("syncing /{disk}")), "{reply}");
+}
