@@ -279,7 +279,6 @@ impl ConfirmArgs {
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()> {
     let run = |name: &str,
                output: OutputArgs,
@@ -292,11 +291,7 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             fix,
             patient,
             output,
-        } => {
-            let report = doctor::run(root, fix, patient)?;
-            print_diagnosis(output, &report)?;
-            report.require_no_findings()
-        }
+        } => run_doctor(root, fix, patient, output),
         OperationCommand::Maintenance {
             state,
             node,
@@ -342,12 +337,8 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             later,
             output,
         } => run("watch", output, &|local_node| {
-            watch::run(
-                local_node,
-                watcher,
-                Duration::from_mins(later.into()),
-                dry_run,
-            )
+            let later = Duration::from_mins(later.into());
+            watch::run(local_node, watcher, later, dry_run)
         }),
         OperationCommand::Site(SiteCommand::Apply { file, confirm }) => {
             run("site apply", confirm.output, &|local_node| {
@@ -355,11 +346,8 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             })
         }
         OperationCommand::Rotate { out, confirm } => run("rotate", confirm.output, &|local_node| {
-            rotate::run(
-                local_node,
-                &std::path::absolute(&out)?,
-                confirm.confirmation(),
-            )
+            let out = std::path::absolute(&out)?;
+            rotate::run(local_node, &out, confirm.confirmation())
         }),
         OperationCommand::ChunkserverAuth { state, confirm } => {
             run("chunkserver-auth", confirm.output, &|local_node| {
@@ -388,6 +376,12 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         OperationCommand::Consult => doctor::serve_request(root),
         OperationCommand::AwaitVerdict => rejoin::wait_for_membership_verdict(root),
     }
+}
+
+fn run_doctor(root: &Sysroot, fix: bool, patient: bool, output: OutputArgs) -> Result<()> {
+    let report = doctor::run(root, fix, patient)?;
+    print_diagnosis(output, &report)?;
+    report.require_no_findings()
 }
 
 fn run_repair(root: &Sysroot, args: &RepairArgs) -> Result<()> {

@@ -56,7 +56,15 @@ fn reply<R: Request>(value: Result<R::Reply>) -> Result<Value> {
     Ok(serde_json::to_value(value?)?)
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each request")]
+/// A `match` on an [`AnyRequest`] that passes each arm's value to [`reply`] for that request.
+macro_rules! replies {
+    ($request:ident; $($name:ident $(($payload:ident))? => $value:expr,)*) => {
+        match $request {
+            $(AnyRequest::$name $(($payload))? => reply::<request::$name>($value),)*
+        }
+    };
+}
+
 fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> {
     let _lock = if request.needs_lock() {
         Some(files::lock_blocking(&local_node.root.path(REQUEST_LOCK))?)
@@ -64,115 +72,52 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         None
     };
 
-    match request {
-        AnyRequest::ReceiveGuest(arrival) => {
-            reply::<request::ReceiveGuest>(evacuate::receive_guest(local_node, &arrival))
-        }
-        AnyRequest::SendGuest(migration) | AnyRequest::SendGuestWithoutOverwriting(migration) => {
-            reply::<request::SendGuest>(evacuate::migrate_guest(local_node, &migration))
-        }
-        AnyRequest::AdoptGuest(adoption) => {
-            reply::<request::AdoptGuest>(adopt::adopt_guest(local_node, adoption))
-        }
-        AnyRequest::KeepGatewayArchive => reply::<request::KeepGatewayArchive>(backup::run(
-            local_node.root,
-            Duration::from_hours(1),
-        )),
-        AnyRequest::Revert(step) => {
-            reply::<request::Revert>(revert::execute_step(local_node, &step))
-        }
-        AnyRequest::Leave(options) => {
-            let confirmation = if options.is_dry_run {
-                Confirmation::DryRun
-            } else {
-                Confirmation::AssumeYes
-            };
-            reply::<request::Leave>(leave::run(local_node, None, false, confirmation))
-        }
-        AnyRequest::RemoveDeadNode(name) => {
-            reply::<request::RemoveDeadNode>(remove::remove_dead_node(local_node, &name))
-        }
-        AnyRequest::ForgetNode(notice) => {
-            reply::<request::ForgetNode>(forget::forget_departed_node(local_node, notice))
-        }
-        AnyRequest::DisarmHa(step) => reply::<request::DisarmHa>(ha_fencing::disarm(
-            local_node.system,
-            step.daemon,
-            &step.operation,
-        )),
-        AnyRequest::ArmHa(operation) => {
-            reply::<request::ArmHa>(disarm::arm_this_node(local_node, &operation))
-        }
-        AnyRequest::FreezeHaResources => {
-            reply::<request::FreezeHaResources>(ha_fencing::freeze_resources(local_node.system))
-        }
-        AnyRequest::IsInSiteMaintenance => reply::<request::IsInSiteMaintenance>(Ok(
-            guests::site_maintenance::is_active(local_node.root),
-        )),
-        AnyRequest::SetSiteMaintenance(is_on) => reply::<request::SetSiteMaintenance>(
-            site_maintenance::set_on_this_node(local_node, is_on),
-        ),
-        AnyRequest::GetHoldings => {
-            reply::<request::GetHoldings>(Ok(rebuild::participant::holdings(local_node)))
-        }
-        AnyRequest::DissolveCluster(founder) => {
-            reply::<request::DissolveCluster>(rebuild::participant::dissolve(local_node, &founder))
-        }
-        AnyRequest::JoinRebuiltCluster(founder) => {
-            reply::<request::JoinRebuiltCluster>(rebuild::participant::join(local_node, &founder))
-        }
-        AnyRequest::ResumeAfterRebuild => {
-            reply::<request::ResumeAfterRebuild>(rebuild::participant::resume(local_node))
-        }
-        AnyRequest::CanReadMount(point) => {
-            reply::<request::CanReadMount>(Ok(mounts::can_read(local_node, &point)))
-        }
-        AnyRequest::IsOnMains => reply::<request::IsOnMains>(Ok(power::is_on_mains(local_node))),
-        AnyRequest::StopGuests => reply::<request::StopGuests>(power::stop_guests(local_node)),
-        AnyRequest::PowerOff => reply::<request::PowerOff>(power::power_off(local_node)),
-        AnyRequest::Converge => reply::<request::Converge>(local_node.converge()),
-        AnyRequest::CompareSiteFile(text) => {
-            reply::<request::CompareSiteFile>(apply::compare_site_file(local_node, &text))
-        }
-        AnyRequest::InstallSiteFile(text) => {
-            reply::<request::InstallSiteFile>(apply::install_site_file(local_node, &text))
-        }
-        AnyRequest::InstallSecrets(secrets) => {
-            reply::<request::InstallSecrets>(rotate::install_secrets(local_node, &secrets))
-        }
-        AnyRequest::StopKeepalived => {
-            reply::<request::StopKeepalived>(apply::stop_keepalived_unless_master(local_node))
-        }
-        AnyRequest::RestartWebServices => reply::<request::RestartWebServices>(
-            ticket_key::restart_web_services(local_node.system),
-        ),
-        AnyRequest::CanAuthenticate => {
-            reply::<request::CanAuthenticate>(chunkserver_auth::can_authenticate(local_node))
-        }
-        AnyRequest::GetMooseFsState => {
-            reply::<request::GetMooseFsState>(moosefs_upgrade::local_state(local_node))
-        }
-        AnyRequest::UpgradeMooseFs(step) => {
-            reply::<request::UpgradeMooseFs>(moosefs_upgrade::execute_step(local_node, &step))
-        }
-        AnyRequest::InspectChunks(ids) => {
-            reply::<request::InspectChunks>(repair::inspect(local_node, &ids))
-        }
-        AnyRequest::KeepOriginals(ids) => {
-            reply::<request::KeepOriginals>(repair::keep_originals(local_node, &ids))
-        }
-        AnyRequest::ReadBlocks(source) => {
-            reply::<request::ReadBlocks>(repair::read_blocks(local_node.root, &source))
-        }
-        AnyRequest::StageChunk(recipe) => {
-            reply::<request::StageChunk>(repair::stage(local_node, &recipe))
-        }
-        AnyRequest::ExchangeChunks(exchange) => {
-            reply::<request::ExchangeChunks>(repair::exchange(local_node, &exchange))
-        }
-        AnyRequest::GetVersions => reply::<request::GetVersions>(Ok(upgrade::versions(local_node))),
-        AnyRequest::InstallPackage(package) => reply::<request::InstallPackage>(
-            upgrade::install_or_roll_back(local_node, package.as_deref()),
-        ),
+    replies! { request;
+        ReceiveGuest(arrival) => evacuate::receive_guest(local_node, &arrival),
+        SendGuest(migration) => evacuate::migrate_guest(local_node, &migration),
+        SendGuestWithoutOverwriting(migration) => evacuate::migrate_guest(local_node, &migration),
+        AdoptGuest(adoption) => adopt::adopt_guest(local_node, adoption),
+        KeepGatewayArchive => backup::run(local_node.root, Duration::from_hours(1)),
+        Revert(step) => revert::execute_step(local_node, &step),
+        Leave(options) => leave::run(local_node, None, false, leave_confirmation(&options)),
+        RemoveDeadNode(name) => remove::remove_dead_node(local_node, &name),
+        ForgetNode(notice) => forget::forget_departed_node(local_node, notice),
+        DisarmHa(step) => ha_fencing::disarm(local_node.system, step.daemon, &step.operation),
+        ArmHa(operation) => disarm::arm_this_node(local_node, &operation),
+        FreezeHaResources => ha_fencing::freeze_resources(local_node.system),
+        IsInSiteMaintenance => Ok(guests::site_maintenance::is_active(local_node.root)),
+        SetSiteMaintenance(is_on) => site_maintenance::set_on_this_node(local_node, is_on),
+        GetHoldings => Ok(rebuild::participant::holdings(local_node)),
+        DissolveCluster(founder) => rebuild::participant::dissolve(local_node, &founder),
+        JoinRebuiltCluster(founder) => rebuild::participant::join(local_node, &founder),
+        ResumeAfterRebuild => rebuild::participant::resume(local_node),
+        CanReadMount(point) => Ok(mounts::can_read(local_node, &point)),
+        IsOnMains => Ok(power::is_on_mains(local_node)),
+        StopGuests => power::stop_guests(local_node),
+        PowerOff => power::power_off(local_node),
+        Converge => local_node.converge(),
+        CompareSiteFile(text) => apply::compare_site_file(local_node, &text),
+        InstallSiteFile(text) => apply::install_site_file(local_node, &text),
+        InstallSecrets(secrets) => rotate::install_secrets(local_node, &secrets),
+        StopKeepalived => apply::stop_keepalived_unless_master(local_node),
+        RestartWebServices => ticket_key::restart_web_services(local_node.system),
+        CanAuthenticate => chunkserver_auth::can_authenticate(local_node),
+        GetMooseFsState => moosefs_upgrade::local_state(local_node),
+        UpgradeMooseFs(step) => moosefs_upgrade::execute_step(local_node, &step),
+        InspectChunks(ids) => repair::inspect(local_node, &ids),
+        KeepOriginals(ids) => repair::keep_originals(local_node, &ids),
+        ReadBlocks(source) => repair::read_blocks(local_node.root, &source),
+        StageChunk(recipe) => repair::stage(local_node, &recipe),
+        ExchangeChunks(exchange) => repair::exchange(local_node, &exchange),
+        GetVersions => Ok(upgrade::versions(local_node)),
+        InstallPackage(package) => upgrade::install_or_roll_back(local_node, package.as_deref()),
+    }
+}
+
+fn leave_confirmation(options: &request::LeaveOptions) -> Confirmation {
+    if options.is_dry_run {
+        Confirmation::DryRun
+    } else {
+        Confirmation::AssumeYes
     }
 }
