@@ -162,7 +162,6 @@ mod tests {
         .unwrap()
     }
 
-    /// With `CIAS_WRITE_FIXTURES=1` the expected files are rewritten: review the difference.
     #[test]
     fn only_a_disk_that_had_a_limit_keeps_one() {
         let limited = "# x\n/data/disk1 -64MiB\n/data/disk20 -64MiB\n";
@@ -174,6 +173,7 @@ mod tests {
         assert_eq!(keep_disks_limited(limited, limited), limited);
     }
 
+    /// With `CIAS_WRITE_FIXTURES=1` the expected files are rewritten: review the difference.
     #[test]
     fn rendered_files_match_the_fixtures() {
         for dialect in ALL_DIALECTS {
