@@ -25,7 +25,8 @@ fn host_at(lan: &mut TestNetwork, number: u8, address: &str) -> Namespace {
     lan.plug(namespace.id(), "eth0");
     namespace.run(&format!(
         "ip link set eth0 address 52:54:00:00:02:0{number} up && ip address add {address}/8 dev eth0"
-    ));
+));
+    lan.wait_until_forwarding();
     namespace
 }
 
@@ -38,6 +39,7 @@ fn pinned_founder(lan: &mut TestNetwork) -> Server {
     server
         .namespace
         .run("ip link set vmbr0 up && ip address add 10.254.0.1/8 dev vmbr0");
+    lan.wait_until_forwarding();
     server
 }
 
@@ -124,6 +126,8 @@ fn a_founder_whose_address_is_in_use_gives_it_up_and_starts_nothing() {
             .contains("answers for it")
     );
 
+    // The open file keeps the namespace for as long as a busy kernel might.
+    let _lingering = std::fs::File::open(format!("/proc/{}/ns/net", other.id())).unwrap();
     drop(other);
     assert_eq!(server.cias(&["run"]), 0, "{}", server.node.read("stderr"));
 }

@@ -43,7 +43,7 @@ pub fn wait_or_report<T>(describe: impl Fn() -> String, mut poll: impl FnMut() -
     }
 }
 
-/// A network namespace with a shell in it. Dropping the value removes it.
+/// A network namespace with a shell in it. Once dropped, it sends and answers nothing.
 pub struct Namespace {
     shell: Child,
     input: ChildStdin,
@@ -111,6 +111,11 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
+        // The kernel removes a namespace some time after its last process, and answers ARP until then.
+        if writeln!(self.input, "ip link set group default down; echo").is_ok() {
+            let _ = self.output.read_line(&mut String::new());
+        }
+
         let _ = kill(
             Pid::from_raw(i32::try_from(self.shell.id()).unwrap()),
             Signal::SIGKILL,
@@ -153,6 +158,16 @@ impl TestNetwork {
             "master wire"
         };
         self.switch.run(&format!("ip link set p{number} {master}"));
+    }
+
+    /// Waits until the newest switch port forwards. The kernel enables it some time after its link
+    /// has come up.
+    pub fn wait_until_forwarding(&mut self) {
+        const FORWARDING: &str = "3";
+        let read_state = format!("cat /sys/class/net/p{}/brport/state", self.ports);
+        until("the switch port", || {
+            self.switch.run(&read_state) == FORWARDING
+        });
     }
 
     /// Joins two networks, as when an uplink comes back.
