@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use cias_builder::formats::iso9660::{BLOCK_BYTES, EntryKind};
+use cias_builder::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoImage};
 use cias_host::testing;
 
 use crate::bench::TestBench;
@@ -217,8 +217,11 @@ fn no_date_on_the_iso_is_the_day_of_the_build() {
     let mut bytes = bench.bytes("out.iso");
 
     // Blank the files' content, which the test above shows to be independent of the time.
+    // The source's isolinux.bin is still there, and its code has the bytes of some days.
+    let source = IsoImage::open(&bench.path().join("in.iso")).unwrap();
     for entry in image
         .entries()
+        .chain(source.entries())
         .filter(|entry| entry.kind == EntryKind::File)
     {
         for extent in &entry.extents {
