@@ -118,12 +118,17 @@ fn cluster(count: u32) -> Vec<CmanNode> {
         .collect();
     connect_all(&nodes.iter().collect::<Vec<_>>());
     nodes.iter_mut().for_each(CmanNode::start);
-    for node in &nodes {
-        wait_until("all to join", || {
-            node.status_field("Nodes") == count.to_string()
+    wait_for_membership(&nodes.iter().collect::<Vec<_>>());
+    nodes
+}
+
+/// Waits until each of the nodes counts just that many members. Each notices a change by itself.
+fn wait_for_membership(nodes: &[&CmanNode]) {
+    for node in nodes {
+        wait_until("the new membership", || {
+            node.status_field("Nodes") == nodes.len().to_string()
         });
     }
-    nodes
 }
 
 fn connect_all(nodes: &[&CmanNode]) {
@@ -224,6 +229,7 @@ fn expected_votes_can_be_lowered_until_the_others_return() {
     one.set_members(&[one]);
     two.set_members(&[two, three]);
     three.set_members(&[two, three]);
+    wait_for_membership(&[two, three]);
     wait_until("the split", || {
         one.status_field("Quorum") == "2 Activity blocked"
     });
@@ -252,7 +258,7 @@ fn expected_votes_can_be_lowered_until_the_others_return() {
     );
 
     connect_all(&[one, two, three]);
-    wait_until("the return", || one.status_field("Nodes") == "3");
+    wait_for_membership(&[one, two, three]);
     assert_eq!(
         (
             one.status_field("Quorum"),
@@ -353,7 +359,7 @@ fn a_newer_cluster_conf_lowers_the_expected_votes_but_never_raises_them() {
     };
     one.set_members(&[one, two]);
     two.set_members(&[one, two]);
-    wait_until("the death", || one.status_field("Nodes") == "2");
+    wait_for_membership(&[one, two]);
     let newer = |count: u32, version: u32| {
         cluster_conf(count).replace(
             &format!("config_version=\"{count}\""),

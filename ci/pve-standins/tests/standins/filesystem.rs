@@ -395,9 +395,10 @@ fn create_pmxcfs_db_imports_the_installers_files() {
 #[test]
 fn a_lookup_of_a_synthetic_file_that_another_thread_reads_is_fatal() {
     needs_fuse!();
-    let node = standalone();
+    let mut node = standalone();
+    let mount_point = node.pve_path("");
     let look_up_in_thread = |name: &str| {
-        let path = node.pve_path(name);
+        let path = mount_point.join(name);
         std::thread::spawn(move || fs::metadata(path))
             .join()
             .unwrap()
@@ -410,6 +411,8 @@ fn a_lookup_of_a_synthetic_file_that_another_thread_reads_is_fatal() {
     std::process::Command::new("true").status().unwrap();
     look_up_in_thread(".vmlist").unwrap();
     look_up_in_thread(".members").unwrap_err();
+    // While the daemon is dying, a request fails with ECONNABORTED instead.
+    node.wait_for_exit();
     assert_eq!(errno(look_up_in_thread("nodes")), Some(nix::libc::ENOTCONN));
     assert!(
         fs::read_to_string(node.path("log"))

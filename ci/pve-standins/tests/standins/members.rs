@@ -143,6 +143,9 @@ fn a_minority_only_reads_and_takes_over_what_the_others_wrote() {
     two.set_view(&[two, three], true);
     three.set_view(&[two, three], true);
     wait_until("the loss of quorum", || one.mode("local") == 0o550);
+    wait_until("the split", || {
+        online_count(one) == 1 && online_count(two) == 2
+    });
     assert_eq!(errno(fs::write(one.pve_path("lost"), "x")), Some(EACCES));
     fs::write(three.pve_path("after"), "majority").unwrap();
     assert_eq!(

@@ -149,6 +149,13 @@ impl PmxcfsNode {
         }
     }
 
+    /// Waits until the daemon has ended by itself.
+    pub fn wait_for_exit(&mut self) {
+        let child = self.child.as_mut().unwrap();
+        wait_until("the end of pmxcfs", || child.try_wait().unwrap().is_some());
+        self.child = None;
+    }
+
     /// Power loss.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
