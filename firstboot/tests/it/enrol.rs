@@ -413,6 +413,7 @@ fn each_refusal_reaches_the_server_and_a_repeated_one_is_mailed_once() {
             .iter()
             .any(|subject| subject.ends_with("(retired)"))
     });
+    master.wait_for_end_of_sessions();
     let quorum = master
         .subjects()
         .iter()
@@ -438,17 +439,12 @@ fn a_session_that_does_not_begin_with_a_request_is_refused_and_mailed_once() {
         assert!(reason.contains("before it had asked for one"), "{reason}");
     }
 
+    master.wait_for_end_of_sessions();
     let mut request = master.request(1);
     request.version = 2;
     master.send_request(request).expect_refusal();
 
-    // Mails are sent in order, so this one shows that no more will come for the earlier sessions.
-    until("the mails", || {
-        master
-            .subjects()
-            .iter()
-            .any(|subject| subject.ends_with("(version)"))
-    });
+    master.wait_for_end_of_sessions();
     assert_eq!(
         master.subjects(),
         [

@@ -1,12 +1,12 @@
-//! Timeouts of the enrolment, sped up so that its 12 minutes take seven seconds.
+//! Timeouts of the enrolment, sped up so that its 12 minutes take 24 seconds.
 
 use cias_firstboot::cluster::enrol::protocol::MasterMessage;
 
 use crate::support::master::Master;
 use crate::support::network::until;
 
-/// The highest value that `--hurry` accepts.
-const SPEEDUP: u32 = 100;
+/// This leaves a session one second to send its request.
+const SPEEDUP: u32 = 30;
 
 /// The content of `authorized_keys` before any server joins.
 const INITIAL_AUTHORIZED_KEYS: &str = "ssh-rsa AAAA admin\n";

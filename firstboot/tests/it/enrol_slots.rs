@@ -49,11 +49,15 @@ fn at_most_128_sessions_may_be_open_without_a_request() {
     // A session that has sent its request frees its slot.
     master.admit(1);
     let _silent = master.open_session();
-    let lock_last_slot = || files::try_lock(&master.path("run/cias/enrol-silent/0"), String::new);
-    until("the last slot", || lock_last_slot().is_err());
+    let last_slot = master.path("run/cias/enrol-silent/0");
+    // Trying the lock could take it just when the session wants it.
+    until("the last slot", || {
+        let locks = std::fs::read_to_string("/proc/locks").unwrap();
+        files::parse_flock_holder(&locks, &last_slot.metadata().unwrap()).is_some()
+    });
     let mut last = None;
     until("the idle session to time out", || {
-        last = lock_last_slot().ok();
+        last = files::try_lock(&last_slot, String::new).ok();
         last.is_some()
     });
     let (reason, is_final) = master.send_request(master.request(1)).expect_refusal();

@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::io::{BufReader, Read};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use cias_host::system::System;
 use cias_host::testing::Tree;
 use cias_site::{HardwareId, Site, installed};
 use nix::fcntl::Flock;
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
 use super::network::{DEADLINE, until};
 use super::node::Node;
@@ -42,6 +44,7 @@ const FILES: &str = "/proc -> /proc
 pub struct Master {
     node: Node,
     port: u16,
+    _port_reservation: OwnedFd,
     speedup: u32,
 }
 
@@ -73,14 +76,11 @@ impl Master {
         // /run/sshd.
         fs::create_dir_all("/run/sshd").unwrap();
         let node = Node::with(Tree::within(Path::new("/run"), FILES));
-        let port = TcpListener::bind((LISTEN_ADDRESS, 0))
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
+        let (port, reservation) = reserve_port();
         let master = Self {
             node,
             port,
+            _port_reservation: reservation,
             speedup,
         };
 
@@ -212,6 +212,15 @@ impl Master {
             .state
     }
 
+    /// Waits until every session has ended. A session sends its mail after its last message.
+    pub fn wait_for_end_of_sessions(&self) {
+        let root = self.path("").display().to_string();
+        let arguments = format!("{}\0enrol\0serve", root.trim_end_matches('/'));
+        until("the end of the sessions", || {
+            !is_named_by_a_process(&arguments)
+        });
+    }
+
     /// The subjects of the mails sent so far.
     pub fn subjects(&self) -> Vec<String> {
         let mails = self.read("mails");
@@ -242,16 +251,14 @@ impl Master {
 
     /// An ssh command that logs in with `key` and runs `words`.
     pub fn ssh(&self, key: &str, options: &[&str], words: &[&str]) -> Command {
-        let known = self.key("known_hosts");
-        fs::write(
-            &known,
+        let known = self.put(
+            "keys/known_hosts",
             format!(
                 "[{LISTEN_ADDRESS}]:{} {}",
                 self.port,
                 self.read("keys/host.pub")
             ),
-        )
-        .unwrap();
+        );
 
         let mut command = Command::new("ssh");
         let known = format!("UserKnownHostsFile={}", known.display());
@@ -347,11 +354,22 @@ impl Drop for Master {
     }
 }
 
-fn is_named_by_a_process(dir: &str) -> bool {
+/// A free port, and a socket that keeps the kernel from giving it to anybody else. sshd can bind
+/// the port all the same, because this socket does not listen.
+fn reserve_port() -> (u16, OwnedFd) {
+    let flags = SocketFlags::CLOEXEC;
+    let socket = net::socket_with(AddressFamily::INET, SocketType::STREAM, flags, None).unwrap();
+    net::bind(&socket, &SocketAddrV4::new(LISTEN_ADDRESS, 0)).unwrap();
+    net::sockopt::set_socket_reuseaddr(&socket, true).unwrap();
+    let address = SocketAddrV4::try_from(net::getsockname(&socket).unwrap()).unwrap();
+    (address.port(), socket)
+}
+
+fn is_named_by_a_process(text: &str) -> bool {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     processes
         .filter_map(|process| fs::read(process.path().join("cmdline")).ok())
-        .any(|line| String::from_utf8_lossy(&line).contains(dir))
+        .any(|line| String::from_utf8_lossy(&line).contains(text))
 }
 
 /// The host name of server `number`.
