@@ -251,7 +251,7 @@ fn two_sites_on_one_lan_count_and_ignore_each_others_frames() {
 
     for server in [&ours, &theirs] {
         let found = server.wait_for("its own election and the other's frames", |published| {
-            published["phase"] == "founder" && published["dropped"]["foreign"].as_u64() > Some(0)
+            published["role"] == "founder" && published["dropped"]["foreign"].as_u64() > Some(0)
         });
         assert_eq!(
             (&found["heard"], &found["rivals"]),
@@ -326,7 +326,7 @@ fn forged_and_malformed_frames_are_counted_and_change_nothing() {
         }
 
         let published = server.published();
-        (published["phase"] == "founder").then_some(published)
+        (published["role"] == "founder").then_some(published)
     });
     for kind in ["malformed", "foreign", "forged", "version", "stale"] {
         assert!(
@@ -375,7 +375,7 @@ fn an_interface_that_disappears_and_returns_is_reopened() {
             .is_some_and(|reason| reason.starts_with("there is no bond0 yet"))
     });
     server.plug(&mut lan);
-    server.wait_for_phase("founder");
+    server.wait_for("its election", |published| published["role"] == "founder");
 }
 
 #[test]

@@ -239,7 +239,11 @@ fn each_node_shows_the_whole_cluster_and_no_secret() {
             // A node's disks and containers are known only from that node's own report.
             let snapshot = member.wait_for("both nodes' reports", |snapshot| {
                 let has_disk = |name| node_named(snapshot, name)["disks"][0]["mount_point"] == "/";
-                has_disk("a") && has_disk("b") && snapshot["guests"][0]["state"] == "running"
+                has_disk("a")
+                    && has_disk("b")
+                    && snapshot["guests"][0]["state"] == "running"
+                    && snapshot["election"]["master"].is_string()
+                    && snapshot["election"]["has_quorum"] == true
             });
             assert_eq!(snapshot["schema"], 1);
             assert_eq!(snapshot["served_by"], name);
