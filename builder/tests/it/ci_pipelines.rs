@@ -10,6 +10,7 @@ use cias_host::needs_program;
 use crate::bench::{HASH, TestBench};
 use crate::common;
 use crate::mirror_bench::{assert_success, text};
+use crate::program;
 use crate::secrets::bench_with_secrets_elsewhere;
 
 const PAGE: &str = include_str!("../../../docs/ci.md");
@@ -57,8 +58,8 @@ impl CiRunner {
             env!("CARGO_BIN_EXE_cias-builder")
         );
         common::put(root, "cias-builder.deb", 0o644, package.as_bytes());
-        common::put(root, "bin/apt-get", 0o755, STAND_IN_APT_GET.as_bytes());
-        common::put(root, "bin/sudo", 0o755, b"#!/bin/sh\nexec \"$@\"\n");
+        program::write(&root.join("bin/apt-get"), STAND_IN_APT_GET);
+        program::write(&root.join("bin/sudo"), b"#!/bin/sh\nexec \"$@\"\n");
         common::put(root, "checkout/site.toml", 0o644, &bench.bytes("site.toml"));
 
         let runner = Self { bench };

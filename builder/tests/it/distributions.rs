@@ -7,8 +7,8 @@ use cias_host::needs_root;
 
 use crate::bench::TestBench;
 use crate::build::leftovers::in_namespace;
-use crate::common;
 use crate::mirror_bench::assert_success;
+use crate::program;
 
 #[test]
 fn grub_is_found_under_the_names_and_paths_of_suse() {
@@ -18,7 +18,7 @@ fn grub_is_found_under_the_names_and_paths_of_suse() {
 
     // Through a link, GRUB would report another name with its version, which the ISO records.
     let wrapper = b"#!/bin/sh\nexec /usr/bin/grub-mkimage \"$@\"\n";
-    common::put(bench.path(), "bin/grub2-mkimage", 0o755, wrapper);
+    program::write(&bench.path().join("bin/grub2-mkimage"), wrapper);
     in_namespace(
         &bench,
         "ln -s /usr/bin/xorriso bin\n\

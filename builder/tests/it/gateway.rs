@@ -13,6 +13,7 @@ use flate2::read::GzDecoder;
 use crate::bench::{HASH, TestBench, assert_refused, read};
 use crate::common::put;
 use crate::mirror_bench::assert_success;
+use crate::program;
 
 /// A stand-in for mmdebstrap, which writes an installation's files next to the tar and logs each
 /// run.
@@ -42,9 +43,9 @@ pub fn zentyal_archive() -> Vec<u8> {
 
 fn bench(kind: &str) -> TestBench {
     let bench = TestBench::new();
-    put(bench.path(), "bin/mmdebstrap", 0o755, MMDEBSTRAP.as_bytes());
-    put(bench.path(), "bin/tar2sqfs", 0o755, TAR2SQFS.as_bytes());
-    put(bench.path(), "bin/newuidmap", 0o755, b"#!/bin/sh\n");
+    program::write(&bench.path().join("bin/mmdebstrap"), MMDEBSTRAP);
+    program::write(&bench.path().join("bin/tar2sqfs"), TAR2SQFS);
+    program::write(&bench.path().join("bin/newuidmap"), b"#!/bin/sh\n");
     let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
     for key in ["proxmox_address", "netmask", "gateway"] {
         site = site.replace(&format!("#~ {key} = "), &format!("{key} = "));

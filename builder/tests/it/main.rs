@@ -20,6 +20,8 @@ mod match_facts;
 mod mirror;
 mod mirror_bench;
 mod packages;
+#[path = "../../../firstboot/tests/support/program.rs"]
+mod program;
 mod pve9;
 mod pxe;
 #[path = "../../../firstboot/tests/support/released.rs"]

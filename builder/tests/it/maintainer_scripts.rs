@@ -5,6 +5,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::program;
+
 const HELD: &str = "pve-manager pve-cluster";
 
 /// Copies a script into `root`, with its paths redirected there.
@@ -40,17 +42,10 @@ fn run(root: &Path, script: &str, args: &[&str]) -> String {
     let path = install(root, script);
     let calls = root.join("calls");
     let _ = fs::remove_file(&calls);
-    fs::create_dir_all(root.join("bin")).unwrap();
-    fs::write(
-        root.join("bin/update-rc.d"),
+    program::write(
+        &root.join("bin/update-rc.d"),
         format!("#!/bin/sh\necho \"$*\" >>{}\n", calls.display()),
-    )
-    .unwrap();
-    Command::new("chmod")
-        .arg("+x")
-        .arg(root.join("bin/update-rc.d"))
-        .status()
-        .unwrap();
+    );
     let search = format!("{}:/usr/bin:/bin", root.join("bin").display());
     let output = Command::new("dash")
         .arg(&path)
@@ -93,8 +88,7 @@ fn root(install: Option<&str>) -> tempfile::TempDir {
 
     for service in HELD.split(' ') {
         let path = root.path().join("etc/init.d").join(service);
-        fs::write(&path, "#!/bin/sh\n").unwrap();
-        Command::new("chmod").arg("+x").arg(&path).status().unwrap();
+        program::write(&path, "#!/bin/sh\n");
     }
 
     if install.is_some() {

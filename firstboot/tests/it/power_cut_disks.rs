@@ -3,7 +3,6 @@
 //! the feature `failpoints`.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,6 +18,7 @@ use cias_machine::install::{preinstall, unattended};
 use crate::support::installer::{self, GIB, facts, options};
 use crate::support::loop_devices::{self, Machine, put, put_signature};
 use crate::support::node::site_with;
+use crate::support::program;
 
 /// The shell's exit code for a child that SIGKILL ended.
 const KILLED: i32 = 128 + 9;
@@ -339,8 +339,7 @@ fn server_with_installer() -> Machine {
     };
     script.extend(INSTALLER_STEPS.map(step));
     let path = machine.root().join("proxinstall");
-    fs::write(&path, script).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    program::write(&path, script);
     machine
 }
 
@@ -417,12 +416,10 @@ fn the_answers_file_is_removed_even_if_the_installer_fails_or_cannot_start() {
     assert!(!answers.exists());
 
     fs::write(&answers, "secret").unwrap();
-    fs::write(
+    program::write(
         &program,
         "#!/bin/sh\n# A stand-in.\necho 'cias: installation failed: no disk' >&2; exit 7\n",
-    )
-    .unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    );
     let error = unattended::run_installer(&|_| (), &program, &answers).unwrap_err();
     assert_eq!(error.to_string(), "no disk (exit status: 7)");
     assert!(!answers.exists());

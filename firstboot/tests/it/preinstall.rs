@@ -403,7 +403,7 @@ fn a_key_press_during_the_countdown_cancels_the_installation() {
         "cias.auto cias.countdown=60",
     )
     .unwrap();
-    let pty = nix::pty::openpty(None, None).unwrap();
+    let pty = crate::support::terminal::open_pty();
     let terminal = nix::unistd::ttyname(&pty.slave).unwrap();
     let dir = machine.root().join("terminals");
     fs::create_dir(&dir).unwrap();

@@ -5,11 +5,10 @@ use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 
-use cias_host::{needs, testing};
-use nix::pty::openpty;
-
 use crate::support::by_hand::{CREATE_DATABASE_SCRIPT, by_hand};
 use crate::support::node::{Node, PINNED_FOUNDER};
+use crate::support::terminal::open_pty;
+use cias_host::{needs, testing};
 
 /// Moves the site file away from its default path, and returns the new path.
 fn move_site_file(node: &Node) -> String {
@@ -382,7 +381,7 @@ struct TerminalSession {
 
 impl TerminalSession {
     fn begin(node: &Node, args: &[&str]) -> Self {
-        let pty = openpty(None, None).unwrap();
+        let pty = open_pty();
         let terminal = || Stdio::from(pty.slave.try_clone().unwrap());
         let mut command = node.command(args, &[]);
         command

@@ -5,6 +5,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use crate::support::has_ended;
 use crate::support::network::{TestNetwork, until, wait};
 use crate::support::server::Server;
 
@@ -59,9 +60,7 @@ fn cut_power(server: &mut Server) {
     for pid in all {
         kill(pid, Signal::SIGKILL).unwrap();
         // The process holds its locks until it is gone.
-        until("the process to exit", || {
-            std::fs::read_link(format!("/proc/{pid}/exe")).is_err()
-        });
+        until("the process to exit", || has_ended(format!("/proc/{pid}")));
     }
 }
 

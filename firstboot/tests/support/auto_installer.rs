@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use cias_site::region::{self, RegionPayload};
-use nix::pty::openpty;
 use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use sha2::{Digest, Sha256};
 
 use super::installer::{BUILD, GIB, MIB};
 use super::loop_devices::{Machine, put_signature};
+use super::terminal::open_pty;
 use super::{program, standins};
 
 pub const SYSTEM_DISK: &str = "nvme7n1";
@@ -241,7 +241,7 @@ impl BootedServer {
         );
         self.write("calls", "");
 
-        let terminal = openpty(None, None).unwrap();
+        let terminal = open_pty();
         let mut settings = tcgetattr(&terminal.slave).unwrap();
         cfmakeraw(&mut settings);
         tcsetattr(&terminal.slave, SetArg::TCSANOW, &settings).unwrap();

@@ -13,10 +13,18 @@ pub mod released;
 pub mod server;
 #[allow(dead_code, reason = "the tests of the documents use the rest")]
 pub mod standins;
+pub mod terminal;
 
 /// Whether the tests run under the system-call filter of `ci/old-target` (docs/target.md).
 pub fn is_under_old_target_filter() -> bool {
     std::env::var_os("CARGO_TARGET_X86_64_UNKNOWN_LINUX_MUSL_RUNNER").is_some()
+}
+
+/// Whether the process with this directory in `/proc` has released its locks and ports. Its `exe`
+/// and `cmdline` go earlier, and its main thread can be a zombie while another thread still runs.
+pub fn has_ended(process: impl AsRef<std::path::Path>) -> bool {
+    let status = std::fs::read_to_string(process.as_ref().join("status")).unwrap_or_default();
+    status.is_empty() || (status.contains("State:\tZ") && status.contains("Threads:\t1\n"))
 }
 
 /// The first command for a shell in a new mount namespace. The namespace inherits the mounts of

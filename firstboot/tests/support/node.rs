@@ -47,9 +47,11 @@ impl Node {
         self.write_site_text(&format!("{}{more}", include_str!("site.toml")));
     }
 
+    /// The file never has another mode, for which a running daemon would refuse it.
     pub fn write_site_text(&self, text: &str) {
-        let path = self.put("etc/cias/site.toml", text);
-        std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)).unwrap();
+        let path = self.put("etc/cias/next-site.toml", text);
+        std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
+        std::fs::rename(path, self.path("etc/cias/site.toml")).unwrap();
     }
 
     pub fn path(&self, relative: &str) -> PathBuf {
@@ -110,8 +112,6 @@ impl Node {
 
     /// Replaces `cias-firstboot` on the node's `PATH` by `script`.
     pub fn stub_program(&self, script: &str) {
-        // Remove the link first, or the script would overwrite the real program.
-        std::fs::remove_file(self.commands.path().join("cias-firstboot")).unwrap();
         self.stub("cias-firstboot", Some(script));
     }
 

@@ -19,16 +19,18 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>) {
 /// Writes executable files into `dir`, using a child process.
 ///
 /// If this process wrote them, a child that another test forks at that moment would hold them open
-/// for writing until its `exec`, and running them would fail with "Text file busy".
+/// for writing until its `exec`, and running them would fail with "Text file busy". Each file
+/// is renamed into place, because a daemon of the test may run it at any moment.
 #[allow(
     clippy::unwrap_used,
     reason = "a test that cannot set its machine up must stop"
 )]
 pub fn write_all<'p>(dir: &Path, programs: impl IntoIterator<Item = (&'p str, impl AsRef<[u8]>)>) {
     let stage = dir.join(".new");
-    fs::create_dir_all(&stage).unwrap();
+    let ready = stage.join(".ready");
+    fs::create_dir_all(&ready).unwrap();
     let mut install = Command::new("/usr/bin/install");
-    install.args(["-m", "755", "-t"]).arg(dir);
+    install.args(["-m", "755", "-t"]).arg(&ready);
     for (name, content) in programs {
         fs::write(stage.join(name), content).unwrap();
         install.arg(stage.join(name));
@@ -38,5 +40,10 @@ pub fn write_all<'p>(dir: &Path, programs: impl IntoIterator<Item = (&'p str, im
         "writing into {}",
         dir.display()
     );
+
+    for program in fs::read_dir(ready).unwrap() {
+        let program = program.unwrap();
+        fs::rename(program.path(), dir.join(program.file_name())).unwrap();
+    }
     fs::remove_dir_all(stage).unwrap();
 }

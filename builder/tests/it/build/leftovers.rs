@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use cias_host::needs_root;
 
 use crate::bench::{ARGS, TestBench, assert_refused};
-use crate::common;
+use crate::program;
 
 /// A wrapper around `xorriso` that can pause, report its process id, and wait for the test.
 struct XorrisoWrapper {
@@ -31,7 +31,7 @@ impl XorrisoWrapper {
             "#!/bin/sh\nmeet() {{ mkfifo \"$TOOLS/go.$$\"; echo $$ >\"$TOOLS/ready\"; read -r go <\"$TOOLS/go.$$\"; }}\n\
              [ \"$1\" = -version ] && exec /usr/bin/xorriso \"$@\"\n{before}\n/usr/bin/xorriso \"$@\"\n{after}\n"
         );
-        common::put(dir.path(), "xorriso", 0o755, script.as_bytes());
+        program::write(&dir.path().join("xorriso"), script);
         let ready = dir.path().join("ready");
         assert!(
             Command::new("mkfifo")

@@ -18,6 +18,7 @@ use crate::common::put;
 use crate::common::pve9::{self, Pve9Tree};
 use crate::mirror::{Mirror, Signer};
 use crate::mirror_bench::{assert_refused, assert_success, text};
+use crate::program;
 
 /// A stand-in ISO whose apt configuration names a mirror in the same directory, and has its key.
 struct Fixture {
@@ -437,7 +438,7 @@ fn the_mirror_is_reached_with_the_logins_and_proxies_of_this_host() {
     let login = format!("machine http://{private} login me password secret\n");
     put(root, "etc/auth.conf.d/a.conf", 0o600, login.as_bytes());
     let script = format!("#!/bin/sh\necho http://{proxy}\n");
-    put(root, "detect", 0o755, script.as_bytes());
+    program::write(&root.join("detect"), script);
 
     for (mirror, settings) in [
         (closed, format!("Proxy \"http://{proxy}\";")),

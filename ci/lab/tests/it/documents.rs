@@ -6,13 +6,13 @@
 //! listed.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cias_host::testing::Tree;
 
-use crate::{blocks, drift, look_alike, shell, standins};
+use crate::{blocks, drift, look_alike, program, shell, standins};
 
 /// The programs that a block may call. The test runs as root, so any other needs the marker.
 const ALLOWED_PROGRAMS: [&str; 12] = [
@@ -211,8 +211,7 @@ impl ReaderWorkspace {
 
     fn install_script(&self, name: &str, line: &str) {
         let path = self.directory.path().join("bin").join(name);
-        fs::write(&path, format!("#!/bin/sh\n{line}\n")).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        program::write(&path, format!("#!/bin/sh\n{line}\n"));
     }
 
     /// Runs a block in a pseudo-terminal of its own.

@@ -257,6 +257,10 @@ mod tests {
     fn a_terminal_that_hangs_up_is_dropped_and_the_time_still_passes() {
         let (master, mut console) = pty_console();
         drop(master);
+        // A child of another test may have inherited the master, which delays the hangup.
+        let hangup = PollFd::new(console.terminals[0].file.as_fd(), PollFlags::POLLHUP);
+        assert_eq!(poll(&mut [hangup], 60_000_u16), Ok(1));
+
         assert_eq!(console.read_key(Duration::from_millis(50)).unwrap(), None);
         assert!(console.terminals.is_empty());
     }

@@ -61,7 +61,9 @@ pub fn is_target_deleted(link: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
     use std::path::PathBuf;
+    use std::process::{self, Stdio};
 
     use super::*;
 
@@ -71,9 +73,22 @@ mod tests {
         let old = directory.path().join("program");
         let new = directory.path().join("new");
         for path in [&old, &new] {
-            std::fs::copy("/bin/sleep", path).unwrap();
+            // Another test's child could inherit a file that we write, and keep it from running.
+            let copied = process::Command::new("cp")
+                .arg("/bin/sh")
+                .arg(path)
+                .status();
+            assert!(copied.unwrap().success());
         }
-        let mut child = std::process::Command::new(&old).arg("60").spawn().unwrap();
+        let mut child = process::Command::new(&old)
+            .args(["-c", "echo; read line"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        // `spawn` can return before the link names the new program.
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+
         let link = PathBuf::from(format!("/proc/{}/exe", child.id()));
         let before = is_target_deleted(&link);
         // dpkg replaces a program like this.

@@ -82,6 +82,12 @@ impl Site {
             }
             work();
         });
+
+        // A child that another test has just forked holds the listeners until its `exec`.
+        for node in nodes {
+            let is_closed = || !self.world.on(node, "ss -Hltn").ok().contains(":7790 ");
+            self.world.until("the port to close", is_closed);
+        }
     }
 
     /// `cias gateway ...` on a node.

@@ -303,7 +303,7 @@ fn the_most_specific_name_or_wildcard_wins_and_the_master_has_a_name() {
 /// The lease that this MAC address gets within `seconds`: address, prefix, router and resolver.
 /// Its host name and domain go to `/run/lease-names`.
 fn lease(world: &World, mac: &str, seconds: u8) -> String {
-    world.write(
+    world.write_program(
         "/run/lease",
         "#!/bin/sh\n[ $1 = bound ] || exit 0\necho $ip/$mask $router $dns\n\
          echo $hostname $domain >/run/lease-names\n",
@@ -313,7 +313,7 @@ fn lease(world: &World, mac: &str, seconds: u8) -> String {
     world
         .on(
             "stranger",
-            &format!("chmod +x /run/lease; ip link set eth0 address {mac}; {client}"),
+            &format!("ip link set eth0 address {mac}; {client}"),
         )
         .out
 }

@@ -44,12 +44,12 @@ fn receive(socket: &UdpSocket) -> (String, SocketAddr) {
 
 /// The address that a new machine with this MAC address gets by DHCP.
 fn leased_address(world: &World, mac: &str) -> String {
-    world.write("/run/bound", "#!/bin/sh\n[ $1 != bound ] || echo $ip\n");
+    world.write_program("/run/bound", "#!/bin/sh\n[ $1 != bound ] || echo $ip\n");
     let client = "busybox udhcpc -f -q -n -t 30 -T 1 -i eth0 -s /run/bound";
     world
         .on(
             "stranger",
-            &format!("chmod +x /run/bound; ip link set eth0 address {mac}; {client}"),
+            &format!("ip link set eth0 address {mac}; {client}"),
         )
         .ok()
 }
@@ -90,12 +90,9 @@ fn a_lease_goes_when_its_guest_gets_another_nic_or_is_removed() {
 fn a_guest_keeps_its_address_after_a_failover_has_lost_its_lease() {
     needs_root!();
     let world = World::new();
-    world.write("/run/event", "#!/bin/sh\necho $1 $ip >>/run/events\n");
+    world.write_program("/run/event", "#!/bin/sh\necho $1 $ip >>/run/events\n");
     world
-        .on(
-            "vm101",
-            &format!("chmod +x /run/event; ip link set eth0 address {MAC_OF_101}"),
-        )
+        .on("vm101", &format!("ip link set eth0 address {MAC_OF_101}"))
         .ok();
 
     for text in [EXAMPLE.to_owned(), example_with("unknown = \"pool\"", "")] {

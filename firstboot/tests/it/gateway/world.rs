@@ -13,6 +13,7 @@ use cias_gateway::{appliance, script};
 
 use super::{CommandResult, EXAMPLE};
 use crate::support::network::wait_or_report;
+use crate::support::{has_ended, program};
 
 /// A client's host and source address.
 pub type Client = (&'static str, &'static str);
@@ -122,7 +123,7 @@ impl World {
 
         let world = Self { init };
         world.write(appliance::APPLIANCE_MARKER, "");
-        world.write("/run/web", WEB_SERVER_SCRIPT);
+        world.write_program("/run/web", WEB_SERVER_SCRIPT);
 
         let links = script::SCRIPT_NAMES.map(|name| {
             format!(
@@ -132,7 +133,7 @@ impl World {
         });
         world
             .gate(&format!(
-                "chmod +x /run/web; mkdir -p {}; {}",
+                "mkdir -p {}; {}",
                 script::SCRIPT_DIR,
                 links.join("; ")
             ))
@@ -238,6 +239,10 @@ impl World {
         std::fs::write(self.path(path), text).unwrap();
     }
 
+    pub fn write_program(&self, path: &str, text: &str) {
+        program::write(&self.path(path), text);
+    }
+
     /// Reads a file; a missing file is empty.
     pub fn read(&self, path: &str) -> String {
         std::fs::read_to_string(self.path(path)).unwrap_or_default()
@@ -285,7 +290,7 @@ impl World {
     /// Kills a process of this site, and waits until it is gone.
     pub fn end(&self, pid: &str) {
         self.gate(&format!("kill -9 {pid}")).ok();
-        let is_gone = || self.read(&format!("/proc/{pid}/cmdline")).is_empty();
+        let is_gone = || has_ended(self.path(&format!("/proc/{pid}")));
         self.until("the end of a process", is_gone);
     }
 

@@ -75,23 +75,31 @@ fn a_named_file_that_others_can_read_gives_a_warning() {
 fn a_mode_other_than_0600_is_accepted_only_on_a_read_only_mount() {
     needs_root!();
     let directory = tempfile::tempdir().unwrap();
-    let mount_point = directory.path();
+    let writable = directory.path();
+    let view = tempfile::tempdir().unwrap();
+    let read_only = view.path();
     let set_mount = |target: &Path, flags| {
-        mount(Some("tmpfs"), target, Some("tmpfs"), flags, None::<&str>).unwrap();
+        mount(Some(writable), target, None::<&str>, flags, None::<&str>).unwrap();
     };
 
     let check = || {
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         set_mount(Path::new("/"), MsFlags::MS_REC | MsFlags::MS_PRIVATE);
-        set_mount(mount_point, MsFlags::empty());
-        let site = put(mount_point, "site.toml", PUBLIC_HALF, 0o644);
+        // A mount that was written to cannot become read-only while another test's child has
+        // inherited the file, so this is a second one.
+        set_mount(read_only, MsFlags::MS_BIND);
+        set_mount(
+            read_only,
+            MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY,
+        );
+        let site = put(writable, "site.toml", PUBLIC_HALF, 0o644);
 
         for mode in [0o440, 0o640, 0o444] {
-            let file = put(mount_point, "secrets.toml", SECRETS, mode);
+            put(writable, "secrets.toml", SECRETS, mode);
             let refusal = format!("found mode {mode:04o}");
             assert_fails(cias_site::load(&site), ErrorClass::BadInput, &refusal);
 
-            set_mount(mount_point, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY);
+            let [site, file] = ["site.toml", "secrets.toml"].map(|name| read_only.join(name));
             cias_site::load(&site).unwrap();
             let given = GivenSecrets::from_path(&file).unwrap();
             assert_eq!(load_with(PUBLIC_HALF, &given).unwrap().warnings, [""; 0]);
@@ -101,7 +109,6 @@ fn a_mode_other_than_0600_is_accepted_only_on_a_read_only_mount() {
                 ErrorClass::BadInput,
                 &refusal,
             );
-            set_mount(mount_point, MsFlags::MS_REMOUNT);
         }
     };
 
