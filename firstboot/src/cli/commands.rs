@@ -66,7 +66,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             print_line(&switch::promote_alone(&root, std::io::stdin().lock())?)
         }
         Command::Promote(_) => transitions::handle_transition(&root, VipTransition::Gained),
-        Command::Demote => transitions::handle_transition(&root, VipTransition::Lost),
+        Command::Demote => transitions::run_demote(&root),
         Command::BackupGateway(options) => {
             print_line(&backup::run(&root, Duration::from_mins(options.wait))?)
         }

@@ -9,6 +9,7 @@
 //! when it sees the addresses arrive. Once the nodes vote, the failover manager does that.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -40,6 +41,12 @@ pub(crate) enum VipTransition {
     Gained,
     /// To another one, or to none.
     Lost,
+}
+
+/// `cias demote`. It ignores SIGTERM, which a keepalived that stops sends after a second.
+pub(crate) fn run_demote(root: &Sysroot) -> Result<()> {
+    signal_hook::flag::register(signal_hook::consts::SIGTERM, Arc::default())?;
+    handle_transition(root, VipTransition::Lost)
 }
 
 /// Does what `cias promote` or `cias demote` must do.

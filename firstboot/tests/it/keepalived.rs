@@ -294,7 +294,10 @@ fn only_the_node_that_may_be_master_gets_the_addresses() {
     );
     assert!(master.has_wan_routes());
 
+    // The lock keeps `cias demote` waiting until keepalived has given up on it.
+    let lock = cias_host::files::lock_blocking(&master.node.path("run/cias/moved.lock")).unwrap();
     master.end();
+    drop(lock);
     let end = Instant::now() + DOWN_TIMER;
     assert!(!master.has_an_address(), "{}", master.log());
     master.wait_for("no WAN routes", VrrpNode::has_no_wan_routes);
