@@ -121,6 +121,7 @@ const MOOSEFS_SOURCE: UpstreamSource = UpstreamSource {
         embedded!("patches/moosefs/20-metalogger-confirms-synced-changes.patch"),
         embedded!("patches/moosefs/21-wait-for-a-quorum-of-metaloggers.patch"),
         embedded!("patches/moosefs/22-keep-copies-when-a-server-returns.patch"),
+        embedded!("patches/moosefs/23-smaller-hash-tables.patch"),
     ],
     recipe: embedded!("recipes/moosefs.sh"),
     licence_files: &["COPYING"],
