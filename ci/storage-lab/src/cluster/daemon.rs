@@ -232,8 +232,12 @@ impl Node {
         self.end(daemon, Signal::SIGKILL)
     }
 
+    /// Returns once the signal has taken effect.
     pub fn pause(&self, daemon: Daemon) -> Result<()> {
-        self.signal(daemon, Signal::SIGSTOP).map(drop)
+        let pid = self.signal(daemon, Signal::SIGSTOP)?;
+        wait_until(&format!("the pause of {}", daemon.program()), || {
+            fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|line| line.contains(") T "))
+        })
     }
 
     pub fn resume(&self, daemon: Daemon) -> Result<()> {

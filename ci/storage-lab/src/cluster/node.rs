@@ -147,8 +147,20 @@ impl Node {
 
     /// Applies [`crate::check_copies`] to a file below this node's mount.
     pub fn check_copies(&self, file: &Path) -> Result<()> {
-        crate::check_copies(&self.run("mfsfileinfo", &[&"-c", &file])?)
-            .with_context(|| format!("checking {}", file.display()))
+        // A copy that is still being made is listed as valid, but has no checksum yet.
+        let mut listing = Ok(String::new());
+        wait_until(&format!("the checksums of {}", file.display()), || {
+            listing = self.run("mfsfileinfo", &[&"-c", &file]);
+            !listing
+                .as_ref()
+                .is_ok_and(|text| text.contains("can't get checksum"))
+        })?;
+        crate::check_copies(&listing?).with_context(|| format!("checking {}", file.display()))
+    }
+
+    /// The plan's build.
+    pub fn programs(&self) -> &Programs {
+        &self.programs
     }
 
     pub fn address(&self) -> Ipv4Addr {

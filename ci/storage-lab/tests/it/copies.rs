@@ -5,11 +5,12 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use storage_lab::Daemon::{Chunkserver, Master, Mount};
 use storage_lab::{Cluster, Guest, Host, Node, Workload, output_of, wait_until};
 
-/// Where the data begins in a chunk file.
+/// Where the checksums and the data begin in a chunk file.
+const CHECKSUMS: usize = 4096;
 const HEADER_BYTES: usize = 8192;
 
 /// Node 0 has the Master and a mount, and each of the others a chunkserver and a mount.
@@ -82,13 +83,14 @@ fn wait_for_both_copies(cluster: &Cluster, text: &str) -> Result<()> {
 /// the write had not reached it.
 fn make_copies_differ(cluster: &Cluster) -> Result<()> {
     shell(cluster.node(0), &write("file", "old"))?;
-    let copy = cluster.node(2).chunk_files().remove(0);
-    let old = fs::read(&copy)?;
+    let copy = || cluster.node(2).chunk_files().remove(0);
+    let old = fs::read(copy())?;
 
     shell(cluster.node(0), &write("file", "new"))?;
     cluster.node(2).stop(Chunkserver)?;
-    ensure!(copy.exists(), "the overwrite has changed the version");
-    Ok(fs::write(&copy, old)?)
+    // The name and the header stay, because the overwrite may have raised the version.
+    let file = File::options().write(true).open(copy())?;
+    Ok(file.write_all_at(&old[CHECKSUMS..], CHECKSUMS.try_into()?)?)
 }
 
 #[test]
@@ -229,7 +231,6 @@ fn operations_that_no_chunkserver_carried_out_lose_nothing() -> Result<()> {
 
     // After a restart of the chunkserver, a write raises the version.
     cluster.node(1).stop(Chunkserver)?;
-    cluster.node(1).set(Chunkserver, "MASTER_TIMEOUT = 600")?;
     cluster.node(1).start(Chunkserver)?;
     shell(cluster.node(1), &format!("cat {FILES}"))?;
     shell(master, &write("ready", "yes"))?;
@@ -295,7 +296,7 @@ fn a_dead_host_is_dropped_early_and_a_stalled_server_is_not() -> Result<()> {
     let Some(plan) = crate::plan(3) else {
         return Ok(());
     };
-    let cluster = plan.setting(Master, "MATOCS_TIMEOUT = 600").start()?;
+    let cluster = plan.start()?;
     cluster.node(1).pause(Chunkserver)?;
     cluster.cut_power(&[2])?;
 

@@ -1,14 +1,20 @@
 //! Tests of the patched MooseFS, and of the lab that they run in.
 
+mod connection;
 mod copies;
 mod lab;
+mod master;
+mod memory;
+mod old_kernel;
+mod patches;
 mod quorum;
 mod repair;
 mod space;
 mod syncing;
+mod web_view;
 
 use cias_host::testing::{is_root, skip};
-use storage_lab::{Plan, Programs};
+use storage_lab::{Daemon, Plan, Programs};
 
 /// A plan with the programs under test, or `None` if the test is skipped.
 fn plan(nodes: usize) -> Option<Plan> {
@@ -17,5 +23,7 @@ fn plan(nodes: usize) -> Option<Plan> {
         return None;
     }
     let programs = Programs::under_test().inspect_err(|error| skip(&format!("{error:#}")));
-    Some(Plan::new(programs.ok()?, nodes))
+    // The tests' own connections send no keep-alives, and a pause lasts longer on a slow machine.
+    let timeouts = "MATOCL_TIMEOUT = 600\nMATOCS_TIMEOUT = 600";
+    Some(Plan::new(programs.ok()?, nodes).setting(Daemon::Master, timeouts))
 }

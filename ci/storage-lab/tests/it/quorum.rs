@@ -1,77 +1,16 @@
 //! The metadata server answers only after a change is synced, on its own disk and by metaloggers.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 
 use anyhow::Result;
 use storage_lab::Daemon::{Chunkserver, Master, Metalogger, Mount};
-use storage_lab::{Cluster, Host, MASTER_ADDRESS, Node, Plan, wait_until};
+use storage_lab::{Cluster, Host, Node, Plan, wait_until};
+
+use crate::connection::{CLIENT_PORT, Connection, STATFS};
 
 const METALOGGER_PORT: u16 = 9419;
-const CLIENT_PORT: u16 = 9421;
-
-const KEEP_ALIVE: u32 = 0;
 const REGISTER_METALOGGER: u32 = 50;
-const GET_SETTING: u32 = 80;
-const REGISTER_CLIENT: u32 = 400;
-const STATFS: u32 = 402;
-
-/// A connection to the metadata server. Unlike a mount, it shows which packets arrive.
-struct Connection(TcpStream);
-
-impl Connection {
-    fn open(node: &Node, port: u16) -> Result<Self> {
-        node.connect(MASTER_ADDRESS, port).map(Self)
-    }
-
-    /// Opens a session, which is a change with this `name` in it, and then asks a question.
-    fn change_and_ask(cluster: &Cluster, name: &str) -> Result<Self> {
-        const NEW_SESSION: &[u8] =
-            b"DjI1GAQDULI5d2YjA26ypc3ovkhjvhciTQVx3CS4nYgtBoUcsljiVpsErJENHaw0\x02\0\x04\x39\x0a";
-        let mut client = Self::open(cluster.node(0), CLIENT_PORT)?;
-        let length = u32::try_from(name.len() + 1)?.to_be_bytes();
-        let body = [NEW_SESSION, &length, name.as_bytes(), b"\0\0\0\0\x02/\0"];
-        client.send(REGISTER_CLIENT, &body.concat())?;
-        client.answer_to(REGISTER_CLIENT)?;
-        client.send(STATFS, &[0, 0, 0, 1])?;
-        Ok(client)
-    }
-
-    fn send(&mut self, kind: u32, body: &[u8]) -> Result<()> {
-        let length = u32::try_from(body.len())?;
-        Ok(self
-            .0
-            .write_all(&[&kind.to_be_bytes(), &length.to_be_bytes(), body].concat())?)
-    }
-
-    fn receive(&mut self) -> Result<(u32, Vec<u8>)> {
-        let mut header = [[0; 4]; 2];
-        self.0.read_exact(header.as_flattened_mut())?;
-        let [kind, length] = header.map(u32::from_be_bytes);
-        let mut body = vec![0; length.try_into()?];
-        self.0.read_exact(&mut body)?;
-        self.send(KEEP_ALIVE, &[])?;
-        Ok((kind, body))
-    }
-
-    fn answer_to(&mut self, request: u32) -> Result<Vec<u8>> {
-        for _ in 0..120 {
-            let (kind, body) = self.receive()?;
-            if kind == request + 1 {
-                return Ok(body);
-            }
-        }
-        anyhow::bail!("request {request} gets no answer")
-    }
-
-    /// The server sends a keep-alive only after a second with nothing else to send.
-    fn assert_held(&mut self) -> Result<()> {
-        assert_eq!(self.receive()?.0, KEEP_ALIVE);
-        Ok(())
-    }
-}
 
 fn confirm_change(cluster: &Cluster, name: &str) -> Result<()> {
     Connection::change_and_ask(cluster, name)?.answer_to(STATFS)?;
@@ -81,10 +20,8 @@ fn confirm_change(cluster: &Cluster, name: &str) -> Result<()> {
 /// The id, whether the quorum is settled, the needed version, and the version of each member.
 fn quorum_status(cluster: &Cluster) -> Result<Vec<String>> {
     let mut query = Connection::open(cluster.node(0), CLIENT_PORT)?;
-    query.send(GET_SETTING, b"\0\0\0\x01\x17CHANGELOG_QUORUM_STATUS")?;
-    let answer = query.answer_to(GET_SETTING)?;
-    let words = std::str::from_utf8(&answer[5..])?.split(' ');
-    Ok(words.map(str::to_owned).collect())
+    let status = query.setting("CHANGELOG_QUORUM_STATUS")?;
+    Ok(status.split(' ').map(str::to_owned).collect())
 }
 
 /// Makes the server wait for so many of the other nodes.

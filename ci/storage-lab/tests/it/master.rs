@@ -1,0 +1,144 @@
+//! What the metadata server tells its clients and its chunkservers.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+
+use anyhow::Result;
+use storage_lab::Daemon::{Chunkserver, Master, Mount};
+use storage_lab::{Node, wait_until};
+
+use crate::connection::{CLIENT_PORT, Connection, STATFS};
+
+const CHUNKSERVER_PORT: u16 = 9420;
+const DATA_PORT: u16 = 9422;
+
+const REGISTER: u32 = 100;
+const CURRENT_LOAD: u32 = 103;
+const MASTER_ACK: u32 = 104;
+const CREATE: u32 = 110;
+const READ_CHUNK: u32 = 432;
+const WRITE_CHUNK: u32 = 434;
+
+// The first byte of a `REGISTER`.
+const BEGIN: u8 = 60;
+const END: u8 = 62;
+const LEAVE: u8 = 63;
+
+/// Connects a stand-in for an empty chunkserver.
+fn register(node: &Node, port: u16) -> Result<Connection> {
+    const VERSION: [u8; 4] = [0, 4, 57, 10];
+    const TOTAL_SPACE: [u8; 8] = (1_u64 << 40).to_be_bytes();
+
+    let mut server = Connection::open(node, CHUNKSERVER_PORT)?;
+    let fields: [&[u8]; 7] = [
+        &[BEGIN],
+        &VERSION,
+        &node.address().octets(),
+        &port.to_be_bytes(),
+        &[0; 12],
+        &TOTAL_SPACE,
+        &[0; 24],
+    ];
+    server.send(REGISTER, &fields.concat())?;
+    server.wait_for(&[MASTER_ACK])?;
+    server.send(REGISTER, &[END])?;
+    Ok(server)
+}
+
+/// Asks for the first chunk of a file. A refusal would come before the answer to a later question.
+fn is_write_accepted(client: &mut Connection, inode: u32) -> Result<bool> {
+    client.send(
+        WRITE_CHUNK,
+        [2, inode, 0].map(u32::to_be_bytes).as_flattened(),
+    )?;
+    client.send(STATFS, &[0, 0, 0, 3])?;
+    let is_refused = client.wait_for(&[WRITE_CHUNK + 1, STATFS + 1])?.0 != STATFS + 1;
+    if is_refused {
+        client.answer_to(STATFS)?;
+    }
+    Ok(!is_refused)
+}
+
+#[test]
+fn a_writer_is_also_sent_to_a_chunkserver_that_is_just_leaving() -> Result<()> {
+    const HEAD_BYTES: usize = 25;
+    const SERVER_BYTES: usize = 14;
+
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let plan = plan.setting(Master, "WRITES_DELAY_INIT = 0");
+    let cluster = plan.daemons(0, &[Master, Mount]).start()?;
+    let node = cluster.node(0);
+    // The metadata server reads from the newer connection first.
+    let (mut staying, mut leaving) = (register(node, 1)?, register(node, 2)?);
+    let file = File::create(node.mount().join("file"))?;
+    let inode = file.metadata()?.ino().try_into()?;
+    let mut client = Connection::change_and_ask(&cluster, "writer")?;
+    client.answer_to(STATFS)?;
+    wait_until("a new chunk", || {
+        is_write_accepted(&mut client, inode).unwrap()
+    })?;
+    leaving.wait_for(&[CREATE])?;
+    let success = [&staying.wait_for(&[CREATE])?.1[..8], &[0]].concat();
+
+    // The pause brings the last answer and the departure into one turn of the server's loop.
+    node.pause(Master)?;
+    staying.send(CREATE + 1, &success)?;
+    leaving.send(CREATE + 1, &success)?;
+    leaving.send(REGISTER, &[LEAVE])?;
+    node.resume(Master)?;
+
+    assert_eq!(
+        client.answer_to(WRITE_CHUNK)?.len(),
+        HEAD_BYTES + 2 * SERVER_BYTES
+    );
+    Ok(())
+}
+
+#[test]
+fn no_chunk_is_called_lost_while_its_server_scans() -> Result<()> {
+    const CHUNK_LOST: u8 = 8;
+
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = plan.setting(Master, "WRITES_DELAY_INIT = 0").start()?;
+    let node = cluster.node(0);
+    let path = node.mount().join("file");
+    fs::write(&path, "data")?;
+    let request = [2, path.metadata()?.ino().try_into()?, 0].map(u32::to_be_bytes);
+    node.kill(Chunkserver)?;
+    wait_until("the removal of the chunkserver", || {
+        node.log(Master).contains("fully removed")
+    })?;
+    let mut client = Connection::change_and_ask(&cluster, "reader")?;
+    let mut is_lost = || {
+        client.send(READ_CHUNK, request.as_flattened()).unwrap();
+        client.answer_to(READ_CHUNK).unwrap()[4..] == [CHUNK_LOST]
+    };
+
+    let mut scanning = register(node, DATA_PORT)?;
+    // The first question may overtake the end of the registration.
+    for _ in 0..2 {
+        assert!(!is_lost());
+    }
+
+    // The scan has ended, and found nothing.
+    scanning.send(CURRENT_LOAD, &[0; 6])?;
+    wait_until("the loss of the chunk", is_lost)
+}
+
+#[test]
+fn the_authentication_code_is_not_told_like_other_settings() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let plan = plan.setting(Master, "AUTH_CODE = secret");
+    let cluster = plan.daemons(0, &[Master]).start()?;
+
+    let mut query = Connection::open(cluster.node(0), CLIENT_PORT)?;
+    assert_eq!(query.setting("WORKING_USER")?, "root");
+    assert_eq!(query.setting("AUTH_CODE")?, "");
+    Ok(())
+}
