@@ -13,7 +13,7 @@ pub mod nemesis; // random faults and commands on a rack
 
 pub mod power_cuts; // seeded power cuts of a rack, under guests that write
 
-pub mod soak; // failovers under load, on minimal nodes in containers
+pub mod soak; // failovers under load, on a rack
 
 pub mod rack; // whole servers in containers
 

@@ -88,27 +88,10 @@ enum Command {
         #[command(flatten)]
         program_args: ProgramArgs,
     },
-    /// Has the Master of a cluster in namespaces fail under load, round after round
-    Soak {
-        #[command(flatten)]
-        options: lab::soak::SoakOptions,
-        /// How many times slower than a quick machine this one is; deadlines grow by this factor
-        #[arg(long, default_value_t = 1.0)]
-        slower: f64,
-    },
-    /// The same with one cluster of whole nodes in containers
-    SoakNodes {
-        #[command(flatten)]
-        options: lab::soak::whole_nodes::NodeSoakOptions,
-        /// Run on Proxmox VE 9
-        #[arg(long)]
-        pve9: bool,
-        /// How many times slower than a quick machine this one is; deadlines grow by this factor
-        #[arg(long, default_value_t = 1.0)]
-        slower: f64,
-        #[command(flatten)]
-        program_args: ProgramArgs,
-    },
+    /// Has the Master of a cluster in containers fail under load, round after round
+    Soak(SoakArgs),
+    /// The same as `soak --timed`
+    SoakNodes(SoakArgs),
     /// Cuts the power of whole nodes in containers, and checks that no flushed write is lost
     PowerCuts {
         #[command(flatten)]
@@ -138,6 +121,23 @@ enum Command {
     },
     /// Runs scenarios, soak faults and long checks, several at a time, and prints a table
     Ci(lab::ci::CiOptions),
+}
+
+#[derive(Debug, clap::Args)]
+struct SoakArgs {
+    #[command(flatten)]
+    options: lab::soak::SoakOptions,
+    /// Run on Proxmox VE 9
+    #[arg(long)]
+    pve9: bool,
+    /// Use Debian 12's MooseFS 3.0 and keepalived instead of the shipped ones
+    #[arg(long, conflicts_with = "pve9")]
+    host_moosefs: bool,
+    /// How many times slower than a quick machine this one is; deadlines grow by this factor
+    #[arg(long, default_value_t = 1.0)]
+    slower: f64,
+    #[command(flatten)]
+    program_args: ProgramArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -240,16 +240,11 @@ fn run(cli: Cli) -> Result<()> {
             factory.processor = processor;
             run_scenarios(&factory, &scenarios)
         }
-        Command::Soak { options, slower } => {
-            scale_deadlines(slower);
-            lab::soak::run(&options, &cli.work)
+        Command::Soak(args) => soak(args, factory),
+        Command::SoakNodes(mut args) => {
+            args.options.timed = true;
+            soak(args, factory)
         }
-        Command::SoakNodes {
-            options,
-            pve9,
-            slower,
-            program_args,
-        } => lab::soak::whole_nodes::run(&factory(program_args)?.rack_lab(pve9, slower)?, &options),
         Command::PowerCuts {
             options,
             pve9,
@@ -272,6 +267,18 @@ fn run(cli: Cli) -> Result<()> {
         }
         Command::Ci(options) => lab::ci::run(&options, &cli.work),
     }
+}
+
+fn soak(args: SoakArgs, factory: impl Fn(ProgramArgs) -> Result<LabFactory>) -> Result<()> {
+    scale_deadlines(args.slower);
+    let variant = if args.pve9 {
+        ImageVariant::Pve9
+    } else if args.host_moosefs {
+        ImageVariant::OwnStorage
+    } else {
+        ImageVariant::Services
+    };
+    lab::soak::run(&factory(args.program_args)?.lab(variant)?, &args.options)
 }
 
 fn prepare_containers(factory: &LabFactory) -> Result<()> {

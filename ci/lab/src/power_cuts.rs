@@ -9,8 +9,7 @@ use storage_lab::Pace;
 
 use crate::context::Lab;
 use crate::net::LabNetwork;
-use crate::rack::{DiskWriters, Rack, WriterFigures};
-use crate::soak::whole_nodes::{reach_metadata_server, wait_until_settled};
+use crate::rack::{DiskWriters, Rack, WriterFigures, reach_metadata_server};
 
 /// How long the guests write before a cut. The range includes a commit of ext3's journal.
 const WRITING_MILLIS: Range<u64> = 500..6000;
@@ -120,7 +119,7 @@ fn cut_until_writes_are_dropped(rack: &Rack, seed: u64) -> Result<CutResult> {
 fn cut(rack: &Rack, seed: u64) -> Result<Option<CutResult>> {
     let nodes = rack.servers.len();
     let mut random = fastrand::Rng::with_seed(seed);
-    let (master, _) = wait_until_settled(rack)?;
+    let (master, _) = rack.wait_until_settled()?;
     let others = (0..nodes).filter(|node| *node != master);
     let other = random.choice(others.collect::<Vec<_>>());
     let victim = Victim::of(seed, nodes);
@@ -154,7 +153,7 @@ fn cut(rack: &Rack, seed: u64) -> Result<Option<CutResult>> {
     for index in &victims {
         rack.servers[*index].power_on()?;
     }
-    wait_until_settled(rack)?;
+    rack.wait_until_settled()?;
     let recovery = powered_on_at.elapsed();
 
     let writers = writers.stop_and_check(rack)?;

@@ -10,7 +10,7 @@ pub(super) const MACHINE_CAPACITY: f64 = 200.0;
 pub(super) enum JobSize {
     /// A cluster in containers, which mostly waits.
     Containers,
-    /// A cluster whose writers never rest.
+    /// A cluster with writers, and one fault after the other.
     Soak,
     /// One emulated server, or another busy program.
     OneProcessor,

@@ -128,29 +128,30 @@ fn scenario_jobs() -> Vec<CiJob> {
     jobs
 }
 
+/// The faults that share a cluster are one job, which is named after the first.
 fn soak_jobs() -> Vec<CiJob> {
     let mut jobs = Vec::new();
-    for fault in soak::fault_names() {
-        let name = format!("soak-{fault}");
-        let command = lab_command(&format!("soak {fault}"));
-        jobs.push(match fault {
-            "takeover-cut" => {
-                let command = format!("{command} --firstboot {FAILPOINT_PROGRAM}");
+    for faults in soak::ALL_FAULTS.chunk_by(soak::SoakFault::leaves_cluster_for) {
+        let faults: Vec<&str> = faults.iter().map(|fault| fault.name).collect();
+        let name = format!("soak-{}", faults[0]);
+        let command = lab_command(&format!("soak {}", faults.join(" ")));
+        jobs.push(match faults[0] {
+            soak::TAKEOVER_CUT => {
+                let command = format!("{command} --unpacked {FAILPOINT_PROGRAM}");
                 job(&name, Soak, 900, command)
             }
             "million-files" => job(&name, OneProcessor, 200, command),
-            _ if fault.starts_with("guests-") => job(&name, Soak, 150, command),
-            _ => job(&name, Soak, 70, command),
+            "master-away" => job(&name, Soak, 360, command),
+            _ => job(&name, Soak, 240, command),
         });
     }
 
-    // Another seed gives this round a directory of its own.
-    let with_moosefs_3 = lab_command("soak hung --seed 2 --host-moosefs");
-    jobs.push(job("soak-moosefs-3", Soak, 70, with_moosefs_3));
+    let with_moosefs_3 = lab_command("soak hung --host-moosefs");
+    jobs.push(job("soak-moosefs-3", OneProcessor, 400, with_moosefs_3));
 
     // These rounds limit the writers' pauses, which other jobs would lengthen.
-    let whole_nodes = job("soak-nodes", WholeMachine, 420, lab_command("soak-nodes"));
-    jobs.extend([on_pve9(&whole_nodes), whole_nodes]);
+    let timed = job("soak-nodes", WholeMachine, 420, lab_command("soak-nodes"));
+    jobs.extend([on_pve9(&timed), timed]);
     jobs
 }
 

@@ -7,7 +7,6 @@ mod recovery;
 mod rules;
 mod schedule;
 mod steps;
-mod trace;
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 
 use super::rules::{Fencing, RuleChecker};
-use super::trace::{TraceEvent, TraceRecord};
+use crate::rack::trace::{TraceEvent, TraceRecord};
 use crate::rack::{GUEST_TRACE, Rack};
 use crate::wait;
 

@@ -9,8 +9,8 @@ use serde::Deserialize;
 
 use super::observer::{Observer, unix_millis};
 use super::rules::{Fencing, FoundBlocks, check_disks};
-use super::trace::Block;
 use crate::rack::NODE_NAMES;
+use crate::rack::trace::Block;
 
 /// A node that has booted waits two minutes for the last Master, and a chunk may stay locked for
 /// two more.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
-use super::trace::{Block, RunId, TraceEvent, TraceRecord};
+use crate::rack::trace::{Block, RunId, TraceEvent, TraceRecord};
 
 /// How long a guest that is never frozen may stand still on a living node.
 const UNFROZEN_STALL_LIMIT: Duration = Duration::from_secs(12);

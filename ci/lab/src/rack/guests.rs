@@ -1,9 +1,15 @@
 //! Guests that write numbered blocks to all their disks, and record each in a trace on their node.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Seek};
+
 use anyhow::{Result, ensure};
 use cias_platform::Platform;
 
 use super::Rack;
+use super::trace::TraceRecord;
 
 /// The trace of all guests on a node since its boot. `ci/pve-standins/src/guests/kvm/traced.rs`
 /// describes its lines.
@@ -30,6 +36,37 @@ impl GuestDisks {
             Self::Shared => &[SHARED],
             Self::Mixed => &[LOCAL, SHARED],
         }
+    }
+}
+
+/// The traces by server and boot. An open trace stays readable after its server has lost power.
+#[derive(Default)]
+pub(crate) struct GuestTraces(RefCell<BTreeMap<(usize, u32), File>>);
+
+impl GuestTraces {
+    /// What a guest has recorded, by time: in the servers' current boots, and in those that an
+    /// earlier call has seen.
+    pub(crate) fn read(&self, rack: &Rack, id: u32) -> Result<Vec<TraceRecord>> {
+        let mut traces = self.0.borrow_mut();
+        for (index, server) in rack.servers.iter().enumerate() {
+            // A server has no trace until its first guest starts.
+            if let Some(Ok(file)) = server.path(GUEST_TRACE).map(File::open) {
+                traces.insert((index, server.boot_count()), file);
+            }
+        }
+
+        let mut records = Vec::new();
+        for ((index, _), file) in traces.iter_mut() {
+            file.rewind()?;
+            let text = io::read_to_string(file)?;
+            let (whole_lines, _) = text.rsplit_once('\n').unwrap_or_default();
+            for line in whole_lines.lines() {
+                records.push(TraceRecord::parse(*index, line)?);
+            }
+        }
+        records.retain(|record| record.guest == id);
+        records.sort_by_key(|record| record.time);
+        Ok(records)
     }
 }
 

@@ -5,14 +5,17 @@
 mod containers;
 mod disk_writers;
 mod file_systems;
+mod gateway;
 mod guests;
 mod ha;
 pub mod image;
+mod master;
 mod network;
 mod platform;
 mod saved;
 mod server;
 mod timeline;
+pub(crate) mod trace;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,7 +26,9 @@ use cias_platform::Platform;
 use toml_edit::{DocumentMut, value};
 
 pub(crate) use self::disk_writers::{DiskWriters, WriterFigures};
-pub(crate) use self::guests::{GUEST_TRACE, GuestDisks};
+pub(crate) use self::gateway::GATEWAY;
+pub(crate) use self::guests::{GUEST_TRACE, GuestDisks, GuestTraces};
+pub(crate) use self::master::{METADATA_CLIENT_ADDRESS, reach_metadata_server};
 pub(crate) use self::network::Traffic;
 use self::platform::PlatformShell;
 pub(crate) use self::server::RackServer;

@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 
 use super::file_systems::FileSystems;
 use crate::backends::cgroup::ControlGroup;
-use crate::backends::container::{self, Container, ContainerKind};
+use crate::backends::container::{self, Container};
 use crate::backends::fuse::FuseConnections;
 use crate::harness::install_run;
 use crate::net::LabNetwork;
@@ -26,20 +26,13 @@ use crate::{base, cache, wait};
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A rack server boots the lab's whole base system from its own disks.
-const CONTAINER_KIND: ContainerKind = ContainerKind {
-    shell: "bash",
-    boot_script: include_str!("boot.sh"),
-    is_whole_system: true,
-};
+const BOOT_SCRIPT: &str = include_str!("boot.sh");
 
 /// The same with systemd. The first argument is the server's control group.
-const SYSTEMD_CONTAINER_KIND: ContainerKind = ContainerKind {
-    boot_script: concat!(
-        "echo $$ >\"$1/cgroup.procs\" && shift || exit\n",
-        include_str!("boot.sh")
-    ),
-    ..CONTAINER_KIND
-};
+const SYSTEMD_BOOT_SCRIPT: &str = concat!(
+    "echo $$ >\"$1/cgroup.procs\" && shift || exit\n",
+    include_str!("boot.sh")
+);
 
 /// What stands between the boot script and systemd.
 const SYSTEMD_PREFIX: [&str; 6] = [
@@ -139,20 +132,6 @@ impl<'n> RackServer<'n> {
         Ok(disk.write_all(&[b'x'; 4096])?)
     }
 
-    /// Enlarges the data disk and its file system to `bytes`. The server must be off.
-    pub(crate) fn grow_data_disk(&self, bytes: u64) -> Result<()> {
-        self.wait_until_disks_free()?;
-        let disk = self.directory.join("data");
-        File::options().write(true).open(&disk)?.set_len(bytes)?;
-
-        let disk = disk.display().to_string();
-        let host = HostRunner::unrestricted();
-        // The exit code says what was repaired. `resize2fs` refuses a disk that still has errors.
-        host.output(&Command::new("e2fsck").args(["-f", "-p", &disk]))?;
-        host.run(&Command::new("resize2fs").arg(&disk))?;
-        Ok(())
-    }
-
     /// Waits until the kernel has released the server's disks.
     fn wait_until_disks_free(&self) -> Result<()> {
         let is_free = |disk| {
@@ -226,7 +205,7 @@ impl<'n> RackServer<'n> {
     }
 
     fn sysvinit_boot_command(&self) -> Result<process::Command> {
-        let mut command = CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
+        let mut command = container::boot_command(BOOT_SCRIPT, &self.directory.join("console"))?;
         command
             .arg(&self.directory)
             .args([&self.number.to_string(), self.net.name()])
@@ -238,7 +217,8 @@ impl<'n> RackServer<'n> {
 
     fn systemd_boot_command(&self) -> Result<process::Command> {
         let control_group = ControlGroup::new()?;
-        let mut command = SYSTEMD_CONTAINER_KIND.boot_command(&self.directory.join("console"))?;
+        let mut command =
+            container::boot_command(SYSTEMD_BOOT_SCRIPT, &self.directory.join("console"))?;
         command
             .arg(control_group.directory())
             .arg(&self.directory)
@@ -427,8 +407,7 @@ impl<'n> RackServer<'n> {
         let init = self
             .init_process()
             .with_context(|| format!("server {} is off", self.number))?;
-        Ok(CONTAINER_KIND
-            .enter_command(init)
+        Ok(container::enter_command(init)
             .args(CONFINEMENT_PREFIX)
             .args(["bash", "-c", line]))
     }

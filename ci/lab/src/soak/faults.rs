@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use cias_election::master::state::ElectorPhase;
+use cias_platform::Platform;
 
 use super::round::SoakRound;
 use super::{guests, handover, histories, metadata};
@@ -16,292 +17,134 @@ pub(crate) struct SoakFault {
     /// The name on the command line.
     pub(crate) name: &'static str,
     /// How many nodes the cluster has.
-    pub(crate) nodes: u8,
+    pub(super) nodes: usize,
     /// Causes the fault, and waits for what must follow.
-    pub(crate) run: fn(&mut SoakRound) -> Result<()>,
+    pub(super) run: fn(&mut SoakRound) -> Result<()>,
+    /// With `--timed`, no writer may pause for longer.
+    pub(super) pause_limit: Option<Duration>,
+    is_reusable: bool,
 }
 
-/// All faults.
+const fn fault(
+    name: &'static str,
+    nodes: usize,
+    run: fn(&mut SoakRound) -> Result<()>,
+) -> SoakFault {
+    SoakFault {
+        name,
+        nodes,
+        run,
+        pause_limit: None,
+        is_reusable: false,
+    }
+}
+
+impl SoakFault {
+    /// The fault leaves all nodes on, and no guest, setting or rule behind.
+    const fn reusable(mut self) -> Self {
+        self.is_reusable = true;
+        self
+    }
+
+    const fn timed(mut self, seconds: u64) -> Self {
+        self.pause_limit = Some(Duration::from_secs(seconds));
+        self
+    }
+
+    /// Whether `next` can follow this fault without a new cluster.
+    pub(crate) fn leaves_cluster_for(&self, next: &Self) -> bool {
+        self.is_reusable && self.nodes == next.nodes
+    }
+}
+
+/// All faults. Neighbours that can share a cluster are one job of CI.
 pub(crate) const ALL_FAULTS: &[SoakFault] = &[
-    SoakFault {
-        name: "killed",
-        nodes: 3,
-        run: killed,
-    },
-    SoakFault {
-        name: "isolated",
-        nodes: 3,
-        run: isolated,
-    },
-    SoakFault {
-        name: "hung",
-        nodes: 3,
-        run: hung,
-    },
-    SoakFault {
-        name: "by-hand",
-        nodes: 3,
-        run: by_hand,
-    },
-    SoakFault {
-        name: "guard-stalls-2s",
-        nodes: 3,
-        run: |round| assert_term_unchanged(round, |round| stall_elector(round, 2)),
-    },
-    SoakFault {
-        name: "guard-stalls-5s",
-        nodes: 3,
-        run: |round| stall_elector(round, 5),
-    },
-    SoakFault {
-        name: "guard-stalls-15s",
-        nodes: 3,
-        run: |round| {
-            stall_elector(round, 15)?;
-            round.wait_for_successor(0)?;
-            Ok(())
-        },
-    },
-    SoakFault {
-        name: "programs-hang",
-        nodes: 3,
-        run: programs_hang,
-    },
-    SoakFault {
-        name: "guard-killed",
-        nodes: 3,
-        run: |round| assert_term_unchanged(round, elector_killed),
-    },
-    SoakFault {
-        name: "keepalived-killed",
-        nodes: 3,
-        run: keepalived_killed,
-    },
-    SoakFault {
-        name: "server-killed",
-        nodes: 3,
-        run: server_killed,
-    },
-    SoakFault {
-        name: "killed-twice",
-        nodes: 3,
-        run: killed_twice,
-    },
-    SoakFault {
-        name: "freshest-elsewhere",
-        nodes: 3,
-        run: freshest_elsewhere,
-    },
-    SoakFault {
-        name: "other-node-dead",
-        nodes: 3,
-        run: |round| assert_term_unchanged(round, other_node_dead),
-    },
-    SoakFault {
-        name: "switch-off",
-        nodes: 3,
-        run: guests::switch_off,
-    },
-    SoakFault {
-        name: "site-off",
-        nodes: 3,
-        run: site_off,
-    },
-    SoakFault {
-        name: "witness",
-        nodes: 2,
-        run: |round| with_witness(round, master_of_two_killed),
-    },
-    SoakFault {
-        name: "sole-copy",
-        nodes: 2,
-        run: |round| with_witness(round, metadata::sole_copy),
-    },
-    SoakFault {
-        name: "last-node",
-        nodes: 2,
-        run: last_node,
-    },
-    SoakFault {
-        name: "shutdown",
-        nodes: 2,
-        run: shutdown,
-    },
-    SoakFault {
-        name: "site-shutdown",
-        nodes: 3,
-        run: guests::election::site_shutdown,
-    },
-    SoakFault {
-        name: "master-deaf",
-        nodes: 3,
-        run: guests::election::master_deaf,
-    },
-    SoakFault {
-        name: "vote-kept",
-        nodes: 3,
-        run: guests::election::vote_kept,
-    },
-    SoakFault {
-        name: "founder-boots-alone",
-        nodes: 2,
-        run: guests::election::founder_boots_alone,
-    },
-    SoakFault {
-        name: "votes-read-only",
-        nodes: 3,
-        run: guests::election::votes_read_only,
-    },
-    SoakFault {
-        name: "no-successor",
-        nodes: 3,
-        run: guests::election::no_successor,
-    },
-    SoakFault {
-        name: "write-unfinished",
-        nodes: 3,
-        run: metadata::write_unfinished,
-    },
-    SoakFault {
-        name: "file-unlogged",
-        nodes: 3,
-        run: metadata::file_unlogged,
-    },
-    SoakFault {
-        name: "chunkserver-late",
-        nodes: 3,
-        run: metadata::chunkserver_late,
-    },
-    SoakFault {
-        name: "old-history-longer",
-        nodes: 3,
-        run: metadata::old_history_longer,
-    },
-    SoakFault {
-        name: "server-hangs",
-        nodes: 3,
-        run: handover::server_hangs,
-    },
-    SoakFault {
-        name: "etc-pve-lost",
-        nodes: 3,
-        run: handover::etc_pve_lost,
-    },
-    SoakFault {
-        name: "disk-full",
-        nodes: 3,
-        run: handover::disk_full,
-    },
-    SoakFault {
-        name: "disk-read-only",
-        nodes: 3,
-        run: handover::disk_read_only,
-    },
-    SoakFault {
-        name: "master-away",
-        nodes: 3,
-        run: handover::master_away,
-    },
-    SoakFault {
-        name: "rival-history",
-        nodes: 2,
-        run: histories::rival_history,
-    },
-    SoakFault {
-        name: "final-metadata",
-        nodes: 3,
-        run: histories::final_metadata,
-    },
-    SoakFault {
-        name: "log-skipped",
-        nodes: 3,
-        run: histories::log_skipped,
-    },
-    SoakFault {
-        name: "million-files",
-        nodes: 3,
-        run: histories::million_files,
-    },
-    SoakFault {
-        name: "guests-killed",
-        nodes: 3,
-        run: guests::killed,
-    },
-    SoakFault {
-        name: "guests-isolated",
-        nodes: 3,
-        run: guests::isolated,
-    },
-    SoakFault {
-        name: "guests-guard-hangs",
-        nodes: 3,
-        run: guests::elector_hangs,
-    },
-    SoakFault {
-        name: "guests-by-hand",
-        nodes: 3,
-        run: guests::by_hand,
-    },
-    SoakFault {
-        name: "guests-left",
-        nodes: 2,
-        run: guests::left,
-    },
-    SoakFault {
-        name: "guests-cable-pulled",
-        nodes: 3,
-        run: guests::leases::cable_pulled,
-    },
-    SoakFault {
-        name: "guests-restored-late",
-        nodes: 3,
-        run: guests::leases::restored_late,
-    },
-    SoakFault {
-        name: "guests-setting-changed",
-        nodes: 3,
-        run: guests::leases::setting_changed,
-    },
-    SoakFault {
-        name: "guests-thawed-by-hand",
-        nodes: 2,
-        run: guests::leases::thawed_by_hand,
-    },
-    SoakFault {
-        name: "guests-no-quorum",
-        nodes: 3,
-        run: guests::leases::no_quorum,
-    },
-    SoakFault {
-        name: "guests-no-gateway",
-        nodes: 3,
-        run: guests::leases::no_gateway,
-    },
-    SoakFault {
-        name: "guests-site-maintenance",
-        nodes: 3,
-        run: guests::leases::site_maintenance,
-    },
-    SoakFault {
-        name: "guests-move-stuck",
-        nodes: 3,
-        run: guests::leases::move_stuck,
-    },
-    SoakFault {
-        name: "guests-not-startable",
-        nodes: 3,
-        run: guests::leases::not_startable,
-    },
-    SoakFault {
-        name: "switch-unanswered",
-        nodes: 3,
-        run: metadata::switch_unanswered,
-    },
-    SoakFault {
-        name: TAKEOVER_CUT,
-        nodes: 2,
-        run: metadata::takeover_cut,
-    },
+    fault("killed", 3, killed).timed(8).reusable(),
+    fault("by-hand", 3, by_hand).timed(8).reusable(),
+    fault("server-killed", 3, server_killed).timed(8).reusable(),
+    fault("file-unlogged", 3, metadata::file_unlogged),
+    fault("cable-pulled", 3, cable_pulled).timed(8).reusable(),
+    fault("shutdown-of-three", 3, shutdown).timed(8).reusable(),
+    fault("isolated", 3, isolated).timed(8),
+    fault("guard-stalls-2s", 3, |round| {
+        assert_term_unchanged(round, |round| stall_elector(round, 2))
+    })
+    .reusable(),
+    fault("guard-stalls-5s", 3, |round| stall_elector(round, 5)).reusable(),
+    fault("guard-killed", 3, |round| {
+        assert_term_unchanged(round, elector_killed)
+    })
+    .reusable(),
+    fault("write-unfinished", 3, metadata::write_unfinished),
+    fault("guard-stalls-15s", 3, |round| {
+        without_watchdog(round, elector_stalls_long)
+    })
+    .reusable(),
+    // keepalived keeps the VIP until its check has failed three times, 2 s apart.
+    fault("programs-hang", 3, |round| {
+        without_watchdog(round, programs_hang)
+    })
+    .timed(14)
+    .reusable(),
+    fault("hung", 3, |round| without_watchdog(round, hung)).reusable(),
+    fault("switch-unanswered", 3, metadata::switch_unanswered),
+    fault("keepalived-killed", 3, keepalived_killed).reusable(),
+    fault("killed-twice", 3, killed_twice).reusable(),
+    fault("freshest-elsewhere", 3, freshest_elsewhere),
+    fault("other-node-dead", 3, |round| {
+        assert_term_unchanged(round, other_node_dead)
+    })
+    .reusable(),
+    fault("site-off", 3, site_off).reusable(),
+    fault("log-skipped", 3, histories::log_skipped),
+    fault("chunkserver-late", 3, metadata::chunkserver_late).reusable(),
+    fault("disk-full", 3, handover::disk_full),
+    fault("disk-read-only", 3, handover::disk_read_only).reusable(),
+    fault("server-hangs", 3, handover::server_hangs),
+    fault("old-history-longer", 3, metadata::old_history_longer).reusable(),
+    fault("etc-pve-lost", 3, handover::etc_pve_lost),
+    fault("master-away", 3, handover::master_away),
+    fault("final-metadata", 3, histories::final_metadata),
+    fault("million-files", 3, histories::million_files),
+    fault("shutdown", 2, shutdown).reusable(),
+    fault("witness", 2, |round| {
+        with_witness(round, master_of_two_killed)
+    }),
+    fault("last-node", 2, last_node).reusable(),
+    fault("sole-copy", 2, |round| {
+        with_witness(round, metadata::sole_copy)
+    }),
+    fault("rival-history", 2, histories::rival_history),
+    fault(TAKEOVER_CUT, 2, metadata::takeover_cut),
+    fault("site-shutdown", 3, guests::election::site_shutdown).reusable(),
+    fault("no-successor", 3, guests::election::no_successor),
+    fault("vote-kept", 3, guests::election::vote_kept).reusable(),
+    fault("votes-read-only", 3, guests::election::votes_read_only),
+    fault("master-deaf", 3, guests::election::master_deaf).reusable(),
+    fault("guests-guard-hangs", 3, guests::elector_hangs),
+    fault("switch-off", 3, guests::switch_off).reusable(),
+    fault("guests-move-stuck", 3, guests::leases::move_stuck),
+    fault("guests-no-quorum", 3, guests::leases::no_quorum).reusable(),
+    fault("guests-setting-changed", 3, guests::leases::setting_changed),
+    fault(
+        "guests-site-maintenance",
+        3,
+        guests::leases::site_maintenance,
+    )
+    .reusable(),
+    fault("guests-cable-pulled", 3, guests::leases::cable_pulled),
+    fault("guests-killed", 3, guests::killed),
+    fault("guests-isolated", 3, guests::isolated),
+    fault("guests-by-hand", 3, guests::by_hand),
+    fault("guests-restored-late", 3, guests::leases::restored_late),
+    fault(
+        "founder-boots-alone",
+        2,
+        guests::election::founder_boots_alone,
+    )
+    .reusable(),
+    fault("guests-thawed-by-hand", 2, guests::leases::thawed_by_hand),
+    fault("guests-left", 2, guests::left),
 ];
 
 /// The fault that runs only if it is named, because it takes long, and needs a program with
@@ -318,14 +161,20 @@ fn assert_term_unchanged(
 ) -> Result<()> {
     fault(round)?;
     round.wait_until_healthy(3)?;
-    ensure!(round.term()? == 1, "the role has moved without need");
+    ensure!(
+        round.term()? == round.first_term,
+        "the role has moved without need"
+    );
     Ok(())
 }
 
 /// A former Master is an ordinary node, and has kept its metadata.
 fn check_former_master(round: &SoakRound, index: usize, voters: usize) -> Result<()> {
     round.wait_until_healthy(voters)?;
-    round.nodes[index].run("! ss -Hltn | grep :9421 && cd /var/lib/mfs && ls before-reign-*/metadata.mfs* && ! ls metadata.mfs*")?;
+    round.nodes[index].run(
+        "! ss -Hltn | grep :9421 && cd /var/lib/mfs && ls before-reign-*/metadata.mfs* \
+         && ! ls metadata.mfs* | grep -vx metadata.mfs.empty",
+    )?;
     Ok(())
 }
 
@@ -368,6 +217,28 @@ fn isolated(round: &mut SoakRound) -> Result<()> {
     check_former_master(round, 0, 3)?;
     round.wait_for_mail(0, "its successor did not get")?;
     round.nodes[0].run("grep too-late /var/log/cias/lost-before-reign-*.txt")?;
+    Ok(())
+}
+
+fn cable_pulled(round: &mut SoakRound) -> Result<()> {
+    round.inject_lossy_fault(|round| round.nodes[0].server.pull_cable())?;
+    round.wait_for_successor(0)?;
+    round.wait_for_writers()?;
+
+    round.nodes[0].server.plug_cable()?;
+    check_former_master(round, 0, 3)
+}
+
+/// Runs a fault in which the Master hangs and resumes. Its watchdog would reset it first, but the
+/// metadata must be safe without one.
+fn without_watchdog(round: &mut SoakRound, fault: fn(&mut SoakRound) -> Result<()>) -> Result<()> {
+    // No election daemon arms a watchdog there.
+    if round.rack.platform == Platform::Pve9 {
+        return fault(round);
+    }
+    round.nodes[0].run("mount --bind /bin/true /usr/sbin/reboot")?;
+    fault(round)?;
+    round.nodes[0].run("umount /usr/sbin/reboot")?;
     Ok(())
 }
 
@@ -414,7 +285,7 @@ fn by_hand(round: &mut SoakRound) -> Result<()> {
         (1, "cias", "switch pve-rack-a-0-1", 0),
     ] {
         round.nodes[caller].run(&format!(
-            "ln -s /usr/sbin/cias-firstboot /run/cias/{name} && /run/cias/{name} {arguments}"
+            "ln -sf /usr/sbin/cias-firstboot /run/cias/{name} && /run/cias/{name} {arguments}"
         ))?;
         ensure!(
             round.master() == Some(target),
@@ -427,7 +298,8 @@ fn by_hand(round: &mut SoakRound) -> Result<()> {
     }
 
     let term = round.term()?;
-    round.nodes[2].run("cias status | grep 'by hand' && cias release && mfschunkserver stop")?;
+    round.nodes[2].run("cias status | grep 'by hand' && cias release")?;
+    round.nodes[2].stop_daemon("mfschunkserver")?;
     for node in &round.nodes {
         node.run("grep nopreempt /etc/keepalived/keepalived.conf")?;
     }
@@ -437,7 +309,7 @@ fn by_hand(round: &mut SoakRound) -> Result<()> {
         refused.code == 5 && refused.stderr.contains("10.254.1.2 is away"),
         "found {refused:?}"
     );
-    round.nodes[2].run("mfschunkserver start")?;
+    round.nodes[2].start_daemon("mfschunkserver")?;
     ensure!(round.term()? == term, "the release has moved the role");
     Ok(())
 }
@@ -447,6 +319,12 @@ fn stall_elector(round: &mut SoakRound, seconds: u8) -> Result<()> {
         "kill -STOP {ELECTOR_PID} && sleep {seconds} && kill -CONT {ELECTOR_PID}"
     ))?;
     round.wait_until_healthy(3)
+}
+
+fn elector_stalls_long(round: &mut SoakRound) -> Result<()> {
+    stall_elector(round, 15)?;
+    round.wait_for_successor(0)?;
+    Ok(())
 }
 
 /// The election daemon and the failover manager hang, so only the kernel's firewall rules can close
@@ -498,7 +376,7 @@ fn server_killed(round: &mut SoakRound) -> Result<()> {
         Ok(())
     })?;
     round.wait_until("a new term", |round| {
-        round.term().is_ok_and(|term| term > 1)
+        round.term().is_ok_and(|term| term > round.first_term)
     })?;
     round.wait_until_healthy(3)
 }
@@ -552,7 +430,10 @@ fn other_node_dead(round: &mut SoakRound) -> Result<()> {
 }
 
 fn site_off(round: &mut SoakRound) -> Result<()> {
-    round.inject_lossy_fault(|round| (0..3).try_for_each(|index| round.power_off(index)))?;
+    round.inject_lossy_fault(|round| {
+        round.rack.cut_site_power()?;
+        (0..3).try_for_each(|index| round.power_off(index))
+    })?;
     (0..3).rev().try_for_each(|index| round.boot(index))?;
     round.wait_until_healthy(3)?;
     ensure!(
@@ -573,15 +454,18 @@ fn master_of_two_killed(round: &mut SoakRound) -> Result<()> {
 fn with_witness(round: &mut SoakRound, fault: fn(&mut SoakRound) -> Result<()>) -> Result<()> {
     let founder = &round.nodes[0];
     founder.run(
-        "cias status | grep 'witness .* is unreachable, and has no vote' && cias witness --print-key >/mnt/key",
+        "cias status | grep 'witness .* is unreachable, and has no vote' && cias witness --print-key >/run/key",
     )?;
+    let key = round.rack.directory().join("witness.key");
+    std::fs::copy(founder.root()?.path("/run/key"), &key)?;
+    let lab = round.rack.lab;
 
-    let [first, rest @ ..] = round.net.command_prefix();
+    let [first, rest @ ..] = round.rack.net.command_prefix();
     let mut witness = process::Command::new(first)
         .args(rest)
-        .arg(founder.directory.join("usr/sbin/cias"))
+        .arg(lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot))
         .args(["witness", "--key"])
-        .arg(founder.directory.join("mnt/key"))
+        .arg(key)
         .stderr(Stdio::null())
         .spawn()?;
 
@@ -624,14 +508,14 @@ fn last_node(round: &mut SoakRound) -> Result<()> {
     check_former_master(round, 0, 2)
 }
 
-/// The founder of two nodes, which has two votes, shuts down: it hands the role over and gives its
-/// votes back. Nothing may be lost.
+/// The Master shuts down: it hands the role over and gives its votes back, of which the founder of
+/// two nodes has two. Nothing may be lost.
 fn shutdown(round: &mut SoakRound) -> Result<()> {
-    round.nodes[0].run("cias end-services")?;
-    round.power_off(0)?;
-    round.wait_until_healthy(1)?;
+    let count = round.nodes.len();
+    round.shut_down(0)?;
+    round.wait_until_healthy(count - 1)?;
     round.wait_for_writers()?;
 
     round.boot(0)?;
-    check_former_master(round, 0, 2)
+    check_former_master(round, 0, count)
 }

@@ -1,6 +1,6 @@
 //! Faults of a Master that lives on but cannot do its job.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
@@ -8,9 +8,9 @@ use super::round::SoakRound;
 use crate::node_shell::moosefs_pid;
 
 /// Moves the metadata of a node that is not the Master to a small file system of its own.
-const MOVE_METADATA_TO_SMALL_DISK: &str = "mfschunkserver stop && mfsmetalogger stop && mkdir /run/small \
+const MOVE_METADATA_TO_SMALL_DISK: &str = "mkdir /run/small \
     && mount -t tmpfs -o size=64m tmpfs /run/small && cp -a /var/lib/mfs/. /run/small \
-    && mount --bind /run/small /var/lib/mfs && mfsmetalogger start && mfschunkserver start";
+    && mount --bind /run/small /var/lib/mfs";
 
 /// Fails if the Master changes within so many seconds.
 fn assert_role_stays(round: &SoakRound, seconds: u64) -> Result<()> {
@@ -38,11 +38,11 @@ pub(crate) fn server_hangs(round: &mut SoakRound) -> Result<()> {
 /// All nodes lose `/etc/pve`, which moves nothing. Then all but the Master get it back.
 pub(crate) fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
     let restore_etc_pve = |round: &SoakRound, index: usize| -> Result<()> {
-        round.nodes[index].run("mv /etc/pve/gone /etc/pve/local")?;
+        round.nodes[index].run("service pve-cluster start")?;
         Ok(())
     };
     for node in &round.nodes {
-        node.run("mv /etc/pve/local /etc/pve/gone")?;
+        node.run("service pve-cluster stop")?;
     }
     assert_role_stays(round, 45)?;
 
@@ -56,7 +56,12 @@ pub(crate) fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
 
 /// The Master's system disk fills up. Later its successor dies while that disk is still full.
 pub(crate) fn disk_full(round: &mut SoakRound) -> Result<()> {
-    round.nodes[1].run(MOVE_METADATA_TO_SMALL_DISK)?;
+    let node = &round.nodes[1];
+    node.stop_daemon("mfschunkserver")?;
+    node.stop_daemon("mfsmetalogger")?;
+    node.run(MOVE_METADATA_TO_SMALL_DISK)?;
+    node.start_daemon("mfsmetalogger")?;
+    node.start_daemon("mfschunkserver")?;
     round.wait_for_writers()?;
     round.nodes[1].run("cias switch --force")?;
     round.wait_until_healthy(3)?;
@@ -120,10 +125,7 @@ pub(crate) fn master_away(round: &mut SoakRound) -> Result<()> {
         round.power_off(2)
     })?;
     round.nodes[1].run(": >/run/go")?;
-    let begin = Instant::now();
-    while begin.elapsed() < AWAY {
-        round.let_time_pass(AWAY / 4)?;
-    }
+    round.let_time_pass(AWAY)?;
 
     round.boot(0)?;
     round.boot(2)?;

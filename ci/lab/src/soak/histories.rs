@@ -7,7 +7,7 @@ use cias_firstboot::master::elector::shutdown;
 use cias_firstboot::services::moosefs::history;
 
 use super::round::SoakRound;
-use crate::net::LAB_ADDRESS;
+use crate::rack::METADATA_CLIENT_ADDRESS;
 
 /// Succeeds if a node's chunkserver runs.
 const CHUNKSERVER_RUNS: &str = "mfschunkserver test 2>&1 | grep pid:";
@@ -24,7 +24,7 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
 
     // Two Masters are this fault's premise, so the probe must not find the founder when it is back.
     round.nodes[0].run(&format!(
-        "iptables -t raw -I PREROUTING -s {LAB_ADDRESS} -p tcp --dport 9421 -j DROP"
+        "iptables -t raw -I PREROUTING -s {METADATA_CLIENT_ADDRESS} -p tcp --dport 9421 -j DROP"
     ))?;
     round.wait_until("a node that has given up", |round| {
         round.nodes[1].run("! cias check-master").is_ok()
@@ -36,17 +36,16 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run(&write("losers"))?;
 
     round.nodes[0].set_connected(true)?;
-    round.wait_until_healthy(2)?;
+    round.wait_for_voters(2)?;
     round.wait_for_mail(0, "keeps its chunkserver out")?;
     round.nodes[0].run(&format!("! {CHUNKSERVER_RUNS}"))?;
 
     // The chunkserver stays out after a boot, too.
     round.power_off(0)?;
     round.boot(0)?;
-    round.wait_until("the chunkserver's end", |round| {
-        round.nodes[0].run(CHUNKSERVER_RUNS).is_err()
-    })?;
-    round.wait_until_healthy(2)?;
+    round.wait_for_voters(2)?;
+    round.wait_until("the mount", |round| round.rack.has_mount(0))?;
+    round.nodes[0].run(&format!("! {CHUNKSERVER_RUNS}"))?;
 
     round.nodes[0].run("cias rival-chunks | grep 'no copy of 0 chunks'")?;
     ensure!(
@@ -61,14 +60,14 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
         "cias rival-chunks set-aside && {CHUNKSERVER_RUNS}"
     ))?;
     round.nodes[0]
-        .run("grep -r -l losers /mnt/disk/rival-* && ls /var/lib/mfs/rival-*/metadata.mfs*")?;
-    round.nodes[0].run("! grep -r -l losers /mnt/disk/??")?;
+        .run("grep -r -l losers /data/disk1/rival-* && ls /var/lib/mfs/rival-*/metadata.mfs*")?;
+    round.nodes[0].run("! grep -r -l losers /data/disk1/??")?;
     round.wait_until("the chunkserver", |round| {
         round.nodes[0]
             .run("ss -Htn state established '( dport = :9420 )' | grep .")
             .is_ok()
     })?;
-    round.nodes[0].mount("/mnt/mfs")?;
+    round.wait_until_healthy(2)?;
     round.nodes[0].run("grep winner /mnt/mfs/disk")?;
     Ok(())
 }
@@ -84,7 +83,7 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
             .all(|node| node.view().is_some_and(|view| view.is_site_shutdown()))
     })?;
     for node in &round.nodes[1..] {
-        node.run("(cias end-services; : >/run/ended) >/dev/null 2>&1 &")?;
+        node.run("(cias end-services; sync; : >/run/ended) >/dev/null 2>&1 &")?;
     }
     round.wait_until("the end of the other chunkservers", |round| {
         round.nodes[1..]
@@ -97,7 +96,7 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
         node.run("mfsmetalogger stop")?;
     }
 
-    round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services")?;
+    round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services && sync")?;
     round.power_off(0)?;
     for index in 1..3 {
         round.wait_until("the end of the services", |round| {
@@ -105,16 +104,12 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
         })?;
         round.power_off(index)?;
     }
-    let last_copy = round.nodes[2]
-        .directory
-        .join("var/lib/mfs/metadata_ml.mfs.back");
-    ensure!(
-        String::from_utf8_lossy(&std::fs::read(last_copy)?).contains("last-change"),
-        "the node without a metalogger lacks the final metadata"
-    );
 
     round.boot(1)?;
     round.boot(2)?;
+    round.nodes[2]
+        .run("grep last-change /var/lib/mfs/metadata_ml.mfs.back")
+        .context("the node without a metalogger lacks the final metadata")?;
     // The two nodes wait two minutes for the last Master.
     round.let_time_pass(Duration::from_secs(90))?;
     round.wait_for_successor(0)?;
@@ -130,12 +125,8 @@ pub(crate) fn log_skipped(round: &mut SoakRound) -> Result<()> {
         [ \"$1\" != -a ] || printf x 1<>/var/lib/mfs/changelog.0.mfs\nexec /usr/sbin/real/mfsmaster \"$@\"\n";
     for node in &round.nodes[1..] {
         node.run("mkdir /usr/sbin/real && mv /usr/sbin/mfsmaster /usr/sbin/real")?;
-        crate::base::write_file(
-            &node.directory,
-            "/usr/sbin/mfsmaster",
-            0o755,
-            LOG_DAMAGING_WRAPPER,
-        )?;
+        node.server
+            .write_file("/usr/sbin/mfsmaster", 0o755, LOG_DAMAGING_WRAPPER)?;
     }
 
     round.inject_lossy_fault(|round| round.power_off(0))?;

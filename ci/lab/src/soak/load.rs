@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpStream};
+use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -16,8 +17,14 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::net::LabNetwork;
 
-/// The pause of a writer after each file, which leaves processors for the nodes.
-const WRITE_PAUSE: Duration = Duration::from_millis(20);
+/// The pause of a writer after each file, around a fault.
+const SHORT_PAUSE: Duration = Duration::from_millis(20);
+
+/// The further pause while a round only waits, which leaves the processors to the nodes.
+const LONG_PAUSE: Duration = Duration::from_millis(300);
+
+/// How many files get the short pause after [`FileWriter::hurry`].
+const HURRIED_FILES: u32 = 40;
 
 /// How often the probe tries all nodes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,7 +54,10 @@ impl WrittenFile {
 }
 
 /// A thread that writes one file after the other, until this is dropped.
-pub(crate) struct FileWriter(Arc<Mutex<Vec<WrittenFile>>>);
+pub(crate) struct FileWriter {
+    files: Arc<Mutex<Vec<WrittenFile>>>,
+    hurry: mpsc::Sender<()>,
+}
 
 impl FileWriter {
     /// Writes files whose names begin with `prefix` below `mount_point`.
@@ -55,10 +65,10 @@ impl FileWriter {
         let files = Arc::new(Mutex::new(Vec::new()));
         let shared_files = Arc::downgrade(&files);
         let (sender, receiver) = mpsc::channel();
+        let (hurry, hurry_requests) = mpsc::channel();
         thread::spawn(move || {
-            // This thread gets its own file descriptor table. Otherwise a program that the lab
-            // starts would inherit the open file, and block in `close` while there is no Master.
-            let _ = sender.send(unshare(CloneFlags::CLONE_FILES));
+            let _ = sender.send(detach_descriptors());
+            let mut hurried_until = 0;
             for number in 0..u32::MAX {
                 let name = format!("{prefix}-{number}");
                 let begun = Instant::now();
@@ -84,20 +94,52 @@ impl FileWriter {
                         .unwrap_or_else(PoisonError::into_inner)
                         .push(written);
                 }
-                thread::sleep(WRITE_PAUSE);
+
+                thread::sleep(SHORT_PAUSE);
+                let rest = if number < hurried_until {
+                    Duration::ZERO
+                } else {
+                    LONG_PAUSE
+                };
+                if hurry_requests.recv_timeout(rest).is_ok() {
+                    hurry_requests.try_iter().for_each(drop);
+                    hurried_until = number + HURRIED_FILES;
+                }
             }
         });
         receiver.recv()??;
-        Ok(Self(files))
+        Ok(Self { files, hurry })
+    }
+
+    /// Has the next files written at full speed.
+    pub(crate) fn hurry(&self) {
+        // The thread receives for as long as this writer exists.
+        let _ = self.hurry.send(());
     }
 
     /// The files written so far.
     pub(crate) fn written(&self) -> Vec<WrittenFile> {
-        self.0
+        self.files
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
+}
+
+/// Gives this thread an empty table of file descriptors. With a shared one, a program that the lab
+/// starts would inherit the open file, and block in `close` while there is no Master. A copy would
+/// keep the disks of a node in use after its power cut.
+fn detach_descriptors() -> Result<()> {
+    unshare(CloneFlags::CLONE_FILES)?;
+    let descriptors: Vec<RawFd> = fs::read_dir("/proc/thread-self/fd")?
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .filter(|descriptor| *descriptor > nix::libc::STDERR_FILENO)
+        .collect();
+    for descriptor in descriptors {
+        // The listing's own descriptor is closed already.
+        let _ = nix::unistd::close(descriptor);
+    }
+    Ok(())
 }
 
 /// Tries the clients' port of all nodes, again and again.

@@ -12,8 +12,8 @@ use crate::node_shell::{FAILOVER_MANAGER_PID, moosefs_pid};
 const BLOCK_METALOGGERS: &str = "iptables -I OUTPUT -p tcp --sport 9419 -j DROP";
 
 /// A mount over loopback waits for no metalogger, and is not stopped by the end of the lease.
-pub(crate) const ENTER_LOOPBACK_MOUNT: &str =
-    "mfsmount /mnt/guests -o mfsmaster=127.0.0.1,mfsbind=10.254.0.1 && cd /mnt/guests";
+pub(crate) const ENTER_LOOPBACK_MOUNT: &str = "mkdir -p /run/loopback \
+    && mfsmount /run/loopback -o mfsmaster=127.0.0.1,mfsbind=10.254.0.1 && cd /run/loopback";
 
 /// The Master of two nodes goes on without the other one's metalogger, and dies. The other node gets
 /// the witness's vote, and must not take over with what it has.
@@ -110,10 +110,7 @@ pub(crate) fn file_unlogged(round: &mut SoakRound) -> Result<()> {
 pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     const REJECT_RULE: &str = "OUTPUT -p tcp --dport 9420 -j REJECT --reject-with tcp-reset";
     // A chunk that is being written there keeps one copy, which may be on the Master's node.
-    round.inject_lossy_fault(|round| {
-        round.nodes[1].run("mfschunkserver stop")?;
-        Ok(())
-    })?;
+    round.inject_lossy_fault(|round| round.nodes[1].stop_daemon("mfschunkserver"))?;
     round.wait_for_writers()?;
     round.inject_lossy_fault(|round| {
         round.workload.are_metaloggers_blocked = true;
@@ -125,7 +122,7 @@ pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     })?;
 
     round.nodes[2].run(&format!("iptables -I {REJECT_RULE}"))?;
-    round.nodes[1].run("mfschunkserver start")?;
+    round.nodes[1].start_daemon("mfschunkserver")?;
     round.let_time_pass(Duration::from_secs(25))?;
     round.nodes[2].run(&format!("iptables -D {REJECT_RULE}"))?;
     round.wait_for_successor(0)?;
@@ -148,6 +145,7 @@ pub(crate) fn old_history_longer(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run(&format!(
         "{ENTER_LOOPBACK_MOUNT} && seq 30000 | xargs -P 4 -n 2500 mkdir"
     ))?;
+    round.nodes[0].server.sync_disks()?;
     round.power_off(0)?;
 
     let second = round.wait_for_successor(0)?;
@@ -169,15 +167,19 @@ pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
     let takeover = |round: &mut SoakRound, variables: &str| {
         let term = round.term()?;
         std::fs::write(
-            round.nodes[0].root()?.path("/run/steward-variables"),
+            round.nodes[0].root()?.path("/run/steward-variable"),
             variables,
         )?;
         let old_pid = round.nodes[0].run(&format!(
             "echo {FAILOVER_MANAGER_PID}; kill -KILL {FAILOVER_MANAGER_PID}"
         ))?;
+        // init suspends an entry that it has started ten times in two minutes, until `telinit q`.
         let is_replaced = |round: &SoakRound, old_pid: &str| {
             round.nodes[0]
-                .run(&format!("[ {FAILOVER_MANAGER_PID} != {} ]", old_pid.trim()))
+                .run(&format!(
+                    "telinit q; [ {FAILOVER_MANAGER_PID} != {} ]",
+                    old_pid.trim()
+                ))
                 .is_ok()
         };
         round.wait_until("a new failover manager", |round| {
@@ -190,7 +192,8 @@ pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
             Ok(())
         })?;
         round.wait_until("a new term", |round| {
-            round.term().is_ok_and(|current| current > term)
+            round.nodes[0].run("telinit q").is_ok()
+                && round.term().is_ok_and(|current| current > term)
         })?;
         round.wait_until_healthy(2)?;
         round.wait_for_writers()?;
@@ -203,7 +206,7 @@ pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
     takeover(round, "CIAS_FAILPOINT_LIST=/run/points")?;
     let list = round.nodes[0]
         .run("cat /run/points")
-        .context("the program has no failpoints: see `--firstboot`")?;
+        .context("the program has no failpoints: see `--unpacked`")?;
     let listed_term = format!("reign-{}", round.term()?);
     let points: BTreeSet<&str> = list
         .lines()

@@ -1,36 +1,34 @@
-//! `lab soak`: rounds in which the Master of a cluster in namespaces fails under load
-//! (docs/failover.md).
+//! `lab soak`: rounds in which a rack's cluster has a fault under load (docs/testing-failover.md).
 
+mod cluster;
 mod faults;
 mod guests;
 mod handover;
 mod histories;
 pub(crate) mod load;
-mod members;
 mod metadata;
 mod node;
-mod pve;
 mod results;
 mod round;
-mod storage;
-pub mod whole_nodes;
 mod workload;
 
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use cias_platform::Platform;
 use clap::builder::PossibleValuesParser;
 
-use self::faults::{ALL_FAULTS, SoakFault, TAKEOVER_CUT};
+pub(crate) use self::faults::{ALL_FAULTS, SoakFault, TAKEOVER_CUT};
 use self::load::SplitBrainProbe;
-use self::node::NodeRecipe;
 use self::results::SoakResults;
 use self::round::SoakRound;
-use self::storage::StoragePrograms;
 use self::workload::RoundFigures;
-use crate::cache;
-use crate::net::{LAB_ADDRESS, LabNetwork};
+use crate::context::Lab;
+use crate::net::LabNetwork;
+use crate::rack::Rack;
+use crate::wait;
 
 /// How long the writers work before a fault, in milliseconds. By then each keepalived has found
 /// its node eligible for the VIP.
@@ -39,7 +37,8 @@ const WARM_UP_MILLIS: std::ops::Range<u64> = 5000..7000;
 /// What to run.
 #[derive(Debug, clap::Args)]
 pub struct SoakOptions {
-    /// The faults, in rotation; by default all but takeover-cut
+    /// The faults, in rotation; by default all but takeover-cut, or with --timed or --pve9 those
+    /// that have a limit for the pause
     #[arg(value_parser = PossibleValuesParser::new(fault_names()))]
     faults: Vec<String>,
     /// How many rounds; by default one for each fault
@@ -51,116 +50,142 @@ pub struct SoakOptions {
     /// Add each round to this file, and leave out those that it has
     #[arg(long, value_name = "FILE")]
     results: Option<PathBuf>,
-    /// Use this machine's MooseFS 3.0 and keepalived instead of the shipped ones
-    #[arg(long, conflicts_with = "old_moosefs")]
-    host_moosefs: bool,
-    /// Use the programs of MooseFS 1.6.27 in this directory, built for /etc and /var/lib
-    #[arg(long, value_name = "DIR")]
-    old_moosefs: Option<PathBuf>,
+    /// Go on with a new cluster after a round has failed
+    #[arg(long)]
+    keep_going: bool,
+    /// Also fail if a writer pauses for too long, which needs an idle machine
+    #[arg(long)]
+    pub timed: bool,
+    /// Give the nodes rules like those of an enabled pve-firewall, with this backend of iptables
+    #[arg(long, value_name = "BACKEND", value_parser = ["legacy", "nft"], requires = "pve9")]
+    firewall: Option<String>,
     /// Leave a precaution out, to see a round fail
-    #[arg(long, requires = "firstboot", conflicts_with = "results", value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold", "check-quorum", "pre-vote", "wait-after-boot", "keep-voters", "handover", "quarantine", "final-copy"])]
+    #[arg(long, requires = "unpacked", conflicts_with_all = ["results", "pve9"], value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold", "check-quorum", "pre-vote", "wait-after-boot", "keep-voters", "handover", "quarantine", "final-copy"])]
     without: Option<String>,
-    /// The cias-firstboot to test; --without and takeover-cut need one with the cargo feature
-    /// `failpoints`
-    #[arg(
-        long,
-        default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
-    )]
-    firstboot: PathBuf,
 }
 
-/// The names of all faults.
-pub(crate) fn fault_names() -> impl Iterator<Item = &'static str> {
+fn fault_names() -> impl Iterator<Item = &'static str> {
     ALL_FAULTS.iter().map(|fault| fault.name)
 }
 
-/// Runs the rounds below `work`, up to the first that fails, and prints a table of all results.
-pub fn run(options: &SoakOptions, work: &Path) -> Result<()> {
-    let is_chosen = |fault: &&SoakFault| {
-        (options.faults.is_empty() && fault.name != TAKEOVER_CUT)
-            || options.faults.iter().any(|name| name == fault.name)
-    };
-    let chosen: Vec<&SoakFault> = ALL_FAULTS.iter().filter(is_chosen).collect();
-    let storage = match &options.old_moosefs {
-        Some(directory) => StoragePrograms::Old(directory.clone()),
-        None if options.host_moosefs => StoragePrograms::Host,
-        None => StoragePrograms::Shipped(crate::base::shipped::tree(work)?),
-    };
-
-    let mut results = SoakResults::read(options.results.clone());
-    for (seed, fault) in (options.seed..)
-        .zip(chosen.iter().cycle())
-        .take(options.rounds.unwrap_or(chosen.len()))
-    {
-        if results.has_passed(fault.name, seed) {
-            continue;
-        }
-
-        let directory = std::path::absolute(work.join(format!("soak/{}-{seed}", fault.name)))?;
-        let begin = Instant::now();
-        let figures = run_round(fault, seed, &directory, &storage, options).with_context(|| {
-            format!(
-                "`lab soak {} --seed {seed}`, whose nodes are below {}",
-                fault.name,
-                directory.display()
-            )
-        })?;
-        eprintln!(
-            "lab: soak: {} with seed {seed} passed in {} s",
-            fault.name,
-            begin.elapsed().as_secs()
-        );
-        results.add(fault.name, seed, figures)?;
+fn chosen_faults(options: &SoakOptions, platform: Platform) -> Vec<&'static SoakFault> {
+    let all = ALL_FAULTS.iter();
+    if !options.faults.is_empty() {
+        let named = |name: &String| all.clone().find(|fault| fault.name == name);
+        options.faults.iter().filter_map(named).collect()
+    } else if options.timed || platform == Platform::Pve9 {
+        all.filter(|fault| fault.pause_limit.is_some()).collect()
+    } else {
+        all.filter(|fault| fault.name != TAKEOVER_CUT).collect()
     }
-    results.print_table(fault_names());
+}
+
+/// Runs the rounds, up to the first that fails, and prints a table of all results. A pause that is
+/// too long fails the run only at its end.
+pub fn run(lab: &Lab, options: &SoakOptions) -> Result<()> {
+    let chosen = chosen_faults(options, lab.platform());
+    let results = SoakResults::read(options.results.clone());
+    let mut soak = SoakRun {
+        lab,
+        options,
+        rounds: (options.seed..)
+            .zip(chosen.iter().copied().cycle())
+            .take(options.rounds.unwrap_or(chosen.len()))
+            .filter(|(seed, fault)| !results.has_passed(fault.name, *seed))
+            .collect(),
+        results,
+        failures: Vec::new(),
+    };
+
+    while let Some((seed, fault)) = soak.rounds.pop_front() {
+        let name = format!("soak-{}-{seed}", fault.name);
+        if let Err(error) = soak.run_on_new_cluster(&name, seed, fault) {
+            eprintln!("lab: {name}: FAILED: {error:#}");
+            let logs = lab.directory.join(name);
+            soak.failures
+                .push(format!("{error}; the logs are below {}", logs.display()));
+            if !options.keep_going {
+                break;
+            }
+        }
+    }
+
+    soak.results.print_table(fault_names());
+    ensure!(soak.failures.is_empty(), "{}", soak.failures.join("\n"));
     Ok(())
 }
 
-fn run_round(
-    fault: &SoakFault,
-    seed: u64,
-    directory: &Path,
-    storage: &StoragePrograms,
-    options: &SoakOptions,
-) -> Result<RoundFigures> {
-    fastrand::seed(seed);
-    cache::remove(directory)?;
-    let net = LabNetwork::new()?;
-    let site = include_str!("../../../../firstboot/tests/support/site.toml");
-    let site = format!(
-        "{site}[role]\npriority = 50\n[network]\ngateway = \"10.0.0.1\"\nwitness = \"{LAB_ADDRESS}\"\n"
-    );
-    let firstboot = &std::path::absolute(&options.firstboot)?;
-    let mut round = SoakRound::form(
-        &net,
-        &NodeRecipe {
-            directory,
-            firstboot,
-            storage,
-            omitted_precaution: options.without.as_deref().unwrap_or_default(),
-            site,
-            count: fault.nodes,
-        },
-    )?;
+struct SoakRun<'l> {
+    lab: &'l Lab,
+    options: &'l SoakOptions,
+    /// The rounds that have not begun, each with its seed.
+    rounds: VecDeque<(u64, &'static SoakFault)>,
+    results: SoakResults,
+    failures: Vec<String>,
+}
 
-    let probe = SplitBrainProbe::start(
-        &net,
-        round
-            .nodes
-            .iter()
-            .map(|node| node.identity.address)
-            .collect(),
-    )?;
-    std::thread::sleep(Duration::from_millis(fastrand::u64(WARM_UP_MILLIS)));
-    let begin = Instant::now();
-    let figures = (fault.run)(&mut round).and_then(|()| round.verify_files(begin));
-    let figures = probe.finish().and(figures)?;
+impl SoakRun<'_> {
+    /// Boots a cluster for this round, and also runs the next ones for as long as they can use it.
+    fn run_on_new_cluster(
+        &mut self,
+        name: &str,
+        mut seed: u64,
+        mut fault: &SoakFault,
+    ) -> Result<()> {
+        let net = LabNetwork::new()?;
+        let mut rack = Rack::new(self.lab, &net, name)?;
+        cluster::boot(&mut rack, fault.nodes, self.options.without.as_deref())?;
 
-    // Free the disk space, but keep the logs.
-    for node in 0..fault.nodes {
-        for part in ["etc", "mnt", "usr", "var/lib"] {
-            cache::remove(&directory.join(format!("node-{node}/{part}")))?;
+        let mut files = 0;
+        loop {
+            let round = format!("{} with seed {seed}", fault.name);
+            let begin = Instant::now();
+            let figures = self
+                .run_round(&rack, fault, seed)
+                .with_context(|| format!("{round} has failed"))?;
+            let pause = figures.slowest;
+            rack.note(&format!(
+                "{round} passed in {} s, with pauses of up to {pause:.1} s",
+                begin.elapsed().as_secs()
+            ));
+
+            match fault.pause_limit.map(wait::scaled) {
+                Some(limit) if self.options.timed && pause > limit.as_secs_f64() => {
+                    self.failures.push(format!(
+                        "{round}: found a pause of {pause:.1} s, wanted at most {limit:?}"
+                    ));
+                }
+                _ => self.results.add(fault.name, seed, figures)?,
+            }
+
+            files += figures.files;
+            match self.rounds.front() {
+                Some(&next) if files < cluster::MAX_FILES && fault.leaves_cluster_for(next.1) => {
+                    (seed, fault) = next
+                }
+                _ => return Ok(()),
+            }
+            self.rounds.pop_front();
         }
     }
-    Ok(figures)
+
+    fn run_round(&self, rack: &Rack, fault: &SoakFault, seed: u64) -> Result<RoundFigures> {
+        fastrand::seed(seed);
+        cluster::prepare_round(rack)?;
+        if let Some(backend) = &self.options.firewall {
+            cluster::enable_firewall(rack, backend)?;
+        }
+
+        let mut round = SoakRound::start(rack, seed)?;
+        let addresses = round.nodes.iter().map(|node| node.identity.address);
+        let probe = SplitBrainProbe::start(rack.net, addresses.collect())?;
+        round.let_time_pass(Duration::from_millis(fastrand::u64(WARM_UP_MILLIS)))?;
+        round.wait_for_writers()?;
+
+        let now = humantime::format_rfc3339_millis(SystemTime::now());
+        rack.note(&format!("{} begins at {now}", fault.name));
+        round.measure_from_now();
+        let figures = (fault.run)(&mut round).and_then(|()| round.verify_files());
+        probe.finish().and(figures)
+    }
 }

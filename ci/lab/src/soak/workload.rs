@@ -1,6 +1,6 @@
 //! The writers of a round, and the verdict on their pauses and files.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -66,6 +66,13 @@ impl Workload {
             .extend(ended.flat_map(|(_, writer)| writer.written()));
     }
 
+    /// Has all writers work at full speed for the next seconds.
+    pub(crate) fn hurry(&self) {
+        for (_, writer) in &self.writers {
+            writer.hurry();
+        }
+    }
+
     /// Whether each writer has written some files that it began after `time`.
     pub(crate) fn has_progressed_since(&self, time: Instant) -> bool {
         self.writers.iter().all(|(_, writer)| {
@@ -94,8 +101,8 @@ impl Workload {
         }
     }
 
-    /// Reads all acknowledged files in `directory`, which must be on a new mount.
-    pub(crate) fn verify_files(&self, directory: &Path) -> Result<RoundFigures> {
+    /// Reads all acknowledged files in each of the `directories`, which must be on new mounts.
+    pub(crate) fn verify_files(&self, directories: &[PathBuf]) -> Result<RoundFigures> {
         let is_excused = |file: &WrittenFile| {
             self.faults
                 .iter()
@@ -103,7 +110,7 @@ impl Workload {
         };
         let mut lost = 0;
         for file in &self.written {
-            if file.is_intact_in(directory) {
+            if directories.iter().all(|path| file.is_intact_in(path)) {
                 continue;
             }
             ensure!(

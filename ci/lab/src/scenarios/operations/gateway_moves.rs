@@ -4,25 +4,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use toml_edit::value;
 
 use super::{assert_runs_on, start_guest};
-use crate::harness::service_cluster::VIP;
-use crate::net::LAB_ADDRESS;
-use crate::rack::{GuestDisks, NODE_NAMES, Rack, Traffic};
-
-const GATEWAY: u32 = 100;
-
-/// Turns guest 199 into the archive of a gateway VM.
-const MAKE_ARCHIVE: &str = "qm stop 199 && vzdump 199 -storage local -compress gzip \
-    && rm -r /etc/pve/local/qemu-server/199.conf /var/lib/vz/images/199 \
-    && mv /var/lib/vz/dump/vzdump-qemu-199-*.vma.gz /var/lib/vz/dump/cias-gateway.vma.gz";
+use crate::rack::{GATEWAY, NODE_NAMES, Rack, Traffic};
 
 /// Longer than a Master waits before it restores the gateway VM of a fenced node.
 const LONG_ABSENCE: Duration = Duration::from_secs(130);
 
 pub(crate) fn run(rack: &mut Rack) -> Result<()> {
-    import_and_back_up(rack)?;
+    rack.import_and_back_up_gateway()?;
 
     rack.run_and_show(0, &format!("cias switch {}", NODE_NAMES[1]), &[])?;
     let mut master = wait_until_on_master(rack)?;
@@ -34,36 +24,6 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
         master = leave_on_unfenced_node(rack, master)?;
     }
     restore_after_fencing(rack, master)
-}
-
-/// Gives the site a gateway VM, and waits until that runs and has its backup job.
-pub(super) fn import(rack: &Rack) -> Result<()> {
-    rack.create_guest(0, 199, GuestDisks::Local)?;
-    rack.servers[0].run(MAKE_ARCHIVE)?;
-
-    // The Master's own sshd stands in for that of a Zentyal whose host key nobody has confirmed.
-    rack.wait_on_each(&format!(
-        "printf '%s\\n' 'Host {LAB_ADDRESS}' 'HostName {VIP}' 'HostKeyAlias gateway' >>/root/.ssh/config"
-    ))?;
-    let mut site = rack.site.clone();
-    site["site"]["secrets"]["gateway_password_hash"] = site["site"]["root_password_hash"].clone();
-    site["gateway"]["kind"] = value("zentyal3");
-    site["gateway"]["proxmox_address"] = value("192.168.56.102");
-    rack.servers[0].write_file("/root/new.toml", 0o600, site.to_string())?;
-    rack.run_and_show(0, "cias site apply /root/new.toml --yes", &[])?;
-
-    rack.wait_for_guest_writes(0, GATEWAY)?;
-    rack.wait_on(0, rack.shell().has_gateway_backup_job)
-}
-
-fn import_and_back_up(rack: &Rack) -> Result<()> {
-    import(rack)?;
-    rack.wait_on_each(
-        "cmp /var/lib/vz/dump/zentyal.tar.vma /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma",
-    )?;
-    rack.wait_until_joined(3)?;
-    rack.note("the gateway VM runs, and each node has its backup");
-    Ok(())
 }
 
 /// Waits until the gateway VM runs on the Master alone, and returns that server.

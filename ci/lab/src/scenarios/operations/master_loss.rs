@@ -5,9 +5,8 @@ use cias_platform::Platform;
 use storage_lab::Pace;
 
 use crate::harness::saved_clusters::NODE_ADDRESSES;
-use crate::rack::{DiskWriters, GuestDisks, Rack, Traffic};
+use crate::rack::{DiskWriters, GuestDisks, Rack, Traffic, reach_metadata_server};
 use crate::soak::load::SplitBrainProbe;
-use crate::soak::whole_nodes::reach_metadata_server;
 
 const LOCAL_GUEST: u32 = 100;
 const SHARED_GUEST: u32 = 101;

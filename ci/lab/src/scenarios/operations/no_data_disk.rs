@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 
-use super::gateway_moves;
 use crate::context::Lab;
 use crate::net::LabNetwork;
 use crate::rack::Rack;
@@ -50,7 +49,7 @@ fn check_without_storage(rack: &Rack) -> Result<()> {
     rack.servers[1].run_expecting(OVERSIZED_BACKUP, 128 + 15, &[])?;
     rack.wait_for_mail(&["stopped before it filled the system disk"])?;
 
-    gateway_moves::import(rack)?;
+    rack.import_gateway()?;
     rack.servers[0].run(&format!(
         "! grep /mnt/mfs /etc/pve/storage.cfg && [ $({PRINT_JOBS} | grep -c 'storage cias-backup') = 2 ]"
     ))?;

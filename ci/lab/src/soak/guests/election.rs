@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::elector::view::ElectorView;
-use cias_host::runner::Command;
 
-use super::{assert_ran_on, read_guest_journal, start_guest, wait_for_guest_writes};
+use super::checks::{assert_intact_on, wait_for_blocks, wait_for_guest_writes};
+use super::{remove_guest, start_guest};
+use crate::node_shell::{ELECTOR_PID, online_count_is};
+use crate::rack::{GuestDisks, Traffic};
 use crate::soak::round::SoakRound;
 
 fn view(round: &SoakRound, index: usize) -> Result<ElectorView> {
@@ -30,7 +32,7 @@ fn assert_never_seen(
     index: usize,
     seconds: u64,
     what: &str,
-    shows: fn(&ElectorView) -> bool,
+    shows: impl Fn(&ElectorView) -> bool,
 ) -> Result<()> {
     let end = view(round, index)?.written_at + Duration::from_secs(seconds);
     let mut was_seen = false;
@@ -51,33 +53,27 @@ fn has_frozen_guests(view: &ElectorView) -> bool {
 
 /// The Master can send, but receives nothing.
 pub(crate) fn master_deaf(round: &mut SoakRound) -> Result<()> {
-    let tc = |round: &SoakRound, line: &str| -> Result<()> {
-        round.net.run(&Command::new("tc").args(line.split(' ')))?;
-        Ok(())
-    };
-    start_guest(round, 2, 101, "a_mfs")?;
+    start_guest(round, 2, 101, GuestDisks::Shared)?;
 
     round.inject_lossy_fault(|round| {
-        tc(round, "qdisc add dev port0 root pfifo limit 0")?;
+        round.rack.drop_traffic(Traffic::To(0))?;
         round.wait_until("the end of the lease", |round| round.master() != Some(0))
     })?;
     round.wait_for_successor(0)?;
     round.wait_for_writers()?;
-    let blocks = read_guest_journal(round, 101).len();
-    round.wait_until("the guest of a healthy node", |round| {
-        read_guest_journal(round, 101).len() > blocks
-    })?;
+    wait_for_blocks(round, 2, 101)?;
 
-    tc(round, "qdisc del dev port0 root")?;
+    round.rack.pass_traffic(Traffic::To(0))?;
     round.wait_until_healthy(3)?;
-    assert_ran_on(round, 101, &[2], true)
+    assert_intact_on(round, 101, &[2])?;
+    remove_guest(round, 2, 101)
 }
 
 /// A node is cut off for 8 s and reboots later. The site must still survive the Master's death.
 pub(crate) fn vote_kept(round: &mut SoakRound) -> Result<()> {
     round.nodes[2].set_connected(false)?;
     assert_never_seen(round, 2, 8, "a raised term", |view| {
-        view.status.ballot.term > 1
+        view.status.ballot.term > round.first_term
     })?;
     round.nodes[2].set_connected(true)?;
     round.wait_until_healthy(3)?;
@@ -92,31 +88,34 @@ pub(crate) fn vote_kept(round: &mut SoakRound) -> Result<()> {
     wait_for_status(round, 0, "pve-rack-a-1-2 has no vote")?;
     round.boot(2)?;
     round.wait_until_healthy(3)?;
-    ensure!(round.term()? == 1, "the role has moved without need");
+    ensure!(
+        round.term()? == round.first_term,
+        "the role has moved without need"
+    );
 
     round.inject_lossy_fault(|round| round.power_off(0))?;
     round.wait_for_successor(0)?;
-    Ok(())
+    round.boot(0)?;
+    round.wait_until_healthy(3)
 }
 
 /// The founder of two is repaired after the other node was promoted, and boots without network.
 pub(crate) fn founder_boots_alone(round: &mut SoakRound) -> Result<()> {
-    round.nodes[0].run("touch /etc/no-guard")?;
     round.inject_lossy_fault(|round| round.power_off(0))?;
     wait_for_status(round, 1, "no majority is heard")?;
+    round.rack.wait_on(1, &online_count_is(1))?;
     round.nodes[1].run("echo DLLL-CIAS | cias promote --alone")?;
     round.wait_for_writers()?;
 
-    round.boot(0)?;
     round.nodes[0].set_connected(false)?;
-    round.nodes[0].run("rm /etc/no-guard")?;
+    round.boot(0)?;
     round.wait_until("the founder's election daemon", |round| {
         round.nodes[0].view().is_some()
     })?;
     let leads = |view: &ElectorView| view.leading_since.is_some();
     assert_never_seen(round, 0, 15, "a second Master", leads)?;
 
-    round.nodes[0].run(&format!("kill -KILL {}", crate::node_shell::ELECTOR_PID))?;
+    round.nodes[0].run(&format!("kill -KILL {ELECTOR_PID}"))?;
     assert_never_seen(
         round,
         0,
@@ -135,25 +134,16 @@ pub(crate) fn founder_boots_alone(round: &mut SoakRound) -> Result<()> {
     Ok(())
 }
 
-/// All nodes end their services at once. The site starts again without its last Master.
+/// All nodes are shut down at once. The site starts again without its last Master.
 pub(crate) fn site_shutdown(round: &mut SoakRound) -> Result<()> {
-    // Reboot the nodes with writers, which would keep their mounts busy.
-    for index in 1..3 {
-        round.power_off(index)?;
-        round.boot(index)?;
-        round.wait_until_healthy(3)?;
-    }
-
+    round.stop_writers();
     for node in &round.nodes {
-        node.run("(cias end-services; touch /run/has-ended) </dev/null >/dev/null 2>&1 &")?;
+        node.run("poweroff")?;
     }
-    round.wait_until("the end of all services", |round| {
-        round
-            .nodes
-            .iter()
-            .all(|node| node.root().is_ok_and(|root| root.exists("/run/has-ended")))
-    })?;
-    (0..3).try_for_each(|index| round.power_off(index))?;
+    for index in 0..3 {
+        round.rack.wait_until_off(index)?;
+        round.power_off(index)?;
+    }
 
     (1..3).try_for_each(|index| round.boot(index))?;
     // The two nodes wait two minutes for the last Master.
@@ -164,9 +154,10 @@ pub(crate) fn site_shutdown(round: &mut SoakRound) -> Result<()> {
     round.start_writers_on(1)
 }
 
-/// A node cannot save its vote for a new Master. Its guest must run on.
+/// A node cannot save its vote for a new Master. Its guest must run on, and stay there: in a site
+/// without a gateway, VM 100 does not follow the Master.
 pub(crate) fn votes_read_only(round: &mut SoakRound) -> Result<()> {
-    start_guest(round, 2, 101, "a_mfs")?;
+    start_guest(round, 2, 100, GuestDisks::Shared)?;
     round.nodes[2].run(
         "mount --bind /var/lib/cias /var/lib/cias && mount -o remount,bind,ro /var/lib/cias",
     )?;
@@ -181,14 +172,17 @@ pub(crate) fn votes_read_only(round: &mut SoakRound) -> Result<()> {
 
     round.nodes[2].run("mount -o remount,bind,rw /var/lib/cias")?;
     round.wait_until_healthy(3)?;
-    wait_for_guest_writes(round, 2, 101)?;
-    assert_ran_on(round, 101, &[2], true)
+    round.wait_for_mail(1, "no change is missing")?;
+    // A new Master checks the guests every 8 s.
+    round.let_time_pass(Duration::from_secs(20))?;
+    wait_for_guest_writes(round, 2, 100)?;
+    assert_intact_on(round, 100, &[2])
 }
 
 /// The Master reboots, and the other nodes have the priority 0. Nobody can take their guests, so
 /// none freezes.
 pub(crate) fn no_successor(round: &mut SoakRound) -> Result<()> {
-    start_guest(round, 2, 101, "a_mfs")?;
+    start_guest(round, 2, 101, GuestDisks::Shared)?;
     for node in &round.nodes[1..] {
         node.run("service keepalived stop && rm /etc/keepalived/keepalived.conf")?;
     }

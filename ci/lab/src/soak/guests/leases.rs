@@ -2,15 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use cias_election::master::fencing_policy::FencingClass;
 use cias_firstboot::master::guests::site_maintenance;
 
-use super::{
-    add_site_keys, add_site_keys_everywhere, assert_ran_on, back_up, is_frozen, read_guest_journal,
-    start_guest, wait_for_guest_move, wait_for_guest_writes, wait_for_reset, wait_until_classified,
+use super::checks::{
+    assert_intact_on, assert_ran_on, blocks_written, is_frozen, wait_for_guest_writes,
+    wait_until_classified,
 };
-use crate::node_shell::create_guest_command;
+use super::{
+    LEAVE_GUESTS, RESTORE_AT_ONCE, add_site_keys, add_site_keys_everywhere, back_up, remove_guest,
+    start_guest, wait_for_reset,
+};
+use crate::node_shell::{create_guest_command, define_guest_command, quorum_is};
+use crate::rack::{GuestDisks, Traffic};
 use crate::soak::round::SoakRound;
 
 /// Longer than the Master waits before it takes guests.
@@ -44,54 +49,63 @@ fn wait_for_new_lease(round: &SoakRound, index: usize) -> Result<()> {
     Ok(())
 }
 
-/// A node with a local guest is cut off for a while. The guest has an archive, and is not rolled
-/// back to it.
+/// A node is cut off for a while, and keeps all its guests: a local one, which is not rolled back
+/// to its archive, one that cannot start elsewhere, and one that only a backup has started.
 pub(crate) fn cable_pulled(round: &mut SoakRound) -> Result<()> {
-    start_guest(round, 2, 100, "local")?;
+    start_guest(round, 2, 100, GuestDisks::Local)?;
     back_up(round, 2, 100)?;
+    start_guest(round, 2, 101, GuestDisks::Shared)?;
+    round.nodes[2].run(&create_guest_command(102, "a_mfs", "-S"))?;
+    round.nodes[2].run(
+        "cd /etc/pve/local/qemu-server && echo 'lock: snapshot' >>101.conf && echo 'lock: backup' >>102.conf",
+    )?;
     wait_until_classified(round, 2, 100, FencingClass::Local)?;
+    wait_until_classified(round, 2, 102, FencingClass::BackupOnly)?;
 
     round.nodes[2].set_connected(false)?;
     assert_runs_throughout(round, 2, 100, OUTAGE)?;
     round.wait_for_mail(0, "restored from a backup only after 30 minutes")?;
+    round.wait_for_mail(0, "guest 101 of pve-rack-a-1-2 DID NOT START")?;
     wait_for_guest_writes(round, 2, 100)?;
 
     round.nodes[2].set_connected(true)?;
     wait_for_new_lease(round, 2)?;
-    wait_for_guest_writes(round, 2, 100)?;
-    assert_ran_on(round, 100, &[2], true)
+    for id in [100, 101] {
+        wait_for_guest_writes(round, 2, id)?;
+        assert_intact_on(round, id, &[2])?;
+    }
+    round.nodes[0].run("ls /etc/pve/nodes/pve-rack-a-1-2/qemu-server/{100,101,102}.conf")?;
+    Ok(())
 }
 
 /// The node stays cut off until the node watcher's time is over. It freezes its guest before the
 /// copy starts.
 pub(crate) fn restored_late(round: &mut SoakRound) -> Result<()> {
-    add_site_keys_everywhere(round, "[watch]\nminutes = 2\n")?;
-    start_guest(round, 2, 102, "local")?;
+    add_site_keys_everywhere(round, &[("watch", "minutes = 2")])?;
+    // A guest without an archive keeps the watcher from removing the node.
+    round.nodes[2].run(&define_guest_command(103, "local", ""))?;
+    start_guest(round, 2, 102, GuestDisks::Local)?;
     back_up(round, 2, 102)?;
     wait_until_classified(round, 2, 102, FencingClass::Local)?;
 
     round.nodes[2].set_connected(false)?;
     assert_runs_throughout(round, 2, 102, Duration::from_secs(20))?;
-    let watch = || round.nodes[0].run("cias watch nodes");
-    watch()?;
+    // The agent's own watcher needs two passes for a restore, which are five minutes apart.
     round.let_time_pass(OUTAGE)?;
     round.let_time_pass(OUTAGE)?;
     ensure!(
         is_frozen(round, 2, 102),
         "the guest still runs when its restore is due"
     );
-    ensure!(
-        !read_guest_journal(round, 102).contains(&round.nodes[1].identity.name),
-        "the watcher was not waited for"
-    );
+    assert_ran_on(round, 102, &[2]).context("the watcher was not waited for")?;
 
-    let output = watch()?;
-    ensure!(
-        output.contains("its local guests are restored"),
-        "found {output:?}"
-    );
-    wait_for_guest_move(round, 1, 102)?;
-    assert_ran_on(round, 102, &[2, 1], false)?;
+    round.wait_until("the watcher's restore", |round| {
+        round.nodes[0].run("cias watch nodes --later 3").is_ok()
+            && blocks_written(round, 1, 102).is_ok_and(|blocks| blocks > 0)
+    })?;
+    round.nodes[0].run("grep 'its local guests are restored' /var/log/cias/operations.log")?;
+    wait_for_guest_writes(round, 1, 102)?;
+    assert_ran_on(round, 102, &[2, 1])?;
 
     round.nodes[2].set_connected(true)?;
     wait_for_new_lease(round, 2)
@@ -100,11 +114,11 @@ pub(crate) fn restored_late(round: &mut SoakRound) -> Result<()> {
 /// `guests.takeover = "leave"` is set on a node that is cut off, and whose guest already runs
 /// elsewhere.
 pub(crate) fn setting_changed(round: &mut SoakRound) -> Result<()> {
-    start_guest(round, 2, 101, "a_mfs")?;
+    start_guest(round, 2, 101, GuestDisks::Shared)?;
     round.nodes[2].set_connected(false)?;
-    wait_for_guest_move(round, 1, 101)?;
+    wait_for_guest_writes(round, 1, 101)?;
 
-    add_site_keys(round, 2, "[guests]\ntakeover = \"leave\"\n")?;
+    add_site_keys(round, 2, &[LEAVE_GUESTS])?;
     ensure!(
         is_frozen(round, 2, 101),
         "the new setting has thawed a guest that runs elsewhere"
@@ -113,14 +127,15 @@ pub(crate) fn setting_changed(round: &mut SoakRound) -> Result<()> {
     wait_for_reset(round, 2)?;
 
     round.boot(2)?;
+    round.wait_until_healthy(3)?;
     wait_for_guest_writes(round, 1, 101)?;
-    assert_ran_on(round, 101, &[2, 1], true)
+    assert_intact_on(round, 101, &[2, 1])
 }
 
 /// The founder of two is off, and the administrator thaws the other node's guest.
 pub(crate) fn thawed_by_hand(round: &mut SoakRound) -> Result<()> {
-    add_site_keys_everywhere(round, "[guests]\nrestore_minutes = 0\n")?;
-    start_guest(round, 1, 102, "local")?;
+    add_site_keys_everywhere(round, &[RESTORE_AT_ONCE])?;
+    start_guest(round, 1, 102, GuestDisks::Local)?;
     wait_until_classified(round, 1, 102, FencingClass::Movable)?;
     round.inject_lossy_fault(|round| round.power_off(0))?;
     round.wait_until("a frozen guest", |round| is_frozen(round, 1, 102))?;
@@ -140,46 +155,33 @@ pub(crate) fn thawed_by_hand(round: &mut SoakRound) -> Result<()> {
     round.boot(0)?;
     round.wait_until_healthy(2)?;
     wait_for_new_lease(round, 1)?;
-    assert_ran_on(round, 102, &[1], true)
+    assert_intact_on(round, 102, &[1])
 }
 
 /// The switch comes back from an outage and no longer passes corosync's multicast.
 pub(crate) fn no_quorum(round: &mut SoakRound) -> Result<()> {
-    start_guest(round, 2, 101, "a_mfs")?;
+    start_guest(round, 2, 101, GuestDisks::Shared)?;
     round.inject_lossy_fault(|round| round.set_all_connected(false))?;
-    for node in &round.nodes {
-        node.run(": >/run/no-corosync")?;
-    }
+    round.rack.drop_traffic(Traffic::Corosync)?;
+    round.rack.wait_on_each(&quorum_is(false))?;
     round.wait_until("a frozen guest", |round| is_frozen(round, 2, 101))?;
 
     round.set_all_connected(true)?;
     wait_for_guest_writes(round, 2, 101)?;
     round.nodes[2].run("grep 'may run, says every member' /var/log/cias/master.log")?;
 
-    for node in &round.nodes {
-        node.run("rm /run/no-corosync")?;
-    }
+    round.rack.pass_traffic(Traffic::Corosync)?;
+    round.rack.wait_on_each(&quorum_is(true))?;
     round.wait_until_healthy(3)?;
     wait_for_new_lease(round, 2)?;
-    assert_ran_on(round, 101, &[2], true)
-}
-
-/// In a site without a gateway, VM 100 stays on its healthy node when the Master changes.
-pub(crate) fn no_gateway(round: &mut SoakRound) -> Result<()> {
-    start_guest(round, 2, 100, "a_mfs")?;
-    round.nodes[1].run("cias switch")?;
-    round.wait_for_mail(1, "no change is missing")?;
-    // A new Master checks the guests every 8 s.
-    round.let_time_pass(Duration::from_secs(20))?;
-
-    wait_for_guest_writes(round, 2, 100)?;
-    assert_ran_on(round, 100, &[2], true)
+    assert_intact_on(round, 101, &[2])?;
+    remove_guest(round, 2, 101)
 }
 
 /// While the whole site is in maintenance nothing is frozen or taken, not even by a Master that
 /// does not know of it.
 pub(crate) fn site_maintenance(round: &mut SoakRound) -> Result<()> {
-    start_guest(round, 2, 101, "a_mfs")?;
+    start_guest(round, 2, 101, GuestDisks::Shared)?;
     site_maintenance::begin(&round.nodes[2].root()?)?;
     round.wait_until("the maintenance", |round| {
         round.nodes[0].view().is_some_and(|view| {
@@ -195,39 +197,15 @@ pub(crate) fn site_maintenance(round: &mut SoakRound) -> Result<()> {
 
     site_maintenance::end(&round.nodes[2].root()?)?;
     wait_for_guest_writes(round, 2, 101)?;
-    assert_ran_on(round, 101, &[2], true)
-}
-
-/// A node is cut off with a guest that cannot start elsewhere, and one that only a backup has
-/// started.
-pub(crate) fn not_startable(round: &mut SoakRound) -> Result<()> {
-    start_guest(round, 2, 101, "a_mfs")?;
-    round.nodes[2].run(&create_guest_command(102, "a_mfs", "-S"))?;
-    round.nodes[2].run(
-        "cd /etc/pve/local/qemu-server && echo 'lock: snapshot' >>101.conf && echo 'lock: backup' >>102.conf",
-    )?;
-    wait_until_classified(round, 2, 102, FencingClass::BackupOnly)?;
-
-    round.nodes[2].set_connected(false)?;
-    round.wait_for_mail(0, "guest 101 of pve-rack-a-1-2 DID NOT START")?;
-    round.nodes[2].set_connected(true)?;
-    wait_for_new_lease(round, 2)?;
-
-    wait_for_guest_writes(round, 2, 101)?;
-    round.nodes[2]
-        .run("cd /etc/pve/local/qemu-server && ls 102.conf && sed -i /lock/d 101.conf")?;
-    ensure!(
-        !read_guest_journal(round, 101).contains(&round.nodes[1].identity.name),
-        "the locked guest has run elsewhere"
-    );
-    assert_ran_on(round, 101, &[2], true)
+    assert_intact_on(round, 101, &[2])?;
+    remove_guest(round, 2, 101)
 }
 
 /// A node dies during a live migration, whose target process keeps waiting. That must delay neither
 /// another guest nor the mail.
 pub(crate) fn move_stuck(round: &mut SoakRound) -> Result<()> {
     const PID_FILE: &str = "/var/run/qemu-server/103.pid";
-    start_guest(round, 2, 101, "a_mfs")?;
+    start_guest(round, 2, 101, GuestDisks::Shared)?;
     round.nodes[2].run(&create_guest_command(103, "a_mfs", ""))?;
     round.nodes[2].run("echo 'lock: migrate' >>/etc/pve/local/qemu-server/103.conf")?;
     round.nodes[0].run(&format!(

@@ -1,0 +1,49 @@
+//! A stand-in for the gateway VM, which the Master imports like the real one.
+
+use anyhow::Result;
+use toml_edit::value;
+
+use super::{GuestDisks, Rack};
+use crate::harness::service_cluster::VIP;
+use crate::net::LAB_ADDRESS;
+
+pub(crate) const GATEWAY: u32 = 100;
+
+/// Turns guest 199 into the archive of a gateway VM.
+const MAKE_ARCHIVE: &str = "qm stop 199 && vzdump 199 -storage local -compress gzip \
+    && rm -r /etc/pve/local/qemu-server/199.conf /var/lib/vz/images/199 \
+    && mv /var/lib/vz/dump/vzdump-qemu-199-*.vma.gz /var/lib/vz/dump/cias-gateway.vma.gz";
+
+impl Rack<'_> {
+    /// Gives the site a gateway VM, and waits until that runs and has its backup job.
+    pub(crate) fn import_gateway(&self) -> Result<()> {
+        self.create_guest(0, 199, GuestDisks::Local)?;
+        self.servers[0].run(MAKE_ARCHIVE)?;
+
+        // The Master's own sshd stands in for that of a Zentyal whose host key nobody has confirmed.
+        self.wait_on_each(&format!(
+        "printf '%s\\n' 'Host {LAB_ADDRESS}' 'HostName {VIP}' 'HostKeyAlias gateway' >>/root/.ssh/config"
+    ))?;
+        let mut site = self.site.clone();
+        site["site"]["secrets"]["gateway_password_hash"] =
+            site["site"]["root_password_hash"].clone();
+        site["gateway"]["kind"] = value("zentyal3");
+        site["gateway"]["proxmox_address"] = value("192.168.56.102");
+        self.servers[0].write_file("/root/new.toml", 0o600, site.to_string())?;
+        self.run_and_show(0, "cias site apply /root/new.toml --yes", &[])?;
+
+        self.wait_for_guest_writes(0, GATEWAY)?;
+        self.wait_on(0, self.shell().has_gateway_backup_job)
+    }
+
+    /// The same, and waits until each node has the archive of the gateway VM.
+    pub(crate) fn import_and_back_up_gateway(&self) -> Result<()> {
+        self.import_gateway()?;
+        self.wait_on_each(
+            "cmp /var/lib/vz/dump/zentyal.tar.vma /mnt/mfs/backup/dump/vzdump-qemu-100-*.vma",
+        )?;
+        self.wait_until_joined(self.servers.len())?;
+        self.note("the gateway VM runs, and each node has its backup");
+        Ok(())
+    }
+}
