@@ -60,11 +60,11 @@ impl Victim {
             Self::OtherNode => "another node",
         }
     }
+}
 
-    /// Of two nodes without a witness, only the Master goes on alone.
-    fn leaves_storage_running(self, nodes: usize) -> bool {
-        self == Self::OtherNode || (self == Self::Master && nodes > 2)
-    }
+/// Of two nodes without a witness, only the founder goes on alone, whichever is the Master.
+fn leaves_majority(victims: &[usize], nodes: usize) -> bool {
+    victims.len() * 2 < nodes || (nodes == 2 && victims == [1])
 }
 
 struct CutResult {
@@ -122,8 +122,7 @@ fn cut(rack: &Rack, seed: u64) -> Result<Option<CutResult>> {
     let (master, _) = rack.wait_until_settled()?;
     let others = (0..nodes).filter(|node| *node != master);
     let other = random.choice(others.collect::<Vec<_>>());
-    let victim = Victim::of(seed, nodes);
-    let victims = match victim {
+    let victims = match Victim::of(seed, nodes) {
         Victim::Site => (0..nodes).collect(),
         Victim::Master => vec![master],
         Victim::OtherNode => Vec::from_iter(other),
@@ -145,7 +144,7 @@ fn cut(rack: &Rack, seed: u64) -> Result<Option<CutResult>> {
     std::thread::sleep(CANARY_AGE);
 
     rack.cut_power(&victims)?;
-    if victim.leaves_storage_running(nodes) {
+    if leaves_majority(&victims, nodes) {
         writers.wait_for_flushes(rack)?;
     }
 

@@ -132,8 +132,18 @@ impl DiskWriters {
 fn check_image(rack: &Rack, reader: usize, image: &str, record: &Record) -> Result<()> {
     let server = &rack.servers[reader];
     let blocks = record.check(&server.host_programs()?, &host_path(rack, reader, image)?);
-    let output = server.output(&format!("mfsfileinfo -c {image} 2>&1"))?;
-    check_copies(&output.stdout).and(blocks)
+    // A copy that is still being made is listed as valid, but has no checksum yet.
+    let file_info = rack.retry(|| {
+        let text = server
+            .output(&format!("mfsfileinfo -c {image} 2>&1"))?
+            .stdout;
+        ensure!(
+            text.contains("!!!") || !text.contains("can't get checksum"),
+            "{text}"
+        );
+        Ok(text)
+    })?;
+    check_copies(&file_info).and(blocks)
 }
 
 fn host_path(rack: &Rack, node: usize, path: &str) -> Result<PathBuf> {
