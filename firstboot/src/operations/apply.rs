@@ -1,11 +1,13 @@
 //! `cias site apply`: gives all nodes a new site file, one by one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_host::{files, interfaces};
 use cias_machine::facts::ServerFacts;
+use cias_site::changes::{self, KeyChange, VRID_KEY};
+use cias_site::schema::{Effect, SiteKey};
 use cias_site::vrid::virtual_router_id;
 use cias_site::{Site, installed};
 
@@ -20,50 +22,6 @@ use crate::state::role::MasterRole;
 
 /// Each node's file before the last change.
 const PREVIOUS_SITE_FILE: &str = "/etc/cias/site.toml.before";
-
-/// The key of VRRP's virtual router ID.
-const VRID_KEY: &str = "network.vrid";
-
-/// Keys that can never change once the cluster exists. With another VLAN, for example, the first
-/// node to reboot would lose all others.
-const IMMUTABLE_KEYS: [&str; 7] = [
-    "site.cluster_name",
-    "site.domain",
-    "network.lan",
-    "network.vip",
-    "network.founder",
-    "network.vlan",
-    "moosefs.enable",
-];
-
-/// Keys that only the `identity` stage reads. Nodes that differ in them still work together.
-const IDENTITY_STAGE_KEYS: [&str; 7] = [
-    "network.gateway",
-    "network.dns",
-    "network.bond_mode",
-    "network.bond_miimon",
-    "network.ports",
-    "network.guest_vlans",
-    "network.mtu",
-];
-
-/// Keys that only an installation reads.
-const INSTALLATION_KEYS: [&str; 6] = [
-    "install.",
-    "site.timezone",
-    "site.country",
-    "site.keyboard",
-    "site.ssh_keys",
-    "site.root_password_hash",
-];
-
-/// Keys from which a node gets its name and address, once.
-const NAMING_KEYS: [&str; 4] = [
-    "site.rack",
-    "nodes.rows",
-    "nodes.positions",
-    "nodes.name_pattern",
-];
 
 /// Applies the site file at `path`.
 pub fn run(
@@ -130,130 +88,48 @@ pub fn run(
     })
 }
 
-/// A line for each changed key that takes effect only later.
+/// A line for each changed key that takes effect only later, and for each caveat.
 fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
-    let delays = [
-        (
-            &IDENTITY_STAGE_KEYS[..],
-            "after `cias run --stage identity --again` and a reboot of each node",
-        ),
-        (
-            &INSTALLATION_KEYS,
-            "only for servers that are installed with it",
-        ),
-        (&NAMING_KEYS, "only for servers that join later"),
-        (
-            &["network.mtu"],
-            "safely only if every switch passes such frames: otherwise MooseFS hangs",
-        ),
-        (
-            &["gateway.forwarders"],
-            "only in the first router.toml: change wan.forwarders there",
-        ),
-    ];
-
     let mut lines = Vec::new();
-    for (prefixes, when) in delays {
-        for key in changed_keys {
-            if prefixes.iter().any(|prefix| key.starts_with(prefix)) {
-                lines.push(format!("{key} takes effect {when}"));
-            }
+    for name in changed_keys {
+        // A node with a newer release may name a key that this one does not know.
+        let Some(key) = SiteKey::find_by_change_name(name) else {
+            continue;
+        };
+        let delay = match key.effect {
+            Effect::AfterReboot
+            | Effect::AtInstallation
+            | Effect::AtJoin
+            | Effect::Elsewhere(_) => Some(key.effect.describe()),
+            Effect::AtOnce | Effect::AtNextUse | Effect::ByRotation | Effect::Never => None,
+        };
+        for when in delay.into_iter().chain(key.caveat) {
+            lines.push(format!("{name} takes effect {when}"));
         }
     }
     lines
 }
 
-/// The value of each key, secret or not.
-fn values_by_key(site: &Site) -> Result<BTreeMap<String, String>> {
-    let mut all = BTreeMap::new();
-    for (section, value) in serde_json::to_value(site)?
-        .as_object()
-        .context("a site has sections")?
-    {
-        match value.as_object() {
-            Some(table) => {
-                all.extend(
-                    table
-                        .iter()
-                        .map(|(key, value)| (format!("{section}.{key}"), value.to_string())),
-                );
-            }
-            None => {
-                all.insert(section.clone(), value.to_string());
-            }
-        }
-    }
-
-    // Serialising a site leaves its secrets out.
-    let secrets = &site.secrets;
-    let hidden = [
-        (
-            "site.secrets",
-            [
-                &*secrets.key,
-                &secrets.join_key_public,
-                &secrets.enrol_host_key_public,
-                &secrets.vrrp_password,
-            ]
-            .concat(),
-        ),
-        (
-            "site.secrets.relay_password",
-            secrets.relay_password.clone().unwrap_or_default(),
-        ),
-        ("site.secrets.disk_key", secrets.data_disk_key().to_owned()),
-        (
-            "site.secrets.gateway_password_hash",
-            secrets.gateway_password_hash.clone().unwrap_or_default(),
-        ),
-        (
-            "site.root_password_hash",
-            site.site.root_password_hash.clone(),
-        ),
-        (
-            "notify.webhook",
-            site.notify.webhook.clone().unwrap_or_default(),
-        ),
-        (VRID_KEY, virtual_router_id(site)?.to_string()),
-    ];
-    all.extend(hidden.map(|(key, value)| (key.to_owned(), value)));
-    Ok(all)
-}
-
 /// The keys that differ. Refuses if one of them cannot be changed.
 fn changed_keys(old: &Site, new: &Site) -> Result<Vec<String>> {
-    let old = values_by_key(old)?;
-    let new = values_by_key(new)?;
-    let all_keys = old
-        .keys()
-        .chain(new.keys().filter(|key| !old.contains_key(*key)));
-    let keys: Vec<String> = all_keys
-        .filter(|key| old.get(*key) != new.get(*key))
-        .cloned()
-        .collect();
+    let changes = changes::between(old, new)?;
+    let first_with = |effect| changes.iter().find(|change| change.effect == effect);
 
-    if let Some(key) = keys
-        .iter()
-        .find(|key| IMMUTABLE_KEYS.contains(&key.as_str()))
-    {
-        // An optional key that is not set has no value.
-        let found = new.get(key).map_or("nothing", String::as_str);
-        let wanted = old.get(key).map_or("nothing", String::as_str);
+    if let Some(KeyChange { name, old, new, .. }) = first_with(Effect::Never) {
+        let found = new.as_deref().unwrap_or("nothing");
+        let wanted = old.as_deref().unwrap_or("nothing");
         return Err(refused(format!(
-            "{key}: found {found}, wanted {wanted}, which the cluster has for good"
+            "{name}: found {found}, wanted {wanted}, which the cluster has for good"
         )));
     }
 
-    if let Some(key) = keys
-        .iter()
-        .find(|key| ["site.secrets", "site.secrets.disk_key"].contains(&key.as_str()))
-    {
+    if let Some(KeyChange { name, .. }) = first_with(Effect::ByRotation) {
         return Err(refused(format!(
-            "{key}: found other keys than the cluster's: take those of {}; only `cias rotate` changes them",
+            "{name}: found other keys than the cluster's: take those of {}; only `cias rotate` changes them",
             installed::SITE_FILE
         )));
     }
-    Ok(keys)
+    Ok(changes.into_iter().map(|change| change.name).collect())
 }
 
 /// Parses `text` exactly as this node would load its site file.
@@ -362,6 +238,29 @@ mod tests {
         let effects = delayed_effects(&keys.into_iter().collect());
         let reboots = effects.iter().filter(|line| line.contains("reboot"));
         assert_eq!(reboots.count(), 2, "{effects:?}");
+    }
+
+    #[test]
+    fn the_plan_says_when_a_key_takes_effect_unless_it_does_at_once() {
+        let names = [
+            "disks.inode_ratio",
+            "gateway.forwarders",
+            "install.sizes",
+            "network.mtu",
+            "of.a_newer_release",
+            "site.rack",
+            "watch.minutes",
+        ];
+        assert_eq!(
+            delayed_effects(&names.map(str::to_owned).into()),
+            [
+                "gateway.forwarders takes effect only in the first router.toml: change wan.forwarders there",
+                "install.sizes takes effect only for servers that are installed with it",
+                "network.mtu takes effect after `cias run --stage identity --again` and a reboot of each node",
+                "network.mtu takes effect safely only if every switch passes such frames: otherwise MooseFS hangs",
+                "site.rack takes effect only for servers that join later",
+            ]
+        );
     }
 
     /// How the site is edited, and the keys that change or the beginning of the refusal.

@@ -1,12 +1,12 @@
 //! Generates docs/site.md and checks that it is up to date. `CIAS_WRITE_DOCS=1` rewrites it.
 //!
 //! The keys and their allowed values come from the site file's parser, by provoking its findings.
-//! The defaults come from the template of `cias-builder init`, and the meanings from
-//! tests/support/meanings.txt.
+//! All else comes from the keys' declarations.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
+
+use cias_site::schema::{SITE_KEYS, SiteKey};
 
 const HEAD: &str = "# site.toml
 
@@ -44,6 +44,9 @@ for plain ones, such as curly quotes and no-break spaces, and says what to type 
 **Spelling.** MAC addresses may have colons, dashes, dots or nothing between their digits. Domain and country may have capital letters. The time zone is
 `UTC`, `Etc/UTC` or any zone in the ISO's `zone.tab`, whatever the country.
 
+**Changes.** The last column says what [`cias site apply`](operations.md#the-site-file-changes) does with a changed key on a running cluster.
+Once the gateway appliance is set up, change its addresses in [`router.toml`](gateway.md).
+
 **Releases.** A node with version 0.1.0 refuses the keys marked \"since 0.2.0\". Set them only after every node is upgraded; until then `cias site apply` stops
 before it changes anything.
 
@@ -55,57 +58,14 @@ and a mail or time server whose name a Zentyal gateway would not resolve.
 const FOOT: &str = "
 ---
 
-This page is generated from the site file's parser, by `CIAS_WRITE_DOCS=1 cargo test -p cias-firstboot --test it reference::`.
+This page is generated from the site file's parser and the keys' declarations, by `CIAS_WRITE_DOCS=1 cargo test -p cias-firstboot --test it reference::`.
 ";
-
-/// The parser has one example for all addresses and one for all URLs. These suit their keys better.
-const EXAMPLES: [(&str, &str); 14] = [
-    ("network.vip", "10.254.0.254"),
-    ("network.founder", "10.254.0.1"),
-    ("network.wan_gateway", "192.168.56.1"),
-    ("network.witness", "192.168.56.7"),
-    ("nodes.machine.address", "10.254.2.7"),
-    ("power.targets", "8.8.8.8"),
-    ("nas.address", "10.253.1.1"),
-    ("gateway.proxmox_address", "192.168.56.102"),
-    ("gateway.nas_address", "192.168.56.103"),
-    ("gateway.vm_addresses", "192.168.56.104"),
-    ("gateway.gateway", "192.168.56.1"),
-    ("gateway.forwarders", "192.168.56.53"),
-    ("gateway.url", "http://192.168.56.7/zentyal.vma.lzo"),
-    ("site.secrets_file", "secrets.toml"),
-];
 
 /// A table of the site file.
 struct Section {
     path: String,
     /// Each key's name, and a description of its allowed values.
     keys: Vec<(String, String)>,
-}
-
-/// The defaults, from the comments in the template of `init`.
-fn defaults() -> BTreeMap<String, String> {
-    let mut defaults = BTreeMap::new();
-    let mut table = String::new();
-    for line in include_str!("../../../overlay/templates/site.toml").lines() {
-        let line = line.strip_prefix("@secrets@").unwrap_or(line);
-        if let Some(name) = line.strip_prefix("[") {
-            table = format!("{}.", name.trim_end_matches(']'));
-        } else if let Some((key, value)) = line
-            .strip_prefix("# ")
-            .and_then(|rest| rest.split_once(" = "))
-        {
-            defaults.insert(format!("{table}{key}"), value.to_owned());
-        }
-    }
-    defaults
-}
-
-fn meanings() -> BTreeMap<&'static str, &'static str> {
-    include_str!("../support/meanings.txt")
-        .lines()
-        .map(|line| line.split_once(" | ").unwrap())
-        .collect()
 }
 
 /// What the parser says it wants at `path`, when `key = value` follows the table headers `tables`.
@@ -139,7 +99,7 @@ fn allowed_values(headers: &str, key: &str, path: &str, kind: String) -> String 
     if path == "site.secrets_file" {
         "a file name without a directory".clone_into(&mut text);
     }
-    if let Some((_, example)) = EXAMPLES.iter().find(|(known, _)| *known == path) {
+    if let Some(example) = SiteKey::find(path).and_then(|key| key.example) {
         let general = text.split(" such as ").next().unwrap();
         text = format!("{general} such as {example}");
     }
@@ -187,12 +147,28 @@ fn collect_sections(headers: &str, path: &str, sections: &mut Vec<Section>) {
     }
 }
 
+fn table_row(key: &SiteKey, values: &str) -> String {
+    let since = key
+        .first_release
+        .map(|release| format!(" (since {release})"));
+    let secrecy = if key.is_secret { " (secret)" } else { "" };
+    let default = key.default.map(|value| format!("`{value}`"));
+    let caveat = key.caveat.map(|caveat| format!("; {caveat}"));
+    let cells = [
+        format!("`{}`{secrecy}", key.name()),
+        key.meaning.to_owned() + &since.unwrap_or_default(),
+        values.replace('*', "\\*"),
+        default.unwrap_or_default(),
+        key.effect.describe().to_owned() + &caveat.unwrap_or_default(),
+    ];
+    format!("| {} |\n", cells.join(" | "))
+}
+
 #[test]
 fn the_reference_documents_every_key_that_the_parser_knows() {
     let mut sections = Vec::new();
     collect_sections("", "", &mut sections);
-    let defaults = defaults();
-    let mut meanings = meanings();
+    let mut unread: Vec<&SiteKey> = SITE_KEYS.iter().collect();
 
     let mut text = HEAD.to_owned();
     for Section { path, keys } in &sections {
@@ -206,29 +182,20 @@ fn the_reference_documents_every_key_that_the_parser_knows() {
         };
         write!(
             text,
-            "\n## `{header}`\n\n| key | meaning | value | default |\n|---|---|---|---|\n"
+            "\n## `{header}`\n\n| key | meaning | value | default | a change takes effect |\n|---|---|---|---|---|\n"
         )
         .unwrap();
 
         for (key, values) in keys {
             let path = format!("{path}.{key}");
-            let meaning = meanings
-                .remove(path.as_str())
-                .unwrap_or_else(|| panic!("{path} has no line in tests/support/meanings.txt"));
-            let values = values.replace('*', "\\*");
-            let default = defaults
-                .get(&path)
-                .map_or(String::new(), |value| format!("`{value}`"));
-            writeln!(text, "| `{key}` | {meaning} | {values} | {default} |").unwrap();
+            let index = unread.iter().position(|key| key.path == path);
+            let index = index.unwrap_or_else(|| panic!("{path} is not in schema/declarations.rs"));
+            text += &table_row(unread.remove(index), values);
         }
     }
 
     text.push_str(FOOT);
-    assert!(
-        meanings.is_empty(),
-        "the parser does not know {:?}",
-        meanings.keys()
-    );
+    assert!(unread.is_empty(), "the parser does not know {unread:?}");
 
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/site.md");
     if std::env::var_os("CIAS_WRITE_DOCS").is_some() {

@@ -10,8 +10,10 @@ use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use cias_site::schema::{SITE_KEYS, SiteKey};
 use cias_site::tables::InstallerTables;
-use cias_site::{Finding, LoadedSite};
+use cias_site::{Finding, LoadedSite, Site, changes};
+use serde_json::{Value, json};
 
 /// A site file, and how it is read.
 struct Case {
@@ -166,9 +168,14 @@ fn load_case(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
     })
 }
 
-fn assert_matches_fixture(file: &Path, found: &str) {
+/// An empty result has no file.
+fn assert_matches_fixture(name: &str, found: &str) {
+    let file = &cases_dir().join(name);
     if rewrites_fixtures() {
         fs::write(file, found).unwrap();
+        if found.is_empty() {
+            fs::remove_file(file).unwrap();
+        }
     }
     let wanted = fs::read_to_string(file).unwrap_or_default();
     assert_eq!(found, wanted, "{}", file.display());
@@ -204,18 +211,66 @@ fn every_bad_site_gives_exactly_its_findings() {
     }
 }
 
+/// The site that sets only the required keys.
+fn least_site() -> Site {
+    let least = good_cases()
+        .into_iter()
+        .find(|case| case.name == "good/least");
+    load_case(&least.unwrap()).unwrap().site
+}
+
+/// The parts of `value` that differ from `default`. A list counts as one value.
+fn difference(default: Option<&Value>, value: &Value) -> Option<Value> {
+    match (default, value) {
+        _ if default == Some(value) => None,
+        (Some(Value::Object(defaults)), Value::Object(fields)) => {
+            let lost = defaults.keys().find(|name| !fields.contains_key(*name));
+            assert_eq!(lost, None, "a field of the defaults is missing");
+            let changed = fields.iter().filter_map(|(name, field)| {
+                Some((name.clone(), difference(defaults.get(name), field)?))
+            });
+            Some(changed.collect())
+        }
+        _ => Some(value.clone()),
+    }
+}
+
 #[test]
 fn every_good_site_is_read_as_it_is_meant() {
+    let defaults = json!(least_site());
+    assert_matches_fixture("defaults.json", &format!("{defaults:#}\n"));
+
     for case in good_cases() {
-        let loaded =
-            load_case(&case).unwrap_or_else(|findings| panic!("{}: {findings:#?}", case.name));
-        let json = serde_json::to_string_pretty(&loaded.site).unwrap() + "\n";
-        assert_matches_fixture(&cases_dir().join(format!("{}.json", case.name)), &json);
-        let warnings = cases_dir().join(format!("{}.warnings", case.name));
-        if warnings.exists() || !loaded.warnings.is_empty() {
-            assert_matches_fixture(&warnings, &(loaded.warnings.join("\n") + "\n"));
+        let name = &case.name;
+        let loaded = load_case(&case).unwrap_or_else(|findings| panic!("{name}: {findings:#?}"));
+        let changed = difference(Some(&defaults), &json!(loaded.site));
+        let json = changed.map_or(String::new(), |changed| format!("{changed:#}\n"));
+        assert_matches_fixture(&format!("{name}.json"), &json);
+
+        let warnings: String = loaded
+            .warnings
+            .into_iter()
+            .map(|line| line + "\n")
+            .collect();
+        assert_matches_fixture(&format!("{name}.warnings"), &warnings);
+    }
+}
+
+/// A key fails here if no good site sets it, or if `cias site apply` would not notice its change.
+#[test]
+fn a_change_of_each_declared_key_is_noticed() {
+    let least = least_site();
+    let mut unnoticed: BTreeSet<&str> = SITE_KEYS.iter().map(SiteKey::change_name).collect();
+    // No node has a secrets file, and the licence is accepted in every valid site.
+    unnoticed.remove("site.secrets_file");
+    unnoticed.remove("install.accept_eula");
+
+    for case in good_cases() {
+        for change in changes::between(&least, &load_case(&case).unwrap().site).unwrap() {
+            unnoticed.remove(change.name.as_str());
         }
     }
+    assert_eq!(unnoticed, BTreeSet::new());
 }
 
 #[test]
@@ -253,7 +308,7 @@ fn no_secret_is_ever_shown() {
         .collect();
     assert!(values.len() > 6, "{values:?}");
 
-    let mut shown: Vec<(String, String)> = Vec::new();
+    let mut shown = vec![("defaults.json".to_owned(), read("defaults.json"))];
     for file in fs::read_dir(cases_dir().join("good")).unwrap() {
         let path = file.unwrap().path();
         if path.extension().is_none_or(|ending| ending != "toml") {
@@ -297,13 +352,10 @@ fn every_site_is_listed_once_and_no_file_is_left_over() {
         .unwrap()
         .map(|file| format!("good/{}", file.unwrap().file_name().into_string().unwrap()))
         .collect();
-    let mut wanted: BTreeSet<String> = accepted
-        .iter()
-        .flat_map(|name| [format!("{name}.toml"), format!("{name}.json")])
-        .collect();
+    let mut wanted: BTreeSet<String> = accepted.iter().map(|name| format!("{name}.toml")).collect();
 
-    // A second file of its own and warnings are optional, but they belong to a site.
-    for ending in ["secrets.toml", "warnings"] {
+    // The other files are optional, but they belong to a site.
+    for ending in ["json", "secrets.toml", "warnings"] {
         let names = accepted.iter().map(|name| format!("{name}.{ending}"));
         wanted.extend(names.filter(|name| present.contains(name)));
     }

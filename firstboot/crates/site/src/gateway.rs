@@ -94,10 +94,8 @@ impl GatewayConfig {
 
 /// Reads the section. With `kind = "none"` the other keys may stay in the file.
 pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<GatewayConfig> {
-    let kind = section.text("kind", values::one_of(&["appliance", "zentyal3", "none"]));
-    let admin = section
-        .text("admin", admin_account)
-        .unwrap_or_else(|| "admin".to_owned());
+    let kind = section.text_or_default("kind", values::one_of(&["appliance", "zentyal3", "none"]));
+    let admin = section.text_or_default("admin", admin_account);
     let proxmox_address = section.text("proxmox_address", values::address);
     let nas_address = section.text("nas_address", values::address);
     let vm_addresses = section
@@ -110,7 +108,7 @@ pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<Gateway
     let forwarders = section
         .text_list("forwarders", Disclosure::Value, values::address)
         .unwrap_or_default();
-    let isolated = section.flag("isolated").unwrap_or(false);
+    let isolated = section.flag_or_default("isolated");
     let url = section.text_showing("url", Disclosure::Nothing, values::url);
     let sha256 = section.text("sha256", sha256_checksum);
     section.finish();
@@ -131,7 +129,7 @@ pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<Gateway
     if section.has("proxmox_address") {
         require("kind", "appliance, zentyal3 or none");
     }
-    let kind = match kind?.as_str() {
+    let kind = match kind.as_str() {
         "appliance" => GatewayKind::Appliance,
         "zentyal3" => GatewayKind::Zentyal3,
         _ => return None,

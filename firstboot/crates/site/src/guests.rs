@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 
-use super::Site;
+use super::defaults::default_number;
 use super::reader::TableReader;
 use super::values::one_of;
+use super::{MAX_OUTAGE_MINUTES, Site};
 
 /// The shortest time after which an unreachable node is sure to have stopped its guests, even if
 /// its election daemon hangs and its watchdog must reset it.
 pub const MIN_TAKEOVER_SECONDS: u16 = 41;
-
-const DEFAULT_TAKEOVER_SECONDS: u16 = 45;
 
 /// The number of the gateway VM, in a site that has one.
 const GATEWAY_VM: u32 = 100;
@@ -64,7 +63,8 @@ impl GuestsConfig {
 
     /// The value of `takeover_seconds`, unless it is the default.
     pub fn own_takeover_seconds(&self) -> Option<u16> {
-        Some(self.takeover_seconds).filter(|seconds| *seconds != DEFAULT_TAKEOVER_SECONDS)
+        let default: u16 = default_number("guests.takeover_seconds");
+        Some(self.takeover_seconds).filter(|seconds| *seconds != default)
     }
 
     /// Whether to use the server's hardware watchdog instead of the kernel's softdog.
@@ -96,26 +96,29 @@ impl Site {
 }
 
 pub(super) fn read(section: &TableReader) -> GuestsConfig {
-    let takeover = section.text("takeover", one_of(&["restart", "leave"]));
-    let seconds = section.number("takeover_seconds", MIN_TAKEOVER_SECONDS.into()..=3600);
+    let takeover = section.text_or_default("takeover", one_of(&["restart", "leave"]));
+    let takeover_seconds =
+        section.number_or_default("takeover_seconds", MIN_TAKEOVER_SECONDS.into()..=3600);
 
-    let minutes = section.words_or_number("restore_minutes", &["auto", "never"], 0..=43_200);
+    let minutes = section.words_or_number(
+        "restore_minutes",
+        &["auto", "never"],
+        0..=MAX_OUTAGE_MINUTES.into(),
+    );
     let restore_minutes = match minutes.and_then(|minutes| u16::try_from(minutes).ok()) {
         Some(minutes) => RestoreTime::Minutes(minutes),
         None if section.is_word("restore_minutes", "never") => RestoreTime::Never,
         None => RestoreTime::Auto,
     };
 
-    let watchdog = section.text("watchdog", one_of(&["softdog", "hardware"]));
+    let watchdog = section.text_or_default("watchdog", one_of(&["softdog", "hardware"]));
     section.finish();
 
     GuestsConfig {
-        takeover: takeover.unwrap_or_else(|| "restart".to_owned()),
-        takeover_seconds: seconds
-            .and_then(|seconds| seconds.try_into().ok())
-            .unwrap_or(DEFAULT_TAKEOVER_SECONDS),
+        takeover,
+        takeover_seconds,
         restore_minutes,
-        watchdog: watchdog.unwrap_or_else(|| "softdog".to_owned()),
+        watchdog,
     }
 }
 

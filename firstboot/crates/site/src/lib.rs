@@ -6,6 +6,7 @@
 
 mod address;
 mod builtin;
+pub mod changes;
 pub mod decode;
 mod defaults;
 pub mod document;
@@ -23,6 +24,7 @@ mod read;
 pub mod reader;
 pub mod redact;
 pub mod region;
+pub mod schema;
 mod shown;
 mod source;
 mod status_page;
@@ -53,6 +55,12 @@ pub use values::{InterfaceAddress, Network};
 /// The most nodes that a cluster can have: Proxmox VE's daemons `fenced` and `dlm_controld` break
 /// with more.
 pub const MAX_NODES: usize = 128;
+
+/// The limit of `watch.minutes` and `guests.restore_minutes`: 30 days.
+pub const MAX_OUTAGE_MINUTES: u16 = 43_200;
+
+/// The limit of `power.minutes`: a day.
+pub const MAX_POWER_CUT_MINUTES: u16 = 1440;
 
 /// A whole site. Serialising it leaves out all secrets.
 #[derive(Clone, Debug, Serialize)]

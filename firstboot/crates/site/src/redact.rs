@@ -5,30 +5,21 @@ use std::ops::Range;
 use anyhow::{Result, anyhow};
 use toml_edit::{DocumentMut, TableLike};
 
+use crate::schema::SITE_KEYS;
+
 /// The text that replaces a secret.
 pub const REDACTED: &str = "[redacted]";
-
-/// The keys of a site file whose values are secrets.
-pub(crate) const SECRET_KEYS: [&str; 10] = [
-    "key",
-    "disk_key",
-    "join_key",
-    "enrol_host_key",
-    "vrrp_password",
-    "relay_password",
-    "gateway_password_hash",
-    "root_password_hash",
-    "webhook",
-    "url",
-];
 
 pub const PEM_BEGIN: &[u8] = b"-----BEGIN ";
 
 /// No key has more lines. After this many, a block without an end counts as ended.
 pub const MAX_PEM_LINES: usize = 512;
 
-pub fn is_secret_key(key: &str) -> bool {
-    SECRET_KEYS.contains(&key)
+/// Whether a key of this name is a secret in any section: a misplaced secret is still one.
+pub fn is_secret_key(name: &str) -> bool {
+    SITE_KEYS
+        .iter()
+        .any(|key| key.is_secret && key.name() == name)
 }
 
 /// Whether `word` is long enough to be part of a secret key. Public SSH keys begin with `AAAA`.

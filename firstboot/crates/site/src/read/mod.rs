@@ -1,4 +1,5 @@
-//! Reads each key of a site file once, with its default and its validator.
+//! Reads each key of a site file once, with its validator. The defaults are in `schema`, except for
+//! those that follow from other keys.
 //!
 //! A missing or invalid key leaves a finding and a placeholder value, so that one run reads the
 //! whole file. A site with findings is never handed out.
@@ -13,9 +14,9 @@ use super::reader::TableReader;
 use super::shown::Disclosure;
 use super::values::{self, Network};
 use super::{
-    BackupConfig, EnrolConfig, GeneralConfig, MasterConfig, MoosefsConfig, NetworkConfig, NicRules,
-    NotifyConfig, PowerConfig, RoleConfig, Site, SiteSecrets, WatchConfig, gateway, guests, keys,
-    ports, status_page,
+    BackupConfig, EnrolConfig, GeneralConfig, MAX_OUTAGE_MINUTES, MAX_POWER_CUT_MINUTES,
+    MasterConfig, MoosefsConfig, NetworkConfig, NicRules, NotifyConfig, PowerConfig, RoleConfig,
+    Site, SiteSecrets, WatchConfig, gateway, guests, keys, ports, status_page,
 };
 
 const BOND_MODES: &[&str] = &[
@@ -196,22 +197,19 @@ fn general(
     };
 
     let general = GeneralConfig {
-        cluster_name: string_or(
-            section.text("cluster_name", values::cluster_name),
-            "DLLL-CIAS",
-        ),
+        cluster_name: section.text_or_default("cluster_name", values::cluster_name),
         domain: string_or(
             section.required("domain", "the DNS domain of the nodes", values::domain),
             "",
         ),
-        rack: string_or(section.text("rack", values::dns_label), "rack-a"),
+        rack: section.text_or_default("rack", values::dns_label),
         mail: string_or(
             section.required("mail", "the administrator's mail address", values::mail),
             "",
         ),
-        timezone: string_or(section.text("timezone", values::timezone), "Europe/Berlin"),
-        country: string_or(section.text("country", values::country), "de"),
-        keyboard: string_or(section.text("keyboard", values::keyboard), "en-us"),
+        timezone: section.text_or_default("timezone", values::timezone),
+        country: section.text_or_default("country", values::country),
+        keyboard: section.text_or_default("keyboard", values::keyboard),
         root_password_hash: hash,
         ssh_keys: section
             .text_list("ssh_keys", Disclosure::KeyType, keys::public_key)
@@ -285,14 +283,11 @@ fn secrets(section: &TableReader) -> SiteSecrets {
 }
 
 fn enrol(section: &TableReader) -> EnrolConfig {
-    let mode = string_or(
-        section.text(
-            "mode",
-            values::one_of(&["open", "window", "list", "approve"]),
-        ),
-        "open",
+    let mode = section.text_or_default(
+        "mode",
+        values::one_of(&["open", "window", "list", "approve"]),
     );
-    let port = number_or(section.number("port", 1..=65535), 7322);
+    let port: u16 = section.number_or_default("port", 1..=65535);
     if RESERVED_TCP_PORTS.contains(&port) {
         section.report(
             "port",
@@ -305,13 +300,7 @@ fn enrol(section: &TableReader) -> EnrolConfig {
 }
 
 fn network(section: &TableReader) -> NetworkConfig {
-    let address = |key, default: [u8; 4]| {
-        section
-            .text(key, values::address)
-            .unwrap_or_else(|| Ipv4Addr::from(default))
-    };
-
-    let gateway = address("gateway", [10, 0, 0, 254]);
+    let gateway = section.text_or_default("gateway", values::address);
     let dns = section.text_list("dns", Disclosure::Value, values::address);
     let count = section.list_length("dns").unwrap_or(1);
     if !(1..=3).contains(&count) {
@@ -323,21 +312,16 @@ fn network(section: &TableReader) -> NetworkConfig {
     }
 
     let net = NetworkConfig {
-        lan: section
-            .text("lan", values::network)
-            .unwrap_or(Network::DEFAULT_LAN),
+        lan: section.text_or_default("lan", values::network),
         gateway,
         dns: dns.unwrap_or_else(|| vec![gateway]),
-        vip: address("vip", [10, 254, 0, 254]),
+        vip: section.text_or_default("vip", values::address),
         vrid: section
             .number("vrid", 1..=255)
             .and_then(|number| u8::try_from(number).ok()),
-        founder: address("founder", [10, 254, 0, 1]),
-        bond_mode: string_or(
-            section.text("bond_mode", values::one_of(BOND_MODES)),
-            "active-backup",
-        ),
-        bond_miimon: number_or(section.number("bond_miimon", 10..=10000), 100),
+        founder: section.text_or_default("founder", values::address),
+        bond_mode: section.text_or_default("bond_mode", values::one_of(BOND_MODES)),
+        bond_miimon: section.number_or_default("bond_miimon", 10..=10000),
         ports: nic_rules(&section.section("ports")),
         wan_address: section.text("wan_address", values::interface),
         wan_gateway: section.text("wan_gateway", values::address),
@@ -429,13 +413,13 @@ pub(super) fn node_network(lan: Network, founder: Ipv4Addr) -> Network {
 
 fn moosefs(section: &TableReader, nodes: Network) -> MoosefsConfig {
     let moosefs = MoosefsConfig {
-        enable: section.flag("enable").unwrap_or(true),
-        goal: number_or(section.number("goal", 1..=9), 2),
-        trash_time: number_or(section.number("trash_time", 0..=31_536_000), 86400),
+        enable: section.flag_or_default("enable"),
+        goal: section.number_or_default("goal", 1..=9),
+        trash_time: section.number_or_default("trash_time", 0..=31_536_000),
         networks: section
             .text_list("networks", Disclosure::Value, values::network)
             .unwrap_or_else(|| vec![nodes]),
-        wan_web_view: section.flag("wan_web_view").unwrap_or(false),
+        wan_web_view: section.flag_or_default("wan_web_view"),
     };
     if section.list_length("networks") == Some(0) {
         section.report(
@@ -449,28 +433,23 @@ fn moosefs(section: &TableReader, nodes: Network) -> MoosefsConfig {
 }
 
 fn master(section: &TableReader) -> MasterConfig {
-    let watchdog = string_or(
-        section.text("watchdog", values::one_of(&["auto", "off"])),
-        "auto",
-    );
+    let watchdog = section.text_or_default("watchdog", values::one_of(&["auto", "off"]));
     section.finish();
     MasterConfig { watchdog }
 }
 
 fn watch(section: &TableReader) -> WatchConfig {
-    let minutes = number_or(section.number("minutes", 0..=43_200), 30);
+    let minutes = section.number_or_default("minutes", 0..=MAX_OUTAGE_MINUTES.into());
     section.finish();
     WatchConfig { minutes }
 }
 
 fn power(section: &TableReader) -> PowerConfig {
-    let targets = section
-        .text_list("targets", Disclosure::Value, values::address)
-        .unwrap_or_else(|| vec![Ipv4Addr::new(8, 8, 8, 8)]);
+    let targets = section.list_or_default("targets", values::address);
     let ups = section
         .text_list("ups", Disclosure::Value, values::ups_name)
         .unwrap_or_default();
-    let minutes = number_or(section.number("minutes", 0..=1440), 15);
+    let minutes = section.number_or_default("minutes", 0..=MAX_POWER_CUT_MINUTES.into());
     section.finish();
     PowerConfig {
         targets,
@@ -481,8 +460,8 @@ fn power(section: &TableReader) -> PowerConfig {
 
 fn backup(section: &TableReader) -> BackupConfig {
     let backup = BackupConfig {
-        guests: string_or(section.text("guests", values::schedule), "0 2 * * 7"),
-        gateway: string_or(section.text("gateway", values::schedule), "0 2 * * 1"),
+        guests: section.text_or_default("guests", values::schedule),
+        gateway: section.text_or_default("gateway", values::schedule),
     };
     section.finish();
     backup
@@ -502,7 +481,7 @@ fn notify(section: &TableReader, secrets_file: Option<&SecretsFile>) -> NotifyCo
     );
 
     let relay_user = section.text("relay_user", values::relay_user);
-    let relay_port = number_or(section.number("relay_port", 1..=65535), 25);
+    let relay_port: u16 = section.number_or_default("relay_port", 1..=65535);
     if relay_port == IMPLICIT_TLS_PORT {
         section.report(
             "relay_port",

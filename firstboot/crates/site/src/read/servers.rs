@@ -15,16 +15,9 @@ const MAX_DISK_GIB: i64 = 10_000_000;
 
 pub(super) fn nodes(section: &TableReader) -> NodesConfig {
     let nodes = NodesConfig {
-        rows: section
-            .text("rows", values::octet_range(0))
-            .unwrap_or((1, 5)),
-        positions: section
-            .text("positions", values::octet_range(1))
-            .unwrap_or((1, 99)),
-        name_pattern: string_or(
-            section.text("name_pattern", values::name_pattern),
-            "pve-{rack}-{row}-{pos}",
-        ),
+        rows: section.text_or_default("rows", values::octet_range(0)),
+        positions: section.text_or_default("positions", values::octet_range(1)),
+        name_pattern: section.text_or_default("name_pattern", values::name_pattern),
         machine: section.sections("machine").iter().map(machine).collect(),
     };
     section.finish();
@@ -81,12 +74,9 @@ pub(super) fn install(section: &TableReader) -> InstallConfig {
     let install = InstallConfig {
         accept_eula: accepted == Some(true),
         sizes: sizes.collect(),
-        filesystem: string_or(
-            section.text("filesystem", values::one_of(&["ext3", "ext4"])),
-            "ext3",
-        ),
+        filesystem: section.text_or_default("filesystem", values::one_of(&["ext3", "ext4"])),
         disk: disk_filter(&section.section("disk")),
-        countdown: number_or(section.number("countdown", 0..=600), 10),
+        countdown: section.number_or_default("countdown", 0..=600),
     };
     section.finish();
     install
@@ -122,23 +112,20 @@ fn disk_filter(section: &TableReader) -> DiskFilter {
 }
 
 pub(super) fn disks(section: &TableReader) -> DisksConfig {
-    let enable = section.flag("enable").unwrap_or(true);
-    let filesystem = section.text("filesystem", values::one_of(&["ext3", "ext4"]));
+    let enable = section.flag_or_default("enable");
+    let filesystem = section.text_or_default("filesystem", values::one_of(&["ext3", "ext4"]));
     let disks = DisksConfig {
         enable,
-        filesystem: match filesystem.as_deref() {
-            Some("ext4") => DataFilesystem::Ext4,
+        filesystem: match filesystem.as_str() {
+            "ext4" => DataFilesystem::Ext4,
             _ => DataFilesystem::Ext3,
         },
-        wipe: string_or(
-            section.text("wipe", values::one_of(&["blank", "foreign", "all"])),
-            "blank",
-        ),
+        wipe: section.text_or_default("wipe", values::one_of(&["blank", "foreign", "all"])),
         models: section
             .text_list("match", Disclosure::Value, values::single_line)
             .unwrap_or_default(),
-        inode_ratio: number_or(section.number("inode_ratio", 65536..=67_108_864), 4_194_304),
-        journal_mib: number_or(section.number("journal_mib", 4..=1024), 64),
+        inode_ratio: section.number_or_default("inode_ratio", 65536..=67_108_864),
+        journal_mib: section.number_or_default("journal_mib", 4..=1024),
     };
 
     if section.list_length("match") == Some(0) {
@@ -170,11 +157,7 @@ pub(super) fn nas(section: &TableReader, rack: &str) -> NasConfig {
         }
     }
 
-    let content = section.text_list(
-        "content",
-        Disclosure::Value,
-        values::one_of(NasConfig::CONTENT_TYPES),
-    );
+    let content = section.list_or_default("content", values::one_of(NasConfig::CONTENT_TYPES));
     if section.list_length("content") == Some(0) {
         section.report("content", "an empty list", "at least one kind of content");
     }
@@ -183,11 +166,6 @@ pub(super) fn nas(section: &TableReader, rack: &str) -> NasConfig {
     NasConfig {
         name: name.unwrap_or_default(),
         address: address.unwrap_or(Ipv4Addr::UNSPECIFIED),
-        content: content.unwrap_or_else(|| {
-            NasConfig::CONTENT_TYPES
-                .iter()
-                .map(|kind| (*kind).to_owned())
-                .collect()
-        }),
+        content,
     }
 }

@@ -1,0 +1,102 @@
+//! The keys in which two sites differ, each with its declared effect on a running cluster.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result};
+
+use crate::Site;
+use crate::schema::{Effect, SiteKey};
+use crate::vrid::virtual_router_id;
+
+/// The key of VRRP's virtual router ID.
+pub const VRID_KEY: &str = "network.vrid";
+
+/// A changed key. It has no `Debug`, because its values may be secrets.
+pub struct KeyChange {
+    /// See [`SiteKey::change_name`].
+    pub name: String,
+    pub effect: Effect,
+    /// `None` if a serialised site leaves the key out.
+    pub old: Option<String>,
+    pub new: Option<String>,
+}
+
+/// The changes from `old` to `new`. A change without a declared effect is an error.
+pub fn between(old: &Site, new: &Site) -> Result<Vec<KeyChange>> {
+    let old = values_by_key(old)?;
+    let new = values_by_key(new)?;
+    let added = new.keys().filter(|name| !old.contains_key(*name));
+
+    let mut changes = Vec::new();
+    for name in old.keys().chain(added) {
+        if old.get(name) == new.get(name) {
+            continue;
+        }
+        let key = SiteKey::find_by_change_name(name)
+            .with_context(|| format!("{name} has no declared effect on a running cluster"))?;
+        changes.push(KeyChange {
+            name: name.clone(),
+            effect: key.effect,
+            old: old.get(name).cloned(),
+            new: new.get(name).cloned(),
+        });
+    }
+    Ok(changes)
+}
+
+/// The value of each key, secret or not.
+fn values_by_key(site: &Site) -> Result<BTreeMap<String, String>> {
+    let mut all = BTreeMap::new();
+    for (section, value) in serde_json::to_value(site)?
+        .as_object()
+        .context("a site has sections")?
+    {
+        match value.as_object() {
+            Some(table) => {
+                all.extend(
+                    table
+                        .iter()
+                        .map(|(key, value)| (format!("{section}.{key}"), value.to_string())),
+                );
+            }
+            None => {
+                all.insert(section.clone(), value.to_string());
+            }
+        }
+    }
+
+    // Serialising a site leaves its secrets out.
+    let secrets = &site.secrets;
+    let hidden = [
+        (
+            "site.secrets",
+            [
+                &*secrets.key,
+                &secrets.join_key_public,
+                &secrets.enrol_host_key_public,
+                &secrets.vrrp_password,
+            ]
+            .concat(),
+        ),
+        (
+            "site.secrets.relay_password",
+            secrets.relay_password.clone().unwrap_or_default(),
+        ),
+        ("site.secrets.disk_key", secrets.data_disk_key().to_owned()),
+        (
+            "site.secrets.gateway_password_hash",
+            secrets.gateway_password_hash.clone().unwrap_or_default(),
+        ),
+        (
+            "site.root_password_hash",
+            site.site.root_password_hash.clone(),
+        ),
+        (
+            "notify.webhook",
+            site.notify.webhook.clone().unwrap_or_default(),
+        ),
+        (VRID_KEY, virtual_router_id(site)?.to_string()),
+    ];
+    all.extend(hidden.map(|(key, value)| (key.to_owned(), value)));
+    Ok(all)
+}

@@ -1,0 +1,331 @@
+//! Every key of the site file, by section.
+
+use super::DefaultValue::{Flag, List, Number, Text};
+use super::Effect::{
+    AfterReboot, AtInstallation, AtJoin, AtNextUse, AtOnce, ByRotation, Elsewhere, Never,
+};
+use super::{SiteKey, key};
+
+/// A released default never changes, because existing files rely on it. A better value goes into
+/// what `init` writes.
+#[rustfmt::skip]
+pub static SITE_KEYS: &[SiteKey] = &[
+    key("site.secrets_file", AtOnce,
+        "a second file in the same directory, which holds the secrets")
+        .with_example("secrets.toml"),
+    key("site.root_password_hash", AtInstallation, "root's password on all nodes")
+        .secret(),
+    key("site.cluster_name", Never, "name of the cluster")
+        .with_default(Text("DLLL-CIAS")),
+    key("site.domain", Never, "DNS domain of the nodes"),
+    key("site.rack", AtJoin, "the servers' rack, which becomes part of their names")
+        .with_default(Text("rack-a")),
+    key("site.mail", AtOnce, "the administrator's address, which receives root's mail"),
+    key("site.timezone", AtInstallation, "time zone of the nodes")
+        .with_default(Text("Europe/Berlin")),
+    key("site.country", AtInstallation,
+        "country for the installer; the nodes use its Debian mirror")
+        .with_default(Text("de")),
+    key("site.keyboard", AtInstallation, "keyboard layout of the console")
+        .with_default(Text("en-us")),
+    key("site.ssh_keys", AtInstallation, "public keys that may log in as root"),
+
+    key("site.secrets.key", ByRotation,
+        "the site key, which signs messages between nodes and the site on the ISO")
+        .secret(),
+    key("site.secrets.join_key", ByRotation, "the SSH key with which a server asks to be enrolled")
+        .secret(),
+    key("site.secrets.join_key_public", ByRotation, "public half of `join_key`"),
+    key("site.secrets.enrol_host_key", ByRotation,
+        "the SSH host key by which servers recognise the enrolment service")
+        .secret(),
+    key("site.secrets.enrol_host_key_public", ByRotation, "public half of `enrol_host_key`"),
+    key("site.secrets.vrrp_password", ByRotation, "password in keepalived's messages")
+        .secret(),
+    key("site.secrets.relay_password", AtOnce,
+        "password of `notify.relay_user`; set both or neither")
+        .secret().reported_as("site.secrets.relay_password"),
+    key("site.secrets.gateway_password_hash", AtOnce,
+        "password of `gateway.admin`; without it the appliance has no such account")
+        .secret().reported_as("site.secrets.gateway_password_hash"),
+    key("site.secrets.disk_key", ByRotation,
+        "identifies the site's data disks in place of `key`; `cias rotate` writes it")
+        .secret().reported_as("site.secrets.disk_key"),
+
+    key("network.gateway", AfterReboot, "default route of the nodes")
+        .with_default(Text("10.0.0.254")),
+    key("network.dns", AfterReboot,
+        "one to three name servers, none of them a node; by default `network.gateway`")
+        .with_default(List(&["10.0.0.254"])),
+    key("network.lan", Never, "the nodes' network")
+        .with_default(Text("10.0.0.0/8")),
+    key("network.vip", Never, "the virtual IP address (VIP) at which the Master is reached")
+        .with_default(Text("10.254.0.254")).with_example("10.254.0.254"),
+    key("network.vrid", AtOnce,
+        "distinguishes the site's VRRP messages from others on the LAN; by default derived from \
+         the site key"),
+    key("network.founder", Never,
+        "the founder's own address, which it keeps when another node becomes Master")
+        .with_default(Text("10.254.0.1")).with_example("10.254.0.1"),
+    key("network.bond_mode", AfterReboot,
+        "how the NICs share the load; only active-backup is known to carry cluster traffic")
+        .with_default(Text("active-backup")),
+    key("network.bond_miimon", AfterReboot, "milliseconds between two checks of the links")
+        .with_default(Number(100)),
+    key("network.wan_address", AtOnce, "the Master's address on the WAN"),
+    key("network.wan_gateway", AtOnce, "the upstream router on the WAN")
+        .with_example("192.168.56.1"),
+    key("network.witness", AtOnce,
+        "the host that runs `cias witness`, the third voter of a site with two nodes")
+        .with_example("192.168.56.7"),
+    key("network.vlan", Never,
+        "the LAN's [VLAN](hardware.md#vlans-and-jumbo-frames), if the switch carries it tagged")
+        .since("0.2.0"),
+    key("network.guest_vlans", AfterReboot,
+        "further VLANs for guests, beside a tagged LAN; VLAN 30 gets the bridge `vmbr30`")
+        .since("0.2.0"),
+    key("network.mtu", AfterReboot, "MTU of the NICs, the bond and the bridges; by default 1500")
+        .since("0.2.0")
+        .with_caveat("safely only if every switch passes such frames: otherwise MooseFS hangs"),
+    key("network.ntp", AtOnce, "time servers for the nodes; by default Debian's pool")
+        .since("0.2.0"),
+
+    key("network.ports.also", AfterReboot,
+        "NICs to bond that are normally left out: USB links to another device, such as the \
+         management controller, and virtual functions"),
+    key("network.ports.except", AfterReboot,
+        "NICs not to bond; an entry for one NIC (MAC address or PCI path) overrides an entry for \
+         a driver"),
+
+    key("enrol.mode", AtOnce, "which servers may join")
+        .with_default(Text("open")),
+    key("enrol.port", AtOnce, "TCP port of the enrolment service")
+        .with_default(Number(7322)),
+
+    key("nodes.rows", AtJoin,
+        "the rows from which addresses are assigned, as 10.254.ROW.POSITION; all must be inside \
+         the LAN")
+        .with_default(Text("1..5")),
+    key("nodes.positions", AtJoin, "the positions in each row")
+        .with_default(Text("1..99")),
+    key("nodes.name_pattern", AtJoin, "pattern for the nodes' host names")
+        .with_default(Text("pve-{rack}-{row}-{pos}")),
+
+    key("nodes.machine.mac", AtOnce, "identifies the server by the MAC address of one of its NICs"),
+    key("nodes.machine.serial", AtOnce, "identifies the server by its serial number"),
+    key("nodes.machine.rack", AtNextUse, "the server's rack, if it differs from `site.rack`"),
+    key("nodes.machine.position", AtNextUse, "a row and position reserved for this server"),
+    key("nodes.machine.address", AtNextUse, "the server's address, instead of a position")
+        .with_example("10.254.2.7"),
+    key("nodes.machine.priority", AtOnce, "the server's priority to become Master; 0 means never"),
+
+    key("nodes.machine.install.disk.path", AtNextUse,
+        "like `install.disk.path`, for this server only"),
+    key("nodes.machine.install.disk.serial", AtNextUse, "like `install.disk.serial`"),
+    key("nodes.machine.install.disk.wwn", AtNextUse, "like `install.disk.wwn`"),
+    key("nodes.machine.install.disk.model", AtNextUse, "like `install.disk.model`"),
+    key("nodes.machine.install.disk.min_gib", AtNextUse, "like `install.disk.min_gib`"),
+    key("nodes.machine.install.disk.max_gib", AtNextUse, "like `install.disk.max_gib`"),
+    key("nodes.machine.install.disk.pick", AtNextUse, "like `install.disk.pick`"),
+
+    key("role.priority", AtOnce,
+        "priority to become Master; 0 means never, and \"auto\" is 50 if the hardware is \
+         sufficient and 0 otherwise")
+        .with_default(Text("auto")),
+
+    key("role.founder.mac", AtNextUse,
+        "the server that creates the cluster, by the MAC address of one of its NICs")
+        .reported_as("role.founder_mac"),
+    key("role.founder.serial", AtNextUse,
+        "the server that creates the cluster, by its serial number")
+        .reported_as("role.founder_serial"),
+
+    key("master.watchdog", AtOnce,
+        "whether the kernel reboots a node whose election daemon has died")
+        .with_default(Text("auto")),
+
+    key("guests.takeover", AtOnce,
+        "whether the VMs of an unreachable node are frozen there and started on other nodes")
+        .with_default(Text("restart")),
+    key("guests.takeover_seconds", AtOnce,
+        "seconds until [VMs on shared storage](failover.md#when-guests-move) start on another \
+         node")
+        .with_default(Number(45)).since("0.2.0"),
+    key("guests.restore_minutes", AtOnce,
+        "minutes until VMs with a local disk are restored from a backup; \"auto\" means after \
+         `watch.minutes`, just before the node is removed")
+        .with_default(Text("auto")).since("0.2.0"),
+    key("guests.watchdog", AtOnce,
+        "the watchdog that resets a hung node: the kernel's softdog, or the server's hardware \
+         watchdog")
+        .with_default(Text("softdog")).since("0.2.0"),
+
+    key("watch.minutes", AtOnce,
+        "minutes until an unreachable node is removed; 0 means never, which `init` [suggests for \
+         Proxmox VE 9](automatic-actions.md)")
+        .with_default(Number(30)),
+
+    key("power.targets", AtOnce,
+        "addresses whose answer to a ping shows that the building has power")
+        .with_default(List(&["8.8.8.8"])).with_example("8.8.8.8"),
+    key("power.ups", AtOnce,
+        "UPS units to ask through NUT, besides those attached to the node; needs the package \
+         `nut-client`")
+        .since("0.2.0"),
+    key("power.minutes", AtOnce,
+        "minutes from a power cut until the nodes shut down; 0 means never, which `init` \
+         [suggests for Proxmox VE 9](automatic-actions.md)")
+        .with_default(Number(15)),
+
+    key("install.accept_eula", AtInstallation, "whether you accept the licence of Proxmox VE"),
+    key("install.hdsize", AtInstallation,
+        "GiB of the system disk that the installer uses; by default all")
+        .reported_as("install.sizes"),
+    key("install.swapsize", AtInstallation, "GiB of swap")
+        .reported_as("install.sizes"),
+    key("install.maxroot", AtInstallation, "maximum size of the root file system in GiB")
+        .reported_as("install.sizes"),
+    key("install.minfree", AtInstallation, "GiB left free in the volume group")
+        .reported_as("install.sizes"),
+    key("install.maxvz", AtInstallation,
+        "maximum size of the data volume in GiB; on Proxmox VE 9 that is the thin pool of \
+         `local-lvm`")
+        .reported_as("install.sizes"),
+    key("install.filesystem", AtInstallation,
+        "file system of the system disk on Proxmox VE 3.2; on 9 it is always ext4")
+        .with_default(Text("ext3")),
+    key("install.countdown", AtInstallation,
+        "seconds during which a key press cancels the installation")
+        .with_default(Number(10)),
+
+    key("install.disk.path", AtInstallation,
+        "path of the system disk; together, the keys of this section must leave exactly one \
+         disk"),
+    key("install.disk.serial", AtInstallation, "serial number of the system disk"),
+    key("install.disk.wwn", AtInstallation, "world wide name of the system disk"),
+    key("install.disk.model", AtInstallation,
+        "model of the system disk; `*` and `?` are wildcards"),
+    key("install.disk.min_gib", AtInstallation, "minimum size in GiB"),
+    key("install.disk.max_gib", AtInstallation, "maximum size in GiB"),
+    key("install.disk.pick", AtInstallation,
+        "which disk to use if several match; `init` writes \"smallest\""),
+
+    key("disks.enable", AtOnce,
+        "whether nodes format and mount data disks; `false` leaves them untouched")
+        .with_default(Flag(true)).since("0.2.0"),
+    key("disks.filesystem", AtNextUse,
+        "file system of new data disks; on Proxmox VE 9, one above 16 TiB always gets ext4")
+        .with_default(Text("ext3")).since("0.2.0"),
+    key("disks.wipe", AtOnce,
+        "which data disks may be formatted: only blank ones, also those with foreign data, or \
+         also inactive members of arrays and volume groups")
+        .with_default(Text("blank")),
+    key("disks.match", AtOnce,
+        "one or more models to use as data disks, with `*` and `?` as wildcards; by default all")
+        .reported_as("disks.models"),
+    key("disks.inode_ratio", AtNextUse, "bytes per inode")
+        .with_default(Number(4_194_304)),
+    key("disks.journal_mib", AtNextUse, "maximum size of the file system's journal in MiB")
+        .with_default(Number(64)),
+
+    key("moosefs.enable", Never,
+        "whether the site [uses MooseFS](storage.md#a-site-without-moosefs)")
+        .with_default(Flag(true)).since("0.2.0"),
+    key("moosefs.goal", AtOnce, "number of copies of each chunk")
+        .with_default(Number(2)),
+    key("moosefs.trash_time", AtOnce,
+        "seconds for which deleted files are kept; `init` writes 3600")
+        .with_default(Number(86_400)),
+    key("moosefs.networks", AtOnce,
+        "networks that may mount MooseFS; by default `network.lan`, or the founder's /16 in a \
+         wider LAN")
+        .with_default(List(&["10.254.0.0/16"])),
+    key("moosefs.wan_web_view", AtOnce,
+        "whether the web view on port 9425, which has no login, is open on `network.wan_address` \
+         too")
+        .with_default(Flag(false)).since("0.2.0"),
+
+    key("backup.guests", AtOnce, "when guests are backed up, in cron's format")
+        .with_default(Text("0 2 * * 7")),
+    key("backup.gateway", AtOnce, "when the gateway VM is backed up, in cron's format")
+        .with_default(Text("0 2 * * 1")),
+
+    key("notify.relay_user", AtOnce, "user name for the relay, if it needs a login"),
+    key("notify.relay_port", AtOnce,
+        "TCP port of the relay. Use 587 and not 465, because postfix 2.9 begins each connection \
+         unencrypted")
+        .with_default(Number(25)),
+    key("notify.mail", AtOnce, "where alarms are mailed; by default `site.mail`"),
+    key("notify.relay", AtOnce,
+        "mail relay; without one, postfix is left as it is and the nodes deliver mail \
+         themselves"),
+    key("notify.relay_tls", AtOnce,
+        "none: unencrypted; may: encrypted if the relay supports it (the default without a \
+         user); required: encrypted or not sent (the default with a user). Certificates are not \
+         checked, because Debian 7 knows only the authorities of 2013")
+        .with_default(Text("may")),
+    key("notify.webhook", AtOnce,
+        "a URL to which alarms are also posted. It counts as a secret, and may be in the secrets \
+         file")
+        .secret(),
+
+    key("status_page.enable", AtOnce,
+        "whether every node serves the [status page](status-page.md); by default it does, unless \
+         `enrol.port` is 8007")
+        .with_default(Flag(true)).since("0.2.0"),
+    key("status_page.admin_networks", AtOnce,
+        "who may open the status page, besides the nodes' network")
+        .since("0.2.0"),
+
+    key("nas.position", AtOnce,
+        "the NAS's row and position, from which its name and address are derived")
+        .reported_as("nas"),
+    key("nas.rack", AtOnce,
+        "the NAS's rack, which becomes part of its name; by default `site.rack`")
+        .reported_as("nas"),
+    key("nas.name", AtOnce,
+        "host name of the NAS, which must export a directory of that name by NFS; by default \
+         `nas-RACK-ROW-POSITION`")
+        .reported_as("nas"),
+    key("nas.address", AtOnce,
+        "by default 10.253.ROW.POSITION. If the LAN contains 10.253.0.0/16, the address must \
+         have that form, with a row from 1 to 5 and a position from 1 to 99")
+        .with_example("10.253.1.1").reported_as("nas"),
+    key("nas.content", AtOnce,
+        "what is stored on the NAS. Guests' disks never are, because the guests would stop when \
+         the NAS does")
+        .with_default(List(&["backup", "iso", "vztmpl"])).reported_as("nas"),
+
+    key("gateway.kind", AtOnce,
+        "what runs in the [gateway VM](gateway-machine.md): the image as `cias-builder \
+         gateway-image` makes it, or your own Zentyal 3.0")
+        .with_default(Text("none")),
+    key("gateway.admin", AtOnce, "the administrator's account in the gateway VM")
+        .with_default(Text("admin")),
+    key("gateway.proxmox_address", AtNextUse,
+        "the gateway VM's WAN address for the nodes; required with a gateway VM")
+        .with_example("192.168.56.102"),
+    key("gateway.nas_address", AtNextUse, "the gateway VM's WAN address for the NAS servers")
+        .with_example("192.168.56.103"),
+    key("gateway.vm_addresses", AtNextUse,
+        "the gateway VM's WAN addresses for the guests: the first for VMIDs 101 to 599, the \
+         second for 1101 to 1599, and so on")
+        .with_example("192.168.56.104"),
+    key("gateway.netmask", AtNextUse, "netmask of the WAN; by default that of `network.wan_address`"),
+    key("gateway.gateway", AtNextUse, "the upstream router; by default `network.wan_gateway`")
+        .with_example("192.168.56.1"),
+    key("gateway.forwarders", Elsewhere("only in the first router.toml: change wan.forwarders there"),
+        "resolvers that the appliance asks for names outside the site; by default the upstream \
+         router. They go into the first `router.toml`")
+        .since("0.2.0").with_example("192.168.56.53"),
+    key("gateway.isolated", AtNextUse,
+        "whether the LAN has its own switch or VLAN, so that DHCP may give an address to any \
+         client")
+        .with_default(Flag(false)),
+    key("gateway.url", AtNextUse,
+        "where the founder downloads the VM's archive if it is not on the ISO. A host outside \
+         the LAN needs `network.wan_address`, and `network.wan_gateway` resolves its name")
+        .secret().with_example("http://192.168.56.7/zentyal.vma.lzo").reported_as("gateway.download"),
+    key("gateway.sha256", AtNextUse, "SHA-256 of that archive; required with `url`")
+        .reported_as("gateway.download"),
+];
