@@ -66,7 +66,8 @@ pub enum Command {
     /// Write a commented site file with fresh secrets
     ///
     /// At a terminal it asks for password, mail address, domain, network, system disk, time zone,
-    /// keyboard, licence and gateway VM, unless password, mail address and licence are all given.
+    /// keyboard, licence, gateway VM and what the cluster may do unasked, unless password,
+    /// mail address and licence are all given.
     /// Each question has an option. A value that is neither given nor asked for gets its default.
     /// Password, mail address and licence have none: without them the file is written, and the
     /// command fails. Each run makes new secrets, and so a site for another cluster. The file holds secrets: its mode is 0600. With `--secrets`
@@ -79,13 +80,15 @@ Examples:
   cias-builder init
   cias-builder init --out rack-a.toml --secrets rack-a.secrets
   cias-builder init --out rack-c.toml --system-disk /dev/sda --timezone UTC
+  cias-builder init --out rack-d.toml --auto-remove never --auto-power-off 5
   openssl passwd -6 | cias-builder init --password-hash-file - \\
     --out rack-b.toml --mail admin@example.com --accept-eula")]
-    Init(InitArgs),
+    Init(Box<InitArgs>),
     /// Report every mistake in a site file, or print its plan
     ///
     /// All findings come in one run, in the file's order, each with the line, what was found and
-    /// what was wanted. Without a finding it prints what the ISO and the nodes will do. Findings
+    /// what was wanted. Without a finding it prints what the ISO and the nodes will do, and when
+    /// the cluster removes a node, powers off, resets a node or restores a backup unasked. Findings
     /// and warnings, including what the cluster will not do, go to standard error. Nothing is
     /// written.
     #[command(after_long_help = "\

@@ -112,6 +112,12 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         ("[en-us]: ", "de\r"),
         ("(yes/no) ", "of course\r"),
         ("(yes/no) ", "Y\r"),
+        ("[30]: ", "0\r"),
+        ("[30]: ", "never\r"),
+        ("[15]: ", "5\r"),
+        ("[yes]: ", "\r"),
+        ("[never]: ", "auto\r"),
+        ("[never]: ", "60\r"),
     ] {
         terminal.answer(prompt, answer);
     }
@@ -129,6 +135,9 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         "did you mean Europe/Berlin?",
         "wanted one of: de, de-ch, dk",
         "wanted yes or no",
+        "A removed node loses its name",
+        "wanted minutes from 1 to 43200, or never",
+        "because no node is removed",
         "code 0\n",
         "as it was\n",
     ] {
@@ -147,6 +156,9 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         "timezone = \"America/New_York\"",
         "keyboard = \"de\"",
         "accept_eula = true",
+        "minutes = 0",
+        "minutes = 5",
+        "restore_minutes = 60",
     ] {
         assert!(site.lines().any(|found| found == line), "{line} in {site}");
     }
@@ -168,6 +180,10 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
         ("[en-us]: ", "\r"),
         ("(yes/no) ", "no\r"),
         ("[none]: ", "\r"),
+        ("or never [30]: ", "\r"),
+        ("or never [15]: ", "\r"),
+        ("yes or no [yes]: ", "\r"),
+        ("or never [auto]: ", "\r"),
     ] {
         terminal.answer(prompt, answer);
     }
@@ -213,6 +229,10 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         ("for the guests: ", "192.0.2.11\r"),
         ("account admin: ", "hunter2Kq7 long\r"),
         ("Once more: ", "hunter2Kq7 long\r"),
+        ("or never [30]: ", "\r"),
+        ("or never [15]: ", "\r"),
+        ("yes or no [yes]: ", "\r"),
+        ("or never [auto]: ", "\r"),
     ] {
         terminal.answer(prompt, answer);
     }

@@ -1,5 +1,6 @@
 //! `cias-builder check`: every finding in a site file, or the plan that follows from it.
 
+mod automatic;
 mod plan;
 mod warnings;
 
@@ -124,6 +125,8 @@ fn print_plan(
         warnings::about_servers(loaded, family),
     ]
     .concat();
+    let elects_master = plan::can_fail_over(&loaded.site, selection);
+    let actions = automatic::actions(&loaded.site, family.fencer(), elects_master);
     let limitations = selection.limitations();
     let shipped = selection.shipped_names();
 
@@ -132,6 +135,7 @@ fn print_plan(
             "site": loaded.site,
             "platform": family.platform().name(),
             "plan": plan,
+            "automatic_actions": actions,
             "warnings": warnings,
             "shipped": shipped,
             "limitations": limitations,
@@ -144,6 +148,7 @@ fn print_plan(
     }
 
     let mut text = plan.to_text(&loaded.site, family, selection);
+    text += &automatic::to_text(&actions);
     if !shipped.is_empty() {
         text += &["packages  `build` adds ", &shipped.join(", "), "\n"].concat();
     }

@@ -171,9 +171,7 @@ impl SitePlan {
         // This fails only with a broken site key, which a valid site does not have.
         let vrid =
             virtual_router_id(site).map_or(String::new(), |vrid| format!(", VRRP number {vrid}"));
-        // A Master's successor needs MooseFS's metadata, unless the site has turned MooseFS off.
-        let can_fail_over = selection.has_moosefs() || !site.moosefs.enable;
-        let vip = match (selection.has_keepalived(), can_fail_over) {
+        let vip = match (selection.has_keepalived(), can_fail_over(site, selection)) {
             (true, true) => format!("(moves with the role){vrid}"),
             (true, false) => format!("(stays with the founder){vrid}"),
             (false, _) => "(not set up without keepalived)".to_owned(),
@@ -264,6 +262,11 @@ impl SitePlan {
         };
         format!("guests    backed up at {}{gateway}\n", site.backup.guests)
     }
+}
+
+/// A Master's successor needs the VIP, and MooseFS's metadata unless the site has turned MooseFS off.
+pub(super) fn can_fail_over(site: &Site, selection: &PackageSelection) -> bool {
+    selection.has_keepalived() && (selection.has_moosefs() || !site.moosefs.enable)
 }
 
 /// The line on the gateway VM that the founder sets up.

@@ -7,16 +7,17 @@ use std::path::Path;
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
-use cias_site::tables::KnownNames;
 use cias_site::values;
 
 use super::args::InitArgs;
+use super::automatic::AutomaticAnswers;
 use super::disk::{self, SystemDiskRule};
 use super::founder::PinnedFounder;
 use super::gateway::GatewayAnswers;
 use super::network::{self, SiteAddresses};
-use super::questions::{InitQuestion, Prompter, ask, parse_option};
+use super::questions::{InitQuestion, Prompter, ask, parse_option, parse_yes_no};
 use super::terminal::TerminalSession;
+use crate::source::site_fit::SiteTarget;
 
 const MAX_HASH_FILE_BYTES: u64 = 4096;
 
@@ -65,6 +66,7 @@ pub(crate) struct SiteAnswers {
     pub(crate) founder: Option<PinnedFounder>,
     pub(crate) accepts_eula: bool,
     pub(crate) gateway: Option<GatewayAnswers>,
+    pub(crate) automatic: AutomaticAnswers,
 }
 
 /// The password hashes that the options give.
@@ -77,10 +79,11 @@ pub(crate) struct PasswordHashes {
 pub(crate) fn collect_answers(
     args: &InitArgs,
     hashes: PasswordHashes,
-    names: &KnownNames,
+    target: &SiteTarget,
     interrupt: &Interrupt,
 ) -> Result<SiteAnswers> {
-    validate_options(args, names)?;
+    validate_options(args, target)?;
+    let names = &target.names;
     let founder = match &args.founder {
         Some(text) => Some(parse_option("--founder", text, PinnedFounder::parse)?),
         None => None,
@@ -129,6 +132,7 @@ pub(crate) fn collect_answers(
     let gateway = args
         .gateway_vm
         .resolve(&questions, addresses.lan(), hashes.gateway_admin)?;
+    let automatic = args.automatic.resolve(&questions, target.family)?;
 
     Ok(SiteAnswers {
         domain,
@@ -141,17 +145,21 @@ pub(crate) fn collect_answers(
         founder,
         accepts_eula: eula,
         gateway,
+        automatic,
     })
 }
 
 /// Refuses a wrong option before the person has answered any question.
-fn validate_options(args: &InitArgs, names: &KnownNames) -> Result<()> {
+fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
+    let names = &target.names;
     MAIL_QUESTION.validate(args.mail.as_deref(), values::mail)?;
     DOMAIN_QUESTION.validate(args.domain.as_deref(), values::domain)?;
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
     SYSTEM_DISK_QUESTION.validate(args.system_disk.as_deref(), SystemDiskRule::parse)?;
     TIMEZONE_QUESTION.validate(args.timezone.as_deref(), |text| names.timezone(text))?;
     KEYBOARD_QUESTION.validate(args.keyboard.as_deref(), |text| names.keyboard(text))?;
+    args.automatic
+        .resolve(&Prompter::Unattended, target.family)?;
     args.gateway_vm.validate()
 }
 
@@ -199,12 +207,4 @@ fn read_hash(option: &str, path: &Path) -> Result<String> {
         ))
     })?;
     validate_hash(option, &text)
-}
-
-fn parse_yes_no(text: &str) -> Result<bool, String> {
-    match text.to_lowercase().as_str() {
-        "yes" | "y" => Ok(true),
-        "no" | "n" => Ok(false),
-        _ => Err("yes or no".into()),
-    }
 }

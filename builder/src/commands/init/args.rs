@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::automatic::AutomaticArgs;
 use super::gateway::GatewayVmArgs;
 
 /// Arguments of `init`.
@@ -64,6 +65,9 @@ pub struct InitArgs {
     /// The gateway VM.
     #[command(flatten)]
     pub(crate) gateway_vm: GatewayVmArgs,
+    /// What the cluster does unasked.
+    #[command(flatten)]
+    pub(crate) automatic: AutomaticArgs,
     /// Accept the licence of Proxmox VE, which the installer would ask for
     #[arg(long)]
     pub(crate) accept_eula: bool,
@@ -109,6 +113,7 @@ mod tests {
             keyboard: None,
             founder: None,
             gateway_vm: GatewayVmArgs::default(),
+            automatic: AutomaticArgs::default(),
             accept_eula: false,
             force: false,
             json: false,

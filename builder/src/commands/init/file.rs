@@ -107,6 +107,7 @@ fn site_template(given: &SiteAnswers) -> String {
         "trash_time",
         &format!("trash_time = {NEW_SITE_TRASH_SECONDS}"),
     );
+    site = given.automatic.apply_to(&site);
     match &given.gateway {
         Some(gateway) => gateway.apply_to(&site),
         None => site,
@@ -117,9 +118,12 @@ fn site_template(given: &SiteAnswers) -> String {
 mod tests {
 
     use super::*;
+    use crate::commands::init::automatic::AutomaticArgs;
     use crate::commands::init::disk;
     use crate::commands::init::disk::SystemDiskRule;
     use crate::commands::init::network::{DEFAULT_GATEWAY, SiteAddresses};
+    use crate::commands::init::questions::Prompter;
+    use crate::source::family;
 
     fn complete() -> SiteAnswers {
         behind(DEFAULT_GATEWAY)
@@ -137,6 +141,9 @@ mod tests {
             founder: None,
             accepts_eula: true,
             gateway: None,
+            automatic: AutomaticArgs::default()
+                .resolve(&Prompter::Unattended, family::without_iso())
+                .unwrap(),
         }
     }
 

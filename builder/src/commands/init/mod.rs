@@ -11,6 +11,7 @@ use serde_json::json;
 
 mod answers;
 mod args;
+mod automatic;
 mod disk;
 mod file;
 mod founder;
@@ -56,7 +57,7 @@ pub fn run(args: &InitArgs) -> Result<()> {
     // From here on Ctrl-C is only noted, so that it can't end the program between the writing of
     // the two files.
     let interrupt = Interrupt::install()?;
-    let given = answers::collect_answers(args, hashes, &target.names, &interrupt)?;
+    let given = answers::collect_answers(args, hashes, &target, &interrupt)?;
     interrupt.check()?;
 
     write_files(args, &given, secrets_path.as_deref())?;

@@ -101,6 +101,14 @@ pub(crate) fn parse_option<T>(
     })
 }
 
+pub(crate) fn parse_yes_no(text: &str) -> Result<bool, String> {
+    match text.to_lowercase().as_str() {
+        "yes" | "y" => Ok(true),
+        "no" | "n" => Ok(false),
+        _ => Err("yes or no".into()),
+    }
+}
+
 /// Asks until the answer is valid. An empty answer means `default`.
 pub(crate) fn ask<T>(
     question: &str,

@@ -52,6 +52,12 @@ pub(crate) trait Family: Sync {
     /// The file system of the system disk.
     fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str;
 
+    /// Who stops a node that has lost the cluster, before its guests start elsewhere.
+    fn fencer(&self) -> NodeFencer;
+
+    /// Whether `init` suggests that the cluster removes nodes and powers off by itself.
+    fn suggests_removal_and_power_off(&self) -> bool;
+
     /// What the plan says of a dead node's guests, if Proxmox VE and not CIAS deals with them.
     fn describe_guest_takeover(&self, site: &Site) -> Option<&'static str>;
 
@@ -83,6 +89,15 @@ pub(crate) trait Family: Sync {
 
     /// Fails unless `built` boots wherever `stock` does.
     fn require_bootable(&self, stock: &IsoImage, built: &IsoImage, boot: &BootFiles) -> Result<()>;
+}
+
+/// See [`Family::fencer`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeFencer {
+    /// Our election daemon, with its watchdog. Only this lets local guests be restored unasked.
+    Elector,
+    /// Proxmox's ha-manager.
+    HaManager,
 }
 
 /// What a boot check of its own is made from.

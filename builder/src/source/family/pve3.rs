@@ -7,7 +7,7 @@ use cias_platform::Platform;
 use cias_site::tables::{COUNTRY_TABLE_PATH, InstallerTables, KnownNames, ZONE_TABLE_PATH};
 use cias_site::{Finding, LoadedSite, Site};
 
-use super::{BootCheckJob, Family};
+use super::{BootCheckJob, Family, NodeFencer};
 use crate::formats::iso9660::IsoImage;
 use crate::formats::isolinux;
 use crate::image::manifest::ToolVersions;
@@ -56,6 +56,15 @@ impl Family for Pve3Family {
 
     fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str {
         &site.install.filesystem
+    }
+
+    fn fencer(&self) -> NodeFencer {
+        NodeFencer::Elector
+    }
+
+    /// The original plan has both.
+    fn suggests_removal_and_power_off(&self) -> bool {
+        true
     }
 
     fn describe_guest_takeover(&self, _: &Site) -> Option<&'static str> {

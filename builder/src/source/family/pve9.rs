@@ -7,7 +7,7 @@ use cias_platform::Platform;
 use cias_site::tables::KnownNames;
 use cias_site::{Finding, LoadedSite, RestoreTime, Site};
 
-use super::{BootCheckJob, Family};
+use super::{BootCheckJob, Family, NodeFencer};
 use crate::formats::iso9660::IsoImage;
 use crate::image::manifest::ToolVersions;
 use crate::image::plan::{BootFiles, BuildPlan, INSTALLER_SQUASHFS};
@@ -87,6 +87,15 @@ impl Family for Pve9Family {
     /// The answer file knows no ext3.
     fn system_filesystem<'a>(&self, _: &'a Site) -> &'a str {
         "ext4"
+    }
+
+    fn fencer(&self) -> NodeFencer {
+        NodeFencer::HaManager
+    }
+
+    /// Administrators of this release set much up on single nodes, and expect neither.
+    fn suggests_removal_and_power_off(&self) -> bool {
+        false
     }
 
     fn describe_guest_takeover(&self, site: &Site) -> Option<&'static str> {

@@ -31,7 +31,7 @@ const ALLOWED_PROGRAMS: [&str; 12] = [
 ];
 
 /// The end of each prompt of `init` and `openssl passwd`, with the answer.
-const PROMPT_ANSWERS: [(&str, &str); 11] = [
+const PROMPT_ANSWERS: [(&str, &str); 15] = [
     ("Password: ", "correct horse"),
     ("Root's password for all nodes: ", "correct horse"),
     ("Once more: ", "correct horse"),
@@ -42,6 +42,10 @@ const PROMPT_ANSWERS: [(&str, &str); 11] = [
     ("[Europe/Berlin]: ", ""),
     ("[en-us]: ", ""),
     ("or none [none]: ", ""),
+    ("or never [30]: ", ""),
+    ("or never [15]: ", ""),
+    ("yes or no [yes]: ", ""),
+    ("or never [auto]: ", ""),
     ("(yes/no) ", "yes"),
 ];
 

@@ -1,0 +1,169 @@
+//! What the cluster does unasked: the options of `init`, and the list of `check`.
+
+use std::path::Path;
+
+use cias_site::schema::SiteKey;
+use serde_json::Value;
+
+use super::{HASH, builder, check_changed, init_with, text};
+use crate::common::pve9;
+use crate::site_questions::Terminal;
+
+/// The names of the actions that `check` with `options` lists as enabled.
+fn enabled_actions(dir: &Path, options: &[&str]) -> String {
+    let output = builder(dir, &[&["check", "--json", "site.toml"], options].concat());
+    assert!(output.status.success(), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+
+    let mut names = Vec::new();
+    for action in report["automatic_actions"].as_array().unwrap() {
+        for key in action["keys"].as_array().unwrap() {
+            assert!(SiteKey::find(key.as_str().unwrap()).is_some(), "{key}");
+        }
+        if action["enabled"] == true {
+            names.push(action["action"].as_str().unwrap());
+        }
+    }
+    names.join(" ")
+}
+
+#[test]
+fn each_option_decides_its_actions() {
+    let gateway = "--auto-remove no --gateway-vm appliance --gateway-vm-address 192.0.2.10/24 \
+                   --gateway-vm-router 192.0.2.1 --gateway-vm-guest-address 192.0.2.11";
+    for (options, wanted) in [
+        (
+            "",
+            "remove-node power-off restart-guests reset-node restore-guests freeze-guests",
+        ),
+        (
+            "--auto-remove never --auto-restore 5",
+            "power-off restart-guests reset-node restore-guests freeze-guests",
+        ),
+        (
+            "--auto-power-off never --auto-restore never",
+            "remove-node restart-guests reset-node freeze-guests",
+        ),
+        ("--auto-reset no", "remove-node power-off"),
+        (
+            gateway,
+            "power-off restart-guests reset-node freeze-guests restore-gateway",
+        ),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(init_with(dir.path(), options).status.success(), "{options}");
+        assert_eq!(enabled_actions(dir.path(), &[]), wanted, "{options}");
+    }
+}
+
+#[test]
+fn the_plan_gives_each_delay_even_if_it_is_the_default_of_another_section() {
+    let dir = tempfile::tempdir().unwrap();
+    init_with(
+        dir.path(),
+        "--auto-remove 15 --auto-power-off 30 --auto-restore 7",
+    );
+
+    let plan = text(&builder(dir.path(), &["check", "site.toml"]).stdout);
+    for wanted in [
+        "\nunasked   removes a node that is unreachable for 15 min",
+        "\nunasked   powers off 30 min into a power cut",
+        " unreachable for 7 min (guests.restore_minutes)\n",
+    ] {
+        assert!(plan.contains(wanted), "{wanted} in {plan}");
+    }
+}
+
+#[test]
+fn an_action_is_off_without_the_keys_and_programs_that_it_needs() {
+    for (section, line, options, wanted) in [
+        (
+            "[master]",
+            "watchdog = 'off'",
+            &[][..],
+            "remove-node power-off freeze-guests",
+        ),
+        (
+            "[guests]",
+            "takeover = 'leave'",
+            &[],
+            "remove-node power-off reset-node",
+        ),
+        ("[guests]", "", &["--without", "moosefs"], "power-off"),
+        (
+            "[moosefs]",
+            "enable = false",
+            &["--without", "keepalived"],
+            "power-off",
+        ),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let change = |site: String| site.replace(section, &format!("{section}\n{line}"));
+        check_changed(dir.path(), change, &[]);
+        assert_eq!(enabled_actions(dir.path(), options), wanted, "{line}");
+    }
+}
+
+#[test]
+fn wrong_and_contradictory_options_write_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    for (options, wanted) in [
+        ("--auto-remove 0", "--auto-remove: found \"0\""),
+        ("--auto-power-off 1441", "from 1 to 1440, or never"),
+        ("--auto-reset maybe", "wanted yes or no"),
+        ("--auto-restore soon", "wanted auto, minutes"),
+        ("--auto-reset no --auto-restore 5", "wanted yes, because"),
+        (
+            "--auto-remove never --auto-restore auto",
+            "wanted minutes, because",
+        ),
+    ] {
+        let output = init_with(dir.path(), options);
+        assert_eq!(output.status.code(), Some(3), "{options}");
+        assert!(text(&output.stderr).contains(wanted), "{output:?}");
+        assert!(!dir.path().join("site.toml").exists());
+    }
+}
+
+#[test]
+fn only_a_new_site_for_proxmox_ve_9_neither_removes_nodes_nor_powers_off() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    pve9::iso(dir);
+    for (options, wanted) in [
+        // This file has none of the keys, like one of an earlier release.
+        ("", "remove-node power-off restart-guests reset-node"),
+        ("--force --iso in.iso", "restart-guests reset-node"),
+        (
+            "--force --iso in.iso --auto-reset no --auto-power-off 15",
+            "power-off",
+        ),
+    ] {
+        assert!(init_with(dir, options).status.success(), "{options}");
+        assert_eq!(enabled_actions(dir, &["--iso", "in.iso"]), wanted);
+    }
+
+    let output = init_with(dir, "--force --iso in.iso --auto-restore 5");
+    assert!(text(&output.stderr).contains("wanted never: on Proxmox VE 9"));
+}
+
+#[test]
+fn the_questions_for_proxmox_ve_9_name_the_price_of_its_ha() {
+    let dir = tempfile::tempdir().unwrap();
+    pve9::iso(dir.path());
+    let command = format!(
+        "init --iso in.iso --mail a@example.com --password-hash '{HASH}' --domain example.com \
+         --gateway 192.0.2.1/24 --system-disk first --timezone UTC --keyboard de"
+    );
+    let mut terminal = Terminal::of(dir.path(), &command);
+    terminal.answer("(yes/no) ", "yes\r");
+    for prompt in ["[never]: ", "[never]: ", "[yes]: "] {
+        terminal.answer(prompt, "\r");
+    }
+
+    let seen = terminal.end();
+    assert!(
+        seen.contains("resets every node") && seen.contains("code 0\n"),
+        "{seen}"
+    );
+}
