@@ -7,6 +7,7 @@
 
 mod event;
 mod load;
+mod skip_inodes;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -27,6 +28,7 @@ use cias_host::wait::Wait;
 use cias_host::{clock, files};
 
 use self::event::TakeoverEvent;
+use self::skip_inodes::SKIPPED_INODES;
 use super::metadata_sources::MetadataSource;
 use super::{
     FailoverManager, PendingTimeline, guest_takeover, lock, metadata_sources, quarantine,
@@ -56,12 +58,6 @@ const TAKEOVER_MOUNT_POINT: &str = "/run/cias/takeover";
 /// The smallest write cache that `mfsmount` accepts. The takeover writes no data, and a node that is
 /// short of memory may be refused the default of 256 MiB.
 const WRITE_CACHE_MIB: u32 = 16;
-
-/// How many inode numbers are skipped.
-const SKIPPED_INODES: usize = 1000;
-
-/// After how many skipped inode numbers the takeover checks again that it is still wanted.
-const SKIPS_BETWEEN_CHECKS: usize = 100;
 
 struct MasterTakeover<'a> {
     manager: &'a Arc<FailoverManager>,
@@ -136,26 +132,6 @@ fn view_if_elected(root: &Sysroot, term: Term) -> Result<ElectorView> {
         }
         _ => bail!("this node has lost its majority or the VIP"),
     }
-}
-
-/// The dead Master may have given out inode numbers that the restored metadata does not know, and
-/// that clients still write to. The files that are created in `directory` now use those numbers up.
-/// Once they are deleted, `MooseFS` does not reuse the numbers for a day.
-fn skip_inode_numbers(root: &Sysroot, term: Term, directory: &Path) -> Result<()> {
-    files::create_dir(directory, 0o700)?;
-    for number in 0..SKIPPED_INODES {
-        if number % SKIPS_BETWEEN_CHECKS == 0 {
-            view_if_elected(root, term)?;
-        }
-
-        let link = directory.join(format!("{term}-{number}"));
-        let created = files::symlink(&link, ".");
-        // The mount repeats a request whose answer is late, and then reports that the link exists.
-        if created.is_err() && !link.is_symlink() {
-            return created;
-        }
-    }
-    Ok(())
 }
 
 impl MasterTakeover<'_> {
@@ -267,13 +243,14 @@ impl MasterTakeover<'_> {
             return self.admit_clients(sources);
         };
 
-        let (root, term) = (&self.system.root, self.term);
-        let skip = || skip_inode_numbers(root, term, directory);
+        let (manager, term) = (self.manager, self.term);
+        let dialect = manager.dialect()?;
+        let skip = |system: &System| skip_inodes::run(system, dialect, term, directory);
         if self.is_mounted()? {
             // Meanwhile the other nodes fetch the metadata, and their chunkservers, which try only
             // once a second, connect.
             std::thread::scope(|scope| {
-                let skipping = scope.spawn(skip);
+                let skipping = scope.spawn(|| manager.with_log(skip));
                 self.admit_daemons(sources)?;
                 skipping.join().unwrap_or_else(|panic| resume_unwind(panic))
             })?;
@@ -281,7 +258,7 @@ impl MasterTakeover<'_> {
             // 1.6.27 accepts no mount before its chunkservers are connected.
             self.admit_daemons(sources)?;
             self.mount()?;
-            skip()?;
+            skip(self.system)?;
         }
         self.add_to_timeline(&format!("{SKIPPED_INODES} numbers of files skipped"));
         self.admit_clients(sources)

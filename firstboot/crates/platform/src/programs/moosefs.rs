@@ -74,6 +74,15 @@ pub(super) const MFSLISTSCLASS: ProgramSpec = ProgramSpec {
     source: "run; only version 4 is given this call (facts.md 18)",
 };
 
+pub(super) const MFSMAKESNAPSHOT: ProgramSpec = ProgramSpec {
+    program: "mfsmakesnapshot",
+    package: "cias-moosefs",
+    version: "4.57.5",
+    options: &[],
+    values: &[],
+    source: "run with 4.57.5; 1.6.27 is not given this call",
+};
+
 pub(super) const MFSMASTER: ProgramSpec = ProgramSpec {
     program: "mfsmaster",
     package: "mfs-master",

@@ -215,6 +215,7 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
     moosefs::MFSGETSCLASS,
     moosefs::MFSGETTRASHTIME,
     moosefs::MFSLISTSCLASS,
+    moosefs::MFSMAKESNAPSHOT,
     moosefs::MFSMASTER,
     moosefs::MFSMETALOGGER,
     moosefs::MFSMETARESTORE,

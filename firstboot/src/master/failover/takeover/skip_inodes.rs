@@ -1,0 +1,81 @@
+//! A dead Master with an unpatched `MooseFS`, or one that went on alone, may have given out inode
+//! numbers that the restored metadata does not know, and that clients still write to. Files that a
+//! takeover creates use those numbers up. Once they are deleted, `MooseFS` does not reuse the numbers
+//! for a day.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cias_election::master::message::Term;
+use cias_host::files;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+
+use super::view_if_elected;
+use crate::services::moosefs::dialect::Dialect;
+
+/// At least so many inode numbers are skipped.
+pub(super) const SKIPPED_INODES: usize = 1000;
+
+/// After how many links the takeover checks again that it is still wanted.
+const LINKS_BETWEEN_CHECKS: usize = 100;
+
+/// How often snapshots double the links.
+const DOUBLINGS: usize = 5;
+
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Uses the numbers up in `directory`. One link after another takes seconds on a busy node.
+pub(super) fn run(
+    system: &System,
+    dialect: &dyn Dialect,
+    term: Term,
+    directory: &Path,
+) -> Result<()> {
+    // The next takeover must replay the snapshots, which is tested only with this version.
+    if dialect.version() == "4." {
+        match multiply_links(system, term, directory) {
+            Ok(()) => return Ok(()),
+            Err(error) => log::debug!("takeover: inode numbers are skipped one by one: {error:#}"),
+        }
+    }
+    create_links(&system.root, term, directory, SKIPPED_INODES)
+}
+
+/// Skips the numbers with few requests, because a snapshot gives each copy an inode of its own.
+fn multiply_links(system: &System, term: Term, directory: &Path) -> Result<()> {
+    let part = |number: usize| directory.join(format!("{term}-part-{number}"));
+    let links = SKIPPED_INODES.div_ceil(1 << DOUBLINGS);
+    files::create_dir(directory, 0o700)?;
+    create_links(&system.root, term, &part(0), links)?;
+
+    // Each part gets a copy of all the parts before it.
+    for last in 1..=DOUBLINGS {
+        files::create_dir(&part(last), 0o700)?;
+        let paths = (0..=last).map(|number| part(number).display().to_string());
+        let command = Command::new("mfsmakesnapshot").args(paths);
+        system.runner.run(&command.timeout(SNAPSHOT_TIMEOUT))?;
+
+        let copies = part(last).read_dir()?.count();
+        ensure!(copies == last, "found {copies} snapshots, wanted {last}");
+    }
+    Ok(())
+}
+
+fn create_links(root: &Sysroot, term: Term, directory: &Path, count: usize) -> Result<()> {
+    files::create_dir(directory, 0o700)?;
+    for number in 0..count {
+        if number % LINKS_BETWEEN_CHECKS == 0 {
+            view_if_elected(root, term)?;
+        }
+
+        let link = directory.join(format!("{term}-{number}"));
+        let created = files::symlink(&link, ".");
+        // The mount repeats a request whose answer is late, and then reports that the link exists.
+        if created.is_err() && !link.is_symlink() {
+            return created;
+        }
+    }
+    Ok(())
+}
