@@ -123,6 +123,7 @@ const MOOSEFS_SOURCE: UpstreamSource = UpstreamSource {
         embedded!("patches/moosefs/22-keep-copies-when-a-server-returns.patch"),
         embedded!("patches/moosefs/23-smaller-hash-tables.patch"),
         embedded!("patches/moosefs/24-wait-for-the-scan-of-a-new-chunkserver.patch"),
+        embedded!("patches/moosefs/25-no-crash-in-the-first-second.patch"),
     ],
     recipe: embedded!("recipes/moosefs.sh"),
     licence_files: &["COPYING"],
