@@ -263,9 +263,17 @@ impl Node {
         }
         wait_until(
             &format!("the end of {} on {}", daemon.program(), self.name),
-            || kill(pid, None).is_err(),
+            || kill(pid, None).is_err() && !self.has_process_of(daemon),
         )?;
         self.clean_up_after(daemon)
+    }
+
+    /// A child of the metadata server outlives it for a moment, with a lock that the next start needs.
+    fn has_process_of(&self, daemon: Daemon) -> bool {
+        self.processes().into_iter().flatten().any(|pid| {
+            fs::read_to_string(format!("/proc/{pid}/comm"))
+                .is_ok_and(|name| name.starts_with(daemon.program()))
+        })
     }
 
     /// A thread of `mfsmount` asks its own mount. If that is waiting, only a forced unmount lets a

@@ -130,6 +130,41 @@ fn no_chunk_is_called_lost_while_its_server_scans() -> Result<()> {
 }
 
 #[test]
+fn a_request_can_wait_for_a_chunk_right_after_the_start() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let plan = plan.setting(Master, "WRITES_DELAY_INIT = 0");
+    let cluster = plan.daemons(0, &[Master, Mount]).start()?;
+    let node = cluster.node(0);
+    let inode = File::create(node.mount().join("file"))?
+        .metadata()?
+        .ino()
+        .try_into()?;
+    node.kill(Mount)?;
+
+    // The chunk stays locked, because its server never answers.
+    let _silent = register(node, DATA_PORT)?;
+    let mut writer = Connection::change_and_ask(&cluster, "writer")?;
+    writer.answer_to(STATFS)?;
+    wait_until("a new chunk", || {
+        is_write_accepted(&mut writer, inode).unwrap()
+    })?;
+
+    // Only a request before the clock's next full second shows the fault.
+    for _ in 0..4 {
+        node.kill(Master)?;
+        node.start(Master)?;
+        let mut client = Connection::change_and_ask(&cluster, "reader")?;
+        let request = [2, inode, 0].map(u32::to_be_bytes);
+        client.send(READ_CHUNK, request.as_flattened())?;
+        client.send(STATFS, &[0, 0, 0, 3])?;
+        while client.answer_to(STATFS)?[3] != 3 {}
+    }
+    Ok(())
+}
+
+#[test]
 fn the_authentication_code_is_not_told_like_other_settings() -> Result<()> {
     let Some(plan) = crate::plan(1) else {
         return Ok(());
