@@ -18,6 +18,7 @@ const MASTER_ACK: u32 = 104;
 const CREATE: u32 = 110;
 const READ_CHUNK: u32 = 432;
 const WRITE_CHUNK: u32 = 434;
+const TRUNCATE: u32 = 464;
 
 // The first byte of a `REGISTER`.
 const BEGIN: u8 = 60;
@@ -155,9 +156,10 @@ fn a_request_can_wait_for_a_chunk_right_after_the_start() -> Result<()> {
     for _ in 0..4 {
         node.kill(Master)?;
         node.start(Master)?;
-        let mut client = Connection::change_and_ask(&cluster, "reader")?;
-        let request = [2, inode, 0].map(u32::to_be_bytes);
-        client.send(READ_CHUNK, request.as_flattened())?;
+        let mut client = Connection::change_and_ask(&cluster, "truncater")?;
+        // No flags, the user and group root, and a length of one byte.
+        let head = [2, inode].map(u32::to_be_bytes);
+        client.send(TRUNCATE, &[head.as_flattened(), &[0; 16], &[1]].concat())?;
         client.send(STATFS, &[0, 0, 0, 3])?;
         while client.answer_to(STATFS)?[3] != 3 {}
     }
