@@ -73,8 +73,7 @@ pub(crate) const ALL_FAULTS: &[SoakFault] = &[
     fault("guard-stalls-5s", 3, |round| stall_elector(round, 5)).reusable(),
     fault("guard-killed", 3, |round| {
         assert_term_unchanged(round, elector_killed)
-    })
-    .reusable(),
+    }),
     fault("write-unfinished", 3, metadata::write_unfinished),
     fault("guard-stalls-15s", 3, |round| {
         without_watchdog(round, elector_stalls_long)
@@ -353,7 +352,7 @@ fn elector_killed(round: &mut SoakRound) -> Result<()> {
         round.nodes[0].run(line)?;
         round.wait_until("the rules", |round| {
             round.nodes[0]
-                .run("[ $(iptables -S | grep -c -- '-j cias-') = 2 ]")
+                .run("[ $(iptables -S | grep -cE -- '-j cias-(in|out)$') = 2 ]")
                 .is_ok()
         })?;
         round.wait_for_writers()?;

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::round::SoakRound;
 use crate::node_shell::moosefs_pid;
+use crate::rack::Traffic;
 
 /// Moves the metadata of a node that is not the Master to a small file system of its own.
 const MOVE_METADATA_TO_SMALL_DISK: &str = "mkdir /run/small \
@@ -44,12 +45,15 @@ pub(crate) fn etc_pve_lost(round: &mut SoakRound) -> Result<()> {
     for node in &round.nodes {
         node.run("service pve-cluster stop")?;
     }
+    // Unlike pmxcfs, its stand-in would wait for a node on which only corosync runs.
+    round.rack.drop_traffic(Traffic::CorosyncOf(0))?;
     assert_role_stays(round, 45)?;
 
     restore_etc_pve(round, 1)?;
     restore_etc_pve(round, 2)?;
     let new_master = round.wait_for_successor(0)?;
     round.wait_for_mail(new_master, "pve-rack-a-0-1: its /etc/pve is not mounted")?;
+    round.rack.pass_traffic(Traffic::CorosyncOf(0))?;
     restore_etc_pve(round, 0)?;
     round.wait_until_healthy(3)
 }

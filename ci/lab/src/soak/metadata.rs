@@ -62,6 +62,7 @@ pub(crate) fn write_unfinished(round: &mut SoakRound) -> Result<()> {
         signal_chunkservers(round, "CONT")
     })?;
 
+    round.wait_for_successor(0)?;
     round.nodes[1].run(&format!("({WRITE} && : >/run/written) >/dev/null 2>&1 &"))?;
     round.wait_until("a write to the chunk that was locked", |round| {
         round.nodes[1].run("[ -e /run/written ]").is_ok()
@@ -142,11 +143,13 @@ pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
 pub(crate) fn old_history_longer(round: &mut SoakRound) -> Result<()> {
     round.inject_lossy_fault(|round| round.nodes[0].set_connected(false))?;
     // This stands in for a machine that is quick enough to log all these changes within its lease.
-    round.nodes[0].run(&format!(
+    let former_master = round.nodes[0].server;
+    former_master.run(&format!(
         "{ENTER_LOOPBACK_MOUNT} && seq 30000 | xargs -P 4 -n 2500 mkdir"
     ))?;
-    round.nodes[0].server.sync_disks()?;
+    former_master.sync_disks()?;
     round.power_off(0)?;
+    round.nodes[0].set_connected(true)?;
 
     let second = round.wait_for_successor(0)?;
     round.wait_for_writers()?;
