@@ -138,16 +138,16 @@ fn soak_jobs() -> Vec<CiJob> {
         jobs.push(match faults[0] {
             soak::TAKEOVER_CUT => {
                 let command = format!("{command} --unpacked {FAILPOINT_PROGRAM}");
-                job(&name, Soak, 900, command)
+                job(&name, Soak, 500, command)
             }
-            "million-files" => job(&name, OneProcessor, 200, command),
-            "master-away" => job(&name, Soak, 360, command),
+            "million-files" => job(&name, OneProcessor, 300, command),
+            "master-away" | "final-metadata" => job(&name, Soak, 360, command),
             _ => job(&name, Soak, 240, command),
         });
     }
 
     let with_moosefs_3 = lab_command("soak hung --host-moosefs");
-    jobs.push(job("soak-moosefs-3", OneProcessor, 400, with_moosefs_3));
+    jobs.push(job("soak-moosefs-3", OneProcessor, 240, with_moosefs_3));
 
     // These rounds limit the writers' pauses, which other jobs would lengthen.
     let timed = job("soak-nodes", WholeMachine, 420, lab_command("soak-nodes"));
