@@ -16,7 +16,7 @@ use self::checks::{
     wait_for_guest_writes, wait_until_classified,
 };
 use super::round::SoakRound;
-use crate::node_shell::{ELECTOR_PID, FAILOVER_MANAGER_PID};
+use crate::node_shell::{ELECTOR_PID, FAILOVER_MANAGER_PID, online_count_is};
 use crate::rack::{GATEWAY, GUEST_TRACE, GuestDisks};
 
 const LATE_REBOOT_SCRIPT: &str = "#!/bin/bash\n# A stand-in for a reset that comes late.\n\
@@ -75,10 +75,14 @@ fn start_guest(round: &SoakRound, index: usize, id: u32, disks: GuestDisks) -> R
 /// Removes a node's only guest with its trace, so that another fault can use the cluster.
 fn remove_guest(round: &SoakRound, index: usize, id: u32) -> Result<()> {
     round.nodes[index].run(&format!(
-        "qm stop {id} && rm /etc/pve/local/qemu-server/{id}.conf {GUEST_TRACE} \
-         && rm -rf {{/var/lib/vz,/mnt/mfs/a}}/images/{id}"
+        "qm stop {id} && rm -rf {GUEST_TRACE} {{/var/lib/vz,/mnt/mfs/a}}/images/{id}"
     ))?;
-    Ok(())
+
+    // After an outage, /etc/pve is writable later than the storage.
+    let rack = round.rack;
+    rack.wait_on_each(&online_count_is(round.nodes.len()))?;
+    let config = format!("/etc/pve/local/qemu-server/{id}.conf");
+    rack.wait_on(index, &format!("rm -f {config}"))
 }
 
 /// Waits until a node is reset, and leaves it off.
@@ -296,6 +300,7 @@ pub(crate) fn left(round: &mut SoakRound) -> Result<()> {
     declare_dead(round, "PVE-RACK-A-1-1.example.com", "pve-rack-a-1-1", 0)?;
     wait_for_guest_writes(round, 0, 101)?;
 
+    round.nodes[1].set_connected(true)?;
     round.boot(1)?;
     round.wait_until_healthy(2)?;
     round.start_writers_on(1)?;

@@ -99,8 +99,10 @@ pub(crate) fn restored_late(round: &mut SoakRound) -> Result<()> {
     );
     assert_ran_on(round, 102, &[2]).context("the watcher was not waited for")?;
 
+    // The watcher's time begins with the first pass that sees the outage.
+    let watch = "cias watch nodes && cias watch nodes --later 3";
     round.wait_until("the watcher's restore", |round| {
-        round.nodes[0].run("cias watch nodes --later 3").is_ok()
+        round.nodes[0].run(watch).is_ok()
             && blocks_written(round, 1, 102).is_ok_and(|blocks| blocks > 0)
     })?;
     round.nodes[0].run("grep 'its local guests are restored' /var/log/cias/operations.log")?;
