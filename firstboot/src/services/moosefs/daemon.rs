@@ -169,11 +169,11 @@ impl MfsDaemon {
     pub(crate) fn control_unless_held(self, system: &System, action: &str) -> Result<()> {
         let root = &system.root;
         let _lock = self.lock(root)?;
-        match self.pid(root) {
-            None if root.exists(&self.hold_marker()) => Ok(()),
-            Some(_) if action == "start" => Ok(()),
-            _ => self.control(system, action, true),
+        let is_started = action == "start" && self.pid(root).is_some();
+        if is_started || root.exists(&self.hold_marker()) {
+            return Ok(());
         }
+        self.control(system, action, true)
     }
 
     /// Starts the daemon, even if it is held, and waits until it is running.
@@ -259,11 +259,12 @@ impl MfsDaemon {
         let root = &system.root;
         // A hold may begin or end while the daemon's program answers.
         let was_held = root.exists(&self.hold_marker());
-        if self.is_running(system.runner)? {
-            return Ok(root.exists(&self.reload_marker()).then_some("reload"));
-        }
+        let is_running = self.is_running(system.runner)?;
         if was_held || root.exists(&self.hold_marker()) {
             return Ok(None);
+        }
+        if is_running {
+            return Ok(root.exists(&self.reload_marker()).then_some("reload"));
         }
         Ok(Some("start"))
     }
