@@ -160,8 +160,10 @@ impl SoakRun<'_> {
 
             files += figures.files;
             match self.rounds.front() {
-                Some(&next) if files < cluster::MAX_FILES && fault.leaves_cluster_for(next.1) => {
-                    (seed, fault) = next
+                Some(&following)
+                    if files < cluster::MAX_FILES && fault.leaves_cluster_for(following.1) =>
+                {
+                    (seed, fault) = following;
                 }
                 _ => return Ok(()),
             }
