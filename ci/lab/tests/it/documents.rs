@@ -30,22 +30,13 @@ const ALLOWED_PROGRAMS: [&str; 12] = [
     "target/release/cias-builder",
 ];
 
-/// The end of each prompt of `init` and `openssl passwd`, with the answer.
-const PROMPT_ANSWERS: [(&str, &str); 15] = [
+/// The end of each prompt of `init` and `openssl passwd`, with the answer. Every default is taken.
+const PROMPT_ANSWERS: [(&str, &str); 6] = [
     ("Password: ", "correct horse"),
     ("Root's password for all nodes: ", "correct horse"),
     ("Once more: ", "correct horse"),
     ("mail address: ", "admin@example.com"),
-    ("[example.com]: ", ""),
-    ("[10.0.0.254/8]: ", ""),
-    ("[smallest]: ", ""),
-    ("[Europe/Berlin]: ", ""),
-    ("[en-us]: ", ""),
-    ("or none [none]: ", ""),
-    ("or never [30]: ", ""),
-    ("or never [15]: ", ""),
-    ("yes or no [yes]: ", ""),
-    ("or never [auto]: ", ""),
+    ("]: ", ""),
     ("(yes/no) ", "yes"),
 ];
 
