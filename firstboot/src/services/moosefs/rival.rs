@@ -54,9 +54,7 @@ impl ChunkQuarantine {
                 continue;
             }
 
-            if own_term > fork.branch_point.history
-                || has_written_after(root, fork.branch_point.version)?
-            {
+            if own_term > fork.branch_point.history || has_written_after(root, fork)? {
                 return Ok(Some(Self {
                     term: new.term,
                     since: fork.time.saturating_sub(CLOCK_MARGIN_SECONDS),
@@ -149,10 +147,14 @@ impl ChunkQuarantine {
     }
 }
 
-/// Whether this node's logs show writes after change `version` that outlast the grace period.
-fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
+/// Whether this node's logs show writes after the `fork` that outlast the grace period.
+///
+/// That period begins with the last change that both histories have. On a quiet site, the first
+/// change after it may come long after the split, and be the only one.
+fn has_written_after(root: &Sysroot, fork: &HistoryFork) -> Result<bool> {
+    let version = fork.branch_point.version;
     let later = history::changes_from(root, version, "changelog")?;
-    let Some((first_number, first_line)) = changelog::intact_lines(&later).next() else {
+    let Some((first_number, _)) = changelog::intact_lines(&later).next() else {
         return Ok(false);
     };
     if first_number > version {
@@ -160,11 +162,10 @@ fn has_written_after(root: &Sysroot, version: u64) -> Result<bool> {
         return Ok(true);
     }
 
-    let begin = changelog::change_time(first_line).unwrap_or_default();
     let mut writes =
         changelog::intact_lines(&later).filter(|(_, line)| changelog::is_chunk_write(line));
     Ok(writes.any(|(_, line)| {
-        changelog::change_time(line).is_some_and(|time| time > begin + WRITE_GRACE_SECONDS)
+        changelog::change_time(line).is_some_and(|time| time > fork.time + WRITE_GRACE_SECONDS)
     }))
 }
 

@@ -25,6 +25,19 @@ fn label_after_forced_promotion() -> HistoryLabel {
 }
 
 #[test]
+fn a_single_write_long_after_the_fork_is_a_rival_history() {
+    let tree = node_with_files(&[
+        ("history.json", br#"{"reign":3,"after":[]}"#),
+        (
+            "changelog.0.mfs",
+            b"49: 1000|UNLOCK(7)\n50: 1020|WRITE(1,0,1):7\n",
+        ),
+    ]);
+    let found = ChunkQuarantine::needed(&tree.root(), ABSENT, &label_after_forced_promotion());
+    assert!(found.unwrap().is_some());
+}
+
+#[test]
 fn only_a_node_whose_history_continued_after_the_fork_is_quarantined() {
     let last_moment = "49: 1000|WRITE(1,0,1):7\n50: 1001|WRITE(1,0,1):7\n51: 1004|WRITE(1,0,1):7\n";
     let idle = format!("{last_moment}52: 1900|SESDISCONNECTED(2)\n");
