@@ -344,7 +344,6 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
 /// found.
 fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) -> Result<()> {
     let root = &system.root;
-    let fix_of = |finding: &Finding| Some((finding.node.clone(), finding.fix.clone()?));
     let mut tried = Vec::new();
     loop {
         let untried = diagnosis.findings.iter().find_map(|finding| {
@@ -370,16 +369,13 @@ fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) 
             }
         }
 
-        // A finding may outlast its fix for a moment, while daemons catch up.
+        let before = std::mem::take(&mut diagnosis.findings);
         let fixed_at = clock::monotonic();
         loop {
             diagnosis.findings = examine_at_pace(root, site, pace, true)?;
-            let persists = diagnosis
-                .findings
-                .iter()
-                .filter_map(fix_of)
-                .any(|pending| pending == next);
-            if !persists || clock::since(fixed_at) >= catch_up {
+            if !may_be_catching_up(&next, &before, &diagnosis.findings)
+                || clock::since(fixed_at) >= catch_up
+            {
                 break;
             }
             system.runner.sleep(wait::POLL_INTERVAL)?;
@@ -388,10 +384,39 @@ fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) 
     }
 }
 
+/// The fix of a finding, with the name of its node.
+fn fix_of(finding: &Finding) -> Option<(String, Fix)> {
+    Some((finding.node.clone(), finding.fix.clone()?))
+}
+
+/// Whether the findings `after` the fix that was `made` may go away by themselves.
+///
+/// A finding may outlast its fix for a moment. And a pmxcfs that has not noticed a new corosync or
+/// quorum yet looks like one whose database must be replaced.
+fn may_be_catching_up(made: &(String, Fix), before: &[Finding], after: &[Finding]) -> bool {
+    after.iter().filter_map(fix_of).any(|pending| {
+        let is_new = !before.iter().filter_map(fix_of).any(|old| old == pending);
+        pending == *made || (is_new && matches!(pending, (_, Fix::FetchFrom(_))))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::finding::FindingKind;
     use super::*;
+
+    #[test]
+    fn a_database_is_not_replaced_while_pmxcfs_connects_to_a_new_corosync() {
+        let needs = |fix| [Finding::new(FindingKind::PmxcfsBehind, "b", "").with_fix(fix)];
+        let made = ("b".to_owned(), Fix::StartCorosync);
+        let ended = needs(Fix::StartCorosync);
+        let behind = needs(Fix::FetchFrom("a".into()));
+
+        assert!(may_be_catching_up(&made, &ended, &ended));
+        assert!(may_be_catching_up(&made, &ended, &behind));
+        assert!(!may_be_catching_up(&made, &behind, &behind));
+        assert!(!may_be_catching_up(&made, &ended, &needs(Fix::Cron)));
+    }
 
     #[test]
     fn doctors_and_nodes_of_the_first_release_understand_this_one() {
