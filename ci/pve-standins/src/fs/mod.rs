@@ -37,6 +37,8 @@ struct SharedState {
     started: SystemTime,
     /// By file handle: the text that a synthetic file had when it was opened.
     open_files: Mutex<HashMap<u64, Vec<u8>>>,
+    /// By inode of the database: the path under which the kernel has looked it up.
+    known_paths: Mutex<HashMap<u64, String>>,
     readers: Mutex<SyntheticReaders>,
     next_handle: AtomicU64,
 }
@@ -74,6 +76,7 @@ impl ClusterFs {
             gid: www.map_or(0, |group| group.gid.as_raw()),
             started: SystemTime::now(),
             open_files: Mutex::default(),
+            known_paths: Mutex::default(),
             readers: Mutex::default(),
             next_handle: AtomicU64::new(1),
         }))
@@ -81,6 +84,24 @@ impl ClusterFs {
 
     fn state(&self) -> std::sync::MutexGuard<'_, GroupState> {
         self.0.group.lock()
+    }
+
+    fn known_paths(&self) -> std::sync::MutexGuard<'_, HashMap<u64, String>> {
+        self.0
+            .known_paths
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The entry that has taken the place of `inode`, or that inode itself. The real pmxcfs serves
+    /// paths, so a file that another member replaces never seems to be gone.
+    fn current_inode(&self, state: &GroupState, inode: u64) -> Result<u64, Errno> {
+        if inode == ROOT_INODE || state.tree.entry(inode).is_some() {
+            return Ok(inode);
+        }
+        let paths = self.known_paths();
+        let path = paths.get(&inode).ok_or(Errno::ENOENT)?;
+        state.tree.find(path).ok_or(Errno::ENOENT)
     }
 
     /// The path of `name` in the directory `parent`. EACCES for synthetic entries, which are
@@ -105,7 +126,11 @@ impl ClusterFs {
     /// The path of an inode. EACCES for synthetic entries.
     fn writable_path(&self, number: INodeNo) -> Result<String, Errno> {
         match resolve_inode(number)? {
-            Inode::Database(inode) => self.state().tree.path(inode).ok_or(Errno::ENOENT),
+            Inode::Database(inode) => {
+                let state = self.state();
+                let inode = self.current_inode(&state, inode)?;
+                state.tree.path(inode).ok_or(Errno::ENOENT)
+            }
             Inode::Synthetic(_) => Err(Errno::EACCES),
         }
     }
@@ -135,8 +160,11 @@ impl ClusterFs {
         let number = match synthetic_index {
             Some(index) if directory == ROOT_INODE => FIRST_SYNTHETIC_INODE + index as u64,
             _ => {
-                let child = self.state().tree.child(directory, name);
-                child.ok_or(Errno::ENOENT)? + 1
+                let state = self.state();
+                let child = state.tree.child(directory, name).ok_or(Errno::ENOENT)?;
+                let path = state.tree.path(child).ok_or(Errno::ENOENT)?;
+                self.known_paths().insert(child, path);
+                child + 1
             }
         };
         self.attributes(INodeNo(number))
@@ -155,6 +183,7 @@ impl ClusterFs {
 
         let (kind, mode, size, time) = match item {
             Inode::Database(inode) => {
+                let inode = self.current_inode(&state, inode)?;
                 let path = state.tree.path(inode).ok_or(Errno::ENOENT)?;
                 let entry = state.tree.entry(inode);
                 let is_directory = entry.is_none_or(TreeEntry::is_directory);
@@ -345,6 +374,7 @@ impl ClusterFs {
         match resolve_inode(number)? {
             Inode::Database(inode) => {
                 let state = self.state();
+                let inode = self.current_inode(&state, inode)?;
                 let entry = state.tree.entry(inode).ok_or(Errno::ENOENT)?;
                 entry.bytes().map(|bytes| part(bytes)).ok_or(Errno::EISDIR)
             }

@@ -71,6 +71,12 @@ impl Filesystem for ClusterFs {
         answer_entry(reply, found);
     }
 
+    fn forget(&self, _: &Request, ino: INodeNo, _: u64) {
+        if let Ok(Inode::Database(inode)) = resolve_inode(ino) {
+            self.known_paths().remove(&inode);
+        }
+    }
+
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         answer_attributes(reply, self.attributes(ino));
     }

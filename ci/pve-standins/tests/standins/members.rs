@@ -43,6 +43,19 @@ fn online_count(node: &PmxcfsNode) -> usize {
 }
 
 #[test]
+fn an_open_file_that_another_member_replaces_can_still_be_read() {
+    needs_fuse!();
+    let nodes = cluster(2);
+    fs::write(nodes[0].pve_path("keys"), "old").unwrap();
+    let opened = fs::File::open(nodes[1].pve_path("keys")).unwrap();
+
+    fs::write(nodes[0].pve_path("keys.tmp"), "newer").unwrap();
+    fs::rename(nodes[0].pve_path("keys.tmp"), nodes[0].pve_path("keys")).unwrap();
+
+    assert_eq!(std::io::read_to_string(opened).unwrap(), "newer");
+}
+
+#[test]
 fn a_write_is_visible_on_all_nodes_at_once() {
     needs_fuse!();
     let nodes = cluster(3);
