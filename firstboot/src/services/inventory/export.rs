@@ -1,6 +1,8 @@
 //! `cias export-vms`: updates the management directories. Cron starts it on every node, and it acts
 //! only on the Master.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::outcome::ErrorClass;
@@ -14,6 +16,7 @@ use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR, aliases,
 use crate::cluster::nodes;
 use crate::notify::{self, Event};
 use crate::services::moosefs::diskless::is_diskless;
+use crate::services::moosefs::file_health;
 use crate::services::moosefs::full::may_writes_wait;
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::services::storage::step::sync_gateway_backup_job;
@@ -25,6 +28,9 @@ const LOCK_FILE: &str = "/run/cias/export-vms.lock";
 /// How many nodes are copied to at once. A thousand nodes fit into cron's five minutes, and an
 /// unreachable node delays few others.
 const MAX_PARALLEL_COPIES: usize = 16;
+
+/// How long the metadata server may take to say whether the shared files have their chunks.
+const CHUNK_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks that this node is the Master. An error of [`ErrorClass::TryLater`] says why it is not.
 pub type MasterCheck = fn(&System, &Site) -> Result<()>;
@@ -70,7 +76,7 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
     let _lock = files::try_lock(&system.root.path(LOCK_FILE), || {
         "another `cias export-vms` is at work on this node: wait until it has ended".to_owned()
     })?;
-    let wanted = InventoryFiles::of(&system.root, site)?;
+    let wanted = InventoryFiles::of(system, site)?;
     // This must precede writing the guest list, so that the next run repeats it after a power cut.
     if wanted.is_gateway_new_or_gone(&system.root) {
         let has_changed = sync_gateway_backup_job(system, site)?;
@@ -83,6 +89,7 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
         log::debug!("export-vms: {todo}");
     }
     wanted.write(&system.root)?;
+    wanted.replace_damaged(&system.root)?;
 
     let count = copy_to_other_nodes(system)?;
     if is_diskless(&system.root) {
@@ -144,6 +151,28 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
     Ok(others.len())
 }
 
+/// The shared files that have no valid copy, as after the loss of two nodes.
+fn find_damaged_files(system: &System) -> Result<Vec<String>> {
+    let paths: Vec<String> = INVENTORY_FILES
+        .iter()
+        .map(|name| format!("{SHARED_INVENTORY_DIR}/{name}"))
+        .filter(|path| system.root.exists(path))
+        .collect();
+    if paths.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    match file_health::count_missing(system, &paths, CHUNK_CHECK_TIMEOUT) {
+        Ok(counts) => Ok(counts.into_iter().map(|(path, _)| path).collect()),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
+        // Reading the files can wait, but harms nothing.
+        Err(error) => {
+            log::debug!("{SHARED_INVENTORY_DIR} is read without a check of its chunks: {error:#}");
+            Ok(Vec::new())
+        }
+    }
+}
+
 /// What the Master's management directories should contain.
 pub(crate) struct InventoryFiles {
     /// The text of [`network::NETWORK_CONF_NAME`], as [`files::decode_lossless`] returns it.
@@ -152,12 +181,15 @@ pub(crate) struct InventoryFiles {
     guest_list: String,
     /// Whether `MooseFS` is mounted, with a disk and free space, so that the shared directory takes files.
     pub(crate) has_shared_dir: bool,
+    /// The paths that must not be read, because that would wait until a lost copy returns.
+    damaged: Vec<String>,
 }
 
 impl InventoryFiles {
     /// Derives the contents from `/etc/pve` and the site file. Without a cluster there are no
     /// guests.
-    pub(crate) fn of(root: &Sysroot, site: &Site) -> Result<Self> {
+    pub(crate) fn of(system: &System, site: &Site) -> Result<Self> {
+        let root = &system.root;
         let existing = files::read_editable(&root.path(&format!(
             "{LOCAL_INVENTORY_DIR}/{}",
             network::NETWORK_CONF_NAME
@@ -171,13 +203,20 @@ impl InventoryFiles {
         } else {
             guests::GUEST_LIST_HEADER.to_owned()
         };
+        let has_shared_dir = is_moosefs_mounted(root)
+            && pmxcfs::is_mounted(root)
+            && !is_diskless(root)
+            && !may_writes_wait(root, &site);
+        let damaged = if has_shared_dir {
+            find_damaged_files(system)?
+        } else {
+            Vec::new()
+        };
         Ok(Self {
             network_conf,
             guest_list,
-            has_shared_dir: is_moosefs_mounted(root)
-                && pmxcfs::is_mounted(root)
-                && !is_diskless(root)
-                && !may_writes_wait(root, &site),
+            has_shared_dir,
+            damaged,
         })
     }
 
@@ -214,10 +253,28 @@ impl InventoryFiles {
         files
     }
 
+    fn readable_files(&self) -> Vec<(String, &str)> {
+        let mut files = self.files();
+        files.retain(|(path, _)| !self.damaged.contains(path));
+        files
+    }
+
+    /// Writes the damaged files anew. A boot leaves this to cron, because copies are also missing
+    /// while the other chunkservers start.
+    fn replace_damaged(&self, root: &Sysroot) -> Result<()> {
+        for (path, text) in self.files() {
+            if self.damaged.contains(&path) {
+                log::info!("{path} has no valid copy, and is written again");
+                files::write(&root.path(&path), files::encode_lossless(text), 0o644)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Describes what [`Self::write`] would change.
     pub(crate) fn todo(&self, root: &Sysroot) -> Vec<String> {
         let mut todo = Vec::new();
-        for (path, text) in self.files() {
+        for (path, text) in self.readable_files() {
             if !files::has_content(&root.path(&path), files::encode_lossless(text), 0o644) {
                 todo.push(format!("write {path}"));
             }
@@ -237,7 +294,7 @@ impl InventoryFiles {
             files::create_dir(&root.path(SHARED_INVENTORY_DIR), 0o755)?;
             aliases::create_links(root, SHARED_INVENTORY_DIR)?;
         }
-        for (path, text) in self.files() {
+        for (path, text) in self.readable_files() {
             files::write_if_changed(&root.path(&path), files::encode_lossless(text), 0o644)?;
         }
         Ok(())

@@ -70,7 +70,7 @@ impl Step for MaintainInventory {
         if self.role.is_master() {
             finding
                 .todo
-                .extend(InventoryFiles::of(root, &self.site)?.todo(root));
+                .extend(InventoryFiles::of(system, &self.site)?.todo(root));
             return Ok(finding);
         }
         if !pmxcfs::is_mounted(root) {
@@ -108,7 +108,7 @@ impl Step for MaintainInventory {
         files::create_dir(&root.path("/etc/cron.d"), 0o755)?;
 
         if self.role.is_master() {
-            InventoryFiles::of(root, &self.site)?.write(root)?;
+            InventoryFiles::of(system, &self.site)?.write(root)?;
             // Last, because cron may start the job at once, and that writes the same files.
             EXPORT_CRON.write(root)?;
             return Ok(Vec::new());

@@ -1,5 +1,6 @@
 //! The step and `cias export-vms`, with a stand-in of rsync that copies between two trees.
 
+use std::io::Write;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
@@ -390,6 +391,27 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
     assert_eq!(scheduled(&there), changed);
     std::fs::write(&table, &text).unwrap();
     assert!(!scheduled("{}").contains(" root vzdump 100 "));
+}
+
+#[test]
+fn a_shared_file_without_a_copy_does_not_hold_up_a_boot_and_is_written_again() {
+    let cluster = founding_master();
+    let root = with_guest(&cluster);
+    let step = MaintainInventory::new(&cluster.1, MasterRole::Founder);
+    apply_step(&step, &Fake::default().on(root.clone()));
+    let path = "/mnt/mfs/cias/cias-network.conf";
+    let whole = root.read_text(path).unwrap();
+
+    std::fs::write(root.path(path), "a step that reads this has work to do").unwrap();
+    let fake = Fake::default().speaks(move |mut mfscheckfile| {
+        writeln!(mfscheckfile, "{path}:\n no copies and EC parts :  1").unwrap();
+        writeln!(mfscheckfile, "/mnt/mfs/cias/pve_master_vmid.conf:").unwrap();
+    });
+    let system = fake.on(root.clone());
+    assert_eq!(step.check(&system).unwrap(), StepFinding::done());
+
+    export(&system, &cluster.1, is_master_with_quorum).unwrap();
+    assert_eq!(root.read_text(path).unwrap(), whole);
 }
 
 #[test]

@@ -357,6 +357,11 @@ pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
         "cias rebuild --without pve-rack-a-1-1 --yes",
         &["pve-rack-a-1-1 is no member any more"],
     )?;
+
+    // Both copies of a management file may have been on the two lost nodes.
+    rack.wait_on(2, "cias export-vms")?;
+    rack.servers[2].run("mkdir -p /mnt/mfsmeta && mfsmount -m -H cias-pve-master /mnt/mfsmeta")?;
+    rack.servers[2].run("find /mnt/mfsmeta/trash -type f -delete && umount /mnt/mfsmeta")?;
     rack.wait_until_healthy(1)?;
     (101..104).try_for_each(|id| assert_runs_on(rack, id, 2))
 }
