@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 
@@ -21,6 +21,9 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Long enough for one of those attempts.
 const RECONNECT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// systemd cancels a stop if something starts the daemon meanwhile, as the rest of a boot may.
+const STOP_ATTEMPTS: usize = 3;
 
 /// cman does not stop while this service uses it.
 const CLVM_SERVICE: &str = "clvm";
@@ -79,6 +82,17 @@ fn restart_pmxcfs_unless_writable(system: &System) -> Result<()> {
     restart_pmxcfs(system)
 }
 
+fn stop(system: &System, daemon: &str) -> Result<()> {
+    let mut failure = String::new();
+    for _ in 0..STOP_ATTEMPTS {
+        failure = init::force(system, daemon, ServiceAction::Stop)?;
+        if failure.is_empty() || !processes::is_running(&system.root, "corosync") {
+            return Ok(());
+        }
+    }
+    bail!("{daemon} does not stop ({failure}): restart this node")
+}
+
 /// Restarts the daemon of a node that has missed changes of the cluster, so that it reads the local
 /// configuration again. pmxcfs keeps its database.
 pub fn restart_after_absence(system: &System) -> Result<()> {
@@ -95,12 +109,7 @@ pub fn restart_after_absence(system: &System) -> Result<()> {
         if has_clvm {
             init::force(system, CLVM_SERVICE, ServiceAction::Stop)?;
         }
-        let daemon = stack.daemon();
-        let failure = init::force(system, daemon, ServiceAction::Stop)?;
-        ensure!(
-            failure.is_empty() || !processes::is_running(root, "corosync"),
-            "{daemon} does not stop ({failure}): restart this node"
-        );
+        stop(system, stack.daemon())?;
         start_and_wait(system)?;
         liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
             liveness::is_writable(root)
@@ -119,6 +128,9 @@ pub fn restart_after_absence(system: &System) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use cias_host::runner::Output;
     use cias_host::testing::assert_fails;
     use cias_host::testing::cluster::{join, put};
 
@@ -198,6 +210,33 @@ mod tests {
         });
         restart_after_absence(&fake.on(tree.root())).unwrap();
         assert!(liveness::is_writable(&tree.root()));
+    }
+
+    #[test]
+    fn a_cancelled_stop_is_repeated_but_not_for_ever() {
+        let tree = quorate_member();
+        run_corosync(&tree.root());
+        let is_first = AtomicBool::new(true);
+        let cancels_once = Fake::default().answers("service cman stop", move |_| Output {
+            code: is_first.swap(false, Ordering::SeqCst).into(),
+            ..Output::default()
+        });
+        restart_after_absence(&cancels_once.on(tree.root())).unwrap();
+        assert_eq!(
+            cancels_once.lines()[1..4],
+            [
+                "service cman stop",
+                "service cman stop",
+                "service cman start"
+            ]
+        );
+
+        let refuses = Fake::default().fails("service cman stop", 1, "busy");
+        assert_fails(
+            restart_after_absence(&refuses.on(tree.root())),
+            ErrorClass::Failed,
+            "does not stop",
+        );
     }
 
     #[test]
