@@ -17,7 +17,7 @@ use cias_site::{Site, installed};
 
 use super::elector::view::{ElectorView, PROMOTE_ALONE_REQUEST};
 use super::{MASTER_LOG, role, rpc};
-use crate::cluster::mismatch;
+use crate::cluster::{ledger_store, mismatch};
 use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
 use crate::services::moosefs::{self, detect};
 use crate::state::role::is_voting;
@@ -200,7 +200,11 @@ fn objections_to_switch(
         dialect,
         SocketAddrV4::new(site.network.vip, moosefs::protocol::MASTER_CLIENT_PORT),
     )?;
-    let away = servers.iter().filter(|server| !server.is_connected);
+    // A removed node does not come back. Without the ledger, every chunkserver counts.
+    let ledger = ledger_store::read(&system.root).unwrap_or_default();
+    let away = servers
+        .iter()
+        .filter(|server| !server.is_connected && !ledger.is_retired(server.address));
     objections.extend(away.map(|server| format!("the chunkserver at {} is away", server.address)));
     Ok(objections)
 }

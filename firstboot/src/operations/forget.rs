@@ -342,6 +342,28 @@ fn clean_up_after(
     Ok(follow_ups)
 }
 
+/// A removed node that was only cut off connects its chunkserver once more, before it learns of its
+/// removal. `MooseFS` would then expect that chunkserver back for a week.
+pub(super) fn forget_returned_chunkservers(local_node: &LocalNode) -> Result<()> {
+    let ledger = ledger_store::read(local_node.root)?;
+    let has_removed_nodes = ledger
+        .entries()
+        .any(|entry| entry.state == LedgerState::Retired);
+    if !local_node.site.moosefs.enable || !has_removed_nodes {
+        return Ok(());
+    }
+
+    let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    for chunkserver in server.usage()? {
+        let address = chunkserver.address;
+        if !chunkserver.is_connected && ledger.is_retired(address) {
+            log::info!("MooseFS forgets the chunkserver at {address}, whose node was removed");
+            server.remove_chunkserver(address)?;
+        }
+    }
+    Ok(())
+}
+
 /// Has `MooseFS` forget the node's chunkserver, and returns what the administrator has to see to.
 fn forget_chunkserver(local_node: &LocalNode, entry: &LedgerEntry) -> Result<Vec<String>> {
     let name = &entry.identity.name;

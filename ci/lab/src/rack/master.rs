@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cias_firstboot::master::elector::view::ElectorView;
-use cias_firstboot::services::moosefs::chunks::MetadataClient;
+use cias_firstboot::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 use cias_site::installed;
@@ -72,15 +72,20 @@ impl Rack<'_> {
         Ok(())
     }
 
+    /// The chunkservers that the Master lists, connected or not.
+    pub(crate) fn chunkservers(&self) -> Result<Vec<ChunkserverUsage>> {
+        let root = self.root_of(self.master_and_term()?.0)?;
+        let server = MetadataClient::at_vip(&root, &installed::load(&root)?)?;
+        self.net.enter(|| server.usage())
+    }
+
     /// Fails unless each running server has its chunkserver and its mount.
     pub(crate) fn check_storage(&self) -> Result<()> {
         for index in self.running() {
             ensure!(self.has_mount(index), "server {index} has no mount");
         }
 
-        let root = self.root_of(self.master_and_term()?.0)?;
-        let server = MetadataClient::at_vip(&root, &installed::load(&root)?)?;
-        let usage = self.net.enter(|| server.usage())?;
+        let usage = self.chunkservers()?;
         let connected = usage.iter().filter(|server| server.is_connected).count();
         let wanted = self.running().count();
         ensure!(

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::{assert_runs_on, start_guest, wait_for_guest_host};
 use crate::node_shell::{define_guest_command, set_copies_command};
-use crate::rack::{NODE_NAMES, Rack, Traffic};
+use crate::rack::{NODE_NAMES, Rack, Traffic, reach_metadata_server};
 
 /// Gives the site a gateway, so that VM 100 goes with the Master's role.
 const ADD_GATEWAY: &str = "sed -i 's/^\\[gateway\\]$/&\\nkind = \"appliance\"\\nproxmox_address = \"192.168.56.102\"/' /etc/cias/site.toml";
@@ -191,7 +191,8 @@ pub(crate) fn maintenance(rack: &mut Rack) -> Result<()> {
     node_is_off_in_maintenance(rack)?;
     cut_off_node_is_removed(rack)?;
     one_of_two_nodes_is_not_removed(rack)?;
-    role_is_switched_by_hand(rack)
+    role_is_switched_by_hand(rack)?;
+    removed_chunkserver_is_forgotten(rack)
 }
 
 fn node_is_off_in_maintenance(rack: &Rack) -> Result<()> {
@@ -287,4 +288,16 @@ fn role_is_switched_by_hand(rack: &Rack) -> Result<()> {
     );
     rack.run_and_show(successor, "cias release", &["has its own priority again"])?;
     rack.wait_until_healthy(3)
+}
+
+/// The removed node may have connected under its old address when its port came back.
+fn removed_chunkserver_is_forgotten(rack: &Rack) -> Result<()> {
+    reach_metadata_server(rack.net)?;
+    rack.wait_on(rack.wait_for_holder_of_vip()?, "cias watch nodes")?;
+    let listed = rack.retry(|| rack.chunkservers())?;
+    ensure!(
+        listed.len() == 3,
+        "found the chunkservers {listed:?}, wanted 3"
+    );
+    Ok(())
 }
