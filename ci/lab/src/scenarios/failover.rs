@@ -379,9 +379,8 @@ fn check_former_master(
         let intact: usize = former_master
             .run_with_stdin("md5sum -c | grep -c ': OK$'", &written)?
             .parse()?;
-        // Files of the Master's last second may be lost, and each writer has at most one of those.
         ensure!(
-            intact + 1 >= written.lines().count(),
+            intact == written.lines().count(),
             "found {intact} of these files whole:\n{written}"
         );
     }

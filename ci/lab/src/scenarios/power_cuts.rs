@@ -202,7 +202,10 @@ fn cut_once(
     );
 
     let is_resumed = console.contains(&format!("{}: resumed", stage.name));
-    let had_work = console.contains(STEP_PREFIX) || console.contains(STILL_LISTENING);
+    // The steps that follow a complete identity belong to the next stage.
+    let was_complete = stage.name == IDENTITY.name && console.contains("identity: settled as");
+    let had_work =
+        !was_complete && (console.contains(STEP_PREFIX) || console.contains(STILL_LISTENING));
     // The console may lag behind, so the stage may have ended without its last line.
     if had_ended || (!is_resumed && !had_work) {
         Ok(CutTiming::After)

@@ -90,12 +90,9 @@ pub(crate) fn pxe(lab: &Lab) -> Result<()> {
         BOOT_TIMEOUT,
         all_consoles_show(INSTALLED_SYSTEM_FOUND),
     )?;
-    guest::wait_until_all(
-        &mut guests,
-        "login prompts",
-        BOOT_TIMEOUT,
-        all_consoles_show("login: "),
-    )?;
+    for guest in &mut guests {
+        guest.wait_for_login(BOOT_TIMEOUT)?;
+    }
     drop(guests);
 
     let events = serve.stop()?;

@@ -13,6 +13,7 @@ pub(crate) fn site_maintenance(rack: &mut Rack) -> Result<()> {
     rack.wait_until_guest_protected(101)?;
     let guest_pid = "pgrep -f '^guest-101/kvm'";
     let pid_before = rack.servers[2].run(guest_pid)?;
+    let boots_before = rack.servers[2].boot_count();
     rack.run_and_show(
         1,
         "cias maintenance on --site",
@@ -44,7 +45,8 @@ pub(crate) fn site_maintenance(rack: &mut Rack) -> Result<()> {
     rack.wait_until_healthy(3)?;
     rack.wait_until_guest_protected(101)?;
     ensure!(
-        rack.servers[2].boot_count() == 1 && rack.servers[2].run(guest_pid)? == pid_before,
+        rack.servers[2].boot_count() == boots_before
+            && rack.servers[2].run(guest_pid)? == pid_before,
         "guest 101 has not run on"
     );
     assert_runs_on(rack, 101, 2)
