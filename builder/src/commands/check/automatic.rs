@@ -112,13 +112,15 @@ impl PlannedCluster<'_> {
 
     fn power_off(&self) -> AutomaticAction {
         let minutes = self.site.power.minutes;
-        let when = (minutes > 0).then(|| {
-            format!(
-                "{minutes} min into a power cut, or on a low battery; without a UPS, a dead switch \
-                 or router can look like a cut"
-            )
-        });
-        AutomaticAction::new("power-off", "powers off", when, &["power.minutes"])
+        let condition = if self.site.power.ups_only {
+            "only if a UPS reports it"
+        } else {
+            "without a UPS, a dead switch or router can look like a cut"
+        };
+        let when = (minutes > 0)
+            .then(|| format!("{minutes} min into a power cut, or on a low battery; {condition}"));
+        let keys = &["power.minutes", "power.ups_only"];
+        AutomaticAction::new("power-off", "powers off", when, keys)
     }
 
     fn takeover(&self) -> AutomaticAction {

@@ -10,6 +10,7 @@ use crate::source::family::{Family, NodeFencer};
 
 const NEVER: &str = "never";
 const WITH_REMOVAL: &str = "auto";
+const UPS_ONLY: &str = "ups";
 
 const REMOVAL_PROMPT: &str = "\
 A removed node loses its name, address, bridges, firewall rules and certificate.
@@ -17,7 +18,8 @@ Remove a node that is unreachable? After how many minutes, or never";
 
 const POWER_OFF_PROMPT: &str = "\
 Without a UPS that the nodes can ask, a dead switch or router can power the cluster off.
-Power off in a power cut? After how many minutes, or never";
+Power off in a power cut? After how many minutes, ups (after 15, if a UPS reports it),
+or never";
 
 const ELECTOR_RESET_PROMPT: &str = "\
 A node that is cut off freezes its shared VMs, and a reset also stops its other guests.
@@ -40,7 +42,8 @@ pub(crate) struct AutomaticArgs {
     /// A removed node loses its name, address, bridges, firewall rules and certificate.
     #[arg(long = "auto-remove", value_name = "MINUTES")]
     remove: Option<String>,
-    /// Power off so many minutes into a power cut, or never [default: 15; on 9: never]
+    /// Power off so many minutes into a power cut, ups (after 15, if a UPS reports it), or never
+    /// [default: 15; on 9: ups]
     ///
     /// Without a UPS that the nodes can ask, a dead switch or router can power the cluster off.
     #[arg(long = "auto-power-off", value_name = "MINUTES")]
@@ -61,10 +64,17 @@ pub(crate) struct AutomaticArgs {
     restore: Option<String>,
 }
 
+/// When the nodes shut down in a power cut.
+#[derive(Clone, Copy)]
+enum PowerOffAnswer {
+    Minutes(u16),
+    UpsOnly,
+}
+
 /// What the cluster may do unasked. As in the site file, 0 minutes mean never.
 pub(crate) struct AutomaticAnswers {
     removal_minutes: u16,
-    power_off_minutes: u16,
+    power_off: PowerOffAnswer,
     resets: bool,
     /// `None` if the cluster could not restore anything.
     restore: Option<RestoreTime>,
@@ -79,12 +89,10 @@ impl AutomaticArgs {
         family: &dyn Family,
     ) -> Result<AutomaticAnswers> {
         let fencer = family.fencer();
-        let suggest = |minutes| {
-            if family.suggests_removal_and_power_off() {
-                minutes
-            } else {
-                NEVER
-            }
+        let (suggested_removal, suggested_power_off) = if family.suggests_removal_and_power_off() {
+            ("30", "15")
+        } else {
+            (NEVER, UPS_ONLY)
         };
 
         // The last question's option comes first, because it limits the other answers.
@@ -96,14 +104,14 @@ impl AutomaticArgs {
         };
 
         let removal_minutes = questions.answer(
-            &question("--auto-remove", REMOVAL_PROMPT, suggest("30")),
+            &question("--auto-remove", REMOVAL_PROMPT, suggested_removal),
             self.remove.as_deref(),
             |text| parse_removal(text, given_restore),
         )?;
-        let power_off_minutes = questions.answer(
-            &question("--auto-power-off", POWER_OFF_PROMPT, suggest("15")),
+        let power_off = questions.answer(
+            &question("--auto-power-off", POWER_OFF_PROMPT, suggested_power_off),
             self.power_off.as_deref(),
-            |text| parse_minutes(text, MAX_POWER_CUT_MINUTES),
+            parse_power_off,
         )?;
         let reset_prompt = match fencer {
             NodeFencer::Elector => ELECTOR_RESET_PROMPT,
@@ -122,7 +130,7 @@ impl AutomaticArgs {
         };
         Ok(AutomaticAnswers {
             removal_minutes,
-            power_off_minutes,
+            power_off,
             resets,
             restore,
             fencer,
@@ -134,7 +142,12 @@ impl AutomaticAnswers {
     /// Sets those keys in the site file `site` that differ from their defaults.
     pub(crate) fn apply_to(&self, site: &str) -> String {
         let mut site = set_in_section(site, "watch", "minutes", i64::from(self.removal_minutes));
-        site = set_in_section(&site, "power", "minutes", i64::from(self.power_off_minutes));
+        site = match self.power_off {
+            PowerOffAnswer::Minutes(minutes) => {
+                set_in_section(&site, "power", "minutes", i64::from(minutes))
+            }
+            PowerOffAnswer::UpsOnly => set_in_section(&site, "power", "ups_only", true),
+        };
         if !self.resets {
             site = set_in_section(&site, "guests", "takeover", "leave");
             if self.fencer == NodeFencer::Elector {
@@ -190,6 +203,15 @@ fn parse_removal(text: &str, restore: Option<RestoreTime>) -> Result<u16, String
         return Err("minutes, because --auto-restore auto waits for the removal".to_owned());
     }
     Ok(minutes)
+}
+
+fn parse_power_off(text: &str) -> Result<PowerOffAnswer, String> {
+    if text.eq_ignore_ascii_case(UPS_ONLY) {
+        return Ok(PowerOffAnswer::UpsOnly);
+    }
+    parse_minutes(text, MAX_POWER_CUT_MINUTES)
+        .map(PowerOffAnswer::Minutes)
+        .map_err(|wanted| format!("ups, {wanted}"))
 }
 
 fn parse_reset(text: &str, restore: Option<RestoreTime>) -> Result<bool, String> {

@@ -55,7 +55,7 @@ pub(crate) trait Family: Sync {
     /// Who stops a node that has lost the cluster, before its guests start elsewhere.
     fn fencer(&self) -> NodeFencer;
 
-    /// Whether `init` suggests that the cluster removes nodes and powers off by itself.
+    /// Whether `init` suggests that the cluster removes nodes, and powers off without a UPS.
     fn suggests_removal_and_power_off(&self) -> bool;
 
     /// What the plan says of a dead node's guests, if Proxmox VE and not CIAS deals with them.

@@ -126,21 +126,32 @@ fn wrong_and_contradictory_options_write_nothing() {
 }
 
 #[test]
-fn only_a_new_site_for_proxmox_ve_9_neither_removes_nodes_nor_powers_off() {
+fn only_a_new_site_for_proxmox_ve_9_neither_removes_nodes_nor_powers_off_without_a_ups() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     pve9::iso(dir);
-    for (options, wanted) in [
+    for (options, wanted, needs_ups) in [
         // This file has none of the keys, like one of an earlier release.
-        ("", "remove-node power-off restart-guests reset-node"),
-        ("--force --iso in.iso", "restart-guests reset-node"),
+        ("", "remove-node power-off restart-guests reset-node", false),
+        (
+            "--force --iso in.iso",
+            "power-off restart-guests reset-node",
+            true,
+        ),
         (
             "--force --iso in.iso --auto-reset no --auto-power-off 15",
             "power-off",
+            false,
         ),
     ] {
         assert!(init_with(dir, options).status.success(), "{options}");
         assert_eq!(enabled_actions(dir, &["--iso", "in.iso"]), wanted);
+        let plan = text(&builder(dir, &["check", "site.toml"]).stdout);
+        assert_eq!(
+            plan.contains("only if a UPS reports it"),
+            needs_ups,
+            "{plan}"
+        );
     }
 
     let output = init_with(dir, "--force --iso in.iso --auto-restore 5");
@@ -157,7 +168,7 @@ fn the_questions_for_proxmox_ve_9_name_the_price_of_its_ha() {
     );
     let mut terminal = Terminal::of(dir.path(), &command);
     terminal.answer("(yes/no) ", "yes\r");
-    for prompt in ["[never]: ", "[never]: ", "[yes]: "] {
+    for prompt in ["[never]: ", "[ups]: ", "[yes]: "] {
         terminal.answer(prompt, "\r");
     }
 

@@ -413,6 +413,8 @@ pub struct PowerConfig {
     pub ups: Vec<String>,
     /// How long into a power cut the nodes shut down; 0 means never.
     pub minutes: u16,
+    /// Whether a power cut counts only if a UPS reports it.
+    pub ups_only: bool,
 }
 
 #[cfg(any(test, feature = "testing"))]

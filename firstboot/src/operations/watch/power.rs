@@ -63,7 +63,8 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     }
 
     log::debug!("watch power: observed {signs:?}");
-    let off_since = if signs.power_cut_reason().is_some() {
+    let reason = signs.power_cut_reason(local_node.site.power.ups_only);
+    let off_since = if reason.is_some() {
         Some(previous.off_since.unwrap_or(pass.first_seen()))
     } else {
         None
@@ -84,7 +85,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
         done
     };
 
-    let Some((why, off_since)) = signs.power_cut_reason().zip(off_since) else {
+    let Some((why, off_since)) = reason.zip(off_since) else {
         return Ok(if previous.off_since.is_some() {
             report(
                 true,

@@ -76,10 +76,11 @@ pub(crate) struct PowerSigns {
 
 impl PowerSigns {
     /// Why the power counts as off, if it does. docs/operations.md has these rules as a table.
-    pub(crate) fn power_cut_reason(self) -> Option<&'static str> {
+    pub(crate) fn power_cut_reason(self, ups_only: bool) -> Option<&'static str> {
         match self.ups {
             Some(UpsStatus::Mains) => None,
             Some(_) => Some("the UPS runs on its battery"),
+            None if ups_only => None,
             None if self.internet || self.upstream == Reachability::Present => None,
             // A pulled cable looks the same, and plain Proxmox VE would keep that guest running.
             None if self.independent_guests > 0 && !self.hears_others => None,
@@ -344,7 +345,12 @@ mod tests {
                 independent_guests: usize::from(guest.1),
             };
             assert_eq!(
-                signs.power_cut_reason().is_some(),
+                signs.power_cut_reason(true).is_some(),
+                ups.0 == "battery",
+                "with ups_only: {words:?}"
+            );
+            assert_eq!(
+                signs.power_cut_reason(false).is_some(),
                 row[7].starts_with("**off**"),
                 "{words:?}"
             );

@@ -450,11 +450,13 @@ fn power(section: &TableReader) -> PowerConfig {
         .text_list("ups", Disclosure::Value, values::ups_name)
         .unwrap_or_default();
     let minutes = section.number_or_default("minutes", 0..=MAX_POWER_CUT_MINUTES.into());
+    let ups_only = section.flag_or_default("ups_only");
     section.finish();
     PowerConfig {
         targets,
         ups,
         minutes,
+        ups_only,
     }
 }
 

@@ -173,9 +173,12 @@ pub static SITE_KEYS: &[SiteKey] = &[
          `nut-client`")
         .since("0.2.0"),
     key("power.minutes", AtOnce,
-        "minutes from a power cut until the nodes shut down; 0 means never, which `init` \
-         [suggests for Proxmox VE 9](automatic-actions.md)")
+        "minutes from a power cut until the nodes shut down; 0 means never")
         .with_default(Number(15)),
+    key("power.ups_only", AtOnce,
+        "whether a power cut counts only if a UPS reports it, which `init` \
+         [suggests for Proxmox VE 9](automatic-actions.md)")
+        .with_default(Flag(false)).since("0.3.0"),
 
     key("install.accept_eula", AtInstallation, "whether you accept the licence of Proxmox VE"),
     key("install.hdsize", AtInstallation,
