@@ -10,6 +10,7 @@ use cias_host::interrupt::Interrupt;
 use cias_host::modes;
 use cias_host::outcome::ErrorClass;
 use cias_site::region::{self, COPY_SIZE};
+use cias_site::schema::{SITE_KEYS, SiteKey};
 use clap::Args;
 use rustix::fs::{Advice, FlockOperation, OFlags, fadvise, flock};
 use rustix::io::Errno;
@@ -175,28 +176,35 @@ fn open_needed_directories(path: &Path, manifest: &Manifest, tables: &[&str]) ->
     }
 }
 
-/// The keys of a site file that release 0.1.0 refuses as unknown, by section.
-const KEYS_SINCE_0_2: [(&str, &str); 3] = [
-    ("guests", "watchdog"),
-    ("moosefs", "wan_web_view"),
-    ("power", "ups"),
-];
-
 /// Can the node program on an image that `builder` made read the site file `site_toml`? `customize`
 /// does not replace that program.
 fn can_read_site(builder: &str, site_toml: &str) -> bool {
-    if builder != "cias-builder 0.1.0" {
-        return builder == manifest::BUILDER_VERSION;
+    if builder == manifest::BUILDER_VERSION {
+        return true;
     }
-
+    let release = builder
+        .strip_prefix("cias-builder ")
+        .and_then(version_numbers);
+    if release.is_none() || release > version_numbers(env!("CARGO_PKG_VERSION")) {
+        return false;
+    }
     let Ok(site) = site_toml.parse::<toml_edit::DocumentMut>() else {
         return false;
     };
-    !KEYS_SINCE_0_2.iter().any(|(section, key)| {
-        site.get(section)
-            .and_then(|section| section.get(key))
+
+    let is_newer = |key: &SiteKey| key.first_release.and_then(version_numbers) > release;
+    let is_set = |key: &SiteKey| {
+        let mut names = key.path.split('.');
+        names
+            .try_fold(site.as_item(), |table, name| table.get(name))
             .is_some()
-    })
+    };
+    !SITE_KEYS.iter().any(|key| is_newer(key) && is_set(key))
+}
+
+/// The parts of a version such as 0.2.0, for comparisons.
+fn version_numbers(version: &str) -> Option<Vec<u32>> {
+    version.split('.').map(|part| part.parse().ok()).collect()
 }
 
 fn other_version_error(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
@@ -381,7 +389,11 @@ mod tests {
                 "guests = { watchdog = \"softdog\" }\n",
                 false,
             ),
+            ("cias-builder 0.1.0", "network.vlan = 7\n", false),
+            ("cias-builder 0.2.0", "[power]\nups = []\n", true),
+            ("cias-builder 0.2.0", "[power]\nups_only = true\n", false),
             ("cias-builder 9.0.0", "", false),
+            ("another tool", "", false),
         ] {
             assert_eq!(can_read_site(builder, site), wanted, "{builder}: {site}");
         }
