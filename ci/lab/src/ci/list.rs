@@ -43,9 +43,8 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         "package" | "refused" | "not-founder" => (OneProcessor, 30),
         "busy-disks" | "media" | "nic-loss" | "vendor-label" | "pve9-media" => (OneProcessor, 120),
         "gateway-on-iso" | "medium-left-in" | "no-network" => (OneProcessor, 240),
-        "power-cut-disks" | "power-cut-identity" | "power-cut-install" | "services-one-node" => {
-            (OneProcessor, 420)
-        }
+        "power-cut-disks" | "power-cut-identity" => (OneProcessor, 700),
+        "power-cut-install" | "services-one-node" => (OneProcessor, 420),
         "pve9-install" | "pve9-install-bios" | "pve9-pxe" => (OneProcessor, 600),
         "attacker" | "multicast-dropped" | "pxe" | "tagged-lan" => (WholeMachine, 350),
         "manual-setup" | "tool" => (WholeMachine, 640),

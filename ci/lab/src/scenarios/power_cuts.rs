@@ -70,8 +70,8 @@ const THROTTLED_IOPS: u32 = 25;
 /// Names and network are settled.
 const IDENTITY: BootStage = BootStage {
     name: "identity",
-    from: "cias: is now claiming",
-    begun: StageStart::After("cias: this machine creates the cluster"),
+    from: "cias: agent: is now claiming",
+    begun: StageStart::After("cias: agent: this machine creates the cluster"),
     until: "(founder, 10.254.0.1): ",
 };
 
