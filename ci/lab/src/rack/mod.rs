@@ -32,6 +32,7 @@ pub(crate) use self::master::{METADATA_CLIENT_ADDRESS, reach_metadata_server};
 pub(crate) use self::network::Traffic;
 use self::platform::PlatformShell;
 pub(crate) use self::server::RackServer;
+use crate::base::ImageVariant;
 use crate::context::Lab;
 use crate::harness::service_cluster::VIP;
 use crate::net::LabNetwork;
@@ -365,7 +366,13 @@ impl<'n> Rack<'n> {
         let is_set_aside =
             line.contains("cias revert") && self.count_mails(&["has set the disks of guest"]) > 0;
         let is_old_mount = line.contains("mounted by an earlier release") && self.has_old_mounts;
-        line.starts_with("nothing is wrong") || is_copying || is_set_aside || is_old_mount
+        let is_own_moosefs = line.starts_with("note: your own MooseFS")
+            && self.lab.base.variant == ImageVariant::OwnStorage;
+        line.starts_with("nothing is wrong")
+            || is_copying
+            || is_set_aside
+            || is_old_mount
+            || is_own_moosefs
     }
 
     /// Waits until `attempt` succeeds. After the timeout its last error is returned.

@@ -212,6 +212,10 @@ fn upgrade_voting_cluster(rack: &Rack, version: &str) -> Result<()> {
     })?;
     if version == FIRST_VERSION {
         rack.servers[1].run_expecting(UPGRADE_MOOSEFS, 5, &["the site's own MooseFS 3.0"])?;
+        rack.wait_on(
+            1,
+            "grep '^note: your own MooseFS 3.0' <<<$(cias doctor --patient)",
+        )?;
     } else if version == "0.2.0" {
         upgrade_moosefs(rack)?;
     } else {
