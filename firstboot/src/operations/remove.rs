@@ -3,6 +3,8 @@
 
 use anyhow::Result;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_host::system::Sysroot;
+use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, liveness};
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::{GuestKind, config};
@@ -118,7 +120,7 @@ pub(super) fn remove_dead_node(local_node: &LocalNode, name: &str) -> Result<Ope
 
     let mut guests_before = config::vms_of_node(root, name)?;
     guests_before.extend(config::containers_of_node(root, name)?);
-    if !is_retired && conf::configured_nodes(root).iter().any(|node| node == name) {
+    if !is_retired && needs_failover(root, name, guests_before.len())? {
         fail_guests_over(local_node, name)?;
     }
     let mut done = OperationReport::default();
@@ -165,6 +167,19 @@ fn require_still_dead(local_node: &LocalNode, name: &str, is_retired: bool) -> R
     liveness::refuse_false_quorum(local_node.root)
 }
 
+/// Whether the failover manager must deal with the node before it is removed.
+///
+/// If a Master dies right after it has added a node, the others' corosync never loads the new
+/// configuration. Their failover managers then do not know that node, and would never report it.
+fn needs_failover(root: &Sysroot, name: &str, guest_count: usize) -> Result<bool> {
+    if !conf::configured_nodes(root).iter().any(|node| node == name) {
+        return Ok(false);
+    }
+    let members = Members::read(root)?.unwrap_or_default();
+    let is_unknown = members.cluster.is_some() && !members.nodes.contains_key(name);
+    Ok(!is_unknown || guest_count > 0)
+}
+
 /// Declares the node dead, and waits until the failover manager has moved its guests.
 fn fail_guests_over(local_node: &LocalNode, name: &str) -> Result<()> {
     let root = local_node.root;
@@ -187,4 +202,27 @@ fn fail_guests_over(local_node: &LocalNode, name: &str) -> Result<()> {
     local_node.wait_for("the guests", DISK_COPY_TIMEOUT, || {
         (!moves::open(root).iter().any(is_under_way)).then_some(())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::{conf, join, put};
+
+    use super::needs_failover;
+
+    #[test]
+    fn an_empty_node_that_corosync_has_never_loaded_needs_no_failover() {
+        let tree = Tree::from_text("");
+        let root = tree.root();
+        join(tree.path(), "a", 1, &[("a", 1), ("dead", 0)]);
+        put(
+            &root.path("/etc/pve/cluster.conf"),
+            conf(&["a", "dead", "new"]),
+        );
+
+        assert!(!needs_failover(&root, "new", 0).unwrap());
+        assert!(needs_failover(&root, "new", 1).unwrap());
+        assert!(needs_failover(&root, "dead", 0).unwrap());
+    }
 }

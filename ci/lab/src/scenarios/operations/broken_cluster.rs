@@ -367,6 +367,12 @@ pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
 }
 
 pub(crate) fn half_joined(rack: &mut Rack) -> Result<()> {
+    // On 9, the Master dies before it has told corosync to load the new configuration.
+    let misses_reload = rack.platform == Platform::Pve9;
+    if misses_reload {
+        rack.servers[0].run("mount --bind /usr/bin/true /usr/sbin/corosync-cfgtool")?;
+    }
+
     // The third server's join stops once it is in the cluster's configuration.
     let program = rack.shell().key_fetcher;
     let wrapper = format!("/usr/sbin/{program}");
@@ -382,6 +388,10 @@ pub(crate) fn half_joined(rack: &mut Rack) -> Result<()> {
     rack.sync_disks()?;
     rack.cut_power(&[0, 2])?;
     rack.servers[0].power_on()?;
+    if misses_reload {
+        rack.wait_on(1, "cias switch && cias release")?;
+        rack.servers[1].run(&format!("! grep {} /etc/pve/.members", NODE_NAMES[2]))?;
+    }
     apply_remedy(rack, 1, "half-joined", NODE_NAMES[2])?;
     rack.wait_until_healthy(2)?;
 
