@@ -2,6 +2,7 @@
 //!
 //! Tests substitute a directory for `/`, and a fake for the runner.
 
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -93,6 +94,37 @@ impl Sysroot {
         names
     }
 
+    /// Parses a JSON file; `None` only if it is missing.
+    pub fn try_read_json<T: serde::de::DeserializeOwned>(
+        &self,
+        absolute: &str,
+    ) -> Result<Option<T>> {
+        let Some(bytes) = unless_missing(std::fs::read(self.path(absolute)), absolute)? else {
+            return Ok(None);
+        };
+        serde_json::from_slice(&bytes)
+            .map(Some)
+            .with_context(|| format!("{absolute} is damaged"))
+    }
+
+    /// The sorted names in a directory; empty if it is missing, but not if it is unreadable.
+    pub fn try_list_dir(&self, absolute: &str) -> Result<Vec<String>> {
+        let listing = std::fs::read_dir(self.path(absolute)).and_then(Iterator::collect);
+        let entries: Vec<_> = unless_missing(listing, absolute)?.unwrap_or_default();
+        let mut names: Vec<String> = entries
+            .iter()
+            .map(|entry| entry.file_name().to_string_lossy().into_owned())
+            .collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Like [`Self::exists`], but fails if the file system cannot tell.
+    pub fn try_exists(&self, absolute: &str) -> Result<bool> {
+        let metadata = std::fs::symlink_metadata(self.path(absolute));
+        Ok(unless_missing(metadata, absolute)?.is_some())
+    }
+
     /// The last component of what a symbolic link points to.
     pub fn link_target_name(&self, absolute: &str) -> Option<String> {
         let target = std::fs::read_link(self.path(absolute)).ok()?;
@@ -146,6 +178,14 @@ impl Sysroot {
     }
 }
 
+fn unless_missing<T>(read: io::Result<T>, absolute: &str) -> Result<Option<T>> {
+    match read {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("reading {absolute}")),
+    }
+}
+
 impl Default for Sysroot {
     fn default() -> Self {
         Self::new(Path::new("/"))
@@ -190,6 +230,21 @@ mod tests {
                 .starts_with("10.1.1.1 nas # M")
         );
         assert!(tree.root().read_text("/etc/other").is_err());
+    }
+
+    #[test]
+    fn unreadable_is_not_absent() {
+        let tree = Tree::from_text("/loop -> loop\n/cut.json = [1,\n");
+        let root = tree.root();
+
+        assert!(!root.try_exists("/missing").unwrap());
+        assert!(root.try_list_dir("/missing").unwrap().is_empty());
+        assert_eq!(root.try_read_json::<u8>("/missing").unwrap(), None);
+
+        assert!(root.try_exists("/loop/file").is_err());
+        assert!(root.try_list_dir("/loop").is_err());
+        assert!(root.try_read_json::<u8>("/loop").is_err());
+        assert!(root.try_read_json::<Vec<u8>>("/cut.json").is_err());
     }
 
     #[test]
