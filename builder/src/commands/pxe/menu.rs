@@ -7,6 +7,7 @@ use cias_host::render::render;
 use serde::Serialize;
 
 use super::directory::Firmwares;
+use super::pxelinux;
 use super::unattended_boot::UnattendedBoot;
 use crate::formats::grub_menu;
 use crate::formats::isolinux::{self, BootLabel, BootMenu, DIRECT_LABEL};
@@ -124,8 +125,10 @@ impl BootEntry {
                     .serial
                     .as_ref()
                     .map_or(String::new(), |value| format!("serial {value}\n"));
+                // After a failed download pxelinux shows its prompt, until this timeout.
+                let tenths = u32::from(pxelinux::RETRY_SECONDS) * 10;
                 format!(
-                    "{serial}default install\nprompt 0\nlabel install\nsay {banner}\nlinux http://{SERVER_PLACEHOLDER}/{KERNEL_FILE}\ninitrd {}\nappend {words}\n",
+                    "{serial}default install\nprompt 0\ntimeout {tenths}\nlabel install\nsay {banner}\nlinux http://{SERVER_PLACEHOLDER}/{KERNEL_FILE}\ninitrd {}\nappend {words}\n",
                     urls.join(",")
                 )
             }

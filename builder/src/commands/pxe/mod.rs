@@ -18,6 +18,7 @@ mod menu;
 mod neighbours;
 mod older_directory;
 mod ownership;
+mod pxelinux;
 mod serve;
 mod server_list;
 mod tftp_root;

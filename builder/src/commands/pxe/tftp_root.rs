@@ -11,7 +11,7 @@ use cias_host::runner::Runner;
 
 use super::boot_check::{self, NetbootCheckParams};
 use super::directory::NetbootDir;
-use super::{menu, ownership};
+use super::{menu, ownership, pxelinux};
 use crate::io::host_tools::{self, HostTool};
 use crate::remaster::boot_check::parse_serial_console;
 
@@ -99,7 +99,7 @@ pub(crate) fn fill(
         menu::ipxe_start_script(settings.web_server)?.as_bytes(),
     )?;
 
-    copy_if_installed(&host_tools::PXELINUX, &root.join(PXELINUX_FILE))?;
+    copy_pxelinux_if_installed(&root.join(PXELINUX_FILE))?;
     copy_if_installed(
         &host_tools::PXELINUX_MODULE,
         &root.join(PXELINUX_MODULE_FILE),
@@ -120,6 +120,21 @@ fn copy_if_installed(tool: &HostTool, target: &Path) -> Result<()> {
     };
     let bytes = std::fs::read(&source).with_context(|| format!("reading {}", source.display()))?;
     files::write(target, bytes, FILE_MODE)
+}
+
+fn copy_pxelinux_if_installed(target: &Path) -> Result<()> {
+    let Some(source) = host_tools::PXELINUX.find() else {
+        return Ok(());
+    };
+    let shown = source.display();
+    let mut loader = std::fs::read(&source).with_context(|| format!("reading {shown}"))?;
+    if let Err(error) = pxelinux::embed_restart_delay(&mut loader) {
+        log::warn!(
+            "{shown} may take five minutes to restart a server after a crash, because {error}; \
+             reinstall its package to shorten that"
+        );
+    }
+    files::write(target, loader, FILE_MODE)
 }
 
 /// Writes the file that the boot check fetches when it has found an installed system. The file

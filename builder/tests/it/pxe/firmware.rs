@@ -84,7 +84,11 @@ impl NetworkBoot {
 
         let qemu_lock = QEMU_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let mut qemu = namespace.command(QEMU);
-        qemu.args(["-nographic", "-no-reboot"])
+        // Only pxelinux may restart the server: it has a race of its own, and recovers in this way.
+        if !serve_args.contains(&"--pxelinux") {
+            qemu.arg("-no-reboot");
+        }
+        qemu.arg("-nographic")
             .args(qemu_args.split(' '))
             .args(["-netdev", "tap,id=lan,ifname=tap,script=no,downscript=no"])
             .args([
@@ -167,6 +171,30 @@ fn a_server_can_load_every_file_with_pxelinux() {
     for wanted in ["TFTP lpxelinux.0\n", "has 100% of the image", GOT_SITE_DATA] {
         assert!(shown.contains(wanted), "wanted {wanted:?} in {shown}");
     }
+}
+
+#[test]
+fn pxelinux_tries_again_after_a_crash_and_after_a_failed_download() {
+    needs_root!();
+    needs_program!(QEMU);
+    let bench = super::made();
+    let rename = |from, to| fs::rename(bench.path().join(from), bench.path().join(to)).unwrap();
+    let (menu, kernel) = ("net/menus/pxelinux.cfg", "net/served/kernel");
+    rename(menu, "menu");
+    // With neither a default nor a prompt, pxelinux ends in the same routine as after a crash.
+    fs::write(bench.path().join(menu), "noescape 1\n").unwrap();
+
+    let mut boot = NetworkBoot::start(&bench, &["--pxelinux", CLIENT_MAC], "-m 768");
+    boot.serve.wait_for(GOT_MENU);
+
+    rename(kernel, "kernel");
+    rename("menu", menu);
+    boot.serve.wait_for("HTTP GET /kernel: 500");
+
+    rename("kernel", kernel);
+    let shown = boot.wait_for_outcome(GOT_SITE_DATA);
+    assert!(shown.contains(GOT_SITE_DATA), "{shown}");
+    assert!(shown.matches("TFTP cias.0\n").count() > 1, "{shown}");
 }
 
 /// Writes `disk.img`, which another build has installed.
