@@ -182,8 +182,9 @@ fn an_expired_lock_can_be_taken_over() {
     let lock = node.pve_path("priv/lock/file-storage_cfg");
     let unlock =
         || fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
-    fs::create_dir(&lock).unwrap();
+    // The lock begins to age before `create_dir` returns.
     let start = Instant::now();
+    fs::create_dir(&lock).unwrap();
     assert_eq!(errno(fs::create_dir(&lock)), Some(EEXIST));
 
     unlock().unwrap();
