@@ -76,9 +76,11 @@ impl Server {
 
     /// Starts `cias` in the server's namespace, without waiting for it.
     pub fn begin(&mut self, args: &[&str]) -> Pid {
+        // Earlier processes still write to this file. All append, so that none overwrites another.
         let errors = self.node.path("stderr");
+        std::fs::write(&errors, "").unwrap();
         let line = format!(
-            "/usr/bin/env -i {} 2>{}",
+            "/usr/bin/env -i {} 2>>{}",
             self.node.line(args),
             errors.display()
         );
