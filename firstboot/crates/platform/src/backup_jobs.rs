@@ -29,7 +29,7 @@ pub type BackupJobs = BTreeMap<String, JobOptions>;
 /// The cluster's backup jobs. Reading the file is much faster than asking `pvesh`, which loads the
 /// whole API.
 pub fn read(root: &Sysroot) -> Result<BackupJobs> {
-    if !root.exists(JOBS_CFG) {
+    if !root.try_exists(JOBS_CFG)? {
         return Ok(BackupJobs::new());
     }
 

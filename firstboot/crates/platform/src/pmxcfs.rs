@@ -96,6 +96,14 @@ pub mod cias {
     pub const FORMER_KEYS: &str = "/etc/pve/priv/cias/former-keys";
     pub const LAST_UPGRADE: &str = "/etc/pve/priv/cias/upgrade";
 
+    /// The storages as CIAS has last defined them.
+    pub const APPLIED_STORAGES: &str = "/etc/pve/priv/cias/storages.json";
+
+    /// Exists while `node` lacks the file of the last `cias site apply`.
+    pub fn missed_site_file(node: &str) -> String {
+        super::node_file(node, "cias-missed-site-file")
+    }
+
     /// The status that `node` publishes.
     pub fn node_status(node: &str) -> String {
         super::node_file(node, "cias.json")
