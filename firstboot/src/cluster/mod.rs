@@ -17,6 +17,7 @@ pub mod peers;
 pub mod probe;
 pub(crate) mod remote;
 pub(crate) mod root_keys;
+pub(crate) mod site_file;
 #[cfg(test)]
 pub(crate) mod testing;
 

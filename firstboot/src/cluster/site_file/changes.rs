@@ -1,0 +1,181 @@
+//! Which changes of its site file a running node accepts, and when they take effect.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
+use cias_machine::facts::ServerFacts;
+use cias_site::changes::{self, KeyChange};
+use cias_site::schema::{Effect, SiteKey};
+use cias_site::{Site, installed};
+
+use crate::state::journal::{self, NodeRole};
+
+/// A line for each changed key that takes effect only later, and for each caveat.
+pub(crate) fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for name in changed_keys {
+        // A node with a newer release may name a key that this one does not know.
+        let Some(key) = SiteKey::find_by_change_name(name) else {
+            continue;
+        };
+        let delay = match key.effect {
+            Effect::AfterReboot
+            | Effect::AtInstallation
+            | Effect::AtJoin
+            | Effect::Elsewhere(_) => Some(key.effect.describe()),
+            Effect::AtOnce | Effect::AtNextUse | Effect::ByRotation | Effect::Never => None,
+        };
+        for when in delay.into_iter().chain(key.caveat) {
+            lines.push(format!("{name} takes effect {when}"));
+        }
+    }
+    lines
+}
+
+/// The keys that differ. Refuses if one of them cannot be changed.
+pub(crate) fn changed_keys(old: &Site, new: &Site) -> Result<Vec<String>> {
+    let changes = changes::between(old, new)?;
+    let first_with = |effect| changes.iter().find(|change| change.effect == effect);
+
+    if let Some(KeyChange { name, old, new, .. }) = first_with(Effect::Never) {
+        let found = new.as_deref().unwrap_or("nothing");
+        let wanted = old.as_deref().unwrap_or("nothing");
+        return Err(refused(format!(
+            "{name}: found {found}, wanted {wanted}, which the cluster has for good"
+        )));
+    }
+
+    if let Some(KeyChange { name, .. }) = first_with(Effect::ByRotation) {
+        return Err(refused(format!(
+            "{name}: found other keys than the cluster's: take those of {}; only `cias rotate` changes them",
+            installed::SITE_FILE
+        )));
+    }
+    Ok(changes.into_iter().map(|change| change.name).collect())
+}
+
+/// Refuses a change of this node's role, or of the founder's name.
+pub(crate) fn require_same_role(system: &System, current: &Site, new: &Site) -> Result<()> {
+    let root = &system.root;
+    let state = journal::read(root)?.unwrap_or_default();
+    let facts = ServerFacts::gather_with_rules(root, system.runner, &current.network.ports);
+    let hardware_id = facts.hardware_id();
+    let founder_identity =
+        |site: &Site| anyhow::Ok(site.founder_identity(site.matching_entry(&hardware_id)?));
+
+    if current.is_founder(&hardware_id) != new.is_founder(&hardware_id) {
+        return Err(refused(
+            "role.founder: it would take the pin from this node, or give it to it: a node keeps its role",
+        ));
+    }
+    if state.role == Some(NodeRole::Founder) && founder_identity(current)? != founder_identity(new)?
+    {
+        return Err(refused(format!(
+            "it would make this founder {}: a node keeps its name and address, so give it an entry of nodes.machine with its rack",
+            founder_identity(new)?.fqdn
+        )));
+    }
+    Ok(())
+}
+
+fn refused(why: impl std::fmt::Display) -> anyhow::Error {
+    ErrorClass::Refused.error(format!("refused: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lans_vlan_can_be_neither_set_nor_changed_nor_removed() {
+        let site = |keys: &str| cias_site::testing::example_with(&format!("[network]\n{keys}"));
+        for (old, new, wanted) in [
+            ("", "vlan = 20", "found 20, wanted nothing"),
+            ("vlan = 20", "vlan = 21", "found 21, wanted 20"),
+            ("vlan = 20", "", "found nothing, wanted 20"),
+        ] {
+            let error = changed_keys(&site(old), &site(new)).unwrap_err();
+            let refusal = format!("refused: network.vlan: {wanted}");
+            assert!(error.to_string().starts_with(&refusal), "{error}");
+        }
+
+        let new = site("vlan = 20\nmtu = 9000\nguest_vlans = [30]\nntp = ['192.0.2.1']");
+        let keys = changed_keys(&site("vlan = 20"), &new).unwrap();
+        assert_eq!(keys, ["network.guest_vlans", "network.mtu", "network.ntp"]);
+        let effects = delayed_effects(&keys.into_iter().collect());
+        let reboots = effects.iter().filter(|line| line.contains("reboot"));
+        assert_eq!(reboots.count(), 2, "{effects:?}");
+    }
+
+    #[test]
+    fn the_plan_says_when_a_key_takes_effect_unless_it_does_at_once() {
+        let names = [
+            "disks.inode_ratio",
+            "gateway.forwarders",
+            "install.sizes",
+            "network.mtu",
+            "of.a_newer_release",
+            "site.rack",
+            "watch.minutes",
+        ];
+        assert_eq!(
+            delayed_effects(&names.map(str::to_owned).into()),
+            [
+                "gateway.forwarders takes effect only in the first router.toml: change wan.forwarders there",
+                "install.sizes takes effect only for servers that are installed with it",
+                "network.mtu takes effect after `cias run --stage identity --again` and a reboot of each node",
+                "network.mtu takes effect safely only if every switch passes such frames: otherwise MooseFS hangs",
+                "site.rack takes effect only for servers that join later",
+            ]
+        );
+    }
+
+    /// How the site is edited, and the keys that change or the beginning of the refusal.
+    type Case = (fn(&mut Site), &'static str);
+
+    #[test]
+    fn each_changed_key_is_named_and_some_cannot_change() {
+        let cases: [Case; 8] = [
+            (|_| (), ""),
+            (|site| site.role.priority = Some(7), "role.priority."),
+            (
+                |site| site.site.root_password_hash.push('x'),
+                "site.root_password_hash.",
+            ),
+            (
+                |site| site.notify.webhook = Some("https://example.com/secret".to_owned()),
+                "notify.webhook.",
+            ),
+            (|site| site.secrets.join_key.clear(), ""),
+            (
+                |site| site.network.vip = [10, 254, 0, 9].into(),
+                "refused: network.vip: found \"10.254.0.9\"",
+            ),
+            (
+                |site| site.secrets.vrrp_password.clear(),
+                "refused: site.secrets: found other keys",
+            ),
+            (
+                |site| site.secrets.disk_key = Some("5a".repeat(31)),
+                "refused: site.secrets.disk_key: found other",
+            ),
+        ];
+        let old = crate::cluster::testing::founding_master().1;
+        for (edit, wanted) in cases {
+            let mut new = old.clone();
+            edit(&mut new);
+            match changed_keys(&old, &new) {
+                Ok(keys) => assert_eq!(
+                    keys.into_iter().map(|key| key + ".").collect::<String>(),
+                    wanted
+                ),
+                Err(error) => assert!(
+                    !wanted.is_empty() && error.to_string().starts_with(wanted),
+                    "{error}"
+                ),
+            }
+        }
+    }
+}

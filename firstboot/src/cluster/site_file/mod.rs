@@ -1,0 +1,83 @@
+//! The cluster has one site file: that of its nodes, the Master's first. A server that has just
+//! joined, and a node that was off during `cias site apply`, are *behind* until they have fetched it.
+//!
+//! `/etc/pve` holds no copy of the file, because an edit by hand or a command of an earlier release
+//! would outdate it.
+
+pub(crate) mod changes;
+pub(crate) mod fetch;
+
+use anyhow::Result;
+use cias_host::files;
+use cias_host::system::Sysroot;
+use cias_platform::pmxcfs;
+use cias_site::{Site, installed};
+
+use super::last_cluster::MEMBER_OF_FILE;
+
+/// Each node's file before the last change.
+pub(crate) const PREVIOUS_SITE_FILE: &str = "/etc/cias/site.toml.before";
+
+/// Exists from before a server's join until it has the cluster's file.
+const NEWCOMER_MARKER: &str = "/var/lib/cias/site-file-unconfirmed";
+
+/// Marks a server that is about to join. Does nothing on a member.
+pub(crate) fn mark_newcomer(root: &Sysroot) -> Result<()> {
+    if !root.try_exists(MEMBER_OF_FILE)? {
+        files::write_if_changed(&root.path(NEWCOMER_MARKER), "", 0o644)?;
+    }
+    Ok(())
+}
+
+/// Whether this server still has the file that it brought along.
+pub(crate) fn is_newcomer(root: &Sysroot) -> Result<bool> {
+    root.try_exists(NEWCOMER_MARKER)
+}
+
+/// Records whether the node `name` has missed `cias site apply`.
+pub(crate) fn set_missed(root: &Sysroot, name: &str, is_missed: bool) -> Result<()> {
+    let marker = root.path(&pmxcfs::cias::missed_site_file(name));
+    match (has_missed(root, name)?, is_missed) {
+        (false, true) => pmxcfs::write_shared(&marker, ""),
+        (true, false) => files::remove(&marker),
+        _ => Ok(()),
+    }
+}
+
+fn has_missed(root: &Sysroot, name: &str) -> Result<bool> {
+    root.try_exists(&pmxcfs::cias::missed_site_file(name))
+}
+
+/// Whether this node, `me`, must fetch the cluster's file.
+pub(crate) fn is_behind(root: &Sysroot, me: &str) -> Result<bool> {
+    Ok(is_newcomer(root)? || pmxcfs::is_mounted(root) && has_missed(root, me)?)
+}
+
+/// Records that this node, `me`, has the cluster's file.
+pub(crate) fn confirm(root: &Sysroot, me: &str) -> Result<()> {
+    set_missed(root, me, false)?;
+    files::remove(&root.path(NEWCOMER_MARKER))
+}
+
+/// Parses `text` exactly as this node would load its site file.
+pub(crate) fn parse(root: &Sysroot, text: &str) -> Result<Site> {
+    files::create_dir(&root.path("/run/cias"), 0o755)?;
+    let path = root.path(&format!("/run/cias/site-{}.toml", std::process::id()));
+
+    files::write(&path, text, 0o600)?;
+    let loaded = cias_site::load_on_node(&path);
+    files::remove(&path)?;
+    Ok(loaded?.site)
+}
+
+/// Makes `text` this node's site file, and keeps the old one. Returns whether they differ.
+pub(crate) fn replace(root: &Sysroot, text: &str) -> Result<bool> {
+    let path = root.path(installed::SITE_FILE);
+    if files::has_content(&path, text, 0o600) {
+        return Ok(false);
+    }
+
+    parse(root, text)?;
+    files::copy(&path, &root.path(PREVIOUS_SITE_FILE))?;
+    files::write_if_changed(&path, text, 0o600)
+}
