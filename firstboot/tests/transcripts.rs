@@ -159,10 +159,8 @@ fn the_recorded_storages_need_no_change() {
     assert_eq!(wanted.len(), 2);
 
     let found = cias_platform::storage::parse_storage_cfg(&record("pvesm", 1).stdout);
-    assert_eq!(
-        storage::plan_storage_actions(&found, wanted),
-        (vec![], vec![])
-    );
+    let plan = storage::plan_storages(&found, &storage::AppliedStorages::default(), wanted);
+    assert_eq!((plan.actions, plan.warnings), (vec![], vec![]));
 }
 
 #[test]
@@ -191,11 +189,9 @@ fn the_backup_schedule_matches_the_recorded_one() {
         gateway: schedule::GatewayPresence::Missing,
         storages: schedule::BackupStorages::SHARED,
     };
-    let written = schedule::corrected(None, &wanted).unwrap();
-    assert_eq!(
-        String::from_utf8(written).unwrap(),
-        record("vzdump", 1).stdout
-    );
+    let mut table = schedule::Crontab::parse(None);
+    table.update(&[].into(), &wanted);
+    assert_eq!(table.text(), record("vzdump", 1).stdout);
 }
 
 #[test]

@@ -6,6 +6,9 @@ use cias_host::runner::Command;
 use cias_platform::pmxcfs::STORAGE_CFG;
 use cias_platform::storage::{self, NFS_TYPE, Properties, Storage, StorageApi};
 use cias_site::Site;
+use serde::{Deserialize, Serialize};
+
+use super::schedule::BackupStorages;
 
 /// The directory that Proxmox VE has on every node.
 const LOCAL_STORAGE: &str = "local";
@@ -29,6 +32,66 @@ pub struct WantedStorage {
     pub(crate) changeable: Properties,
     /// Properties that are set only when the storage is defined.
     pub(crate) initial: Properties,
+}
+
+impl WantedStorage {
+    /// The properties whose changes are followed.
+    fn as_applied(&self) -> AppliedProperties {
+        let all = self.fixed.iter().chain(&self.changeable);
+        all.map(|(name, value)| ((*name).to_owned(), value.clone()))
+            .collect()
+    }
+}
+
+type AppliedProperties = BTreeMap<String, String>;
+
+/// What the site wanted when its storages were last defined.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedStorages {
+    storages: BTreeMap<String, AppliedProperties>,
+    has_gateway: bool,
+}
+
+impl AppliedStorages {
+    /// What a release that kept no record has applied. A missing storage counts as deleted only in
+    /// a cluster that `was_set_up`, and never if it is a NAS, which may be new in the site file.
+    pub(super) fn infer(
+        found: &BTreeMap<String, Storage>,
+        wanted: &[WantedStorage],
+        was_set_up: bool,
+        has_gateway: bool,
+    ) -> Self {
+        let is_applied = |wanted: &&WantedStorage| match found.get(&wanted.id) {
+            Some(storage) => {
+                (was_set_up || wanted.kind == NFS_TYPE) && fixed_mismatch(storage, wanted).is_none()
+            }
+            None => was_set_up && wanted.kind != NFS_TYPE,
+        };
+        let applied = wanted.iter().filter(is_applied);
+        Self {
+            storages: applied
+                .map(|wanted| (wanted.id.clone(), wanted.as_applied()))
+                .collect(),
+            has_gateway,
+        }
+    }
+
+    /// A site that gets a gateway VM needs the storages for its disk and its backups again.
+    pub(super) fn with_gateway(mut self, has_gateway: bool) -> Self {
+        if has_gateway && !self.has_gateway {
+            for id in [
+                LOCAL_STORAGE,
+                LOCAL_BACKUP_STORAGE,
+                BackupStorages::SHARED.gateway,
+            ] {
+                self.storages.remove(id);
+            }
+        }
+        Self {
+            has_gateway,
+            ..self
+        }
+    }
 }
 
 /// The storages of a site: two on `MooseFS`, if the cluster has it, and each NAS.
@@ -132,63 +195,117 @@ fn describe_properties(properties: &[(&str, String)]) -> String {
     pairs.join(", ")
 }
 
-/// The actions that define all of `wanted`, and a warning for each storage that only a person can
-/// fix.
-pub fn plan_storage_actions(
+#[derive(Debug, Default)]
+pub struct StoragePlan {
+    pub actions: Vec<StorageAction>,
+    /// What only a person can fix.
+    pub warnings: Vec<String>,
+    /// The record once the actions are done.
+    pub(super) applied: AppliedStorages,
+}
+
+/// Plans what has changed in the `wanted` storages since they were `applied`.
+pub fn plan_storages(
     found: &BTreeMap<String, Storage>,
+    applied: &AppliedStorages,
     wanted: Vec<WantedStorage>,
-) -> (Vec<StorageAction>, Vec<String>) {
-    let mut actions = Vec::new();
-    let mut warnings = Vec::new();
+) -> StoragePlan {
+    let mut plan = StoragePlan::default();
+    plan.applied.has_gateway = applied.has_gateway;
     for wanted in wanted {
-        let Some(storage) = found.get(&wanted.id) else {
-            actions.push(StorageAction::Add(wanted));
+        let id = wanted.id.clone();
+        let old = applied.storages.get(&id);
+        let new = wanted.as_applied();
+
+        if let Some(storage) = found.get(&id) {
+            if let Some(warning) = fixed_mismatch(storage, &wanted) {
+                // Left out of the record, the storage is defined once the other one is removed.
+                if old != Some(&new) {
+                    plan.warnings.push(warning);
+                    continue;
+                }
+            } else {
+                plan_properties(storage, old, &wanted, &mut plan);
+            }
+        } else if old.is_none_or(|old| wanted.kind == NFS_TYPE && *old != new) {
+            plan.actions.push(StorageAction::Add(wanted));
+        }
+        plan.applied.storages.insert(id, new);
+    }
+    plan
+}
+
+fn plan_properties(
+    storage: &Storage,
+    old: Option<&AppliedProperties>,
+    wanted: &WantedStorage,
+    plan: &mut StoragePlan,
+) {
+    let id = &wanted.id;
+    let mut changed = Vec::new();
+    for (name, value) in &wanted.changeable {
+        let found = storage.properties.get(*name);
+        let old_value = old.and_then(|old| old.get(*name));
+        if old_value == Some(value) {
+            if *name != "content" && !is_same_value(found, value) {
+                plan.warnings.push(format!(
+                    "the storage {id} is on MooseFS, and not safe without `{name}`: `pvesm set {id} -{name} {value}` sets it again"
+                ));
+            }
             continue;
+        }
+
+        let value = if *name == "content" {
+            merged_content(found, old_value, value)
+        } else {
+            value.clone()
         };
-        if let Some(warning) = fixed_mismatch(storage, &wanted) {
-            warnings.push(warning);
-            continue;
-        }
-
-        let mut changed = Vec::new();
-        for (name, mut value) in wanted.changeable {
-            let found = storage.properties.get(name);
-            if name == "content" {
-                value = with_added_content(&value, found.map_or("", String::as_str));
-            }
-            if !is_same_value(found, &value) {
-                changed.push((name, value));
-            }
-        }
-        if !changed.is_empty() {
-            actions.push(StorageAction::Set(wanted.id, changed));
+        if !is_same_value(found, &value) {
+            changed.push((*name, value));
         }
     }
-    (actions, warnings)
-}
-
-/// The action that lets the storage `local` take disk images, which the gateway VM and restored
-/// guests need. A `local` that is not in the file has Proxmox VE's default, which includes them.
-pub(crate) fn allow_local_images(found: &BTreeMap<String, Storage>) -> Option<StorageAction> {
-    let content = found.get(LOCAL_STORAGE)?.properties.get("content");
-    let wanted = with_added_content("images", content?);
-    if is_same_value(content, &wanted) {
-        return None;
+    if !changed.is_empty() {
+        plan.actions.push(StorageAction::Set(id.clone(), changed));
     }
-    Some(StorageAction::Set(
-        LOCAL_STORAGE.to_owned(),
-        vec![("content", wanted)],
-    ))
 }
 
-/// The `wanted` content types, and those among `found` that a person has added.
-fn with_added_content(wanted: &str, found: &str) -> String {
-    let mut types: Vec<&str> = wanted.split(',').collect();
-    for added in found.split(',').map(str::trim) {
+/// The storage `local` with disk images, which the gateway VM and restored guests need. A `local`
+/// that is not in the file has Proxmox VE's default, which includes them.
+pub(super) fn local_with_images(found: &BTreeMap<String, Storage>) -> Option<WantedStorage> {
+    let has_content = found.get(LOCAL_STORAGE)?.properties.contains_key("content");
+    has_content.then(|| WantedStorage {
+        id: LOCAL_STORAGE.to_owned(),
+        kind: "dir",
+        fixed: Vec::new(),
+        changeable: vec![("content", "images".to_owned())],
+        initial: Vec::new(),
+    })
+}
+
+/// The content types `found`, with those added and removed in which `new` differs from `old`.
+fn merged_content(found: Option<&String>, old: Option<&String>, new: &str) -> String {
+    let [found, old, new] = [
+        found.map(String::as_str),
+        old.map(String::as_str),
+        Some(new),
+    ]
+    .map(|list| {
         // Proxmox VE refuses `none` beside other types.
-        if !["", "none"].contains(&added) && !types.contains(&added) {
-            types.push(added);
-        }
+        let types = list.unwrap_or_default().split(',').map(str::trim);
+        types
+            .filter(|name| !["", "none"].contains(name))
+            .collect::<Vec<_>>()
+    });
+
+    let ours = new
+        .iter()
+        .filter(|name| found.contains(name) || !old.contains(name));
+    let others = found
+        .iter()
+        .filter(|name| !new.contains(name) && !old.contains(name));
+    let types: Vec<&str> = ours.chain(others).copied().collect();
+    if types.is_empty() {
+        return "none".to_owned();
     }
     types.join(",")
 }
@@ -266,8 +383,11 @@ mod tests {
     }
 
     fn planned_calls(found: &str) -> (Vec<String>, Vec<String>) {
-        let (actions, warnings) = plan_storage_actions(
+        let StoragePlan {
+            actions, warnings, ..
+        } = plan_storages(
             &parse_storage_cfg(found),
+            &AppliedStorages::default(),
             wanted_storages(&Pve3Storages, &site(), true),
         );
         (

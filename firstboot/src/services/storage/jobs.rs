@@ -1,4 +1,4 @@
-//! The site's two backup jobs, on a platform that keeps jobs under an id.
+//! The site's two backup jobs, under an id or as [lines of a crontab](super::schedule).
 //!
 //! Administrators edit these jobs in the web interface. So an option is set only when the site
 //! file's value for it changes, which a record of the last applied options shows.
@@ -7,15 +7,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::backup_jobs::{self, APPLIED_JOBS_FILE, BackupJobs, JobOptions};
-use cias_platform::pmxcfs;
+use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE};
+use cias_platform::storage;
 
-use super::schedule::{GatewayPresence, ScheduleSettings};
+use super::record::AppliedRecord;
+use super::schedule::{self, Crontab, GatewayPresence, ScheduleSettings};
 
-const GUESTS_JOB: &str = "cias-guests";
-const GATEWAY_JOB: &str = "cias-gateway";
+pub(super) const GUESTS_JOB: &str = "cias-guests";
+pub(super) const GATEWAY_JOB: &str = "cias-gateway";
 
 /// The days of cron, from 1 to 7, as a calendar event names them.
 const DAY_NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
@@ -25,7 +28,7 @@ const PVESH_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A change to the backup jobs.
 #[derive(Debug, PartialEq, Eq)]
-enum JobAction {
+pub(super) enum JobAction {
     Create(&'static str, JobOptions),
     /// An empty value removes its option.
     Set(&'static str, JobOptions),
@@ -56,52 +59,99 @@ impl JobAction {
 /// What must be done for the cluster to have the site's jobs.
 pub(super) struct JobPlan {
     actions: Vec<JobAction>,
-    /// The new record of the applied options, if it differs from the stored one.
-    record: Option<BackupJobs>,
+    /// The new text of the crontab, if that changes.
+    crontab: Option<String>,
+    pub(super) record: AppliedRecord<BackupJobs>,
+    wanted: BackupJobs,
 }
 
 impl JobPlan {
-    pub(super) fn read(root: &Sysroot, settings: &ScheduleSettings) -> Result<Self> {
-        // Without a record, the jobs stay as they are.
-        let applied: BackupJobs = root.read_json(APPLIED_JOBS_FILE).unwrap_or_default();
-        let wanted = wanted_jobs(settings);
+    /// `was_set_up` tells whether a cluster without a record has had its jobs before.
+    pub(super) fn read(
+        root: &Sysroot,
+        settings: &ScheduleSettings,
+        was_set_up: impl FnOnce() -> Result<bool>,
+    ) -> Result<Self> {
+        if storage::of(root).has_job_ids() {
+            return Self::with_ids(root, settings);
+        }
+
+        let read_table = || {
+            let text = files::read_editable(&root.path(BACKUP_SCHEDULE))?;
+            anyhow::Ok(Crontab::parse(text.as_deref()))
+        };
+        let wanted = schedule::wanted_lines(settings);
+        let record = AppliedRecord::read(root, APPLIED_JOBS_FILE, || {
+            let mut applied = read_table()?.infer_applied(settings);
+            // The gateway VM's job may be missing only because the VM is new.
+            if !applied.contains_key(GUESTS_JOB) && was_set_up()? {
+                applied.insert(GUESTS_JOB.to_owned(), wanted[GUESTS_JOB].clone());
+            }
+            Ok(applied)
+        })?;
+
+        let mut table = read_table()?;
+        let old_text = table.text();
+        table.update(&record.applied, settings);
         Ok(Self {
-            actions: plan_actions(&backup_jobs::read(root)?, &applied, &wanted),
-            record: (wanted != applied).then_some(wanted),
+            actions: Vec::new(),
+            crontab: Some(table.text()).filter(|text| *text != old_text),
+            record,
+            wanted,
+        })
+    }
+
+    /// Every release that knows job ids has kept the record.
+    fn with_ids(root: &Sysroot, settings: &ScheduleSettings) -> Result<Self> {
+        let record = AppliedRecord::read(root, APPLIED_JOBS_FILE, || Ok(BackupJobs::new()))?;
+        let wanted = wanted_jobs(settings, calendar_event, "zstd");
+        Ok(Self {
+            actions: plan_actions(&backup_jobs::read(root)?, &record.applied, &wanted),
+            crontab: None,
+            record,
+            wanted,
         })
     }
 
     pub(super) fn todo(&self) -> Vec<String> {
-        if self.actions.is_empty() && self.record.is_some() {
-            return vec![format!("write {APPLIED_JOBS_FILE}")];
+        if self.crontab.is_some() {
+            return vec![format!("write the backup schedules to {BACKUP_SCHEDULE}")];
+        }
+        if self.actions.is_empty() {
+            return Vec::from_iter(self.record.todo(&self.wanted));
         }
         self.actions.iter().map(JobAction::describe).collect()
     }
 
     /// Returns whether a job has changed.
     pub(super) fn apply(&self, system: &System) -> Result<bool> {
+        let root = &system.root;
+        self.record.create(root)?;
         for action in &self.actions {
             system
                 .runner
                 .run(&action.command().timeout(PVESH_TIMEOUT))
                 .with_context(|| action.describe())?;
         }
-
-        // The record comes last, so that an interrupted change is repeated.
-        if let Some(record) = &self.record {
-            let path = system.root.path(APPLIED_JOBS_FILE);
-            pmxcfs::write_shared(&path, serde_json::to_vec(record)?)?;
+        if let Some(text) = &self.crontab {
+            pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(text))?;
         }
-        Ok(!self.actions.is_empty())
+
+        self.record.update(root, &self.wanted)?;
+        Ok(!self.actions.is_empty() || self.crontab.is_some())
     }
 }
 
 /// The jobs as the site file describes them. The gateway VM's job exists only while the VM does,
 /// because a job for a missing guest fails on every node.
-fn wanted_jobs(settings: &ScheduleSettings) -> BackupJobs {
+pub(super) fn wanted_jobs(
+    settings: &ScheduleSettings,
+    format_time: fn(&str) -> String,
+    compressor: &str,
+) -> BackupJobs {
     let gateway = GATEWAY_VM_ID.to_string();
     let job = |time: &str, own: &[(&str, &str)]| -> JobOptions {
-        let schedule = calendar_event(time);
+        let schedule = format_time(time);
         let common = [
             ("schedule", schedule.as_str()),
             ("mode", "snapshot"),
@@ -116,7 +166,7 @@ fn wanted_jobs(settings: &ScheduleSettings) -> BackupJobs {
     let mut guests = vec![
         ("all", "1"),
         ("storage", settings.storages.guests),
-        ("compress", "zstd"),
+        ("compress", compressor),
     ];
     if settings.gateway != GatewayPresence::None {
         guests.push(("exclude", &gateway));
@@ -151,18 +201,9 @@ fn plan_actions(found: &BackupJobs, applied: &BackupJobs, wanted: &BackupJobs) -
     let mut actions = Vec::new();
     for id in [GUESTS_JOB, GATEWAY_JOB] {
         match (found.get(id), wanted.get(id)) {
-            (None, Some(wanted)) => {
-                let is_replaced = found.values().any(|job| has_same_scope(job, wanted));
-                if !is_replaced {
-                    actions.push(JobAction::Create(id, wanted.clone()));
-                }
-            }
-            (Some(job), Some(wanted)) => {
-                let changes = changed_options(job, applied.get(id).unwrap_or(wanted), wanted);
-                if !changes.is_empty() {
-                    actions.push(JobAction::Set(id, changes));
-                }
-            }
+            // The administrator has replaced our job.
+            (None, Some(wanted)) if found.values().any(|job| has_same_scope(job, wanted)) => {}
+            (job, Some(wanted)) => actions.extend(plan_job(id, job, applied.get(id), wanted)),
             // A job that an administrator has given other guests or another storage stays.
             (Some(job), None) if applied.get(id).is_some_and(|old| has_same_scope(job, old)) => {
                 actions.push(JobAction::Delete(id));
@@ -173,8 +214,23 @@ fn plan_actions(found: &BackupJobs, applied: &BackupJobs, wanted: &BackupJobs) -
     actions
 }
 
+/// Creates or changes a job that the site wants. A deleted one returns only with a new schedule.
+pub(super) fn plan_job(
+    id: &'static str,
+    found: Option<&JobOptions>,
+    applied: Option<&JobOptions>,
+    wanted: &JobOptions,
+) -> Option<JobAction> {
+    let Some(job) = found else {
+        let is_new = applied.is_none_or(|old| old.get("schedule") != wanted.get("schedule"));
+        return is_new.then(|| JobAction::Create(id, wanted.clone()));
+    };
+    let changes = changed_options(job, applied.unwrap_or(wanted), wanted);
+    (!changes.is_empty()).then_some(JobAction::Set(id, changes))
+}
+
 /// Whether two jobs select their guests in the same way, and write to the same storage.
-fn has_same_scope(one: &JobOptions, other: &JobOptions) -> bool {
+pub(super) fn has_same_scope(one: &JobOptions, other: &JobOptions) -> bool {
     ["all", "vmid", "node", "storage"]
         .into_iter()
         .all(|name| one.get(name) == other.get(name))

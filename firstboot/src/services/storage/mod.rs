@@ -1,10 +1,14 @@
 //! The storages of Proxmox VE that the site wants, and the two backup schedules.
 //!
 //! Files are compared by meaning and not by text, because Proxmox VE writes options and properties
-//! in random order (docs/facts.md 19). Anything else that an administrator has defined stays.
+//! in random order (docs/facts.md 19).
+//!
+//! Each storage and job is created once. What an administrator changes or deletes afterwards stays,
+//! until the site file changes in that very key.
 
 pub mod config;
 mod jobs;
+mod record;
 pub(crate) mod reserve;
 pub mod schedule;
 pub mod step;

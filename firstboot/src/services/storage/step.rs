@@ -1,4 +1,4 @@
-//! The step *define the storages and the backup schedules*, on the founder. `/etc/pve` distributes
+//! The step *define the storages and the backup schedules*, on the Master. `/etc/pve` distributes
 //! the result to all nodes.
 
 use std::collections::BTreeMap;
@@ -9,17 +9,19 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::list::GuestList;
-use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, STORAGE_CFG};
+use cias_platform::pmxcfs::cias::APPLIED_STORAGES;
+use cias_platform::pmxcfs::{self, STORAGE_CFG};
 use cias_platform::storage::{self, Storage, parse_storage_cfg};
 use cias_site::Site;
 
 use super::config;
-use super::config::StorageAction;
+use super::config::{AppliedStorages, StorageAction, StoragePlan};
 use super::jobs::JobPlan;
-use super::schedule::{self, BackupStorages, GatewayPresence, ScheduleSettings};
+use super::record::AppliedRecord;
+use super::schedule::{BackupStorages, GatewayPresence, ScheduleSettings};
+use crate::cluster::site_file;
 use crate::notify::mail;
 use crate::services::moosefs::detect;
-use crate::services::moosefs::diskless::is_diskless;
 use crate::services::moosefs::mount_point::MFS_MOUNT_POINT;
 use crate::state::step::{Step, StepFinding};
 
@@ -38,82 +40,78 @@ impl DefineStorages {
     pub(crate) fn new(site: &Site) -> Self {
         Self { site: site.clone() }
     }
-
-    /// The actions to take, and the warnings.
-    fn plan(&self, root: &Sysroot) -> Result<(Vec<StorageAction>, Vec<String>)> {
-        let api = storage::of(root);
-        let found = defined_storages(root)?;
-        let has_moosefs = detect::installed_dialect(root)?.is_some();
-        let is_diskless = is_diskless(root);
-        let mut wanted = config::wanted_storages(api, &self.site, has_moosefs && !is_diskless);
-        if is_diskless {
-            wanted.push(config::local_backup_storage(api));
-        }
-
-        let (mut actions, warnings) = config::plan_storage_actions(&found, wanted);
-        if api.local_may_lack_images() {
-            actions.extend(config::allow_local_images(&found));
-        }
-        Ok((actions, warnings))
-    }
 }
 
-/// What must change in the backup jobs.
-enum JobChanges {
-    None,
-    /// The new text of the crontab.
-    Crontab(Vec<u8>),
-    ById(JobPlan),
+fn plan_storages(
+    root: &Sysroot,
+    site: &Site,
+) -> Result<(AppliedRecord<AppliedStorages>, StoragePlan)> {
+    let api = storage::of(root);
+    let found = defined_storages(root)?;
+    let has_moosefs = detect::installed_dialect(root)?.is_some();
+    let is_diskless = is_diskless(root)?;
+    let mut wanted = config::wanted_storages(api, site, has_moosefs && !is_diskless);
+    if is_diskless {
+        wanted.push(config::local_backup_storage(api));
+    }
+    if api.local_may_lack_images() {
+        wanted.extend(config::local_with_images(&found));
+    }
+
+    let has_gateway = site.gateway.is_some();
+    let record = AppliedRecord::read(root, APPLIED_STORAGES, || {
+        Ok(AppliedStorages::infer(
+            &found,
+            &wanted,
+            was_set_up(root)?,
+            has_gateway,
+        ))
+    })?;
+    let applied = record.applied.clone().with_gateway(has_gateway);
+    Ok((record, config::plan_storages(&found, &applied, wanted)))
 }
 
-impl JobChanges {
-    /// `correct` says which lines of a crontab are corrected.
-    fn plan(root: &Sysroot, site: &Site, correct: schedule::Correction) -> Result<Self> {
-        // A site without `MooseFS` defines its own jobs.
-        if detect::installed_dialect(root)?.is_none() {
-            return Ok(Self::None);
-        }
-
-        let settings = ScheduleSettings {
-            backup: &site.backup,
-            mail: mail::recipient(site),
-            gateway: gateway_presence(root, site)?,
-            storages: BackupStorages::new(is_diskless(root)),
-        };
-        if storage::of(root).has_job_ids() {
-            return Ok(Self::ById(JobPlan::read(root, &settings)?));
-        }
-
-        let text = if root.exists(BACKUP_SCHEDULE) {
-            Some(
-                std::fs::read(root.path(BACKUP_SCHEDULE))
-                    .with_context(|| format!("reading {BACKUP_SCHEDULE}"))?,
-            )
-        } else {
-            None
-        };
-        Ok(correct(text.as_deref(), &settings).map_or(Self::None, Self::Crontab))
+/// `None` in a site without `MooseFS`, which defines its own jobs.
+fn plan_jobs(root: &Sysroot, site: &Site) -> Result<Option<JobPlan>> {
+    if detect::installed_dialect(root)?.is_none() {
+        return Ok(None);
     }
 
-    fn todo(&self) -> Vec<String> {
-        match self {
-            Self::None => Vec::new(),
-            Self::Crontab(_) => vec![format!("write the backup schedules to {BACKUP_SCHEDULE}")],
-            Self::ById(plan) => plan.todo(),
-        }
-    }
+    let settings = ScheduleSettings {
+        backup: &site.backup,
+        mail: mail::recipient(site),
+        gateway: gateway_presence(root, site)?,
+        storages: BackupStorages::new(is_diskless(root)?),
+    };
+    JobPlan::read(root, &settings, || was_set_up(root)).map(Some)
+}
 
-    /// Returns whether a job has changed.
-    fn apply(self, system: &System) -> Result<bool> {
-        match self {
-            Self::None => Ok(false),
-            Self::Crontab(text) => {
-                pmxcfs::write_shared(&system.root.path(BACKUP_SCHEDULE), text)?;
-                Ok(true)
-            }
-            Self::ById(plan) => plan.apply(system),
-        }
-    }
+fn is_diskless(root: &Sysroot) -> Result<bool> {
+    root.try_exists(storage::DISKLESS_MARKER)
+}
+
+/// Whether this step has once run to its end, where every release makes [`DUMP_LINK`]. The link
+/// alone proves nothing, because `MooseFS` may be older than `/etc/pve`.
+fn was_set_up(root: &Sysroot) -> Result<bool> {
+    let found = defined_storages(root)?;
+    let ours = BackupStorages::new(is_diskless(root)?);
+    let has_storage = found.contains_key(ours.guests) || found.contains_key(ours.gateway);
+    Ok(has_storage && root.try_exists(DUMP_LINK)?)
+}
+
+/// Gives a cluster of an earlier release its records. Call this before `site` is replaced, or that
+/// change would look like an administrator's edit.
+pub(crate) fn create_records(root: &Sysroot, site: &Site) -> Result<()> {
+    pmxcfs::require_mounted(root)?;
+    let (record, _) = plan_storages(root, site)?;
+    record.create(root)?;
+    plan_jobs(root, site)?.map_or(Ok(()), |jobs| jobs.record.create(root))
+}
+
+/// A Master that lacks the cluster's site file would bring old settings back.
+fn has_outdated_site(root: &Sysroot) -> Result<bool> {
+    let own_name = root.link_target_name(pmxcfs::LOCAL_NODE_LINK);
+    own_name.map_or(Ok(false), |name| site_file::is_behind(root, &name))
 }
 
 fn gateway_presence(root: &Sysroot, site: &Site) -> Result<GatewayPresence> {
@@ -127,15 +125,19 @@ fn gateway_presence(root: &Sysroot, site: &Site) -> Result<GatewayPresence> {
 }
 
 /// Adds the gateway VM's backup job when the VM appears, and removes it with the VM. Returns
-/// whether a job has changed. Other lines of a crontab may have been edited by hand, and are left
-/// until the next boot.
+/// whether a job has changed.
 pub(crate) fn sync_gateway_backup_job(system: &System, site: &Site) -> Result<bool> {
-    JobChanges::plan(&system.root, site, schedule::correct_gateway_job)?.apply(system)
+    let root = &system.root;
+    pmxcfs::require_mounted(root)?;
+    if has_outdated_site(root)? {
+        return Ok(false);
+    }
+    plan_jobs(root, site)?.map_or(Ok(false), |jobs| jobs.apply(system))
 }
 
 /// All defined storages; none before there is a cluster.
 fn defined_storages(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
-    Ok(if root.exists(STORAGE_CFG) {
+    Ok(if root.try_exists(STORAGE_CFG)? {
         parse_storage_cfg(&root.read_text(STORAGE_CFG)?)
     } else {
         BTreeMap::new()
@@ -147,9 +149,8 @@ fn defined_storages(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
 enum DumpLinkState {
     /// The right link, or there is no `MooseFS` for it.
     Correct,
-    /// Nothing, or a link to somewhere else.
     NeedsLink,
-    /// Something that is not a link. It may contain archives, and stays.
+    /// Something of the administrator's. It may contain archives, and stays.
     Occupied,
 }
 
@@ -163,13 +164,15 @@ fn dump_link_state(root: &Sysroot) -> Result<DumpLinkState> {
     let resolve = |target: &Path| Path::new(MFS_MOUNT_POINT).join(target);
     Ok(match std::fs::read_link(&path) {
         Ok(found) if resolve(&found) == resolve(Path::new(DUMP_TARGET)) => DumpLinkState::Correct,
-        Err(_) if root.exists(DUMP_LINK) => DumpLinkState::Occupied,
-        Ok(_) | Err(_) => DumpLinkState::NeedsLink,
+        _ if root.try_exists(DUMP_LINK)? => DumpLinkState::Occupied,
+        _ => DumpLinkState::NeedsLink,
     })
 }
 
 fn occupied_warning(root: &Sysroot) -> String {
-    let found = if root.path(DUMP_LINK).is_dir() {
+    let found = if root.path(DUMP_LINK).is_symlink() {
+        "another link"
+    } else if root.path(DUMP_LINK).is_dir() {
         "a directory"
     } else {
         "a file"
@@ -187,9 +190,18 @@ impl Step for DefineStorages {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
-        let (actions, mut warnings) = self.plan(root)?;
-        let mut todo: Vec<String> = actions.iter().map(StorageAction::describe).collect();
-        todo.extend(JobChanges::plan(root, &self.site, schedule::corrected)?.todo());
+        if has_outdated_site(root)? {
+            return Ok(StepFinding::done());
+        }
+
+        let (record, plan) = plan_storages(root, &self.site)?;
+        let mut warnings = plan.warnings;
+        let mut todo: Vec<String> = plan.actions.iter().map(StorageAction::describe).collect();
+        // A site without storages needs no record.
+        if todo.is_empty() && [&record.applied, &plan.applied] != [&AppliedStorages::default(); 2] {
+            todo.extend(record.todo(&plan.applied));
+        }
+        todo.extend(plan_jobs(root, &self.site)?.iter().flat_map(JobPlan::todo));
         match dump_link_state(root)? {
             DumpLinkState::Correct => {}
             DumpLinkState::NeedsLink => todo.push(format!("link {DUMP_LINK} to {DUMP_TARGET}")),
@@ -204,10 +216,10 @@ impl Step for DefineStorages {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        pmxcfs::require_mounted(root)?;
+        create_records(root, &self.site)?;
 
-        let (actions, _warnings) = self.plan(root)?;
-        for action in actions {
+        let (record, plan) = plan_storages(root, &self.site)?;
+        for action in plan.actions {
             for command in action.commands(storage::of(root)) {
                 system
                     .runner
@@ -215,12 +227,14 @@ impl Step for DefineStorages {
                     .with_context(|| action.describe())?;
             }
         }
+        record.update(root, &plan.applied)?;
 
-        JobChanges::plan(root, &self.site, schedule::corrected)?.apply(system)?;
+        if let Some(jobs) = plan_jobs(root, &self.site)? {
+            jobs.apply(system)?;
+        }
 
         if dump_link_state(root)? == DumpLinkState::NeedsLink {
             files::create_dir(&root.path("/mnt/mfs/backup/dump"), 0o755)?;
-            files::remove(&root.path(DUMP_LINK))?;
             files::symlink(&root.path(DUMP_LINK), DUMP_TARGET)?;
         }
         Ok(Vec::new())
@@ -232,6 +246,8 @@ mod tests {
     use cias_host::outcome::ErrorClass;
     use cias_host::runner::Output;
     use cias_host::testing::Tree;
+    use cias_platform::backup_jobs::APPLIED_JOBS_FILE;
+    use cias_platform::pmxcfs::BACKUP_SCHEDULE;
     use cias_platform::programs::Fake;
     use cias_site::from_text;
     use cias_site::testing::example;
@@ -362,12 +378,12 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_that_comes_later_gets_its_backup_and_other_lines_wait_for_a_boot() {
+    fn a_gateway_that_comes_later_gets_its_backup_and_other_lines_stay() {
         let tree = node();
         let site = storages().site;
         let root = tree.root();
         let list = root.path("/etc/pve/.vmlist");
-        let own = "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs\n";
+        let own = "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs --mailto me\n";
         std::fs::write(root.path(BACKUP_SCHEDULE), own).unwrap();
         let whole = std::fs::read_to_string(&list).unwrap();
         for (text, is_due, lines) in [
@@ -391,29 +407,141 @@ mod tests {
         }
     }
 
+    /// Runs the step, and returns its commands.
+    fn converge(tree: &Tree, step: &DefineStorages) -> Vec<String> {
+        let fake = pvesm(tree);
+        crate::state::step::tests::run_step_to_completion(step, &fake.on(tree.root())).unwrap();
+        fake.lines()
+    }
+
+    fn edit(tree: &Tree, file: &str, from: &str, to: &str) -> String {
+        let old = tree.root().read_text(file).unwrap();
+        assert!(old.contains(from), "{old}");
+        let new = old.replace(from, to);
+        std::fs::write(tree.root().path(file), &new).unwrap();
+        new
+    }
+
+    /// A cluster that has its storages and jobs. One of an earlier release has no records.
+    fn set_up_cluster(has_records: bool) -> Tree {
+        let tree = node();
+        converge(&tree, &storages());
+        if !has_records {
+            for record in [APPLIED_STORAGES, APPLIED_JOBS_FILE] {
+                std::fs::remove_file(tree.root().path(record)).unwrap();
+            }
+        }
+        tree
+    }
+
     #[test]
-    fn a_wrong_link_is_corrected() {
+    fn the_administrators_changes_and_deletions_stay() {
+        for has_records in [true, false] {
+            let tree = set_up_cluster(has_records);
+            edit(&tree, STORAGE_CFG, "vztmpl,backup", "vztmpl");
+            edit(&tree, STORAGE_CFG, "dir: mfs-backup", "dir: renamed");
+            edit(&tree, STORAGE_CFG, "shared 1", "shared 0");
+            let jobs = edit(&tree, BACKUP_SCHEDULE, "a_mfs", "nas-1");
+
+            assert_eq!(converge(&tree, &storages()), [""; 0]);
+            assert_eq!(tree.root().read_text(BACKUP_SCHEDULE).unwrap(), jobs);
+            let finding = storages().check(&Fake::default().on(tree.root())).unwrap();
+            assert!(finding.warnings[0].contains("`pvesm set a_mfs -shared 1`"));
+        }
+    }
+
+    #[test]
+    fn a_change_of_the_site_file_is_merged_with_the_administrators() {
+        for has_records in [true, false] {
+            let tree = set_up_cluster(has_records);
+            edit(&tree, STORAGE_CFG, "backup,iso,vztmpl", "iso,vztmpl,images");
+            let jobs = edit(&tree, BACKUP_SCHEDULE, "gzip", "lzo");
+
+            let mut step = storages();
+            create_records(&tree.root(), &step.site).unwrap();
+            step.site.nas[0].content.pop();
+            step.site.backup.guests = "0 4 * * 7".into();
+            assert_eq!(
+                converge(&tree, &step),
+                ["pvesm set nas-1 -content iso,images"]
+            );
+            assert_eq!(
+                tree.root().read_text(BACKUP_SCHEDULE).unwrap(),
+                jobs.replace("0 2 * * 7", "0 4 * * 7")
+            );
+        }
+    }
+
+    #[test]
+    fn a_deleted_storage_returns_when_its_key_changes() {
+        let tree = set_up_cluster(true);
+        std::fs::write(tree.root().path(STORAGE_CFG), "").unwrap();
+        let mut step = storages();
+        let gateway = step.site.gateway.take();
+        assert_eq!(converge(&tree, &step), [""; 0]);
+
+        step.site.gateway = gateway;
+        step.site.nas[0].address = [10, 253, 1, 2].into();
+        converge(&tree, &step);
+        let found = defined_storages(&tree.root()).unwrap();
+        assert_eq!(Vec::from_iter(found.keys()), ["mfs-backup", "nas-1"]);
+    }
+
+    #[test]
+    fn an_interrupted_setup_is_not_taken_for_a_deletion() {
+        let tree = node_with("/mnt/mfs/dump -> backup/dump\n");
+        create_records(&tree.root(), &storages().site).unwrap();
+        edit(
+            &tree,
+            STORAGE_CFG,
+            "own\n\tpath /srv",
+            "a_mfs\n\tpath /mnt/mfs/a",
+        );
+
+        assert!(
+            converge(&tree, &storages())
+                .concat()
+                .contains("add mfs-backup")
+        );
+        assert!(
+            tree.root()
+                .read_text(BACKUP_SCHEDULE)
+                .unwrap()
+                .contains("a_mfs")
+        );
+    }
+
+    #[test]
+    fn a_damaged_record_is_an_error() {
+        for record in [APPLIED_STORAGES, APPLIED_JOBS_FILE] {
+            let tree = node_with(&format!("{record} = x\n"));
+            let error = storages()
+                .check(&Fake::default().on(tree.root()))
+                .unwrap_err();
+            assert_eq!(error.to_string(), format!("{record} is damaged"));
+        }
+    }
+
+    #[test]
+    fn a_master_that_has_missed_the_site_file_changes_nothing() {
+        let tree = node();
+        site_file::set_missed(&tree.root(), "m", true).unwrap();
+        assert_eq!(converge(&tree, &storages()), [""; 0]);
+    }
+
+    #[test]
+    fn a_link_to_somewhere_else_stays_with_a_warning() {
         for (target, is_wrong) in [
             ("old/dump", true),
             ("/srv/dump", true),
             ("/mnt/mfs/backup/dump", false),
         ] {
             let tree = node_with(&format!("/mnt/mfs/dump -> {target}\n"));
-            let fake = pvesm(&tree);
-            let system = fake.on(tree.root());
-            let todo = storages().check(&system).unwrap().todo;
-            assert_eq!(
-                todo.contains(&"link /mnt/mfs/dump to backup/dump".to_owned()),
-                is_wrong,
-                "{todo:?}"
-            );
-            storages().apply(&system).unwrap();
-            assert_eq!(storages().check(&system).unwrap(), StepFinding::done());
+            converge(&tree, &storages());
+            let finding = storages().check(&Fake::default().on(tree.root())).unwrap();
+            assert_eq!(finding.warnings.len(), usize::from(is_wrong));
             let found = std::fs::read_link(tree.root().path(DUMP_LINK)).unwrap();
-            assert_eq!(
-                found,
-                Path::new(if is_wrong { DUMP_TARGET } else { target })
-            );
+            assert_eq!(found, Path::new(target));
         }
     }
 

@@ -39,7 +39,7 @@ impl Cluster {
         };
 
         let runner = Pve9Fake::default();
-        let plan = JobPlan::read(&root, &settings).unwrap();
+        let plan = JobPlan::with_ids(&root, &settings).unwrap();
         plan.apply(&System::new(root, &runner)).unwrap();
         runner.lines()
     }
@@ -67,6 +67,14 @@ fn an_edited_job_is_neither_added_again_nor_reset() {
         let calls = cluster.converge(EDITED, SUNDAY, GatewayPresence::Missing);
         assert!(calls.is_empty(), "{calls:?}");
     }
+}
+
+#[test]
+fn a_deleted_job_returns_only_with_a_new_schedule() {
+    let cluster = Cluster::new();
+    let created = [SUNDAY, SUNDAY, "30 4 * * *"]
+        .map(|time| cluster.converge("", time, GatewayPresence::Present).len());
+    assert_eq!(created, [2, 0, 1]);
 }
 
 #[test]
