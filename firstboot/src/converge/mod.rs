@@ -8,3 +8,4 @@ pub mod plan;
 pub(crate) mod provision;
 pub(crate) mod rejoin;
 pub mod run;
+pub(crate) mod site_file;

@@ -10,7 +10,6 @@ use super::adopt::rename;
 use super::node::{self, BootStage};
 use super::{identity, provision};
 use crate::state::journal;
-use crate::state::role::MasterRole;
 use crate::state::step::{Step, StepFinding};
 
 #[derive(Clone, Debug, Serialize)]
@@ -90,11 +89,7 @@ fn plan_stages(root: &Sysroot, site: &Site) -> Result<RunPlan> {
         .map(|stage| {
             let steps = match stage {
                 BootStage::Identity => plan.steps(),
-                BootStage::Provision => provision::steps(
-                    site,
-                    &settled_state,
-                    MasterRole::of(root, settled_state.role),
-                ),
+                BootStage::Provision => provision::steps_to_run(root, site, &settled_state)?,
             };
             let settled = settled && stage == BootStage::Identity;
             Ok(PlannedStage {

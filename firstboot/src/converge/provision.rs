@@ -1,13 +1,14 @@
 //! The stage *provision*: what a node with an identity gets once Proxmox VE is up.
 
 use anyhow::Result;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_machine::facts::{Hardware, minimum};
 use cias_platform::release;
 use cias_site::Site;
 
 use super::network::NetworkSettingsStep;
 use super::network::mtu::MtuCheckStep;
+use super::site_file::{self, DeferredDataDisks, TakeSiteFile};
 use crate::cluster::address_conflict::AddressConflictStep;
 use crate::cluster::create::CreateClusterStep;
 use crate::cluster::join::JoinClusterStep;
@@ -33,13 +34,40 @@ pub(crate) fn steps(
     state: &JournalState,
     master_role: MasterRole,
 ) -> Vec<Box<dyn Step>> {
+    ordered_steps(site, state, master_role, false)
+}
+
+/// The [`steps`] in the order in which the node at `root` runs them now.
+pub(super) fn steps_to_run(
+    root: &Sysroot,
+    site: &Site,
+    state: &JournalState,
+) -> Result<Vec<Box<dyn Step>>> {
+    let defers_disks = site_file::defers_disks(root, state, &DataDisks::new(site))?;
+    Ok(ordered_steps(
+        site,
+        state,
+        MasterRole::of(root, state.role),
+        defers_disks,
+    ))
+}
+
+/// A node that `defers_disks` takes the cluster's site file before it touches a data disk.
+fn ordered_steps(
+    site: &Site,
+    state: &JournalState,
+    master_role: MasterRole,
+    defers_disks: bool,
+) -> Vec<Box<dyn Step>> {
     let mut steps: Vec<Box<dyn Step>> = vec![Box::new(AddressConflictStep::new(site))];
     // Early, so that failures of later steps can be mailed.
     if let Some(relay) = MailRelayStep::new(site) {
         steps.push(Box::new(relay));
     }
     steps.push(Box::new(HardwareCheckStep));
-    steps.push(Box::new(DataDisks::new(site)));
+    if !defers_disks {
+        steps.push(Box::new(DataDisks::new(site)));
+    }
     // Before anything is stored on a new data disk.
     steps.push(Box::new(WriteBarriersStep::default()));
 
@@ -70,6 +98,10 @@ pub(crate) fn steps(
             mismatch::protect_mount_point,
         )),
     });
+    steps.push(Box::new(TakeSiteFile::new(identity)));
+    if defers_disks {
+        steps.push(Box::new(DeferredDataDisks::new(DataDisks::new(site))));
+    }
     // Starts guests on the node's own disks as soon as there is quorum, even if a later step fails.
     steps.push(Box::new(StartLocalGuests::new(site)));
 
@@ -160,7 +192,8 @@ mod tests {
                 "they may take long: {names:?}"
             );
             let early = at("guests that need no MooseFS");
-            assert_eq!(early, Some(cluster + 1), "{names:?}");
+            assert_eq!(at("site file"), Some(cluster + 1), "{names:?}");
+            assert_eq!(early, Some(cluster + 2), "{names:?}");
         }
         let early = names(None);
         assert!(

@@ -15,6 +15,7 @@ use cias_site::{NicRules, NodeIdentity, Site, installed};
 use super::identity::hardware::{HardwareMatch, ServerIds};
 use super::identity::{self, IdentityPlan, hardware};
 use super::node::{self, BootStage};
+use super::site_file::{self, SiteFileReplaced};
 use super::{adopt, network, provision, rejoin};
 use crate::master::action_outcome::ActionOutcome;
 use crate::master::step_down::withdraw;
@@ -22,7 +23,6 @@ use crate::notify::{self, Event};
 use crate::services::disks::barriers;
 use crate::state::agent::{self, StopReason};
 use crate::state::journal::{self, Journal, JournalState, WorkProgress};
-use crate::state::role::MasterRole;
 use crate::state::{engine, pause};
 use crate::status::{self, NodeStatus, banner};
 
@@ -81,6 +81,8 @@ pub fn run(request: &RunRequest) -> Result<()> {
         None => run_stages(request, &system, &site, &mut journal),
     };
 
+    // The node may have taken the cluster's site file.
+    let site = LazySite::default();
     if let Err(error) = &result {
         logging::record_error(&format!("{error:#}"));
         // The agent has already reported the stop.
@@ -340,11 +342,20 @@ fn run_provision_stage(system: &System, site: &LazySite, journal: &mut Journal) 
         ));
     }
 
-    let site = site.get(&system.root)?;
-    let steps = provision::steps(
-        site,
-        journal.state(),
-        MasterRole::of(&system.root, journal.state().role),
-    );
+    site_file::prepare_newcomer(&system.root, journal)?;
+    match provision_with(site.get(&system.root)?, system, journal) {
+        Err(error) if error.is::<SiteFileReplaced>() => {
+            // A stage that was waiting is not reported as resumed after a failure.
+            journal.update(|state| {
+                state.stage_mut(journal::PROVISION_STAGE).progress = WorkProgress::Waiting;
+            })?;
+            provision_with(&installed::load(&system.root)?, system, journal)
+        }
+        result => result,
+    }
+}
+
+fn provision_with(site: &Site, system: &System, journal: &mut Journal) -> Result<()> {
+    let steps = provision::steps_to_run(&system.root, site, journal.state())?;
     engine::run_stage(journal::PROVISION_STAGE, &steps, system, journal)
 }

@@ -8,6 +8,7 @@ mod agent;
 mod auto_installer;
 mod barriers;
 mod changed_hardware;
+mod cluster_site_file;
 mod crash;
 mod damaged_journal;
 mod data_disks;

@@ -1,0 +1,146 @@
+//! A node takes the cluster's site file. The lab's scenario `one-site-file` tests that with a real
+//! join and real disks.
+//!
+//! Stand-in: a node in a directory, whose `ssh` runs the command on a Master's files below
+//! `master/`.
+
+use std::fs;
+
+use cias_election::founder::MachineId;
+use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_firstboot::cluster::ledger_store;
+use cias_site::{NodeIdentity, Site, installed};
+
+use crate::released::node_from_release;
+use crate::support::node::Node;
+
+const MASTER: &str = "pve-rack-a-0-1";
+const MISSED_MARKER: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-missed-site-file";
+const NO_POWER_OFF: &str = "[power]\nminutes = 0\n";
+const DISKS_WAIT: &str = "the data disks are left alone";
+
+const SSH_TO_MASTER: &str = r#"for question; do :; done
+export PATH=/usr/bin:/bin
+echo Welcome
+sh -c "$(printf %s "$question" | sed "s, /\(var\|etc\)/, $ROOT/master/\1/,g")""#;
+
+/// A member with `own` in its site file, whose Master has `cluster` instead.
+fn member(own: &str, cluster: &str) -> Node {
+    let node = node_from_release("node");
+    let common = node.read("etc/cias/site.toml");
+    node.put("master/etc/cias/site.toml", format!("{common}{cluster}"));
+    node.site(own);
+    node.stub("ssh", Some(SSH_TO_MASTER));
+
+    node.set_cluster(1, &[(MASTER, 1)]);
+    let entry = LedgerEntry {
+        machine: MachineId([1; 16]),
+        state: LedgerState::Member,
+        identity: NodeIdentity {
+            address: [10, 254, 0, 1].into(),
+            name: MASTER.into(),
+            fqdn: MASTER.into(),
+        },
+        serial: None,
+    };
+    ledger_store::update(&node.root(), |ledger| ledger.insert(entry)).unwrap();
+    node
+}
+
+/// The same node just before the end of its join.
+fn newcomer(own: &str, cluster: &str) -> Node {
+    let node = member(own, cluster);
+    fs::remove_file(node.path("var/lib/cias/member-of")).unwrap();
+    node
+}
+
+/// Runs `cias run`, and returns the node's site and status.
+fn run(node: &Node) -> (Site, String) {
+    node.assert_exit(0, &["run"]);
+    let status = node.assert_exit(0, &["status"]).0;
+    (installed::load(&node.root()).unwrap(), status)
+}
+
+#[test]
+fn a_newcomer_takes_the_clusters_file_once_and_logs_no_secret() {
+    let node = newcomer("# from the media\n", NO_POWER_OFF);
+    let (site, status) = run(&node);
+    assert_eq!(site.power.minutes, 0);
+    assert!(!status.contains("site file"), "{status}");
+
+    let before = node.read("etc/cias/site.toml.before");
+    assert!(before.contains("# from the media") && before.matches("BEGIN").count() == 1);
+    let log = node.read("var/log/cias/firstboot.log");
+    assert!(log.contains("changes power.minutes") && !log.contains(&site.secrets.key));
+
+    node.site("[power]\nminutes = 40\n");
+    assert_eq!(run(&node).0.power.minutes, 40, "an edit by hand stays");
+}
+
+#[test]
+fn a_newcomer_keeps_what_cannot_change_and_what_spares_its_disks() {
+    let node = newcomer(
+        "[disks]\nenable = false\nmatch = ['ST*']\n[moosefs]\nenable = false\n[network.ports]\nexcept = ['eth7']\n",
+        &format!("[disks]\nwipe = 'all'\n{NO_POWER_OFF}"),
+    );
+    let (site, status) = run(&node);
+    assert_eq!(site.power.minutes, 0, "{status}");
+    assert!(!site.disks.enable && !site.moosefs.enable);
+    assert_eq!(site.disks.wipe, "blank");
+    assert_eq!(site.disks.models, ["ST*"]);
+    assert!(node.read("etc/cias/site.toml").contains("eth7"));
+}
+
+#[test]
+fn without_the_file_a_first_boot_ends_and_only_the_disks_wait() {
+    let node = newcomer("", NO_POWER_OFF);
+    node.stub("ssh", None);
+    let (_, status) = run(&node);
+    assert!(
+        status.contains("Connection refused") && status.contains(DISKS_WAIT),
+        "{status}"
+    );
+
+    node.stub("ssh", Some(SSH_TO_MASTER));
+    let (site, status) = run(&node);
+    assert!(
+        site.power.minutes == 0 && !status.contains(DISKS_WAIT),
+        "{status}"
+    );
+}
+
+#[test]
+fn a_file_of_a_newer_release_or_of_a_node_that_is_behind_is_not_taken() {
+    for (more, file, reason) in [
+        ("of_tomorrow = 1\n", "unrelated", "may need the version"),
+        ("", "master/var/lib/cias/site-file-unconfirmed", "asking"),
+        (
+            "",
+            "etc/pve/nodes/pve-rack-a-0-1/cias-missed-site-file",
+            "no node that has it",
+        ),
+    ] {
+        let node = newcomer("", &format!("{NO_POWER_OFF}{more}"));
+        node.put(file, "");
+        let (site, status) = run(&node);
+        assert_ne!(site.power.minutes, 0);
+        assert!(
+            status.contains(reason) && status.contains(DISKS_WAIT),
+            "{status}"
+        );
+    }
+}
+
+#[test]
+fn a_member_takes_the_file_only_if_it_has_missed_site_apply() {
+    let node = member("", NO_POWER_OFF);
+    assert_ne!(run(&node).0.power.minutes, 0);
+
+    node.put(MISSED_MARKER, "");
+    let plan = node.assert_exit(0, &["plan"]).0;
+    let position = |text| plan.find(text).unwrap_or_else(|| panic!("{plan}"));
+    assert!(position("changes power.minutes") < position("bring up the data disks"));
+
+    assert_eq!(run(&node).0.power.minutes, 0);
+    assert!(!node.path(MISSED_MARKER).exists());
+}
