@@ -4,24 +4,34 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_host::{files, interfaces};
-use cias_machine::facts::ServerFacts;
-use cias_site::changes::{self, KeyChange, VRID_KEY};
-use cias_site::schema::{Effect, SiteKey};
+use cias_host::interfaces;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::durability;
+use cias_site::changes::VRID_KEY;
+use cias_site::installed;
 use cias_site::vrid::virtual_router_id;
-use cias_site::{Site, installed};
 
-use super::local_node::{Confirmation, LocalNode, confirm, refused};
+use super::local_node::{Confirmation, LocalNode, confirm};
 use super::report::OperationReport;
 use super::request::{self, SiteDifference};
 use crate::cluster::enrol::site_copy;
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::cluster::site_file::changes::{changed_keys, delayed_effects, require_same_role};
+use crate::cluster::site_file::{self, PREVIOUS_SITE_FILE};
 use crate::converge::provision;
-use crate::services::keepalived;
-use crate::state::journal::{self, NodeRole};
+use crate::services::{keepalived, storage};
+use crate::state::journal;
 use crate::state::role::MasterRole;
 
-/// Each node's file before the last change.
-const PREVIOUS_SITE_FILE: &str = "/etc/cias/site.toml.before";
+/// A node that returned with another value of these keys would take the VIP, count other votes or
+/// have another role.
+const SIMULTANEOUS_KEYS: [&str; 4] = [
+    VRID_KEY,
+    "network.witness",
+    "role.founder_mac",
+    "role.founder_serial",
+];
 
 /// Applies the site file at `path`.
 pub fn run(
@@ -32,7 +42,10 @@ pub fn run(
     let text = cias_site::load_on_node(path)?.text;
     let text = site_copy::without_key(&text).unwrap_or(text);
     let _lock = local_node.lock_operations()?;
-    let members = local_node.refresh_peers()?;
+    let (members, absent): (Vec<_>, Vec<_>) = local_node
+        .refresh_peers()?
+        .into_iter()
+        .partition(|peer| local_node.is_reachable(&peer.name));
 
     let mut plan = OperationReport::default();
     let mut changed_keys = BTreeSet::new();
@@ -51,7 +64,13 @@ pub fn run(
         }
         changed_keys.extend(keys);
     }
+    require_all_nodes_for(&changed_keys, &absent)?;
     plan.follow_ups = delayed_effects(&changed_keys);
+    for ClusterPeer { name, .. } in &absent {
+        plan.follow_ups.push(format!(
+            "{name} is unreachable, and takes the file when it returns; if it has version 0.2.0 or older, repeat this command then"
+        ));
+    }
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
@@ -82,96 +101,50 @@ pub fn run(
         }
     }
 
+    mark_missing_nodes(local_node.root, &members)?;
+
+    let which = if absent.is_empty() { "" } else { " reachable" };
     Ok(OperationReport {
-        steps: vec![format!("all {} nodes have the site file", members.len())],
+        steps: vec![format!(
+            "all {}{which} nodes have the site file",
+            members.len()
+        )],
         follow_ups: plan.follow_ups,
     })
 }
 
-/// A line for each changed key that takes effect only later, and for each caveat.
-fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
-    let mut lines = Vec::new();
-    for name in changed_keys {
-        // A node with a newer release may name a key that this one does not know.
-        let Some(key) = SiteKey::find_by_change_name(name) else {
-            continue;
-        };
-        let delay = match key.effect {
-            Effect::AfterReboot
-            | Effect::AtInstallation
-            | Effect::AtJoin
-            | Effect::Elsewhere(_) => Some(key.effect.describe()),
-            Effect::AtOnce | Effect::AtNextUse | Effect::ByRotation | Effect::Never => None,
-        };
-        for when in delay.into_iter().chain(key.caveat) {
-            lines.push(format!("{name} takes effect {when}"));
-        }
-    }
-    lines
+/// Refuses a change of keys in which the `absent` nodes must never differ from the others.
+fn require_all_nodes_for(changed_keys: &BTreeSet<String>, absent: &[ClusterPeer]) -> Result<()> {
+    let key = SIMULTANEOUS_KEYS
+        .iter()
+        .find(|key| changed_keys.contains(**key));
+    let Some((key, peer)) = key.zip(absent.first()) else {
+        return Ok(());
+    };
+    Err(ErrorClass::TryLater.error(format!(
+        "{key} changes only on all nodes together, and {} is unreachable: power it on, or remove it",
+        peer.name
+    )))
 }
 
-/// The keys that differ. Refuses if one of them cannot be changed.
-fn changed_keys(old: &Site, new: &Site) -> Result<Vec<String>> {
-    let changes = changes::between(old, new)?;
-    let first_with = |effect| changes.iter().find(|change| change.effect == effect);
-
-    if let Some(KeyChange { name, old, new, .. }) = first_with(Effect::Never) {
-        let found = new.as_deref().unwrap_or("nothing");
-        let wanted = old.as_deref().unwrap_or("nothing");
-        return Err(refused(format!(
-            "{name}: found {found}, wanted {wanted}, which the cluster has for good"
-        )));
+/// Has every node but the `updated` ones fetch the file, even one that has joined meanwhile. This
+/// comes last, so that a file with which a node has failed spreads no further.
+fn mark_missing_nodes(root: &Sysroot, updated: &[ClusterPeer]) -> Result<()> {
+    for peer in peers::all(root) {
+        let is_missed = updated.iter().all(|other| other.name != peer.name);
+        site_file::set_missed(root, &peer.name, is_missed)?;
     }
-
-    if let Some(KeyChange { name, .. }) = first_with(Effect::ByRotation) {
-        return Err(refused(format!(
-            "{name}: found other keys than the cluster's: take those of {}; only `cias rotate` changes them",
-            installed::SITE_FILE
-        )));
-    }
-    Ok(changes.into_iter().map(|change| change.name).collect())
-}
-
-/// Parses `text` exactly as this node would load its site file.
-fn parse_site_file(local_node: &LocalNode, text: &str) -> Result<Site> {
-    let path = local_node
-        .root
-        .path(&format!("/run/cias/site-{}.toml", std::process::id()));
-
-    files::write(&path, text, 0o600)?;
-    let loaded = cias_site::load_on_node(&path);
-    files::remove(&path)?;
-    Ok(loaded?.site)
+    durability::sync_pmxcfs(root)
 }
 
 /// What `text` would change on this node. Refuses a change that cannot be made.
 pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<SiteDifference> {
-    let new = parse_site_file(local_node, text)?;
+    let new = site_file::parse(local_node.root, text)?;
     let root = local_node.root;
     // `local_node.site` may have another `role.founder` than the file: see `installed::load`.
     let current = cias_site::load_on_node(&root.path(installed::SITE_FILE))?.site;
     let mut keys = changed_keys(&current, &new)?;
-
-    let state = journal::read(root)?.unwrap_or_default();
-    let facts =
-        ServerFacts::gather_with_rules(root, local_node.system.runner, &current.network.ports);
-    let hardware_id = facts.hardware_id();
-    let founder_identity =
-        |site: &Site| anyhow::Ok(site.founder_identity(site.matching_entry(&hardware_id)?));
-
-    if current.is_founder(&hardware_id) != new.is_founder(&hardware_id) {
-        return Err(refused(
-            "role.founder: it would take the pin from this node, or give it to it: a node keeps its role",
-        ));
-    }
-    if state.role == Some(NodeRole::Founder)
-        && founder_identity(&current)? != founder_identity(&new)?
-    {
-        return Err(refused(format!(
-            "it would make this founder {}: a node keeps its name and address, so give it an entry of nodes.machine with its rack",
-            founder_identity(&new)?.fqdn
-        )));
-    }
+    require_same_role(local_node.system, &current, &new)?;
 
     // An earlier run may have been interrupted after it installed the file, but before keepalived
     // got the new virtual router ID.
@@ -183,6 +156,7 @@ pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
         keys.push(VRID_KEY.to_owned());
     }
 
+    let state = journal::read(root)?.unwrap_or_default();
     let steps = provision::steps(&new, &state, MasterRole::of(local_node.root, state.role));
     let todo = steps
         .iter()
@@ -194,16 +168,19 @@ pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
     })
 }
 
-/// Makes `text` this node's site file, and keeps the old one.
+/// Makes `text`, which is the cluster's site file from now on, this node's.
 pub(super) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()> {
-    let path = local_node.root.path(installed::SITE_FILE);
-    if files::has_content(&path, text, 0o600) {
-        return Ok(());
+    let root = local_node.root;
+    let role = journal::read(root)?.and_then(|state| state.role);
+    if MasterRole::of(root, role).is_master() {
+        storage::step::create_records(root, &local_node.site)?;
     }
 
-    parse_site_file(local_node, text)?;
-    files::copy(&path, &local_node.root.path(PREVIOUS_SITE_FILE))?;
-    local_node.restart_daemons_after(|| files::write_if_changed(&path, text, 0o600))
+    local_node.restart_daemons_after(|| {
+        let has_changed = site_file::replace(root, text)?;
+        site_file::confirm(root, &local_node.identity.name)?;
+        Ok(has_changed)
+    })
 }
 
 /// Stops keepalived until the next `cias run`, unless this node holds the VIP.
@@ -212,101 +189,5 @@ pub(super) fn stop_keepalived_unless_master(local_node: &LocalNode) -> Result<()
         Ok(())
     } else {
         keepalived::service::stop_keepalived(local_node.system)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_lans_vlan_can_be_neither_set_nor_changed_nor_removed() {
-        let site = |keys: &str| cias_site::testing::example_with(&format!("[network]\n{keys}"));
-        for (old, new, wanted) in [
-            ("", "vlan = 20", "found 20, wanted nothing"),
-            ("vlan = 20", "vlan = 21", "found 21, wanted 20"),
-            ("vlan = 20", "", "found nothing, wanted 20"),
-        ] {
-            let error = changed_keys(&site(old), &site(new)).unwrap_err();
-            let refusal = format!("refused: network.vlan: {wanted}");
-            assert!(error.to_string().starts_with(&refusal), "{error}");
-        }
-
-        let new = site("vlan = 20\nmtu = 9000\nguest_vlans = [30]\nntp = ['192.0.2.1']");
-        let keys = changed_keys(&site("vlan = 20"), &new).unwrap();
-        assert_eq!(keys, ["network.guest_vlans", "network.mtu", "network.ntp"]);
-        let effects = delayed_effects(&keys.into_iter().collect());
-        let reboots = effects.iter().filter(|line| line.contains("reboot"));
-        assert_eq!(reboots.count(), 2, "{effects:?}");
-    }
-
-    #[test]
-    fn the_plan_says_when_a_key_takes_effect_unless_it_does_at_once() {
-        let names = [
-            "disks.inode_ratio",
-            "gateway.forwarders",
-            "install.sizes",
-            "network.mtu",
-            "of.a_newer_release",
-            "site.rack",
-            "watch.minutes",
-        ];
-        assert_eq!(
-            delayed_effects(&names.map(str::to_owned).into()),
-            [
-                "gateway.forwarders takes effect only in the first router.toml: change wan.forwarders there",
-                "install.sizes takes effect only for servers that are installed with it",
-                "network.mtu takes effect after `cias run --stage identity --again` and a reboot of each node",
-                "network.mtu takes effect safely only if every switch passes such frames: otherwise MooseFS hangs",
-                "site.rack takes effect only for servers that join later",
-            ]
-        );
-    }
-
-    /// How the site is edited, and the keys that change or the beginning of the refusal.
-    type Case = (fn(&mut Site), &'static str);
-
-    #[test]
-    fn each_changed_key_is_named_and_some_cannot_change() {
-        let cases: [Case; 8] = [
-            (|_| (), ""),
-            (|site| site.role.priority = Some(7), "role.priority."),
-            (
-                |site| site.site.root_password_hash.push('x'),
-                "site.root_password_hash.",
-            ),
-            (
-                |site| site.notify.webhook = Some("https://example.com/secret".to_owned()),
-                "notify.webhook.",
-            ),
-            (|site| site.secrets.join_key.clear(), ""),
-            (
-                |site| site.network.vip = [10, 254, 0, 9].into(),
-                "refused: network.vip: found \"10.254.0.9\"",
-            ),
-            (
-                |site| site.secrets.vrrp_password.clear(),
-                "refused: site.secrets: found other keys",
-            ),
-            (
-                |site| site.secrets.disk_key = Some("5a".repeat(31)),
-                "refused: site.secrets.disk_key: found other",
-            ),
-        ];
-        let old = crate::cluster::testing::founding_master().1;
-        for (edit, wanted) in cases {
-            let mut new = old.clone();
-            edit(&mut new);
-            match changed_keys(&old, &new) {
-                Ok(keys) => assert_eq!(
-                    keys.into_iter().map(|key| key + ".").collect::<String>(),
-                    wanted
-                ),
-                Err(error) => assert!(
-                    !wanted.is_empty() && error.to_string().starts_with(wanted),
-                    "{error}"
-                ),
-            }
-        }
     }
 }

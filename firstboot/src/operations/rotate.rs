@@ -20,9 +20,10 @@ use toml_edit::{DocumentMut, value};
 use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, NewSecrets};
-use super::{apply, ticket_key};
+use super::ticket_key;
 use crate::cluster::enrol::returning;
 use crate::cluster::peers::ClusterPeer;
+use crate::cluster::site_file;
 use crate::services::gateway::rotation as gateway_keys;
 
 /// The new secrets, until all nodes have them.
@@ -273,5 +274,6 @@ fn site_file_with_secrets(local_node: &LocalNode, secrets: &NewSecrets) -> Resul
 }
 
 pub(super) fn install_secrets(local_node: &LocalNode, secrets: &NewSecrets) -> Result<()> {
-    apply::install_site_file(local_node, &site_file_with_secrets(local_node, secrets)?)
+    let text = site_file_with_secrets(local_node, secrets)?;
+    local_node.restart_daemons_after(|| site_file::replace(local_node.root, &text))
 }
