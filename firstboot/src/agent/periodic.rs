@@ -23,6 +23,7 @@ use super::corosync_restart;
 use super::disk_watcher::{DISK_CHECK_INTERVAL, DiskWatcher};
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
+use crate::converge::site_file::TakeSiteFile;
 use crate::master::elector::view::ElectorView;
 use crate::master::guests::ha_resources;
 use crate::operations::watch::Watcher;
@@ -57,8 +58,8 @@ const PMXCFS_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How often `/etc/pve` is copied.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_mins(1);
 
-/// How often a node whose packages differ from the cluster's compares them again.
-const PACKAGE_CHECK_INTERVAL: Duration = Duration::from_mins(1);
+/// How often a node whose packages or site file differ from the cluster's compares them again.
+const CATCH_UP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How often the gateway VM's backup and its list of nodes are checked.
 const GATEWAY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -93,7 +94,7 @@ pub(crate) fn start(root: &Sysroot) {
         let system = System::new(root.clone(), &runner);
         corosync_restart::update_outdated_conf(&system, &site, &mut backoff.borrow_mut())
     });
-    spawn_periodic(root, PACKAGE_CHECK_INTERVAL, follow_package_changes);
+    spawn_periodic(root, CATCH_UP_INTERVAL, catch_up_with_cluster);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
     spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);
     let was_short = Cell::new(false);
@@ -187,9 +188,9 @@ fn run_subcommand(args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Starts `cias run` when a package mismatch has changed or ended. The agent repeats an unfinished
-/// run anyway.
-fn follow_package_changes(root: &Sysroot) -> Result<()> {
+/// Starts `cias run` when a package mismatch has changed or ended, or when the node can take the
+/// cluster's site file. The agent repeats an unfinished run anyway.
+fn catch_up_with_cluster(root: &Sysroot) -> Result<()> {
     let is_done = NodeStatus::from_journal(&journal::read(root)?.unwrap_or_default(), false).state
         == OverallState::Done;
     if !root.is_real() || !is_done || !liveness::is_writable(root) {
@@ -199,8 +200,10 @@ fn follow_package_changes(root: &Sysroot) -> Result<()> {
     let runner = quiet_runner();
     let system = System::new(root.clone(), &runner);
     let _muted = cias_host::logging::mute();
-    let comparison = ComparePackages::new(&journal::read_identity(root)?).check(&system)?;
-    if comparison.todo.is_empty() {
+    let identity = journal::read_identity(root)?;
+    let packages = ComparePackages::new(&identity).check(&system)?;
+    let site_file = TakeSiteFile::new(&identity).check(&system)?;
+    if packages.todo.is_empty() && site_file.todo.is_empty() {
         return Ok(());
     }
     run_subcommand(&["run", "--stage", journal::PROVISION_STAGE])
