@@ -12,6 +12,7 @@ use super::finding::{Finding, FindingKind};
 use super::fix::Fix;
 use super::guests::RunningGuests;
 use super::node_report::{NodeReport, PmxcfsState};
+use super::site_file;
 use crate::cluster::peers::ClusterPeer;
 
 const MAX_CLOCK_SKEW_SECONDS: i64 = 5;
@@ -55,6 +56,11 @@ pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<
             .collect();
         all.extend(of_databases);
     }
+    let sites: Vec<_> = answered
+        .iter()
+        .filter_map(|(node, report)| Some((node.peer.name.as_str(), report.site.as_ref()?)))
+        .collect();
+    all.extend(site_file::findings(&sites));
     all.extend(clock_findings(root, &answered));
     all.extend(master_findings(
         root,
@@ -434,6 +440,7 @@ mod tests {
                     }))
                     .collect(),
                 guests: None,
+                site: None,
             });
         let address = [10, 0, 0, name.as_bytes()[0]].into();
         ExaminedNode {

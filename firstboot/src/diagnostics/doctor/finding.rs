@@ -45,6 +45,7 @@ pub(super) enum FindingKind {
     Chunks,
     SetAside,
     SiteMaintenance,
+    SiteFile,
     Release,
     Slow,
 }
@@ -55,7 +56,7 @@ impl FindingKind {
         match self {
             Self::DiskFull | Self::SetAside => Self::Disk,
             Self::RunsTwice | Self::Frozen | Self::NoVote | Self::SiteMaintenance => Self::NoMaster,
-            Self::OutdatedConf => Self::ClusterConf,
+            Self::OutdatedConf | Self::SiteFile => Self::ClusterConf,
             Self::RivalChunks => Self::Chunks,
             Self::Network | Self::Firewall | Self::Service | Self::Release => Self::Slow,
             known => known,

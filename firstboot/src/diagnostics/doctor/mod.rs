@@ -16,6 +16,7 @@ mod node_report;
 mod notes;
 mod platform;
 mod publish;
+mod site_file;
 mod storage;
 
 use std::time::Duration;

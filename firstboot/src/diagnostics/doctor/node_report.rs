@@ -20,6 +20,7 @@ use sha2::{Digest, Sha256};
 
 use super::finding::{Finding, FindingKind};
 use super::guests::{self, RunningGuests};
+use super::site_file::SiteChecksums;
 use super::{configuration, failover, network, platform, storage};
 use crate::cluster::{address_conflict, probe};
 use crate::master::elector::view::ElectorView;
@@ -106,6 +107,9 @@ pub(crate) struct NodeReport {
     /// The guests that run on the node. Version 0.1 does not report them.
     #[serde(default)]
     pub(crate) guests: Option<RunningGuests>,
+    /// The node's settings. Versions up to 0.2.0 do not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) site: Option<SiteChecksums>,
     /// What the node can tell without the others.
     pub(crate) findings: Vec<Finding>,
 }
@@ -249,6 +253,7 @@ impl NodeReport {
             rebuilder: root.read_trimmed(REBUILDING_MARKER),
             time: read_clock(system)?,
             guests: Some(guests),
+            site: Some(SiteChecksums::of(site)?),
             pmxcfs,
             false_quorum,
             has_corosync_ended,
