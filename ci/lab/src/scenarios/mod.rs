@@ -60,6 +60,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "without-moosefs",
     "no-data-disk",
     "day-two",
+    "one-site-file",
     "upgrade",
     "database-corrupt",
     "databases-of-two",

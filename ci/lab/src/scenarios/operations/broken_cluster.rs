@@ -254,6 +254,11 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
     )])?;
     assert_runs_on(rack, 120, 1)?;
     ensure!(guest_pid()? == before, "guest 120 did not run on");
+
+    // The doctor reports a site file that differs from the others.
+    if !rack.has_ha_manager() {
+        rack.edit_site("sed -i '/^restore_minutes = 0$/d' /etc/cias/site.toml")?;
+    }
     rack.wait_until_healthy(3)
 }
 

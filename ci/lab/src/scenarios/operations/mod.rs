@@ -12,6 +12,7 @@ mod interrupted_departures;
 mod master_loss;
 mod mounts;
 mod no_data_disk;
+mod one_site_file;
 mod package_mismatch;
 mod power;
 mod power_cuts;
@@ -228,6 +229,12 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         day_two::run,
         "a new site file, new secrets, a new version and the way back, under a guest that writes"
+    ),
+    scenario!(
+        "one-site-file",
+        3,
+        one_site_file::run,
+        "a node that was off and a server from older media take the cluster's site file"
     ),
     scenario!(
         "leave-cut",
