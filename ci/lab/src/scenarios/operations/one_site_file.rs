@@ -22,7 +22,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     let has_new_site = format!("grep -F {NEW_MAIL} /etc/cias/site.toml");
     rack.servers[2].power_on()?;
     rack.wait_on(2, &has_new_site)?;
-    rack.wait_until_healthy(3)?;
+    rack.wait_until_joined(3)?;
 
     rack.add_server()?.power_on()?;
     rack.wait_on(3, &format!("{has_new_site} && cias run"))?;
