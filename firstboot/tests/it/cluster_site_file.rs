@@ -80,7 +80,7 @@ fn a_newcomer_takes_the_clusters_file_once_and_logs_no_secret() {
 #[test]
 fn a_newcomer_keeps_what_cannot_change_and_what_spares_its_disks() {
     let node = newcomer(
-        "[disks]\nenable = false\nmatch = ['ST*']\n[moosefs]\nenable = false\n[network.ports]\nexcept = ['eth7']\n",
+        "[disks]\nenable = false\nmatch = ['ST*']\n[moosefs]\nenable = false\n[network.ports]\nexcept = ['bnx2']\n",
         &format!("[disks]\nwipe = 'all'\n{NO_POWER_OFF}"),
     );
     let (site, status) = run(&node);
@@ -88,7 +88,7 @@ fn a_newcomer_keeps_what_cannot_change_and_what_spares_its_disks() {
     assert!(!site.disks.enable && !site.moosefs.enable);
     assert_eq!(site.disks.wipe, "blank");
     assert_eq!(site.disks.models, ["ST*"]);
-    assert!(node.read("etc/cias/site.toml").contains("eth7"));
+    assert!(node.read("etc/cias/site.toml").contains("bnx2"));
 }
 
 #[test]
