@@ -213,8 +213,8 @@ Examples:
 pub enum SiteCommand {
     /// Give all nodes this site file
     ///
-    /// Shows what each node would do, then goes node by node, the Master last. All nodes must
-    /// answer. Needs root.
+    /// Shows what each node would do, then goes node by node, the Master last. A node that is
+    /// off takes the file when it returns. Needs root.
     #[command(after_long_help = after_help(&["cias site apply site.toml --dry-run"]))]
     Apply {
         /// The new file
