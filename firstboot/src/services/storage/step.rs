@@ -23,6 +23,7 @@ use crate::cluster::site_file;
 use crate::notify::mail;
 use crate::services::moosefs::detect;
 use crate::services::moosefs::mount_point::MFS_MOUNT_POINT;
+use crate::state::journal;
 use crate::state::step::{Step, StepFinding};
 
 /// Where the original plan's job looks for archives: a link to [`DUMP_TARGET`].
@@ -110,8 +111,8 @@ pub(crate) fn create_records(root: &Sysroot, site: &Site) -> Result<()> {
 
 /// A Master that lacks the cluster's site file would bring old settings back.
 fn has_outdated_site(root: &Sysroot) -> Result<bool> {
-    let own_name = root.link_target_name(pmxcfs::LOCAL_NODE_LINK);
-    own_name.map_or(Ok(false), |name| site_file::is_behind(root, &name))
+    let identity = journal::read(root)?.and_then(|state| state.identity);
+    identity.map_or(Ok(false), |me| site_file::is_behind(root, &me.name))
 }
 
 fn gateway_presence(root: &Sysroot, site: &Site) -> Result<GatewayPresence> {
@@ -525,7 +526,10 @@ mod tests {
     #[test]
     fn a_master_that_has_missed_the_site_file_changes_nothing() {
         let tree = node();
-        site_file::set_missed(&tree.root(), "m", true).unwrap();
+        let me = storages().site.founder_identity(None);
+        site_file::set_missed(&tree.root(), &me.name, true).unwrap();
+        let mut journal = journal::Journal::open(&tree.root()).unwrap();
+        journal.update(|state| state.identity = Some(me)).unwrap();
         assert_eq!(converge(&tree, &storages()), [""; 0]);
     }
 
