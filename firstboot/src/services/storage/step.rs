@@ -485,7 +485,7 @@ mod tests {
         step.site.nas[0].address = [10, 253, 1, 2].into();
         converge(&tree, &step);
         let found = defined_storages(&tree.root()).unwrap();
-        assert_eq!(Vec::from_iter(found.keys()), ["mfs-backup", "nas-1"]);
+        assert_eq!(found.keys().collect::<Vec<_>>(), ["mfs-backup", "nas-1"]);
     }
 
     #[test]
