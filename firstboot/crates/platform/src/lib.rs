@@ -8,6 +8,7 @@
 
 pub mod adoption;
 pub mod backup_jobs;
+pub mod ceph;
 pub mod clock;
 pub mod cluster;
 pub mod command;
@@ -24,6 +25,7 @@ mod platform;
 pub mod pmxcfs;
 pub mod programs;
 pub mod release;
+pub mod replication;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -129,7 +129,7 @@ pub fn node_dir(node: &str) -> String {
     format!("{NODES_DIR}/{node}")
 }
 
-fn node_file(node: &str, name: &str) -> String {
+pub(crate) fn node_file(node: &str, name: &str) -> String {
     format!("{NODES_DIR}/{node}/{name}")
 }
 

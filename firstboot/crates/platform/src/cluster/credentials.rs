@@ -24,7 +24,7 @@ use crate::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK, KNOWN_HOSTS};
 const UPDATECERTS_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Services that read the certificate when they start.
-const CERTIFICATE_READERS: [&str; 2] = ["pvedaemon", "pveproxy"];
+pub(super) const CERTIFICATE_READERS: [&str; 2] = ["pvedaemon", "pveproxy"];
 
 /// The files of this node that are missing or incomplete: `pvecm` writes them in place, so a power
 /// cut can leave a part.

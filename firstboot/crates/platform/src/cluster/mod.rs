@@ -12,6 +12,7 @@ pub mod durability;
 pub mod ha_fencing;
 pub mod liveness;
 pub mod members;
+pub mod node_files;
 pub mod pmxcfs_crash;
 mod processes;
 pub mod pvecm;
@@ -124,6 +125,10 @@ pub trait ClusterStack: Sync {
 
     /// Whether a server with the version `other` of Proxmox VE may join a Master that has `own`.
     fn accepts_version(&self, own: &str, other: &str) -> bool;
+
+    /// Whether a removed server joins again under its former name and address, even if the site
+    /// file does not fix them.
+    fn returning_server_keeps_name(&self) -> bool;
 
     /// The options with which `pvecm add` asks no question.
     fn join_options(&self) -> &'static [&'static str];

@@ -44,6 +44,14 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         source: "POSIX",
     },
     ProgramSpec {
+        program: "ceph",
+        package: "ceph-common",
+        version: "0.67",
+        options: &["health", "tree", "--conf", "--format"],
+        values: &[("--format", &["json"])],
+        source: "`osd tree`: PM PVE/API2/Ceph.pm, read; the rest: Ceph's manual, inferred",
+    },
+    ProgramSpec {
         program: "chattr",
         package: "e2fsprogs",
         version: "1.42.5",
@@ -271,7 +279,8 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         package: "openssl",
         version: "1.0.1e",
         options: &[
-            "verify", "-CAfile", "genrsa", "rsa", "-in", "-out", "-pubout",
+            "verify", "-CAfile", "genrsa", "rsa", "-in", "-out", "-pubout", "x509", "-noout",
+            "-subject",
         ],
         values: &[],
         source: "OpenSSL's manual since 0.9, inferred",

@@ -78,6 +78,10 @@ impl ClusterStack for Cman {
         init::run_script(system, &[SERVICE, "stop", "remove"])
     }
 
+    fn returning_server_keeps_name(&self) -> bool {
+        false
+    }
+
     fn withdrawal_lowers_quorum(&self) -> bool {
         true
     }

@@ -60,7 +60,7 @@ impl ClusterStack for Corosync {
             pmxcfs::STORAGE_CFG,
             pmxcfs::BACKUP_SCHEDULE,
             "/etc/pve/jobs.cfg",
-            "/etc/pve/replication.cfg",
+            crate::replication::REPLICATION_CFG,
             "/etc/pve/ha/rules.cfg",
         ]
     }
@@ -92,6 +92,11 @@ impl ClusterStack for Corosync {
 
     fn withdraw(&self, system: &System) -> Result<String> {
         init::force(system, SERVICE, ServiceAction::Stop)
+    }
+
+    /// Certificates, HA rules and storages refer to a node by its name.
+    fn returning_server_keeps_name(&self) -> bool {
+        true
     }
 
     fn withdrawal_lowers_quorum(&self) -> bool {

@@ -1,8 +1,16 @@
-//! The programs that define storages and backup jobs on Proxmox VE 9.
+//! The programs for storages and backup jobs on Proxmox VE 9.
 
 use cias_host::runner::table::ProgramSpec;
 
 pub(super) const ROWS: &[ProgramSpec] = &[
+    ProgramSpec {
+        program: "ceph",
+        package: "ceph-common",
+        version: "19.2",
+        options: &["ls", "ok-to-stop", "--conf", "--format"],
+        values: &[("--format", &["json"])],
+        source: "run with Ceph 16.2; `ok-to-stop`: MGR PVE/API2/Ceph.pm, read",
+    },
     ProgramSpec {
         program: "pvesh",
         package: "pve-manager",

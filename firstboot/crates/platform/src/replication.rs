@@ -1,0 +1,33 @@
+//! The jobs with which Proxmox VE 9 replicates a guest's ZFS volumes to another node (`pvesr`).
+
+use anyhow::Result;
+use cias_host::files;
+use cias_host::system::Sysroot;
+
+use crate::guests::config;
+use crate::pmxcfs;
+use crate::storage::parse_storage_cfg;
+
+pub(crate) const REPLICATION_CFG: &str = "/etc/pve/replication.cfg";
+
+/// The ids, such as `101-0`, of the jobs that replicate from or to `node`, even disabled ones.
+pub fn jobs_of_node(root: &Sysroot, node: &str) -> Result<Vec<String>> {
+    pmxcfs::require_mounted(root)?;
+    let Some(text) = files::read_editable(&root.path(REPLICATION_CFG))? else {
+        return Ok(Vec::new());
+    };
+    let mut guests = config::vms_of_node(root, node)?;
+    guests.extend(config::containers_of_node(root, node)?);
+
+    // The file has the syntax of `storage.cfg`. After a failover, `source` still names the old node,
+    // which becomes the target.
+    let mut jobs = parse_storage_cfg(&text);
+    jobs.retain(|id, job| {
+        let names_node = |key: &str| job.properties.get(key).is_some_and(|name| name == node);
+        let guest = id.split('-').next().and_then(|guest| guest.parse().ok());
+        names_node("source")
+            || names_node("target")
+            || guest.is_some_and(|guest| guests.contains(&guest))
+    });
+    Ok(jobs.into_keys().collect())
+}
