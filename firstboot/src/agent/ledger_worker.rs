@@ -93,6 +93,12 @@ impl Denial {
     }
 }
 
+impl From<anyhow::Error> for Denial {
+    fn from(error: anyhow::Error) -> Self {
+        Self::temporary(format!("{error:#}"))
+    }
+}
+
 /// The agent's end of the channels to and from the thread.
 pub(crate) struct LedgerClient {
     requests: Sender<WorkerRequest>,
@@ -493,10 +499,10 @@ impl LedgerWorker {
         }
 
         self.check_version(pending)?;
-        match ledger.assign(pending.from, &request.hardware, pool) {
-            Ok((identity, _)) => Ok(identity),
-            Err(error) => Err(Denial::temporary(format!("{error:#}"))),
-        }
+        let hardware = &request.hardware;
+        returning::offer_former_identity(&self.root, &self.site, ledger, pending.from, hardware)?;
+        let (identity, _) = ledger.assign(pending.from, hardware, pool)?;
+        Ok(identity)
     }
 
     fn confirm_identity(
@@ -507,7 +513,7 @@ impl LedgerWorker {
     ) -> Result<NodeIdentity, Denial> {
         let denial = match ledger.check_claim(server, address) {
             ClaimStatus::Valid(identity) => return Ok(identity.clone()),
-            ClaimStatus::Retired if returning::is_allowed(&self.root, server) => {
+            ClaimStatus::Retired if returning::is_allowed(&self.root, server)? => {
                 Denial::permanent(format!(
                     "the node with {address} was removed: {}",
                     returning::REJOIN_INVITATION
@@ -515,7 +521,7 @@ impl LedgerWorker {
             }
             ClaimStatus::Retired => Denial::permanent(format!(
                 "{address} was taken from its node, which was removed from the cluster for good: reinstall this server, with \
-                 {} on the kernel line, and it gets a new address",
+                 {} on the kernel line, and it joins again",
                 cias_platform::installer::of(cias_platform::Platform::of(&self.root))
                     .kernel_arg("reinstall")
             )),

@@ -9,8 +9,8 @@ use cias_platform::{init, network};
 use cias_site::Site;
 use clap::ValueEnum;
 
-use super::adopt;
 use super::identity::{self, BootstrapState, ExistingFiles, IdentityPlan};
+use super::{adopt, rejoin};
 use crate::state::agent::{self, AgentState, AgentStateFile};
 use crate::state::{engine, journal};
 
@@ -44,6 +44,7 @@ pub(crate) fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan
         postfix: read("/etc/postfix/main.cf")?,
         hosts: read("/etc/hosts")?,
         resolvers: read("/etc/resolv.conf")?,
+        former_network: rejoin::former_network(&system.root)?,
     };
 
     // An unusable file counts as none here; only the agent renames it.

@@ -1,19 +1,24 @@
-//! A removed node that boots again: it starts no service of the cluster, and becomes a new node.
+//! A removed node that boots again: it starts no service of the cluster, and joins once more
+//! with the settings that its administrator has made.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::interfaces::INTERFACES_FILE;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{files, logging};
+use cias_platform::cluster::node_files;
 use cias_platform::{command, pmxcfs};
-use cias_site::installed;
+use cias_site::{NodeIdentity, installed};
 
 use super::adopt;
 use crate::cluster::{database, last_cluster, peers};
 use crate::master::elector::view::ElectorView;
 use crate::services::{keepalived, moosefs};
 use crate::state::journal::{Journal, JournalState};
+use crate::state::step::{Step, StepFinding};
 use crate::state::{agent, pause, port_delay, role, runtime};
 
 /// How long a boot waits for a Master once it hears another node. After a site-wide power cut there
@@ -22,6 +27,9 @@ const MASTER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long the boot scripts are held back for the reboot of a removed node.
 const REBOOT_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Holds the identity of a removed server, until it has joined again and has its settings back.
+const FORMER_IDENTITY_FILE: &str = "/var/lib/cias/former-identity.json";
 
 /// Holds the boot scripts back until it is known that this node is still a member, or nobody can
 /// tell.
@@ -74,13 +82,14 @@ fn is_in_current_voter_set(view: &ElectorView) -> bool {
             .is_some_and(|voter_set| voter_set.voters.is_majority(&reachable))
 }
 
-/// Sets aside everything that made this server the removed node; only its data disks stay. Runs at
-/// the start of a boot, before anything uses those files.
+/// Sets aside everything that made this server the removed node; its data disks and its network
+/// stay. Runs at the start of a boot, before anything uses those files.
 pub(super) fn reset_removed_node(system: &System, journal: &mut Journal) -> Result<()> {
     let root = &system.root;
-    let Some(name) = root.read_trimmed(pause::REJOIN_MARKER) else {
+    let Some(name) = files::read_editable(&root.path(pause::REJOIN_MARKER))? else {
         return Ok(());
     };
+    let name = name.trim();
     if root.exists(runtime::AGENT_STATUS_FILE) {
         // The agent has already run in this boot, so the reboot is still to come.
         return Ok(());
@@ -89,7 +98,20 @@ pub(super) fn reset_removed_node(system: &System, journal: &mut Journal) -> Resu
     files::write(&root.path(installed::NEVER_FOUNDER_MARKER), "", 0o644)?;
     adopt::hold_services(system)?;
 
+    // If the journal has no identity, an interrupted run has got beyond this point.
+    if let Some(identity) = &journal.state().identity {
+        files::write(
+            &root.path(FORMER_IDENTITY_FILE),
+            serde_json::to_vec(identity)?,
+            0o644,
+        )?;
+    }
+
     let backup_dir = database::create_backup_dir(root, "removed")?;
+    files::copy(
+        &root.path(INTERFACES_FILE),
+        &root.path(&format!("{backup_dir}/interfaces")),
+    )?;
     cias_platform::cluster::database::set_aside(root, &backup_dir)?;
     let guest_disks_dir = format!("/var/lib/vz/removed-{name}");
     for kind in ["images", "private"] {
@@ -114,18 +136,81 @@ pub(super) fn reset_removed_node(system: &System, journal: &mut Journal) -> Resu
     }
     journal.update(|state| *state = JournalState::default())?;
     log::info!(
-        "this server is no longer {name}: its guests' disks are in {guest_disks_dir}, its database in {backup_dir}"
+        "this server is no longer {name}: its guests' disks are in {guest_disks_dir}, its database and a copy of {INTERFACES_FILE} in {backup_dir}"
     );
     files::remove(&root.path(pause::REJOIN_MARKER))
 }
 
+/// Moves what is in `from`. An entry that an earlier removal has left in `to` gets a number.
 fn move_entries(root: &Sysroot, from: &str, to: &str) -> Result<()> {
-    for name in root.list_dir(from) {
+    for name in root.try_list_dir(from)? {
+        let source = format!("{from}/{name}");
+        let target = format!("{to}/{name}");
         files::create_dir(&root.path(to), 0o700)?;
-        files::rename(
-            &root.path(&format!("{from}/{name}")),
-            &root.path(&format!("{to}/{name}")),
-        )?;
+
+        if root.try_exists(&target)? {
+            let mut number = 1;
+            while root.try_exists(&format!("{target}.{number}"))? {
+                number += 1;
+            }
+            files::rename(
+                &root.path(&target),
+                &root.path(&format!("{target}.{number}")),
+            )?;
+        }
+        files::rename(&root.path(&source), &root.path(&target))?;
     }
     Ok(())
+}
+
+fn former_identity(root: &Sysroot) -> Result<Option<NodeIdentity>> {
+    root.try_read_json(FORMER_IDENTITY_FILE)
+}
+
+/// On a removed server that returns: the text of [`INTERFACES_FILE`], and the address that it had.
+pub(super) fn former_network(root: &Sysroot) -> Result<Option<(String, Ipv4Addr)>> {
+    let Some(former) = former_identity(root)? else {
+        return Ok(None);
+    };
+    let text = files::read_editable(&root.path(INTERFACES_FILE))?;
+    Ok(text.map(|text| (text, former.address)))
+}
+
+/// Gives a removed server that has joined again its firewall rules and its certificate back, once.
+pub(super) struct RestoreSettingsStep {
+    node: String,
+}
+
+impl RestoreSettingsStep {
+    pub(super) fn new(identity: &NodeIdentity) -> Self {
+        Self {
+            node: identity.name.clone(),
+        }
+    }
+}
+
+impl Step for RestoreSettingsStep {
+    fn name(&self) -> &'static str {
+        "restore the settings of a returning server"
+    }
+
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        Ok(match former_identity(&system.root)? {
+            Some(former) => StepFinding::todo(format!(
+                "restore the firewall rules, options and certificate of {}",
+                former.name
+            )),
+            None => StepFinding::done(),
+        })
+    }
+
+    fn apply(&self, system: &System) -> Result<Vec<String>> {
+        if let Some(former) = former_identity(&system.root)? {
+            for file in node_files::restore_settings(system, &former.name, &self.node)? {
+                log::info!("{file} of the removed node {} is restored", former.name);
+            }
+        }
+        files::remove(&system.root.path(FORMER_IDENTITY_FILE))?;
+        Ok(Vec::new())
+    }
 }

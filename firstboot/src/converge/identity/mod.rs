@@ -4,6 +4,7 @@
 
 pub mod hardware;
 mod interfaces;
+mod lan_address;
 mod merge;
 pub(crate) mod nic_names;
 mod plan;

@@ -1,6 +1,8 @@
 //! Plans the stage *identity*: the files with their content, the host name, the services to
 //! release. No I/O.
 
+use std::net::Ipv4Addr;
+
 use anyhow::Result;
 use cias_host::files;
 use cias_host::render::render;
@@ -9,10 +11,10 @@ use cias_platform::network::NetworkStack;
 use cias_site::{NodeIdentity, Site};
 use minijinja::context;
 
-use super::interfaces::INTERFACES_FILE;
+use super::interfaces::{INTERFACES_FILE, replace_bond_nics};
 use super::role::SettledRole;
 use super::steps::{ReleaseServicesStep, RemoveStrayFileStep, SetHostNameStep, WriteFileStep};
-use super::{merge, nic_names};
+use super::{lan_address, merge, nic_names};
 use crate::notify::maincf;
 use crate::state::journal::NodeRole;
 use crate::state::step::Step;
@@ -26,6 +28,8 @@ pub struct ExistingFiles {
     pub(crate) hosts: Option<String>,
     /// `/etc/resolv.conf`.
     pub(crate) resolvers: Option<String>,
+    /// On a removed server that returns: `/etc/network/interfaces`, and the address that it had.
+    pub(crate) former_network: Option<(String, Ipv4Addr)>,
 }
 
 /// `cias plan` prints this plan and `cias run` applies it.
@@ -61,8 +65,13 @@ impl IdentityPlan {
         for (path, text) in nic_names::name_files(stack, &facts.nics)? {
             files.push((path, text.into_bytes()));
         }
-        let interfaces = render_interfaces(stack, site, facts, identity.as_ref())?;
-        files.push((INTERFACES_FILE.to_owned(), interfaces.into_bytes()));
+        let fresh = render_interfaces(stack, site, facts, identity.as_ref())?;
+        let interfaces =
+            kept_interfaces(existing, facts, identity.as_ref(), &fresh).unwrap_or(fresh);
+        files.push((
+            INTERFACES_FILE.to_owned(),
+            files::encode_lossless(&interfaces),
+        ));
         if let Some(identity) = &identity {
             for (path, content) in host_name_files(site, identity, existing)? {
                 files.push((path.to_owned(), content));
@@ -106,6 +115,22 @@ impl IdentityPlan {
         }
         steps
     }
+}
+
+/// A returning server's own file, with its present address and NICs.
+fn kept_interfaces(
+    existing: &ExistingFiles,
+    facts: &ServerFacts,
+    identity: Option<&NodeIdentity>,
+    fresh: &str,
+) -> Option<String> {
+    let (text, former) = existing.former_network.as_ref()?;
+    let address = identity.map(|identity| identity.address);
+    let text = lan_address::replace_address(text, *former, address)?;
+
+    let unused = facts.nics.iter().filter(|nic| nic.unused_reason.is_some());
+    let unused: Vec<&str> = unused.map(|nic| nic.name.as_str()).collect();
+    Some(replace_bond_nics(&text, fresh, &unused, false))
 }
 
 fn render_interfaces(
@@ -289,6 +314,7 @@ mod tests {
             postfix: found(),
             hosts: found(),
             resolvers: found(),
+            former_network: None,
         };
         let settled = decide_role(&site, &facts, with_decision(None), Vec::new).unwrap();
         let stack = network::of(&Tree::from_text("/etc/\n").root());

@@ -73,7 +73,7 @@ pub(crate) fn decide_role(
         // Loading the site pins this impossible founder on a server that was removed from its
         // cluster.
         (_, Some(pinned)) if pinned == cias_site::installed::NEVER_FOUNDER_MARKER => Ok(SettledRole::Waiting(
-            "this server was removed from its cluster, and waits for a new address from its Master".to_owned(),
+            "this server was removed from its cluster, and waits for an address from its Master".to_owned(),
         )),
         // The pin was written after the election, and an administrator's decision counts.
         (_, Some(pinned)) => Ok(SettledRole::Waiting(format!(

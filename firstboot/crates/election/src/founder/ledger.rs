@@ -27,7 +27,7 @@ pub enum LedgerState {
     /// Assigned, but the server has not joined yet.
     Offered,
     Member,
-    /// The node was removed. The identity is never assigned again.
+    /// The node was removed. Only the same server may get the identity again.
     Retired,
 }
 
@@ -35,7 +35,7 @@ pub enum LedgerState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimStatus<'a> {
     Valid(&'a NodeIdentity),
-    /// The address was taken from its node for good.
+    /// The address's node was removed.
     Retired,
     /// The address belongs to another machine id. That may be the same server with another NIC, so
     /// nothing is final.
@@ -280,7 +280,7 @@ impl Ledger {
         true
     }
 
-    /// Was this address taken from its node for good?
+    /// Was the node with this address removed?
     pub fn is_retired(&self, address: Ipv4Addr) -> bool {
         self.entries
             .get(&address)

@@ -195,7 +195,7 @@ fn check_identity(request: &JoinRequest, ledger: &Ledger) -> Result<LedgerEntry,
         return Err(AdmissionRefusal::permanent(
             "retired",
             format!(
-                "the identity {name} with {address} was retired when its node was removed, and is given to nobody again: {REINSTALL_REMEDY}"
+                "the identity {name} with {address} was retired when its node was removed: {REINSTALL_REMEDY}"
             ),
         ));
     }
