@@ -9,6 +9,7 @@ use cias_site::Site;
 use super::network::NetworkSettingsStep;
 use super::network::mtu::MtuCheckStep;
 use super::site_file::{self, DeferredDataDisks, TakeSiteFile};
+use super::rejoin::RestoreSettingsStep;
 use crate::cluster::address_conflict::AddressConflictStep;
 use crate::cluster::create::CreateClusterStep;
 use crate::cluster::join::JoinClusterStep;
@@ -104,6 +105,11 @@ fn ordered_steps(
     }
     // Starts guests on the node's own disks as soon as there is quorum, even if a later step fails.
     steps.push(Box::new(StartLocalGuests::new(site)));
+
+    // A removed server never creates a cluster.
+    if role == NodeRole::Node {
+        steps.push(Box::new(RestoreSettingsStep::new(identity)));
+    }
 
     // The founder's packages are the cluster's by definition.
     if role == NodeRole::Node {
