@@ -35,10 +35,15 @@ pub(crate) fn former_names(root: &Sysroot, own_name: &str) -> Result<Vec<String>
     let former = ledger
         .entries()
         .filter(|entry| entry.state == LedgerState::Retired && Some(entry.machine) == machine);
-    Ok(former
+    let mut names: Vec<String> = former
         .map(|entry| entry.identity.name.clone())
         .filter(|name| name != own_name)
-        .collect())
+        .collect();
+    // A server that has got its name back has no retired entry.
+    if root.try_exists(&format!("{REMOVED_NODES_DIR}/{own_name}"))? {
+        names.push(own_name.to_owned());
+    }
+    Ok(names)
 }
 
 /// The leftovers of this node, including those from when it had one of its `former_names`.
