@@ -10,7 +10,7 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{self, conf, conf_recovery, durability, pvecm, votes};
+use cias_platform::cluster::{self, conf, conf_recovery, durability, node_files, pvecm, votes};
 use cias_platform::guests::GuestKind;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
@@ -136,11 +136,15 @@ pub(super) fn finish_interrupted_removals(local_node: &LocalNode) -> Result<Oper
     let _removal_lock = lock_removals(local_node)?;
     let mut done = OperationReport::default();
 
-    for name in root.list_dir(PENDING_REMOVALS) {
+    for name in root.try_list_dir(PENDING_REMOVALS)? {
+        // An interrupted write leaves `NODE.tmp.PID`, which is no record.
+        if name.contains(".tmp.") {
+            continue;
+        }
         let file = format!("{PENDING_REMOVALS}/{name}");
         let Some(RemovalRecord {
             notice, has_left, ..
-        }) = root.read_json(&file)
+        }) = root.try_read_json(&file)?
         else {
             continue;
         };
@@ -172,15 +176,18 @@ pub(super) fn forget_node(
         root: key,
         host: Vec::new(),
     });
-    let mut record = root
-        .read_json(&record_file)
-        .unwrap_or_else(|| RemovalRecord {
+    let is_retired = entry.state == LedgerState::Retired;
+    let mut record = match root.try_read_json(&record_file)? {
+        Some(record) => record,
+        None => RemovalRecord {
             notice,
             has_left,
             keys: NodeSshKeys::read_published(root, name).or(join_keys),
-            is_notified: entry.state == LedgerState::Retired && !root.exists(&node_directory),
-        });
+            is_notified: is_retired && !root.try_exists(&node_directory)?,
+        },
+    };
     pmxcfs::write_shared(&root.path(&record_file), serde_json::to_vec(&record)?)?;
+    let copy = node_files::save(root, name, is_retired)?;
 
     // From here on the node starts no service of the cluster if it boots.
     ledger_store::update(root, |ledger| {
@@ -197,6 +204,8 @@ pub(super) fn forget_node(
     done.steps.push(format!(
         "{name} is no member any more, and {address} is retired"
     ));
+    done.steps
+        .extend(copy.map(|copy| format!("a copy of its files from {node_directory} is in {copy}")));
     done.follow_ups
         .extend(clean_up_after(local_node, entry, &node_directory)?);
     if !record.is_notified {
@@ -303,7 +312,7 @@ fn clean_up_after(
     // Keep the configurations of the guests that could not be moved.
     let kept = format!("{REMOVED_NODES_DIR}/{name}");
     for kind in GuestKind::ALL.map(GuestKind::dir_name) {
-        for file in root.list_dir(&format!("{node_directory}/{kind}")) {
+        for file in root.try_list_dir(&format!("{node_directory}/{kind}"))? {
             // The prefix keeps pmxcfs from taking the file for a guest, as it does any
             // `NUMBER.conf`.
             pmxcfs::write_shared(
@@ -313,14 +322,19 @@ fn clean_up_after(
         }
     }
     follow_ups.extend(
-        root.list_dir(&kept)
+        root.try_list_dir(&kept)?
             .iter()
+            .filter(|file| {
+                GuestKind::ALL
+                    .iter()
+                    .any(|kind| file.starts_with(kind.dir_name()))
+            })
             .map(|file| format!("{kept}/{file} is of a guest whose disks are on {name}")),
     );
 
     files::remove(&root.path(&peers::maintenance_marker(name)))?;
     for file in cluster::of(root).files_naming_nodes() {
-        let text = root.read_trimmed(file).unwrap_or_default();
+        let text = files::read_editable(&root.path(file))?.unwrap_or_default();
         if text
             .split([' ', ',', '\n', '"', '\t', ':'])
             .any(|word| word == name)
@@ -381,7 +395,7 @@ fn forget_chunkserver(local_node: &LocalNode, entry: &LedgerEntry) -> Result<Vec
     });
     if forgotten.is_err() {
         follow_ups.push(format!(
-            "MooseFS still lists its chunkserver: run `cias remove {name}` again later"
+            "MooseFS still lists the chunkserver of {name}: `cias watch nodes` on the Master tries again"
         ));
     }
 

@@ -27,6 +27,7 @@ mod serve;
 pub mod site_maintenance;
 mod ticket_key;
 pub mod upgrade;
+mod user_storage;
 pub mod watch;
 
 pub use local_node::{Confirmation, LocalNode};

@@ -20,7 +20,7 @@ use crate::master::guests::moves;
 use crate::notify::event;
 use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
-use crate::operations::{forget, last_copies, remove};
+use crate::operations::{forget, last_copies, remove, user_storage};
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::detect;
 
@@ -184,7 +184,12 @@ fn restore_or_remove(pass: &WatchPass, name: &str, outage: &mut Outage) -> Resul
         .any(|open| open.from == name);
     let local_guests = guests_with_local_disks(local_node.root, name)?;
 
-    match next_step(is_moving, &local_guests, outage.has_restored) {
+    let step = next_step(is_moving, &local_guests, outage.has_restored);
+    if step == RemovalStep::Remove {
+        user_storage::require_node_unused(local_node, name)?;
+    }
+
+    match step {
         RemovalStep::Wait => Ok(OperationReport::from_steps([pass.log_decision(format!(
             "{name} is unreachable, and its guests are moving to other nodes"
         ))])),
@@ -247,7 +252,7 @@ fn guests_with_local_disks(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> 
             .is_ok_and(|guest| guest.disk_sharing == DiskSharing::Shared)
     });
 
-    let names = root.list_dir(&GuestKind::Vm.config_dir(node));
+    let names = root.try_list_dir(&GuestKind::Vm.config_dir(node))?;
     let set_aside = names
         .iter()
         .filter_map(|file| file.strip_suffix(".conf.dead")?.parse::<u32>().ok());
@@ -297,6 +302,11 @@ fn objection_to_removal(
         (
             !vms.is_empty() && !local_node.site.guests.restarts_elsewhere(),
             "it has guests, and guests.takeover is \"leave\"",
+        ),
+        // A record of clean shutdowns would not do: a node without quorum cannot write one.
+        (
+            last_status_of(view, name).is_none(),
+            "it was off before this Master started, and may have been shut down cleanly",
         ),
     ];
     if let Some((_, why)) = objections.into_iter().find(|(holds, _)| *holds) {
