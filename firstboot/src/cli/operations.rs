@@ -64,7 +64,7 @@ Examples:
         /// pause
         #[arg(long, conflicts_with_all = ["node", "force"])]
         site: bool,
-        /// Begin although this node has the only copy of a chunk
+        /// Begin although this node has the only copy of a chunk, or Ceph cannot spare it
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -88,7 +88,7 @@ Examples:
     /// Take a node out of the cluster for good
     ///
     /// A node that answers is asked to leave. If the node is off, its guests are first moved or
-    /// restored; if it boots again, it joins as a new node. Works on any node. Needs root.
+    /// restored; if it boots later, it joins again. Works on any node. Needs root.
     #[command(after_long_help = after_help(&["cias remove pve-rack-a-1-2"]))]
     Remove {
         /// The node's name or address

@@ -14,7 +14,7 @@ use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, RemovalNotice};
 use super::watch::power;
-use super::{disarm, drain, maintenance};
+use super::{disarm, drain, maintenance, user_storage};
 use crate::cluster::enrol::keys::CLUSTER_AUTHORIZED_KEYS;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{database, remote, root_keys};
@@ -47,6 +47,7 @@ pub fn run(
         }
     } else {
         require_others_can_carry_on(local_node)?;
+        user_storage::require_node_unused(local_node, name)?;
         let evacuation = Evacuation::plan(local_node, true)?;
         let drain_plan = drain::plan(local_node)?;
         let mut plan = evacuation.plan.clone();

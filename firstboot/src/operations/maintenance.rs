@@ -11,7 +11,7 @@ use super::evacuate::Evacuation;
 use super::local_node::LocalNode;
 use super::report::OperationReport;
 use super::request::{self, PlannedMigration};
-use super::{ha_manager, last_copies};
+use super::{ha_manager, last_copies, user_storage};
 use crate::cluster::peers;
 use crate::services::moosefs::conf::DRAIN_MARKER;
 
@@ -81,6 +81,9 @@ pub(crate) fn begin(
 fn evacuate_this_node(local_node: &LocalNode, is_forced: bool) -> Result<OperationReport> {
     let name = &local_node.identity.name;
     let mut done = OperationReport::default();
+    if !is_forced {
+        user_storage::require_ceph_can_spare_this_node(local_node)?;
+    }
     let mut evacuation = Evacuation::plan(local_node, false)?;
     let marked_before = nodes_in_maintenance(local_node);
     if !is_forced {
@@ -98,7 +101,8 @@ fn evacuate_this_node(local_node: &LocalNode, is_forced: bool) -> Result<Operati
     // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
     let is_new = |other: &String| other != name && !marked_before.contains(other);
     if !is_forced && nodes_in_maintenance(local_node).iter().any(is_new) {
-        let rechecked = last_copies::ensure_copied(local_node);
+        let rechecked = user_storage::require_ceph_can_spare_this_node(local_node)
+            .and_then(|()| last_copies::ensure_copied(local_node));
         if rechecked.is_err() && !marked_before.contains(name) {
             clear_maintenance_mark(local_node, name)?;
         }

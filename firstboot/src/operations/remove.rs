@@ -9,11 +9,11 @@ use cias_platform::cluster::{conf, liveness};
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::{GuestKind, config};
 
-use super::adopt;
 use super::forget::{self, ledger_entry, wait_until_offline};
 use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, LeaveOptions, RemovalNotice};
+use super::{adopt, user_storage};
 use crate::cluster::enrol::{returning, store};
 use crate::cluster::peers::{self, NodeSshKeys};
 use crate::master::dead;
@@ -49,6 +49,7 @@ pub fn run(
             "{name} is no member any more: what it has left behind is cleaned"
         )])
     } else {
+        user_storage::require_node_unused(local_node, name)?;
         plan_removal(local_node, name)?
     };
     if !confirm(confirmation, &plan, name)? {
@@ -105,7 +106,7 @@ fn plan_removal(local_node: &LocalNode, name: &str) -> Result<OperationReport> {
     }
 
     plan.steps.push(format!(
-        "{name} is taken out of the cluster, and its address is never given again"
+        "{name} is taken out of the cluster, and no other server gets its address"
     ));
     Ok(plan)
 }
@@ -142,7 +143,7 @@ pub(super) fn remove_dead_node(local_node: &LocalNode, name: &str) -> Result<Ope
     if !is_retired && let Some(root_key) = root_key {
         returning::allow(root, entry.machine, &root_key)?;
         done.follow_ups.push(format!(
-            "{name} may join again as a new node: if it was stolen or given away, `cias rotate`"
+            "{name} may join again: if it was stolen or given away, `cias rotate`"
         ));
     }
 
