@@ -38,7 +38,8 @@ pub(crate) struct PlatformShell {
     pub(crate) check_guests_at_rest: &'static str,
     /// Fails until Proxmox VE has started the guests of this boot. It would start a new guest, too.
     pub(crate) check_boot_finished: &'static str,
-    /// Prints a line with the host name for each start of pmxcfs.
+    /// Prints a line with the host name for each start of pmxcfs. On 9, where a removed server keeps
+    /// its name, the list ends when the server sets its database aside.
     pub(crate) list_pmxcfs_starts: &'static str,
     /// Creates and starts container 110 on `MooseFS`, which also starts at boot.
     pub(crate) start_shared_container: &'static str,
@@ -96,7 +97,8 @@ const PVE9_SHELL: PlatformShell = PlatformShell {
     check_guests_at_rest: "! grep -s . /etc/pve/ha/crm_commands && status=$(ha-manager status) \
         && ! grep ^service <<<\"$status\" | grep -v 'started)$'",
     check_boot_finished: "! systemctl list-jobs | grep pve-guests",
-    list_pmxcfs_starts: "journalctl -u pve-cluster -g Starting",
+    list_pmxcfs_starts: "journalctl -u pve-cluster -g Starting \
+        --until @$(stat -c %Y /var/lib/cias/saved/*-removed 2>/dev/null || date +%s)",
     start_shared_container: "pvesm set a_mfs -content images,iso,vztmpl,backup,rootdir \
         && pct create 110 none -rootfs a_mfs:0.001 -onboot 1 && pct start 110",
     container_config: "lxc/110.conf",

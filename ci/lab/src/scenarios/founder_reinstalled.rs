@@ -1,6 +1,7 @@
 //! The pinned founder is installed again: beside its cluster, away from it, and after its removal.
 
 use anyhow::Result;
+use cias_platform::Platform;
 
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
@@ -36,7 +37,11 @@ fn founder_reinstalled(lab: &Lab) -> Result<()> {
     rack.wait_on(1, &format!("cias remove {} --yes", NODE_NAMES[0]))?;
     rack.reinstall(0, &["system", "data"])?;
     rack.wait_until_joined(3)?;
-    rack.servers[0].run_expecting("hostname", 0, &[NODE_NAMES[4]])?;
+    let name = match rack.platform {
+        Platform::Pve3 => NODE_NAMES[4],
+        Platform::Pve9 => NODE_NAMES[0],
+    };
+    rack.servers[0].run_expecting("hostname", 0, &[name])?;
     Ok(())
 }
 

@@ -5,6 +5,8 @@
 
 mod commands;
 mod pve9;
+mod removal;
+mod user_storage;
 mod watchers;
 
 use std::collections::BTreeMap;

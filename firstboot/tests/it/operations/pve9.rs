@@ -29,7 +29,7 @@ const QDEVICE: &str = "quorum {\n  device {\n    model: net\n    votes: 1\n  }\n
 const STRONG_QDEVICE: &str = "quorum {\n  device {\n    model: net\n  }\n}\n";
 
 /// The Master `a` of a cluster of Proxmox VE 9 without `MooseFS`. `more` ends its `corosync.conf`.
-fn pve9_master(others: &[PeerState], more: &str) -> Node {
+pub(super) fn pve9_master(others: &[PeerState], more: &str) -> Node {
     let node = master(others, "[moosefs]\nenable = false\n");
     mark_as_pve9(&node.root());
     for service in ["pve-ha-lrm", "pve-ha-crm"] {
@@ -64,7 +64,7 @@ fn obey(node: &Node, request: &Value) -> String {
     String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap()
 }
 
-fn forget(node: &Node, name: &str) -> String {
+pub(super) fn forget(node: &Node, name: &str) -> String {
     let notice = json!({"name": name, "mail": null, "done": {"steps": [], "left": []}});
     obey(node, &json!({ "forget": notice }))
 }

@@ -401,6 +401,6 @@ pub(crate) fn half_joined(rack: &mut Rack) -> Result<()> {
     rack.wait_until_healthy(2)?;
 
     rack.servers[2].power_on()?;
-    rack.wait_on(2, "hostname | grep pve-rack-a-1-3")?;
+    super::departures::wait_until_returned(rack, 2)?;
     rack.wait_until_healthy(3)
 }

@@ -1,6 +1,7 @@
 //! Nodes that leave, for a while or for good.
 
 use anyhow::{Result, ensure};
+use cias_platform::Platform;
 
 use super::{assert_runs_on, start_guest, wait_for_guest_host};
 use crate::node_shell::{define_guest_command, set_copies_command};
@@ -132,8 +133,27 @@ pub(crate) fn check_guests_adopted(rack: &Rack, index: usize, name: &str) -> Res
     rack.wait_for_mail(&[&format!("{name} was removed"), "qemu-server-103.conf"])
 }
 
+/// What an administrator sets up on a node, and a check that it is there.
+const MAKE_SETTINGS: &str = "printf '\\niface vmbr1 inet static\\n\\taddress 172.31.0.3\\n\\tnetmask 255.255.255.0\\n' >>/etc/network/interfaces \
+    && cd /etc/pve/local && printf '[RULES]\\nIN ACCEPT -p tcp -dport 9100\\n' >host.fw \
+    && cat pve-ssl.key >pveproxy-ssl.key && cat pve-ssl.pem >pveproxy-ssl.pem && cat pve-ssl.key pve-ssl.pem >/root/own.pem";
+const HAS_SETTINGS: &str = "grep '^.address 172.31.0.3' /etc/network/interfaces && cd /etc/pve/local && grep 9100 host.fw \
+    && cat pveproxy-ssl.key pveproxy-ssl.pem | cmp - /root/own.pem && ! cmp pve-ssl.pem pveproxy-ssl.pem";
+
+/// Waits until a removed server of three has joined again, which on 9 it does under its old name.
+pub(crate) fn wait_until_returned(rack: &Rack, index: usize) -> Result<()> {
+    let name = match rack.platform {
+        Platform::Pve3 => NODE_NAMES[3],
+        Platform::Pve9 => NODE_NAMES[index],
+    };
+    let has_name = format!("ls -d /var/lib/cias/saved/*-removed && hostname | grep {name}");
+    rack.wait_on(index, &has_name)?;
+    rack.wait_on(index, "[ ! -e /var/lib/cias/former-identity.json ]")
+}
+
 pub(crate) fn remove_dead(rack: &mut Rack) -> Result<()> {
     populate(rack, 0)?;
+    rack.servers[0].run(MAKE_SETTINGS)?;
     let count_starts = &format!(
         "{} | grep -c pve-rack-a-0-1",
         rack.shell().list_pmxcfs_starts
@@ -153,18 +173,24 @@ pub(crate) fn remove_dead(rack: &mut Rack) -> Result<()> {
     check_guests_adopted(rack, 1, NODE_NAMES[0])?;
     rack.wait_until_joined(2)?;
 
-    rack.servers[0].power_on()?;
-    rack.wait_on(0, "hostname | grep pve-rack-a-1-3")?;
-    rack.wait_until_joined(3)?;
-    ensure!(
-        rack.servers[0].run(count_starts)? == before,
-        "the removed node has started pmxcfs under its old name"
-    );
-    rack.servers[0].run("[ -s /var/lib/vz/removed-pve-rack-a-0-1/images/103/disk.raw ] && [ -z \"$(qm list)\" ] && [ -z \"$(ls /etc/pve/priv/cias/returning)\" ]")?;
     rack.run_and_show(
         2,
         "cias remove pve-rack-a-0-1 --yes",
-        &["is no member any more"],
+        &["is no member any more", "removed/pve-rack-a-0-1/files-1"],
+    )?;
+
+    rack.servers[0].power_on()?;
+    wait_until_returned(rack, 0)?;
+    rack.wait_until_joined(3)?;
+    ensure!(
+        rack.servers[0].run(count_starts)? == before,
+        "the removed node has started pmxcfs with its old database"
+    );
+    rack.servers[0].run(HAS_SETTINGS)?;
+    rack.servers[0].run("[ -s /var/lib/vz/removed-pve-rack-a-0-1/images/103/disk.raw ] && [ -z \"$(qm list)\" ] && [ -z \"$(ls /etc/pve/priv/cias/returning)\" ]")?;
+    rack.wait_on(
+        0,
+        "grep -r removed-pve-rack-a-0-1/images/102 /etc/pve/priv/cias/set-aside",
     )?;
     rack.wait_until_healthy(3)?;
     ensure!(
@@ -273,7 +299,7 @@ fn one_of_two_nodes_is_not_removed(rack: &Rack) -> Result<()> {
 
     rack.servers[2].power_on()?;
     rack.pass_traffic(Traffic::Port(0))?;
-    rack.wait_on(0, "hostname | grep pve-rack-a-1-3")?;
+    wait_until_returned(rack, 0)?;
     rack.wait_until_healthy(3)?;
     wait_for_guest_host(rack, 101)?;
     Ok(())

@@ -66,7 +66,7 @@ pub(crate) const ALL: &[Scenario] = &[
         "remove-dead",
         3,
         departures::remove_dead,
-        "the dead founder is removed, boots again and joins as a new node"
+        "the dead founder is removed, boots again and joins with its own settings"
     ),
     scenario!(
         "restores",
