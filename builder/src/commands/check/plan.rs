@@ -420,5 +420,10 @@ fn describe_data_disks(disks: &DisksConfig) -> String {
         "foreign" => "also those with foreign data",
         _ => "all that are not in use",
     };
-    format!("{chosen}; may be formatted: {formatted}")
+    let when = if disks.first_setup_only {
+        "at a server's first setup"
+    } else {
+        "at every boot"
+    };
+    format!("{chosen}; may be formatted: {formatted}, {when}")
 }

@@ -35,6 +35,13 @@ pub(crate) fn about_servers(loaded: &LoadedSite, family: &dyn Family) -> Vec<Str
         }
     }
 
+    let disks = &loaded.site.disks;
+    if disks.enable && disks.wipe != "blank" && !disks.first_setup_only {
+        let sentence = "every boot erases unused disks with foreign data, even one that you plug \
+                        in years later: set disks.first_setup_only = true";
+        warn("disks.wipe", "disks.wipe", sentence);
+    }
+
     for (key, sentence) in family.risky_keys(&loaded.site) {
         warn(key, key, &sentence);
     }

@@ -107,6 +107,7 @@ fn site_template(given: &SiteAnswers) -> String {
         "trash_time",
         &format!("trash_time = {NEW_SITE_TRASH_SECONDS}"),
     );
+    site = set_unless_default(&site, "first_setup_only", "first_setup_only = true");
     site = given.automatic.apply_to(&site);
     match &given.gateway {
         Some(gateway) => gateway.apply_to(&site),

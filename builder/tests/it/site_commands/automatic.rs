@@ -178,3 +178,25 @@ fn the_questions_for_proxmox_ve_9_name_the_price_of_its_ha() {
         "{seen}"
     );
 }
+
+#[test]
+fn a_new_site_formats_once_and_an_older_one_that_wipes_at_every_boot_gets_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    init_with(dir.path(), "");
+    let file = dir.path().join("site.toml");
+    let written = std::fs::read_to_string(&file).unwrap();
+    let new_key = "\nfirst_setup_only = true\n";
+
+    for (key, wipe, when, warns) in [
+        (new_key, "all", "at a server's first setup", false),
+        ("\n", "blank", "at every boot", false),
+        ("\n", "foreign", "at every boot", true),
+    ] {
+        let site = written.replace(new_key, &format!("{key}wipe = {wipe:?}\n"));
+        std::fs::write(&file, site).unwrap();
+        let output = builder(dir.path(), &["check", "site.toml"]);
+        assert!(text(&output.stdout).contains(when), "{output:?}");
+        let has_warned = text(&output.stderr).contains("disks.wipe: every boot erases");
+        assert_eq!(has_warned, warns, "{output:?}");
+    }
+}

@@ -298,6 +298,8 @@ pub struct DisksConfig {
     /// The file system of new data disks.
     #[serde(skip_serializing_if = "DataFilesystem::is_default")]
     pub filesystem: DataFilesystem,
+    /// Whether a disk that comes after a server's first setup waits for `cias disk add`.
+    pub first_setup_only: bool,
     /// `blank`, `foreign` or `all`.
     pub wipe: String,
     /// Patterns with `*` and `?` for the models of data disks; an empty list matches all.

@@ -120,6 +120,7 @@ pub(super) fn disks(section: &TableReader) -> DisksConfig {
             "ext4" => DataFilesystem::Ext4,
             _ => DataFilesystem::Ext3,
         },
+        first_setup_only: section.flag_or_default("first_setup_only"),
         wipe: section.text_or_default("wipe", values::one_of(&["blank", "foreign", "all"])),
         models: section
             .text_list("match", Disclosure::Value, values::single_line)

@@ -219,6 +219,10 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("disks.filesystem", AtNextUse,
         "file system of new data disks; on Proxmox VE 9, one above 16 TiB always gets ext4")
         .with_default(Text("ext3")).since("0.2.0"),
+    key("disks.first_setup_only", AtOnce,
+        "whether only a server's first setup formats disks, so that a later one waits for `cias \
+         disk add`; `init` writes true")
+        .with_default(Flag(false)).since("0.3.0"),
     key("disks.wipe", AtOnce,
         "which data disks may be formatted: only blank ones, also those with foreign data, or \
          also inactive members of arrays and volume groups")
