@@ -22,7 +22,7 @@ const PARTITION: u32 = 100 * 2048;
 const FSTAB: &str =
     "/dev/pve/root / ext3 errors=remount-ro 0 1\n# kept\nproc /proc proc defaults 0 0\n";
 
-fn node() -> Machine {
+pub(crate) fn node() -> Machine {
     let machine = Machine::new();
     fs::write(machine.root().join("etc/fstab"), FSTAB).unwrap();
     machine
@@ -30,7 +30,7 @@ fn node() -> Machine {
 
 /// Runs the step as a boot does, and asserts that it converges. Returns what was to do, and the
 /// warnings.
-fn boot(machine: &Machine, site: &Site) -> (Vec<String>, Vec<String>) {
+pub(crate) fn boot(machine: &Machine, site: &Site) -> (Vec<String>, Vec<String>) {
     let step = DataDisks::new(site).with_extra_devices(machine.names());
     let system = machine.system();
     let todo = step.check(&system).unwrap().todo;
@@ -42,7 +42,7 @@ fn boot(machine: &Machine, site: &Site) -> (Vec<String>, Vec<String>) {
     (todo, after.warnings)
 }
 
-fn disk(machine: &Machine, name: &str) -> Disk {
+pub(crate) fn disk(machine: &Machine, name: &str) -> Disk {
     machine
         .source()
         .disks()
@@ -52,7 +52,7 @@ fn disk(machine: &Machine, name: &str) -> Disk {
         .unwrap()
 }
 
-fn fstab(machine: &Machine) -> String {
+pub(crate) fn fstab(machine: &Machine) -> String {
     fs::read_to_string(machine.root().join("etc/fstab")).unwrap()
 }
 

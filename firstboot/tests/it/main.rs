@@ -21,6 +21,7 @@ mod first_boot_pve9;
 mod gateway;
 mod interrupted;
 mod keepalived;
+mod later_disks;
 mod master_role;
 mod multicast;
 mod nics;

@@ -470,7 +470,7 @@ impl Runner for Machine {
                 ..Output::default()
             });
         }
-        if line.starts_with("modprobe ") {
+        if line.starts_with("modprobe ") || line.starts_with("sendmail ") {
             return Ok(Output::default());
         }
 

@@ -13,6 +13,7 @@ pub mod clock;
 pub mod cluster;
 pub mod command;
 pub mod data_disks;
+pub mod disk_claims;
 pub mod fencing;
 pub mod guests;
 pub mod init;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cias_host::files;
-use cias_machine::data_disks::DATA_DIR;
+use cias_machine::data_disks::{DATA_DIR, data_name};
 use cias_machine::facts::signatures;
 use cias_site::DataFilesystem;
 
@@ -42,6 +42,22 @@ impl Fstab {
             Some((uuid, name))
         };
         self.text.lines().filter_map(entry).collect()
+    }
+
+    /// The directory names below [`DATA_DIR`] at which any line mounts something.
+    pub(crate) fn taken_names(&self) -> impl Iterator<Item = &str> {
+        self.text
+            .lines()
+            .filter_map(mount_point_of)
+            .filter_map(data_name)
+    }
+
+    /// Removes the lines for `mount_point`.
+    pub(crate) fn remove(&mut self, mount_point: &str) {
+        let lines = self.text.split_inclusive('\n');
+        self.text = lines
+            .filter(|line| mount_point_of(line) != Some(mount_point))
+            .collect();
     }
 
     /// The device of every entry, swap included: a path, or a label or UUID in the form in which
@@ -108,6 +124,13 @@ impl Fstab {
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
+}
+
+fn mount_point_of(line: &str) -> Option<&str> {
+    let mut fields = line
+        .split_ascii_whitespace()
+        .take_while(|field| !field.starts_with('#'));
+    Some(fields.nth(1)?.trim_end_matches('/'))
 }
 
 /// Decodes a field in any encoding: removes its quotes, and expands octal escapes such as `\040`.

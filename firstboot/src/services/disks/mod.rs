@@ -1,14 +1,20 @@
-//! Data disks: every blank one gets an ext3 or ext4 file system below `/data`; all others are left
-//! alone and reported.
+//! Data disks: those that the site or `cias disk add` allows get an ext3 or ext4 file system below
+//! `/data`; all others are left alone and reported.
 //!
 //! A file system fills the whole disk, without a partition table: there is nothing to align, and a
 //! larger replacement disk needs no new table. The file system is found by its UUID and named by
 //! its label. See docs/disks.md.
 
+pub mod addition;
 mod apply;
 pub(crate) mod barriers;
+mod claims;
 pub(crate) mod errors;
 mod fstab;
+pub mod list;
+pub(crate) mod ownership;
+pub(crate) mod record;
+pub mod removal;
 #[cfg(test)]
 mod tests;
 
@@ -19,19 +25,28 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::files;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
+use cias_machine::data_disks::decide::{WipePolicy, labelled_ext};
 use cias_machine::data_disks::{
-    DATA_DIR, DataDiskPolicy, DiskVerdict, FormatRecord, PlannedDisk, plan_data_disks,
+    DATA_DIR, DataDiskPolicy, DiskVerdict, FormatRecord, PlannedDisk, data_name, plan_data_disks,
 };
 use cias_machine::facts::disks::{Disk, DiskSource};
 use cias_machine::install::preinstall::disk_lock::DiskLock;
 use cias_machine::install::preinstall::{disk_lock, inspect};
-use cias_platform::Platform;
+use cias_platform::{Platform, pmxcfs};
 use cias_site::Site;
 use errors::ErrorTask;
 use fstab::Fstab;
+use ownership::DiskOwnership;
+use record::DiskRecord;
 
+use crate::notify::{self, Event, event::EventKind};
+use crate::services::moosefs::rival::configured_disks;
+use crate::state::journal;
 use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
+
+const STEP_NAME: &str = "bring up the data disks";
 
 /// Lists the disks being formatted. After a power cut they are neither blank nor ours.
 const UNFINISHED_FORMATS_FILE: &str = "/var/lib/cias/formatting.json";
@@ -42,17 +57,12 @@ const DISK_LOCK_PATH: &str = "/var/lib/cias/look";
 /// Mount points of this node's data disks, including those that are missing or cannot be mounted
 /// now.
 pub(crate) fn data_mount_points(root: &Sysroot) -> Result<Vec<String>> {
-    let names = Fstab::parse(&root.read_text("/etc/fstab")?).data_disk_names();
-    Ok(names
-        .into_values()
-        .map(|name| format!("{DATA_DIR}/{name}"))
-        .collect())
+    Ok(DiskOwnership::read(root)?.expected_mount_points())
 }
 
 /// The step of the stage *provision* that brings the data disks up.
 pub struct DataDisks {
-    settings: cias_site::DisksConfig,
-    key: String,
+    site: Site,
     /// Names of devices that count as disks although they have no hardware behind them.
     extra_devices: Vec<String>,
     /// The errors of this run, by disk path. A failed disk only causes a warning, and the next boot
@@ -63,8 +73,7 @@ pub struct DataDisks {
 impl DataDisks {
     pub fn new(site: &Site) -> Self {
         Self {
-            settings: site.disks.clone(),
-            key: site.secrets.data_disk_key().to_owned(),
+            site: site.clone(),
             extra_devices: Vec::new(),
             failures: Mutex::default(),
         }
@@ -86,19 +95,44 @@ impl DataDisks {
         )
     }
 
-    /// Inspects the disks and decides what to do with each.
-    fn inspect(&self, system: &System, _lock: &DiskLock) -> Result<Vec<PlannedDisk>> {
-        // Disks that belong to Ceph or ZFS are not even opened, and cause no warning.
-        if !self.settings.enable {
-            return Ok(Vec::new());
-        }
-
+    fn read_disks(&self, system: &System) -> Result<Vec<Disk>> {
         let source = DiskSource {
             extra_devices: self.extra_devices.clone(),
             ..DiskSource::of_this_server(system.runner).with_root(&system.root)
         };
+        source.disks()
+    }
+
+    /// Inspects the disks and decides what a boot does with each.
+    fn inspect(&self, system: &System, lock: &DiskLock) -> Result<Vec<PlannedDisk>> {
+        // Disks that belong to Ceph or ZFS are not even opened, and cause no warning.
+        if !self.site.disks.enable {
+            return Ok(Vec::new());
+        }
+
+        let waits = self.site.disks.first_setup_only && !is_first_setup(&system.root)?;
+        let mut plan = self.plan(system, waits.then_some(WipePolicy::OnRequest), lock)?;
+        let removed = DiskRecord::read(&system.root)?.removed_uuids;
+        for planned in &mut plan {
+            if labelled_ext(&planned.disk).is_some_and(|(uuid, _)| removed.contains(uuid)) {
+                let path = planned.disk.path.display();
+                planned.refuse(format!(
+                    "it was removed; `cias disk add {path}` takes it back"
+                ));
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Decides about each disk. `wipe` replaces the site's `disks.wipe`.
+    fn plan(
+        &self,
+        system: &System,
+        wipe: Option<WipePolicy>,
+        _lock: &DiskLock,
+    ) -> Result<Vec<PlannedDisk>> {
         let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?);
-        let names = fstab.data_disk_names();
+        let mut names = fstab.data_disk_names();
         let mut listed = fstab.listed_devices();
 
         // fstab may name a disk by a link, such as those in /dev/disk/by-id. Protect its target
@@ -114,19 +148,25 @@ impl DataDisks {
                 .map(|path| path.to_string_lossy().into_owned()),
         );
 
-        let policy = DataDiskPolicy::new(
+        let mut policy = DataDiskPolicy::new(
             Platform::of(&system.root),
-            &self.settings,
-            &self.key,
+            &self.site.disks,
+            self.site.secrets.data_disk_key(),
             names.keys().cloned().collect(),
             listed,
         );
-        let mut plan = plan_data_disks(
-            &source.disks()?,
-            &policy,
-            &names,
-            &read_unfinished_formats(system)?,
-        );
+        policy.wipe = wipe.unwrap_or(policy.wipe);
+        let disks = self.read_disks(system)?;
+        policy.claimed = read_claims(&system.root, &disks)?;
+
+        // These names belong to no UUID, and are taken all the same.
+        let record = DiskRecord::read(&system.root)?;
+        let recorded = record.mounts.keys().filter_map(|point| data_name(point));
+        for name in fstab.taken_names().chain(recorded) {
+            names.insert(format!("{DATA_DIR}/{name}"), name.to_owned());
+        }
+
+        let mut plan = plan_data_disks(&disks, &policy, &names, &read_unfinished_formats(system)?);
         for planned in plan
             .iter_mut()
             .filter(|planned| planned.verdict == DiskVerdict::Format)
@@ -152,8 +192,18 @@ impl DataDisks {
     /// Formats the disks, and keeps the record of unfinished ones accurate before and after.
     fn format_disks(&self, system: &System, plan: &[&PlannedDisk]) -> Result<()> {
         let begun_earlier = read_unfinished_formats(system)?;
-        write_unfinished_formats(system, plan)?;
-        let outcome = apply::format_disks(system, plan, &self.settings, &self.key);
+        let mut of_other_disks = begun_earlier.clone();
+        of_other_disks.retain(|record| !plan.iter().any(|planned| record.matches(&planned.disk)));
+        let is_later = !is_first_setup(&system.root)?;
+
+        write_unfinished_formats(system, plan, &of_other_disks)?;
+        let key = self.site.secrets.data_disk_key();
+        let outcome = apply::format_disks(system, plan, &self.site.disks, key);
+        for planned in plan {
+            if is_later && !outcome.failures.contains_key(&planned.disk.path) {
+                self.mail_formatting(system, planned);
+            }
+        }
 
         // A refused disk was not touched in this run, but may have been in an earlier one.
         let is_unfinished = |disk: &Disk| {
@@ -166,13 +216,85 @@ impl DataDisks {
             .copied()
             .filter(|planned| is_unfinished(&planned.disk))
             .collect();
-        write_unfinished_formats(system, &unfinished)?;
+        write_unfinished_formats(system, &unfinished, &of_other_disks)?;
         self.record_outcome(outcome)
+    }
+
+    fn mail_formatting(&self, system: &System, planned: &PlannedDisk) {
+        let disk = &planned.disk;
+        let point = planned.mount_point().unwrap_or_default();
+        let event = Event::report(
+            EventKind::Findings,
+            &self.site,
+            &notify::local_node(&system.root),
+            &format!("{} was formatted as {point}", disk.path.display()),
+            &format!(
+                "if the disk was meant for something else, run `cias disk remove {point}` on that node"
+            ),
+            &[format!(
+                "{} held {}",
+                disk.describe(),
+                describe_contents(disk)
+            )],
+        );
+        notify::send_event(system, &self.site, event);
+    }
+
+    /// Whether the end of the first setup is still to be recorded. The journal would not do, because
+    /// a node that was removed begins a new one.
+    fn must_record_first_setup(&self, root: &Sysroot) -> Result<bool> {
+        Ok(self.site.disks.first_setup_only && !DiskRecord::read(root)?.is_first_setup_over)
     }
 }
 
+fn describe_contents(disk: &Disk) -> String {
+    let found: Vec<String> = disk.signatures().map(ToString::to_string).collect();
+    if found.is_empty() {
+        return "no data".to_owned();
+    }
+    found.join(", ")
+}
+
+/// Whether this server has never got past this step. Earlier releases did not record that, but
+/// their journal or the chunkserver's configuration shows it.
+fn is_first_setup(root: &Sysroot) -> Result<bool> {
+    if DiskRecord::read(root)?.is_first_setup_over || !configured_disks(root).is_empty() {
+        return Ok(false);
+    }
+    let state = journal::read(root)?.unwrap_or_default();
+    let steps = state.stages.iter().flat_map(|stage| &stage.steps);
+    // This step's own entry is not done while it works on a later disk.
+    let mut from_here = steps.skip_while(|step| step.name != STEP_NAME);
+    Ok(!from_here.any(|step| step.progress.is_done()))
+}
+
+/// The disks that guests and storages name. If that is unknown, it may be any of them.
+fn read_claims(root: &Sysroot, disks: &[Disk]) -> Result<BTreeMap<PathBuf, String>> {
+    // Most nodes have no idle disk, and need not depend on /etc/pve here.
+    if disks.iter().all(Disk::in_use) {
+        return Ok(BTreeMap::new());
+    }
+    let reason = match claims::claimed_disks(root, disks) {
+        Ok(claimed) => return Ok(claimed),
+        Err(error) => format!("it is unknown which disks the guests and storages name ({error:#})"),
+    };
+
+    if !is_first_setup(root)? {
+        return Ok(disks
+            .iter()
+            .map(|disk| (disk.path.clone(), reason.clone()))
+            .collect());
+    }
+    if pmxcfs::is_mounted(root) {
+        // Going on would end the first setup without its disks.
+        return Err(ErrorClass::TryLater.error(reason));
+    }
+    // A new server has no guests yet.
+    Ok(BTreeMap::new())
+}
+
 fn read_unfinished_formats(system: &System) -> Result<Vec<FormatRecord>> {
-    if !system.root.exists(UNFINISHED_FORMATS_FILE) {
+    if !system.root.try_exists(UNFINISHED_FORMATS_FILE)? {
         return Ok(Vec::new());
     }
     serde_json::from_str(&system.root.read_text(UNFINISHED_FORMATS_FILE)?)
@@ -180,14 +302,19 @@ fn read_unfinished_formats(system: &System) -> Result<Vec<FormatRecord>> {
 }
 
 /// Records which disks are being formatted.
-fn write_unfinished_formats(system: &System, plan: &[&PlannedDisk]) -> Result<()> {
+fn write_unfinished_formats(
+    system: &System,
+    plan: &[&PlannedDisk],
+    kept: &[FormatRecord],
+) -> Result<()> {
     let path = system.root.path(UNFINISHED_FORMATS_FILE);
-    if plan.is_empty() {
+    if plan.is_empty() && kept.is_empty() {
         return files::remove(&path);
     }
     let list: Vec<FormatRecord> = plan
         .iter()
         .map(|planned| FormatRecord::of(&planned.disk))
+        .chain(kept.iter().cloned())
         .collect();
     files::write(&path, serde_json::to_string(&list)?, 0o600)
 }
@@ -198,7 +325,7 @@ impl Step for DataDisks {
     }
 
     fn name(&self) -> &'static str {
-        "bring up the data disks"
+        STEP_NAME
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
@@ -207,6 +334,7 @@ impl Step for DataDisks {
         let failures = self.failures().clone();
         let lock = Self::lock_disks(system)?;
 
+        let ownership = DiskOwnership::read(&system.root)?;
         let mut finding = StepFinding::default();
         for planned in self.inspect(system, &lock)? {
             let description = planned.disk.describe();
@@ -229,7 +357,7 @@ impl Step for DataDisks {
                         "mount {description}, which is ours, at {mount_point}"
                     ));
                 }
-                DiskVerdict::Refuse(reason) => finding
+                DiskVerdict::Refuse(reason) if !ownership.is_handed_over(&planned.disk) => finding
                     .warnings
                     .push(format!("{description} is not used: {reason}")),
                 DiskVerdict::Reuse { .. } => {
@@ -238,8 +366,13 @@ impl Step for DataDisks {
                         .todo
                         .extend(task.map(|task| task.describe(&mount_point)));
                 }
-                DiskVerdict::System => {}
+                DiskVerdict::System | DiskVerdict::Refuse(_) => {}
             }
+        }
+        if self.must_record_first_setup(&system.root)? {
+            finding
+                .todo
+                .push("record that later disks wait for `cias disk add`".to_owned());
         }
         Ok(finding)
     }
@@ -253,6 +386,10 @@ impl Step for DataDisks {
             .collect();
         if !to_format.is_empty() {
             self.format_disks(system, &to_format)?;
+        }
+
+        if self.must_record_first_setup(&system.root)? {
+            DiskRecord::update(&system.root, |record| record.is_first_setup_over = true)?;
         }
 
         // Inspect again, so that the new file systems are mounted too.

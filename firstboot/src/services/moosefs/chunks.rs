@@ -24,6 +24,9 @@ const TABLE_BYTES: usize = MATRIX_SIDE * MATRIX_SIDE * 4;
 /// How many tables version 4 has. The first two are those of the earlier versions.
 const V4_TABLE_COUNT: usize = 8;
 
+/// Where a chunkserver's usage has the number of chunks on disks that are being drained.
+const DRAINING_CHUNKS: std::ops::Range<usize> = 36..40;
+
 /// A client for the metadata server's statistics.
 pub struct MetadataClient {
     address: SocketAddrV4,
@@ -136,7 +139,7 @@ impl MetadataClient {
         let size = big_endian(&sizes[8..16]);
         let chunks = big_endian(&sizes[16..20]);
         let used_on_draining_disks = big_endian(&sizes[20..28]);
-        let chunks_on_draining_disks = big_endian(&sizes[36..40]);
+        let chunks_on_draining_disks = big_endian(&sizes[DRAINING_CHUNKS]);
 
         // The reserve on each disk counts as used, so the chunk count may give the tighter bound.
         let stored =
@@ -149,6 +152,18 @@ impl MetadataClient {
             size,
             free: size.saturating_sub(used),
         }
+    }
+
+    /// How many chunks the chunkserver at `address` has reported on disks that are being drained.
+    /// `None` unless it is connected.
+    pub(crate) fn draining_chunks(&self, address: Ipv4Addr) -> Result<Option<u64>> {
+        let reply = protocol::send_request(self.address, LIST_CHUNKSERVERS, &[])?;
+        let mut records = reply.chunks_exact(self.dialect.chunkserver_record_size());
+        let own = records.find(|record| {
+            let chunkserver = protocol::parse_chunkserver(record);
+            chunkserver.address == address && chunkserver.is_connected
+        });
+        Ok(own.map(|record| big_endian(&record[self.dialect.usage_offset()..][DRAINING_CHUNKS])))
     }
 
     /// Counts the chunks. Copies on disks that are being drained count only with `counts_drained`.

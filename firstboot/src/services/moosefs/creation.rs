@@ -20,7 +20,7 @@ use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 use cias_site::NodeIdentity;
 
-use super::data_disks::{DataDisk, mounted_data_disks};
+use super::data_disks::{DataDisk, mounted_data_disks, other_mount_points};
 use super::decide::MetadataEvidence;
 use super::{MFS_DATA_DIR, metadata};
 use crate::services::disks;
@@ -64,7 +64,9 @@ pub(crate) fn collect_evidence(
         .into_iter()
         .partition(DataDisk::is_usable);
     // A disk with errors may have failed to mount, so the disks in fstab count too.
-    let in_fstab = disks::data_mount_points(root)?;
+    let mut in_fstab = disks::data_mount_points(root)?;
+    let others = other_mount_points(system)?;
+    in_fstab.retain(|point| !others.contains(point));
     let unreadable: BTreeSet<String> = broken
         .into_iter()
         .map(|disk| disk.mount_point)
@@ -135,7 +137,7 @@ fn disks_with_chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String
     Ok(mount_points)
 }
 
-fn has_chunks(root: &Sysroot, mount_point: &str) -> Result<bool> {
+pub(crate) fn has_chunks(root: &Sysroot, mount_point: &str) -> Result<bool> {
     // The chunkserver creates 256 directories, 00 to FF, before it has any chunk.
     let directories = metadata::list_directory(root, mount_point)?;
     for directory in directories.iter().filter(|name| name.len() == 2) {

@@ -6,8 +6,9 @@ use std::io::ErrorKind;
 use anyhow::Result;
 use cias_host::mounts;
 use cias_host::system::{Sysroot, System};
-use cias_machine::data_disks::DATA_DIR;
-use cias_machine::facts::disks::DiskSource;
+use cias_machine::facts::disks::{Disk, DiskSource};
+
+use crate::services::disks::ownership::DiskOwnership;
 
 /// A data disk of the chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,11 +38,9 @@ pub enum DiskAccess {
 /// The data disks that are mounted now, sorted by mount point.
 pub(crate) fn mounted_data_disks(system: &System) -> Result<Vec<DataDisk>> {
     let mut data_disks = Vec::new();
-    for disk in DiskSource::of_this_server(system.runner)
-        .with_root(&system.root)
-        .disks()?
-    {
-        for mount_point in disk.mounts.iter().filter(|path| is_data_mount(path)) {
+    let ownership = DiskOwnership::read(&system.root)?;
+    for disk in read_disks(system)? {
+        for mount_point in ownership.data_mounts(&disk) {
             data_disks.push(DataDisk {
                 mount_point: mount_point.clone(),
                 size: disk.size,
@@ -55,12 +54,26 @@ pub(crate) fn mounted_data_disks(system: &System) -> Result<Vec<DataDisk>> {
     Ok(data_disks)
 }
 
-/// Whether `mount_point` lies directly below [`DATA_DIR`].
-fn is_data_mount(mount_point: &str) -> bool {
-    let name = mount_point
-        .strip_prefix(DATA_DIR)
-        .and_then(|rest| rest.strip_prefix('/'));
-    name.is_some_and(|name| !name.is_empty() && !name.contains('/'))
+/// The mount points of this node's disks that the chunkserver does not get.
+pub(super) fn other_mount_points(system: &System) -> Result<Vec<String>> {
+    let ownership = DiskOwnership::read(&system.root)?;
+    let mut points = Vec::new();
+    for disk in read_disks(system)? {
+        let ours = ownership.data_mounts(&disk);
+        points.extend(
+            disk.mounts
+                .iter()
+                .filter(|point| !ours.contains(point))
+                .cloned(),
+        );
+    }
+    Ok(points)
+}
+
+fn read_disks(system: &System) -> Result<Vec<Disk>> {
+    DiskSource::of_this_server(system.runner)
+        .with_root(&system.root)
+        .disks()
 }
 
 /// Tries what a chunkserver does first with a disk: list its top directory and find its lock file.

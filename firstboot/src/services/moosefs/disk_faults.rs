@@ -1,4 +1,4 @@
-//! Asks this node's chunkserver which data disks it has taken out of service.
+//! Asks this node's chunkserver which data disks it has, and which it has taken out of service.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -12,10 +12,25 @@ use super::{CHUNKSERVER_PORT, detect, protocol};
 /// The message type that requests a chunkserver's disks, in every dialect.
 const LIST_DISKS: u32 = 600;
 
+const DRAINING_FLAG: u8 = 0x01;
 const DAMAGED_FLAG: u8 = 0x02;
+const SCANNING_FLAG: u8 = 0x04;
 
 /// Only the shipped chunkserver sets this flag.
 const HANGS_FLAG: u8 = 0x80;
+
+/// A data disk as the chunkserver lists it.
+pub(crate) struct ServedDisk {
+    pub(crate) mount_point: String,
+    flags: u8,
+}
+
+impl ServedDisk {
+    /// Whether the disk is being drained, and all its chunks are known and readable.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.flags & (DRAINING_FLAG | DAMAGED_FLAG | SCANNING_FLAG) == DRAINING_FLAG
+    }
+}
 
 /// A data disk that is out of service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +85,22 @@ pub(crate) fn query(root: &Sysroot, address: Ipv4Addr) -> Result<Vec<DiskFault>>
     {
         return Ok(Vec::new());
     }
+    served_disks(address).map(faults_of)
+}
+
+fn faults_of(disks: Vec<ServedDisk>) -> Vec<DiskFault> {
+    disks
+        .into_iter()
+        .filter(|disk| disk.flags & DAMAGED_FLAG != 0)
+        .map(|disk| DiskFault {
+            hangs: disk.flags & HANGS_FLAG != 0,
+            mount_point: disk.mount_point,
+        })
+        .collect()
+}
+
+/// All disks of the chunkserver at `address`.
+pub(crate) fn served_disks(address: Ipv4Addr) -> Result<Vec<ServedDisk>> {
     let server = SocketAddrV4::new(address, CHUNKSERVER_PORT);
     protocol::send_message(server, LIST_DISKS, &[])
         .and_then(|mut stream| protocol::read_reply(LIST_DISKS + 1, &mut stream))
@@ -78,8 +109,8 @@ pub(crate) fn query(root: &Sysroot, address: Ipv4Addr) -> Result<Vec<DiskFault>>
 }
 
 /// Each record has its size, the path with its length, the flags, and statistics.
-fn parse(mut reply: &[u8]) -> Option<Vec<DiskFault>> {
-    let mut faults = Vec::new();
+fn parse(mut reply: &[u8]) -> Option<Vec<ServedDisk>> {
+    let mut disks = Vec::new();
     while !reply.is_empty() {
         let (size, rest) = reply.split_first_chunk()?;
         let (record, rest) = rest.split_at_checked(u16::from_be_bytes(*size).into())?;
@@ -87,15 +118,12 @@ fn parse(mut reply: &[u8]) -> Option<Vec<DiskFault>> {
 
         let (length, record) = record.split_first()?;
         let (path, record) = record.split_at_checked((*length).into())?;
-        let flags = record.first()?;
-        if flags & DAMAGED_FLAG != 0 {
-            faults.push(DiskFault {
-                mount_point: String::from_utf8_lossy(path).trim_end_matches('/').into(),
-                hangs: flags & HANGS_FLAG != 0,
-            });
-        }
+        disks.push(ServedDisk {
+            mount_point: String::from_utf8_lossy(path).trim_end_matches('/').into(),
+            flags: *record.first()?,
+        });
     }
-    Some(faults)
+    Some(disks)
 }
 
 #[cfg(test)]
@@ -110,9 +138,9 @@ mod tests {
             hangs,
         };
         assert_eq!(
-            parse(reply),
+            parse(reply).map(faults_of),
             Some(vec![fault("/b", false), fault("/c", true)])
         );
-        assert_eq!(parse(&reply[..reply.len() - 1]), None);
+        assert_eq!(parse(&reply[..reply.len() - 1]).map(faults_of), None);
     }
 }

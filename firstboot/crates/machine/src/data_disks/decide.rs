@@ -1,7 +1,8 @@
 //! The truth table that decides what happens to one disk, as docs/disks.md shows it. In doubt it
 //! refuses.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use cias_platform::Platform;
 use cias_site::{self as site, DataFilesystem};
@@ -24,7 +25,9 @@ pub const MAX_EXT3_SIZE: u64 = 1 << 44;
 /// What may be overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WipePolicy {
-    /// Nothing: only disks without any data.
+    /// Not even a blank disk: each waits for `cias disk add`.
+    OnRequest,
+    /// Only disks without any data.
     Blank,
     /// File systems and unknown data, but no member of an array, group or pool.
     Foreign,
@@ -51,6 +54,8 @@ pub struct DataDiskPolicy {
     pub known_uuids: Vec<String>,
     /// What the node's fstab mounts elsewhere: device paths, `UUID=…` and `LABEL=…`.
     pub other_fstab_devices: Vec<String>,
+    /// The disks that a guest or a storage names or may name, each with the reason to refuse it.
+    pub claimed: BTreeMap<PathBuf, String>,
 }
 
 impl DataDiskPolicy {
@@ -76,6 +81,7 @@ impl DataDiskPolicy {
             key: key.to_owned(),
             known_uuids,
             other_fstab_devices,
+            claimed: BTreeMap::new(),
         }
     }
 
@@ -166,7 +172,7 @@ pub fn decide_disk(
         && found
             .iter()
             .all(|signature| is_mkfs_leftover(signature, policy));
-    if is_blank || is_half_formatted {
+    if is_half_formatted || (is_blank && policy.wipe != WipePolicy::OnRequest) {
         return DiskVerdict::Format;
     }
 
@@ -177,7 +183,14 @@ pub fn decide_disk(
         description.join(", ")
     };
     let is_member = found.iter().any(|signature| signature.is_member());
+    let path = disk.path.display();
     match (policy.wipe, is_member) {
+        (WipePolicy::OnRequest, _) if is_blank => {
+            DiskVerdict::Refuse(format!("it is blank, and waits for `cias disk add {path}`"))
+        }
+        (WipePolicy::OnRequest, _) => DiskVerdict::Refuse(format!(
+            "it is not blank ({description}); `cias disk add {path} --wipe` would overwrite it"
+        )),
         (WipePolicy::All, _) | (WipePolicy::Foreign, false) => DiskVerdict::Format,
         (WipePolicy::Foreign, true) => DiskVerdict::Refuse(format!(
             "it belongs to something ({description}); disks.wipe = \"all\" would overwrite it"
@@ -278,6 +291,8 @@ fn format_obstacle(disk: &Disk, all: &[Disk], policy: &DataDiskPolicy) -> Option
         Some(format!("it is mounted at {point}"))
     } else if let Some(field) = policy.fstab_entry_for(disk) {
         Some(format!("/etc/fstab has another use for it ({field})"))
+    } else if let Some(reason) = policy.claimed.get(&disk.path) {
+        Some(reason.clone())
     } else if !policy.accepts_model(disk) {
         Some(format!(
             "its model {:?} is not in disks.match",
@@ -313,7 +328,10 @@ fn share_a_group(disk: &Disk, other: &Disk) -> bool {
 }
 
 fn is_left_alone(disk: &Disk, all: &[Disk], policy: &DataDiskPolicy) -> bool {
-    disk.in_use() || unusable_reason(disk, all).is_some() || !policy.accepts_model(disk)
+    disk.in_use()
+        || unusable_reason(disk, all).is_some()
+        || !policy.accepts_model(disk)
+        || policy.claimed.contains_key(&disk.path)
 }
 
 /// Whether an interrupted mkfs may have left this: stray bytes, or our own file system.
@@ -327,7 +345,7 @@ fn is_mkfs_leftover(found: &Signature, policy: &DataDiskPolicy) -> bool {
 
 /// UUID and label of an ext3 or ext4 file system with a label like ours, if that is all that the
 /// disk carries.
-fn labelled_ext(disk: &Disk) -> Option<(&String, &String)> {
+pub fn labelled_ext(disk: &Disk) -> Option<(&String, &String)> {
     match disk.contents.signatures() {
         [
             Signature {

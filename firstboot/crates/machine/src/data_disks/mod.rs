@@ -16,6 +16,19 @@ use crate::install::preinstall::inspect::DiskInspection;
 /// Where data disks are mounted.
 pub const DATA_DIR: &str = "/data";
 
+/// The name of `mount_point`, if it lies directly below [`DATA_DIR`].
+pub fn data_name(mount_point: &str) -> Option<&str> {
+    let name = mount_point.strip_prefix(DATA_DIR)?.strip_prefix('/')?;
+    (!name.is_empty() && !name.contains('/')).then_some(name)
+}
+
+/// Whether `mount_point` has a name like those that [`plan_data_disks`] gives.
+pub fn has_generated_name(mount_point: &str) -> bool {
+    data_name(mount_point)
+        .and_then(|name| name.strip_prefix("disk"))
+        .is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
 /// What is to be done with one disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedDisk {
@@ -36,11 +49,15 @@ impl PlannedDisk {
     /// policy is: only the installer may overwrite it, and only when told to.
     pub fn protect_installation(&mut self, inspection: &DiskInspection) {
         if let Some(found) = inspection.describe() {
-            self.verdict = DiskVerdict::Refuse(format!(
+            self.refuse(format!(
                 "it carries {found}, which no policy overwrites: clear it by hand if nobody needs it"
             ));
-            self.name = None;
         }
+    }
+
+    pub fn refuse(&mut self, reason: String) {
+        self.verdict = DiskVerdict::Refuse(reason);
+        self.name = None;
     }
 
     pub fn is_mounted(&self) -> bool {
@@ -86,6 +103,9 @@ pub fn plan_data_disks(
         }
     }
 
+    // A new file system must not hide one that somebody has mounted by hand.
+    let mount_points = disks.iter().flat_map(|disk| &disk.mounts);
+    taken.extend(mount_points.filter_map(|point| data_name(point).map(str::to_owned)));
     for entry in &mut planned {
         if entry.verdict == DiskVerdict::Format {
             let name = next_free_name(&taken);

@@ -12,6 +12,7 @@ use cias_site::DiskFilter;
 
 use super::*;
 
+mod administrator;
 mod table;
 
 use table::truth_table;
@@ -32,6 +33,7 @@ fn policy(wipe: WipePolicy) -> DataDiskPolicy {
         key: site_key(),
         known_uuids: Vec::new(),
         other_fstab_devices: Vec::new(),
+        claimed: BTreeMap::new(),
     }
 }
 

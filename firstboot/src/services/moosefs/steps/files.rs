@@ -17,6 +17,8 @@ use super::super::data_disks::{DiskAccess, mounted_data_disks};
 use super::super::dialect::Dialect;
 use super::super::parse::normalized_lines;
 use super::{MooseFsStep, StepContext};
+use crate::services::disks::ownership::remember_configured_disks;
+use crate::services::disks::record::{DiskRecord, MountState};
 use crate::state::step::StepFinding;
 
 /// The mode of a file without a secret.
@@ -56,6 +58,9 @@ impl Action {
                 &root.path(&format!("{}.before", file.path())),
             ),
             Self::Write(file, text) => {
+                if *file == ConfigFile::Disks {
+                    remember_configured_disks(root)?;
+                }
                 daemon_reading(*file).mark_needs_reload(root)?;
                 if !root.exists(MFS_CONFIG_DIR) {
                     files::create_dir(&root.path(MFS_CONFIG_DIR), 0o755)?;
@@ -104,8 +109,10 @@ fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Ve
     let mut actions: Vec<Action> = enabled.map(Action::DisableInitScript).collect();
 
     let mut disks = mounted_data_disks(system)?;
-    if system.root.exists(DRAIN_MARKER) {
-        for disk in disks.iter_mut().filter(|disk| disk.is_usable()) {
+    let record = DiskRecord::read(&system.root)?;
+    let drains_all = system.root.try_exists(DRAIN_MARKER)?;
+    for disk in disks.iter_mut().filter(|disk| disk.is_usable()) {
+        if drains_all || record.state(&disk.mount_point) == Some(MountState::Draining) {
             disk.access = DiskAccess::ReadOnly;
         }
     }

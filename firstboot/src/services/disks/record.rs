@@ -1,0 +1,61 @@
+//! What a node remembers about its data disks beyond fstab. It outlives a removal from the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use cias_host::files;
+use cias_host::system::Sysroot;
+use serde::{Deserialize, Serialize};
+
+use crate::state::runtime::RUN_DIR;
+
+const RECORD_FILE: &str = "/var/lib/cias/disks.json";
+const RECORD_LOCK_FILE: &str = "/run/cias/disks.lock";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum MountState {
+    InUse,
+    /// `cias disk remove` has the chunks copied to other nodes.
+    Draining,
+    /// The chunkserver does not get the file system, although it has chunks.
+    Removed,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DiskRecord {
+    pub(crate) is_first_setup_over: bool,
+    /// By mount point. A disk that we have formatted needs no entry while it is in use.
+    pub(crate) mounts: BTreeMap<String, MountState>,
+    /// File systems of ours that were removed, and so are neither mounted nor formatted.
+    pub(crate) removed_uuids: BTreeSet<String>,
+}
+
+impl DiskRecord {
+    pub(crate) fn read(root: &Sysroot) -> Result<Self> {
+        Ok(root.try_read_json(RECORD_FILE)?.unwrap_or_default())
+    }
+
+    pub(crate) fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
+        files::create_dir(&root.path(RUN_DIR), 0o755)?;
+        let _lock = files::lock_blocking(&root.path(RECORD_LOCK_FILE))?;
+        let old = Self::read(root)?;
+        let mut new = old.clone();
+        change(&mut new);
+        if new == old {
+            return Ok(());
+        }
+        files::write(&root.path(RECORD_FILE), serde_json::to_string(&new)?, 0o644)
+    }
+
+    pub(crate) fn state(&self, mount_point: &str) -> Option<MountState> {
+        self.mounts.get(mount_point).copied()
+    }
+
+    pub(crate) fn set_state(root: &Sysroot, mount_point: &str, state: MountState) -> Result<()> {
+        Self::update(root, |record| {
+            record.mounts.insert(mount_point.to_owned(), state);
+        })
+    }
+}

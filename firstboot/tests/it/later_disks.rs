@@ -1,0 +1,196 @@
+//! Disks that come and go after a server's first setup, on loop devices.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use cias_firstboot::services::disks::DataDisks;
+use cias_host::needs_root;
+use cias_host::outcome::ErrorClass;
+use cias_host::testing::cluster::put;
+use cias_site::Site;
+
+use crate::data_disks::{boot, disk, fstab, node};
+use crate::support::loop_devices::{Machine, put_signature, run};
+use crate::support::node::site_with;
+
+const GIB: u64 = 1 << 30;
+const VM: &str = "etc/pve/nodes/a/qemu-server/120.conf";
+
+fn site(first_setup_only: bool) -> Site {
+    site_with(&format!(
+        "[disks]\nwipe = \"foreign\"\nfirst_setup_only = {first_setup_only}\n"
+    ))
+}
+
+/// A node whose first setup has formatted `eda`.
+fn running_node() -> Machine {
+    let mut machine = node();
+    put(&machine.root().join(VM), "");
+    symlink("nodes/a", machine.root().join("etc/pve/local")).unwrap();
+    symlink("/proc/self/mounts", machine.root().join("proc/mounts")).unwrap();
+    machine.add("eda", GIB, |_| ());
+    boot(&machine, &site(true));
+    machine
+}
+
+fn disks(machine: &Machine) -> DataDisks {
+    DataDisks::new(&site(true)).with_extra_devices(machine.names())
+}
+
+fn add(machine: &Machine, target: &str, may_wipe: bool) -> anyhow::Result<()> {
+    let plan = disks(machine).plan_addition(&machine.system(), target, may_wipe)?;
+    disks(machine).add(&machine.system(), &plan)?;
+    boot(machine, &site(true));
+    Ok(())
+}
+
+fn remove(machine: &Machine, target: &str) -> anyhow::Result<()> {
+    let system = machine.system();
+    disks(machine)
+        .plan_removal(&system, target)?
+        .finish(&system)
+}
+
+fn states(machine: &Machine) -> Vec<serde_json::Value> {
+    let list = serde_json::to_value(disks(machine).list(&machine.system()).unwrap()).unwrap();
+    let listed = list["disks"].as_array().unwrap();
+    listed.iter().map(|disk| disk["state"].clone()).collect()
+}
+
+fn count_mails(machine: &Machine) -> usize {
+    let calls = machine.calls.lock().unwrap();
+    calls
+        .iter()
+        .filter(|call| call.starts_with("sendmail"))
+        .count()
+}
+
+#[track_caller]
+fn assert_refused(result: anyhow::Result<()>, reason: &str) {
+    let error = result.unwrap_err();
+    assert_eq!(ErrorClass::of(&error), ErrorClass::Refused, "{error:#}");
+    assert!(error.to_string().contains(reason), "{error:#}");
+}
+
+#[test]
+fn a_later_disk_waits_and_only_the_one_that_is_added_is_formatted() {
+    needs_root!();
+    let mut machine = running_node();
+    machine.add("edb", GIB, |_| ());
+    machine.add("edc", GIB, |file| put_signature(file, "xfs"));
+    let blank = machine.fingerprint("edb");
+    let (todo, warnings) = boot(&machine, &site(true));
+    assert_eq!(todo, [""; 0]);
+    assert!(warnings[0].ends_with("waits for `cias disk add /dev/edb`"));
+
+    assert_refused(add(&machine, "/dev/edc", false), "--wipe");
+    // The name disk2 is the administrator's.
+    let theirs = fstab(&machine) + "LABEL=mine /data/disk2 xfs noauto 0 0\n";
+    put(&machine.root().join("etc/fstab"), theirs);
+    for _ in 0..2 {
+        add(&machine, "/dev/edc", true).unwrap();
+    }
+    assert_eq!(disk(&machine, "edc").mounts, ["/data/disk3"]);
+    assert_eq!(states(&machine), ["data", "unused", "data"]);
+    assert_eq!(machine.fingerprint("edb"), blank);
+    assert_eq!(count_mails(&machine), 1);
+}
+
+#[test]
+fn a_disk_that_changes_while_the_plan_is_shown_is_not_formatted() {
+    needs_root!();
+    let mut machine = running_node();
+    machine.add("edb", GIB, |_| ());
+    let system = machine.system();
+    let disks = disks(&machine);
+    let shown = disks.plan_addition(&system, "/dev/edb", true).unwrap();
+
+    fs::write(machine.device("edb"), "data").unwrap();
+    assert_refused(disks.add(&system, &shown), "has changed");
+    put(&machine.root().join(VM), "scsi1: /dev/edb");
+    assert_refused(disks.add(&system, &shown), "guest 120");
+    assert_eq!(machine.bytes("edb", 0, 4), b"data");
+}
+
+#[test]
+fn an_older_site_formats_a_later_disk_and_mails_once_no_guest_can_name_it() {
+    needs_root!();
+    let mut machine = running_node();
+    machine.add("edb", GIB, |file| put_signature(file, "xfs"));
+    let before = machine.fingerprint("edb");
+    symlink("edb", machine.root().join("dev/nas")).unwrap();
+    put(&machine.root().join(VM), "scsi1: /dev/nas");
+    let (_, warnings) = boot(&machine, &site(false));
+    assert!(warnings[0].ends_with("guest 120 names it as /dev/nas"));
+
+    let pve = machine.root().join("etc/pve");
+    let unmounted = machine.root().join("unmounted");
+    fs::rename(&pve, &unmounted).unwrap();
+    machine.unmount_all();
+    let (_, warnings) = boot(&machine, &site(false));
+    assert!(warnings[0].contains("it is unknown which disks"));
+    assert_eq!(disk(&machine, "eda").mounts, ["/data/disk1"]);
+    assert_eq!(machine.fingerprint("edb"), before);
+
+    fs::rename(&unmounted, &pve).unwrap();
+    put(&machine.root().join(VM), "");
+    boot(&machine, &site(false));
+    assert_eq!(disk(&machine, "edb").mounts, ["/data/disk2"]);
+    assert_eq!(count_mails(&machine), 1);
+}
+
+#[test]
+fn a_removed_disk_keeps_its_files_and_stays_out_until_it_is_added() {
+    needs_root!();
+    let machine = running_node();
+    let file = machine.root().join("data/disk1/kept");
+    put(&file, "data");
+    put(&machine.root().join(VM), "ide0: /data/disk1/kept");
+    assert_refused(remove(&machine, "/dev/eda"), "guest 120 uses");
+
+    put(&machine.root().join(VM), "ide0: /dev/eda");
+    remove(&machine, "/dev/eda").unwrap();
+    assert_refused(add(&machine, "/dev/eda", false), "guest 120 names");
+    put(&machine.root().join(VM), "");
+    assert_eq!(boot(&machine, &site(false)).0, [""; 0]);
+    assert!(!file.exists() && !fstab(&machine).contains("/data"));
+
+    add(&machine, "/dev/eda", false).unwrap();
+    assert_eq!(fs::read_to_string(file).unwrap(), "data");
+}
+
+#[test]
+fn a_missing_disk_is_listed_and_can_be_removed() {
+    needs_root!();
+    let machine = running_node();
+    let before = fstab(&machine);
+    let with_dead_disk = format!("UUID=1 /data/disk2 ext3 noatime,nofail 0 0\n{before}");
+    put(&machine.root().join("etc/fstab"), with_dead_disk);
+    assert_eq!(states(&machine), ["data", "missing"]);
+    remove(&machine, "/data/disk2").unwrap();
+    assert_eq!(fstab(&machine), before);
+    assert_eq!(states(&machine), ["data"]);
+}
+
+#[test]
+fn the_administrators_file_system_is_a_data_disk_only_while_it_is_handed_over() {
+    needs_root!();
+    let mut machine = running_node();
+    machine.add("edb", GIB, |_| ());
+    let point = machine.root().join("data/media");
+    fs::create_dir(&point).unwrap();
+    run("mkfs.ext4", &["-q", "-F", machine.device("edb")]);
+    run("mount", &[machine.device("edb"), point.to_str().unwrap()]);
+    assert_eq!(states(&machine), ["data", "unused"]);
+    assert_refused(add(&machine, "/dev/edb", true), "it is mounted");
+    remove(&machine, "/data/media").unwrap_err();
+
+    add(&machine, "/data/media", false).unwrap();
+    assert_eq!(states(&machine), ["data", "data"]);
+    assert_eq!(boot(&machine, &site(true)).1, [""; 0]);
+
+    put(&point.join("FF/chunk_1"), "data");
+    remove(&machine, "/data/media").unwrap();
+    assert_eq!(states(&machine), ["data", "unused"]);
+    assert!(point.join("FF/chunk_1").exists());
+}
