@@ -19,7 +19,7 @@ use crate::operations::{
 };
 
 /// The exit codes that most operations share, followed by `examples`.
-fn after_help(examples: &[&str]) -> String {
+pub(super) fn after_help(examples: &[&str]) -> String {
     format!(
         "Exit codes: 0 done or shown; 1 failed; 3 a name or a file is wrong; 5 refused;\n\
          6 a node, the quorum or a Master is missing. After 1 or 6 the same command goes\non.\n\nExamples:\n  {}",
@@ -242,7 +242,7 @@ pub struct ConfirmArgs {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 #[derive(Debug, Args)]
@@ -270,7 +270,7 @@ pub struct RepairArgs {
 }
 
 impl ConfirmArgs {
-    fn confirmation(self) -> Confirmation {
+    pub(super) fn confirmation(self) -> Confirmation {
         match (self.dry_run, self.yes) {
             (true, _) => Confirmation::DryRun,
             (_, true) => Confirmation::AssumeYes,
@@ -406,7 +406,7 @@ fn run_repair(root: &Sysroot, args: &RepairArgs) -> Result<()> {
     Ok(())
 }
 
-fn print_report(output: OutputArgs, report: &OperationReport) -> Result<()> {
+pub(super) fn print_report(output: OutputArgs, report: &OperationReport) -> Result<()> {
     let render = || report.lines().join("\n") + "\n";
     print_coloured(output.json, report, render, |palette, line| {
         if line.starts_with(OperationReport::FOLLOW_UP_PREFIX) {

@@ -162,7 +162,19 @@ pub fn run(local_node: &LocalNode) -> Result<()> {
     files::write(&local_node.root.path(DRAIN_MARKER), "", 0o644)?;
     local_node.converge()?;
     let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    let advice = "`cias leave` goes on, `cias maintenance off` calls it off";
+    wait_until_copied(local_node, &server, advice, || {
+        chunks_still_to_copy(local_node, &server)
+    })
+}
 
+/// Returns once `count_remaining` stays at 0. The error of a drain that stalls ends with `advice`.
+pub(super) fn wait_until_copied(
+    local_node: &LocalNode,
+    server: &MetadataClient,
+    advice: &str,
+    count_remaining: impl Fn() -> Option<u64>,
+) -> Result<()> {
     let mut last_count = None;
     let mut last_progress_at = clock::monotonic();
     let mut last_line = String::new();
@@ -170,7 +182,7 @@ pub fn run(local_node: &LocalNode) -> Result<()> {
     let mut polls_at_zero = 0;
     while polls_at_zero < STABLE_POLLS {
         local_node.system.runner.sleep(DRAIN_POLL_INTERVAL)?;
-        let remaining = chunks_still_to_copy(local_node, &server);
+        let remaining = count_remaining();
         polls_at_zero = if remaining == Some(0) {
             polls_at_zero + 1
         } else {
@@ -181,7 +193,7 @@ pub fn run(local_node: &LocalNode) -> Result<()> {
             && last_logged_at.is_none_or(|at| clock::since(at) >= PROGRESS_INTERVAL)
         {
             let line = format!("chunks still to be copied: {count}");
-            let line = with_absence_note(line, local_node, &server);
+            let line = with_absence_note(line, local_node, server);
             if line != last_line {
                 log::info!("{line}");
                 last_line = line;
@@ -194,10 +206,9 @@ pub fn run(local_node: &LocalNode) -> Result<()> {
         }
 
         if clock::since(last_progress_at) > DRAIN_STALL_TIMEOUT {
-            return Err(ErrorClass::TryLater.error(
-                "no chunk was copied for an hour: `cias doctor` may show why; `cias leave` goes on, \
-                 `cias maintenance off` calls it off",
-            ));
+            return Err(ErrorClass::TryLater.error(format!(
+                "no chunk was copied for an hour: `cias doctor` may show why; {advice}"
+            )));
         }
     }
     Ok(())
