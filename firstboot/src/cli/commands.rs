@@ -52,6 +52,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Facts(output) => facts(&root, output),
         Command::Enrol(command) => enrol(&root, command),
         Command::Operation(operation) => cli::operations::dispatch(&root, operation),
+        Command::Disk(command) => cli::disk::dispatch(&root, command),
         Command::Gateway(command) => cli::gateway::dispatch(&root, command),
         Command::TestCrash { logged } => test_crash(&root, logged),
         Command::Guard { .. } => daemon::run(&root),

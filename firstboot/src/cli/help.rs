@@ -15,6 +15,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Changing the cluster",
         &[
             "site",
+            "disk",
             "upgrade",
             "switch",
             "release",

@@ -1,6 +1,7 @@
 //! The command line. `cias-firstboot` and its link `cias` are one program.
 
 pub mod commands;
+mod disk;
 mod enrol;
 mod gateway;
 mod help;
@@ -136,6 +137,9 @@ Examples:
   cias enrol approve pve-rack-a-1-1")]
     #[command(subcommand)]
     Enrol(EnrolCommand),
+    /// List, add and remove this node's data disks
+    #[command(subcommand, after_long_help = operations::after_help(&["cias disk list", "cias disk add /dev/sdc"]))]
+    Disk(disk::DiskCommand),
     /// Give guests public names and ports at the gateway VM
     ///
     /// One file, router.toml, says what the gateway VM forwards, proxies, names and leases. The

@@ -5,6 +5,7 @@ mod adopt;
 pub mod apply;
 pub(crate) mod chunkserver_auth;
 mod disarm;
+pub(crate) mod disk;
 mod drain;
 mod evacuate;
 mod forget;

@@ -76,7 +76,7 @@ fn check_disks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     for point in &disks::data_mount_points(root)? {
         let Some(mount) = mounts.iter().rfind(|mount| mount.point == *point) else {
             let message = format!(
-                "the data disk {point} is not mounted; if you have replaced it, take its line out of /etc/fstab"
+                "the data disk {point} is not mounted; if you have replaced it, run `cias disk remove {point}`"
             );
             findings.push(
                 node.finding(FindingKind::Disk, message)

@@ -1,0 +1,93 @@
+//! `cias disk`.
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use clap::Subcommand;
+
+use super::OutputArgs;
+use super::operations::{ConfirmArgs, after_help, print_report};
+use super::print::print;
+use crate::operations::{disk, run_operation};
+use crate::services::disks::DataDisks;
+
+#[derive(Debug, Subcommand)]
+pub enum DiskCommand {
+    /// Show each disk of this node, and its use or why it has none
+    ///
+    /// Changes nothing. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 shown; 1 not root; 3 /etc/cias/site.toml is missing or wrong;
+6 another `cias` is at work on the disks.
+
+Examples:
+  cias disk list
+  cias disk list --json")]
+    List(OutputArgs),
+    /// Give a disk or a file system to the shared storage
+    ///
+    /// Formats a disk and mounts it below /data, unless it is in use, or a guest, a storage or
+    /// /etc/fstab names it. A file system that you have mounted directly below /data is used as it
+    /// is, and so is a disk that was removed. Also calls off a removal. Needs root.
+    #[command(after_long_help = after_help(&["cias disk add /dev/sdc --dry-run", "cias disk add /dev/sdd --wipe", "cias disk add /data/big"]))]
+    Add {
+        /// A whole disk by any of its paths, or a mount point
+        disk: String,
+        /// Format the disk even if it holds foreign data, which is lost
+        #[arg(long)]
+        wipe: bool,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+    /// Drain a data disk, and stop using it
+    ///
+    /// Waits until the disk's chunks are on other nodes, while guests run. A disk that CIAS has
+    /// formatted is then unmounted and leaves /etc/fstab. Also removes a disk that is dead or
+    /// missing, if each chunk has another copy. Erases nothing. Needs root.
+    #[command(after_long_help = after_help(&["cias disk remove /data/disk2 --dry-run", "cias disk remove /dev/sdc"]))]
+    Remove {
+        /// The disk by any of its paths, or its mount point
+        disk: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+}
+
+pub(super) fn dispatch(root: &Sysroot, command: DiskCommand) -> Result<()> {
+    match command {
+        DiskCommand::List(output) => list(root, output),
+        DiskCommand::Add {
+            disk,
+            wipe,
+            confirm,
+        } => {
+            let report = run_operation(root, "cias disk add", |local_node| {
+                disk::add(
+                    local_node,
+                    disk.trim_end_matches('/'),
+                    wipe,
+                    confirm.confirmation(),
+                )
+            })?;
+            print_report(confirm.output, &report)
+        }
+        DiskCommand::Remove { disk, confirm } => {
+            let report = run_operation(root, "cias disk remove", |local_node| {
+                disk::remove(
+                    local_node,
+                    disk.trim_end_matches('/'),
+                    confirm.confirmation(),
+                )
+            })?;
+            print_report(confirm.output, &report)
+        }
+    }
+}
+
+fn list(root: &Sysroot, output: OutputArgs) -> Result<()> {
+    root.require_root("cias disk list")?;
+    let site = cias_site::installed::load(root)?;
+    let _muted = cias_host::logging::mute();
+    let runner = cias_platform::programs::quiet_runner();
+    let list = DataDisks::new(&site).list(&System::new(root.clone(), &runner))?;
+    print(output.json, &list, || list.to_string())
+}
