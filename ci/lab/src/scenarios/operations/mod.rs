@@ -4,6 +4,7 @@ mod broken_cluster;
 mod database_guest;
 mod day_two;
 mod departures;
+mod disk_removal;
 mod failing_disk;
 mod findings;
 mod gateway_moves;
@@ -169,6 +170,12 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         findings::every_finding,
         "each fault is found, and the printed command fixes it"
+    ),
+    scenario!(
+        "disk-removal",
+        2,
+        disk_removal::run,
+        "a data disk with the only copy of a chunk is drained, removed and taken back"
     ),
     scenario!(
         "failing-disk",

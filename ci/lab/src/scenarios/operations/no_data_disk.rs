@@ -68,6 +68,9 @@ fn check_without_storage(rack: &Rack) -> Result<()> {
 fn add_first_disk(rack: &Rack, master: usize, other: usize) -> Result<()> {
     rack.servers[other].run("dd if=/dev/zero of=/dev/xvdb bs=1M count=1 conv=fsync")?;
     rack.wait_on(other, "cias run")?;
+    rack.wait_on(other, "cias status | grep 'waits for .cias disk add'")?;
+    rack.wait_on(other, "cias disk add /dev/xvdb --yes")?;
+    rack.wait_for_mail(&["/dev/xvdb was formatted as /data/disk1"])?;
     rack.wait_on(
         master,
         &format!("{PRINT_JOBS} | grep 'storage a_mfs' && ! {PRINT_JOBS} | grep cias-backup"),
