@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 
+use crate::pmxcfs;
 use crate::storage::parse_storage_cfg;
 
 /// The file with the cluster's scheduled jobs.
@@ -17,6 +19,9 @@ pub const APPLIED_JOBS_FILE: &str = "/etc/pve/priv/cias/backup-jobs.json";
 
 /// Names the gateway VM's newest archive and its node, in a cluster without shared storage.
 pub const GATEWAY_ARCHIVE: &str = "/etc/pve/priv/cias/gateway-archive.json";
+
+/// The node's own defaults for all backups.
+const DEFAULTS_FILE: &str = "/etc/vzdump.conf";
 
 const API_PATH: &str = "/cluster/backup";
 
@@ -40,6 +45,27 @@ pub fn read(root: &Sysroot) -> Result<BackupJobs> {
         .filter(|(_, section)| section.kind == "vzdump")
         .map(|(id, section)| (id, section.properties))
         .collect())
+}
+
+/// The mode that this node gives to a job without one, if the administrator has set any.
+pub fn default_mode(root: &Sysroot) -> Result<Option<String>> {
+    let text = files::read_editable(&root.path(DEFAULTS_FILE))?.unwrap_or_default();
+    let mode = text
+        .lines()
+        .rev()
+        .find_map(|line| line.strip_prefix("mode:"));
+    Ok(mode.map(|mode| mode.trim().to_owned()))
+}
+
+/// The guests of a resource pool, as a list like that of a job's option `vmid`.
+pub fn guests_of_pool(root: &Sysroot, pool: &str) -> Result<String> {
+    let text = pmxcfs::read_or_empty(root, &pmxcfs::path("user.cfg"))?;
+    // The line is `pool:NAME:COMMENT:GUESTS:STORAGES:`.
+    let start = format!("pool:{pool}:");
+    let guests = text
+        .lines()
+        .find_map(|line| line.strip_prefix(&start)?.split(':').nth(1));
+    Ok(guests.unwrap_or_default().to_owned())
 }
 
 /// The command that adds a job.

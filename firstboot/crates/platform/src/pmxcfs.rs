@@ -11,6 +11,7 @@ pub mod synthetic;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result};
 use cias_host::failpoint;
@@ -89,6 +90,8 @@ pub mod cias {
 
     pub const GATEWAY_VERSIONS_DIR: &str = "/etc/pve/priv/cias/gateway";
     pub const GATEWAY_VM_DIR: &str = "/etc/pve/priv/cias/gateway-machine";
+    /// The rules that CIAS has given to Proxmox's firewall, one on each line.
+    pub const FIREWALL_RULES: &str = "/etc/pve/priv/cias/firewall-rules";
     pub const MAILED_EXPIRIES: &str = "/etc/pve/priv/cias/mailed-expiries";
     pub const CHUNKSERVER_AUTH: &str = "/etc/pve/priv/cias/chunkserver-auth";
     pub const MOOSEFS_CREATED: &str = "/etc/pve/priv/cias/moosefs-founded";
@@ -201,6 +204,38 @@ pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     written.with_context(|| format!("writing {shown}"))?;
     failpoint::hit(&format!("write {shown} after"));
     Ok(())
+}
+
+/// The text of a file that Proxmox VE treats as empty while it is missing. Without pmxcfs every file
+/// is missing, so it must be mounted before and after.
+pub fn read_or_empty(root: &Sysroot, file: &str) -> Result<String> {
+    require_mounted(root)?;
+    let text = cias_host::files::read_editable(&root.path(file))?;
+    require_mounted(root)?;
+    Ok(text.unwrap_or_default())
+}
+
+/// Runs `work` under the cluster-wide lock that Proxmox VE calls `name`. While somebody else holds
+/// it, the error is [`ErrorClass::TryLater`].
+pub(crate) fn with_lock(
+    root: &Sysroot,
+    name: &str,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let locks = root.path(&path("priv/lock"));
+    let lock = locks.join(name);
+    if let Err(error) = create_while_mounted(&locks).and_then(|()| std::fs::create_dir(&lock)) {
+        // This time asks pmxcfs to drop a lock that is two minutes old. It refuses for a newer one.
+        let _ = std::fs::File::open(&lock).and_then(|held| held.set_modified(UNIX_EPOCH));
+        return Err(
+            ErrorClass::TryLater.error(format!("taking the lock {}: {error}", lock.display()))
+        );
+    }
+
+    let done = work();
+    let released = std::fs::remove_dir(&lock);
+    done?;
+    released.with_context(|| format!("releasing the lock {}", lock.display()))
 }
 
 /// Sends a change through the cluster that changes nothing: the removal of `directory`, which is

@@ -3,11 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Result;
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 
 use super::GuestKind;
 use crate::cluster::conf;
+use crate::pmxcfs;
 use crate::storage::parse_storage_cfg;
 
 const RESOURCES_FILE: &str = "/etc/pve/ha/resources.cfg";
@@ -37,10 +39,20 @@ pub struct HaResource {
 pub fn resources(root: &Sysroot) -> BTreeMap<u32, HaResource> {
     let text = root.read_trimmed(RESOURCES_FILE).unwrap_or_default();
     let rules = root.read_trimmed(RULES_FILE).unwrap_or_default();
+    parse_resources(&text, &rules)
+}
 
+/// Like [`resources`], but a file that cannot be read is an error.
+pub fn try_resources(root: &Sysroot) -> Result<BTreeMap<u32, HaResource>> {
+    let text = pmxcfs::read_or_empty(root, RESOURCES_FILE)?;
+    let rules = pmxcfs::read_or_empty(root, RULES_FILE)?;
+    Ok(parse_resources(&text, &rules))
+}
+
+fn parse_resources(text: &str, rules: &str) -> BTreeMap<u32, HaResource> {
     // The file has the format of storage.cfg.
     let mut resources = BTreeMap::new();
-    for (name, section) in parse_storage_cfg(&text) {
+    for (name, section) in parse_storage_cfg(text) {
         let Ok(id) = name.parse() else {
             continue;
         };
