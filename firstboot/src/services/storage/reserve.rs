@@ -71,7 +71,7 @@ fn record_shortage(was_short: &Cell<bool>, is_short: bool) -> bool {
     was_short.replace(is_short) && is_short
 }
 
-fn has_reserve(root: &Sysroot, directory: &str) -> Result<bool> {
+pub(crate) fn has_reserve(root: &Sysroot, directory: &str) -> Result<bool> {
     let space = statvfs(&root.path(directory)).with_context(|| format!("measuring {directory}"))?;
     let reserve = (space.blocks() * space.fragment_size() / 10).min(MAX_RESERVE_BYTES);
     Ok(space.blocks_available() * space.fragment_size() >= reserve)
@@ -86,9 +86,18 @@ fn stop_backup(root: &Sysroot, task: Pid, name: String, subject: &str) -> Result
         0o644,
     )?;
 
+    let remedy = "add a data disk, back up to a NAS, or free some space";
+    report_stopped_backup(root, name, subject, remedy)
+}
+
+pub(crate) fn report_stopped_backup(
+    root: &Sysroot,
+    name: String,
+    subject: &str,
+    remedy: &str,
+) -> Result<()> {
     let site = cias_site::installed::load(root)?;
     log::warn!("{subject}: {name}");
-    let remedy = "add a data disk, back up to a NAS, or free some space";
     let event = Event::report(
         EventKind::Findings,
         &site,

@@ -44,6 +44,11 @@ impl BackupStorages {
 /// The head of a new file, as Proxmox VE writes it.
 const FILE_HEADER: &str = "# cluster wide vzdump cron schedule\n# Atomatically generated file - do not edit\n\nPATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
 
+/// The job in a line as `jobs.cfg` would have it, where the option `vmid` lists the guests.
+pub(crate) fn job_options(line: &str) -> Option<BTreeMap<String, String>> {
+    Some(CronJob::parse(line)?.0.into_iter().collect())
+}
+
 /// The settings that determine a cluster's backup jobs.
 #[derive(Clone, Debug)]
 pub struct ScheduleSettings<'a> {
