@@ -5,8 +5,10 @@
 //! the background.
 
 pub mod archive_names;
+pub(crate) mod container_copy;
 pub(crate) mod from_peer;
 pub mod step;
+pub(crate) mod stop_mode;
 
 use std::fs::File;
 use std::io::Read;
