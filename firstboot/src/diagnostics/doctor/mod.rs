@@ -332,7 +332,7 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
         let mut diagnosis = Diagnosis {
             fixed: Vec::new(),
             findings: examine_at_pace(root, &site, pace, true)?,
-            notes: notes::collect(root, pace),
+            notes: notes::collect(root, &site, pace),
         };
         if should_fix {
             fix_all(system, &site, pace, &mut diagnosis)?;

@@ -1,17 +1,40 @@
-//! Says where the administrator's own choices leave flushed writes unprotected (docs/storage.md).
+//! Says where the administrator's own choices leave flushed writes or guests unprotected.
 //! These are no faults, so they cause no mail and leave the exit code alone.
 
 use std::path::Path;
 
 use cias_host::system::Sysroot;
+use cias_host::wait::within;
+use cias_platform::fencing;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
+use cias_site::Site;
 
 use super::node_report::Pace;
+use crate::master::guests::ha_resources;
 use crate::services::moosefs::detect::{self, MooseFsOrigin};
 use crate::services::moosefs::file_users;
 
-pub(super) fn collect(root: &Sysroot, pace: Pace) -> Vec<String> {
+pub(super) fn collect(root: &Sysroot, site: &Site, pace: Pace) -> Vec<String> {
+    [
+        unprotected_writes(root, pace),
+        guests_outside_ha(root, site, pace),
+    ]
+    .concat()
+}
+
+fn guests_outside_ha(root: &Sysroot, site: &Site, pace: Pace) -> Vec<String> {
+    if fencing::of(root).fences_guests() {
+        return Vec::new();
+    }
+    let root = root.clone();
+    let site = site.clone();
+    // An `/etc/pve` that fails or hangs is a finding.
+    let describe = move || ha_resources::describe_left_out(&root, &site).unwrap_or_default();
+    within(pace.response_timeout() / 5, describe).unwrap_or_default()
+}
+
+fn unprotected_writes(root: &Sysroot, pace: Pace) -> Vec<String> {
     // Packages that are in disorder are a finding.
     let Ok(origin) = detect::origin(root) else {
         return Vec::new();

@@ -10,20 +10,27 @@ use cias_platform::cluster::{conf, ha_fencing};
 use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::ha::{self, HaResource};
+use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::volume::Volume;
 use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs::{self, cias::HA_RESOURCES_DIR};
 use cias_site::Site;
 use nix::fcntl::Flock;
 
+use crate::notify::{self, Event, event::EventKind};
+use crate::services::backup::stop_mode::StopModeJobs;
+
 /// With fewer votes, the loss of one node would make the others fence themselves.
 const MIN_VOTES: u32 = 3;
 
 /// What is known of one guest of this node.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct GuestFacts {
     /// The site, the cluster and the guest's configuration all allow a restart elsewhere.
     is_eligible: bool,
+    /// HA would override one of the administrator's settings.
+    has_conflict: bool,
     is_running: bool,
     resource: Option<HaResource>,
     /// The guest has been a resource before.
@@ -42,12 +49,16 @@ fn decide(guest: GuestFacts) -> Option<ResourceChange> {
     match guest.resource {
         // ha-manager would start a guest that its owner has stopped.
         None if guest.is_eligible && guest.is_running && !guest.was_added => {
-            Some(ResourceChange::Add)
+            (!guest.has_conflict).then_some(ResourceChange::Add)
         }
         Some(resource) if resource.is_ours && !guest.is_eligible => {
             // Nobody else would start a guest that ha-manager has just brought here.
             let is_about_to_start = resource.is_to_run && !guest.is_running;
             (!is_about_to_start).then_some(ResourceChange::Remove)
+        }
+        // A start or a stop that ha-manager was asked for must not get lost.
+        Some(resource) if resource.is_ours && guest.has_conflict => {
+            (resource.is_to_run && guest.is_running).then_some(ResourceChange::Remove)
         }
         Some(_) if guest.is_eligible && !guest.was_added => Some(ResourceChange::Record),
         _ => None,
@@ -60,6 +71,55 @@ fn can_restart_elsewhere(guest: &GuestConfig) -> bool {
         && !guest.is_bound_to_node
         && guest.passthrough_keys.is_empty()
         && !guest.volumes.iter().any(Volume::is_local)
+}
+
+fn is_eligible(site: &Site, votes: u32, guest: &GuestConfig) -> bool {
+    let wants_ha = site.guests.restarts_elsewhere() && votes >= MIN_VOTES;
+    // The gateway VM follows the Master instead.
+    let is_gateway = site.gateway_vm() == Some(guest.id);
+    wants_ha && !is_gateway && can_restart_elsewhere(guest)
+}
+
+/// Says which setting of a guest of `node` HA would override, if any.
+fn describe_conflict(
+    root: &Sysroot,
+    jobs: &StopModeJobs,
+    node: &str,
+    guest: &GuestConfig,
+) -> Result<Option<String>> {
+    let &GuestConfig { id, kind, .. } = guest;
+    let settings = GuestSettings::read(root, kind, &kind.config_file(node, id))?;
+    let effect = if let Some(startup) = settings.get("startup") {
+        format!("ignore its `startup: {startup}`")
+    } else if let Some(job) = jobs.find(node, id) {
+        format!("prevent its backup in stop mode (job {job})")
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(format!(
+        "guest {id} is left out of HA, which would {effect}: it is not restarted if its node fails"
+    )))
+}
+
+/// A sentence for each guest of the cluster that only a conflict keeps out of HA.
+pub(crate) fn describe_left_out(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
+    let cluster = conf::read_shared(root);
+    let resources = ha::try_resources(root)?;
+    let jobs = StopModeJobs::read(root)?;
+
+    let mut sentences = Vec::new();
+    for node in conf::configured_nodes(root) {
+        for kind in GuestKind::ALL {
+            for id in config::guests_of_node(root, &node, kind)? {
+                let guest = GuestConfig::read(root, &kind.config_file(&node, id))?;
+                if is_eligible(site, cluster.total_votes(), &guest) && !resources.contains_key(&id)
+                {
+                    sentences.extend(describe_conflict(root, &jobs, &node, &guest)?);
+                }
+            }
+        }
+    }
+    Ok(sentences)
 }
 
 /// Keeps this node from adding or removing a resource. A guest that became one in the middle of our
@@ -77,8 +137,8 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
     if votes == 0 || ha_fencing::disarmed_by(root).is_some() {
         return Ok(());
     }
-    let wants_ha = site.guests.restarts_elsewhere() && votes >= MIN_VOTES;
-    let resources = ha::resources(root);
+    let resources = ha::try_resources(root)?;
+    let jobs = StopModeJobs::read(root)?;
 
     for kind in GuestKind::ALL {
         let running = local::guests_with_processes(root, kind);
@@ -88,16 +148,19 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
                 continue;
             }
 
-            // The gateway VM follows the Master instead.
-            let is_gateway = site.gateway_vm() == Some(id);
+            let conflict = describe_conflict(root, &jobs, own_name, &guest)?;
             let change = decide(GuestFacts {
-                is_eligible: wants_ha && !is_gateway && can_restart_elsewhere(&guest),
+                is_eligible: is_eligible(site, votes, &guest),
+                has_conflict: conflict.is_some(),
                 is_running: running.contains(&id),
                 resource: resources.get(&id).copied(),
-                was_added: root.exists(&record_file(id)),
+                was_added: root.try_exists(&record_file(id))?,
             });
             if let Some(change) = change {
                 apply(system, &guest, change)?;
+            }
+            if let (Some(ResourceChange::Remove), Some(conflict)) = (change, conflict) {
+                mail_removal(system, site, id, conflict);
             }
         }
     }
@@ -105,6 +168,19 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
         release_idle_watchdog(system)?;
     }
     forget_destroyed_guests(root)
+}
+
+/// The administrator may not expect that a start order or a backup job costs a guest its protection.
+fn mail_removal(system: &System, site: &Site, id: u32, conflict: String) {
+    let event = Event::report(
+        EventKind::Findings,
+        site,
+        &notify::local_node(&system.root),
+        &format!("guest {id} was taken out of HA"),
+        &format!("remove that setting, or run `ha-manager add {id}` if HA matters more"),
+        &[conflict],
+    );
+    notify::send_event(system, site, event);
 }
 
 /// Whether a guest runs, and nobody is stopping it. The tasks are read first, because one ends only
@@ -144,7 +220,7 @@ fn apply(system: &System, guest: &GuestConfig, change: ResourceChange) -> Result
 /// which the loss of one of two nodes would reset the other. Its daemons start again idle.
 fn release_idle_watchdog(system: &System) -> Result<()> {
     let root = &system.root;
-    if !ha::resources(root).is_empty() || HaStatus::read(root).has_resources() {
+    if !ha::try_resources(root)?.is_empty() || HaStatus::read(root).has_resources() {
         return Ok(());
     }
     ha_fencing::while_disarmed(system, || Ok(()))
@@ -153,7 +229,7 @@ fn release_idle_watchdog(system: &System) -> Result<()> {
 /// Proxmox VE gives the id of a destroyed guest to the next new one.
 fn forget_destroyed_guests(root: &Sysroot) -> Result<()> {
     let guests = cias_platform::guests::list::GuestList::read(root)?;
-    for name in root.list_dir(HA_RESOURCES_DIR) {
+    for name in root.try_list_dir(HA_RESOURCES_DIR)? {
         if let Ok(id) = name.parse()
             && !guests.ids.contains_key(&id)
         {
@@ -178,6 +254,7 @@ mod tests {
 
     const NEW: GuestFacts = GuestFacts {
         is_eligible: true,
+        has_conflict: false,
         is_running: true,
         resource: None,
         was_added: false,
@@ -295,11 +372,80 @@ mod tests {
         assert!(added[0].starts_with("ha-manager add ct:110 "), "{added:?}");
         assert_eq!(commands_in_cluster_of(2, ""), [""; 0]);
 
-        let ours = "ct: 110\\n\\tcomment added by CIAS\\n\\tmax_restart 60";
         assert_eq!(
-            commands_in_cluster_of(2, ours)[0],
+            commands_in_cluster_of(2, OUR_RESOURCE)[0],
             "ha-manager remove ct:110"
         );
+    }
+
+    const OUR_RESOURCE: &str = "ct: 110\\n\\tcomment added by CIAS\\n\\tmax_restart 60";
+
+    /// A file that gives container 110 a conflict, its text, and how the conflict is named.
+    const CONFLICTS: [(&str, &str, &str); 2] = [
+        (
+            "/etc/pve/nodes/n1/lxc/110.conf",
+            "onboot: 1\nrootfs: ceph:vm-110-disk-0\nstartup: down=600\n",
+            "`startup: down=600`",
+        ),
+        (
+            "/etc/pve/jobs.cfg",
+            "vzdump: night\n\tall 1\n\tmode stop\n",
+            "stop mode (job night)",
+        ),
+    ];
+
+    #[test]
+    fn a_guest_with_a_start_order_or_a_backup_in_stop_mode_is_left_out_and_named() {
+        for (file, text, reason) in CONFLICTS {
+            let tree = node_in_cluster_of(3, "");
+            put(&tree.root().path(file), text);
+            assert_eq!(
+                commands_of_two_updates(&tree, &Pve9Fake::default()),
+                [""; 0]
+            );
+
+            let notes =
+                describe_left_out(&tree.root(), &cias_site::testing::example_site()).unwrap();
+            assert!(notes.len() == 1 && notes[0].contains(reason), "{notes:?}");
+        }
+    }
+
+    #[test]
+    fn a_later_conflict_removes_only_our_unchanged_resource_and_is_mailed() {
+        for (file, text, _) in CONFLICTS {
+            let commands_with = |resource: &str| {
+                let tree = node_in_cluster_of(3, resource);
+                put(&tree.root().path(file), text);
+                commands_of_two_updates(&tree, &Pve9Fake::default())
+            };
+
+            let commands = commands_with(OUR_RESOURCE);
+            assert_eq!(commands[0], "ha-manager remove ct:110");
+            assert!(commands[1].contains("sendmail"), "{commands:?}");
+
+            assert_eq!(commands_with("ct: 110"), [""; 0]);
+            for change in ["max_relocate 3", "state stopped"] {
+                assert_eq!(
+                    commands_with(&format!("{OUR_RESOURCE}\\n\\t{change}")),
+                    [""; 0]
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_resource_stays_while_the_rules_that_may_name_it_are_unreadable() {
+        let tree = node_in_cluster_of(2, OUR_RESOURCE);
+        files::create_dir(&tree.root().path("/etc/pve/ha/rules.cfg"), 0o755).unwrap();
+        let fake = Pve9Fake::default();
+
+        update(
+            &fake.on(tree.root()),
+            &cias_site::testing::example_site(),
+            "n1",
+        )
+        .unwrap_err();
+        assert_eq!(fake.lines(), [""; 0]);
     }
 
     #[test]
