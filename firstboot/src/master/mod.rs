@@ -8,6 +8,7 @@ pub(crate) mod dead;
 pub(crate) mod default_route;
 pub mod elector;
 pub(crate) mod failover;
+pub(crate) mod firewall_rules;
 pub(crate) mod fitness;
 mod founder_address;
 pub mod guests;

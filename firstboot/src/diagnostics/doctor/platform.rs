@@ -2,18 +2,15 @@
 //! VE, failed services, the bond's mode and Proxmox's firewall.
 
 use anyhow::Result;
-use cias_gateway::GATEWAY_SERVICE_PORT;
 use cias_host::system::System;
 use cias_machine::facts::Hardware;
-use cias_platform::network::pve_firewall::{self, Direction, PveFirewall, Traffic};
+use cias_platform::network::pve_firewall::{self, Direction, PveFirewall};
 use cias_platform::release::{self, Support};
 use cias_platform::{init, network};
-use cias_site::{STATUS_PAGE_PORT, Site};
 
 use super::finding::{Finding, FindingKind};
 use super::node_report::{Check, CheckContext};
-use crate::master::channel::FAILOVER_PORT;
-use crate::services::moosefs::{CHUNKSERVER_PORT, MASTER_METALOGGER_PORT};
+use crate::master::firewall_rules::needed_traffic;
 
 /// The checks that do not need `/etc/pve`.
 pub(super) const PLATFORM_CHECKS: [(&str, Check); 3] = [
@@ -59,9 +56,8 @@ fn check_bond(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
 }
 
 /// Finds the traffic between the nodes that Proxmox's firewall drops. Reads `/etc/pve`.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
 pub(super) fn check_firewall(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
-    let Some(firewall) = PveFirewall::read(&system.root, &node.identity.name) else {
+    let Some(firewall) = PveFirewall::read(&system.root, &node.identity.name)? else {
         return Ok(Vec::new());
     };
 
@@ -90,28 +86,4 @@ pub(super) fn check_firewall(system: &System, node: &CheckContext) -> Result<Vec
     );
     let finding = node.finding(FindingKind::Firewall, message);
     Ok(vec![finding.with_remedy(commands.join(" && "))])
-}
-
-/// What must pass between the nodes beyond Proxmox's own ports, and what for. The votes and the
-/// discovery are not IP, so no rule applies to them.
-fn needed_traffic(site: &Site) -> Vec<(Traffic, &'static str)> {
-    let port = |number| Traffic::Tcp(number..=number);
-    let mut needed = vec![
-        (Traffic::Vrrp, "the VIP"),
-        (port(FAILOVER_PORT), "failovers"),
-        (port(site.enrol.port), "joins"),
-    ];
-    if site.moosefs.enable {
-        needed.push((
-            Traffic::Tcp(MASTER_METALOGGER_PORT..=CHUNKSERVER_PORT),
-            "MooseFS",
-        ));
-    }
-    if site.status_page.enable {
-        needed.push((port(STATUS_PAGE_PORT), "the status page"));
-    }
-    if site.gateway.is_some() {
-        needed.push((port(GATEWAY_SERVICE_PORT), "the gateway's settings"));
-    }
-    needed
 }

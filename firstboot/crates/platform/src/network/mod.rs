@@ -4,6 +4,7 @@
 mod ifupdown;
 mod ifupdown2;
 pub mod pve_firewall;
+pub mod pve_firewall_rules;
 
 use std::net::Ipv4Addr;
 

@@ -7,10 +7,11 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_site::Network;
 
-use crate::pmxcfs;
+use crate::{Platform, pmxcfs};
 
 /// The cluster's firewall settings, relative to `/etc/pve`.
 pub(crate) const CLUSTER_FIREWALL: &str = "firewall/cluster.fw";
@@ -19,6 +20,8 @@ pub(crate) const CLUSTER_FIREWALL: &str = "firewall/cluster.fw";
 pub enum Traffic {
     Vrrp,
     Tcp(RangeInclusive<u16>),
+    Udp(u16),
+    Icmp,
 }
 
 impl fmt::Display for Traffic {
@@ -26,6 +29,20 @@ impl fmt::Display for Traffic {
         match self {
             Self::Vrrp => out.write_str("VRRP"),
             Self::Tcp(ports) => write!(out, "TCP {}", port_range(ports)),
+            Self::Udp(port) => write!(out, "UDP {port}"),
+            Self::Icmp => out.write_str("ICMP"),
+        }
+    }
+}
+
+impl Traffic {
+    /// The protocol, followed by the ports as the value of `port_option`.
+    pub(super) fn as_arguments(&self, port_option: &str) -> String {
+        match self {
+            Self::Vrrp => "vrrp".to_owned(),
+            Self::Tcp(ports) => format!("tcp {port_option} {}", port_range(ports)),
+            Self::Udp(port) => format!("udp {port_option} {port}"),
+            Self::Icmp => "icmp".to_owned(),
         }
     }
 }
@@ -62,14 +79,14 @@ pub struct PveFirewall {
 
 impl PveFirewall {
     /// `None` if the firewall is off on `node`. `/etc/pve` must answer.
-    pub fn read(root: &Sysroot, node: &str) -> Option<Self> {
-        let read = |name: &str| root.read_trimmed(&pmxcfs::path(name));
+    pub fn read(root: &Sysroot, node: &str) -> Result<Option<Self>> {
+        let read = |name: &str| pmxcfs::read_or_empty(root, &pmxcfs::path(name));
         let firewall = Self {
             cluster: read(CLUSTER_FIREWALL)?,
-            host: read(&format!("nodes/{node}/host.fw")).unwrap_or_default(),
+            host: read(&format!("nodes/{node}/host.fw"))?,
         };
         let is_on = is_enabled(&firewall.cluster) && option(&firewall.host, "enable") != Some("0");
-        is_on.then_some(firewall)
+        Ok(is_on.then_some(firewall))
     }
 
     /// Whether the firewall drops any of `traffic`. Addresses and interfaces are not compared: a
@@ -88,6 +105,8 @@ impl PveFirewall {
         };
         match traffic {
             Traffic::Vrrp => is_dropped(&["vrrp", "112"], None),
+            Traffic::Icmp => is_dropped(&["icmp", "1"], None),
+            Traffic::Udp(port) => is_dropped(&["udp", "17"], Some(*port)),
             Traffic::Tcp(ports) => ports
                 .clone()
                 .any(|port| is_dropped(&["tcp", "6"], Some(port))),
@@ -112,12 +131,14 @@ impl PveFirewall {
     }
 }
 
+/// Whether the platform has a firewall.
+pub fn is_available(root: &Sysroot) -> bool {
+    Platform::of(root) == Platform::Pve9
+}
+
 /// The command that makes all nodes accept `traffic` within `lan`.
 pub fn accept_command(direction: Direction, traffic: &Traffic, lan: Network) -> String {
-    let what = match traffic {
-        Traffic::Vrrp => "vrrp".to_owned(),
-        Traffic::Tcp(ports) => format!("tcp --dport {}", port_range(ports)),
-    };
+    let what = traffic.as_arguments("--dport");
     format!(
         "pvesh create /cluster/firewall/rules --enable 1 --type {} --action ACCEPT --source {}/{} --proto {what}",
         direction.as_str(),
@@ -204,10 +225,10 @@ mod tests {
 
     /// Whether VRRP and the ports 9419 to 9425 are dropped on their way in.
     fn dropped(cluster: &str, host: &str) -> Option<[bool; 2]> {
-        let tree = Tree::from_text("/etc/pve/\n");
+        let tree = Tree::from_text("/etc/pve/local -> nodes/n\n");
         put(&tree.root().path("/etc/pve/firewall/cluster.fw"), cluster);
         put(&tree.root().path("/etc/pve/nodes/n/host.fw"), host);
-        let firewall = PveFirewall::read(&tree.root(), "n")?;
+        let firewall = PveFirewall::read(&tree.root(), "n").unwrap()?;
         assert!(!firewall.drops(Direction::Out, &Traffic::Vrrp));
         Some(
             [Traffic::Vrrp, Traffic::Tcp(9419..=9425)]

@@ -1,0 +1,126 @@
+//! The rules that the site needs in Proxmox's firewall. The Master adds them while that is still
+//! off, so that switching it on breaks nothing (docs/services.md).
+
+use anyhow::Result;
+use cias_gateway::GATEWAY_SERVICE_PORT;
+use cias_host::system::Sysroot;
+use cias_platform::cluster::liveness;
+use cias_platform::network::pve_firewall::Traffic;
+use cias_platform::network::pve_firewall_rules::{self, AcceptRule};
+use cias_site::{Network, STATUS_PAGE_PORT, Site, installed};
+
+use super::channel::FAILOVER_PORT;
+use crate::services::moosefs::web::WEB_VIEW_PORT;
+use crate::services::moosefs::{CHUNKSERVER_PORT, MASTER_METALOGGER_PORT};
+use crate::state::journal;
+use crate::state::role::MasterRole;
+
+const MOOSEFS_TRAFFIC: Traffic = Traffic::Tcp(MASTER_METALOGGER_PORT..=CHUNKSERVER_PORT);
+
+/// Does nothing unless this node is the Master, and has quorum.
+pub(crate) fn update(root: &Sysroot) -> Result<()> {
+    let role = journal::read(root)?.and_then(|state| state.role);
+    if !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {
+        return Ok(());
+    }
+    pve_firewall_rules::update(root, &wanted_rules(&installed::load(root)?))
+}
+
+const fn port(number: u16) -> Traffic {
+    Traffic::Tcp(number..=number)
+}
+
+/// What must pass between the nodes beyond Proxmox's own ports, and what for. The votes and the
+/// discovery are not IP, so no rule applies to them.
+pub(crate) fn needed_traffic(site: &Site) -> Vec<(Traffic, &'static str)> {
+    let mut needed = vec![
+        (Traffic::Vrrp, "the VIP"),
+        (port(FAILOVER_PORT), "failovers"),
+        (port(site.enrol.port), "joins"),
+    ];
+    if site.moosefs.enable {
+        needed.push((MOOSEFS_TRAFFIC, "MooseFS"));
+    }
+    if site.status_page.enable {
+        needed.push((port(STATUS_PAGE_PORT), "the status page"));
+    }
+    if site.gateway.is_some() {
+        needed.push((port(GATEWAY_SERVICE_PORT), "the gateway's settings"));
+    }
+    needed
+}
+
+/// The rules for the [`needed_traffic`], and for what the cluster could do without.
+fn wanted_rules(site: &Site) -> Vec<AcceptRule> {
+    let lan = site.network.lan;
+    let exceeds_lan =
+        |network: &&Network| network.prefix < lan.prefix || !lan.contains(network.base);
+    let mut rules = Vec::new();
+    let mut accept = |traffic, source, purpose| {
+        rules.push(AcceptRule {
+            traffic,
+            source,
+            purpose,
+        });
+    };
+
+    for (traffic, purpose) in needed_traffic(site) {
+        accept(traffic, Some(lan), purpose);
+    }
+    accept(Traffic::Icmp, Some(lan), "the check of the MTU");
+
+    if site.moosefs.enable {
+        accept(port(WEB_VIEW_PORT), Some(lan), "the web view of MooseFS");
+        for network in site.moosefs.networks.iter().filter(exceeds_lan) {
+            accept(MOOSEFS_TRAFFIC, Some(*network), "moosefs.networks");
+        }
+    }
+    if site.status_page.enable {
+        // A server has no address in the LAN while it installs itself. Its messages are signed.
+        accept(
+            Traffic::Udp(STATUS_PAGE_PORT),
+            None,
+            "the progress of new servers",
+        );
+        for network in site.status_page.admin_networks.iter().filter(exceeds_lan) {
+            accept(
+                port(STATUS_PAGE_PORT),
+                Some(*network),
+                "status_page.admin_networks",
+            );
+        }
+    }
+    rules
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_site::testing::example_with;
+
+    use super::*;
+
+    #[test]
+    fn a_new_cluster_gets_all_rules_and_its_firewall_stays_off() {
+        let site =
+            example_with("[status_page]\nadmin_networks = [\"192.0.2.7\", \"10.1.0.0/16\"]\n");
+        let tree = Tree::from_text("/etc/pve/local -> nodes/n\n");
+        pve_firewall_rules::update(&tree.root(), &wanted_rules(&site)).unwrap();
+
+        assert_eq!(
+            tree.root()
+                .read_text("/etc/pve/firewall/cluster.fw")
+                .unwrap(),
+            "[RULES]\n\
+             IN ACCEPT -source 10.0.0.0/8 -p vrrp # CIAS: the VIP\n\
+             IN ACCEPT -source 10.0.0.0/8 -p tcp -dport 9424 # CIAS: failovers\n\
+             IN ACCEPT -source 10.0.0.0/8 -p tcp -dport 7322 # CIAS: joins\n\
+             IN ACCEPT -source 10.0.0.0/8 -p tcp -dport 9419:9422 # CIAS: MooseFS\n\
+             IN ACCEPT -source 10.0.0.0/8 -p tcp -dport 8007 # CIAS: the status page\n\
+             IN ACCEPT -source 10.0.0.0/8 -p icmp # CIAS: the check of the MTU\n\
+             IN ACCEPT -source 10.0.0.0/8 -p tcp -dport 9425 # CIAS: the web view of MooseFS\n\
+             IN ACCEPT -p udp -dport 8007 # CIAS: the progress of new servers\n\
+             IN ACCEPT -source 192.0.2.7/32 -p tcp -dport 8007 # CIAS: status_page.admin_networks\n"
+        );
+    }
+}
