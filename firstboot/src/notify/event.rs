@@ -49,6 +49,8 @@ pub(crate) enum EventKind {
     Rebuilt,
     /// The power seems to be off, or is back.
     Power,
+    /// The watchdog of ha-manager has reset this node.
+    Reset,
     /// A mount that hung was mounted again.
     Remounted,
     /// Entries of `router.toml` are past their last day.

@@ -1,5 +1,6 @@
 //! Who fences a node that has lost its cluster, and restarts its guests elsewhere.
 
+pub mod ha_reset;
 pub mod ha_status;
 
 use cias_host::system::Sysroot;

@@ -41,6 +41,8 @@ pub fn run_multiplexer(host: &Host) -> Result<u8> {
         count_client(1)?;
         if !leaves_in_order(client)? {
             crate::log("client watchdog expired - disable watchdog updates");
+            // The reset follows whether or not the message has reached the disk.
+            let _ = host.run("/usr/bin/journalctl", &["--sync"]);
             return host.run("/usr/sbin/reboot", &["-f", "-n"]);
         }
         Ok(count_client(-1)?)
