@@ -14,6 +14,7 @@ use cias_platform::cluster::database::DATABASE_WAL;
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::fencing;
+use cias_platform::network::pve_firewall;
 use cias_platform::programs::quiet_runner;
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
@@ -21,10 +22,12 @@ use cias_site::gateway::GatewayKind;
 use super::backoff::Backoff;
 use super::corosync_restart;
 use super::disk_watcher::{DISK_CHECK_INTERVAL, DiskWatcher};
+use super::ha_reset;
 use crate::cluster::{last_cluster, peers};
 use crate::converge::network;
 use crate::converge::site_file::TakeSiteFile;
 use crate::master::elector::view::ElectorView;
+use crate::master::firewall_rules;
 use crate::master::guests::ha_resources;
 use crate::operations::watch::Watcher;
 use crate::services::backup;
@@ -46,6 +49,9 @@ const NEW_PEER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often this node's guests are compared with the resources of ha-manager.
 const HA_CHECK_INTERVAL: Duration = Duration::from_secs(20);
+
+/// How often the Master checks whether the site needs other rules in Proxmox's firewall.
+const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often a node without quorum compares the cluster's configuration with the other nodes'.
 /// With an outdated one it disturbs them, so this is short.
@@ -97,6 +103,11 @@ pub(crate) fn start(root: &Sysroot) {
     spawn_periodic(root, CATCH_UP_INTERVAL, catch_up_with_cluster);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
     spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);
+    spawn_periodic(
+        root,
+        RESERVE_CHECK_INTERVAL,
+        backup::container_copy::stop_if_space_is_short,
+    );
     let was_short = Cell::new(false);
     spawn_periodic(root, SHARED_RESERVE_CHECK_INTERVAL, move |root| {
         keep_shared_reserve_free(root, &was_short)
@@ -108,6 +119,10 @@ pub(crate) fn start(root: &Sysroot) {
 
     if !fencing::of(root).fences_guests() {
         spawn_periodic(root, HA_CHECK_INTERVAL, update_ha_resources);
+        spawn_periodic(root, HA_CHECK_INTERVAL, mail_ha_reset);
+    }
+    if pve_firewall::is_available(root) {
+        spawn_periodic(root, FIREWALL_CHECK_INTERVAL, firewall_rules::update);
     }
 
     // The watchers ignore `--root` and act on the real machine, so they do not run in tests.
@@ -177,6 +192,14 @@ fn update_ha_resources(root: &Sysroot) -> Result<()> {
         &System::new(root.clone(), &runner),
         &cias_site::installed::load(root)?,
         &journal::read_identity(root)?.name,
+    )
+}
+
+fn mail_ha_reset(root: &Sysroot) -> Result<()> {
+    let runner = quiet_runner();
+    ha_reset::mail_once(
+        &System::new(root.clone(), &runner),
+        &cias_site::installed::load(root)?,
     )
 }
 
