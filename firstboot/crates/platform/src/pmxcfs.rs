@@ -224,6 +224,7 @@ pub(crate) fn with_lock(
 ) -> Result<()> {
     let locks = root.path(&path("priv/lock"));
     let lock = locks.join(name);
+    failpoint::hit(&format!("lock {name} before"));
     if let Err(error) = create_while_mounted(&locks).and_then(|()| std::fs::create_dir(&lock)) {
         // This time asks pmxcfs to drop a lock that is two minutes old. It refuses for a newer one.
         let _ = std::fs::File::open(&lock).and_then(|held| held.set_modified(UNIX_EPOCH));
@@ -235,7 +236,9 @@ pub(crate) fn with_lock(
     let done = work();
     let released = std::fs::remove_dir(&lock);
     done?;
-    released.with_context(|| format!("releasing the lock {}", lock.display()))
+    released.with_context(|| format!("releasing the lock {}", lock.display()))?;
+    failpoint::hit(&format!("lock {name} after"));
+    Ok(())
 }
 
 /// Sends a change through the cluster that changes nothing: the removal of `directory`, which is
