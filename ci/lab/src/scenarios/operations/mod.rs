@@ -8,6 +8,7 @@ mod disk_removal;
 mod failing_disk;
 mod findings;
 mod gateway_moves;
+mod ha_side_effects;
 mod interrupted;
 mod interrupted_departures;
 mod master_loss;
@@ -255,6 +256,12 @@ pub(crate) const ALL: &[Scenario] = &[
         interrupted::rebuild,
         "the same for `cias site apply`, `cias rotate` and `cias rebuild`"
     ),
+    Scenario {
+        name: "ha-side-effects",
+        description: "a start order takes a guest out of HA, a reset is mailed, the firewall has our rules, and a container's backup spares the system disk",
+        image: ImageVariant::Pve9,
+        run: |lab| run_on_cluster(lab, "ha-side-effects", 3, ha_side_effects::run),
+    },
     Scenario {
         name: "upgrade",
         description: "three nodes of an earlier release are upgraded with their MooseFS, go back, and elect Masters as a mixed cluster; needs ci/upgrade",
