@@ -1,13 +1,15 @@
 //! `ci/soak --nemesis`: whole nodes in containers under a seeded random mix of faults and operator
-//! commands (docs/testing-failover.md). The three rules are checked all the time, and the site's
-//! recovery after each round.
+//! commands (docs/testing-failover.md). The guests are checked all the time, and the site's recovery
+//! and the administrator's changes after each round.
 
+mod administrator;
 mod observer;
 mod recovery;
 mod rules;
 mod schedule;
 mod steps;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -15,9 +17,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use storage_lab::Pace;
 
+use self::administrator::Administrator;
 use self::observer::Observer;
 use self::rules::Fencing;
-use self::schedule::Round;
+use self::schedule::{Round, Selection};
 use crate::context::Lab;
 use crate::net::LabNetwork;
 use crate::rack::{DiskWriters, GuestDisks, Rack};
@@ -59,14 +62,31 @@ pub struct NemesisOptions {
     /// Leave out the rounds before this one
     #[arg(long, default_value_t = 1, value_name = "ROUND")]
     from_round: u32,
+    /// Draw only these tasks and steps, named as a schedule prints them
+    #[arg(long, value_delimiter = ',', value_name = "KIND,...", value_parser = parse_kind)]
+    only: Vec<String>,
+    /// Draw none of the administrator's tasks, and no `cias site apply`
+    #[arg(long, conflicts_with = "only")]
+    faults_only: bool,
     /// Print the schedules, and run nothing
     #[arg(long)]
     pub dry_run: bool,
 }
 
+fn parse_kind(name: &str) -> Result<String> {
+    let known = schedule::kind_names();
+    ensure!(
+        known.contains(name),
+        "the kinds are {}",
+        Vec::from_iter(known).join(", ")
+    );
+    Ok(name.to_owned())
+}
+
 /// Everything that determines one run.
 #[derive(Clone, Copy, Debug)]
-struct RunPlan {
+struct RunPlan<'a> {
+    selection: Selection<'a>,
     seed: u64,
     nodes: usize,
     minutes: u32,
@@ -75,6 +95,7 @@ struct RunPlan {
 
 /// The run of CI.
 const CI_PLAN: RunPlan = RunPlan {
+    selection: Selection::FaultsOnly,
     seed: 10,
     nodes: 3,
     minutes: 4,
@@ -82,11 +103,22 @@ const CI_PLAN: RunPlan = RunPlan {
 };
 
 impl NemesisOptions {
-    fn plans(&self) -> impl Iterator<Item = RunPlan> {
+    fn selection(&self) -> Selection<'_> {
+        if self.faults_only {
+            Selection::FaultsOnly
+        } else if self.only.is_empty() {
+            Selection::All
+        } else {
+            Selection::Only(&self.only)
+        }
+    }
+
+    fn plans(&self) -> impl Iterator<Item = RunPlan<'_>> {
         (0..self.runs).map(|run| {
             let seed = self.seed.wrapping_add(run);
             let nodes = self.nodes.map_or(3 + pick(seed, 3), usize::from);
             RunPlan {
+                selection: self.selection(),
                 seed,
                 nodes,
                 minutes: self.minutes,
@@ -128,14 +160,14 @@ pub(crate) fn run_short(lab: &Lab) -> Result<()> {
     CI_PLAN.run(lab, "")
 }
 
-impl RunPlan {
+impl RunPlan<'_> {
     /// Every fourth seed sets `guests.restore_minutes`.
     fn restores_early(self) -> bool {
         self.seed.is_multiple_of(4)
     }
 
     fn rounds(self) -> Vec<Round> {
-        let mut rounds = schedule::generate(self.seed, self.nodes, self.minutes);
+        let mut rounds = schedule::generate(self.seed, self.nodes, self.minutes, self.selection);
         rounds.retain(|round| round.number >= self.from_round);
         rounds
     }
@@ -160,14 +192,20 @@ impl RunPlan {
             nodes,
             minutes,
             from_round,
+            selection,
         } = self;
+        let selection = match selection {
+            Selection::All => String::new(),
+            Selection::FaultsOnly => " --faults-only".to_owned(),
+            Selection::Only(names) => format!(" --only {}", names.join(",")),
+        };
         let name = format!("nemesis-{seed}-{nodes}");
         let directory = lab.directory.join(&name);
 
         self.run_rounds(lab, &name, &directory).map_err(|error| {
             anyhow::anyhow!(
                 "{error:#}\n{}The timeline and the nodes' logs are in {}. To repeat the run:\n  \
-                 ci/soak --nemesis --runs 1 --seed {seed} --nodes {nodes} --minutes {minutes} --from-round {from_round}{lab_options}",
+                 ci/soak --nemesis --runs 1 --seed {seed} --nodes {nodes} --minutes {minutes} --from-round {from_round}{selection}{lab_options}",
                 self.describe(),
                 directory.display()
             )
@@ -195,12 +233,12 @@ impl RunPlan {
         if self.restores_early() {
             rack.edit_site(RESTORE_EARLY)?;
         }
-        self.create_guests(&rack)?;
+        let mut administrator = Administrator::new(self.create_guests(&rack)?);
 
         let mut observer = Observer::new(&rack, fencing, directory)?;
         // A guest that is not frozen must not be restored, whatever the site file says.
         observer.rules.restores_early = self.restores_early() && fencing == Fencing::Freezing;
-        let result = run_observed(&mut observer, &rounds);
+        let result = run_observed(&mut observer, &mut administrator, &rounds);
         if let Err(error) = &result {
             observer.log(&format!("FAILED: {error:#}"));
             save_state(&rack, directory)?;
@@ -210,7 +248,8 @@ impl RunPlan {
 
     /// Each guest gets an archive, which is outdated a second later. VM 100 is among them: the site
     /// has no gateway.
-    fn create_guests(self, rack: &Rack) -> Result<()> {
+    fn create_guests(self, rack: &Rack) -> Result<BTreeMap<u32, GuestDisks>> {
+        let mut guests = BTreeMap::new();
         let mut id = 100;
         for (index, kinds) in GUESTS_BY_NODE[..self.nodes].iter().enumerate() {
             let node = (index + pick(self.seed / 3, self.nodes)) % self.nodes;
@@ -219,15 +258,20 @@ impl RunPlan {
                 if *disks == GuestDisks::Shared {
                     rack.wait_until_guest_protected(id)?;
                 }
+                guests.insert(id, *disks);
                 id += 1;
             }
             rack.wait_on(node, "vzdump -all -storage a_mfs")?;
         }
-        Ok(())
+        Ok(guests)
     }
 }
 
-fn run_observed(observer: &mut Observer, rounds: &[Round]) -> Result<()> {
+fn run_observed(
+    observer: &mut Observer,
+    administrator: &mut Administrator,
+    rounds: &[Round],
+) -> Result<()> {
     // The first poll opens the traces, and the second one reads them.
     observer.poll()?;
     let mut master = recovery::wait_for_recovery(observer, false)?;
@@ -235,14 +279,38 @@ fn run_observed(observer: &mut Observer, rounds: &[Round]) -> Result<()> {
     for round in rounds {
         observer.rack.note(&round.to_string());
         observer.log(&round.to_string());
-        master = run_round(observer, round, master)
+        master = run_round(observer, administrator, round, master)
             .map_err(|error| error.context(format!("round {}", round.number)))?;
     }
     Ok(())
 }
 
-/// Runs a round with QEMU's writers on the Master and on the next node. Returns the new Master.
-fn run_round(observer: &mut Observer, round: &Round, master: usize) -> Result<usize> {
+/// Returns the new Master.
+fn run_round(
+    observer: &mut Observer,
+    administrator: &mut Administrator,
+    round: &Round,
+    mut master: usize,
+) -> Result<usize> {
+    if let Some((task, node)) = round.task {
+        let node = (master + node) % observer.rack.servers.len();
+        administrator.perform(observer, task, node, round.number)?;
+        master = recovery::wait_for_recovery(observer, false)?;
+        administrator.check_changes(observer)?;
+    }
+
+    if !round.steps.is_empty() {
+        master = run_steps(observer, round, master)?;
+        for step in &round.steps {
+            administrator.record(step.action);
+        }
+        administrator.check_changes(observer)?;
+    }
+    Ok(master)
+}
+
+/// Runs the steps with QEMU's writers on the Master and on the next node. Returns the new Master.
+fn run_steps(observer: &mut Observer, round: &Round, master: usize) -> Result<usize> {
     let rack = observer.rack;
     let hosts = [master, (master + 1) % rack.servers.len()];
     // This host may keep unsynced writes for much longer than a real node does.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 
-use super::rules::{Fencing, RuleChecker};
+use super::rules::{Fencing, FoundBlocks, RuleChecker};
 use crate::rack::trace::{TraceEvent, TraceRecord};
 use crate::rack::{GUEST_TRACE, Rack};
 use crate::wait;
@@ -26,6 +26,10 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) struct Observer<'r> {
     pub(crate) rack: &'r Rack<'r>,
     pub(crate) rules: RuleChecker,
+    /// Each server's host name at the last recovery. One that joins again may get another.
+    pub(crate) names: Vec<String>,
+    /// What was on the disks of the servers that have left, before the lab replaced those disks.
+    pub(crate) retired_disks: FoundBlocks,
     /// The trace of each node that is on.
     traces: Vec<Option<NodeTrace>>,
     directory: PathBuf,
@@ -71,6 +75,8 @@ impl<'r> Observer<'r> {
         Ok(Self {
             rack,
             rules: RuleChecker::new(rack.servers.len(), fencing, slowdown),
+            names: Vec::new(),
+            retired_disks: FoundBlocks::new(),
             traces: rack.servers.iter().map(|_| None).collect(),
             directory: directory.to_owned(),
             timeline: File::create(directory.join("timeline"))?,

@@ -9,7 +9,6 @@ use serde::Deserialize;
 
 use super::observer::{Observer, unix_millis};
 use super::rules::{Fencing, FoundBlocks, check_disks};
-use crate::rack::NODE_NAMES;
 use crate::rack::trace::Block;
 
 /// A node that has booted waits two minutes for the last Master, and a chunk may stay locked for
@@ -107,10 +106,14 @@ fn check_site(observer: &mut Observer) -> Result<Result<usize, NotRecovered>> {
     for node in 0..observer.rack.servers.len() {
         statuses.push(
             observer
-                .query(node, &format!("cias status; {GUEST_PROCESSES}"))?
+                .query(node, &format!("hostname; cias status; {GUEST_PROCESSES}"))?
                 .text,
         );
     }
+    observer.names = statuses
+        .iter()
+        .map(|status| host_name(status).to_owned())
+        .collect();
     let master = match check_processes(&statuses, &guests).and_then(|()| agreed_master(&statuses)) {
         Ok(master) => master,
         Err(error) => return Ok(Err(NotRecovered(error))),
@@ -160,6 +163,10 @@ fn check_processes(statuses: &[String], guests: &BTreeMap<u32, usize>) -> Result
     Ok(())
 }
 
+fn host_name(status: &str) -> &str {
+    status.lines().next().unwrap_or_default()
+}
+
 /// The Master that `cias status` names on all nodes, each of which must hear all nodes as voters.
 fn agreed_master(statuses: &[String]) -> Result<usize> {
     let count = statuses.len();
@@ -169,8 +176,9 @@ fn agreed_master(statuses: &[String]) -> Result<usize> {
             .lines()
             .find(|line| line.starts_with("votes:") && line.contains(" voter"))
             .unwrap_or(status);
-        let master = NODE_NAMES
+        let master = statuses
             .iter()
+            .map(|status| host_name(status))
             .position(|name| votes.contains(&format!("{name} is the Master")));
         match master {
             Some(master) if votes.contains(&format!("; {count} of {count} voters")) => {
@@ -216,33 +224,49 @@ fn check_doctor(json: &str) -> Result<()> {
 
 /// The blocks in all files on the guests' storages, as each node reads them. Archives do not count.
 fn read_disks(observer: &mut Observer) -> Result<FoundBlocks> {
+    let mut found = observer.retired_disks.clone();
+    for node in 0..observer.rack.servers.len() {
+        found.extend(read_blocks(
+            observer,
+            node,
+            "/var/lib/vz /mnt/mfs/a/images",
+        )?);
+    }
+    Ok(found)
+}
+
+/// The blocks in the files below these `directories` of a node.
+pub(super) fn read_blocks(
+    observer: &mut Observer,
+    node: usize,
+    directories: &str,
+) -> Result<FoundBlocks> {
     let line = format!(
-        "grep -raoE --exclude-dir=dump '{}' /var/lib/vz /mnt/mfs/a/images",
+        "grep -raoE --exclude-dir=dump '{}' {directories}",
         Block::PATTERN
     );
-    let mut found = FoundBlocks::new();
-    for node in 0..observer.rack.servers.len() {
-        let outcome = observer.query(node, &line)?;
-        let complaint = outcome
-            .text
-            .lines()
-            .find(|line| !line.starts_with('/'))
-            .unwrap_or_default();
-        ensure!(
-            outcome.code == Some(0),
-            "server {node} cannot read the guests' disks: {complaint}"
-        );
+    let outcome = observer.query(node, &line)?;
+    let complaint = outcome
+        .text
+        .lines()
+        .find(|line| !line.starts_with('/'))
+        .unwrap_or_default();
+    let has_no_block = outcome.code == Some(1) && outcome.text.is_empty();
+    ensure!(
+        outcome.code == Some(0) || has_no_block,
+        "server {node} cannot read the guests' disks: {complaint}"
+    );
 
-        for (path, block) in outcome
-            .text
-            .lines()
-            .filter_map(|line| line.rsplit_once(':'))
-        {
-            found
-                .entry((node, path.to_owned()))
-                .or_default()
-                .insert(Block::parse(block)?);
-        }
+    let mut found = FoundBlocks::new();
+    for (path, block) in outcome
+        .text
+        .lines()
+        .filter_map(|line| line.rsplit_once(':'))
+    {
+        found
+            .entry((node, path.to_owned()))
+            .or_default()
+            .insert(Block::parse(block)?);
     }
     Ok(found)
 }
@@ -250,23 +274,25 @@ fn read_disks(observer: &mut Observer) -> Result<FoundBlocks> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rack::NODE_NAMES;
 
-    fn status(master: usize, voters: &str) -> String {
+    fn status(node: usize, master: usize, voters: &str) -> String {
         format!(
-            "state: done\nvotes: {} is the Master in term 2; {voters} voters are heard\n",
-            NODE_NAMES[master]
+            "{}\nstate: done\nvotes: {} is the Master in term 2; {voters} voters are heard\n",
+            NODE_NAMES[node], NODE_NAMES[master]
         )
     }
 
     #[test]
     fn all_nodes_must_name_one_master_and_have_their_votes() {
-        let with_third =
-            |third: String| agreed_master(&[status(1, "3 of 3"), status(1, "3 of 3"), third]).ok();
-        assert_eq!(with_third(status(1, "3 of 3")), Some(1));
+        let with_third = |third: String| {
+            agreed_master(&[status(0, 1, "3 of 3"), status(1, 1, "3 of 3"), third]).ok()
+        };
+        assert_eq!(with_third(status(2, 1, "3 of 3")), Some(1));
         for third in [
-            status(2, "3 of 3"),
-            status(1, "2 of 3"),
-            status(1, "2 of 2"),
+            status(2, 2, "3 of 3"),
+            status(2, 1, "2 of 3"),
+            status(2, 1, "2 of 2"),
             "server 2 is off".to_owned(),
         ] {
             assert_eq!(with_third(third.clone()), None, "{third}");

@@ -1,9 +1,10 @@
-//! Checks the three rules of docs/failover.md against what guests record and what happens to nodes.
+//! Checks the rules of docs/failover.md against what guests record and what happens to nodes.
 //! This module does no I/O. The rules are:
 //!
 //! 1. The newest copy of a user's data is never overwritten or hidden.
 //! 2. A guest never runs twice on the same disk.
 //! 3. Whatever plain Proxmox VE would have kept running keeps running, unless rule 2 forbids it.
+//! 4. What the administrator has set up stays. Here: a guest that was stopped does not run again.
 //!
 //! The rules know nothing of the product's own state, so a product that is wrong about itself
 //! cannot hide a violation.
@@ -130,6 +131,8 @@ pub(crate) struct RuleChecker {
     /// How many times longer guests may stand still, because the machine is slow.
     slowdown: f64,
     guests: BTreeMap<u32, GuestHistory>,
+    /// The guests that the administrator has stopped, and when; `None` while one is stopping.
+    stopped: BTreeMap<u32, Option<u64>>,
     resets: Vec<NodeReset>,
     /// When the last round ended.
     round_start: u64,
@@ -155,6 +158,7 @@ impl RuleChecker {
             nodes,
             slowdown,
             guests: BTreeMap::new(),
+            stopped: BTreeMap::new(),
             resets: Vec::new(),
             round_start: 0,
         }
@@ -162,6 +166,16 @@ impl RuleChecker {
 
     /// Processes a trace record, and fails if it shows that a guest runs twice or has lost a block.
     pub(crate) fn record(&mut self, record: &TraceRecord) -> Result<()> {
+        if let Some(stopped_at) = self.stopped.get(&record.guest) {
+            ensure!(
+                stopped_at.is_none_or(|time| record.time <= time),
+                "rule 4: guest {} runs on server {}, although the administrator has stopped or destroyed it",
+                record.guest,
+                record.node
+            );
+            return Ok(());
+        }
+
         let guest = self.guests.entry(record.guest).or_default();
         // Until a run has opened its disks, it inherits `is_local` from the previous run.
         let is_local = guest
@@ -216,6 +230,17 @@ impl RuleChecker {
             }
         }
         guest.check_runs_once(record)
+    }
+
+    /// The administrator is about to stop a guest, to which the first three rules no longer apply.
+    pub(crate) fn guest_is_stopping(&mut self, id: u32) {
+        self.guests.remove(&id);
+        self.stopped.insert(id, None);
+    }
+
+    /// That guest must not run after `now`.
+    pub(crate) fn guest_has_stopped(&mut self, id: u32, now: u64) {
+        self.stopped.insert(id, Some(now));
     }
 
     /// A node has lost power, was shut down or was reset.

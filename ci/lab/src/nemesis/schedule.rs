@@ -1,6 +1,7 @@
-//! Which faults and commands happen when. A schedule is a pure function of its seed, node count and
-//! length.
+//! Which faults and commands happen when. A schedule is a pure function of its seed, node count,
+//! length and selection.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -72,6 +73,94 @@ pub(crate) enum Action {
     /// A live migration of a shared guest from the first node to the second.
     Migrate(usize, usize),
     DoctorFix(usize),
+    /// `cias site apply` on this node, which moves the weekly backup to this minute.
+    SiteApply(usize, u32),
+}
+
+/// What the administrator does to a healthy cluster. Unlike an [`Action`], it is never undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Task {
+    EditStorage,
+    EditBackupJob,
+    AddBridge,
+    EditHostFirewall,
+    StopGuest,
+    DestroyGuest,
+    /// `cias leave`, after which the server is installed again.
+    Leave,
+    /// A power cut and `cias remove`, after which the server returns.
+    Remove,
+}
+
+impl Task {
+    const ALL: [Self; 8] = [
+        Self::EditStorage,
+        Self::EditBackupJob,
+        Self::AddBridge,
+        Self::EditHostFirewall,
+        Self::StopGuest,
+        Self::DestroyGuest,
+        Self::Leave,
+        Self::Remove,
+    ];
+
+    fn planned_seconds(self) -> u32 {
+        match self {
+            Self::Leave | Self::Remove => 200,
+            _ => 20,
+        }
+    }
+}
+
+/// Which kinds of tasks and actions a schedule has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Selection<'a> {
+    All,
+    /// No task, and no `cias site apply`.
+    FaultsOnly,
+    /// Some of the [`kind_names`].
+    Only(&'a [String]),
+}
+
+impl Selection<'_> {
+    fn filter(self, round: &mut Round) {
+        match self {
+            Self::All => {}
+            Self::FaultsOnly => {
+                round.task = None;
+                round
+                    .steps
+                    .retain(|step| !matches!(step.action, Action::SiteApply(..)));
+            }
+            Self::Only(names) => {
+                round.task = round
+                    .task
+                    .filter(|(task, _)| names.contains(&kind_name(task)));
+                round
+                    .steps
+                    .retain(|step| names.contains(&kind_name(&step.action)));
+            }
+        }
+    }
+}
+
+/// A task or an action as a schedule prints it, without its arguments.
+fn kind_name(kind: &impl fmt::Debug) -> String {
+    format!("{kind:?}")
+        .chars()
+        .take_while(char::is_ascii_alphabetic)
+        .collect()
+}
+
+/// The names of all tasks and actions. The schedule of a day has each of them.
+pub(crate) fn kind_names() -> BTreeSet<String> {
+    let steps = generate(0, 3, 1440, Selection::All)
+        .into_iter()
+        .flat_map(|round| round.steps);
+    steps
+        .map(|step| kind_name(&step.action))
+        .chain(Task::ALL.iter().map(kind_name))
+        .collect()
 }
 
 /// An action, and its time in seconds from the start of its round.
@@ -82,30 +171,61 @@ pub(crate) struct Step {
     pub(crate) action: Action,
 }
 
-/// Up to three steps, which may overlap. The site must recover before the next round begins.
+/// A task, and then up to four steps, which may overlap. The site must recover after both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Round {
     pub(crate) number: u32,
+    /// With its node.
+    pub(crate) task: Option<(Task, usize)>,
     pub(crate) steps: Vec<Step>,
 }
 
 /// The rounds that fill about `minutes`. A longer schedule begins with the rounds of a shorter one.
-pub(crate) fn generate(seed: u64, nodes: usize, minutes: u32) -> Vec<Round> {
+pub(crate) fn generate(seed: u64, nodes: usize, minutes: u32, selection: Selection) -> Vec<Round> {
     let mut rng = Rng::with_seed(seed);
+    // With a generator of their own, the administrator's changes do not alter a seed's faults.
+    let mut change_rng = Rng::with_seed(!seed);
+    let mut tasks = Vec::new();
     let mut rounds = Vec::new();
     let mut planned = 0;
     for number in 1.. {
         if planned >= minutes * 60 {
             break;
         }
-        let round = Round {
+        // No task is repeated before all have had their turn.
+        if tasks.is_empty() {
+            tasks.extend(Task::ALL);
+            change_rng.shuffle(&mut tasks);
+        }
+
+        let mut round = Round {
             number,
+            task: tasks.pop().map(|task| (task, change_rng.usize(..nodes))),
             steps: draw_steps(&mut rng, nodes),
         };
-        planned += round.seconds() + PLANNED_RECOVERY;
-        rounds.push(round);
+        round
+            .steps
+            .extend(draw_site_apply(&mut change_rng, nodes, number));
+        round.steps.sort_by_key(|step| step.start);
+
+        selection.filter(&mut round);
+        if round.task.is_some() || !round.steps.is_empty() {
+            planned += round.planned_seconds();
+            rounds.push(round);
+        }
     }
     rounds
+}
+
+/// One round in four gets this step.
+fn draw_site_apply(rng: &mut Rng, nodes: usize, round: u32) -> Option<Step> {
+    let start = rng.u32(0..=START_SPREAD);
+    let action = Action::SiteApply(rng.usize(..nodes), 1 + round % 59);
+    (rng.u32(..4) == 0).then_some(Step {
+        start,
+        end: start,
+        action,
+    })
 }
 
 fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
@@ -130,7 +250,6 @@ fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
         };
         steps.push(Step { start, end, action });
     }
-    steps.sort_by_key(|step| step.start);
     steps
 }
 
@@ -191,6 +310,11 @@ fn choose_weighted<T: Clone>(rng: &mut Rng, choices: &[(T, u32)]) -> T {
 }
 
 impl Round {
+    fn planned_seconds(&self) -> u32 {
+        let task = self.task.map_or(0, |(task, _)| task.planned_seconds());
+        task + self.seconds() + PLANNED_RECOVERY
+    }
+
     /// When its last step ends.
     pub(crate) fn seconds(&self) -> u32 {
         self.steps
@@ -227,6 +351,7 @@ impl Action {
             Self::Backup(node) => Self::Backup(to(node)),
             Self::Migrate(source, target) => Self::Migrate(to(source), to(target)),
             Self::DoctorFix(node) => Self::DoctorFix(to(node)),
+            Self::SiteApply(node, minute) => Self::SiteApply(to(node), minute),
             Self::SitePowerCut | Self::Drop(Traffic::All | Traffic::Corosync) => self,
         }
     }
@@ -274,6 +399,10 @@ impl Action {
 
 impl fmt::Display for Round {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let task = self
+            .task
+            .iter()
+            .map(|(task, node)| format!("{task:?}({node})"));
         let steps = self
             .steps
             .iter()
@@ -282,7 +411,7 @@ impl fmt::Display for Round {
             out,
             "round {}: {}",
             self.number,
-            steps.collect::<Vec<_>>().join("; ")
+            task.chain(steps).collect::<Vec<_>>().join("; ")
         )
     }
 }
@@ -293,6 +422,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    fn generate(seed: u64, nodes: usize, minutes: u32) -> Vec<Round> {
+        super::generate(seed, nodes, minutes, Selection::All)
+    }
 
     fn many_rounds(nodes: usize) -> Vec<Round> {
         (0..20)
@@ -312,12 +445,7 @@ mod tests {
         let long = generate(3, 5, 60);
         assert!(long.starts_with(&short));
 
-        let planned = |rounds: &[Round]| {
-            rounds
-                .iter()
-                .map(|round| round.seconds() + PLANNED_RECOVERY)
-                .sum::<u32>()
-        };
+        let planned = |rounds: &[Round]| rounds.iter().map(Round::planned_seconds).sum::<u32>();
         assert!(planned(&long) >= 3600 && planned(&long[..long.len() - 1]) < 3600);
     }
 
@@ -325,14 +453,43 @@ mod tests {
     fn every_kind_of_action_is_drawn() {
         let steps = many_rounds(3).into_iter().flat_map(|round| round.steps);
         let kinds: BTreeSet<String> = steps
+            .filter(|step| !matches!(step.action, Action::SiteApply(..)))
             .map(|step| format!("{:?}", step.action.map_nodes(|_| 0)))
             .collect();
-        // Without the daemons there are 21 kinds. Two daemons are only hung, never killed.
+        // Without the daemons and `SiteApply` there are 21 kinds. Two daemons are only hung, never killed.
         assert_eq!(
             kinds.len(),
             21 + 2 * RESTARTED_DAEMONS.len() + 2,
             "{kinds:#?}"
         );
+    }
+
+    #[test]
+    fn an_hour_has_every_task() {
+        for seed in 0..20 {
+            let tasks = generate(seed, 3, 60)
+                .into_iter()
+                .filter_map(|round| round.task);
+            let kinds: BTreeSet<_> = tasks.map(|(task, _)| kind_name(&task)).collect();
+            assert_eq!(kinds.len(), Task::ALL.len(), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn each_kind_can_be_run_alone() {
+        let names = kind_names();
+        assert_eq!(names.len(), 18 + Task::ALL.len(), "{names:?}");
+
+        for name in names {
+            let only = [name];
+            for round in super::generate(1, 3, 10, Selection::Only(&only)) {
+                let text = round.to_string();
+                assert!(
+                    text.split("; ").all(|part| part.contains(&only[0])),
+                    "{text}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -7,13 +7,13 @@ use anyhow::{Result, bail};
 use super::observer::{NodeCommand, Observer};
 use super::rules::Excuses;
 use super::schedule::{Action, Daemon, Round, Step};
-use crate::rack::{NODE_NAMES, Rack, Traffic};
+use crate::rack::{Rack, Traffic};
 
 /// How long commands may still take after the last step of a round should have ended.
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(6);
 
 /// The pause before the operator repeats a command that must succeed.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Fills a node's system disk. `fallocate` uses no space on the host, and `dd` fills the rest.
 const FILL_DISK: &str = "fallocate -l $(($(stat -f -c '%f * %S' /) - 20000000)) /filler; \
@@ -151,7 +151,7 @@ impl RunningStep {
             _ => {}
         }
 
-        let Some((node, line)) = begin_command(action, rack) else {
+        let Some((node, line)) = begin_command(action, rack, &observer.names) else {
             return Ok(StepPhase::InForce);
         };
         Ok(observer
@@ -190,7 +190,7 @@ impl RunningStep {
 }
 
 /// If the command has ended, logs it and returns whether it has succeeded. `None` while it runs.
-fn poll_command(observer: &Observer, command: &mut NodeCommand) -> Result<Option<bool>> {
+pub(super) fn poll_command(observer: &Observer, command: &mut NodeCommand) -> Result<Option<bool>> {
     let Some(outcome) = command.outcome()? else {
         return Ok(None);
     };
@@ -205,11 +205,11 @@ fn poll_command(observer: &Observer, command: &mut NodeCommand) -> Result<Option
 }
 
 /// The node and the command that begin an action. During a fault the command may fail.
-fn begin_command(action: Action, rack: &Rack) -> Option<(usize, String)> {
+fn begin_command(action: Action, rack: &Rack, names: &[String]) -> Option<(usize, String)> {
     Some(match action {
         Action::DeclareDead(node) => {
             // The command is refused while the node is still heard, or while there is no Master.
-            let name = NODE_NAMES[node];
+            let name = &names[node];
             (
                 (node + 1) % rack.servers.len(),
                 format!(
@@ -240,20 +240,21 @@ fn begin_command(action: Action, rack: &Rack) -> Option<(usize, String)> {
         Action::Backup(node) => (node, "vzdump -all -storage a_mfs -quiet".to_owned()),
         Action::Migrate(source, target) => (
             source,
-            format!(
-                "qm migrate $({SHARED_GUEST}) {} -online 1",
-                NODE_NAMES[target]
-            ),
+            format!("qm migrate $({SHARED_GUEST}) {} -online 1", names[target]),
         ),
         Action::DoctorFix(node) => (node, "cias doctor --fix".to_owned()),
-        Action::PowerCut(_) | Action::SitePowerCut | Action::PullCable(_) | Action::Drop(_) => {
+        Action::PowerCut(_)
+        | Action::SitePowerCut
+        | Action::PullCable(_)
+        | Action::Drop(_)
+        | Action::SiteApply(..) => {
             return None;
         }
     })
 }
 
-/// The node and the command that undo an action, which is repeated until it succeeds. A boot
-/// empties `/run`.
+/// The node and the command that undo or complete an action. The command is repeated until it
+/// succeeds. A boot empties `/run`.
 fn end_command(action: Action, rack: &Rack) -> Option<(usize, String)> {
     let restart_pmxcfs = rack.shell().restart_pmxcfs;
     Some(match action {
@@ -277,6 +278,12 @@ fn end_command(action: Action, rack: &Rack) -> Option<(usize, String)> {
         Action::Switch(node) => (node, "cias release".to_owned()),
         Action::Maintenance(node) => (node, "cias maintenance off".to_owned()),
         Action::SiteMaintenance(node) => (node, "cias maintenance off --site".to_owned()),
+        Action::SiteApply(node, minute) => (
+            node,
+            format!(
+                r#"umask 077; sed '/^guests = /d; s/^\[backup\]$/&\nguests = "{minute} 2 * * 7"/' /etc/cias/site.toml >/run/new.toml && cias site apply /run/new.toml --yes"#
+            ),
+        ),
         _ => return None,
     })
 }
@@ -296,7 +303,7 @@ fn process_ids(daemon: Daemon, rack: &Rack) -> &'static str {
     }
 }
 
-fn add_excuses(excuses: &mut Excuses, action: Action, nodes: usize) {
+pub(super) fn add_excuses(excuses: &mut Excuses, action: Action, nodes: usize) {
     match action {
         Action::PowerCut(node)
         | Action::DeclareDead(node)
@@ -327,6 +334,7 @@ fn add_excuses(excuses: &mut Excuses, action: Action, nodes: usize) {
         | Action::Switch(_)
         | Action::SiteMaintenance(_)
         | Action::Backup(_)
+        | Action::SiteApply(..)
         | Action::DoctorFix(_) => {}
     }
 
@@ -371,6 +379,7 @@ fn nodes_out_of_quorum(action: Action, nodes: usize) -> Vec<usize> {
         | Action::SiteMaintenance(_)
         | Action::Backup(_)
         | Action::Migrate(..)
+        | Action::SiteApply(..)
         | Action::DoctorFix(_) => Vec::new(),
     }
 }

@@ -20,6 +20,10 @@ pub(crate) struct PlatformShell {
     pub(crate) key_fetcher: &'static str,
     /// Succeeds if a backup of guest 100 is scheduled.
     pub(crate) has_gateway_backup_job: &'static str,
+    /// Makes the site's backup job for the guests compress with lzo.
+    pub(crate) edit_backup_job: &'static str,
+    /// Destroys the stopped VM `$id`.
+    pub(crate) destroy_vm: &'static str,
     /// Prints the page whose URL follows.
     pub(crate) print_url: &'static str,
     /// The cluster's configuration in `/etc/pve`.
@@ -60,6 +64,9 @@ const PVE3_SHELL: PlatformShell = PlatformShell {
     replace_corosync_key: "pvecm keygen /var/lib/pve-cluster/corosync.authkey",
     key_fetcher: "rsync",
     has_gateway_backup_job: "grep '^[^#].*vzdump 100 ' /etc/pve/vzdump.cron",
+    edit_backup_job: "sed -i 's/--compress gzip/--compress lzo/' /etc/pve/vzdump.cron",
+    // The stand-in for `qm` has no `destroy` here.
+    destroy_vm: "rm -f {/var/lib/vz,/mnt/mfs/a}/images/$id/*.raw /etc/pve/local/qemu-server/$id.conf",
     print_url: "busybox wget -qO-",
     cluster_conf: "/etc/pve/cluster.conf",
     node_entry: "<clusternode ",
@@ -87,6 +94,8 @@ const PVE9_SHELL: PlatformShell = PlatformShell {
     replace_corosync_key: "corosync-keygen",
     key_fetcher: "ssh",
     has_gateway_backup_job: "grep 'vmid 100$' /etc/pve/jobs.cfg",
+    edit_backup_job: "pvesh set /cluster/backup/cias-guests --compress lzo",
+    destroy_vm: "qm destroy $id",
     print_url: "wget -qO-",
     cluster_conf: "/etc/pve/corosync.conf",
     node_entry: "ring0_addr:",

@@ -48,6 +48,18 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T>, part: &str) {
 }
 
 #[test]
+fn a_guest_that_the_administrator_has_stopped_must_stay_off() {
+    let mut rules = running(&[LOCAL]);
+    rules.guest_is_stopping(101);
+    feed(&mut rules, 1, "20 101 10 alive").unwrap();
+    rules.guest_has_stopped(101, 30);
+    feed(&mut rules, 1, "29 101 10 alive").unwrap();
+    rules.advance(Duration::from_mins(5)).unwrap();
+
+    assert_fails(feed(&mut rules, 2, "50 101 50 alive"), "rule 4");
+}
+
+#[test]
 fn a_guest_may_move_with_all_its_blocks_and_one_that_was_not_acknowledged() {
     let mut rules = running(&[SHARED]);
     feed(&mut rules, 2, &format!("50 101 50 opened 0 {SHARED} 10:3")).unwrap();
